@@ -155,7 +155,8 @@ def of_language():
 
 GROUPS = {"methods": of_methods, "stability": of_stability, "rounds": of_rounds, "co2": of_co2, "compression": of_compression, "sparse": of_sparse,
           "churn": of_churn, "time": of_time, "overlap": of_overlap, "gossip": of_gossip, "losses": of_losses,
-          "language": of_language}  # fmt: skip
+          "language": of_language, "language-4": lambda: language.plan_hundredth(SEEDS, 4),
+          "language-8": lambda: language.plan_hundredth(SEEDS, 8)}  # fmt: skip
 
 
 def unpack(data, folder):
@@ -303,7 +304,7 @@ class Results:
 
 def carry_out(specs, results, arguments):
     """Runs several experiments at a time. A single one would leave two cores idle while its peers wait for each other."""
-    todo = [spec for spec in specs if Results.key(spec) not in results.runs]
+    todo = list({Results.key(spec): spec for spec in specs if Results.key(spec) not in results.runs}.values())
     print(f"{len(specs)} runs, {len(specs) - len(todo)} of them known", flush=True)
     started, done, failures = time.monotonic(), 0, []
     with tempfile.TemporaryDirectory(prefix="pccl-experiments-") as scratch:
@@ -356,7 +357,7 @@ def main():
         if problem := lab.why_not():
             print(f"timed runs are skipped: {problem}")
             specs, timed = [s for s in specs if not s["path"]], []
-    if "language" in arguments.only and not arguments.draw and (problem := language.why_not(arguments.build)):
+    if any(s["group"] == "language" for s in specs) and not arguments.draw and (problem := language.why_not(arguments.build)):
         print(f"runs with a language model are skipped: {problem}")
         specs = [s for s in specs if s["group"] != "language"]
     results = Results(arguments.docs / "training.json")

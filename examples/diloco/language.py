@@ -27,6 +27,7 @@ ADAMW_ONLY = [
     {"method": "sparse", "keep": 64, "mean": "all"},
     {"method": "sparse", "keep": 256, "mean": "all"},
 ]
+FEWEST = {4: 32, 8: 20}  # by peers: the values of 4096 with which the sparse method sends less than a hundredth of DiLoCo's bytes
 
 
 def write_text(path):
@@ -57,15 +58,20 @@ def why_not(build):
 def run(variant, optimizer, seed, peers=PEERS, **more):
     options = {**MODEL, **variant, "optimizer": optimizer, "lr": RATES[optimizer], "seed": seed, **more}
     alone = options["method"] == "local"
-    if alone:
-        options["batch"] *= peers
+    options["batch"] = options["batch"] * PEERS // (1 if alone else peers)  # all runs train on the same number of symbols
     return {"group": "language", "peers": 1 if alone else peers, "options": options, "path": None, "churn": 0}
 
 
 def plan(seeds):
-    """All runs, those that the conclusions need first. Steps of Muon take almost twice as long, so it has fewer runs."""
+    """All variants with four peers and one seed. Steps of Muon take almost twice as long, so it has fewer runs."""
     kinds = [(variant, optimizer) for variant in VARIANTS for optimizer in RATES] + [(variant, "adamw") for variant in ADAMW_ONLY]
-    return [run(variant, optimizer, seed) for seed in seeds for variant, optimizer in kinds]
+    return [run(variant, optimizer, seeds[0]) for variant, optimizer in kinds]
+
+
+def plan_hundredth(seeds, peers):
+    """DiLoCo, and the sparse method with less than a hundredth of its bytes."""
+    pair = ({"method": "diloco"}, {"method": "sparse", "keep": FEWEST[peers], "mean": "senders"})
+    return [run(variant, optimizer, seed, peers) for seed in seeds for optimizer in RATES for variant in pair]
 
 
 def one_run(spec, build, text, folder):
