@@ -51,12 +51,14 @@ def collectives(group, size, ranks):
     }
 
 
-def ddp_step(group, parameters):
+def ddp_step(group, parameters, hook=None):
     width = int((parameters / 4) ** 0.5)
     torch.manual_seed(0)
     layers = [torch.nn.Linear(width, width, bias=False) for _ in range(4)]
     model = torch.nn.parallel.DistributedDataParallel(torch.nn.Sequential(*layers), process_group=group)
-    data = torch.ones(1, width)
+    if hook:
+        model.register_comm_hook(None, hook)
+    data = torch.randn(1, width, generator=torch.Generator().manual_seed(dist.get_rank()))  # equal gradients would compress
 
     def step():
         model(data).sum().backward()

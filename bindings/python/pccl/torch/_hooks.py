@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import contextlib
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -15,6 +16,7 @@ from .._communicator import Communicator
 from .._descriptors import QuantizationOptions
 from .._enums import LossPolicy, ReduceOp, Result
 from .._errors import PCCLError
+from .._operations import AsyncReduceHandle
 
 _ATTEMPTS = 10
 """Attempts of one average while peers are being lost."""
@@ -28,19 +30,38 @@ class _Average:
         self._quantization = optional_instance(quantization, QuantizationOptions, "quantization")
         self._error_feedback = flag(error_feedback, "error_feedback")
 
-    def __call__(self, tensor: torch.Tensor, tag: int) -> None:
+    def launch(self, tensor: torch.Tensor, tag: int) -> AsyncReduceHandle | None:
+        """None: this peer is alone."""
+        try:
+            return self._communicator.all_reduce_async(
+                tensor, tensor, op=ReduceOp.AVG, tag=tag, quantization_options=self._quantization, error_feedback=self._error_feedback,
+                on_peer_loss=LossPolicy.REPAIR,
+            )
+        except PCCLError as error:
+            if error.result == Result.TOO_FEW_PEERS:
+                return None
+            raise
+
+    def finish(self, handle: AsyncReduceHandle | None, tensor: torch.Tensor, tag: int) -> None:
+        """Waits for the average that `launch` has started, and repeats it after a loss."""
         for attempt in range(1, _ATTEMPTS + 1):
-            try:
-                self._communicator.all_reduce(
-                    tensor, tensor, op=ReduceOp.AVG, tag=tag, quantization_options=self._quantization, error_feedback=self._error_feedback,
-                    on_peer_loss=LossPolicy.REPAIR,
-                )
+            if handle is None:
                 return
-            except PCCLError as error:
-                if error.result == Result.TOO_FEW_PEERS:
-                    return
-                if error.result != Result.RANK_CONNECTION_LOST or attempt == _ATTEMPTS:
-                    raise
+            result = Result(handle.wait()[1])
+            if result in (Result.SUCCESS, Result.TOO_FEW_PEERS):
+                return
+            if result != Result.RANK_CONNECTION_LOST or attempt == _ATTEMPTS:
+                raise PCCLError(result, "pcclAllReduce", handle.message)
+            handle = self.launch(tensor, tag)
+
+
+@contextlib.contextmanager
+def _failing(future: torch.futures.Future[Any]) -> Iterator[None]:
+    """An exception of the block becomes the outcome of the future."""
+    try:
+        yield
+    except Exception as error:
+        future.set_exception(error)
 
 
 def ddp_hook(
@@ -64,27 +85,29 @@ def ddp_hook(
     """
     average = _Average(communicator, quantization, error_feedback)
     tags = integer(first_tag, "first_tag")
-    worker = ThreadPoolExecutor(max_workers=1, thread_name_prefix="pccl-ddp")  # all peers average the buckets in one order
+    worker = ThreadPoolExecutor(max_workers=1, thread_name_prefix="pccl-ddp")  # all peers repeat failed averages in one order
 
     def hook(_: Any, bucket: GradBucket) -> torch.futures.Future[torch.Tensor]:
-        tensor, index = bucket.buffer(), bucket.index()
+        tensor, tag = bucket.buffer(), tags + bucket.index()
         future: torch.futures.Future[torch.Tensor] = torch.futures.Future()
 
-        def finish(inner: Any) -> None:
-            try:
+        def launch(inner: Any) -> None:  # while earlier buckets travel, so that the path does not idle between them
+            with _failing(future):
                 if inner is not None:
                     inner.value()  # raises if the reduction inside the group has failed
-                average(tensor, tags + index)
+                worker.submit(finish, average.launch(tensor, tag))
+
+        def finish(handle: AsyncReduceHandle | None) -> None:
+            with _failing(future):
+                average.finish(handle, tensor, tag)
                 future.set_result(tensor)
-            except Exception as error:
-                future.set_exception(error)  # type: ignore[arg-type]
 
         size = dist.get_world_size(group)
         if size == 1:
-            worker.submit(finish, None)
+            launch(None)
         else:
             work: Any = dist.all_reduce(tensor.div_(size), group=group, async_op=True)
-            work.get_future().add_done_callback(lambda inner: worker.submit(finish, inner))
+            work.get_future().add_done_callback(launch)
         return future
 
     # DistributedDataParallel compares them with the types themselves.
@@ -108,6 +131,6 @@ def fsdp_all_reduce_hook(
     number = integer(tag, "tag")
 
     def hook(reduce_output: torch.Tensor) -> None:
-        average(reduce_output, number)
+        average.finish(average.launch(reduce_output, number), reduce_output, number)
 
     return hook
