@@ -179,7 +179,9 @@ std::uint64_t Checksum::finish(const void *data, std::size_t bytes) {
     if (bytes_ == 0 && bytes <= kShortBytes) return XXH3_64bits(data, bytes);
     const auto *rest = static_cast<const std::uint8_t *>(data);
     const std::size_t blocks = (bytes - 1) / kBlockBytes;
-    if (blocks != 0) add(rest, blocks * kBlockBytes);
+    // Long data often come from memory, and the processor does not prefetch across the end of a page.
+    constexpr std::size_t kLong = 32 << 10, kAhead = 2 << 10;
+    if (blocks != 0) add(rest, blocks * kBlockBytes, bytes >= kLong ? rest + kAhead : nullptr);
     rest += blocks * kBlockBytes;
     bytes -= blocks * kBlockBytes;
     bytes_ += bytes;
