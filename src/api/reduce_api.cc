@@ -41,7 +41,7 @@ template <class Out> pcclResult_t await_launched(const pcclAsyncReduceOp_t *hand
         found->second.pop_front();
         // The empty queue stays until the operation has ended, so that calls that need an idle communicator still fail.
     }
-    const pcclResult_t result = await_reduce(call);
+    const pcclResult_t result = await_reduce(comm.runtime, call);
     fill(out, call->reduce);
     const std::lock_guard lock(comm.mutex);
     const auto found = comm.outstanding.find(handle->tag);
@@ -146,7 +146,7 @@ pcclResult_t pcclAllReduceMultipleWithRetry(const pcclReduceOpDescriptor_t *desc
             }
             const auto [i, call] = flying.front();
             flying.pop_front();
-            const pcclResult_t result = await_reduce(call);
+            const pcclResult_t result = await_reduce(runtime, call);
             const peer::ReduceRequest &reduce = call->reduce;
             total.tx_bytes += reduce.tx_bytes;
             total.rx_bytes += reduce.rx_bytes;

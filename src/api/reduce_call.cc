@@ -209,17 +209,18 @@ Status set_buffers(ReduceRequest &request, const void *send, void *recv) {
     return {};
 }
 
-pcclResult_t await_reduce(const CallPtr &call) {
-    call->wait();
+pcclResult_t await_reduce(peer::Runtime &runtime, const CallPtr &call) {
+    runtime.await(*call);
     if (call->reduce.device) {
         const Status ended = call->reduce.device->end(call->reduce, call->committed);
         if (!ended && call->code == pcclSuccess) return fail(ended.error());
     } else if (!call->committed) {
         call->reduce.undo.restore();
         call->reduce.restore_original();
+    } else if (call->reduce.sparse) {
+        call->reduce.sparse->write_residual();
     } else {
         call->reduce.copy_own_part();
-        if (call->reduce.sparse) call->reduce.sparse->write_residual();
     }
     return call->code == pcclSuccess ? pcclSuccess : fail(call->code, call->why);
 }
@@ -277,7 +278,7 @@ pcclResult_t launch(const Result<ParsedReduce> &parsed, const pcclComm_t *commun
             comm.outstanding[tag].push_back(call);
     }
     // With overlapping buffers the operation is started and fails, so that no other member waits for it. Here the launch fails.
-    if (refused) return await_reduce(refused);
+    if (refused) return await_reduce(comm.runtime, refused);
     *handle = {&comm, tag};
     return pcclSuccess;
 }

@@ -30,7 +30,7 @@ Status check(const pcclReduceReport_t *report);
 Status check(const pcclComm_t *communicator);
 
 /// Waits for an operation. If it failed, restores the elements that it has overwritten.
-pcclResult_t await_reduce(const peer::CallPtr &call);
+pcclResult_t await_reduce(peer::Runtime &runtime, const peer::CallPtr &call);
 /// Fills the fields that the caller's header has. NULL: does nothing.
 void fill(pcclReduceInfo_t *info, const peer::ReduceRequest &reduce);
 void fill(pcclReduceReport_t *report, const peer::ReduceRequest &reduce);
@@ -38,8 +38,9 @@ void fill(pcclReduceReport_t *report, const peer::ReduceRequest &reduce);
 template <class Out> pcclResult_t perform(const Result<ParsedReduce> &parsed, const pcclComm_t *communicator, Out *out) {
     if (!parsed) return fail(parsed.error());
     if (const auto status = check(communicator); !status) return fail(status.error());
-    const peer::CallPtr call = mutable_of(communicator)->runtime.reduce(parsed->tag, parsed->request, true);
-    const pcclResult_t result = await_reduce(call);
+    peer::Runtime &runtime = mutable_of(communicator)->runtime;
+    const peer::CallPtr call = runtime.reduce(parsed->tag, parsed->request, true);
+    const pcclResult_t result = await_reduce(runtime, call);
     fill(out, call->reduce);
     return result;
 }

@@ -140,6 +140,13 @@ void IoThread::serve_some(std::optional<Time> &idle_since) {
     idle_since.reset();
 }
 
+void IoThread::yield() {
+    constexpr Duration kWithoutSwitch = std::chrono::microseconds(3);
+    const Time before = monotonic_now();
+    std::this_thread::yield();
+    crowded_ = monotonic_now() - before > kWithoutSwitch;
+}
+
 void IoThread::tick() {
     ticker_.expires_after(kTick);
     ticker_.async_wait([this](const asio::error_code &error) {

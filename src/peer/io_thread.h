@@ -57,6 +57,8 @@ public:
     /// Calls `start`, and runs the loop until `ended` returns true, on the calling thread. False: nothing was done, because the
     /// I/O thread runs the loop.
     template <class Start, class Ended> bool run_here(Start &&start, Ended &&ended);
+    /// As run_here(), but only calls `start`. The I/O thread continues within a millisecond, unless a caller runs the loop first.
+    template <class Start> bool start_here(Start &&start);
 
     // The thread that runs the loop.
     /// Lets callers run the loop, if no user has a call in progress.
@@ -80,6 +82,7 @@ private:
 
     void serve();
     void serve_some(std::optional<Time> &idle_since);
+    void yield();
     void tick();
     void recover(const char *what);
     bool idle() const;
@@ -98,7 +101,8 @@ private:
     asio::executor_work_guard<asio::io_context::executor_type> work_{io_.get_executor()};
     asio::steady_timer ticker_{io_};
     LoopTurn turn_;
-    bool rests_ = false;  ///< the I/O thread lets a caller run the event loop
+    bool rests_ = false;    ///< the I/O thread lets a caller run the event loop
+    bool crowded_ = false;  ///< another thread ran during the last yield(), so spinning would keep it waiting
     std::list<User *> users_;
     std::unique_ptr<std::byte[]> reserve_;  ///< freed when the process is out of memory, so that calls can end with an error
     std::thread thread_;                    ///< the last member, because it uses all the others
@@ -115,10 +119,24 @@ template <class Start, class Ended> bool IoThread::run_here(Start &&start, Ended
     bool quiet = false, done = false;
     while (!(quiet && done) && monotonic_now() < end) {
         done = ended();
-        guarded([&] { quiet = !memory_lanes_.poll_for_a_moment() && io_.poll_one() == 0; });
-        if (quiet && !done) std::this_thread::yield();
+        guarded([&] {
+            const bool moved = done || crowded_ ? memory_lanes_.poll() : memory_lanes_.poll_for_a_moment();
+            quiet = !moved && io_.poll_one() == 0;
+        });
+        if (quiet && !done) yield();
     }
     turn_.give_back(std::move(turn), !quiet || !idle());
+    return true;
+}
+
+template <class Start> bool IoThread::start_here(Start &&start) {
+    LoopTurn::Hold turn = turn_.borrow();
+    if (!turn) return false;
+    const NotCancelled not_cancelled;
+    const FloatMode mode;
+    const bool others = !idle();
+    guarded(start);
+    turn_.give_back(std::move(turn), others);
     return true;
 }
 

@@ -25,9 +25,10 @@ public:
     template <class F> void rest(Hold &hold, F &&busy) {
         resting_ = true;
         if (!busy()) {
-            do
-                used_ = false;
-            while (!rested_.wait_for(hold, kRest, [this] { return wanted_.exchange(false); }) && used_);
+            hold.unlock();
+            sleep_while_used();
+            hold.lock();
+            wanted_ = false;
         }
         resting_ = false;
     }
@@ -38,14 +39,15 @@ public:
         if (!resting_) return {};
         Hold hold(mutex_, std::try_to_lock);
         if (!hold || !resting_ || wanted_) return {};
-        used_ = true;
+        use_.store(Use::held, std::memory_order_relaxed);
         return hold;
     }
     /// `unfinished`: the I/O thread must continue now.
     void give_back(Hold hold, bool unfinished) {
         if (unfinished) wanted_ = true;
+        use_.store(Use::lately, std::memory_order_relaxed);
         hold.unlock();
-        if (wanted_) rested_.notify_one();
+        if (wanted_) wake();
     }
 
     /// Any thread that has posted a task to the event loop. If the I/O thread begins to rest at this moment, the task can wait
@@ -53,17 +55,34 @@ public:
     void task_posted() {
         if (!resting_) return;
         wanted_ = true;
-        rested_.notify_one();
+        wake();
     }
 
 private:
     static constexpr std::chrono::microseconds kRest{500};
 
+    /// Whether a caller holds the turn, or has held it since the I/O thread's last look.
+    enum class Use { none, lately, held };
+
+    /// Looks at the callers without taking the turn: a caller that finds it taken has to wake this thread for its operation.
+    void sleep_while_used() {
+        std::unique_lock lock(sleep_mutex_);
+        while (!rested_.wait_for(lock, kRest, [this] { return wanted_.load(); })) {
+            Use use = Use::lately;
+            if (!use_.compare_exchange_strong(use, Use::none) && use == Use::none) return;
+        }
+    }
+    void wake() {
+        { const std::lock_guard lock(sleep_mutex_); }  // the I/O thread waits already, or will see `wanted_`
+        rested_.notify_one();
+    }
+
     std::mutex mutex_;  ///< locked by the thread that runs the loop
+    std::mutex sleep_mutex_;
     std::condition_variable rested_;
     std::atomic<bool> resting_{false};
     std::atomic<bool> wanted_{false};  ///< the I/O thread has work
-    bool used_ = false;                ///< a caller has held the turn since the last look
+    std::atomic<Use> use_{Use::none};
 };
 
 }  // namespace pccl::peer

@@ -61,6 +61,7 @@ struct PendingCall {
     std::atomic<bool> awaited{false};  ///< a thread waits for it
     std::thread::id waiter;            ///< once awaited
 
+    bool ended() const { return done.load(std::memory_order_acquire); }
     void await_here() {
         waiter = std::this_thread::get_id();
         awaited.store(true, std::memory_order_release);
@@ -108,6 +109,8 @@ public:
     /// A collective. Refused at once if an operation with this tag is in flight. `waits`: the caller does nothing but wait for
     /// it.
     CallPtr reduce(Tag tag, const ReduceRequest &request, bool waits = false);
+    /// Waits for the end of a collective. The calling thread runs the event loop if the I/O thread rests.
+    void await(PendingCall &call);
     CallPtr synchronize(std::shared_ptr<SyncSession> session, wire::OfferState offer);
     /// Discards the error-feedback residual of operations with this tag.
     void drop_residual(Tag tag) { residuals_.drop(tag); }

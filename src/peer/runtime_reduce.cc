@@ -18,6 +18,9 @@ using namespace protocol;
 
 namespace {
 
+/// An operation up to this size sends all its input when it starts, so its launch need not wake the I/O thread.
+constexpr std::size_t kSentAtOnce = std::size_t{32} << 10;
+
 /// Why an operation that requires finite elements must fail; empty if all are finite.
 std::string not_finite(const ReduceRequest &request) {
     const op::Span inputs = request.inputs();
@@ -87,17 +90,25 @@ CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits) {
             return call;
         }
     }
-    if (waits && !own.device) {
+    if (!own.device && (waits || own.send.bytes() + own.recv.bytes() <= 2 * kSentAtOnce)) {
         record_caller();
         const CallId id{next_call_++};
         const auto start = [&] {
-            call->await_here();
+            if (waits) call->await_here();
             enter(id, call);
             feed(PostReduce{id, tag, request.spec.on_peer_loss});
         };
-        if (thread_->run_here(start, [&] { return call->done.load(std::memory_order_acquire); })) return call;
+        if (waits ? thread_->run_here(start, [&] { return call->ended(); }) : thread_->start_here(start)) return call;
     }
     return submit(call, [tag, policy = request.spec.on_peer_loss](CallId id) { return PostReduce{id, tag, policy}; });
+}
+
+void Runtime::await(PendingCall &call) {
+    if (!call.ended() && !call.awaited.load(std::memory_order_relaxed) && !call.reduce.device && !forked()) {
+        call.await_here();
+        thread_->run_here([] {}, [&] { return call.ended(); });
+    }
+    call.wait();
 }
 
 /// Allocates on the calling thread, where a lack of memory fails this call only.

@@ -33,6 +33,8 @@ public:
 
 private:
     static constexpr std::size_t kKept = 4;
+    /// Lending the pages of a buffer up to this size takes longer than the copy that it is for.
+    static constexpr std::size_t kNeverLent = std::size_t{1} << 20;
 
     struct Kept {
         std::mutex mutex;
@@ -54,7 +56,7 @@ private:
         return memory;
     }
     static void give_back(MappedBuffer memory) {
-        memory.lend_pages();
+        if (memory.bytes() > kNeverLent) memory.lend_pages();
         MappedBuffer oldest;  // unmapped without the lock
         const std::lock_guard lock(kept().mutex);
         auto &buffers = kept().buffers;
