@@ -57,8 +57,11 @@ typedef struct pcclSparseInput_t {
  * result to all. A peer therefore sends its own elements once, and never receives more than the whole buffer in the format of
  * `values`, however many peers there are.
  *
- * @param[in]  input       Buffers in host memory. Unchanged, except for `residual` after a success.
- * @param[out] recvbuff    Room for `descriptor->count` elements in host memory. Must not overlap the buffers of `input`.
+ * `values`, `residual` and `recvbuff` are all in host memory or all on one device; `positions` is in host memory. A device
+ * selects and writes the elements itself, and only these are copied. The work that produces `values` must have ended.
+ *
+ * @param[in]  input       Unchanged, except for `residual` after a success.
+ * @param[out] recvbuff    Room for `descriptor->count` elements. Must not overlap the buffers of `input`.
  * Undefined after a failure.
  * @param[in]  descriptor  The operation.
  * @param[out] report      NULL if not wanted.

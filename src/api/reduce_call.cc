@@ -8,6 +8,7 @@
 #include "collective/repair_plan.h"
 #include "op/quantization.h"
 #include "peer/device_work.h"
+#include "peer/sparse_device.h"
 #include "peer/sparse_input.h"
 
 namespace pccl::api {
@@ -211,6 +212,7 @@ Status set_buffers(ReduceRequest &request, const void *send, void *recv) {
 
 pcclResult_t await_reduce(peer::Runtime &runtime, const CallPtr &call) {
     runtime.await(*call);
+    const auto sparse_on_device = std::move(call->reduce.sparse_on_device);  // the I/O thread must not wait for its queue
     if (call->reduce.device) {
         const Status ended = call->reduce.device->end(call->reduce, call->committed);
         if (!ended && call->code == pcclSuccess) return fail(ended.error());
@@ -219,6 +221,8 @@ pcclResult_t await_reduce(peer::Runtime &runtime, const CallPtr &call) {
         call->reduce.restore_original();
     } else if (call->reduce.sparse) {
         call->reduce.sparse->write_residual();
+        if (const Status written = sparse_on_device ? sparse_on_device->write_outputs() : Status{}; !written)
+            return fail(written.error());
     } else {
         call->reduce.copy_own_part();
     }

@@ -10,6 +10,7 @@
 #include "api/state.h"
 #include "device/device.h"
 #include "op/sparse.h"
+#include "peer/sparse_device.h"
 #include "peer/sparse_input.h"
 
 namespace pccl::api {
@@ -33,6 +34,8 @@ Status check(const pcclSparseDescriptor_t &d) {
 }
 
 Status check_positions(const pcclSparseInput_t &input, std::size_t count) {
+    if (input.entries > 0 && !device::place_of(input.positions).host())
+        return invalid("input->positions is in the memory of a device. Copy it to host memory");
     for (std::size_t i = 0; i < input.entries; ++i) {
         const std::uint64_t position = input.positions[i];
         const bool ascends = i == 0 || position > input.positions[i - 1];
@@ -47,9 +50,9 @@ Status check_positions(const pcclSparseInput_t &input, std::size_t count) {
 }
 
 Status check_buffers(const peer::ReduceRequest &request, const peer::ConstBufferView &residual) {
-    for (const auto &view : {request.send, peer::ConstBufferView(request.recv), residual}) {
-        if (view.bytes() > 0 && !device::place_of(view.read(0)).host())
-            return invalid("a buffer is in the memory of a device. Copy it to host memory for a sparse all-reduce");
+    for (const auto &view : {request.send, residual}) {
+        if (view.bytes() > 0 && device::place_of(view.read(0)) != device::place_of(request.recv.read(0)))
+            return invalid("recvbuff and a buffer of `input` are not in the same memory. Put all on the host, or on one device");
     }
     const peer::ConstBufferView recv = request.recv;
     if (recv.overlaps(request.send) || recv.overlaps(residual))
@@ -80,10 +83,15 @@ Result<ParsedReduce> sparse(const pcclSparseInput_t *input, float *recv, const p
     request.send = {input->values, size * sizeof(float)};
     request.recv = {recv, descriptor->count * sizeof(float)};
     PCCL_TRY(check_buffers(request, {input->residual, input->residual ? size * sizeof(float) : 0}));
-    const auto packed = std::make_shared<peer::SparseInput>(
-        request.spec.sparse.values,
-        peer::SparseBuffers{input->values, input->positions, input->positions ? input->entries : 0, input->residual},
-        descriptor->count, descriptor->keep > 0 ? descriptor->keep : kDefaultKeep);
+    const std::size_t keep = descriptor->keep > 0 ? descriptor->keep : kDefaultKeep;
+    peer::SparseBuffers buffers{input->values, input->positions, input->positions ? input->entries : 0, input->residual};
+    if (!device::place_of(recv).host()) {
+        request.sparse_on_device = std::make_shared<peer::SparseOnDevice>(buffers, recv, descriptor->count);
+        const auto on_host = request.sparse_on_device->read_input(keep);
+        if (!on_host) return on_host.error();
+        buffers = *on_host;
+    }
+    const auto packed = std::make_shared<peer::SparseInput>(request.spec.sparse.values, buffers, descriptor->count, keep);
     request.refusal = packed->refusal();
     request.sparse = packed;
     return parsed;

@@ -33,6 +33,13 @@ using Memory = std::shared_ptr<std::byte>;
 /// A point in a queue's work.
 using Mark = std::uint64_t;
 
+/// Some elements of a buffer of floats.
+struct Entries {
+    std::uint64_t *positions = nullptr;
+    float *values = nullptr;
+    std::size_t count = 0;
+};
+
 /// A sequence of work on one device. One thread at a time, except where a function says otherwise. No function except drain()
 /// waits for the device.
 class Queue {
@@ -70,6 +77,11 @@ public:
     virtual void chunk_checksums(std::uint64_t *checksums, const void *data, std::size_t bytes) = 0;
     /// Writes the index of the first element that is not finite to `index`, or `count`.
     virtual void first_not_finite(std::uint64_t *index, op::Type type, const void *data, std::size_t count) = 0;
+    /// Writes `keep` entries for each op::kSparseChunk elements, for which `out` has room. Those whose values are not 0 are the
+    /// choice of kernel::Largest.
+    virtual void select_largest(const Entries &out, const float *data, std::size_t count, std::size_t keep) = 0;
+    /// Writes the entries to a buffer of `count` elements. `clear`: all other elements become 0.
+    virtual void scatter(float *data, std::size_t count, const Entries &entries, bool clear) = 0;
     /// Arithmetic of trainers: outer_element() on each element.
     virtual void outer(const OuterCall &call) = 0;
 

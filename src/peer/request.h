@@ -21,6 +21,7 @@ namespace pccl::peer {
 
 class DeviceWork;
 class SparseInput;
+class SparseOnDevice;
 
 /// The processor that combines data in the memory of a device. Values equal those of the C API.
 enum class ReduceOn : std::uint8_t { automatic = 0, host, device };
@@ -63,10 +64,11 @@ struct ReduceRequest {
     DeviceUse use;              ///< of a device
     bool check_finite = false;  ///< the operation fails at all members if an input element is not finite
     std::string refusal;        ///< why the operation must fail; empty if nothing forbids it
-    std::shared_ptr<const SparseInput> sparse;  ///< of a sparse all-reduce: what is sent, in place of `send`
-    double factor = 1;                          ///< this member's input is multiplied by it
-    MappedBuffer scaled;                        ///< the product, if `factor` is not 1: `send` then refers to it
-    MappedBuffer original;                      ///< the input before that, if the result overwrites it
+    std::shared_ptr<const SparseInput> sparse;         ///< of a sparse all-reduce: what is sent, in place of `send`
+    std::shared_ptr<SparseOnDevice> sparse_on_device;  ///< takes the result, in place of `recv`; or null
+    double factor = 1;                                 ///< this member's input is multiplied by it
+    MappedBuffer scaled;                               ///< the product, if `factor` is not 1: `send` then refers to it
+    MappedBuffer original;                             ///< the input before that, if the result overwrites it
 
     /// The elements of the whole buffer that `send` and `recv` hold.
     op::Span inputs() const { return spec.exchanges() ? up_to_end_of(sends) : covered(spec.input()); }

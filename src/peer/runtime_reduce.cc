@@ -80,6 +80,7 @@ CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits) {
     own.factor = request.factor;
     own.error_decay = request.error_decay;
     own.sparse = request.sparse;
+    own.sparse_on_device = request.sparse_on_device;
     own.refusal = request.refusal;
     if (const Status prepared = prepare(tag, own); !prepared) return refuse(prepared.error());
     if (own.device) {

@@ -60,7 +60,8 @@ void SparseInput::pack_entries() {
         entries.count = 0;
         for (; next < buffers_.entries && buffers_.positions[next] < first + length; ++next) {
             const float value = buffers_.values[next];
-            if (refusal_.empty() && !std::isfinite(value)) refusal_ = unsendable(next);
+            if (refusal_.empty() && !std::isfinite(value))
+                refusal_ = unsendable(buffers_.selected ? buffers_.positions[next] : next);
             if (value == 0.0F || !refusal_.empty()) continue;
             if (buffers_.residual) sent_.push_back(next);
             entries.positions[entries.count] = static_cast<std::uint16_t>(buffers_.positions[next] - first);

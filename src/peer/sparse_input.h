@@ -18,6 +18,7 @@ struct SparseBuffers {
     const std::uint64_t *positions = nullptr;  ///< of `values`, ascending. Null: `values` has all elements
     std::size_t entries = 0;                   ///< of `positions` and `values`
     float *residual = nullptr;                 ///< as large as `values`, and can be the same buffer; null if not wanted
+    bool selected = false;  ///< a device has chosen the entries, so the caller knows them only by their positions
 };
 
 class SparseInput {

@@ -6,6 +6,7 @@
 
 #include "kernel/hash.h"
 #include "kernel/sparse.h"
+#include "peer/sparse_device.h"
 #include "peer/sparse_input.h"
 
 namespace pccl::peer {
@@ -105,7 +106,9 @@ void SparseOp::merge(std::size_t piece) {
 void SparseOp::take_result(std::size_t piece, std::span<const std::byte> packed, PeerId from) {
     const Span span = plan_.elements(piece);
     auto *const out = reinterpret_cast<float *>(request_.output(span.begin));
-    if (!kernel::expand_sparse(op::result_format(spec().sparse.values), packed, span.count, out)) {
+    const op::SparseValues format = op::result_format(spec().sparse.values);
+    const auto &device = request_.sparse_on_device;
+    if (!(device ? device->take_result(format, packed, span) : kernel::expand_sparse(format, packed, span.count, out))) {
         broken = to_string(from) + " sent a result that is not well-formed";
         return;
     }

@@ -4,6 +4,7 @@
 
 #include "kernel/finite.h"
 #include "kernel/hash.h"
+#include "kernel/largest.h"
 #include "kernel/reduce.h"
 #include "unit/device_arena.h"
 #include "unit/kernel_reference.h"
@@ -177,6 +178,32 @@ TEST(DeviceElements, FindTheFirstElementThatIsNotFinite) {
         }
     }
     run(arena, calls, checks);
+}
+
+TEST(DeviceElements, SelectAndScatterTheLargestAsTheHostDoes) {
+    Arena arena(std::size_t{1} << 20);
+    std::mt19937_64 random(4715);
+    for (const std::size_t count : {4096, 3 * 4096}) {
+        for (const std::size_t keep : {1, 64, 1000}) {
+            const Bytes data = elements(Type::f32, count, random);
+            Bytes expected(data.size());
+            for (std::size_t first = 0; first < data.size(); first += 4 * op::kSparseChunk) {
+                std::vector<std::uint16_t> chosen(op::kSparseChunk);
+                const auto *const chunk = reinterpret_cast<const float *>(&data[first]);
+                chosen.resize(kernel::Largest().select(chunk, op::kSparseChunk, keep, chosen.data()));
+                for (const std::size_t i : chosen)
+                    std::memcpy(&expected[first + 4 * i], chunk + i, 4);
+            }
+            const std::size_t entries = count / op::kSparseChunk * keep, in = arena.add(data, 4);
+            const Entries largest{static_cast<std::uint64_t *>(arena.at(arena.add(Bytes(8 * entries), 0))),
+                                  static_cast<float *>(arena.at(arena.add(Bytes(4 * entries), 0))), entries};
+            arena.upload();
+            arena.queue().select_largest(largest, static_cast<float *>(arena.at(in)), count, keep);
+            arena.queue().scatter(static_cast<float *>(arena.at(in)), count, largest, true);
+            arena.download();
+            arena.expect(in, expected, std::to_string(keep) + " of each chunk");
+        }
+    }
 }
 
 }  // namespace

@@ -40,6 +40,9 @@ def _buffers(send: Tensor | None, recv: Tensor, positions: Tensor | None, residu
             raise PCCLTensorError(f"invalid argument: send has {values.count} elements and {name} has {whole.count}. Pass tensors of one size")
         if rest and rest.count != values.count:
             raise PCCLTensorError(f"invalid argument: send has {values.count} elements and residual has {rest.count}. Pass tensors of one size")
+    for used in (values, rest, to):
+        if used and used.on_device:
+            used.await_producer()
     return {"values": values, "positions": places, "residual": rest, "recv": to}
 
 
@@ -69,7 +72,8 @@ class SparseCalls:
 
         Each peer sends the `keep` elements of each 4096 with the largest magnitudes, or with `positions` (int64, ascending) the elements of
         `send` at these positions of `recv`. `residual` receives `send` minus what was sent, with the rounding errors: add it to the next
-        `send`. It can be `send`. With None as `send` a peer sends nothing. All tensors are contiguous, float32 and in host memory.
+        `send`. It can be `send`. With None as `send` a peer sends nothing. All tensors are contiguous and float32. `positions` is in host memory;
+        the others are all there, or all on one GPU.
 
         `values`, `merge`, `tag` and the size of `recv` are the same at every peer. The errors are those of `all_reduce`.
         """

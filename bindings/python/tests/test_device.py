@@ -160,3 +160,34 @@ def test_array_on_a_device_without_a_driver_is_refused_with_the_reason():
             print(error)
     """, env={"PCCL_CUDA_LIBRARY": ""}))
     assert "tensor 'w' is on a CUDA device, which cannot be used: " in out
+
+
+@pytest.mark.parametrize("count, keep", [(1, 64), (9001, 64), (9001, 4096), (1_100_000, 4000)])
+@pytest.mark.parametrize("kind", ["largest", "in place", "listed", "nothing"])
+def test_sparse_all_reduce_has_the_bits_of_the_host(pair, count, keep, kind):
+    random = np.random.default_rng(count)
+    positions = np.arange(0, count, 7) if kind == "listed" else None
+    values = random.standard_normal(count if positions is None else len(positions)).round(1).astype(np.float32)  # with ties and zeros
+    other = random.standard_normal(count).astype(np.float32)
+
+    def outputs(make, read):
+        send, recv = make(values), make(np.full(count, np.nan, np.float32))
+        residual = send if kind == "in place" else make(np.ones_like(values))
+        given = {"send": None} if kind == "nothing" else {"send": send, "positions": positions, "residual": residual}
+        handles = [pair[0].sparse_all_reduce_async(recv=recv, keep=keep, **given), pair[1].sparse_all_reduce_async(other, np.empty_like(other))]
+        assert all([handle.wait(60)[0] for handle in handles])
+        return [read(array).tobytes() for array in (send, recv, residual)]
+
+    assert outputs(DeviceArray, DeviceArray.read) == outputs(np.copy, np.copy)
+
+
+def test_sparse_all_reduce_names_invalid_input(pair):
+    values = np.ones(9000, np.float32)
+    with pytest.raises(pccl.PCCLError, match="not in the same memory"):
+        pair[0].sparse_all_reduce(values, DeviceArray(values))
+    values[5000] = np.inf
+    send = DeviceArray(values)
+    handles = [pair[0].sparse_all_reduce_async(send, DeviceArray(values), residual=send), pair[1].sparse_all_reduce_async(None, values.copy())]
+    assert not any([handle.wait(60)[0] for handle in handles])
+    assert "element 5000 of the values" in handles[1].message
+    assert np.array_equal(send.read(), values)

@@ -9,6 +9,7 @@
 #include "device/arithmetic/quantized.h"
 #include "device/arithmetic/quantized_queue.h"
 #include "device/arithmetic/search.h"
+#include "device/arithmetic/sparse.h"
 #include "device/outer_element.h"
 #include "kernel/quantize.h"
 #include "kernel/reduce.h"
@@ -133,6 +134,17 @@ void first_not_finite(const Launch &launch, unsigned long long *index, op::Type 
     case op::Type::f64: return find(std::uint64_t{0x7FF0000000000000});
     default: return;  // integers are finite
     }
+}
+
+template <class Launch>
+void select_largest(const Launch &launch, const Entries &out, const void *data, std::size_t count, std::size_t keep) {
+    launch(SelectLargest{out.positions, out.values, data, count, static_cast<unsigned>(keep)},
+           (count + op::kSparseChunk - 1) / op::kSparseChunk);
+}
+
+template <class Launch> void scatter(const Launch &launch, float *data, std::size_t count, const Entries &entries, bool clear) {
+    if (clear) launch_run(launch, Scatter{data, nullptr, nullptr, count});
+    launch_run(launch, Scatter{data, entries.positions, entries.values, entries.count});
 }
 
 /// outer_element() on every element.

@@ -49,6 +49,14 @@ void CudaQueue::first_not_finite(std::uint64_t *index, op::Type type, const void
     });
 }
 
+void CudaQueue::select_largest(const Entries &out, const float *data, std::size_t count, std::size_t keep) {
+    run("selecting elements", [&](const Launch &launch) { device::select_largest(launch, out, data, count, keep); });
+}
+
+void CudaQueue::scatter(float *data, std::size_t count, const Entries &entries, bool clear) {
+    run("scattering elements", [&](const Launch &launch) { device::scatter(launch, data, count, entries, clear); });
+}
+
 void CudaQueue::outer(const OuterCall &call) {
     run("an outer step", [&](const Launch &launch) { device::outer(launch, call); });
 }

@@ -204,6 +204,20 @@ void SimulatedQueue::first_not_finite(std::uint64_t *index, op::Type type, const
     });
 }
 
+void SimulatedQueue::select_largest(const Entries &out, const float *data, std::size_t count, std::size_t keep) {
+    launch({{out.positions, out.count * 8}, {out.values, out.count * 4}, {data, count * 4}}, [=](Addresses at) {
+        const Entries here{reinterpret_cast<std::uint64_t *>(at[0]), reinterpret_cast<float *>(at[1]), out.count};
+        device::select_largest(kRunHere, here, at[2], count, keep);
+    });
+}
+
+void SimulatedQueue::scatter(float *data, std::size_t count, const Entries &entries, bool clear) {
+    launch({{entries.positions, entries.count * 8}, {entries.values, entries.count * 4}, {data, count * 4}}, [=](Addresses at) {
+        const Entries here{reinterpret_cast<std::uint64_t *>(at[0]), reinterpret_cast<float *>(at[1]), entries.count};
+        device::scatter(kRunHere, reinterpret_cast<float *>(at[2]), count, here, clear);
+    });
+}
+
 void SimulatedQueue::outer(const OuterCall &call) {
     const auto range = [&](const void *address, std::size_t size) { return Range{address, address ? call.count * size : 0}; };
     launch({range(call.parameters, op::size_of(call.type)), range(call.state, 4), range(call.momentum, 4), range(call.start, 4),

@@ -28,6 +28,8 @@ public:
     void widen(op::Type type, op::Op op, void *out, const void *in, std::size_t count) override;
     void chunk_checksums(std::uint64_t *checksums, const void *data, std::size_t bytes) override;
     void first_not_finite(std::uint64_t *index, op::Type type, const void *data, std::size_t count) override;
+    void select_largest(const Entries &out, const float *data, std::size_t count, std::size_t keep) override;
+    void scatter(float *data, std::size_t count, const Entries &entries, bool clear) override;
     void outer(const OuterCall &call) override;
 
     Mark mark() override { return stream_->end(); }
