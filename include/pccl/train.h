@@ -156,6 +156,9 @@ typedef enum pcclNonFinite_t {
  * calls this function, on the thread that is inside a call of the trainer. All processes of an island meet in it, and call it in
  * the same order.
  *
+ * With `quorum`, it is called at every step, and by a thread of the trainer between steps, one call at a time. It then needs a
+ * channel that the program does not use. It must return an error once the island ends, because pcclDestroyTrainer waits for it.
+ *
  * @param[in]     context   `agree_context` of the configuration.
  * @param[in]     question  Identifies the decision. If the processes pass different questions and none has value 0, their
  * programs have diverged: return an error.
@@ -265,14 +268,14 @@ typedef struct pcclTrainerConfig_t {
      * still training then end it at their next step, with the steps that they have made. For a program that makes no step within
      * `grace_ms`, a thread of its trainer takes part in the average without a contribution, so that the others do not wait. The
      * program's steps stay in its parameters and are part of its next contribution. 0, the default: each round waits for all
-     * programs. Needs memory for one more copy of the parameters. For methods that average, except pcclMethodStreamingDiLoCo,
-     * without `island_consensus` and without pcclTrainerEndRound. Source: after Decoupled DiLoCo, arXiv 2604.21428. */
+     * programs. Needs memory for one more copy of the parameters. An island counts as one program. For methods that average,
+     * without pcclTrainerEndRound. Source: after Decoupled DiLoCo, arXiv 2604.21428. */
     uint32_t quorum;
     uint32_t grace_ms; /**< `quorum`: how long the others wait for a late program, in milliseconds; default 1000 */
     /** Rounds become longer or shorter so that averages take about this part of the time (0 to 1, for example 0.1). `sync_every`
      * is the length of the first round. All peers choose the same length, from the fastest of their last averages and the slowest
      * of their inner steps. For methods that are one round late, it is the part of a round during which an average travels. 0,
-     * the default: each round has `sync_every` steps. For the same methods as `quorum`, without `island_consensus` and
+     * the default: each round has `sync_every` steps. For methods that average, except streaming, without `island_consensus` and
      * `round_ms`. */
     float communication_share;
 } pcclTrainerConfig_t;

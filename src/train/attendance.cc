@@ -13,6 +13,9 @@ namespace {
 /// Time between two looks at whether the worker must end.
 constexpr std::chrono::milliseconds kLook{25};
 constexpr std::chrono::milliseconds kPause{1};
+constexpr std::chrono::seconds kBetweenMeetings{1};
+
+bool is_before(Attendance::Round a, Attendance::Round b) { return static_cast<std::int8_t>(a - b) < 0; }
 
 /// The content of the message for each round. The library reads it until the message has arrived, which can be after the end of
 /// the trainer.
@@ -81,6 +84,7 @@ void Attendance::arrive(Round round) {
 
 /// Ends when this peer is out of the run.
 void Attendance::watch() {
+    Clock::Time met_at = collectives_.clock().now();
     while (!stop_) {
         Round round = 0;
         pcclMessageInfo_t info{};
@@ -88,21 +92,21 @@ void Attendance::watch() {
         const pcclResult_t code = received.code();
         if (code == pcclMasterConnectionFailed || code == pcclInvalidUsage) break;
         if (received)
-            came_[number_of(info.from)] = round;
+            record(number_of(info.from), round);
         else if (code == pcclInvalidArgument)
             discard(info.bytes);
         else if (code != pcclTimeout)
             collectives_.clock().pause(kLook);  // a call was aborted
         round = round_;
         if (over_ != round) since_.reset();
-        if (!quorum_has_come(round)) {
-            over_ = -1;
-            continue;
-        }
-        over_ = round;
+        over_ = quorum_has_come(round) ? round : -1;
         const Clock::Time now = collectives_.clock().now();
         if (!since_) since_ = now;
-        if (missed_ || now - *since_ >= options_.grace) stand_in(round);
+        if (met_.exchange(false)) met_at = now;
+        if (is_over(round) && (missed_ || now - *since_ >= options_.grace))
+            stand_in(round, Presence::late);
+        else if (options_.island && now - met_at >= kBetweenMeetings)
+            stand_in(round, Presence::training);
     }
     watching_ = false;
 }
@@ -115,25 +119,28 @@ void Attendance::discard(std::size_t bytes) {
     static_cast<void>(collectives_.point_to_point()->receive(options_.tag, message.get(), bytes, 0, info));
 }
 
-bool Attendance::quorum_has_come(Round round) {
-    const auto next = static_cast<Round>(round + 1);
-    std::erase_if(came_, [&](const auto &entry) { return entry.second != round && entry.second != next; });
-    const std::uint32_t members = collectives_.world();
-    if (members < 2) return false;
-    const auto here = std::ranges::count_if(came_, [&](const auto &entry) { return entry.second == round; });
-    return static_cast<std::uint32_t>(here) >= std::clamp(options_.quorum, 1U, members - 1);
+/// Messages can overtake each other.
+void Attendance::record(std::uint64_t peer, Round round) {
+    Round &last = came_.try_emplace(peer, round).first->second;
+    if (is_before(last, round)) last = round;
 }
 
-void Attendance::stand_in(Round round) {
+bool Attendance::quorum_has_come(Round round) {
+    std::erase_if(came_, [&](const auto &entry) { return is_before(entry.second, round); });
+    const std::uint32_t members = collectives_.world();
+    return members >= 2 && came_.size() >= std::clamp(options_.quorum, 1U, members - 1);
+}
+
+void Attendance::stand_in(Round round, Presence presence) {
     User nobody = User::nobody;
     if (!user_.compare_exchange_strong(nobody, User::stand_in)) return;  // the program is in a call
     if (round == round_ && !stop_) {
-        const auto next = make_round_();
+        const auto next = make_round_(presence);
         if (next)
             round_ = *next;
         else
             stop_ = true;
-        missed_ = next.has_value();
+        if (next != round) missed_ = true;
     }
     user_ = User::nobody;
 }

@@ -4,6 +4,10 @@
 // programs end it at their next step. If a program makes no step within the grace period, this object makes the round without it
 // (`stand_in`), so that the others do not wait.
 //
+// An island is late as a whole. Its processes meet at every step, and each names its Presence. The worker goes to a meeting in
+// place of a program that is late. It also goes after a second without a meeting, so that no process waits there for a program
+// that in turn waits for this process.
+//
 // Guarantee: calls of the program and rounds without it exclude each other. A program's call waits for a round that has begun
 // without it. The program's thread calls everything here, except for `stand_in`, which runs on a worker.
 #pragma once
@@ -24,16 +28,26 @@ namespace pccl::train {
 
 class Attendance {
 public:
-    /// Rounds are counted modulo 256. Members of a run are in the same round or in consecutive ones.
+    /// Rounds are counted modulo 256. A member is ahead of another one by at most its averages in flight.
     using Round = std::uint8_t;
 
     struct Options {
         std::uint32_t quorum = 1;
         std::chrono::milliseconds grace{0};
         std::uint64_t tag = 0;
+        bool island = false;
     };
-    /// Makes the present round without the program, and returns the number of the next one. Empty: this peer is out of the run.
-    using StandIn = std::function<std::optional<Round>()>;
+    /// The state of a program. That of an island is the smallest of its processes.
+    enum class Presence : std::uint64_t {
+        late = 1,  ///< the round must be made without it
+        training,  ///< it is between two steps
+        stepping,  ///< it makes a step that follows its own schedule
+        called,    ///< it makes a step that can take up rounds made without it
+        over,      ///< as `called`, and a quorum has come to the end of its round
+    };
+    /// Goes to a meeting in place of the program, and makes the present round without it if it is late. Returns the round that it
+    /// is in afterwards. Empty: this peer is out of the run.
+    using StandIn = std::function<std::optional<Round>(Presence)>;
 
     Attendance(Collectives &collectives, const Options &options, StandIn stand_in);
     ~Attendance() { end(); }
@@ -54,6 +68,8 @@ public:
     bool is_over(Round round) const { return over_ == round; }
     /// Tells the other peers that this program has come to the end of the round.
     void arrive(Round round);
+    /// The processes of the island have met.
+    void met() { met_ = true; }
 
 private:
     enum class User { nobody, program, stand_in };
@@ -61,7 +77,8 @@ private:
     void watch();
     void discard(std::size_t bytes);
     bool quorum_has_come(Round round);
-    void stand_in(Round round);
+    void stand_in(Round round, Presence presence);
+    void record(std::uint64_t peer, Round round);
 
     Collectives &collectives_;
     const Options options_;
@@ -71,7 +88,7 @@ private:
     unsigned nested_ = 0;                  ///< calls of that thread within its call
 
     std::atomic<User> user_{User::nobody};
-    std::atomic<bool> stop_{false}, watching_{false};
+    std::atomic<bool> stop_{false}, watching_{false}, met_{false};
     std::atomic<Round> round_{0};      ///< that the program is in
     std::atomic<bool> missed_{false};  ///< the program has made no call since a round without it: the next need not wait for it
     std::atomic<int> over_{-1};        ///< this round, if a quorum has come to its end; -1: not yet

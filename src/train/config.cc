@@ -45,16 +45,8 @@ Status check_device(const pcclTrainerConfig_t &c) {
     return {};
 }
 
-/// A setting with which rounds have other ends than every `sync_every` steps.
-Status check_rounds(const pcclTrainerConfig_t &c, const std::string &setting) {
-    const MethodTraits &method = traits_of(c);
-    if (method.exchange != ModelExchange::averages || method.is_overlapped())
-        return wrong("`" + setting + "` is not available for " + method.name + "; set it to 0, or use pcclMethodDiLoCo");
-    if (c.island_consensus)
-        return wrong("`" + setting +
-                     "` and `island_consensus` cannot be combined, because the processes of an island end their " +
-                     "rounds together; set `" + setting + "` to 0");
-    return {};
+Status not_available(const pcclTrainerConfig_t &c, const std::string &setting) {
+    return wrong("`" + setting + "` is not available for " + traits_of(c).name + "; set it to 0, or use pcclMethodDiLoCo");
 }
 
 /// Settings of averages that cannot be combined.
@@ -80,9 +72,14 @@ Status check_combinations(const pcclTrainerConfig_t &c) {
                      "at different "
                      "steps; clear one of them");
     }
-    if (c.quorum != 0) PCCL_TRY(check_rounds(c, "quorum"));
+    const bool averages = traits_of(c).exchange == ModelExchange::averages;
+    if (c.quorum != 0 && !averages) return not_available(c, "quorum");
     if (c.communication_share != 0.0F) {
-        PCCL_TRY(check_rounds(c, "communication_share"));
+        if (!averages || traits_of(c).is_overlapped()) return not_available(c, "communication_share");
+        if (c.island_consensus) {
+            return wrong("`communication_share` and `island_consensus` cannot be combined, because the processes of an island "
+                         "end their rounds together; set `communication_share` to 0");
+        }
         if (!finite_in(c.communication_share, 0.001F, 1.0F))
             return wrong("`communication_share` is " + number(c.communication_share) + ", not 0 or 0.001 to 1");
         if (c.round_ms != 0)

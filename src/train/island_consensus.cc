@@ -8,6 +8,7 @@
 namespace pccl::train {
 
 Status IslandConsensus::ask(Topic topic, std::uint64_t &value) {
+    if (broken_) return Error{pcclMasterConnectionFailed, "this island has failed. End its processes and start them again"};
     const auto code = agree_(context_, static_cast<std::uint32_t>(topic), &value);
     broken_ = code != pcclSuccess || value == 0;
     if (code != pcclSuccess) return status_of(code, "the consensus of this island failed");

@@ -2,7 +2,7 @@
 // the model, and each is in a group of its own.
 //
 // Guarantee: all processes of an island get the same answer to each question, or all get a failure. After a failure no further
-// question is asked until begin(). A process without an island agrees with itself. One thread uses this.
+// question is asked until begin(). A process without an island agrees with itself. One thread at a time uses this.
 #pragma once
 
 #include <cstdint>
@@ -16,7 +16,7 @@ namespace pccl::train {
 
 class IslandConsensus {
 public:
-    enum class Topic : std::uint32_t { newcomers = 1, world, repair, outcome };
+    enum class Topic : std::uint32_t { newcomers = 1, world, repair, outcome, attendance, lateness };
 
     IslandConsensus(pcclIslandConsensus_t agree, void *context) : agree_(agree), context_(context) {}
 

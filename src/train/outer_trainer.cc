@@ -56,8 +56,9 @@ Status OuterTrainer::open() {
     averager_ = std::make_unique<Averager>(*collectives_, *reducer, *averaging_, interrupted_, kStaleRounds * rounds);
     if (state_.start) arithmetic_->copy(state_.parameters, state_.start, state_.size);
     if (config_.quorum != 0) {
-        const Attendance::Options options{config_.quorum, std::chrono::milliseconds(config_.grace_ms), kAttendanceTag};
-        attendance_ = std::make_unique<Attendance>(*collectives_, options, [this] { return stand_in(); });
+        const Attendance::Options options{config_.quorum, std::chrono::milliseconds(config_.grace_ms), kAttendanceTag,
+                                          !consensus_.is_single_process()};
+        attendance_ = std::make_unique<Attendance>(*collectives_, options, [this](Presence p) { return stand_in(p); });
     }
     return arithmetic_->wait();
 }
@@ -73,15 +74,9 @@ void OuterTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
     tensors.push_back(info);
 }
 
-bool OuterTrainer::is_due() const {
-    called_ = is_called();
-    return is_known_due();
-}
+bool OuterTrainer::is_due() const { return prepared_ = is_called() || has_schedule(); }
 
-bool OuterTrainer::is_known_due() const {
-    if (!called_) called_ = is_called();
-    return *called_ || has_schedule();
-}
+bool OuterTrainer::is_known_due() const { return presence_ >= Presence::called || (!away_ && has_schedule()); }
 
 /// True if the next step does more than to count, whatever the other programs do.
 bool OuterTrainer::has_schedule() const {
@@ -108,15 +103,10 @@ Status OuterTrainer::advance(bool end_round) {
 }
 
 Status OuterTrainer::count_step(bool end_round) {
-    // A round can have been made without the program after its last is_due(). The program has then prepared its parameters only
-    // if this step has something to do anyway.
-    const bool called = called_.value_or(is_called()) || (away_ && has_schedule());
-    called_.reset();
-    if (called) {
-        PCCL_TRY(return_to_run());
-        end_round |= attendance_->is_over(rounds_->present());
-    }
     ++round_steps_;
+    if (presence_ >= Presence::called) PCCL_TRY(return_to_run());
+    if (away_) return {};  // a round was made after the program's last is_due(), so it has not prepared its parameters
+    end_round |= presence_ == Presence::over;
     std::uint64_t &step = state_.counters.inner_steps;
     ++step;
     if (method_.is_local()) return {};
@@ -124,15 +114,36 @@ Status OuterTrainer::count_step(bool end_round) {
     if (end_round || (limit.count() != 0 && collectives_->clock().now() - round_start_ >= limit)) {
         step = rounds_->end(step);
     }
-    while (!flights_.empty() && !delayed() && flights_.front().apply_at <= step) {
-        const Fragment &fragment = layout_.fragments[flights_.front().fragment];
-        bool has_average = false;
-        PCCL_TRY(collect(has_average));
-        if (has_average) PCCL_TRY(apply(fragment));
-        merge(fragment);
-    }
+    PCCL_TRY(land_due());
     if (asks_ahead(step)) membership_->ask_ahead();
     return begin_due();
+}
+
+Status OuterTrainer::land_due() {
+    while (!flights_.empty() && !delayed() && flights_.front().apply_at <= state_.counters.inner_steps)
+        PCCL_TRY(land());
+    return {};
+}
+
+/// Applies the earliest average in flight, for methods without a delay of a round. The parameters merge with an average that
+/// contains the program's steps. They follow any other average, so that these steps stay in them.
+Status OuterTrainer::land() {
+    const Flight flight = flights_.front();
+    const Fragment &fragment = layout_.fragments[flight.fragment];
+    const auto remember = [&] {
+        arithmetic_->copy(state_.parameters + fragment.first, state_.left + fragment.first, fragment.count);
+    };
+    bool has_average = false;
+    PCCL_TRY(collect(has_average));
+    if (!absent_ && !flight.contributed) remember();
+    if (has_average) PCCL_TRY(apply(fragment));
+    if (!absent_) {
+        flight.contributed ? merge(fragment) : follow(fragment);
+    } else if (flight.contributed) {
+        remember();
+        unmerged_.push_back(flight.fragment);
+    }
+    return {};
 }
 
 /// Begins the outer steps that are due after the present inner step.
@@ -152,12 +163,7 @@ Status OuterTrainer::begin(std::size_t index) {
     const Fragment &fragment = layout_.fragments[index];
     take_pseudo_gradient(fragment);
     PCCL_TRY(launch(index));
-    if (flights_.back().apply_at > state_.counters.inner_steps) return {};
-    bool has_average = false;
-    PCCL_TRY(collect(has_average));
-    if (has_average) PCCL_TRY(apply(fragment));
-    merge(fragment);
-    return {};
+    return land_due();
 }
 
 /// The pseudo-gradient is measured from the start of this round, before the previous round's average moves the outer parameters.
@@ -223,7 +229,7 @@ Status OuterTrainer::launch(std::size_t index) {
     if (sharded_) sharded_->set_penalty(status_.penalty = rule_.penalty(state_.counters));
     if (!absent_ && attendance_) attendance_->arrive(rounds_->ending());
     averager_->launch(c);
-    flights_.push_back({index, state_.counters.inner_steps + (method_.is_overlapped() ? config_.overlap_steps : 0)});
+    flights_.push_back({index, state_.counters.inner_steps + (method_.is_overlapped() ? config_.overlap_steps : 0), !absent_});
     round_start_ = collectives_->clock().now();
     if (absent_) return {};
     round_steps_ = 0;
@@ -367,7 +373,9 @@ void OuterTrainer::restart(const Fragment &fragment) {
 /// Admits newcomers and repairs states. All members do this at the same point of the run.
 Status OuterTrainer::boundary() {
     // A late program may be changing the shared tensors, so a later round admits newcomers.
-    skipped_ = status_.late != 0 && shares_tensors() && skipped_ < kMostSkipped ? skipped_ + 1 : 0;
+    bool late = status_.late != 0 && shares_tensors();
+    if (attendance_) PCCL_TRY(consensus_.any(IslandConsensus::Topic::lateness, late));
+    skipped_ = late && skipped_ < kMostSkipped ? skipped_ + 1 : 0;
     if (skipped_ != 0) return {};
     const Stopwatch blocked(status_.blocked_s);
     bool wait = false;
@@ -397,14 +405,13 @@ Status OuterTrainer::boundary() {
 /// Waits for all averages in flight and applies them. A delayed method keeps its average for the next outer step unless
 /// `newcomers` is pcclNewcomersDrain or a state must be repaired.
 Status OuterTrainer::drain() {
+    while (!flights_.empty() && !delayed())
+        PCCL_TRY(land());
     while (!flights_.empty()) {
         const Fragment &fragment = layout_.fragments[flights_.front().fragment];
         bool has_average = false;
         PCCL_TRY(collect(has_average));
-        if (!delayed()) {
-            if (has_average) PCCL_TRY(apply(fragment));
-            merge(fragment);
-        } else if (config_.newcomers == pcclNewcomersDrain || diverged_ || stale_) {
+        if (config_.newcomers == pcclNewcomersDrain || diverged_ || stale_) {
             if (has_average) PCCL_TRY(apply(fragment));
             if (state_.start) arithmetic_->zero(state_.pseudo_gradient + fragment.first, fragment.count);
             restart(fragment);
@@ -438,6 +445,7 @@ Status OuterTrainer::on_synchronized(const SyncResult &result) {
 void OuterTrainer::abandon() {
     if (attendance_) attendance_->end();
     away_ = false;
+    unmerged_.clear();
     skipped_ = 0;
     missed_outcome_ = {};
     for (; !flights_.empty(); flights_.pop_front())
@@ -485,19 +493,48 @@ void OuterTrainer::end_use() const {
 /// True if the program must learn at its next step of rounds that were made without it, or if its round is over.
 bool OuterTrainer::is_called() const { return attendance_ && (away_ || attendance_->is_over(rounds_->present())); }
 
-/// Makes the present round without the program, on the attendance's thread. The parameters belong to the program meanwhile.
-std::optional<Attendance::Round> OuterTrainer::stand_in() {
-    missed_outcome_ = without_program([this]() -> Status {
+Status OuterTrainer::attend() {
+    if (!attendance_) return {};
+    if (!consensus_.is_single_process()) PCCL_TRY(missed_outcome_);  // its processes meet no more
+    const bool prepared = std::exchange(prepared_, true);
+    do {
+        presence_ = Presence::stepping;
+        if (prepared && is_called()) presence_ = attendance_->is_over(rounds_->present()) ? Presence::over : Presence::called;
+        PCCL_TRY(meet(presence_));
+    } while (presence_ < Presence::stepping);
+    return {};
+}
+
+/// On the attendance's thread. The program receives a failure at its next step.
+std::optional<Attendance::Round> OuterTrainer::stand_in(Presence presence) {
+    missed_outcome_ = meet(presence);
+    if (!missed_outcome_) return std::nullopt;
+    return rounds_->present();
+}
+
+/// Replaces the presence of this program by that of its island, and makes the round without the programs if that is `late`.
+Status OuterTrainer::meet(Presence &presence) {
+    auto least = static_cast<std::uint64_t>(presence);
+    PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::attendance, least));
+    presence = static_cast<Presence>(least);
+    attendance_->met();
+    return presence == Presence::late ? consensus_.conclude(miss_round()) : Status{};
+}
+
+/// Makes the present round without the program. The parameters belong to the program meanwhile.
+Status OuterTrainer::miss_round() {
+    const auto round = [this]() -> Status {
         if (!away_) arithmetic_->copy(state_.start ? state_.start : state_.parameters, state_.left, state_.size);
         away_ = true;
         if (skipped_ == kMostSkipped) return leave_for_newcomers();
         state_.counters.inner_steps = rounds_->end(state_.counters.inner_steps + 1);
+        PCCL_TRY(land_due());
         return begin_due();
-    });
-    if (!missed_outcome_) return std::nullopt;
+    };
+    PCCL_TRY(without_program(round));
     ++status_.rounds_missed;
     missed_events_ |= PCCL_TRAINER_MISSED_ROUND;
-    return rounds_->present();
+    return {};
 }
 
 /// Newcomers have waited for several rounds, because this program could be changing shared tensors. The others admit them without
@@ -508,21 +545,28 @@ Status OuterTrainer::leave_for_newcomers() {
     return Error{pcclMasterConnectionFailed, "this peer has left the run, because its program was late for several rounds"};
 }
 
-/// The program is back. Its parameters move as far as the start points have moved without it, so its own steps stay in them.
+/// The program is back.
 Status OuterTrainer::return_to_run() {
     if (!std::exchange(away_, false)) return {};
     if (!missed_outcome_) return std::exchange(missed_outcome_, {});
+    for (const std::size_t index : std::exchange(unmerged_, {}))
+        arithmetic_->mix(layout_.fragments[index], state_.left, config_.mixing);
+    for (const Fragment &fragment : layout_.fragments)
+        follow(fragment);
+    return {};
+}
+
+/// Moves the program's parameters as far as the start point has moved from `left`, so that its own steps stay in them.
+void OuterTrainer::follow(const Fragment &fragment) {
     const float *start = state_.start ? state_.start : state_.parameters;
-    const Fragment &fragment = layout_.fragments.front();
     const std::size_t first = arithmetic_->subtract(fragment, state_.left, state_.left);
     if (first != fragment.count) {
         replaced(fragment) = first;
-        arithmetic_->store(fragment, start);
-        return {};
+        return arithmetic_->store(fragment, start);
     }
-    arithmetic_->overlay(state_.left, state_.left, start, state_.left, 1.0F, 0.0F, fragment.count);  // start - left
+    float *const left = state_.left + fragment.first;
+    arithmetic_->overlay(left, left, start + fragment.first, left, 1.0F, 0.0F, fragment.count);  // start - left
     arithmetic_->store(fragment, state_.left);
-    return {};
 }
 
 }  // namespace pccl::train

@@ -35,10 +35,13 @@ public:
     bool is_due() const override;
 
 private:
+    using Presence = Attendance::Presence;
+
     /// An average that was launched.
     struct Flight {
         std::size_t fragment = 0;
         std::uint64_t apply_at = 0;  ///< inner step of the run (streaming only)
+        bool contributed = true;     ///< false: it was launched without the program
     };
 
     Status open() override;
@@ -47,12 +50,15 @@ private:
     void abandon() override;
     Status conclude() override;
     void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;
+    Status attend() override;
     bool is_known_due() const override;
     bool may_depart() const override { return !attendance_ || round_steps_ == 0; }
     void begin_use() const override;
     void end_use() const override;
 
     Status count_step(bool end_round);
+    Status land_due();
+    Status land();
     Status begin_due();
     bool asks_ahead(std::uint64_t step) const;
     Status begin(std::size_t fragment);
@@ -74,9 +80,12 @@ private:
     bool delayed() const;
     bool is_called() const;
     bool has_schedule() const;
-    std::optional<Attendance::Round> stand_in();
+    std::optional<Attendance::Round> stand_in(Presence presence);
+    Status meet(Presence &presence);
+    Status miss_round();
     Status leave_for_newcomers();
     Status return_to_run();
+    void follow(const Fragment &fragment);
 
     const OuterRule rule_;
     std::optional<Rounds> rounds_;           ///< has a value after open()
@@ -102,7 +111,9 @@ private:
     std::unique_ptr<Attendance> attendance_;  ///< or NULL
     bool away_ = false;                       ///< the program has not made a step since the last such round
     Status missed_outcome_;                   ///< of the last such round
-    mutable std::optional<bool> called_;      ///< is_called() at the last is_due() since the last step
+    mutable bool prepared_ = true;            ///< false: the last is_due() since the last step has answered false
+    Presence presence_ = Presence::stepping;  ///< in the present step
+    std::vector<std::size_t> unmerged_;       ///< fragments whose average with this program's part was applied without it
     std::uint32_t skipped_ = 0;               ///< boundaries in a row that were skipped; equal at all members
 };
 

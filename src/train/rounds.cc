@@ -17,7 +17,7 @@ std::uint64_t Rounds::length() const { return adapts() && counters_.round_length
 
 bool Rounds::begins(std::size_t fragment, std::uint64_t step) const {
     if (adapts()) return step == end(step);
-    return step % every_ == (every_ * (fragment + 1) / fragments_) % every_;
+    return step % every_ == offset(fragment) % every_;
 }
 
 bool Rounds::begins(std::uint64_t step) const {
@@ -28,15 +28,22 @@ bool Rounds::begins(std::uint64_t step) const {
 
 std::uint64_t Rounds::end(std::uint64_t step) const {
     if (adapts()) return std::max(step, counters_.round_end != 0 ? counters_.round_end : every_);
-    return (step + every_ - 1) / every_ * every_;
+    if (step == 0) return 0;
+    const std::uint64_t before = ended(step - 1);
+    return before / fragments_ * every_ + offset(before % fragments_);
+}
+
+/// The number of rounds of fixed length that end with this inner step or earlier.
+std::uint64_t Rounds::ended(std::uint64_t step) const {
+    return step / every_ * fragments_ + ((step % every_ + 1) * fragments_ - 1) / every_;
 }
 
 std::uint8_t Rounds::ending() const {
-    return static_cast<std::uint8_t>(adapts() ? counters_.rounds + 1 : counters_.inner_steps / every_);
+    return static_cast<std::uint8_t>(adapts() ? counters_.rounds + 1 : ended(counters_.inner_steps));
 }
 
 std::uint8_t Rounds::present() const {
-    return static_cast<std::uint8_t>(adapts() ? counters_.rounds + 1 : counters_.inner_steps / every_ + 1);
+    return static_cast<std::uint8_t>(adapts() ? counters_.rounds + 1 : ended(counters_.inner_steps) + 1);
 }
 
 void Rounds::begun() {

@@ -23,7 +23,7 @@ public:
     /// Whether a fragment, or any, begins an outer step after this inner step.
     bool begins(std::size_t fragment, std::uint64_t step) const;
     bool begins(std::uint64_t step) const;
-    /// The first inner step from `step` on that ends a round.
+    /// The first inner step from `step` on that ends a round. With several fragments, each outer step ends one.
     std::uint64_t end(std::uint64_t step) const;
     /// Inner steps between two outer steps.
     std::uint64_t length() const;
@@ -40,6 +40,10 @@ public:
     bool adapts() const { return share_ != 0.0F; }
 
 private:
+    /// The inner step, from 1 to `sync_every`, after which a fragment begins its outer step.
+    std::uint64_t offset(std::size_t fragment) const { return every_ * (fragment + 1) / fragments_; }
+    std::uint64_t ended(std::uint64_t step) const;
+
     const std::uint64_t every_;
     const float share_;
     const std::size_t fragments_;

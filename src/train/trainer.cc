@@ -144,7 +144,7 @@ std::vector<pcclTensorInfo_t> Trainer::shared_state() {
 Status Trainer::share(const pcclTensorInfo_t *tensors, std::size_t count) {
     if (ever_joined_) return Error{pcclInvalidUsage, "the trainer has joined already. Share tensors before pcclTrainerJoin"};
     if (!tensors && count != 0) return invalid("tensors is NULL");
-    if (count != 0 && config_.quorum != 0 && method_.is_delayed()) {
+    if (count != 0 && config_.quorum != 0 && (method_.is_delayed() || method_.is_overlapped())) {
         return invalid(std::string("`quorum` with ") + method_.name +
                        " cannot be combined with shared tensors. Clear `quorum`, or use pcclMethodDiLoCo");
     }
@@ -266,6 +266,7 @@ Status Trainer::step(bool end_round) {
     if (end_round && config_.quorum != 0)
         return Error{pcclInvalidUsage, "pcclTrainerEndRound cannot be combined with `quorum`, which ends rounds. Call "
                                        "pcclTrainerStep instead, or clear `quorum`"};
+    PCCL_TRY(leave(attend()));
     status_.events = std::exchange(missed_events_, 0U);
     const bool together = end_round || is_known_due();  // otherwise this step contains nothing that an island must agree on
     const Busy busy(*this);
@@ -318,6 +319,7 @@ Status Trainer::finish() {
     if (departed_) return {};  // the step in which it left has ended training
     if (!joined_)
         return Error{pcclInvalidUsage, "this peer is not in the run, so there is nothing to finish. Call pcclTrainerJoin first"};
+    PCCL_TRY(leave(attend()));
     status_.events = 0;
     const Busy busy(*this);
     return end_training();

@@ -93,7 +93,9 @@ protected:
     virtual bool members_agree() const { return true; }
     /// Adds the tensors of the shared state other than parameters, momentum and counters.
     virtual void add_shared(std::vector<pcclTensorInfo_t> &) {}
-    /// is_due() as the program knows it: its last answer, if it has asked since the last step.
+    /// Called first in a step and at the end of training. Returns when all programs of the island make this call.
+    virtual Status attend() { return {}; }
+    /// is_due() for the step that attend() has begun. The answer is the same in all processes of an island.
     virtual bool is_known_due() const { return is_due(); }
     /// False if an operator's request to leave has to wait for the end of the round.
     virtual bool may_depart() const { return true; }

@@ -194,7 +194,7 @@ Trainer::Trainer(const nb::object &communicator, int method, const nb::list &par
 
 Trainer::~Trainer() { close(); }
 
-/// Runs on the thread of a call of the trainer, which does not hold the GIL.
+/// Runs in a call of the trainer or on a thread of the trainer, without the GIL.
 pcclResult_t Trainer::agree_with_island(void *self, std::uint32_t question, std::uint64_t *value) {
     const nb::gil_scoped_acquire lock;
     const nb::error_scope aside;  // a signal handler may have raised an exception already

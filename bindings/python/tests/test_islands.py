@@ -36,17 +36,24 @@ SCRIPT = """
         fully_shard(layer, mesh=mesh)
     optimizer = torch.optim.AdamW(model.parameters(), lr=0.01)
     data = torch.Generator().manual_seed(100 * int(seed) + rank)
+    hang = meeting + ".hang"  # while this file exists, the first process hangs between its optimizer and the trainer
+    kind, _, quorum = kind.partition(":")
     try:
         with pccl.torch.Island(master, mesh=mesh) as island:
-            with getattr(pccl.torch, kind)(model, island=island, sync_every=5, outer_lr=0.3) as trainer:
+            with getattr(pccl.torch, kind)(model, island=island, sync_every=5, outer_lr=0.3, quorum=int(quorum or 0), grace_s=0.3) as trainer:
                 print("joined", whole(model), flush=True)
-                while goes_on(trainer.status.inner_steps):
+                status = trainer.status
+                while goes_on(status.inner_steps):
                     optimizer.zero_grad()
                     model(torch.randn(8, 6, generator=data)).square().mean().backward()
                     optimizer.step()
+                    while rank == 0 and os.path.exists(hang):
+                        time.sleep(0.01)
                     status = trainer.step()
-                    if status.outer_step:
-                        print("outer", status.outer_steps, whole(model), status.world_size, status.inner_steps, flush=True)
+                    if status.missed_round:
+                        print("missed", flush=True)
+                    elif status.outer_step:
+                        print("outer", status.outer_steps, whole(model), status.world_size, status.inner_steps, status.late, flush=True)
                     time.sleep(0.002)
                 trainer.finish()
                 print("end", whole(model), flush=True)
@@ -117,6 +124,20 @@ def test_first_replica_is_in_the_run_and_others_copy_it(master, tmp_path):
     now = islands[0].until_world_is(2)
     end_after(tmp_path, int(now[4]) + 60)
     assert_alike([line for island in islands for line in island.finish()])
+
+
+@pytest.mark.parametrize("replicas, shards", [(1, 2), (2, 1)])
+def test_island_whose_process_hangs_holds_nobody_up(master, tmp_path, replicas, shards):
+    first, second = (IslandProcesses(tmp_path, master, "DiLoCo:1", seed, replicas, shards) for seed in (1, 2))
+    first.until_world_is(2)
+    second.until_world_is(2)
+    (tmp_path / "island2.hang").touch()
+    for _ in range(5):
+        first.until(lambda words: words[0] == "outer" and words[5] == "1")
+    (tmp_path / "island2.hang").unlink()
+    second.until(lambda words: words[0] == "missed")
+    end_after(tmp_path, int(second.until_world_is(2)[4]) + 100)
+    assert_alike(first.finish() + second.finish())
 
 
 def test_incomplete_island_gets_an_error_in_time(master, tmp_path):

@@ -57,8 +57,9 @@ TrainerSimulation::~TrainerSimulation() {
     }
 }
 
-TrainerSimulation::Process &TrainerSimulation::add(Duration at, std::function<void(Process &)> act) {
-    Process &process = *processes_.emplace_back(std::make_unique<Process>(*this, cluster_.add_node(GroupId{})));
+TrainerSimulation::Process &TrainerSimulation::add(Duration at, std::function<void(Process &)> act, GroupId group,
+                                                   Island island) {
+    Process &process = *processes_.emplace_back(std::make_unique<Process>(*this, cluster_.add_node(group, "", island)));
     start(process, at, [&process, act = std::move(act)] { act(process); });
     return process;
 }

@@ -48,7 +48,7 @@ public:
 
     class Process;
     /// Adds a peer. `act` runs in its thread, from time `at` on.
-    Process &add(Duration at, std::function<void(Process &)> act);
+    Process &add(Duration at, std::function<void(Process &)> act, GroupId group = {}, Island island = {});
     /// The peer's process ends abruptly: all its calls fail.
     void kill(Process &process);
     /// The link between two peers breaks. Messages in flight are lost, and the peers make another link.

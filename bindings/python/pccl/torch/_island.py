@@ -11,6 +11,7 @@ import datetime
 import os
 import secrets
 import time
+from collections.abc import Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Optional
 
@@ -88,7 +89,7 @@ class Island(OfThisProcess):
         self.timeout = number(timeout, "timeout")
         self.error: BaseException | None = None
         """The reason why this process could not agree with the others; None if it always could."""
-        self._joined = self._closed = False
+        self._joined = self._closed = self._ends_waits = False
         self._all = self._group_of(grid.flatten())
         self._leaders = self._group_of(grid[0])
         # All processes make all groups, in the same order.
@@ -173,7 +174,18 @@ class Island(OfThisProcess):
         except RuntimeError as error:
             raise IslandError(f"this island has failed: a process was lost ({error}). End its processes and start them again") from error
 
+    @contextlib.contextmanager
+    def ending_waits(self) -> Iterator[None]:
+        """For closing a trainer with `quorum`, whose thread can be waiting in `agree` for a process that has closed its own."""
+        error, self._ends_waits = self.error, True
+        try:
+            yield
+        finally:
+            self.error, self._ends_waits = error, False
+
     def _look_around(self) -> None:
+        if self._ends_waits:
+            raise IslandError("the trainer of this process is being closed")
         if not self._joined:
             return
         assert self.communicator is not None
@@ -200,7 +212,8 @@ class Island(OfThisProcess):
         """Leaves the run. The processes may still work together, until `close`."""
         self._joined = False
         if self.communicator is not None:
-            self.communicator.close()
+            with self.ending_waits():
+                self.communicator.close()
 
     def close(self) -> None:
         """Leaves the run, and all other processes of the island with it. Closing again does nothing."""

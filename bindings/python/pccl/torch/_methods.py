@@ -485,6 +485,8 @@ class StreamingDiLoCo(Trainer):
         fragment_pattern: How the model is divided: "strided", "sequential" or "even". Default: "strided".
         overlap_steps: Inner steps between the start of a fragment's average and its outer step, below `sync_every`. Default: 1.
         mixing: Weight of this peer's own parameters in the merge, 0 to 1. Default: 0.5.
+        quorum: The programs that end a round for all: late ones do not hold the others up, and lose nothing. 0: all. Default: 0.
+        grace_s: Seconds for which the others wait for a late program. Default: 1.0.
         quantization: How averages are packed on the wire. None: not quantized.
         error_feedback: Adds the rounding error of a quantized average to the next one. Default: False.
         error_feedback_decay: The part of the earlier rounding errors that is added, 0 to 1. Default: 1.0.
@@ -533,6 +535,8 @@ class StreamingDiLoCo(Trainer):
         fragment_pattern: Fragments | str = Fragments.STRIDED,
         overlap_steps: int = 1,
         mixing: float = 0.5,
+        quorum: int = 0,
+        grace_s: float = 1.0,
         quantization: QuantizationOptions | None = None,
         error_feedback: bool = False,
         error_feedback_decay: float = 1.0,
@@ -557,7 +561,7 @@ class StreamingDiLoCo(Trainer):
             ModelOptions(share_buffers, share_frozen, masters, find_masters, on_parameters_changed, leave),
             sync_every=sync_every, outer_learning_rate=outer_lr, outer_momentum=outer_momentum,
             outer_optimizer=outer_optimizer, fragments=fragments, fragment_pattern=fragment_pattern,
-            overlap_steps=overlap_steps, mixing=mixing, non_finite=non_finite, min_peers=min_peers,
+            overlap_steps=overlap_steps, mixing=mixing, quorum=quorum, grace_s=grace_s, non_finite=non_finite, min_peers=min_peers,
             verify_every=verify_every, optimize_topology=optimize_topology, rejoin_s=rejoin_s, state_file=state_file, outer_state_device=outer_state_device,
         )
 

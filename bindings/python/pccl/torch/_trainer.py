@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 # The first replica of an island sends one of these to the others after each call.
-_FAILED, _IDLE, _CHANGED = 0, 1, 2
+_FAILED, _IDLE, _CHANGED, _STATUS_ONLY = 0, 1, 2, 3
 
 
 @dataclass(frozen=True)
@@ -431,12 +431,13 @@ class Trainer(OfThisProcess):
     def _lead(self, status: TrainerStatus, rests: bool) -> None:
         """Sends the other replicas the result of a call and the parameters."""
         assert self._island is not None
-        self._island.share(torch.tensor([_IDLE if rests else _CHANGED], device="cpu"))
-        if rests:
-            return
-        self._island.share_object(status)
-        for mirror in self._shared_now(status):
-            self._island.share(mirror.wire())
+        word = _CHANGED if not rests else _STATUS_ONLY if status.missed_round else _IDLE
+        self._island.share(torch.tensor([word], device="cpu"))
+        if word != _IDLE:
+            self._island.share_object(status)
+        if word == _CHANGED:
+            for mirror in self._shared_now(status):
+                self._island.share(mirror.wire())
 
     def _shared_now(self, status: TrainerStatus) -> list[Mirror]:
         return self._model.trained + (self._model.given if status.state_received else [])
@@ -449,7 +450,10 @@ class Trainer(OfThisProcess):
         if word.item() == _FAILED:
             self._island.close()
             raise IslandError("this island has left the run: a process of its first replica has failed. End the island's processes and start them again")
-        self._rested = word.item() == _IDLE
+        self._rested = word.item() != _CHANGED
+        if word.item() == _STATUS_ONLY:
+            self._status = self._island.share_object(None)
+            return self._status
         if self._rested:
             before = self._status
             nothing: dict[str, Any] = dict.fromkeys(_pccl.trainer_events, False)
@@ -468,7 +472,8 @@ class Trainer(OfThisProcess):
 
     def close(self) -> None:
         """Aborts averages in flight. The communicator stays connected."""
-        self._trainer.close()
+        with self._island.ending_waits() if self._island is not None else contextlib.nullcontext():
+            self._trainer.close()
 
     def _leave(self) -> None:
         """Leaves the run, if the trainer has connected the communicator. Other peers then do not wait for this one."""
