@@ -155,7 +155,8 @@ def sites(context):
     """Two sites with one uplink each, which all of their peers share. All peers run on this machine, and two cores do not fill uplinks of
     1 Gbit/s. The short measurement therefore has slower ones, which need fewer connections."""
     sizes, rate, options = context.chosen(([16 * MIB], "50mbit", ("--lanes", 2, "-w", 3)), ([64 * MIB, 256 * MIB], "1gbit", WARM_UP))
-    ways = {"ring": ("-a", "ring"), "hierarchical": (), "ring, 8 bits": ("-a", "ring", *QUANTIZED), "hierarchical, 8 bits": QUANTIZED}
+    ways = {"ring": ("-a", "ring"), "hierarchical": (), "ring, 8 bits": ("-a", "ring", *QUANTIZED), "hierarchical, 8 bits": QUANTIZED,
+            "halves, ring": ("-a", "ring", "--collective", "both"), "halves, hierarchical": ("--collective", "both")}
     with netlab.Lab(len(SITES) * len(SITES[0]), delay="20ms", rate="10gbit") as network:
         for site in SITES:
             here, away = (",".join(map(str, hosts)) for hosts in (site, [host for other in SITES if other != site for host in other]))

@@ -135,8 +135,8 @@ typedef enum pcclQuantizationScale_t {
 } pcclQuantizationScale_t;
 
 /** The communication pattern of an all-reduce. An algorithm that cannot be used is replaced by the next one that can, identically
- * at every member: pcclAlgorithmHierarchical and pcclAlgorithmDirect by pcclAlgorithmOneHop, that by pcclAlgorithmRing.
- * pcclReduceReport_t reports the one that was used. */
+ * at every member: pcclAlgorithmTree, pcclAlgorithmHierarchical and pcclAlgorithmDirect by pcclAlgorithmOneHop, that by
+ * pcclAlgorithmRing. pcclReduceReport_t reports the one that was used. */
 typedef enum pcclReduceAlgorithm_t {
     pcclAlgorithmAuto = 0, /**< the library chooses, from facts that all members share */
     pcclAlgorithmRing = 1, /**< twice around the ring, 2(N-1) hops; needs only the connections of a ring */
@@ -147,7 +147,10 @@ typedef enum pcclReduceAlgorithm_t {
     /** For peers at several sites: the members of each site combine their data, and only the sums of the sites cross between
      * them. With quantization, only these are quantized. At least two sites, one of them with several peers. All peers are
      * connected. */
-    pcclAlgorithmHierarchical = 4
+    pcclAlgorithmHierarchical = 4,
+    /** Up and down a tree of existing connections, about 2 log N hops: for all-reduces, broadcasts and reduces of large groups.
+     * Up to 256 KiB; not quantized. */
+    pcclAlgorithmTree = 5
 } pcclReduceAlgorithm_t;
 
 /** The action of an all-reduce if a member is lost before the operation has ended. */

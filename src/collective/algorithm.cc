@@ -2,6 +2,7 @@
 #include "collective/algorithm.h"
 
 #include <algorithm>
+#include <numeric>
 
 #include "collective/ring_plan.h"
 
@@ -80,6 +81,21 @@ bool hierarchical_works(const op::OperationSpec &spec, std::size_t members, bool
            !sites.empty() && number_of(sites) < members;
 }
 
+/// An operation over a tree is one frame, and a member holds one of each child.
+constexpr double kMaxTreeBytes = 256 << 10;
+/// A tree has few hops, each of which carries several buffers. A ring has two hops for each member.
+constexpr double kTreeBytesPerMember = 2 << 10;
+constexpr std::size_t kLeastTreeMembers = 16;
+
+bool tree_works(const op::OperationSpec &spec) {
+    return op::supports(spec.collective, Algorithm::tree) && !spec.quantized() && spec.count > 0 &&
+           buffer_bytes(spec) <= kMaxTreeBytes;
+}
+
+bool tree_saves(const op::OperationSpec &spec, std::size_t members) {
+    return members >= kLeastTreeMembers && buffer_bytes(spec) <= kTreeBytesPerMember * static_cast<double>(members);
+}
+
 /// The time of an algorithm between sites, each of which has one uplink for all of its members. Inside a site, time counts as 0.
 struct Crossing {
     double one_way_delays = 0;
@@ -90,10 +106,15 @@ struct Crossing {
     }
 };
 
-/// The best ring visits each site once. A block then passes every long path about twice.
-Crossing crossing_of_ring(std::size_t members, const Sites &sites) {
-    const auto n = static_cast<double>(members), s = static_cast<double>(number_of(sites));
-    return {2 * s * (n - 1) / n, 2 * (n - 1) / n};
+/// A ring uses the uplink of a site each time that it leaves the site: once if the ring was optimized, and more often if it has
+/// the order in which the members joined.
+Crossing crossing_of_ring(const op::OperationSpec &spec, const Sites &sites) {
+    std::vector<double> exits(number_of(sites));
+    for (std::size_t rank = 0; rank < sites.size(); ++rank)
+        exits[sites[rank]] += sites[rank] != sites[(rank + 1) % sites.size()];
+    const auto n = static_cast<double>(sites.size());
+    const double laps = spec.rooted() ? 1 : spec.phases().count() * (n - 1) / n;
+    return {laps * std::accumulate(exits.begin(), exits.end(), 0.0), laps * std::ranges::max(exits)};
 }
 
 /// Every member of the largest site sends its whole contribution to every member of the others.
@@ -108,16 +129,25 @@ Crossing crossing_of_direct(std::size_t members, const Sites &sites) {
 
 Crossing crossing_of_hierarchical(const op::OperationSpec &spec, const Sites &sites) {
     const auto s = static_cast<double>(number_of(sites));
-    return {s == 2 && sums_cross(spec) ? 1.0 : 2.0, 2 * (s - 1) / s};
+    if (!spec.has_own_part()) return {s == 2 && sums_cross(spec) ? 1.0 : 2.0, 2 * (s - 1) / s};
+    if (spec.rooted()) return {1, s - 1};
+    double most = 0;  // the shards of a site cross once for each other site, and all other shards cross in the other direction
+    for (const std::uint32_t site : sites) {
+        const double share = static_cast<double>(std::ranges::count(sites, site)) / static_cast<double>(sites.size());
+        most = std::max({most, share * (s - 1), 1 - share});
+    }
+    return {1, most};
 }
 
 /// The two hops inside the sites cost more than the bytes of a small operation. A repair would begin again.
 bool hierarchical_saves(const op::OperationSpec &spec, std::size_t members, const Path &path, const Sites &sites) {
     if (buffer_bytes(spec) <= kDirectBytes || spec.on_peer_loss == op::LossPolicy::repair) return false;
-    const double us = crossing_of_hierarchical(spec, sites).us(spec, path);
-    const bool direct = !spec.quantized() && buffer_bytes(spec) * static_cast<double>(members - 1) <= kMaxDirectBytes;
-    return us < crossing_of_ring(members, sites).us(spec, path) &&
-           !(direct && crossing_of_direct(members, sites).us(spec, path) < us);
+    const Crossing hierarchical = crossing_of_hierarchical(spec, sites), ring = crossing_of_ring(spec, sites);
+    // A root exchanges the whole buffer with each member of its site. For a large buffer, saved delays do not pay for that.
+    if (spec.rooted() && buffer_bytes(spec) > kMaxOneHopBytes) return hierarchical.buffers < ring.buffers;
+    const double us = hierarchical.us(spec, path);
+    const bool direct = direct_works(spec, members, true, kMaxDirectBytes / (members - 1));
+    return us < ring.us(spec, path) && !(direct && crossing_of_direct(members, sites).us(spec, path) < us);
 }
 
 Algorithm best(const op::OperationSpec &spec, std::size_t members, bool full_mesh, const Path &path, const Sites &sites) {
@@ -128,7 +158,8 @@ Algorithm best(const op::OperationSpec &spec, std::size_t members, bool full_mes
     if (small && !is_long(path) && members > kMostDirectNear && one_hop_works(members, full_mesh)) return Algorithm::one_hop;
     if (direct_works(spec, members, full_mesh, kDirectBytes) || direct_saves(spec, members, full_mesh, path))
         return Algorithm::direct;
-    if (!one_hop_works(members, full_mesh)) return Algorithm::ring;
+    if (!one_hop_works(members, full_mesh))
+        return tree_works(spec) && tree_saves(spec, members) ? Algorithm::tree : Algorithm::ring;
     // With one phase, a ring and an exchange send equally many bytes, and the exchange has one hop.
     if (spec.phases().count() == 1 && buffer_bytes(spec) <= kDirectBytes && members <= kMaxDirectMembers)
         return Algorithm::one_hop;
@@ -168,6 +199,9 @@ Algorithm choose_algorithm(const op::OperationSpec &spec, std::size_t members, b
         break;
     case Algorithm::hierarchical:
         if (hierarchical_works(spec, members, full_mesh, sites)) return Algorithm::hierarchical;
+        break;
+    case Algorithm::tree:
+        if (tree_works(spec)) return Algorithm::tree;
         break;
     case Algorithm::one_hop: break;
     }

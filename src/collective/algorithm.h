@@ -32,7 +32,7 @@ using Sites = std::vector<std::uint32_t>;
 /// True if `sites` is empty, or has that form for this number of members.
 bool well_formed(const Sites &sites, std::size_t members);
 
-/// Never returns `automatic`. A requested algorithm that cannot work here is replaced: hierarchical and direct by one-hop,
+/// Never returns `automatic`. A requested algorithm that cannot work here is replaced: tree, hierarchical and direct by one-hop,
 /// one-hop by ring.
 op::Algorithm choose_algorithm(const op::OperationSpec &spec, std::size_t members, bool full_mesh, const Path &path,
                                const Sites &sites = {});

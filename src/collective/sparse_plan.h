@@ -21,7 +21,7 @@ public:
 
     SparsePlan(std::size_t count, std::size_t members)
         : count_(count), members_(members), chunks_((count + op::kSparseChunk - 1) / op::kSparseChunk),
-          piece_(std::clamp<std::size_t>((chunks_ + members - 1) / members, 1, kMostChunks)) {}
+          piece_(even_piece(std::max<std::size_t>(1, (chunks_ + members - 1) / members))) {}
 
     std::size_t pieces() const { return (chunks_ + piece_ - 1) / piece_; }
     std::size_t owner(std::size_t piece) const { return piece % members_; }
@@ -39,6 +39,12 @@ public:
     std::size_t chunks_of_piece() const { return piece_; }
 
 private:
+    /// The size that cuts a member's share into the fewest pieces of about equal size.
+    static std::size_t even_piece(std::size_t share) {
+        const std::size_t pieces = (share + kMostChunks - 1) / kMostChunks;
+        return (share + pieces - 1) / pieces;
+    }
+
     std::size_t count_, members_, chunks_, piece_;
 };
 

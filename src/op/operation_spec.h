@@ -12,9 +12,9 @@
 namespace pccl::op {
 
 /// The messages of an operation: their senders, receivers and contents. Values equal those of the C API.
-enum class Algorithm : std::uint8_t { automatic = 0, ring, direct, one_hop, hierarchical };
-inline constexpr int kAlgorithms = 5;
-inline constexpr const char *kAlgorithmNames[kAlgorithms] = {"auto", "ring", "direct", "one-hop", "hierarchical"};
+enum class Algorithm : std::uint8_t { automatic = 0, ring, direct, one_hop, hierarchical, tree };
+inline constexpr int kAlgorithms = 6;
+inline constexpr const char *kAlgorithmNames[kAlgorithms] = {"auto", "ring", "direct", "one-hop", "hierarchical", "tree"};
 
 /// The action of an operation that loses a member. Values equal those of the C API.
 enum class LossPolicy : std::uint8_t { retry = 0, repair };
@@ -80,17 +80,18 @@ struct CollectiveRow {
 /// One row for each collective, in the order of the values.
 inline constexpr CollectiveRow kCollectiveTable[kCollectives] = {
     {"all-reduce", Extent::whole, Extent::whole, Phases{Phase::reduce_to_owner, Phase::gather_from_owner},
-     algorithms_of(Algorithm::ring, Algorithm::direct, Algorithm::one_hop, Algorithm::hierarchical), true, false},
+     algorithms_of(Algorithm::ring, Algorithm::direct, Algorithm::one_hop, Algorithm::hierarchical, Algorithm::tree), true,
+     false},
     {"reduce-scatter", Extent::whole, Extent::own, Phases{Phase::reduce_to_owner},
-     algorithms_of(Algorithm::ring, Algorithm::one_hop), false, false},
+     algorithms_of(Algorithm::ring, Algorithm::one_hop, Algorithm::hierarchical), false, false},
     {"all-gather", Extent::own, Extent::whole, Phases{Phase::gather_from_owner},
-     algorithms_of(Algorithm::ring, Algorithm::one_hop), false, false},
+     algorithms_of(Algorithm::ring, Algorithm::one_hop, Algorithm::hierarchical), false, false},
     {"broadcast", Extent::own, Extent::whole, Phases{Phase::gather_from_owner},
-     algorithms_of(Algorithm::ring, Algorithm::one_hop), false, true},
-    {"reduce", Extent::whole, Extent::own, Phases{Phase::reduce_to_owner}, algorithms_of(Algorithm::ring, Algorithm::one_hop),
-     false, true},
+     algorithms_of(Algorithm::ring, Algorithm::one_hop, Algorithm::hierarchical, Algorithm::tree), false, true},
+    {"reduce", Extent::whole, Extent::own, Phases{Phase::reduce_to_owner},
+     algorithms_of(Algorithm::ring, Algorithm::one_hop, Algorithm::hierarchical, Algorithm::tree), false, true},
     {"barrier", Extent::whole, Extent::whole, Phases{Phase::reduce_to_owner, Phase::gather_from_owner},
-     algorithms_of(Algorithm::ring, Algorithm::direct, Algorithm::one_hop), false, false},
+     algorithms_of(Algorithm::ring, Algorithm::direct, Algorithm::one_hop, Algorithm::tree), false, false},
     {"gather", Extent::parts, Extent::parts, Phases{Phase::exchange}, algorithms_of(Algorithm::one_hop), false, true},
     {"scatter", Extent::parts, Extent::parts, Phases{Phase::exchange}, algorithms_of(Algorithm::one_hop), false, true},
     {"all-to-all", Extent::parts, Extent::parts, Phases{Phase::exchange}, algorithms_of(Algorithm::one_hop), false, false},

@@ -26,13 +26,7 @@ DirectOp::DirectOp(OpId id, ReduceRequest &request, std::uint64_t spec_hash, con
     members_[rank].sent = plan_.pieces();
     request_.reduced_on_device = false;
     use_device(pool, true);
-    if (device_) {
-        device_->read_input({0, spec().count}, [this](const Buffer &input) { take_input(input); });
-        return;
-    }
-    const Buffer input = pool_.get(request_.bytes());
-    request_.send.copy_to(input.get(), 0, request_.bytes());
-    take_input(input);
+    copy_input(pool, [this](const Buffer &input) { take_input(input); });
 }
 
 void DirectOp::take_input(const Buffer &copy) {

@@ -8,13 +8,7 @@
 #include "kernel/hash.h"
 #include "peer/careful_copy.h"
 #include "peer/device_steps.h"
-#include "peer/direct_op.h"
-#include "peer/exchange_op.h"
-#include "peer/hierarchical_op.h"
-#include "peer/one_hop_op.h"
-#include "peer/ring_op.h"
 #include "peer/shard.h"
-#include "peer/sparse_op.h"
 #include "peer/tcp_tuning.h"
 
 namespace pccl::peer {
@@ -73,6 +67,7 @@ void Engine::start_epoch(const protocol::StartEpoch &epoch, PeerId self) {
     full_mesh_ = epoch.full_mesh;
     path_ = {static_cast<double>(epoch.path.round_trip_us), static_cast<double>(epoch.path.mbit_per_s)};
     sites_ = collective::well_formed(epoch.sites, ring_.size()) ? epoch.sites : collective::Sites();
+    tree_ = collective::tree_of(epoch.tree, ring_.size(), full_mesh_);
     begun_.clear();
     floor_ = 0;
     early_.clear();
@@ -82,6 +77,14 @@ void Engine::start_epoch(const protocol::StartEpoch &epoch, PeerId self) {
         repaired_[op.tag] = op;
     links_.for_each([](Link &link) { link.eager_credit().reset(); });
     links_.for_each([](Link &link) { link.resume(); });
+}
+
+std::set<PeerId> Engine::at_other_sites() const {
+    std::set<PeerId> members;
+    for (std::size_t rank = 0; rank < sites_.size(); ++rank) {
+        if (sites_[rank] != sites_[rank_]) members.insert(ring_[rank]);
+    }
+    return members;
 }
 
 std::string Engine::overlap(const ReduceRequest &request) const {
@@ -152,91 +155,6 @@ void Engine::announce_kept() {
     if (const Operation *op = find(kept->first)) announce(*op, kept->second);
 }
 
-void Engine::neighbours(std::vector<PeerId> &to) const {
-    const std::size_t n = ring_.size();
-    if (n > 1) to.push_back(ring_[(rank_ + 1) % n]);
-    if (n > 2) to.push_back(ring_[(rank_ + n - 1) % n]);
-}
-
-void Engine::everybody(std::vector<PeerId> &to) const {
-    for (std::size_t i = 1; i < ring_.size(); ++i)
-        to.push_back(ring_[(rank_ + i) % ring_.size()]);
-}
-
-/// Continues an operation after a loss, always with the ring (collective/repair_plan.h). `held` lists the final elements by rank.
-std::unique_ptr<Operation> Engine::make_repair(const OpId &id, ReduceRequest &request, std::uint64_t spec_hash,
-                                               const std::vector<op::FinalRanges> &held) {
-    const std::size_t element_bytes = op::size_of(request.spec.type), most = collective::max_chunk_bytes(request.spec, path_);
-    auto repair = collective::plan_repair(request.spec.count, held, most / element_bytes);
-    const collective::RingPlan plan(repair.open, element_bytes, ring_.size(), rank_, most);
-    return std::make_unique<RingOp>(id, request, spec_hash, ring_, plan, pool_, collective::bytes_in_flight(path_),
-                                    std::move(repair.missing));
-}
-
-/// Appends the members with which the operation exchanges frames to `to`.
-std::unique_ptr<Operation> Engine::make_operation(const OpId &id, ReduceRequest &request, std::uint64_t spec_hash,
-                                                  std::vector<PeerId> &to) {
-    const std::size_t n = ring_.size();
-    if (const auto *how = repaired(id, request); how && (n == 1 || !how->holdings.empty())) {
-        std::vector<op::FinalRanges> held(n);
-        for (const auto &holding : how->holdings) {
-            const auto rank = static_cast<std::size_t>(std::ranges::find(ring_, holding.member) - ring_.begin());
-            if (rank < n) held[rank] = holding.final;
-        }
-        neighbours(to);
-        return make_repair(id, request, spec_hash, held);
-    }
-    if (request.spec.exchanges()) {
-        exchange_partners(request, to);
-        const collective::ExchangePlan plan(collective::max_chunk_bytes(request.spec, path_), op::size_of(request.spec.type));
-        return std::make_unique<ExchangeOp>(id, request, spec_hash, ring_, rank_, plan, pool_);
-    }
-    if (request.sparse) {
-        full_mesh_ ? everybody(to) : neighbours(to);
-        return std::make_unique<SparseOp>(id, request, spec_hash, ring_, rank_, full_mesh_, pool_, links_);
-    }
-    const auto algorithm = collective::choose_algorithm(request.spec, n, full_mesh_, path_, sites_);
-    if (algorithm == op::Algorithm::direct) {
-        everybody(to);
-        const collective::DirectPlan plan(request.spec.count, op::size_of(request.spec.type), collective::is_long(path_));
-        return std::make_unique<DirectOp>(id, request, spec_hash, ring_, rank_, plan, pool_);
-    }
-    if (algorithm == op::Algorithm::one_hop) {
-        const auto blocks = collective::one_hop_blocks(request.spec, ring_, collective::OneHopPlan::kUnit, order_);
-        const collective::OneHopPlan plan(request.spec.collective, blocks, op::size_of(request.spec.type));
-        const bool all = plan.block(rank_).count > 0 || request.spec.count == 0;
-        for (std::size_t i = 1; i < n; ++i) {  // a member exchanges nothing with another one if neither owns a block
-            const std::size_t other = (rank_ + i) % n;
-            if (all || plan.block(other).count > 0) to.push_back(ring_[other]);
-        }
-        return std::make_unique<OneHopOp>(id, request, spec_hash, ring_, rank_, plan, pool_, links_);
-    }
-    if (algorithm == op::Algorithm::hierarchical) {
-        const collective::HierarchicalPlan plan(request.spec.count, op::size_of(request.spec.type), sites_,
-                                                collective::sums_cross(request.spec));
-        const auto partners = plan.partners(rank_);
-        for (std::size_t i = 1; i < n; ++i) {
-            const std::size_t other = (rank_ + i) % n;
-            if (partners[other]) to.push_back(ring_[other]);
-        }
-        return std::make_unique<HierarchicalOp>(id, request, spec_hash, ring_, rank_, plan, pool_, links_);
-    }
-    neighbours(to);
-    const auto blocks = collective::blocks_of(request.spec, ring_, op::kQuantBlock, order_);
-    const collective::RingPlan plan(request.spec.collective, blocks, op::size_of(request.spec.type), rank_,
-                                    collective::max_chunk_bytes(request.spec, path_));
-    return std::make_unique<RingOp>(id, request, spec_hash, ring_, plan, pool_, collective::bytes_in_flight(path_));
-}
-
-/// In a rooted exchange, only the root has several partners.
-void Engine::exchange_partners(const ReduceRequest &request, std::vector<PeerId> &to) const {
-    const bool all = !request.spec.rooted() || request.spec.root == self_;
-    for (std::size_t i = 1; i < ring_.size(); ++i) {
-        const PeerId other = ring_[(rank_ + i) % ring_.size()];
-        if (all || other == request.spec.root) to.push_back(other);
-    }
-}
-
 /// Returns why an exchange cannot start. Empty: it can.
 std::string Engine::exchange_conflict(const ReduceRequest &request, pcclResult_t &code) const {
     if (!request.spec.exchanges()) return "";
@@ -287,6 +205,7 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
         op.reported = true;
         return host_.op_broken(id, failure, described(id, request.spec) + " at " + to_string(self_) + ": " + conflict, false);
     }
+    op.begin();
     near_ = ring_.size() <= kMostAwake;
     for_each_link(partners, [&](Link &link) {
         near_ = near_ && link.round_trip() < kLongPath;

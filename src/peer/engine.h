@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "collective/algorithm.h"
+#include "collective/tree_plan.h"
 #include "peer/link_table.h"
 #include "peer/operation.h"
 #include "protocol/peer.h"
@@ -31,6 +32,8 @@ public:
     Engine(EngineHost &host, LinkTable &links) : host_(host), links_(links) {}
 
     void start_epoch(const protocol::StartEpoch &epoch, PeerId self);
+    /// The members of this epoch whose site is not that of this peer.
+    std::set<PeerId> at_other_sites() const;
     /// Operations that start after this have their shards in this order.
     void set_order(std::vector<PeerId> order) { order_ = std::move(order); }
     void start(const OpId &id, ReduceRequest &request);
@@ -137,6 +140,7 @@ private:
     bool full_mesh_ = false;
     collective::Path path_;
     collective::Sites sites_;
+    collective::Tree tree_;
     bool near_ = false;                         ///< the partners of the operation started last are near
     std::map<Tag, wire::RepairedOp> repaired_;  ///< operations that the first operations of this epoch continue
     std::map<OpId, std::unique_ptr<Operation>> ops_;

@@ -120,10 +120,7 @@ Received ExchangeOp::receive(const FrameHeader &header, std::byte *payload, cons
         device_->store(span, keep, quantized(), [this] { --left_; });
         return finished() ? Received::last : Received::part;
     }
-    if (quantized())
-        kernel::dequantize_output(spec().quantization, spec().type, request_.output(span.begin), payload, span.count);
-    else if (payload != request_.output(span.begin))
-        request_.store(span, payload);  // it arrived before the operation was posted
+    store_received(span, payload);
     --left_;
     return finished() ? Received::last : Received::part;
 }

@@ -38,6 +38,8 @@ HierarchicalOp::HierarchicalOp(OpId id, ReduceRequest &request, std::uint64_t sp
         members_[r].partner = partners[r];
         members_[r].granted = grant(r, 0);
     }
+    for (std::size_t chunk = 0; chunk < plan_.chunks(); ++chunk)
+        finals_due_ += is_due(chunk);
     request_.world = static_cast<std::uint32_t>(ring.size());
     request_.algorithm = op::Algorithm::hierarchical;
     request_.chunk_elements = plan_.max_chunk_elements();
@@ -55,8 +57,7 @@ void HierarchicalOp::suspend_for_repair() {
 
 /// Returns the limit of the chunks that a head accepts when it has released this many of its chunks.
 std::size_t HierarchicalOp::grant(std::size_t rank, std::size_t released) const {
-    const std::size_t heads = plan_.members_of(plan_.site_of(rank)).size();
-    return std::min(plan_.chunks(), (released + window_) * heads);
+    return plan_.nth_chunk(rank, released + window_);
 }
 
 /// Returns the bytes that a sum or a final chunk takes between two sites.
@@ -93,6 +94,7 @@ const char *HierarchicalOp::reject_reason(PeerId from, const FrameHeader &header
     }
     if (header.kind != FrameKind::reduce_chunk && header.kind != FrameKind::gather_chunk)
         return "a frame of another algorithm in a hierarchical operation";
+    if (!spec().has(phase_of(header.kind))) return "a chunk that this collective does not have";
     if (header.chunk() >= plan_.chunks()) return "a chunk that does not exist";
     if (header.kind == FrameKind::gather_chunk) return final_reject_reason(header);
     if (!heads(header.chunk())) return "an input to a chunk that another member combines";
@@ -184,9 +186,13 @@ void HierarchicalOp::take_final(const FrameHeader &header, std::byte *payload, c
 
 /// Returns the members whose frames the first chunk that is not final waits for.
 std::vector<PeerId> HierarchicalOp::waits_for() const {
-    const auto open = std::ranges::find_if(marks_, [](std::uint8_t mark) { return !(mark & kFinalIn); });
-    if (open == marks_.end()) return {};
-    const auto index = static_cast<std::size_t>(open - marks_.begin());
+    if (finished()) return {};
+    // Without a result of its own, a chunk keeps its head waiting until the sum of the site is sent.
+    const auto is_open = [&](std::size_t c) { return is_due(c) ? !(marks_[c] & kFinalIn) : heads(c) && !(marks_[c] & kSumSent); };
+    std::size_t index = 0;
+    while (index < marks_.size() && !is_open(index))
+        ++index;
+    if (index == marks_.size()) return {};
     if (!heads(index)) return {ring_[plan_.head(index, site_)]};
     std::vector<PeerId> missing;
     if (plan_.chunks_below(rank_, index) >= released_ + headed_.size()) {  // it has no room until earlier chunks have been sent
@@ -234,8 +240,9 @@ void HierarchicalOp::release() {
         headed_.pop_front();
         ++released_;
     }
-    const std::size_t limit = grant(rank_, released_), heads = plan_.members_of(site_).size();
-    if (limit <= granted_ || (limit < plan_.chunks() && (limit - granted_) / heads < (window_ + 3) / 4)) return;
+    const std::size_t limit = grant(rank_, released_),
+                      more = plan_.chunks_below(rank_, limit) - plan_.chunks_below(rank_, granted_);
+    if (limit <= granted_ || (limit < plan_.chunks() && more < (window_ + 3) / 4)) return;
     granted_ = limit;
     open_window();
     OutFrame credit;
@@ -310,7 +317,7 @@ void HierarchicalOp::finish(std::size_t index, const Buffer &held, const Buffer 
     chunk.complete = true;
     chunk.inputs.clear();
     chunk.sums.clear();
-    publish(index, held, packed);
+    if (gathers()) publish(index, held, packed);
     release();
 }
 
@@ -376,7 +383,8 @@ Source HierarchicalOp::source(PeerId to, const FrameHeader &sent) const {
     if (!final && sent.kind != FrameKind::reduce_chunk) return {};
     if (sent.bytes != (near ? in_bytes(span.count) : crossing_bytes(span.count, final))) return {};
     if (final) {
-        if (!heads(index) || !(marks_[index] & kFinalIn) || (!near && plan_.completes(index, plan_.site_of(other)))) return {};
+        if (!gathers() || !heads(index) || !(marks_[index] & kFinalIn) || (!near && plan_.completes(index, plan_.site_of(other))))
+            return {};
         if (!near && quantized()) return {Source::Memory::gone};
         return {Source::Memory::recvbuff, request_.result(span.begin)};
     }

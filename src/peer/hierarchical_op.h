@@ -2,6 +2,8 @@
 // of the sites cross once between the heads, and each head sends the final chunk to its site. The plan is in
 // collective/hierarchical_plan.h. I/O thread only.
 //
+// A reduce-scatter or a reduce ends when the owner of each chunk has combined the sums.
+//
 // Between two sites, each direction carries the buffer once, where a ring carries it 2(N-1)/N times. With quantization, only the
 // data between sites is quantized: the sum of each site, once, and with more than two sites the result. The operation needs a
 // link between every two members.
@@ -34,7 +36,7 @@ public:
     Received receive(const wire::FrameHeader &header, std::byte *payload, const Buffer &keep) override;
     Source source(PeerId to, const wire::FrameHeader &sent) const override;
     bool produce(Link &link, OutFrame &frame) override;
-    bool finished() const override { return finals_ == plan_.chunks(); }
+    bool finished() const override { return finals_ == finals_due_; }
     std::vector<PeerId> waits_for() const override;
     void posted_at(Link &link) override;
     bool wake_senders(Link &from) override;
@@ -66,6 +68,9 @@ private:
     std::size_t in_bytes(std::size_t elements) const { return request_.in_bytes(elements); }
     std::size_t crossing_bytes(std::size_t elements, bool final) const;
     bool heads(std::size_t chunk) const { return plan_.head(chunk, site_) == rank_; }
+    bool gathers() const { return spec().has(op::Phase::gather_from_owner); }
+    /// True if the chunk becomes final at this member.
+    bool is_due(std::size_t chunk) const { return gathers() || plan_.owner(chunk) == rank_; }
     bool sends_sum(std::size_t chunk) const;
     Headed &headed(std::size_t chunk) { return headed_[plan_.chunks_below(rank_, chunk) - released_]; }
     const Headed &headed(std::size_t chunk) const { return headed_[plan_.chunks_below(rank_, chunk) - released_]; }
@@ -116,7 +121,8 @@ private:
     std::size_t released_ = 0;  ///< chunks of this member, from its first, whose memory has been released
     std::size_t granted_ = 0;   ///< the others may send inputs and sums of chunks below this number
     std::size_t finals_ = 0;    ///< chunks that have become final here
-    bool news_ = false;         ///< there are new frames for several partners
+    std::size_t finals_due_ = 0;
+    bool news_ = false;  ///< there are new frames for several partners
 };
 
 }  // namespace pccl::peer

@@ -104,6 +104,7 @@ void HierarchicalOp::sum_up(std::size_t index) {
     chunk.inputs.clear();
     chunk.sums[site_] = sum;
     if (sends) send_sum(index, sum);
+    if (!is_due(index)) chunk.complete = true;
     if (--chunk.sums_missing == 0 && plan_.completes(index, site_)) complete(index);
 }
 

@@ -40,6 +40,13 @@ void Operation::suspend_for_repair() {
     request_.finals.clear();
 }
 
+void Operation::copy_input(BufferPool &pool, const std::function<void(const Buffer &)> &ready) {
+    if (device_) return device_->read_input({0, spec().count}, ready);
+    const Buffer input = pool.get(request_.bytes());
+    request_.send.copy_to(input.get(), 0, request_.bytes());
+    ready(input);
+}
+
 void Operation::fill_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const {
     frame.header.bytes = static_cast<std::uint32_t>(bytes);
     frame.planes = planes(spec().type);
@@ -63,6 +70,13 @@ void Operation::store_own_chunk(const OutFrame &frame, op::Span span) {
     } else if (!request_.in_place()) {
         request_.store(span, frame.payload);
     }
+}
+
+void Operation::store_received(op::Span span, const std::byte *payload) {
+    if (quantized())
+        kernel::dequantize_output(spec().quantization, spec().type, request_.output(span.begin), payload, span.count);
+    else if (payload != request_.output(span.begin))
+        request_.store(span, payload);  // it arrived before the operation was posted
 }
 
 }  // namespace pccl::peer

@@ -7,6 +7,7 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <set>
 #include <utility>
@@ -95,6 +96,8 @@ public:
     virtual std::uint64_t spec_hash_to(PeerId /*partner*/) const { return spec_hash_; }
     virtual std::uint64_t spec_hash_from(PeerId /*partner*/) const { return spec_hash_; }
 
+    /// The engine has accepted the call, so the buffers have the right sizes and no other operation uses them.
+    virtual void begin() {}
     /// Returns why this chunk from `from` is invalid now, or null if it is valid.
     virtual const char *reject_reason(PeerId from, const wire::FrameHeader &header) const = 0;
     /// Returns where the payload of a valid chunk goes.
@@ -158,11 +161,15 @@ protected:
 
     bool quantized() const { return spec().quantized(); }
 
+    /// Gives `ready` a copy of the whole input in host memory: at once, or when a device has read it.
+    void copy_input(BufferPool &pool, const std::function<void(const Buffer &)> &ready);
     /// Sets the payload of a frame to this member's input of the span, plain or quantized. It has `bytes` bytes.
     void fill_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const;
     /// In a collective that only gathers: writes this member's own chunk to the receive buffer, with the values that the others
     /// receive. `frame` comes from fill_from_own().
     void store_own_chunk(const OutFrame &frame, op::Span span);
+    /// Writes a received final chunk, plain or quantized, to the receive buffer, unless it was received there.
+    void store_received(op::Span span, const std::byte *payload);
 
     /// The buffers are in the memory of a device if the request has one. `saves`: see DeviceSteps.
     void use_device(BufferPool &pool, bool saves);

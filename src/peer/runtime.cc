@@ -440,6 +440,7 @@ void Runtime::execute(PeerEffect &effect) {
         void operator()(StartEpoch &e) {
             self.record_members(e);
             self.engine_.start_epoch(e, self.peer_.id());
+            self.transfer_.set_far(self.engine_.at_other_sites());
         }
         void operator()(StartOp &e) { self.engine_.start(e.op, self.calls_.at(e.call)->reduce); }
         void operator()(SendDone &e) { self.engine_.send_done(e); }

@@ -424,11 +424,13 @@ bool StateTransfer::can_serve(const Tensor &tensor, PeerId id) {
            links_.up(id);
 }
 
-/// A silent holder gets requests only if all holders are silent.
+/// A silent holder gets requests only if all holders are silent. A holder at another site gets requests only if no holder at this
+/// site answers: the last chunks over a shared uplink would arrive long after all others.
 bool StateTransfer::may_request(const Tensor &tensor, PeerId id) {
     if (!can_serve(tensor, id)) return false;
-    const auto silent = [&](PeerId holder) { return holders_[holder].silent; };
-    return !silent(id) || std::ranges::none_of(tensor.plan.sources, [&](PeerId s) { return !silent(s) && can_serve(tensor, s); });
+    const auto cost = [&](PeerId holder) { return 2 * holders_[holder].silent + far_.contains(holder); };
+    const int own = cost(id);
+    return own == 0 || std::ranges::none_of(tensor.plan.sources, [&](PeerId s) { return cost(s) < own && can_serve(tensor, s); });
 }
 
 /// Requests the first chunk in `todo_` that this holder can serve. Returns false if there is none or its window is full.

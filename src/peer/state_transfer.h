@@ -81,6 +81,8 @@ public:
         : host_(host), links_(links), pinned_(pinned) {}
 
     void offer(std::shared_ptr<SyncSession> session);
+    /// These members are at other sites than this peer.
+    void set_far(std::set<PeerId> members) { far_ = std::move(members); }
     void pull(const wire::SyncPlan &plan);
     /// Bytes that this peer still has to receive for the present plan, as far as it knows.
     std::uint64_t missing_bytes() const;
@@ -186,6 +188,7 @@ private:
     std::map<std::uint32_t, Tensor> tensors_;
     std::deque<ChunkId> todo_;  ///< chunks to request
     std::map<PeerId, Holder> holders_;
+    std::set<PeerId> far_;
     Time ticked_{};
 };
 

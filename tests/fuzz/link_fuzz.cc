@@ -90,6 +90,7 @@ private:
             epoch.ring.pop_back();
         else
             epoch.sites = {0, 0, 1};
+        if (epoch_ % 2 == 0) epoch.sites = {0, 0, 1};
         scene_.engine.start_epoch(epoch, kSelf);
         next_seq_.clear();
     }

@@ -23,16 +23,27 @@ Json hierarchical(Json request) { return between("").request(std::move(request))
 
 class HierarchicalMatrix : public ::testing::TestWithParam<const char *> {};
 
-TEST_P(HierarchicalMatrix, EveryTypeAndOperatorIsExactAndBitIdentical) {
+/// `command`: of the harness, for all-reduces or for their halves.
+void expect_exact_matrix(const char *sites, const char *command, const Json &request) {
     World world;
-    join_sites(world, GetParam());
-    const int peers = static_cast<int>(world.size());
-    const Json request = hierarchical({{"counts", {1, 7, 1000, 100003}}});
-    const auto answers = world.call_each("matrix", ranked(peers, request), Millis(80000));
+    join_sites(world, sites);
+    const auto answers = world.call_each(command, ranked(static_cast<int>(world.size()), request), Millis(80000));
     for (const Json &answer : answers)
         EXPECT_EQ(answer.value("failures", Json::array()), Json::array());
     EXPECT_TRUE(all_same(answers, "hash"));
     EXPECT_EQ(answers[0].value("cases", 0), 12 * 5 * 4 * 2);
+}
+
+TEST_P(HierarchicalMatrix, EveryTypeAndOperatorIsExactAndBitIdentical) {
+    expect_exact_matrix(GetParam(), "matrix", hierarchical({{"counts", {1, 7, 1000, 100003}}}));
+}
+
+TEST_P(HierarchicalMatrix, ReduceScatterAndAllGatherAreExact) {
+    expect_exact_matrix(GetParam(), "sharded_matrix", hierarchical({{"counts", {1, 7, 1000, 30011}}}));
+}
+
+TEST(Tree, EveryTypeAndOperatorIsExactAndBitIdentical) {
+    expect_exact_matrix("aaaa", "matrix", {{"counts", {1, 7, 1000, 10007}}, {"algorithm", "tree"}});
 }
 
 INSTANTIATE_TEST_SUITE_P(Sites, HierarchicalMatrix, ::testing::Values("aab", "abab", "aabbcc"),
@@ -80,6 +91,38 @@ TEST(Hierarchical, LossFailsItEverywhereAndTheInputIsIntact) {
 }
 
 TEST(Hierarchical, MemoryHeldForALatePeerIsBounded) { expect_bounded_memory_for_a_late_peer(between("aabb")); }
+
+TEST(Hierarchical, LargeAndQuantizedHalvesAreBitIdentical) {
+    World world;
+    join_sites(world, "abaac");
+    for (const char *quant : {"none", "minmax:u8", "blockscale:i4:64:pow2"}) {
+        for (const bool in_place : {false, true}) {
+            const Json request = hierarchical({{"count", in_place ? 2000003 : 10007}, {"quant", quant}, {"in_place", in_place}});
+            EXPECT_TRUE(all_right(world.call_each("sharded", ranked(5, request)))) << quant << ' ' << in_place;
+        }
+    }
+}
+
+TEST(Hierarchical, SharedStateComesFromTheOwnSiteIfItCan) {
+    World world;
+    join_sites(world, "aabbb");
+    const auto sent_by = [&](int revision, std::initializer_list<int> seeds) {
+        std::vector<Json> states;
+        for (const int seed : seeds) {
+            const Json tensor{{"name", "w"}, {"count", 2 << 20}, {"seed", seed}};
+            states.push_back({{"revision", revision}, {"tensors", Json::array({tensor})}});
+        }
+        EXPECT_TRUE(all_have_code(world.call_each("define", states), pcclSuccess));
+        const auto answers = world.call_all("sync");
+        EXPECT_TRUE(all_same(answers, "hashes"));
+        std::string senders;
+        for (const Json &answer : answers)
+            senders += answer.at("tx") > 0 ? 'x' : '-';
+        return senders;
+    };
+    EXPECT_EQ(sent_by(0, {2, 1, 1, 1, 1}), "-x---");
+    EXPECT_EQ(sent_by(1, {2, 3, 1, 1, 1}), "--xxx");
+}
 
 }  // namespace
 }  // namespace pccl::itest

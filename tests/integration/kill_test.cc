@@ -176,6 +176,10 @@ TEST(Kill, HierarchicalReducesSurvive) { kill_many_times(30, 100000, false, "hie
 
 TEST(Kill, LargeHierarchicalReducesInPlaceSurvive) { kill_many_times(8, 4 << 20, true, "hierarchical"); }
 
+TEST(Kill, HierarchicalHalvesInPlaceSurvive) { kill_many_times(15, 400000, true, "hierarchical", true); }
+
+TEST(Kill, TreeReducesInPlaceSurvive) { kill_many_times(20, 10000, true, "tree"); }
+
 TEST(Kill, ReduceScattersAndAllGathersSurvive) { kill_many_times(30, 32768, false, "auto", true); }
 
 TEST(Kill, LargeReduceScattersInPlaceSurvive) { kill_many_times(8, 4 << 20, true, "auto", true); }

@@ -17,7 +17,7 @@ using std::chrono::microseconds;
 using ::testing::HasSubstr;
 using Bytes = std::vector<std::byte>;
 
-constexpr pcclReduceAlgorithm_t kAlgorithms[] = {pcclAlgorithmAuto, pcclAlgorithmRing, pcclAlgorithmOneHop};
+constexpr pcclReduceAlgorithm_t kAlgorithms[] = {pcclAlgorithmAuto, pcclAlgorithmRing, pcclAlgorithmOneHop, pcclAlgorithmTree};
 
 pcclReduceDescriptor_t describe(const tools::Case &what) {
     pcclReduceDescriptor_t d{};
@@ -96,6 +96,27 @@ TEST_F(Rooted, EveryRootSizeAndAlgorithm) {
                 }
             }
         }
+    }
+}
+
+TEST_F(Rooted, EveryRootOfSeveralSites) {
+    sites = {"a", "b", "a", "c", "b", "a"};
+    join(6);
+    for (const std::size_t count : {1u, 4097u, 3'000'001u}) {  // the last one exceeds the window of a head
+        const tools::Case what{pcclFloat, pcclSum, {}, count, 6, 0};
+        for (std::size_t root = 0; root < 4; ++root) {
+            broadcast(what, root, pcclAlgorithmHierarchical, root % 2 == 0);
+            reduce(what, root, pcclAlgorithmHierarchical, root % 2 == 1);
+        }
+    }
+}
+
+TEST_F(Rooted, EveryRootOfAGroupWithSparseLinks) {
+    join(30);
+    const tools::Case what{pcclBFloat16, pcclAvg, {}, 1001, 30, 0};
+    for (std::size_t root = 0; root < 30; ++root) {
+        broadcast(what, root, pcclAlgorithmAuto, root % 2 == 0);
+        reduce(what, root, pcclAlgorithmAuto, root % 2 == 1);
     }
 }
 

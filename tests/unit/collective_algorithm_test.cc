@@ -3,6 +3,8 @@
 
 #include <gtest/gtest.h>
 
+#include "collective/sparse_plan.h"
+
 namespace pccl::collective {
 namespace {
 
@@ -136,7 +138,19 @@ TEST(Algorithm, SeveralSitesCombineLargeBuffersFirst) {
     EXPECT_EQ(choose_for(packed, two, far), Algorithm::hierarchical);
     auto scattered = floats(16 << 20);
     scattered.collective = op::Collective::reduce_scatter;
-    EXPECT_EQ(choose_for(scattered, two, far), Algorithm::ring);
+    EXPECT_EQ(choose_for(scattered, two, far), Algorithm::hierarchical);
+    auto broadcast = floats(16 << 20);
+    broadcast.collective = op::Collective::broadcast;
+    EXPECT_EQ(choose_for(broadcast, two, far), Algorithm::ring) << "this ring uses each uplink once";
+    EXPECT_EQ(choose_for(broadcast, {0, 1, 0, 1}, far), Algorithm::hierarchical);
+}
+
+TEST(Algorithm, LargeGroupsTakeATreeForSmallBuffers) {
+    EXPECT_EQ(choose_algorithm(floats(1024), 256, false, {}), Algorithm::tree);
+    EXPECT_EQ(choose_algorithm(floats(65536), 256, false, {}), Algorithm::tree);
+    EXPECT_EQ(choose_algorithm(floats(65537), 256, false, {}), Algorithm::ring);
+    EXPECT_EQ(choose_algorithm(floats(65536), 25, false, {}), Algorithm::ring);
+    EXPECT_EQ(choose_algorithm(floats(65537, Algorithm::tree), 4, true, {}), Algorithm::one_hop);
 }
 
 TEST(Algorithm, SitesAreNumberedWithoutGaps) {
@@ -178,6 +192,16 @@ TEST(Algorithm, CountsBeyondAnyMemoryDoNotOverflow) {
     auto what = floats(std::size_t{1} << 60, Algorithm::direct);
     what.type = op::Type::f64;
     EXPECT_NE(choose(what, 2), Algorithm::direct);
+}
+
+TEST(SparsePlan, NoMemberOwnsMuchMoreThanItsShare) {
+    for (const std::size_t chunks : {4, 256, 292, 1028}) {
+        const SparsePlan plan(chunks * op::kSparseChunk, 4);
+        std::size_t owned = 0;
+        for (std::size_t piece = 0; piece < plan.pieces(); piece += 4)
+            owned += plan.chunks(piece).count;
+        EXPECT_LE(owned, chunks / 4 * 102 / 100) << chunks;
+    }
 }
 
 }  // namespace

@@ -38,7 +38,7 @@ constexpr CodeName kCodeNames[] = {
     {pcclUint2, "u2", "uint2", 2, true, true},
 };
 constexpr const char *kOpNames[] = {"sum", "avg", "prod", "max", "min"};
-constexpr std::array<std::string_view, 5> kAlgorithmNames = {"auto", "ring", "direct", "one-hop", "hierarchical"};
+constexpr std::array<std::string_view, 6> kAlgorithmNames = {"auto", "ring", "direct", "one-hop", "hierarchical", "tree"};
 
 /// Rounds a finite non-negative value to a multiple of 2^exponent, ties to even.
 double round_to_multiple(double value, int exponent) {
@@ -124,7 +124,7 @@ std::optional<pcclRedOp_t> op_named(std::string_view name) {
 }
 
 const char *name_of(pcclReduceAlgorithm_t algorithm) {
-    return algorithm >= pcclAlgorithmAuto && algorithm <= pcclAlgorithmHierarchical ? kAlgorithmNames[algorithm].data() : "?";
+    return algorithm >= pcclAlgorithmAuto && algorithm <= pcclAlgorithmTree ? kAlgorithmNames[algorithm].data() : "?";
 }
 
 std::optional<pcclReduceAlgorithm_t> algorithm_named(std::string_view name) {

@@ -75,7 +75,7 @@ const char *name_of(pcclRedOp_t op);       ///< "sum" ...
 std::optional<pcclDataType_t> type_named(std::string_view name);
 std::optional<pcclRedOp_t> op_named(std::string_view name);
 
-const char *name_of(pcclReduceAlgorithm_t algorithm);  ///< "auto", "ring", "direct", "one-hop", "hierarchical"
+const char *name_of(pcclReduceAlgorithm_t algorithm);  ///< "auto", "ring", "direct", "one-hop", "hierarchical", "tree"
 std::optional<pcclReduceAlgorithm_t> algorithm_named(std::string_view name);
 
 std::optional<pcclLossPolicy_t> loss_policy_named(std::string_view name);  ///< "retry", "repair"

@@ -163,7 +163,7 @@ bool interpret(const Texts &texts, Options &options) {
     const auto algorithm = tools::algorithm_named(texts.algorithm);
     if (!algorithm) {
         std::cerr << "pccl-perf: unknown algorithm (-a) '" << texts.algorithm
-                  << "'. Use auto, ring, direct, one-hop or hierarchical\n";
+                  << "'. Use auto, ring, direct, one-hop, hierarchical or tree\n";
         return false;
     }
     options.algorithm = *algorithm;
@@ -255,7 +255,7 @@ std::optional<Options> parse_options(int argc, char **argv, int &exit_code) {
         ->capture_default_str();
     app.add_flag("--error-feedback", options.error_feedback,
                  "add the rounding error of quantization to the next iteration (sum and avg)");
-    app.add_option("-a,--algorithm", texts.algorithm, "auto, ring, direct, one-hop, hierarchical")->capture_default_str();
+    app.add_option("-a,--algorithm", texts.algorithm, "auto, ring, direct, one-hop, hierarchical, tree")->capture_default_str();
     app.add_option("--collective", texts.collective,
                    "all-reduce, reduce-scatter, all-gather, both (a reduce-scatter, then an all-gather), broadcast, reduce, "
                    "gather, scatter, all-to-all, sparse (only the largest elements are sent)")

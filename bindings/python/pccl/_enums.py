@@ -150,6 +150,8 @@ class ReduceAlgorithm(_Enum):
     ONE_HOP = 3
     HIERARCHICAL = 4
     """For peers at several sites: only the sum of each site crosses between them."""
+    TREE = 5
+    """For small tensors in large groups: about 2 log N hops."""
 
 
 class LossPolicy(_Enum):

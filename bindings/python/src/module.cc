@@ -74,6 +74,7 @@ nb::dict constants() {
     PCCL_PYTHON_VALUE(pcclAlgorithmDirect);
     PCCL_PYTHON_VALUE(pcclAlgorithmOneHop);
     PCCL_PYTHON_VALUE(pcclAlgorithmHierarchical);
+    PCCL_PYTHON_VALUE(pcclAlgorithmTree);
     PCCL_PYTHON_VALUE(pcclLossPolicyRetry);
     PCCL_PYTHON_VALUE(pcclLossPolicyRepair);
     PCCL_PYTHON_VALUE(pcclReduceOnAuto);

@@ -46,7 +46,7 @@ ENUMS = {
     pccl.QuantizationScale: {"FLOAT": "pcclScaleFloat", "POWER_OF_TWO": "pcclScalePowerOfTwo"},
     pccl.ReduceAlgorithm: {
         "AUTO": "pcclAlgorithmAuto", "RING": "pcclAlgorithmRing", "DIRECT": "pcclAlgorithmDirect", "ONE_HOP": "pcclAlgorithmOneHop",
-        "HIERARCHICAL": "pcclAlgorithmHierarchical",
+        "HIERARCHICAL": "pcclAlgorithmHierarchical", "TREE": "pcclAlgorithmTree",
     },
     pccl.LossPolicy: {"RETRY": "pcclLossPolicyRetry", "REPAIR": "pcclLossPolicyRepair"},
     pccl.ReduceOn: {"AUTO": "pcclReduceOnAuto", "HOST": "pcclReduceOnHost", "DEVICE": "pcclReduceOnDevice"},

@@ -29,6 +29,7 @@ protected:
             tools::require("pcclCommConfigInit", pcclCommConfigInit(&config));
             config.master_address = address.c_str();
             config.pinned_bytes = pinned_bytes;
+            if (i < sites.size()) config.site = sites[i];
             pcclComm_t *comm = nullptr;
             tools::require("pcclCreateCommunicatorWithConfig", pcclCreateCommunicatorWithConfig(&config, &comm));
             comms.emplace_back(comm);
@@ -48,6 +49,7 @@ protected:
             thread.join();
     }
 
+    std::vector<const char *> sites;  ///< of the peers that join() makes
     tools::Master master_;
     std::vector<tools::Comm> comms;
 };
