@@ -1,126 +1,147 @@
 #!/usr/bin/env python3
-"""Measures the goodput of training over an emulated wide area while programs are slow, hang or are killed: with `quorum` and without.
+"""Measures the goodput of training over an emulated wide area while programs are slow, hang or are killed: PCCL and torchft.
 
-    sudo build/venv/bin/python bench/goodput.py [--build build] [--seconds 60] [--peers 4]
+    sudo bench/goodput.py [--seconds 600] [--peers 8] [--jobs 5]
 
-Goodput is the part of all possible inner steps that reach the outer parameters: steps in them / (peers * time * steps per second of a peer
-that nothing disturbs). An inner step is a pause of 20 ms that adds 1 to each parameter, so the outer parameters show how many steps they
-contain. The first peer counts them, and has no faults. A path has 100 Mbit/s and a round trip of 40 ms. The model has 4 MB that compress well, so the
-figures show waiting and not the transfer of data.
+Goodput is the part of all possible inner steps that reach the shared parameters: steps in them / (peers * time * steps per second of a peer
+that nothing disturbs). An inner step is a pause of 0.1 s, and a round has 100 steps. The first peer counts the steps, and has no faults.
+A path has 100 Mbit/s and a round trip of 40 ms. The model has 1 MB of random numbers. Both libraries wait 1 s for a late program, and all
+contestants get the same faults at the same times. torchft is installed from PyPI into BUILD/torchft-venv.
 """
 
 import argparse
+import concurrent.futures
 import json
 import os
 import pathlib
-import signal
-import subprocess
+import random
 import sys
+import tempfile
 import time
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-STEP_S = 0.02
-SYNC_EVERY = 50
-PERIOD_S = 15  # one fault in this time
-HANG_S = 5
+from survivors import torchft_python
+
+HERE = pathlib.Path(__file__).resolve().parent
+sys.path.insert(0, str(HERE.parent / "tests" / "netlab"))
+import lab  # noqa: E402
+
+STEP_S, SYNC_EVERY, PARAMETERS, GRACE_S = 0.1, 100, 250_000, 1.0
+PERIOD_S = 60  # one fault of each kind in this time
+HANG_S = 20
 SLOWER = 3
+REPLACED_S = 3  # from a kill until the replacement begins to join
+IMPORT_S = 40  # a replacement is started this much earlier, because all hosts share the cores that import PyTorch
+JOIN_S = 40  # from the start of the peers until the measurement begins
 FAULTS = {
-    "none": "no fault",
-    "slow": f"one program is {SLOWER} times slower",
-    "hang": f"every {PERIOD_S} s, a program hangs for {HANG_S} s",
-    "kill": f"every {PERIOD_S} s, a peer is killed and replaced",
+    "none": ("no fault", set()),
+    "slow": (f"one program is {SLOWER} times slower", {"slow"}),
+    "hang": (f"a program hangs for {HANG_S} s every minute", {"hang"}),
+    "kill": ("a peer is killed and replaced every minute", {"kill"}),
+    "all": ("all three", {"slow", "hang", "kill"}),
+}
+CONTESTANTS = {  # title, library, method, with a quorum
+    "wait": ("DiLoCo", "pccl", "DiLoCo", False),
+    "quorum": ("DiLoCo, quorum", "pccl", "DiLoCo", True),
+    "async": ("async DiLoCo, quorum", "pccl", "AsyncDiLoCo", True),
+    "torchft": ("torchft, DiLoCo", "torchft", "DiLoCo", False),
+    "torchft-plain": ("torchft, data-parallel", "torchft", "plain", False),
 }
 
 
-def pause_of(options, now):
-    """The time that a peer's next step takes beyond its end."""
-    if options.fault == "slow" and options.peer == 1:
-        return (SLOWER - 1) * STEP_S
-    turn, within = divmod(now - options.start, PERIOD_S)
-    if options.fault == "hang" and turn >= 0 and options.peer == 1 + turn % (options.peers - 1) and within < 2 * STEP_S * SLOWER:
-        return HANG_S
-    return 0.0
+def schedule(options, kind, begin):
+    """The time and the victim of each fault of a kind: one in every period, at a random moment."""
+    chance = random.Random(kind)
+    return [(begin + period * PERIOD_S + chance.uniform(0, PERIOD_S - HANG_S), chance.randrange(2, options.peers))
+            for period in range(int(options.seconds // PERIOD_S))]  # fmt: skip
 
 
-def train(options):
-    import torch
-
-    import pccl
-    import pccl.torch
-
-    torch.set_num_threads(1)
-    model = torch.zeros(1_000_000)
-    kind = {"DiLoCo": pccl.torch.DiLoCo, "async DiLoCo": pccl.torch.AsyncDiLoCo}[options.method]
-    trainer = kind([("w", model)], communicator=pccl.Communicator(f"{os.environ['MASTER_ADDRESS']}:48148"), sync_every=SYNC_EVERY,
-                   min_peers=2, outer_lr=1.0, outer_momentum=0.0, outer_optimizer="sgd", quorum=options.quorum, grace_s=0.25, leave=False)
-    steps, before = 0.0, None
-    with trainer:
-        next_step = time.monotonic()
-        while time.monotonic() < options.end:
-            next_step = max(next_step + STEP_S, time.monotonic())
-            time.sleep(max(0.0, next_step - time.monotonic()) + pause_of(options, time.monotonic()))
-            model += 1.0
-            status = trainer.step()
-            if status.outer_step and options.peer == 0:
-                now = trainer.outer_parameters()["w"][0].item()
-                if before is not None and time.monotonic() > options.start:
-                    steps += (now - before) * (status.contributors - status.late)
-                before = now
-    if options.peer == 0:
-        print(json.dumps(steps), flush=True)
-    os._exit(0)  # the others end at the same time
+def most_possible(options, kinds):
+    """The goodput if only the steps are lost that the faulty programs do not make."""
+    lost = {"slow": 1 - 1 / SLOWER, "hang": HANG_S / PERIOD_S, "kill": REPLACED_S / PERIOD_S}
+    return 1 - sum(lost[kind] for kind in kinds) / options.peers
 
 
-def measure(options, method, fault, quorum):
-    sys.path.insert(0, str(ROOT / "tests" / "netlab"))
-    import lab
+def server_of(options, library):
+    if library == "pccl":
+        return [str(options.build / "bin" / "pccl-master"), "--no-journal", "--log-level", "ERROR"]
+    return [str(options.torchft.parent / "torchft_lighthouse"), "--bind", "0.0.0.0:29510", "--min_replicas", "2",
+            "--join_timeout_ms", str(int(1000 * GRACE_S)), "--heartbeat_timeout_ms", "2000"]  # fmt: skip
 
-    start = time.monotonic() + 12  # time for all to import PyTorch and to join
-    end = start + options.seconds
 
-    def peer(number):
-        command = [sys.executable, __file__, "--peer", number, "--peers", options.peers, "--start", start, "--end", end, "--method", method,
-                   "--fault", fault, "--quorum", quorum]
-        return hosts.start(1 + number, [str(word) for word in command], stdout=subprocess.PIPE if number == 0 else subprocess.DEVNULL, text=True,
-                           env={"PYTHONPATH": str(options.build / "python"), "PCCL_LOG_LEVEL": "ERROR"})
+def goodput_of(options, lines, begin):
+    """Over whole rounds: from the last change of the parameters before `begin` to the first one after the end. None: one is missing."""
+    changes = [tuple(map(float, line.split())) for line in lines]
+    first = max((at for at, _ in changes if at <= begin), default=None)
+    last = min((at for at, _ in changes if at >= begin + options.seconds), default=None)
+    if first is None or last is None:
+        return None
+    return sum(steps for at, steps in changes if first < at <= last) * STEP_S / (options.peers * (last - first))
 
-    with lab.Lab(1 + options.peers, delay="20ms", rate="100mbit") as hosts:
-        master = hosts.start(0, [str(options.build / "bin" / "pccl-master"), "--no-journal", "--log-level", "ERROR"], stdout=subprocess.PIPE, text=True)
-        master.stdout.readline()
-        peers = [peer(number) for number in range(options.peers)]
-        kills = 0
-        while peers[0].poll() is None:
-            time.sleep(0.1)
-            if fault == "kill" and time.monotonic() > start + kills * PERIOD_S and time.monotonic() < end - PERIOD_S:
-                number = 1 + kills % (options.peers - 1)
-                peers[number].send_signal(signal.SIGKILL)
-                peers[number] = peer(number)
-                kills += 1
-        text = peers[0].stdout.read()
-    if not text:
-        sys.exit(f"goodput: {method}, {fault}: the first peer failed; its errors are above")
-    return json.loads(text) / (options.peers * options.seconds / STEP_S)
+
+def sleep_until(moment):
+    time.sleep(max(0.0, moment - time.monotonic()))
+
+
+def measure(options, contestant, fault):
+    title, library, method, has_quorum = CONTESTANTS[contestant]
+    words, kinds = FAULTS[fault]
+    start = time.monotonic() + 3.5 * options.peers * options.jobs  # time for all to import PyTorch
+    begin = start + JOIN_S
+    hangs, kills = (schedule(options, kind, begin) if kind in kinds else [] for kind in ("hang", "kill"))
+    python = options.torchft if library == "torchft" else options.build / "venv/bin/python"
+
+    def peer(number, at):
+        settings = {
+            "library": library, "method": method, "number": number, "start": at, "parameters": PARAMETERS, "sync_every": SYNC_EVERY,
+            "step_s": STEP_S * (SLOWER if number == 1 and "slow" in kinds else 1), "quorum": options.peers // 2 if has_quorum else 0,
+            "grace_s": GRACE_S, "hang_s": HANG_S, "hangs": [when for when, victim in hangs if victim == number and when > at],
+        }  # fmt: skip
+        return hosts.start(1 + number, [str(python), str(HERE / "goodput_peer.py"), json.dumps(settings)], stdout=counts, stderr=log,
+                           env={"PYTHONPATH": str(options.build / "python"), "GLOO_SOCKET_IFNAME": "wan0"})  # fmt: skip
+
+    with tempfile.NamedTemporaryFile("w") as counts, open(options.build / f"goodput-{contestant}-{fault}.log", "w") as log:
+        with lab.Lab(1 + options.peers, delay="20ms", rate="100mbit") as hosts:
+            hosts.start(0, server_of(options, library), stdout=log, stderr=log)
+            peers = [peer(number, start) for number in range(options.peers)]
+            for at, victim in kills:
+                sleep_until(at - IMPORT_S)
+                replacement = peer(victim, at + REPLACED_S)
+                sleep_until(at)
+                peers[victim].kill()
+                peers[victim] = replacement
+            for later in range(2 * PERIOD_S):
+                sleep_until(begin + options.seconds + later)
+                lines = [line for line in pathlib.Path(counts.name).read_text().splitlines() if line[:1].isdigit()]
+                if (goodput := goodput_of(options, lines, begin)) is not None:
+                    break
+            ended = sum(process.poll() is not None for process in peers)
+    text = "failed" if goodput is None else f"{goodput:.3f}" + (f" ({ended} peers failed)" if ended else "")
+    print(f"{title}, {words}: {text}; the log is {log.name}", file=sys.stderr, flush=True)
+    return text
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--build", type=pathlib.Path, default=ROOT / "build", help="build folder (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, default=60, help="length of each measurement (default: %(default)s)")
-    parser.add_argument("--peers", type=int, default=4, help="number of peers (default: %(default)s)")
-    parser.add_argument("--methods", nargs="+", default=["DiLoCo", "async DiLoCo"], choices=["DiLoCo", "async DiLoCo"])
+    parser.add_argument("--build", type=pathlib.Path, default=HERE.parent / "build", help="build folder (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=600, help="length of each measurement (default: %(default)s)")
+    parser.add_argument("--peers", type=int, default=8, help="number of peers, at least 3 (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, default=5, help="measurements at the same time; each needs 2 GB (default: %(default)s)")
+    parser.add_argument("--contestants", nargs="+", default=list(CONTESTANTS), choices=list(CONTESTANTS))
     parser.add_argument("--faults", nargs="+", default=list(FAULTS), choices=list(FAULTS))
-    for name, kind in {"peer": int, "start": float, "end": float, "method": str, "fault": str, "quorum": int}.items():
-        parser.add_argument(f"--{name}", type=kind, help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if options.peer is not None:
-        return train(options)
+    if options.peers < 3:
+        parser.error("--peers must be at least 3")
     options.build = options.build.resolve()
     os.environ.setdefault("NETLAB_FORWARDER", str(options.build / "bin" / "netlab-forwarder"))
-    print("| method | fault | all wait | with a quorum |\n|---|---|---:|---:|", flush=True)
-    for method in options.methods:
-        for fault in options.faults:
-            figures = [measure(options, method, fault, quorum) for quorum in (0, options.peers - 1)]
-            print(f"| {method} | {FAULTS[fault]} | {figures[0]:.2f} | {figures[1]:.2f} |", flush=True)
+    if any(CONTESTANTS[name][1] == "torchft" for name in options.contestants):
+        options.torchft = torchft_python(options.build)
+    with concurrent.futures.ThreadPoolExecutor(options.jobs) as pool:
+        rows = {fault: [pool.submit(measure, options, name, fault) for name in options.contestants] for fault in options.faults}
+    print("| fault | most possible |", *(f"{CONTESTANTS[name][0]} |" for name in options.contestants))
+    print("|---|" + "---:|" * (1 + len(options.contestants)))
+    for fault, cells in rows.items():
+        words, kinds = FAULTS[fault]
+        print(f"| {words} | {most_possible(options, kinds):.3f} |", *(f"{cell.result()} |" for cell in cells))
 
 
 if __name__ == "__main__":

@@ -52,7 +52,7 @@ def torchft_python(build):
                               check=True, capture_output=True, text=True).stdout.strip()
         (pathlib.Path(here) / "pccl-base.pth").write_text(packages + "\n")
         pip = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*pip, "opentelemetry-api", "opentelemetry-sdk", "opentelemetry-exporter-otlp-proto-http"], check=True)
+        subprocess.run([*pip, "opentelemetry-sdk==1.39.*", "opentelemetry-exporter-otlp-proto-http==1.39.*"], check=True)  # torchft fails with the newest
         subprocess.run([*pip, "--no-deps", "torchft"], check=True)  # uses the torch of BUILD/venv
         (folder / "ready").touch()
     return python
