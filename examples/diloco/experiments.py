@@ -89,10 +89,13 @@ def of_compression():
 
 
 def of_sparse():
-    """The largest values of each change only, with both means. DiLoCo for comparison is in of_methods."""
+    """The largest values of each change only, with both means, and all values with few bits. DiLoCo for comparison is in of_methods."""
     for seed, split, peers in itertools.product(SEEDS, ("random", "sorted"), (4, 8)):
         for keep, average in itertools.product((64, 256), ("all", "senders")):
             yield run("sparse", peers, settings("sparse", keep=keep, mean=average), seed, split)
+        yield run("sparse", peers, settings("sparse", keep=64, mean="senders", decay=1), seed, split)
+        for bits, more in (("i4-block", {}), ("u2-block", {"error-feedback": True, "decay": 0.9})):
+            yield run("sparse", peers, settings("diloco", quantize=bits, **more), seed, split)
 
 
 def of_churn():
@@ -109,6 +112,12 @@ def of_time():
     """Steps of 10 ms, on a path of 100 Mbit/s with a round trip of 50 ms between any two peers."""
     for peers, method in itertools.product((4, 8), METHODS):
         yield run("time", peers, settings(method, **{"step-time": "10ms"}), path=PATH)
+
+
+def of_rates():
+    """As of_time, for four peers and paths of several rates."""
+    for rate, (method, more) in itertools.product(figures.RATES, (("ddp", {}), ("diloco", {}), ("streaming", {}), ("sparse", {"mean": "senders"}))):
+        yield run("rates", 4, settings(method, steps=20, **more, **{"step-time": "10ms"}), path={**PATH, "rate": f"{rate}mbit"})
 
 
 def of_overlap():
@@ -154,7 +163,7 @@ def of_language():
 
 
 GROUPS = {"methods": of_methods, "stability": of_stability, "rounds": of_rounds, "co2": of_co2, "compression": of_compression, "sparse": of_sparse,
-          "churn": of_churn, "time": of_time, "overlap": of_overlap, "gossip": of_gossip, "losses": of_losses,
+          "churn": of_churn, "time": of_time, "rates": of_rates, "overlap": of_overlap, "gossip": of_gossip, "losses": of_losses,
           "language": of_language, "language-4": lambda: language.plan_hundredth(SEEDS, 4),
           "language-8": lambda: language.plan_hundredth(SEEDS, 8)}  # fmt: skip
 

@@ -1,10 +1,12 @@
 """Tables and plots of the measurements of experiments.py. Tables are written between the marks of docs/training/experiments.md, plots as SVG files next to it."""
 
+import itertools
 import math
 import re
 import statistics
 
 import plot
+from language import FEWEST
 
 NAMES = {"ddp": "data-parallel", "diloco": "DiLoCo", "async": "async", "eager": "eager", "streaming": "streaming", "co2": "CO2",
          "one": "one process, all data", "alone": "one process, its shard alone"}  # fmt: skip
@@ -141,7 +143,10 @@ def sparse(runs):
     rows = [row(("DiLoCo", "all", "all"), "methods", method="diloco")]
     for keep in (256, 64):
         for average in ("all", "senders"):
-            rows.append(row(("sparse", f"{keep}", average), "sparse", keep=keep, mean=average))
+            rows.append(row(("sparse", f"{keep}", average), "sparse", keep=keep, mean=average, decay=None))
+    rows.append(row(("sparse, no decay", "64", "senders"), "sparse", decay=1))
+    rows.append(row(("DiLoCo, 4 bits", "all", "all"), "sparse", quantize="i4-block"))
+    rows.append(row(("DiLoCo, 2 bits, decay 0.9", "all", "all"), "sparse", quantize="u2-block"))
     return table(["", "values sent of 4096", "mean of", "4 peers, random", "8 peers, random", "4 peers, sorted", "8 peers, sorted", "MB sent by a peer (4)"], rows)
 
 
@@ -175,6 +180,19 @@ def overlap(runs):
 
 def reaches(run, accuracy):
     return next((point[2] for point in run["result"]["curve"] if point[3] >= accuracy), None)
+
+
+RATES = (10, 50, 100, 1000)  # Mbit/s
+
+
+def rates(runs):
+    """Seconds until the first test with an accuracy of 80 %."""
+    rows = []
+    for method in ("ddp", "diloco", "streaming", "sparse"):
+        curves = {r["run"]["path"]["rate"]: r["result"]["curve"] for r in runs.of("rates", method=method)}
+        cells = [next((f"{point[2]:.1f}" for point in curves.get(f"{rate}mbit", []) if point[3] >= 0.8), "–") for rate in RATES]
+        rows.append([NAMES.get(method, method), *cells])
+    return table(["", *(f"{rate} Mbit/s" for rate in RATES)], rows)
 
 
 def time(runs):
@@ -291,7 +309,7 @@ def graph_losses(rows):
 
 LANGUAGE = {
     "ddp": ("data-parallel", {"method": "local"}),
-    "diloco": ("DiLoCo", {"method": "diloco", "quantize": None}),
+    "diloco": ("DiLoCo", {"method": "diloco", "quantize": None, "peers": 4, "seed": 1}),
     "4bit": ("DiLoCo, 4 bits", {"quantize": "uint4"}),
     "2bit": ("DiLoCo, 2 bits", {"quantize": "uint2"}),
     "256": ("sparse, 256 of 4096, mean of senders", {"keep": 256, "mean": "senders"}),
@@ -309,14 +327,14 @@ def sent_by(way, run, dense):
 
 
 def dense_mb_of_round(runs):
-    found = runs.of("language", method="diloco", quantize=None)
+    found = runs.of("language", **LANGUAGE["diloco"][1])
     return found[0]["result"]["sent_mb"] / len(found[0]["result"]["curve"]) if found else 0.0
 
 
 def language(runs):
     """The loss, and its difference from that of DiLoCo with the same optimizer and seeds."""
     dense = dense_mb_of_round(runs)
-    whole = mean([r["result"]["sent_mb"] for r in runs.of("language", method="diloco", quantize=None)])
+    whole = mean([r["result"]["sent_mb"] for r in runs.of("language", **LANGUAGE["diloco"][1])])
     rows = []
     for way, (words, same) in LANGUAGE.items():
         cells = []
@@ -331,18 +349,34 @@ def language(runs):
     return table(["", "AdamW: loss", "against DiLoCo", "Muon: loss", "against DiLoCo", "MB sent by a peer", "times fewer than DiLoCo"], rows)
 
 
+def language_hundredth(runs):
+    """The sparse method with less than a hundredth of DiLoCo's bytes. Each run is compared with that of DiLoCo with the same seed."""
+    rows = []
+    for (peers, keep), (optimizer, words) in itertools.product(FEWEST.items(), (("adamw", "AdamW"), ("muon", "Muon"))):
+        same = {"peers": peers, "optimizer": optimizer}
+        dense = {r["run"]["options"]["seed"]: r["result"] for r in runs.of("language", method="diloco", quantize=None, **same)}
+        for rate in sorted({r["run"]["options"].get("outer-lr") for r in runs.of("language", keep=keep, **same)}, key=lambda rate: rate or 1):
+            found = runs.of("language", keep=keep, **same, **{"outer-lr": rate})
+            pairs = [(dense[seed], r["result"]) for r in found if (seed := r["run"]["options"]["seed"]) in dense]
+            if pairs:
+                rows.append([f"{peers} peers, {words}", f"{keep}", f"{rate or 1:g}", *(f"{mean([r['loss'] for r in side]):.3f}" for side in zip(*pairs)),
+                             ", ".join(f"{100 * (b['loss'] / a['loss'] - 1):+.1f}" for a, b in pairs),
+                             f"{min(a['sent_mb'] / b['sent_mb'] for a, b in pairs):.0f}"])  # fmt: skip
+    return table(["", "values of 4096", "outer rate", "loss: DiLoCo", "sparse", "difference by seed, %", "times fewer bytes"], rows)
+
+
 def language_time(runs):
     """Seconds to the highest final loss of these ways, computed: the time of the steps and of the bytes, which do not overlap."""
     dense, curves = dense_mb_of_round(runs), {}
     for way in ("ddp", "diloco", "4bit", "2bit", "256", "64"):
-        found = runs.of("language", optimizer="adamw", seed=1, **LANGUAGE[way][1])
+        found = runs.of("language", optimizer="adamw", **LANGUAGE[way][1])
         if found:
             curves[way] = sent_by(way, found[0], dense)
     target = max((min(point[2] for point in curve) for curve in curves.values()), default=0.0)
     rows = []
     for way, curve in curves.items():
         step, sent, _ = next(point for point in curve if point[2] <= target)
-        seconds = [step * STEP_S + 8 * sent / rate for rate in (10, 50, 100, 1000)]
+        seconds = [step * STEP_S + 8 * sent / rate for rate in RATES]
         rows.append([LANGUAGE[way][0], f"{step}", *(f"{s:.0f}" for s in seconds)])
     return table([f"to a loss of {target:.2f}", "steps", "10 Mbit/s", "50 Mbit/s", "100 Mbit/s", "1 Gbit/s"], rows)
 
@@ -510,8 +544,8 @@ def charts(runs):
 
 
 TABLES = {"methods": (methods,), "rounds": (rounds,), "stability": (stability,), "co2": (co2,), "compression": (compression,), "sparse": (sparse,), "churn": (churn,), "time": (time,),
-          "overlap": (overlap,), "gossip": (gossip, gossip_sorted, distances), "losses": (losses,),
-          "language": (language, language_time)}  # fmt: skip
+          "rates": (rates,), "overlap": (overlap,), "gossip": (gossip, gossip_sorted, distances), "losses": (losses,),
+          "language": (language, language_hundredth, language_time)}  # fmt: skip
 
 
 def write(runs, graphs, docs):

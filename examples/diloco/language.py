@@ -69,9 +69,10 @@ def plan(seeds):
 
 
 def plan_hundredth(seeds, peers):
-    """DiLoCo, and the sparse method with less than a hundredth of its bytes."""
+    """DiLoCo, and the sparse method with less than a hundredth of its bytes. With Muon, a larger outer rate is tried too."""
     pair = ({"method": "diloco"}, {"method": "sparse", "keep": FEWEST[peers], "mean": "senders"})
-    return [run(variant, optimizer, seed, peers) for seed in seeds for optimizer in RATES for variant in pair]
+    kinds = [(variant, optimizer) for optimizer in RATES for variant in pair] + [({**pair[1], "outer-lr": 1.5}, "muon")]
+    return [run(variant, optimizer, seed, peers) for seed in seeds for variant, optimizer in kinds]
 
 
 def one_run(spec, build, text, folder):

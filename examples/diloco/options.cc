@@ -164,7 +164,8 @@ void add_method_options(CLI::App &app, Given &given) {
     app.add_option("--penalty", given.penalty, "co2: divisor of late averages: none, gap (measured) or a number");
     app.add_option("--clip", given.clip, "co2: bound on each element of the outer momentum; 0: none");
     app.add_option("--keep", given.keep, "sparse: values that are sent of each 4096");
-    app.add_option("--decay", given.decay, "sparse: part of the values not sent that the next round contains, 0 to 1");
+    app.add_option("--decay", given.decay,
+                   "sparse, --error-feedback: part of the values not sent that the next round contains, 0 to 1");
     app.add_option("--mean", given.mean, "sparse: mean of all peers, or of the senders of a value: all or senders")
         ->check(CLI::IsMember(kMeans))
         ->capture_default_str();
@@ -284,6 +285,7 @@ void apply(const Given &given, Options &options) {
     check(pcclReduceOptionsInit(&options.reduce), "pcclReduceOptionsInit");
     options.reduce.quantization_block = given.block;
     options.reduce.error_feedback = given.error_feedback;
+    if (given.error_feedback && given.decay) options.reduce.error_feedback_decay = *given.decay;
     if (given.repair) options.reduce.on_peer_loss = pcclLossPolicyRepair;
 }
 
