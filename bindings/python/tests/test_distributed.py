@@ -9,6 +9,7 @@ import datetime
 import os
 import pathlib
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -75,7 +76,7 @@ def _lose(rank, victim):
     with pytest.raises(RuntimeError) as raised:
         for _ in range(2):  # the first one may have ended before the loss
             dist.all_reduce(mine)
-    assert f"rank {victim} of the process group lost" in str(raised.value) or "master" in str(raised.value), str(raised.value)
+    assert f"rank {victim} of the process group lost (host {socket.gethostname()}): " in str(raised.value), str(raised.value)
     assert torch.equal(mine, tensor), "the input is intact"
     with pytest.raises(RuntimeError, match="the process group has ended"):
         dist.all_reduce(mine)

@@ -1,6 +1,8 @@
 // See group.h.
 #include "group.h"
 
+#include <unistd.h>
+
 #include <algorithm>
 #include <cstring>
 #include <thread>
@@ -20,6 +22,8 @@ const char *const kMasterKey = "pccl/master";
 const char *const kLostAgain = "a rank was lost while the process group was formed. Form it with the ranks that are left";
 /// Interval between attempts to admit ranks that have not come yet.
 constexpr auto kBetweenUpdates = std::chrono::milliseconds(2);
+/// The longest host name of Linux, with its terminator and padding.
+constexpr std::size_t kHostBytes = 68;
 
 [[noreturn]] void fail(const std::string &why) { C10_THROW_ERROR(DistBackendError, why); }
 
@@ -115,7 +119,7 @@ void Group::join(const std::string &master, int size, const Deadline &deadline, 
     }
 }
 
-/// Exchanges ranks and handles, and gives shards and parts the order of ranks.
+/// Exchanges ranks, handles and host names, and gives shards and parts the order of ranks.
 void Group::order_by_rank(int size, const std::string &handle, const Deadline &deadline) {
     const auto count = static_cast<std::size_t>(size);
     std::vector<pcclPeerId_t> joined(count);
@@ -125,8 +129,10 @@ void Group::order_by_rank(int size, const std::string &handle, const Deadline &d
     struct Seat {
         std::int32_t rank;
         char handle[kHandleBytes];
+        char host[kHostBytes];
     };
-    Seat mine{rank_, {}};
+    Seat mine{rank_, {}, {}};
+    (void)::gethostname(mine.host, kHostBytes);
     std::memcpy(mine.handle, handle.data(), std::min(handle.size(), kHandleBytes));
     std::vector<Seat> seats(count);
     pcclShard_t shard{};
@@ -137,6 +143,7 @@ void Group::order_by_rank(int size, const std::string &handle, const Deadline &d
              [&] { return pcclAllGather(&mine, seats.data(), &descriptor, &shard, nullptr, comm_, nullptr); });
     std::vector<pcclPeerId_t> ids(count);
     handles_.resize(count);
+    hosts_.resize(count);
     for (std::size_t i = 0; i < count; ++i) {
         const auto rank = static_cast<std::size_t>(seats[i].rank);
         if (rank >= count || !handles_[rank].empty()) {
@@ -144,6 +151,7 @@ void Group::order_by_rank(int size, const std::string &handle, const Deadline &d
                  ". Give each process a rank of its own");
         }
         handles_[rank].assign(seats[i].handle, kHandleBytes);
+        hosts_[rank].assign(seats[i].host, ::strnlen(seats[i].host, kHostBytes));
         ids[rank] = joined[i];
     }
     require(pcclSetMemberOrder(comm_, ids.data(), count), "cannot order the members");
@@ -171,6 +179,22 @@ std::vector<int> Group::survivors() const {
     return ranks;
 }
 
+/// The part of an error text that names the lost ranks and their hosts; "" if no rank was lost.
+std::string Group::lost_ranks() const {
+    const auto alive = survivors();
+    std::vector<int> ranks;
+    std::vector<std::string> hosts;
+    for (int rank = 0; rank < size(); ++rank) {
+        if (std::ranges::binary_search(alive, rank)) continue;
+        ranks.push_back(rank);
+        hosts.push_back(hosts_[static_cast<std::size_t>(rank)]);
+    }
+    if (ranks.empty()) return "";
+    const char *const plural = ranks.size() > 1 ? "s " : " ";
+    return c10::str("rank", plural, c10::Join(", ", ranks), " of the process group lost (host", plural, c10::Join(", ", hosts),
+                    "): ");
+}
+
 void Group::check_whole() {
     if (!over_) return;
     const std::lock_guard lock(mutex_);
@@ -180,13 +204,7 @@ void Group::check_whole() {
 void Group::check(pcclResult_t result, const std::string &call) {
     if (result == pcclSuccess) return;
     const std::string reason = pcclGetLastError();
-    std::string lost;
-    const auto alive = survivors();
-    for (int rank = 0; rank < size(); ++rank) {
-        if (std::ranges::find(alive, rank) == alive.end()) lost += (lost.empty() ? "" : ", ") + std::to_string(rank);
-    }
-    if (!lost.empty()) lost = (lost.find(',') == std::string::npos ? "rank " : "ranks ") + lost + " of the process group lost: ";
-    const std::string text = call + " failed at rank " + std::to_string(rank_) + ": " + lost + reason;
+    const std::string text = call + " failed at rank " + std::to_string(rank_) + ": " + lost_ranks() + reason;
     const bool ends = result == pcclRankConnectionLost || result == pcclMasterConnectionFailed || result == pcclTooFewPeers;
     if (ends) {
         const std::lock_guard lock(mutex_);

@@ -71,7 +71,7 @@ public:
 
     /// Throws if a rank was lost before.
     void check_whole();
-    /// Throws the reason of a failed call, with the ranks that were lost. `call` names it.
+    /// Throws the reason of a failed call, with the ranks that were lost and their hosts. `call` names it.
     void check(pcclResult_t result, const std::string &call);
     /// Makes a blocking call, and aborts it at the deadline.
     template <class F> void blocking(const std::string &call, const Deadline &deadline, F &&make) {
@@ -111,11 +111,13 @@ private:
     void join(const std::string &master, int size, const Deadline &deadline, const Takeover &takeover);
     void order_by_rank(int size, const std::string &handle, const Deadline &deadline);
     void leave();
+    std::string lost_ranks() const;
 
     const int rank_;
     pcclComm_t *comm_ = nullptr;
     std::vector<pcclPeerId_t> ids_;     ///< by rank
     std::vector<std::string> handles_;  ///< by rank
+    std::vector<std::string> hosts_;    ///< by rank
     std::uint64_t membership_ = 0;
     std::atomic<bool> over_{false};
     std::mutex mutex_;
