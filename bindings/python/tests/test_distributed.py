@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import datetime
+import json
 import os
 import pathlib
 import signal
@@ -25,6 +26,7 @@ import pccl.torch  # noqa: E402
 
 SOME = "all_reduce_sum or all_gather or gather or scatter or all_to_all or broadcast or send_recv or barrier or no_sync or reduce_product"
 _LIMIT = datetime.timedelta(seconds=60)
+since_2_14 = pytest.mark.skipif(torch.__version__ < (2, 14), reason="needs PyTorch 2.14")
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -205,3 +207,40 @@ def _asynchronous(rank):
     dist.send(torch.full((5,), float(rank)), 1 - rank, tag=3)
     work.wait()
     assert received[0] == 1 - rank
+
+
+@since_2_14
+def test_abort_hook_dumps_the_flight_recorder():
+    assert in_processes(3, _record) == [0, 0, -signal.SIGKILL]
+
+
+def _record(rank):
+    from torch._C._distributed_c10d import FlightRecorderHook, _dump_fr_trace_json
+
+    group, dumps = dist.group.WORLD, []
+    recorder = FlightRecorderHook.attach(group)
+    group.register_abort_hook(1, lambda: 1 / 0)  # stops neither the next hook nor the error of the call
+    group.register_abort_hook(2, lambda: dumps.append(json.loads(_dump_fr_trace_json())))
+    group.register_abort_hook(3, dumps.clear)
+    group.unregister_abort_hook(3)
+    dist.all_reduce(torch.ones(5))
+    if rank == 2:
+        os.kill(os.getpid(), signal.SIGKILL)
+    for _ in range(2):
+        with pytest.raises(RuntimeError, match="lost"):
+            dist.all_reduce(torch.ones(7))
+    assert [[entry["input_sizes"] for entry in dump["entries"]] for dump in dumps] == [[[[5]], [[7]]]]
+    pccl.torch.reconfigure()
+    store = dist.distributed_c10d._get_default_store()
+    if rank == 0:
+        group.set_timeout(datetime.timedelta(seconds=0.2))
+        with pytest.raises(RuntimeError, match="Timed out"):
+            dist.all_reduce(torch.ones(1))
+        store.set("timed out", "")
+    else:
+        store.wait(["timed out"])
+        group.abort()
+        with pytest.raises(RuntimeError, match="aborted at rank 1"):
+            dist.barrier()
+    assert len(dumps) == 2
+    recorder.remove()

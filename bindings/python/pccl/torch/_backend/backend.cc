@@ -65,6 +65,7 @@ Backend::Backend(const c10::intrusive_ptr<c10d::Store> &store, int rank, int siz
     const Takeover takeover = std::exchange(options_->takeover, {});
     if (size > 1 && !options_->deferred)
         group_ = std::make_shared<Group>(*store, rank, size, options_->master, handle_, Deadline(options_->timeout), takeover);
+    if (group_) group_->set_abort_hooks(abort_hooks_);
     const std::lock_guard lock(registry().mutex);
     registry().all.insert(this);
 }
@@ -80,6 +81,7 @@ Backend::~Backend() {
 void Backend::shutdown() {
     finisher_.reset();
     group_.reset();
+    abort_hooks_->clear();
 }
 
 void Backend::abort() {
@@ -131,6 +133,7 @@ Backend::WorkPtr Backend::reconfigure(const c10d::ReconfigureOptions &options) {
     if (size > 1)
         formed = std::make_shared<Group>(store, rank, size, "", handle_, deadline, std::exchange(options_->takeover, {}));
     group_ = std::move(formed);
+    if (group_) group_->set_abort_hooks(abort_hooks_);
     rank_ = rank;
     size_ = size;
     options_->deferred = false;

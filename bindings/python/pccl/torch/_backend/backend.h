@@ -58,6 +58,10 @@ public:
     /// Forms a new group of these processes, which all make this call. Returns when it exists.
     WorkPtr reconfigure(const c10d::ReconfigureOptions &options) override;
 #endif
+#ifdef C10D_BACKEND_HAS_HOOKS
+    void registerAbortHook(std::int64_t id, c10d::AbortHook hook) override { abort_hooks_->add(id, std::move(hook)); }
+    void unregisterAbortHook(std::int64_t id) override { abort_hooks_->remove(id); }
+#endif
 
     WorkPtr broadcast(Tensors &tensors, const c10d::BroadcastOptions &options) override;
     WorkPtr allreduce(Tensors &tensors, const c10d::AllreduceOptions &options) override;
@@ -97,6 +101,7 @@ private:
     const std::string handle_;
     std::shared_ptr<Group> group_;  ///< null after shutdown(), and in a group of one
     std::shared_ptr<Finisher> finisher_;
+    const std::shared_ptr<AbortHooks> abort_hooks_ = std::make_shared<AbortHooks>();
     std::uint64_t sequence_ = 0;  ///< of collectives
     std::uint64_t next_tag_ = 0;
     std::uint64_t monitored_barriers_ = 0;

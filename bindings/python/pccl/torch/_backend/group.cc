@@ -206,11 +206,7 @@ void Group::check(pcclResult_t result, const std::string &call) {
     const std::string reason = pcclGetLastError();
     const std::string text = call + " failed at rank " + std::to_string(rank_) + ": " + lost_ranks() + reason;
     const bool ends = result == pcclRankConnectionLost || result == pcclMasterConnectionFailed || result == pcclTooFewPeers;
-    if (ends) {
-        const std::lock_guard lock(mutex_);
-        if (why_over_.empty()) why_over_ = "the process group has ended: " + text;
-        over_ = true;
-    }
+    if (ends) end("the process group has ended: " + text);
     fail(text);
 }
 
@@ -224,12 +220,19 @@ void Group::keep(std::shared_ptr<void> memory) {
     kept_.push_back(std::move(memory));
 }
 
-void Group::abort() {
+/// Later calls fail with the first reason.
+void Group::end(const std::string &why) {
     {
         const std::lock_guard lock(mutex_);
-        if (why_over_.empty()) why_over_ = "the process group was aborted at rank " + std::to_string(rank_);
+        if (over_) return;
+        why_over_ = why;
+        over_ = true;
     }
-    over_ = true;
+    if (abort_hooks_) abort_hooks_->run();
+}
+
+void Group::abort() {
+    end("the process group was aborted at rank " + std::to_string(rank_));
     if (comm_) (void)pcclAbort(comm_);
 }
 

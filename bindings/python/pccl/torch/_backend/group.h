@@ -18,6 +18,8 @@
 
 #include <torch/csrc/distributed/c10d/Store.hpp>
 
+#include "abort_hooks.h"
+
 namespace pccl_torch {
 
 using Clock = std::chrono::steady_clock;
@@ -85,6 +87,8 @@ public:
     }
     /// Ends all calls in flight at all members. The group is over.
     void abort();
+    /// The hooks run once, in the thread that first sees a loss, a timeout or an abort. Call this before the first collective.
+    void set_abort_hooks(std::shared_ptr<AbortHooks> hooks) { abort_hooks_ = std::move(hooks); }
 
     /// Keeps memory that the library may read until this peer has left.
     void keep(std::shared_ptr<void> memory);
@@ -111,6 +115,7 @@ private:
     void join(const std::string &master, int size, const Deadline &deadline, const Takeover &takeover);
     void order_by_rank(int size, const std::string &handle, const Deadline &deadline);
     void leave();
+    void end(const std::string &why);
     std::string lost_ranks() const;
 
     const int rank_;
@@ -122,6 +127,7 @@ private:
     std::atomic<bool> over_{false};
     std::mutex mutex_;
     std::string why_over_;
+    std::shared_ptr<AbortHooks> abort_hooks_;
     std::vector<std::shared_ptr<void>> kept_;
 };
 
