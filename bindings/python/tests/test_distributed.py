@@ -16,7 +16,7 @@ import sys
 import time
 
 import pytest
-from world import torch_processes
+from world import finish, script, torch_processes, until
 
 torch = pytest.importorskip("torch")
 
@@ -37,7 +37,7 @@ def built():
 def in_processes(count, body, *arguments):
     """Runs body(rank, ...) in `count` processes with a common store, and returns their exit codes."""
     store = dist.TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
-    processes = [torch_processes().Process(target=_run, args=(body, rank, count, store.port, arguments)) for rank in range(count)]
+    processes = [torch_processes("torch._dynamo").Process(target=_run, args=(body, rank, count, store.port, arguments)) for rank in range(count)]
     for process in processes:
         process.start()
     for process in processes:
@@ -244,3 +244,18 @@ def _record(rank):
             dist.barrier()
     assert len(dumps) == 2
     recorder.remove()
+
+
+def test_transposed_tensors_keep_their_order():
+    assert in_processes(2, _transpose) == [0, 0]
+
+
+def _transpose(rank):
+    values = torch.arange(6.0).view(2, 3)
+    received, gathered, scattered, reduced = (torch.zeros(3, 2).t() for _ in range(4))
+    dist.send(values.t().contiguous().t(), 1 - rank)
+    assert dist.recv(received) == 1 - rank
+    dist.all_gather_into_tensor(gathered, values[rank : rank + 1])
+    dist.scatter(scattered, [values, values] if rank == 0 else None, 0)
+    dist.reduce_scatter(reduced, [values, values], dist.ReduceOp.MAX)
+    assert [tensor.tolist() for tensor in (received, gathered, scattered, reduced)] == [values.tolist()] * 4

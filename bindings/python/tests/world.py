@@ -106,11 +106,11 @@ def script(source, *arguments, **options):
     )
 
 
-def torch_processes():
+def torch_processes(*modules):
     """Processes that have imported PyTorch already. They are forks of a process without threads: a fork of this one could inherit a lock that
-    another thread held, and hang."""
+    another thread held, and hang. They have also imported the `modules` of the first call."""
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(["torch", "torch.distributed", "pccl.torch"])
+    context.set_forkserver_preload(["torch", "torch.distributed", "pccl.torch", *modules])
     return context
 
 

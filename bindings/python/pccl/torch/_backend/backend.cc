@@ -347,7 +347,7 @@ Backend::WorkPtr Backend::scatter(Tensors &outputs, TensorLists &inputs, const c
             flat = flattened(inputs.front());
             call.keep(flat);
         }
-        const at::Tensor to = call.dense(output);
+        const at::Tensor to = call.contiguous(output);
         if (!call.group()) return Call::copy_here(to, flat);
         const Elements elements = movable(to);
         const auto parts = call.equal_parts(count_of(to), elements.each);

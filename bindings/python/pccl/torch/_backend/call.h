@@ -57,9 +57,9 @@ struct Backend::Call {
         };
     }
 
-    /// The tensor, or a dense copy that is copied back afterwards.
-    at::Tensor dense(const at::Tensor &tensor) {
-        if (is_dense(tensor)) {
+    /// The tensor, or a contiguous copy that is copied back afterwards.
+    at::Tensor contiguous(const at::Tensor &tensor) {
+        if (tensor.is_contiguous()) {
             keep(tensor);
             return tensor;
         }
@@ -67,6 +67,12 @@ struct Backend::Call {
         keep(copy);
         after([tensor, copy] { tensor.copy_(copy); });
         return copy;
+    }
+    /// As contiguous(), but keeps any order of dimensions in memory. Only for a tensor that is both input and output.
+    at::Tensor dense(const at::Tensor &tensor) {
+        if (!is_dense(tensor)) return contiguous(tensor);
+        keep(tensor);
+        return tensor;
     }
 
     void all_reduce(const at::Tensor &tensor, const c10d::ReduceOp &op) {
@@ -92,7 +98,7 @@ struct Backend::Call {
         TORCH_CHECK(count_of(output) == count_of(input) * size(), "pccl: the output has ", output.numel(), " elements. It needs ",
                     size(), " times the ", input.numel(), " of the input");
         if (input.numel() == 0) return;
-        const at::Tensor from = input.contiguous(), to = dense(output);
+        const at::Tensor from = input.contiguous(), to = contiguous(output);
         keep(from);
         if (!group()) return copy_here(to, from);
         const Elements elements = movable(from);
@@ -111,7 +117,7 @@ struct Backend::Call {
         const Combination how = combination(input, op);
         if (output.numel() == 0) return;
         const auto factor = factor_of(op);
-        const at::Tensor from = factor ? (input * *factor).contiguous() : input.contiguous(), to = dense(output);
+        const at::Tensor from = factor ? (input * *factor).contiguous() : input.contiguous(), to = contiguous(output);
         keep(from);
         if (!group()) return copy_here(to, from);
         const pcclShard_t part = shard(count_of(from) * how.elements.each);

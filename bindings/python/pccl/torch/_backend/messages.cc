@@ -38,7 +38,7 @@ Backend::WorkPtr Backend::receive(Tensors &tensors, std::optional<int> from, int
     const auto type = from ? c10d::OpType::RECV : c10d::OpType::RECVANYSOURCE;
     return start(type, from ? "pccl:recv" : "pccl:recvAnySource", tensors, c10d::kUnsetTimeout, [&](Call &call) {
         TORCH_CHECK(call.group(), "pccl: a process group of one rank receives no messages");
-        const at::Tensor to = call.dense(tensor);
+        const at::Tensor to = call.contiguous(tensor);
         call.operation.results = tensors;
         call.operation.message = true;
         pcclRecvOp_t receive{};
