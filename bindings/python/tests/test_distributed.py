@@ -259,3 +259,19 @@ def _transpose(rank):
     dist.scatter(scattered, [values, values] if rank == 0 else None, 0)
     dist.reduce_scatter(reduced, [values, values], dist.ReduceOp.MAX)
     assert [tensor.tolist() for tensor in (received, gathered, scattered, reduced)] == [values.tolist()] * 4
+
+
+def test_callback_can_wait_for_another_collective():
+    assert in_processes(2, _chain) == [0, 0]
+
+
+def _chain(rank):
+    """As PyTorch's PowerSGD hook does. Rank 1 starts late, so that the callback of rank 0 runs in a thread of the backend."""
+    signal.alarm(60)
+    store = dist.distributed_c10d._get_default_store()
+    if rank == 1:
+        store.wait(["chained"])
+    first = dist.all_reduce(torch.ones(1), async_op=True).get_future()
+    second = first.then(lambda done: dist.all_reduce(done.value()[0], async_op=True).get_future().wait())
+    store.set("chained", "")
+    assert second.wait()[0].item() == 4

@@ -10,6 +10,9 @@ namespace {
 /// How long the thread of messages waits for one of them before it looks at the next.
 constexpr Milliseconds kLook{2};
 
+/// The Finisher whose collectives this thread finishes, if any.
+thread_local const Finisher *served = nullptr;
+
 }  // namespace
 
 bool Operation::claim() {
@@ -97,6 +100,10 @@ c10::intrusive_ptr<c10::ivalue::Future> Operation::future() {
 // ------------------------------------------------------------------------------------------------------------------ Finisher --
 
 void Finisher::add(OperationPtr operation) {
+    if (served == this && !operation->message) {  // the callback of a future can wait for the collective that it launches
+        (void)operation->finish(Deadline(operation->timeout));
+        return;
+    }
     const std::lock_guard lock(mutex_);
     if (operation->message) {
         messages_.push_back(std::move(operation));
@@ -124,6 +131,7 @@ Finisher::~Finisher() {
 }
 
 void Finisher::finish_collectives() {
+    served = this;
     for (;;) {
         OperationPtr next;
         {
