@@ -275,3 +275,21 @@ def _chain(rank):
     second = first.then(lambda done: dist.all_reduce(done.value()[0], async_op=True).get_future().wait())
     store.set("chained", "")
     assert second.wait()[0].item() == 4
+
+
+def test_call_after_a_loss_ends_the_group():
+    assert in_processes(3, _call_after_loss) == [0, 0, -signal.SIGKILL]
+
+
+def _call_after_loss(rank):
+    dist.barrier()
+    if rank == 2:
+        os.kill(os.getpid(), signal.SIGKILL)
+    until(lambda: pccl.torch.survivors()[-1] != 2)
+    with pytest.raises(RuntimeError, match="of the process group lost"):
+        if rank == 0:
+            dist.all_gather(list(torch.ones(3, 1)), torch.ones(1), async_op=True).get_future().wait()
+        else:
+            dist.send(torch.ones(1), 2)
+    with pytest.raises(RuntimeError, match="the process group has ended"):
+        dist.barrier()

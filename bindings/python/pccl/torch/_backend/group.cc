@@ -204,9 +204,10 @@ void Group::check_whole() {
 void Group::check(pcclResult_t result, const std::string &call) {
     if (result == pcclSuccess) return;
     const std::string reason = pcclGetLastError();
-    const std::string text = call + " failed at rank " + std::to_string(rank_) + ": " + lost_ranks() + reason;
+    const std::string lost = lost_ranks();
+    const std::string text = call + " failed at rank " + std::to_string(rank_) + ": " + lost + reason;
     const bool ends = result == pcclRankConnectionLost || result == pcclMasterConnectionFailed || result == pcclTooFewPeers;
-    if (ends) end("the process group has ended: " + text);
+    if (ends || !lost.empty()) end("the process group has ended: " + text);
     fail(text);
 }
 
