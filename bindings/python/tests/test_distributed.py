@@ -293,3 +293,20 @@ def _call_after_loss(rank):
             dist.send(torch.ones(1), 2)
     with pytest.raises(RuntimeError, match="the process group has ended"):
         dist.barrier()
+
+
+def test_split_group_has_its_own_ranks():
+    assert in_processes(3, _split) == [0, 0, 0]
+
+
+def _split(rank):
+    """torch.distributed.split_group needs an accelerator, and then calls this method."""
+    ranks = [1] if rank == 1 else [0, 2]
+    group = dist.group.WORLD.split_group(ranks, timeout=_LIMIT / 2, group_name=f"of {ranks}")
+    assert (group.rank(), group.size()) == (ranks.index(rank), len(ranks))
+    assert [one._get_backend(torch.device("cpu")).options._timeout for one in (dist.group.WORLD, group)] == [_LIMIT, _LIMIT / 2]
+    tensor = torch.tensor([10.0**rank])
+    dist.all_reduce(tensor, group=group)
+    assert tensor.item() == (10 if rank == 1 else 101)
+    dist.barrier()
+    group.shutdown()

@@ -102,6 +102,13 @@ c10::intrusive_ptr<c10d::Backend> Backend::split(const c10::intrusive_ptr<c10d::
                                                  const c10::intrusive_ptr<c10d::Backend::Options> &options) {
     const auto found = std::ranges::find(ranks, getRank());
     if (found == ranks.end()) return nullptr;
+    {
+        // PyTorch 2.13 calls this for each type of device, with one store. Its new group holds the result of the first call.
+        const std::lock_guard lock(registry().mutex);
+        for (Backend *const made : registry().all) {
+            if (made != this && made->store_ == store) return c10::intrusive_ptr<Backend>::reclaim_copy(made);
+        }
+    }
     auto own = c10::make_intrusive<GroupOptions>(options ? options->timeout : options_->timeout);
     return c10::make_intrusive<Backend>(store, static_cast<int>(found - ranks.begin()), static_cast<int>(ranks.size()),
                                         std::move(own));

@@ -35,7 +35,10 @@ public:
     ~Backend() override;
 
     const std::string getBackendName() const override { return "pccl"; }
-    c10::intrusive_ptr<c10d::Backend::Options> getBackendOptions() override { return options_; }
+    /// A copy, because PyTorch writes the timeout of a split group into it.
+    c10::intrusive_ptr<c10d::Backend::Options> getBackendOptions() override {
+        return c10::make_intrusive<GroupOptions>(*options_);
+    }
     const c10::intrusive_ptr<GroupOptions> &options() const { return options_; }
     void setTimeout(std::chrono::milliseconds timeout) override { options_->timeout = timeout; }
     bool supportsSplitting() const override { return true; }
