@@ -310,3 +310,34 @@ def _split(rank):
     assert tensor.item() == (10 if rank == 1 else 101)
     dist.barrier()
     group.shutdown()
+
+
+def test_only_the_options_select_a_running_master(master):
+    assert in_processes(2, _use_master, master) == [0, 0]
+
+
+def _use_master(rank, master):
+    os.environ["PCCL_MASTER"] = master
+    for options, peers in ((None, 0), (pccl.torch.ProcessGroupOptions(master=master), 2)):
+        group = dist.new_group(pg_options=options)
+        assert len(pccl.read_status(master)["members"]) == peers
+        dist.barrier(group)
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_ddp_gives_the_gradients_of_gloo(size):
+    assert in_processes(size, _compare_with_gloo) == [0] * size
+
+
+def _compare_with_gloo(rank):
+    gradients = []
+    for group in (None, dist.new_group(backend="gloo")):
+        torch.manual_seed(rank)
+        model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(300, 300), process_group=group)
+        model(torch.randn(8, 300)).square().sum().backward()
+        gradients.append(model.module.weight.grad)
+    first = gradients[0].clone()
+    dist.broadcast(first, 0)
+    assert torch.equal(first, gradients[0]), "all ranks have the same bits"
+    # The sum of two values does not depend on their order.
+    torch.testing.assert_close(*gradients, rtol=0, atol=0 if dist.get_world_size() == 2 else 2**-22 * first.abs().max().item())

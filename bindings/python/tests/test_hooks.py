@@ -1,4 +1,4 @@
-"""Tests of the hooks for DDP and FSDP2, and of the callbacks of other trainers. Each process is an island of one."""
+"""Tests of the hooks for DDP and FSDP2, and of the callbacks of other trainers."""
 
 from __future__ import annotations
 
@@ -16,12 +16,14 @@ import torch.distributed as dist  # noqa: E402
 import pccl  # noqa: E402
 import pccl.torch  # noqa: E402
 
+_SLOW_IMPORTS = ("torch._dynamo", "torch.distributed.fsdp")
+
 
 def in_islands(count, body, *arguments):
     """Runs body(peer, communicator, ...) in `count` processes, each with a process group of its own. Returns their exit codes."""
     with pccl.MasterNode("127.0.0.1:0") as node:
         node.run()
-        processes = [torch_processes().Process(target=_run, args=(body, peer, count, f"127.0.0.1:{node.port}", arguments)) for peer in range(count)]
+        processes = [torch_processes(*_SLOW_IMPORTS).Process(target=_run, args=(body, peer, count, f"127.0.0.1:{node.port}", arguments)) for peer in range(count)]
         for process in processes:
             process.start()
         for process in processes:
@@ -109,6 +111,83 @@ def _train_fsdp(peer, communicator):
     for step in range(5):
         _step(model, optimizer, 100 * step + peer)
     _all_equal(communicator, sum(float(p.to_local().detach().double().sum()) for p in model.parameters()), 2)
+
+
+_ISLANDS_OF_STEP = [(0, 1), (0, 1), (0,), (0, 2), (0, 2)]
+
+
+@pytest.mark.parametrize("insecure", [True, False], ids=["plain", "tls"])
+def test_hsdp_loses_an_island_and_admits_another(insecure):
+    store = dist.TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
+    with pccl.MasterNode("127.0.0.1:0", insecure=insecure) as node:
+        node.run()
+        address = f"127.0.0.1:{node.port}" if insecure else node.join_string
+        processes = [
+            torch_processes(*_SLOW_IMPORTS).Process(target=_train_hsdp, args=(island, rank, store.port, address, insecure))
+            for island in range(3) for rank in range(2)
+        ]
+        for process in processes:
+            process.start()
+        for process in processes:
+            process.join()
+    assert [process.exitcode for process in processes] == [0, 0, -signal.SIGKILL, -signal.SIGKILL, 0, 0]
+
+
+def _train_hsdp(island, rank, port, address, insecure):
+    """Each island has two shards. The result must be that of one process with the data of the islands of each step."""
+    from torch.distributed.device_mesh import init_device_mesh
+    from torch.distributed.fsdp import fully_shard
+
+    signal.alarm(80)
+    store = dist.TCPStore("127.0.0.1", port)
+    dist.init_process_group("gloo", store=dist.PrefixStore(str(island), store), rank=rank, world_size=2)
+    communicator = pccl.Communicator(address, peer_group=rank, insecure=insecure, local_links="tcp")  # other local links have no TLS
+    mesh = init_device_mesh("cpu", (1, 2), mesh_dim_names=("replicate", "shard"))
+    model, alone, hook = _model(), _model(), pccl.torch.fsdp_all_reduce_hook(communicator)
+    for layer in (model[0], model[2], model):
+        fully_shard(layer, mesh=mesh)
+    for layer in (model[0], model[2]):
+        layer.set_all_reduce_hook(hook)
+    state = pccl.SharedState([pccl.TensorInfo(parameter.to_local().detach(), name) for name, parameter in model.named_parameters()])
+    if island == 2:
+        store.wait(["island 0, step 2"])
+    communicator.connect()
+    data = torch.randn(len(_ISLANDS_OF_STEP), 3, 2, 8, 20)  # by step, island and rank; _model() has set the seed
+    for step, islands in enumerate(_ISLANDS_OF_STEP):
+        _descend(alone, data[step, list(islands)])
+        if island in islands:
+            while communicator.get_attribute("GLOBAL_WORLD_SIZE") < 2 * len(islands):
+                communicator.update_topology()
+            if step == 3:
+                communicator.sync_shared_state(state, "RECEIVE_ONLY" if island == 2 else "SEND_ONLY")
+            _descend(model, data[step, island, rank])
+            dist.barrier()
+            store.set(f"island {island}, step {step}", "")
+        elif island == 1:
+            store.wait(["island 0, step 1"])
+            os.kill(os.getpid(), signal.SIGKILL)
+    for found, expected in zip(model.parameters(), alone.parameters()):
+        torch.testing.assert_close(found.full_tensor(), expected)
+    communicator.close()
+
+
+def _descend(model, data):
+    model.zero_grad()
+    model(data).square().mean().backward()
+    torch.optim.SGD(model.parameters(), lr=0.1).step()
+
+
+def test_loop_of_accelerate(master):
+    accelerator = pytest.importorskip("accelerate").Accelerator(cpu=True)
+    model = _model()
+    model, optimizer = accelerator.prepare(model, torch.optim.SGD(model.parameters(), lr=0.1))
+    with pccl.torch.DiLoCo(accelerator.unwrap_model(model), communicator=pccl.Communicator(master), sync_every=4, min_peers=1) as diloco:
+        for _ in range(12):
+            optimizer.zero_grad()
+            accelerator.backward(model(torch.ones(2, 20)).square().mean())
+            optimizer.step()
+            status = diloco.step()
+    assert status.outer_steps == 3
 
 
 def test_callback_of_transformers(master, tmp_path):
