@@ -341,3 +341,47 @@ def _compare_with_gloo(rank):
     assert torch.equal(first, gradients[0]), "all ranks have the same bits"
     # The sum of two values does not depend on their order.
     torch.testing.assert_close(*gradients, rtol=0, atol=0 if dist.get_world_size() == 2 else 2**-22 * first.abs().max().item())
+
+
+_EVERY_CALL = """
+    import datetime, sys, torch, torch.distributed as dist, pccl.torch
+    rank = int(sys.argv[1])
+    dist.init_process_group("pccl", init_method=sys.argv[2], rank=rank, world_size=2, timeout=datetime.timedelta(seconds=60))
+    for kind in (torch.float32, torch.complex64, torch.bool):
+        own, parts = torch.eye(2)[rank].to(kind), [torch.zeros(2, dtype=kind) for _ in range(2)]
+        dist.all_gather(parts, own)
+        dist.gather(own, parts if rank == 0 else None, 0)
+        dist.scatter(own, parts if rank == 1 else None, 1)
+        assert torch.equal(own, parts[rank])
+        dist.all_to_all_single(own, parts[rank])
+        dist.reduce_scatter(own, parts)
+        dist.reduce(own, 0)
+        dist.broadcast(own, 0)
+        dist.all_reduce(own)
+        dist.send(own, 1 - rank)
+        dist.recv(parts[0], 1 - rank)
+        assert torch.equal(parts[0], torch.full((2,), 4).to(kind))
+    uneven = [torch.zeros(1), torch.zeros(2)]
+    dist.all_gather(uneven, torch.ones(1 + rank))
+    dist.reduce_scatter(uneven[rank], uneven)
+    dist.all_to_all(uneven, [uneven[rank], uneven[rank]])
+    own = torch.zeros(6 * rank)
+    dist.all_to_all_single(own, torch.cat(uneven) + rank, [3 * rank] * 2, [0, 3])
+    assert own.tolist() == [2, 2, 2, 3, 3, 3] * rank
+    dist.all_reduce(torch.eye(2).to_sparse())
+    dist.group.WORLD.monitored_barrier(datetime.timedelta(seconds=60))
+    dist.barrier()
+    print(pccl.torch.ProcessGroupPCCL.__module__)
+"""
+
+
+def test_rank_without_a_compiler_uses_python_or_fails(tmp_path):
+    store = (tmp_path / "store").as_uri()
+    without = script(_EVERY_CALL, 0, store, env={"PCCL_TORCH_BACKEND": "", "CXX": "", "PATH": str(tmp_path), "XDG_CACHE_HOME": str(tmp_path)})
+    if torch.__version__ < (2, 14):
+        assert "no C++ compiler is here" in without.communicate(timeout=100)[1] and without.returncode == 1
+        return
+    other = script(_EVERY_CALL, 1, store)  # in C++, unless the environment selects Python
+    out, err = finish(without, 100)
+    assert "_fallback" in out and "no C++ compiler is here" in err
+    assert pccl.torch.ProcessGroupPCCL.__module__ in finish(other)[0]

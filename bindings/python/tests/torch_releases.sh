@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # Runs PyTorch's own tests of process groups on PCCL: torch_releases.sh BUILD-FOLDER. First with the PyTorch of the build's virtual
-# environment, then with RELEASE in an environment of its own, for which it downloads several GB.
+# environment, then with RELEASE in an environment of its own, for which it downloads several GB. With RELEASE, the backend in Python is tested too.
 set -euo pipefail
 
 RELEASE="${RELEASE:-2.14.1}"
 build="$(cd "$1" && pwd)"
 here="$(cd "$(dirname "$0")" && pwd)"
+export PCCL_TORCH_BACKEND=c++  # a failed build must not select the backend in Python
 
 run_suites() {
     for ranks in 2 3 4; do
-        echo "== PyTorch $("$1" -c "import torch; print(torch.__version__)"), $ranks ranks"
+        echo "== PyTorch $("$1" -c "import torch; print(torch.__version__)"), backend in $PCCL_TORCH_BACKEND, $ranks ranks"
         WORLD_SIZE="$ranks" "$1" "$here/pytorch_suite.py"
     done
 }
@@ -24,5 +25,7 @@ if [[ ! -f $folder/ready ]]; then
     touch "$folder/ready"
 fi
 export PYTHONPATH="$build/python"
-run_suites "$python"
-"$python" -m pytest -q -p no:cacheprovider "$here/test_distributed.py"
+for PCCL_TORCH_BACKEND in c++ python; do
+    run_suites "$python"
+    "$python" -m pytest -q -p no:cacheprovider "$here/test_distributed.py"
+done

@@ -170,7 +170,10 @@ def _run_all(commands: list[list[str]], title: str) -> None:
 
 
 def _run(command: list[str]) -> None:
-    done = subprocess.run(command, capture_output=True, text=True)
+    try:
+        done = subprocess.run(command, capture_output=True, text=True)
+    except OSError as error:
+        raise BuildError(f'the "pccl" backend of torch.distributed cannot be built: {error}. Set CXX to a C++ compiler') from None
     if done.returncode != 0:
         errors = "\n".join(line for line in done.stderr.splitlines() if "error" in line)[:2000] or done.stderr[-2000:]
         raise BuildError(f'the "pccl" backend of torch.distributed cannot be built: {shlex.join(command)} failed:\n{errors}')

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import atexit
 import datetime
+import importlib
+import os
+import warnings
 from types import ModuleType
 from typing import Any
 
+import torch
 import torch.distributed as dist
 
-from ._build import load
+from ._build import BuildError, load
 
 _module: ModuleType | None = None
 
@@ -18,9 +22,27 @@ def module() -> ModuleType:
     """The backend's classes. The first call can build them."""
     global _module
     if _module is None:
-        _module = load()
+        _module = _choose()
         atexit.register(_module.shut_down_all)
     return _module
+
+
+def _choose() -> ModuleType:
+    """The backend in C++ or, if that cannot be built, the one in Python."""
+    wanted = os.environ.get("PCCL_TORCH_BACKEND", "")
+    if wanted not in ("", "c++", "python"):
+        raise ValueError(f'invalid configuration: PCCL_TORCH_BACKEND is "{wanted}". Set it to "c++" or "python", or unset it')
+    possible = tuple(int(number) for number in torch.__version__.split(".")[:2]) >= (2, 14)
+    if wanted != "python":
+        try:
+            return load()
+        except BuildError as error:
+            if wanted or not possible:
+                raise
+            warnings.warn(f"{error}\nThe slower backend in Python is used. PCCL_TORCH_BACKEND=python selects it without this warning", stacklevel=2)
+    if not possible:
+        raise ImportError(f"invalid configuration: PCCL_TORCH_BACKEND=python needs PyTorch 2.14 or newer, not {torch.__version__}. Unset it, or upgrade PyTorch")
+    return importlib.import_module("._fallback", __package__)
 
 
 def _create(options: Any, settings: Any) -> Any:
@@ -32,7 +54,8 @@ def _create(options: Any, settings: Any) -> Any:
         raise TypeError(f"invalid argument: pg_options is of type {type(settings).__name__}. Pass pccl.torch.ProcessGroupOptions, or None")
     settings._timeout = limit
     settings.deferred = settings.deferred or getattr(options, "enable_reconfigure", False)
-    return backend.ProcessGroupPCCL(options.store, options.group_rank, options.group_size, settings)
+    made = backend.ProcessGroupPCCL(options.store, options.group_rank, options.group_size, settings)
+    return backend.complete(made, options.process_group) if hasattr(backend, "complete") else made
 
 
 def register() -> None:

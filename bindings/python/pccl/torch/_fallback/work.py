@@ -1,0 +1,159 @@
+"""An operation in flight, and the threads that finish operations: one for the collectives of a group in their order, and one for each message."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import queue
+import threading
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from ..._errors import PCCLError, PCCLTimeoutError
+from .group import Deadline, Group
+
+newest = threading.local()
+"""`work`: a weak reference to the last Work that this thread launched."""
+
+
+class Work(dist.Work):
+    """Keeps its tensors until it has ended. Any thread can wait for it."""
+
+    def __init__(self, name: str, group: Group | None, inputs: list[torch.Tensor], results: list[torch.Tensor], limit: datetime.timedelta) -> None:
+        super().__init__()
+        self.name, self.group, self.limit = name, group, limit
+        self.is_message = name in ("send", "recv", "recvAnySource")
+        self.waits: list[Callable[[Deadline], None]] = []
+        """Each function waits for one call of the library."""
+        self.after: list[Callable[[], object]] = []
+        """These functions copy the results to the program's tensors."""
+        self.source, self.sequence = -1, 0
+        self._results = results
+        self._stream = torch.cuda.current_stream(results[0].device) if results and results[0].is_cuda else None
+        self._inference = torch.is_inference_mode_enabled()
+        self._failure: Exception | None = None
+        self._ended = threading.Event()
+        self._outcome: Any = torch.futures.Future()
+        # C++ would take the exception of set_exception() for a value. The exception of a callback is an error there too.
+        self._future = self._outcome.then(_unwrap)
+        self._profiled: Any = None
+        if torch._C._autograd._profiler_enabled():
+            self._profiled = torch.futures.Future()
+            record = torch._C._autograd._record_function_with_args_enter(f"pccl:{name}", *inputs)
+            torch.ops.profiler._call_end_callbacks_on_jit_fut._RecordFunction(record, self._profiled)
+
+    def await_library(self) -> None:
+        """Waits for all calls, because the library uses their tensors even if one has failed. Raises the first failure."""
+        deadline, failures = Deadline(self.limit), []
+        while self.waits:
+            assert self.group
+            try:
+                self.waits.pop(0)(deadline)
+            except PCCLTimeoutError:
+                self.group.abort()
+                failures.append(deadline.error(self.name))
+            except PCCLError as error:
+                failures.append(self.group.failure(error, self.name))
+        if failures:
+            raise failures[0]
+
+    def finish(self) -> None:
+        try:
+            self.await_library()
+            if self.after:
+                with torch.inference_mode(self._inference), torch.no_grad(), self._stream or contextlib.nullcontext():
+                    for copy in self.after:
+                        copy()
+                if self._stream:
+                    self._stream.synchronize()
+        except Exception as error:
+            self._failure = error.with_traceback(None)
+        self.after.clear()
+        if self._profiled:
+            self._profiled.set_result(None)
+        self._ended.set()
+        self._outcome.set_result(str(self._failure) if self._failure else self._results)
+
+    def wait(self, timeout: datetime.timedelta | None = None) -> bool:
+        """A timeout ends the group, except for a message, which can be awaited again."""
+        deadline = Deadline(timeout or self.limit)
+        if not self._ended.wait(deadline.left_s() if timeout or self.is_message else None):
+            if self.group and not self.is_message:
+                self.group.abort()
+                self._ended.wait()
+            raise deadline.error(self.name)
+        if self._failure:
+            raise self._failure
+        return True
+
+    def synchronize(self) -> None:
+        self.wait()
+
+    def get_future(self) -> Any:
+        return self._future
+
+    def is_completed(self) -> bool:
+        return self._ended.is_set()
+
+    def is_success(self) -> bool:
+        return self._ended.is_set() and not self._failure
+
+    def exception(self) -> Exception | None:
+        return self._failure
+
+    def result(self) -> list[torch.Tensor]:
+        return self._results
+
+    def source_rank(self) -> int:
+        return self.source
+
+    _source_rank = source_rank
+
+    def _get_sequence_number(self) -> int:
+        return self.sequence
+
+
+def _unwrap(outcome: Any) -> Any:
+    if isinstance(value := outcome.value(), str):
+        raise dist.DistBackendError(value)
+    return value
+
+
+class Finisher:
+    """The threads of one group."""
+
+    def __init__(self, group: Group | None) -> None:
+        self._group = group
+        self._collectives: queue.SimpleQueue[Work | None] = queue.SimpleQueue()
+        self._thread = threading.Thread(target=self._finish_collectives, name="pccl-collectives", daemon=True)
+        self._thread.start()
+        self._messages: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
+
+    def add(self, work: Work) -> None:
+        if work.is_message:
+            thread = threading.Thread(target=work.finish, name="pccl-message", daemon=True)
+            thread.start()
+            self._messages.add(thread)
+        elif threading.current_thread() is self._thread:  # the callback of a future can wait for the collective that it launches
+            work.finish()
+        else:
+            self._collectives.put(work)
+
+    def _finish_collectives(self) -> None:
+        while work := self._collectives.get():
+            work.finish()
+            del work  # frees its tensors before the next one arrives
+
+    def close(self) -> None:
+        """Finishes the collectives and leaves the group. Messages in flight fail."""
+        self._collectives.put(None)
+        if threading.current_thread() is not self._thread:
+            self._thread.join()
+        if self._group:
+            self._group.library.close()
+        for thread in set(self._messages) - {threading.current_thread()}:
+            thread.join()
