@@ -464,10 +464,11 @@ void Communicator::await_front(std::uint64_t tag, Deadline deadline) {
     const Outcome outcome = blocking(*this, "pcclAwaitAsyncReduce", deadline,
                                      [&] { return pcclAwaitAsyncReduceWithReport(&handle, &operation->report_); });
     if (operation->state_ != Operation::State::ended) {  // otherwise the communicator was closed during the wait
-        operation->end(outcome.result, outcome.why);
         auto &same_tag = inflight_.at(tag);
         same_tag.pop_front();
         if (same_tag.empty()) inflight_.erase(tag);
+        // Last, because freeing a tensor can release the GIL, and a launch in another thread reads the buffers of `inflight_`.
+        operation->end(outcome.result, outcome.why);
     }
     outcome.check("pcclAwaitAsyncReduce", false);
 }

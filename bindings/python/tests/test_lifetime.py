@@ -7,7 +7,7 @@ import itertools
 
 import pytest
 from test_blocking import PEERS
-from world import finish, script
+from world import finish, script, world
 
 ORDERS = ["".join(order) for order in itertools.permutations("nah")]
 
@@ -186,3 +186,17 @@ def test_import_loads_no_other_library(library):
         library,
     )
     assert finish(process)[0].split() == ["2.0", "2.0"]
+
+
+def test_launch_is_safe_while_an_operation_frees_its_buffer(master):
+    """PyTorch lets other threads run while it frees a tensor. Here the destructor itself launches."""
+    launched = []
+
+    class Buffer(bytearray):
+        def __del__(self):
+            launched.append(first.all_reduce_async(bytearray(4), bytearray(4), op="SUM", tag=1))
+
+    with world(master, 2) as (first, second):
+        handle = first.all_reduce_async(bytearray(4), Buffer(4), op="SUM", tag=0)
+        others = [second.all_reduce_async(bytearray(4), bytearray(4), op="SUM", tag=tag) for tag in range(2)]
+        assert handle.wait()[0] and launched[0].wait()[0] and all(other.wait()[0] for other in others)
