@@ -211,8 +211,11 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
         near_ = near_ && link.round_trip() < kLongPath;
         link.add_producer(&op);
     });
-    // A member that needs no chunk from others would not notice that they pass other arguments.
-    if (op.spec().exchanges() || (op.finished() && op.spec().has_own_part())) op.silent.insert(partners.begin(), partners.end());
+    // A member that needs no chunk from others would not notice that they pass other arguments. Neither would one that has its
+    // result from a part of a tree, or from its own site, in which all pass the same wrong root.
+    const bool in_parts = request.algorithm == op::Algorithm::tree || request.algorithm == op::Algorithm::hierarchical;
+    if (op.spec().exchanges() || (op.spec().has_own_part() && (op.finished() || in_parts)))
+        op.silent.insert(partners.begin(), partners.end());
     // The links send the first chunks with it, in one system call. The only owner of a small operation receives all openings and
     // compares them. The others need its own only if they have no credit left.
     announce_kept();

@@ -77,7 +77,8 @@ std::unique_ptr<Operation> Engine::make_operation(const OpId &id, ReduceRequest 
         const auto partners = plan.partners(rank_);
         for (std::size_t i = 1; i < n; ++i) {
             const std::size_t other = (rank_ + i) % n;
-            if (partners[other]) to.push_back(ring_[other]);
+            const bool neighbour = i == 1 || i == n - 1;  // a partner in every plan, so that different roots are noticed
+            if (partners[other] || (neighbour && request.spec.has_own_part())) to.push_back(ring_[other]);
         }
         if (!request.spec.combines())
             return std::make_unique<HierarchicalGatherOp>(id, request, spec_hash, ring_, rank_, plan, pool_, links_);

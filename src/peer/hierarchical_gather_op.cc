@@ -79,7 +79,7 @@ std::vector<PeerId> HierarchicalGatherOp::waits_for() const {
 void HierarchicalGatherOp::pass_on(std::size_t chunk, const std::byte *payload, const Buffer &keep, std::uint64_t checksum) {
     held_[chunk] = true;
     OutFrame frame{header(FrameKind::gather_chunk), payload, keep, keep ? nullptr : this, planes(spec().type),
-                   std::make_shared<Packed>(), {}};
+                   std::make_shared<Packed>(),      {}};
     frame.header.hop = static_cast<std::uint16_t>(rank_);
     frame.header.aux = static_cast<std::uint32_t>(chunk);
     frame.header.bytes = static_cast<std::uint32_t>(payload_bytes(chunk));

@@ -1,5 +1,5 @@
-// One hierarchical all-gather or broadcast at one member: the owner of a chunk sends it to the members of its site and to one head
-// in each other site, which passes it on in its site. So a chunk enters each site once. The plan is in
+// One hierarchical all-gather or broadcast at one member: the owner of a chunk sends it to the members of its site and to one
+// head in each other site, which passes it on in its site. So a chunk enters each site once. The plan is in
 // collective/hierarchical_plan.h. I/O thread only.
 //
 // Chunks are received directly into the receive buffer, and are passed on from there. Quantized chunks stay packed on all paths.

@@ -33,8 +33,8 @@ Result<SparseBuffers> SparseOnDevice::read_input(std::size_t keep) {
         PCCL_TRY(select(keep));
     }
     if (sent_.values.empty()) return SparseBuffers{};
-    return SparseBuffers{sent_.values.data(), buffers_.positions ? buffers_.positions : sent_.positions.data(), sent_.values.size(),
-                         buffers_.residual ? sent_.values.data() : nullptr, !buffers_.positions};
+    return SparseBuffers{sent_.values.data(), buffers_.positions ? buffers_.positions : sent_.positions.data(),
+                         sent_.values.size(), buffers_.residual ? sent_.values.data() : nullptr, !buffers_.positions};
 }
 
 Status SparseOnDevice::select(std::size_t keep) {

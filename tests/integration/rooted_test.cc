@@ -181,6 +181,29 @@ TEST_F(Rooted, DifferentRootsAreNamedAtEveryMember) {
     });
 }
 
+/// Each half of the group has a root, and can complete its broadcast without the other half. The roots call first.
+TEST_F(Rooted, TwoHalvesWithTheirOwnRootsFailEverywhere) {
+    sites = {"a", "a", "b", "b"};
+    join(4);
+    const auto d = describe({pcclFloat, pcclSum, {}, 1, 4, 0});
+    for (const auto algorithm : {pcclAlgorithmTree, pcclAlgorithmHierarchical}) {
+        const auto options = by(algorithm);
+        std::vector<std::size_t> order{0, 1, 2, 3};
+        do {
+            std::vector<float> data(4);
+            std::vector<pcclAsyncReduceOp_t> handles(4);
+            for (std::size_t i = 0; i < 4; ++i) {
+                if (i == 2) std::this_thread::sleep_for(microseconds(3000));  // no event shows that early frames have arrived
+                const pcclPeerId_t root = id(order[i % 2]);
+                ASSERT_EQ(pcclBroadcastAsync(&data[i], &data[i], &d, &root, &options, comms[order[i]].get(), &handles[i]),
+                          pcclSuccess);
+            }
+            for (const auto &handle : handles)
+                EXPECT_EQ(pcclAwaitAsyncReduce(&handle, nullptr), pcclInvalidUsage);
+        } while (std::ranges::next_permutation(order).found);
+    }
+}
+
 TEST_F(Rooted, AbortedReduceLeavesTheInputInPlace) {
     join(3);
     const tools::Case what{pcclFloat, pcclSum, {}, 1'000'003, 3, 0};
