@@ -498,6 +498,7 @@ Status OuterTrainer::attend() {
     if (!consensus_.is_single_process()) PCCL_TRY(missed_outcome_);  // its processes meet no more
     const bool prepared = std::exchange(prepared_, true);
     do {
+        if (interrupted_) return consensus_.conclude(Error{pcclRankConnectionLost, "pcclTrainerInterrupt was called"});
         presence_ = Presence::stepping;
         if (prepared && is_called()) presence_ = attendance_->is_over(rounds_->present()) ? Presence::over : Presence::called;
         PCCL_TRY(meet(presence_));

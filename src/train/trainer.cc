@@ -267,8 +267,9 @@ Status Trainer::step(bool end_round) {
         return Error{pcclInvalidUsage, "pcclTrainerEndRound cannot be combined with `quorum`, which ends rounds. Call "
                                        "pcclTrainerStep instead, or clear `quorum`"};
     PCCL_TRY(leave(attend()));
-    status_.events = std::exchange(missed_events_, 0U);
     const bool together = end_round || is_known_due();  // otherwise this step contains nothing that an island must agree on
+    // The other events of missed rounds belong to the step that changes the parameters.
+    status_.events = together ? std::exchange(missed_events_, 0U) : missed_events_ & PCCL_TRAINER_MISSED_ROUND;
     const Busy busy(*this);
     Status outcome = advance_or_rejoin(end_round);
     if (outcome && together) outcome = arithmetic_->wait();

@@ -89,7 +89,7 @@ class Island(OfThisProcess):
         self.timeout = number(timeout, "timeout")
         self.error: BaseException | None = None
         """The reason why this process could not agree with the others; None if it always could."""
-        self._joined = self._closed = self._ends_waits = False
+        self._joined = self._closed = self._ends_waits = self._out_of_step = False
         self._all = self._group_of(grid.flatten())
         self._leaders = self._group_of(grid[0])
         # All processes make all groups, in the same order.
@@ -130,6 +130,8 @@ class Island(OfThisProcess):
     def agree(self, question: int, value: int) -> int:
         """Returns the smallest value of all processes; 0 means that one has failed. Returns -1 if they cannot agree: `error` has the reason."""
         try:
+            if self._out_of_step:
+                raise IslandError("this island cannot be used again: a trainer with `quorum` was closed without finish(). Make a new island")
             asked = torch.tensor([value, question, -question], dtype=torch.int64, device="cpu")
             self._settle(dist.all_reduce(asked, op=dist.ReduceOp.MIN, group=self._leaders, async_op=True))
             least, lowest, highest = asked.tolist()
@@ -185,6 +187,7 @@ class Island(OfThisProcess):
 
     def _look_around(self) -> None:
         if self._ends_waits:
+            self._out_of_step = True
             raise IslandError("the trainer of this process is being closed")
         if not self._joined:
             return
