@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 import torch
@@ -55,15 +54,6 @@ class _Average:
             handle = self.launch(tensor, tag)
 
 
-@contextlib.contextmanager
-def _failing(future: torch.futures.Future[Any]) -> Iterator[None]:
-    """An exception of the block becomes the outcome of the future."""
-    try:
-        yield
-    except Exception as error:
-        future.set_exception(error)
-
-
 def ddp_hook(
     communicator: Communicator,
     *,
@@ -90,17 +80,22 @@ def ddp_hook(
     def hook(_: Any, bucket: GradBucket) -> torch.futures.Future[torch.Tensor]:
         tensor, tag = bucket.buffer(), tags + bucket.index()
         future: torch.futures.Future[torch.Tensor] = torch.futures.Future()
+        launched: Future[AsyncReduceHandle | None] = Future()
 
         def launch(inner: Any) -> None:  # while earlier buckets travel, so that the path does not idle between them
-            with _failing(future):
+            try:
                 if inner is not None:
                     inner.value()  # raises if the reduction inside the group has failed
-                worker.submit(finish, average.launch(tensor, tag))
+                launched.set_result(average.launch(tensor, tag))
+            except Exception as error:
+                launched.set_exception(error)
 
-        def finish(handle: AsyncReduceHandle | None) -> None:
-            with _failing(future):
-                average.finish(handle, tensor, tag)
+        def finish() -> None:
+            try:
+                average.finish(launched.result(), tensor, tag)
                 future.set_result(tensor)
+            except Exception as error:
+                future.set_exception(error)  # type: ignore[arg-type]
 
         size = dist.get_world_size(group)
         if size == 1:
@@ -108,6 +103,7 @@ def ddp_hook(
         else:
             work: Any = dist.all_reduce(tensor.div_(size), group=group, async_op=True)
             work.get_future().add_done_callback(launch)
+        worker.submit(finish)
         return future
 
     # DistributedDataParallel compares them with the types themselves.
