@@ -1,23 +1,25 @@
 #!/usr/bin/env python3
 """Measures the goodput of training over an emulated wide area while programs are slow, hang or are killed: PCCL and torchft.
 
-    sudo bench/goodput.py [--seconds 600] [--peers 8] [--jobs 5]
+    sudo bench/goodput.py [--seconds 600] [--peers 8] [--jobs 10]
 
 Goodput is the part of all possible inner steps that reach the shared parameters: steps in them / (peers * time * steps per second of a peer
 that nothing disturbs). An inner step is a pause of 0.1 s, and a round has 100 steps. The first peer counts the steps, and has no faults.
-A path has 100 Mbit/s and a round trip of 40 ms. The model has 1 MB of random numbers. Both libraries wait 1 s for a late program, and all
-contestants get the same faults at the same times. torchft is installed from PyPI into BUILD/torchft-venv.
+A path has 100 Mbit/s and a round trip of 40 ms. The model has 1 MB of random numbers. All contestants get the same faults at the
+same times. A quorum is half of the peers, and waits 1 s for a late program. torchft waits for late programs as by default: with a join
+timeout of 1 s, it made a new group in every round even without a fault. It is installed from PyPI into BUILD/torchft-venv.
 """
 
 import argparse
 import concurrent.futures
-import json
+import multiprocessing
 import os
 import pathlib
 import random
 import sys
 import tempfile
 import time
+import types
 
 from survivors import torchft_python
 
@@ -30,8 +32,7 @@ PERIOD_S = 60  # one fault of each kind in this time
 HANG_S = 20
 SLOWER = 3
 REPLACED_S = 3  # from a kill until the replacement begins to join
-IMPORT_S = 40  # a replacement is started this much earlier, because all hosts share the cores that import PyTorch
-JOIN_S = 40  # from the start of the peers until the measurement begins
+JOIN_S = 75  # from the start of the servers until the measurement begins
 FAULTS = {
     "none": ("no fault", set()),
     "slow": (f"one program is {SLOWER} times slower", {"slow"}),
@@ -64,8 +65,8 @@ def most_possible(options, kinds):
 def server_of(options, library):
     if library == "pccl":
         return [str(options.build / "bin" / "pccl-master"), "--no-journal", "--log-level", "ERROR"]
-    return [str(options.torchft.parent / "torchft_lighthouse"), "--bind", "0.0.0.0:29510", "--min_replicas", "2",
-            "--join_timeout_ms", str(int(1000 * GRACE_S)), "--heartbeat_timeout_ms", "2000"]  # fmt: skip
+    return [str(pathlib.Path(sys.executable).with_name("torchft_lighthouse")), "--bind", "0.0.0.0:29510", "--min_replicas", "2",
+            "--heartbeat_timeout_ms", "2000"]  # fmt: skip
 
 
 def goodput_of(options, lines, begin):
@@ -82,39 +83,49 @@ def sleep_until(moment):
     time.sleep(max(0.0, moment - time.monotonic()))
 
 
+def live(settings):
+    import goodput_peer
+
+    goodput_peer.live(settings)
+
+
 def measure(options, contestant, fault):
     title, library, method, has_quorum = CONTESTANTS[contestant]
     words, kinds = FAULTS[fault]
-    start = time.monotonic() + 3.5 * options.peers * options.jobs  # time for all to import PyTorch
-    begin = start + JOIN_S
+    begin = time.monotonic() + JOIN_S
     hangs, kills = (schedule(options, kind, begin) if kind in kinds else [] for kind in ("hang", "kill"))
-    python = options.torchft if library == "torchft" else options.build / "venv/bin/python"
 
-    def peer(number, at):
-        settings = {
-            "library": library, "method": method, "number": number, "start": at, "parameters": PARAMETERS, "sync_every": SYNC_EVERY,
-            "step_s": STEP_S * (SLOWER if number == 1 and "slow" in kinds else 1), "quorum": options.peers // 2 if has_quorum else 0,
-            "grace_s": GRACE_S, "hang_s": HANG_S, "hangs": [when for when, victim in hangs if victim == number and when > at],
-        }  # fmt: skip
-        return hosts.start(1 + number, [str(python), str(HERE / "goodput_peer.py"), json.dumps(settings)], stdout=counts, stderr=log,
-                           env={"PYTHONPATH": str(options.build / "python"), "GLOO_SOCKET_IFNAME": "wan0"})  # fmt: skip
+    def peer(number):
+        settings = types.SimpleNamespace(
+            library=library, method=method, number=number, parameters=PARAMETERS, sync_every=SYNC_EVERY, grace_s=GRACE_S,
+            step_s=STEP_S * (SLOWER if number == 1 and "slow" in kinds else 1), quorum=options.peers // 2 if has_quorum else 0,
+            hang_s=HANG_S, hangs=[at for at, victim in hangs if victim == number and at > time.monotonic()],
+            namespace=f"/proc/{os.getpid()}/fd/{hosts.spaces[1 + number]}", environment=hosts.environment(1 + number),
+            counts=counts.name, log=log.name, limit_s=int(options.seconds) + JOIN_S + 3 * PERIOD_S,
+        )  # fmt: skip
+        process = multiprocessing.get_context("forkserver").Process(target=live, args=(settings,), daemon=True)
+        process.start()
+        return process
 
-    with tempfile.NamedTemporaryFile("w") as counts, open(options.build / f"goodput-{contestant}-{fault}.log", "w") as log:
+    with tempfile.NamedTemporaryFile("w") as counts, open(options.build / f"goodput-{contestant}-{fault}.log", "a") as log:
         with lab.Lab(1 + options.peers, delay="20ms", rate="100mbit") as hosts:
+            log.truncate(0)
             hosts.start(0, server_of(options, library), stdout=log, stderr=log)
-            peers = [peer(number, start) for number in range(options.peers)]
+            sleep_until(begin - JOIN_S / 2)  # the lighthouse imports PyTorch
+            peers = [peer(number) for number in range(options.peers)]
             for at, victim in kills:
-                sleep_until(at - IMPORT_S)
-                replacement = peer(victim, at + REPLACED_S)
                 sleep_until(at)
                 peers[victim].kill()
-                peers[victim] = replacement
+                time.sleep(REPLACED_S)
+                peers[victim] = peer(victim)
             for later in range(2 * PERIOD_S):
                 sleep_until(begin + options.seconds + later)
                 lines = [line for line in pathlib.Path(counts.name).read_text().splitlines() if line[:1].isdigit()]
                 if (goodput := goodput_of(options, lines, begin)) is not None:
                     break
-            ended = sum(process.poll() is not None for process in peers)
+            ended = sum(not process.is_alive() for process in peers)
+            for process in peers:
+                process.kill()
     text = "failed" if goodput is None else f"{goodput:.3f}" + (f" ({ended} peers failed)" if ended else "")
     print(f"{title}, {words}: {text}; the log is {log.name}", file=sys.stderr, flush=True)
     return text
@@ -125,7 +136,7 @@ def main():
     parser.add_argument("--build", type=pathlib.Path, default=HERE.parent / "build", help="build folder (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=600, help="length of each measurement (default: %(default)s)")
     parser.add_argument("--peers", type=int, default=8, help="number of peers, at least 3 (default: %(default)s)")
-    parser.add_argument("--jobs", type=int, default=5, help="measurements at the same time; each needs 2 GB (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, default=10, help="measurements at the same time (default: %(default)s)")
     parser.add_argument("--contestants", nargs="+", default=list(CONTESTANTS), choices=list(CONTESTANTS))
     parser.add_argument("--faults", nargs="+", default=list(FAULTS), choices=list(FAULTS))
     options = parser.parse_args()
@@ -133,8 +144,9 @@ def main():
         parser.error("--peers must be at least 3")
     options.build = options.build.resolve()
     os.environ.setdefault("NETLAB_FORWARDER", str(options.build / "bin" / "netlab-forwarder"))
-    if any(CONTESTANTS[name][1] == "torchft" for name in options.contestants):
-        options.torchft = torchft_python(options.build)
+    if sys.executable != (python := str(torchft_python(options.build))):
+        os.execve(python, [python, *sys.argv], {**os.environ, "PYTHONPATH": f"{options.build / 'python'}:{HERE}", "OMP_NUM_THREADS": "1"})
+    multiprocessing.set_forkserver_preload(["goodput_peer"])
     with concurrent.futures.ThreadPoolExecutor(options.jobs) as pool:
         rows = {fault: [pool.submit(measure, options, name, fault) for name in options.contestants] for fault in options.faults}
     print("| fault | most possible |", *(f"{CONTESTANTS[name][0]} |" for name in options.contestants))
