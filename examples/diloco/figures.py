@@ -32,11 +32,11 @@ class Runs:
         self.runs = runs
 
     def of(self, group, **conditions):
-        """The runs of a group with these options. `peers` and `churn` are properties of the run."""
+        """The runs of a group with these options. `peers` and `churn` are properties of the run. A range allows each of its values."""
         out = []
         for run in self.runs:
             known = {**run["run"]["options"], "peers": run["run"]["peers"], "churn": run["run"]["churn"]}
-            if run["run"]["group"] == group and all(known.get(key) == value for key, value in conditions.items()):
+            if run["run"]["group"] == group and all(known.get(key) in (value if isinstance(value, range) else [value]) for key, value in conditions.items()):
                 out.append(run)
         return out
 
@@ -309,7 +309,7 @@ def graph_losses(rows):
 
 LANGUAGE = {
     "ddp": ("data-parallel", {"method": "local"}),
-    "diloco": ("DiLoCo", {"method": "diloco", "quantize": None, "peers": 4, "seed": 1}),
+    "diloco": ("DiLoCo", {"method": "diloco", "quantize": None, "peers": range(5), "seed": 1}),
     "4bit": ("DiLoCo, 4 bits", {"quantize": "uint4"}),
     "2bit": ("DiLoCo, 2 bits", {"quantize": "uint2"}),
     "256": ("sparse, 256 of 4096, mean of senders", {"keep": 256, "mean": "senders"}),

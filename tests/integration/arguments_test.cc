@@ -319,7 +319,7 @@ TEST_F(Connected, BadOptionsAndReportsAreInvalidArgument) {
     EXPECT_EQ(reduce_with(), pcclInvalidArgument) << "struct_size is not set";
     ASSERT_EQ(pcclReduceOptionsInit(&options), pcclSuccess);
     EXPECT_EQ(reduce_with(), pcclTooFewPeers);
-    options.algorithm = static_cast<pcclReduceAlgorithm_t>(5);
+    options.algorithm = static_cast<pcclReduceAlgorithm_t>(6);
     EXPECT_EQ(reduce_with(), pcclInvalidArgument);
     EXPECT_THAT(pcclGetLastError(), ::testing::HasSubstr("algorithm"));
     options.algorithm = static_cast<pcclReduceAlgorithm_t>(-1);

@@ -106,7 +106,7 @@ def algorithm_and_lanes_are_reported(perf, folder):
         row, shown = result["rows"][0], rows_of(text)[0]
         expect(result["algorithm"] == row["algorithm"] == shown["algorithm"] == asked, f"asked for {asked}: {row}, {shown}")
         expect(shown["lanes"] == str(row["lanes"]) and row["chunk_bytes"] > 0, f"{row}, {shown}")
-    expect("unknown algorithm" in call(perf, "-t", "2", "-a", "tree", status=64), "tree was accepted")
+    expect("unknown algorithm" in call(perf, "-t", "2", "-a", "star", status=64), "star was accepted")
 
 
 def memory_beyond_the_buffers_is_reported(perf, folder):

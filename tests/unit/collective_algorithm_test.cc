@@ -33,7 +33,7 @@ TEST(Algorithm, SmallAllReducesTakeOneOrTwoHopsIfAllAreConnected) {
     }
     EXPECT_EQ(choose(floats(8193)), Algorithm::ring);
     EXPECT_EQ(choose(floats(1), 4, false), Algorithm::ring);
-    EXPECT_EQ(choose(floats(1), 257), Algorithm::ring);
+    EXPECT_EQ(choose(floats(1), 257), Algorithm::tree);
 }
 
 TEST(Algorithm, SmallReduceScattersAndAllGathersTakeOneHop) {

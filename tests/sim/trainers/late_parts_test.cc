@@ -1,6 +1,6 @@
-// Late programs whose models have several parts: the fragments of streaming DiLoCo, and the shards of an island. One program hangs.
-// A single inner step of its island adds 1 to all parameters, and no other step changes anything, so the outer parameters show
-// how often this step has counted.
+// Late programs whose models have several parts: the fragments of streaming DiLoCo, and the shards of an island. One program
+// hangs. A single inner step of its island adds 1 to all parameters, and no other step changes anything, so the outer parameters
+// show how often this step has counted.
 #include <algorithm>
 #include <array>
 
@@ -47,7 +47,7 @@ struct Meeting {
 };
 
 struct Script {
-    std::uint32_t processes = 1;  ///< of an island
+    std::uint32_t processes = 1;    ///< of an island
     int hangs_in = 0, adds_in = 0;  ///< steps of the late island
     milliseconds hang = kHang;
     std::size_t victim = kNobody;
@@ -64,7 +64,8 @@ struct Program {
                 return met ? pcclSuccess : pcclMasterConnectionFailed;
             };
         }
-        outcome = Trainer::make(config, process->collectives(), {{"a", &w[0], 1, pcclFloat}, {"b", &w[1], 1, pcclFloat}}, trainer);
+        outcome =
+            Trainer::make(config, process->collectives(), {{"a", &w[0], 1, pcclFloat}, {"b", &w[1], 1, pcclFloat}}, trainer);
         ASSERT_TRUE(outcome) << outcome.what();
         call([&] { return trainer->join(); });
         for (int made = 1; outcome && status.inner_steps < kSteps; ++made)

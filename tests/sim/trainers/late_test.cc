@@ -164,7 +164,9 @@ void expect_same_end(const Outcome &run, const Script &script) {
         EXPECT_TRUE(log.outcome) << "peer " << id << ": " << log.outcome.what();
         EXPECT_EQ(log.events & (PCCL_TRAINER_DIVERGED | PCCL_TRAINER_NON_FINITE), 0U) << "peer " << id;
         if (!first) first = &log;
-        if (id != kLate) EXPECT_EQ(first->final, log.final) << "peer " << id;
+        if (id != kLate) {
+            EXPECT_EQ(first->final, log.final) << "peer " << id;
+        }
     }
 }
 
@@ -198,9 +200,10 @@ TEST_P(Late, ProgramHoldsNobodyUpAndItsStepsCountOnce) {
             EXPECT_GE(run.logs.at(kLate).status.rounds_missed, 1U);
             EXPECT_NE(run.logs.at(kLate).events & PCCL_TRAINER_MISSED_ROUND, 0U);
             EXPECT_LT(run.ended_at.at(0), undisturbed + kHang / 2) << "the others have waited for the late program";
-            if (counts_steps())
+            if (counts_steps()) {
                 EXPECT_NEAR(run.moved(), static_cast<double>(run.all_contributed()), 0.01)
                     << "late after " << at.count() << " ms";
+            }
             if (HasFailure()) return;
         }
     }
@@ -213,9 +216,12 @@ TEST_P(Late, SlowProgramContributesTheStepsThatItHasMade) {
     const Outcome run = train_with(config(), script);
     expect_same_end(run, script);
     EXPECT_EQ(run.logs.at(kLate).status.rounds_missed, 0U);
-    if (config().sync_every > 1)
+    if (config().sync_every > 1) {
         EXPECT_LT(run.ended_at.at(0), undisturbed + kSteps * kInnerStep) << "the others have waited for the slow program";
-    if (counts_steps()) EXPECT_NEAR(run.moved(), static_cast<double>(run.all_contributed()), 0.01);
+    }
+    if (counts_steps()) {
+        EXPECT_NEAR(run.moved(), static_cast<double>(run.all_contributed()), 0.01);
+    }
 }
 
 /// An average takes many inner steps at first, so rounds become longer. Members with other rounds would hang.

@@ -40,7 +40,7 @@ class TrainerSimulation : public Observer, public Mail::Witness {
 public:
     /// A thread may be stopped for up to `stop` before it begins a reduction.
     TrainerSimulation(std::uint64_t seed, const NetworkOptions &network, Duration stop)
-        : cluster_(seed, network, {.journal = true}), stop_(stop) {
+        : cluster_(seed, network, {.journal = true, .links = {}}), stop_(stop) {
         cluster_.watch(*this);
     }
     /// All peers are lost, so that their threads end.
@@ -126,9 +126,9 @@ private:
     void on_frame(const Node &node, std::size_t kind) override { note_message(node, kFrames + kind); }
     void on_changed_post(const Node &node) override { misuse_ = node.name + " changed a posted buffer"; }
     void on_news(const Node &node) override;
-    void on_final(const Node &, const OpId &op, CallId call, std::size_t, const std::set<PeerId> &) override {
-        members_[op].insert(call);
-        op_of_[call] = op;
+    void on_final(const Node &node, const OpId &op, CallId call, std::size_t, const std::set<PeerId> &) override {
+        members_[{node.group, op}].insert(call);
+        op_of_[call] = {node.group, op};
     }
 
     static constexpr std::size_t kFrames = 1000;  ///< kinds of frames begin here, above those of control messages
@@ -142,8 +142,9 @@ private:
     std::uint64_t messages_ = 0, digest_ = 0;
     std::string misuse_;
     std::map<std::size_t, std::vector<PeerId>> rings_;  ///< by node
-    std::map<CallId, OpId> op_of_;
-    std::map<OpId, std::set<CallId>> members_;  ///< calls that use an operation's result
+    using GroupOp = std::pair<GroupId, OpId>;
+    std::map<CallId, GroupOp> op_of_;
+    std::map<GroupOp, std::set<CallId>> members_;  ///< calls that use an operation's result
     std::map<CallId, Given> given_;
     Given giving_;                                    ///< input of the next call
     std::map<std::uint64_t, train::Bytes> contents_;  ///< contents of tensors, by their names in the simulation
