@@ -191,6 +191,8 @@ class Trainer(OfThisProcess):
         self._rested = False  # the last call of a replica that follows had nothing to do
         self._has_left = False
         given = library_settings(settings)
+        if not self._leads:
+            given.pop("quorum", None)  # its trainer makes no rounds
         given["reduce"] = wire.reduce_spec()
         if island is not None:
             given["island_consensus"] = island.agree
@@ -452,8 +454,9 @@ class Trainer(OfThisProcess):
             raise IslandError("this island has left the run: a process of its first replica has failed. End the island's processes and start them again")
         self._rested = word.item() != _CHANGED
         if word.item() == _STATUS_ONLY:
-            self._status = self._island.share_object(None)
-            return self._status
+            received: TrainerStatus = self._island.share_object(None)
+            self._status = received
+            return received
         if self._rested:
             before = self._status
             nothing: dict[str, Any] = dict.fromkeys(_pccl.trainer_events, False)
