@@ -3,8 +3,8 @@
 
     sudo build/venv/bin/python bench/ddp_wide_area.py [--ranks 2 4] [--rate 1gbit]
 
-Each rank has a host of its own, and a round trip takes 20 ms. The contestants take turns. Prints medians. The column without communication is the
-time in which the ranks compute on the cores that they share.
+Each rank has a host of its own, and a round trip takes 20 ms. The contestants take turns. Prints medians, and speeds relative to Gloo.
+The column without communication is the time in which the ranks compute on the cores that they share.
 """
 
 import argparse
@@ -32,12 +32,13 @@ def train(rank, ranks, parameters):
     while communicator.get_attribute(pccl.Attribute.GLOBAL_WORLD_SIZE) < ranks:
         communicator.update_topology()
     bits = pccl.QuantizationOptions(pccl.DataType.INT8, pccl.QuantizationAlgorithm.BLOCK_SCALE)
-    steps = [ddp_step(None, parameters), ddp_step(dist.new_group(backend="pccl"), parameters),
-             ddp_step(alone, parameters, pccl.torch.ddp_hook(communicator, group=alone, quantization=bits)), ddp_step(alone, parameters, noop_hook)]  # fmt: skip
+    hooks = [pccl.torch.ddp_hook(communicator, group=alone, quantization=bits, algorithm=algorithm) for algorithm in ("auto", "ring")]
+    steps = [ddp_step(group, parameters) for group in (None, dist.new_group(backend="pccl"))]
+    steps += [ddp_step(alone, parameters, hook) for hook in (*hooks, noop_hook)]
     turns = [[timed(step, None, 3) for step in steps] for _ in range(5)]
     ms = [1e3 * statistics.median(times) for times in zip(*turns[2:])]  # the first turns warm the connections up
     if rank == 0:
-        print(f"| {ranks} |", *(f"{time:.0f} |" for time in ms), f"{ms[0] / ms[2]:.2f} |", flush=True)
+        print(f"| {ranks} |", *(f"{time:.0f} ms ({ms[0] / time:.2f}) |" for time in ms), flush=True)
     dist.barrier()
     dist.destroy_process_group()
 
@@ -52,7 +53,7 @@ def main():
     if options.rank is not None:
         return train(options.rank, options.ranks[0], options.parameters)
     os.environ.setdefault("NETLAB_FORWARDER", str(ROOT / "build/bin/netlab-forwarder"))
-    print("| ranks | gloo, ms | pccl, ms | hook with 8 bits, ms | no communication, ms | gloo / hook |\n" + "|---:" * 6 + "|", flush=True)
+    print("| ranks | gloo | pccl | hook, 8 bits | hook, 8 bits, ring | no communication |\n" + "|---:" * 6 + "|", flush=True)
     for ranks in options.ranks:
         with lab.Lab(ranks, delay="10ms", rate=options.rate) as hosts:
             hosts.start(0, [str(ROOT / "build/bin/pccl-master"), "--no-journal", "--log-level", "ERROR"], stdout=subprocess.PIPE).stdout.readline()

@@ -63,7 +63,7 @@ def test_ddp_continues_when_a_peer_is_killed():
 
 def _train_ddp(peer, communicator):
     model = torch.nn.parallel.DistributedDataParallel(_model(), bucket_cap_mb=0.001)
-    model.register_comm_hook(None, pccl.torch.ddp_hook(communicator))
+    model.register_comm_hook(None, pccl.torch.ddp_hook(communicator, algorithm="ring"))
     optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
     for step in range(30):
         if peer == 1 and step == 10:

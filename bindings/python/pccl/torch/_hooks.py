@@ -10,10 +10,10 @@ import torch
 import torch.distributed as dist
 from torch._C._distributed_c10d import GradBucket
 
-from .._arguments import flag, instance, integer, optional_instance
+from .._arguments import flag, instance, integer, optional_instance, parse_enum
 from .._communicator import Communicator
 from .._descriptors import QuantizationOptions
-from .._enums import LossPolicy, ReduceOp, Result
+from .._enums import LossPolicy, ReduceAlgorithm, ReduceOp, Result
 from .._errors import PCCLError
 from .._operations import AsyncReduceHandle
 
@@ -24,17 +24,18 @@ _ATTEMPTS = 10
 class _Average:
     """Replaces tensors by their averages over all peers of the group. A peer that is alone keeps its values."""
 
-    def __init__(self, communicator: Communicator, quantization: QuantizationOptions | None, error_feedback: bool) -> None:
+    def __init__(self, communicator: Communicator, quantization: QuantizationOptions | None, error_feedback: bool, algorithm: ReduceAlgorithm | str) -> None:
         self._communicator = instance(communicator, Communicator, "communicator")
         self._quantization = optional_instance(quantization, QuantizationOptions, "quantization")
         self._error_feedback = flag(error_feedback, "error_feedback")
+        self._algorithm = parse_enum(ReduceAlgorithm, algorithm, "algorithm")
 
     def launch(self, tensor: torch.Tensor, tag: int) -> AsyncReduceHandle | None:
         """None: this peer is alone."""
         try:
             return self._communicator.all_reduce_async(
                 tensor, tensor, op=ReduceOp.AVG, tag=tag, quantization_options=self._quantization, error_feedback=self._error_feedback,
-                on_peer_loss=LossPolicy.REPAIR,
+                algorithm=self._algorithm, on_peer_loss=LossPolicy.REPAIR,
             )
         except PCCLError as error:
             if error.result == Result.TOO_FEW_PEERS:
@@ -60,6 +61,7 @@ def ddp_hook(
     group: dist.ProcessGroup | None = None,
     quantization: QuantizationOptions | None = None,
     error_feedback: bool = False,
+    algorithm: ReduceAlgorithm | str = ReduceAlgorithm.AUTO,
     first_tag: int = 0,
 ) -> Callable[[Any, GradBucket], torch.futures.Future[torch.Tensor]]:
     """A hook for `DistributedDataParallel.register_comm_hook`: averages gradients in `group`, then over the peers of `communicator`.
@@ -71,9 +73,9 @@ def ddp_hook(
     give the communicator of rank r `peer_group=r`. Peers can join and leave between steps, while the model stays wrapped. If one is lost during a
     step, the survivors complete the average. Call `communicator.update_topology()` between steps to admit peers.
 
-    `quantization` and `error_feedback` apply between peers only. Bucket i uses the tag `first_tag` + i.
+    `quantization`, `error_feedback` and `algorithm` apply between peers only. Bucket i uses the tag `first_tag` + i.
     """
-    average = _Average(communicator, quantization, error_feedback)
+    average = _Average(communicator, quantization, error_feedback, algorithm)
     tags = integer(first_tag, "first_tag")
     worker = ThreadPoolExecutor(max_workers=1, thread_name_prefix="pccl-ddp")  # all peers repeat failed averages in one order
 
@@ -123,7 +125,7 @@ def fsdp_all_reduce_hook(
     The processes that share a model are an island: give the communicator of rank r `peer_group=r`. Use one hook for all modules. The rules of
     `ddp_hook` apply.
     """
-    average = _Average(communicator, quantization, False)
+    average = _Average(communicator, quantization, False, ReduceAlgorithm.AUTO)
     number = integer(tag, "tag")
 
     def hook(reduce_output: torch.Tensor) -> None:
