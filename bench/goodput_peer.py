@@ -24,15 +24,26 @@ CLONE_NEWNET = 0x40000000
 gc.freeze()  # a collection in a fork would copy all pages
 
 
-def steps(peer):
-    """Yields at the end of each inner step."""
-    hangs = list(peer.hangs)
-    while True:
-        time.sleep(peer.step_s)
-        if hangs and time.monotonic() > hangs[0]:
-            del hangs[0]
-            time.sleep(peer.hang_s)
-        yield
+class Steps:
+    """Yields at the end of each inner step. Steps keep to a timetable, so that waiting for a core of this machine does not lengthen them."""
+
+    def __init__(self, peer):
+        self.peer = peer
+
+    def restart(self):
+        """The program has communicated. It does not make up for that time."""
+        self.due = time.monotonic()
+
+    def __iter__(self):
+        hangs = list(self.peer.hangs)
+        self.restart()
+        while True:
+            self.due += self.peer.step_s
+            if hangs and self.due > hangs[0]:
+                del hangs[0]
+                self.due += self.peer.hang_s
+            time.sleep(max(0.0, self.due - time.monotonic()))
+            yield
 
 
 def with_pccl(peer, change):
@@ -42,10 +53,14 @@ def with_pccl(peer, change):
         [("w", model)], communicator=pccl.Communicator(f"{os.environ['MASTER_ADDRESS']}:48148"), sync_every=peer.sync_every, min_peers=2,
         outer_lr=1.0, outer_momentum=0.0, outer_optimizer="sgd", quorum=peer.quorum, grace_s=peer.grace_s,
     )  # fmt: skip
+    blocked_s = 0.0
     with trainer:
-        for _ in steps(peer):
+        for _ in (steps := Steps(peer)):
             model += change
             status = trainer.step()
+            if status.blocked_s != blocked_s:
+                blocked_s = status.blocked_s
+                steps.restart()
             if status.outer_step:
                 yield trainer.outer_parameters()["w"][0].item(), status.contributors - status.late
 
@@ -65,20 +80,23 @@ def with_torchft(peer, change):
     )  # fmt: skip
     if peer.method == "DiLoCo":
         with DiLoCo(manager, [model], inner, torch.optim.SGD(model.parameters(), lr=1.0), peer.sync_every, pin_memory=False):
-            for _ in steps(peer):
+            for made, _ in enumerate(steps := Steps(peer), 1):
                 before = manager.current_step()
                 model[0].grad = -change
                 inner.step()
+                if made % peer.sync_every == 0:
+                    steps.restart()
                 if manager.current_step() != before:
                     yield model[0][0].item(), manager.num_participants()
     manager.start_quorum()
-    for _ in steps(peer):
+    for _ in (steps := Steps(peer)):
         model[0].grad = -change
         manager.allreduce(model[0].grad).wait()
         if manager.should_commit():
             inner.step()
             yield model[0][0].item(), manager.num_participants()
         manager.start_quorum()
+        steps.restart()
 
 
 def live(peer):
