@@ -44,6 +44,7 @@ ALL = [
     Regime("wan-latency", "Latency over a wide area", "Median time of an all-reduce of 4 KiB on the same hosts.", wide_area.wan_latency, True),
     Regime("sites", "Several peers at each of two sites", "Two sites are 40 ms apart, and the peers of each share one uplink. A site has two "
            "hosts with two peers each, and 10 Gbit/s between them.", wide_area.sites, True),
+    Regime("two-hosts", "Several peers at each of two hosts", "As the two sites, but the four peers of each share one host.", wide_area.two_hosts, True),
     Regime("slow-lane", "A slow connection", "Two hosts have a path of 50 ms and 1 Gbit/s with 16 connections. One connection is limited to a tenth of its "
            "equal share.", wide_area.slow_lane, True),
 ]

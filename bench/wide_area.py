@@ -21,7 +21,7 @@ QUANTIZED = ("-q", "minmax:u8")
 # Connections learn a new path during ten operations of 0.2 s. Their times have a plateau at first, which a warm-up that watches the
 # times takes for the end.
 WARM_UP = ("-w", 10)
-PEERS_PER_HOST = 2
+PEERS_PER_SITE = 4
 SITES = ((0, 1), (2, 3))  # hosts
 START_APART_S = 0.5
 SLOW_LANES = 16
@@ -151,18 +151,19 @@ def wan_latency(context):
     return ["hosts", "round trip", "time"], rows
 
 
-def sites(context):
+def sites(context, layout=SITES, large=(64 * MIB, 256 * MIB)):
     """Two sites with one uplink each, which all of their peers share. All peers run on this machine, and two cores do not fill uplinks of
     1 Gbit/s. The short measurement therefore has slower ones, which need fewer connections."""
-    sizes, rate, options = context.chosen(([16 * MIB], "50mbit", ("--lanes", 2, "-w", 3)), ([64 * MIB, 256 * MIB], "1gbit", WARM_UP))
+    sizes, rate, options = context.chosen(([16 * MIB], "50mbit", ("--lanes", 2, "-w", 3)), (list(large), "1gbit", ("-w", 5, "-c", 0)))
     ways = {"ring": ("-a", "ring"), "hierarchical": (), "ring, 8 bits": ("-a", "ring", *QUANTIZED), "hierarchical, 8 bits": QUANTIZED,
             "halves, ring": ("-a", "ring", "--collective", "both"), "halves, hierarchical": ("--collective", "both")}
-    with netlab.Lab(len(SITES) * len(SITES[0]), delay="20ms", rate="10gbit") as network:
-        for site in SITES:
-            here, away = (",".join(map(str, hosts)) for hosts in (site, [host for other in SITES if other != site for host in other]))
-            network.command(f"set {here} {here} delay 0.05ms")
+    with netlab.Lab(len(layout) * len(layout[0]), delay="20ms", rate="10gbit") as network:
+        for site in layout:
+            here, away = (",".join(map(str, hosts)) for hosts in (site, [host for other in layout if other != site for host in other]))
+            if len(site) > 1:
+                network.command(f"set {here} {here} delay 0.05ms")
             network.command(f"share {here} {away} rate {rate}")
-        taken = take_turns({name: lambda way=way: pccl(network, context.build, sizes, 4, (*options, *way), per_host=PEERS_PER_HOST)
+        taken = take_turns({name: lambda way=way: pccl(network, context.build, sizes, 4, (*options, *way), per_host=PEERS_PER_SITE // len(layout[0]))
                             for name, way in ways.items()},
                            context.lab_rounds, "sites")
     rows = []
@@ -175,6 +176,11 @@ def sites(context):
                         [check("times the ring", ratio(us["ring"], plain), at_least=1.8),
                          check("times float32, with 8 bits", ratio(plain, packed), at_least=3.5)], size=size, rounds=rounds.samples))
     return ["uplink", "size", *ways], rows
+
+
+def two_hosts(context):
+    """As `sites`, with each site on one host. Its traffic then does not pass the lab's forwarder, which two cores cannot feed at 10 Gbit/s."""
+    return sites(context, ((0,), (1,)), (64 * MIB,))
 
 
 def slow_lane(context):
