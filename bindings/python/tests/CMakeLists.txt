@@ -35,6 +35,7 @@ set_tests_properties(python.backend PROPERTIES LABELS python TIMEOUT 900 PROCESS
                      ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
 set_tests_properties(python.distributed PROPERTIES TIMEOUT 520 FIXTURES_REQUIRED backend)
 # With the same path of the same compiler, the compiler's cache has the objects of this build.
+set_tests_properties(python.islands PROPERTIES TIMEOUT 400)
 set_tests_properties(python.wheel PROPERTIES TIMEOUT 1800
                      ENVIRONMENT "PCCL_SOURCE=${PROJECT_SOURCE_DIR};PYTHONPATH=${PROJECT_BINARY_DIR}/python;CC=${CMAKE_C_COMPILER};CXX=${CMAKE_CXX_COMPILER}")
 
