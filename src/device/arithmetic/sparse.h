@@ -87,7 +87,8 @@ struct Scatter {
     std::size_t count;
 
     PCCL_ELEMENT void operator()(std::size_t team) const {
-        each_run<kRun>(team, count, [&](std::size_t i, int) { data[positions ? positions[i] : i] = positions ? values[i] : 0.0F; });
+        each_run<kRun>(team, count,
+                       [&](std::size_t i, int) { data[positions ? positions[i] : i] = positions ? values[i] : 0.0F; });
     }
 };
 
