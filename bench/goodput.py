@@ -70,12 +70,13 @@ def server_of(options, library):
 
 
 def goodput_of(options, lines, begin):
-    """Over whole rounds: from the last change of the parameters before `begin` to the first one after the end. None: one is missing."""
+    """Over whole rounds: from the last change of the parameters before `begin`, or their first one, to the first one after the end.
+    None: there is no change after the end."""
     changes = [tuple(map(float, line.split())) for line in lines]
-    first = max((at for at, _ in changes if at <= begin), default=None)
     last = min((at for at, _ in changes if at >= begin + options.seconds), default=None)
-    if first is None or last is None:
+    if last is None or len(changes) < 2:
         return None
+    first = max((at for at, _ in changes if at <= begin), default=changes[0][0])
     return sum(steps for at, steps in changes if first < at <= last) * STEP_S / (options.peers * (last - first))
 
 
