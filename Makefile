@@ -91,7 +91,7 @@ demo-torch: deps python ## train a small GPT with PyTorch and compare with one p
 	cmake --build --preset release --parallel $(JOBS) --target pccl-master pccl-python
 	$(BUILD)/venv/bin/python examples/diloco/demo_torch.py --build $(BUILD) $(DEMO)
 
-experiments: deps python ## train with every method under many conditions, and write tables and plots to docs/training; under an hour, as root; EXPERIMENTS="--only language" for a part
+experiments: deps python ## train with every method under many conditions, and write tables and plots to docs/training; about two hours, as root; EXPERIMENTS="--only language" for a part
 	@cmake/install-debian-packages.sh cmake/debian-packages-experiments.txt
 	@$(MAKE) --no-print-directory build
 	python3 examples/diloco/experiments.py --build $(BUILD) --again $(EXPERIMENTS)
