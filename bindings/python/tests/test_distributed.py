@@ -13,7 +13,9 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
+import weakref
 
 import pytest
 from world import finish, script, torch_processes, until
@@ -204,6 +206,7 @@ def _asynchronous(rank):
     work = dist.irecv(received, 1 - rank, tag=3)
     dist.barrier()  # does not wait for the message
     assert not work.is_completed()
+    dist.barrier()  # the other rank must not send before that check
     dist.send(torch.full((5,), float(rank)), 1 - rank, tag=3)
     work.wait()
     assert received[0] == 1 - rank
@@ -341,6 +344,125 @@ def _compare_with_gloo(rank):
     assert torch.equal(first, gradients[0]), "all ranks have the same bits"
     # The sum of two values does not depend on their order.
     torch.testing.assert_close(*gradients, rtol=0, atol=0 if dist.get_world_size() == 2 else 2**-22 * first.abs().max().item())
+
+
+def _callback_waits_for_queued_work(rank, store):
+    if rank == 1:
+        store.wait(["chained"])
+    first, second = (dist.all_reduce(torch.ones(1), async_op=True) for _ in range(2))
+    chained = first.get_future().then(lambda _: second.wait())
+    store.set("chained", "")
+    assert chained.wait()
+
+
+def _group_of_one_keeps_versions(rank, store):
+    group, tensor = dist.new_subgroups(1)[0], torch.ones(2)
+    dist.all_reduce(tensor, group=group)
+    dist.all_gather_single(tensor, tensor, group=group)
+    dist.reduce_scatter_single(tensor, tensor, group=group)
+    assert tensor._version == 0
+
+
+def _calls_with_old_names_complete(rank, store):
+    whole, part = torch.ones(2), torch.ones(1)
+    for names, arguments in (
+        (("_allgather_base", "all_gather_single"), (whole, part)),
+        (("_reduce_scatter_base", "reduce_scatter_single"), (part, whole)),
+        (("alltoall_base", "all_to_all_single"), (whole, torch.ones(2), [], [])),
+        (("allgather_into_tensor_coalesced", "all_gather_single_coalesced"), ([whole], [part])),
+        (("reduce_scatter_tensor_coalesced", "reduce_scatter_single_coalesced"), ([part], [whole])),
+    ):
+        for name in names:
+            work = getattr(dist.group.WORLD, name)(*arguments)
+            assert work.wait() and work.is_completed(), name
+
+
+def _shutdown_frees_abort_hooks(rank, store):
+    def hook():
+        pass
+
+    dist.group.WORLD.register_abort_hook(1, hook)
+    hook = weakref.ref(hook)
+    dist.group.WORLD.shutdown()
+    assert hook() is None
+
+
+def _survivors_finish_their_messages(rank, store):
+    group = dist.group.WORLD._get_backend(torch.device("cpu")).membership()
+    if rank == 0:
+        group.library.set_mailbox(1 << 20, 1)
+    dist.barrier()
+    # The second message waits for room in the mailbox.
+    work = dist.irecv(torch.ones(1), 1, tag=1) if rank == 0 else [dist.isend(torch.ones(1), 0, tag=tag) for tag in (0, 0, 1)][-1]
+    group._end("a third rank was lost")
+    with pytest.raises(RuntimeError, match="Timed out"):
+        work.wait(datetime.timedelta(seconds=0.6))
+    store.set(f"waited{rank}", "")
+    if rank == 0:
+        store.wait(["waited1"])
+        assert all(group.library.recv(group.ids[1], 0, 10) for _ in range(2))
+    work.wait()
+
+
+def _ctrl_c_does_not_delay_shutdown(rank, store):
+    groups = [dist.new_group() for _ in range(2)]
+    if rank == 0:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
+        with pytest.raises(KeyboardInterrupt):
+            works = [dist.barrier(group, async_op=True) for group in groups]
+            try:
+                works[1].wait()
+            finally:
+                groups[0].shutdown()
+        groups[1].shutdown()
+        assert all(work.is_completed() and work.exception() for work in works)
+
+
+def _reconfigure_ends_pending_work(rank, store):
+    if rank == 0:
+        work = dist.barrier(async_op=True)
+        pccl.torch.reconfigure(handles=[pccl.torch.reconfigure_handle()])
+        assert work.exception()
+
+
+def _launch_during_shutdown_ends(rank, store):
+    backend = dist.group.WORLD._get_backend(torch.device("cpu"))
+    with backend._start("barrier", [], [], None) as call:
+        backend.shutdown()
+    assert call.work.is_completed()
+
+
+def _store_serves_a_second_group(rank, store):
+    reused = dist.PrefixStore("reused", store)
+    for _ in range(2):
+        dist.destroy_process_group()
+        dist.init_process_group("pccl", store=reused, rank=rank, world_size=2, timeout=_LIMIT)
+        dist.barrier()
+
+
+@since_2_14
+@pytest.mark.parametrize("body", [
+    _callback_waits_for_queued_work, _group_of_one_keeps_versions, _calls_with_old_names_complete, _shutdown_frees_abort_hooks,
+    _survivors_finish_their_messages, _ctrl_c_does_not_delay_shutdown, _reconfigure_ends_pending_work, _launch_during_shutdown_ends,
+])
+def test_python_backend(body, built):
+    if "_fallback" not in built.__module__:
+        pytest.skip("needs PCCL_TORCH_BACKEND=python")
+    assert in_processes(2, _without_hanging, body) == [0, 0]
+
+
+def test_store_serves_a_second_group():
+    assert in_processes(2, _without_hanging, _store_serves_a_second_group) == [0, 0]
+
+
+def _without_hanging(rank, body):
+    """Both ranks stay until the end, because a rank that leaves would end the waits of the other one."""
+    signal.alarm(30)
+    store = dist.distributed_c10d._get_default_store()
+    body(rank, store)
+    store.set(f"done{rank}", "")
+    store.wait([f"done{1 - rank}"])
 
 
 _EVERY_CALL = """

@@ -71,6 +71,11 @@ Group::Group(c10d::Store &store, int rank, int size, const std::string &master, 
     try {
         if (master.empty() && rank == 0) store.set(kMasterKey, host_master(address_towards(host_of(store))));
         join(master.empty() ? find_master(store, deadline, takeover) : master, size, deadline, takeover);
+        // A later group can have the same key. All ranks have read it, and none can return before the all-gather.
+        try {
+            if (master.empty() && rank == 0) (void)store.deleteKey(kMasterKey);
+        } catch (const std::exception &) {  // not every store can delete
+        }
         order_by_rank(size, handle, deadline);
     } catch (...) {
         leave();

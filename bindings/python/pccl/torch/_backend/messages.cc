@@ -8,6 +8,11 @@ namespace {
 /// Tags of messages of monitored barriers; those of programs are ints.
 constexpr std::uint64_t kMonitoredBarrier = std::uint64_t{1} << 40;
 
+/// The library does not order messages after the kernels that use their tensors.
+void await_stream(const at::Tensor &tensor) {
+    if (!tensor.is_cpu()) c10::impl::VirtualGuardImpl(tensor.device().type()).getStream(tensor.device()).synchronize();
+}
+
 }  // namespace
 
 Backend::WorkPtr Backend::send(Tensors &tensors, int to, int tag) {
@@ -15,6 +20,7 @@ Backend::WorkPtr Backend::send(Tensors &tensors, int to, int tag) {
     TORCH_CHECK(to != getRank() && to >= 0 && to < getSize(), "pccl: cannot send to rank ", to, " from rank ", getRank());
     return start(c10d::OpType::SEND, "pccl:send", tensors, c10d::kUnsetTimeout, [&](Call &call) {
         const at::Tensor from = tensor.contiguous();
+        await_stream(from);
         call.keep(from);
         call.operation.message = true;
         const Deadline deadline(call.operation.timeout);
@@ -39,6 +45,7 @@ Backend::WorkPtr Backend::receive(Tensors &tensors, std::optional<int> from, int
     return start(type, from ? "pccl:recv" : "pccl:recvAnySource", tensors, c10d::kUnsetTimeout, [&](Call &call) {
         TORCH_CHECK(call.group(), "pccl: a process group of one rank receives no messages");
         const at::Tensor to = call.contiguous(tensor);
+        await_stream(to);
         call.operation.results = tensors;
         call.operation.message = true;
         pcclRecvOp_t receive{};

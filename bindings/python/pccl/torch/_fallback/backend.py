@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import datetime
 import secrets
+import sys
 import weakref
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
@@ -30,11 +31,15 @@ Tensors = list[Tensor]
 
 _MONITORED_BARRIER = 1 << 40
 """The first tag of the messages of monitored barriers. The tags of programs have 32 bits."""
+_DRAIN_S = 1.0
+"""The time that collectives in flight get after Ctrl-C or a reconfiguration. The other ranks may never make these calls."""
 _backends: weakref.WeakSet[ProcessGroupPCCL] = weakref.WeakSet()
 
 
 def shut_down_all() -> None:
     for backend in list(_backends):
+        if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):  # the exception that ended the program
+            backend._leave(_DRAIN_S)
         backend.shutdown()
 
 
@@ -85,7 +90,7 @@ class ProcessGroupPCCL(_Backend):
         hopeless = self._options.hopeless
         self._options.take_over(None, [])
         group = Group(store, rank, size, master, self._handle, Deadline(limit), hopeless) if size > 1 else None
-        self.shutdown()  # only now, because the others find the survivors in the old group
+        self._leave(_DRAIN_S)  # only now, because the others find the survivors in the old group
         if group:
             group.abort_hooks = self._abort_hooks
         self._group, self._finisher, self._rank, self._size = group, Finisher(group), rank, size
@@ -108,10 +113,15 @@ class ProcessGroupPCCL(_Backend):
         require(self._rank in ranks, f"rank {self._rank} is not among the ranks {ranks} of the new group. Pass the ranks of its own group")
         return ProcessGroupPCCL(store, ranks.index(self._rank), len(ranks), ProcessGroupOptions(timeout=(options or self._options)._timeout))
 
+    def _leave(self, limit_s: float | None) -> None:
+        if finisher := self._finisher:
+            finisher.close(limit_s)
+        self._group = self._finisher = None
+
     def shutdown(self) -> None:
         if self._finisher:
-            self._finisher.close()
-        self._group = self._finisher = None
+            self._leave(_DRAIN_S if isinstance(sys.exc_info()[1], KeyboardInterrupt) else None)
+        self._abort_hooks.clear()
 
     __del__ = shutdown
 
@@ -171,11 +181,12 @@ class ProcessGroupPCCL(_Backend):
     def _start(self, name: str, inputs: Tensors, results: Tensors, options: Any) -> Iterator[Call]:
         """The body launches the library's operations. The finisher gets them afterwards."""
         require(not self._options.deferred, "the process group has no members yet. Call reconfigure() first")
-        require(self._finisher, "the process group was destroyed. Create another one")
-        assert self._finisher
-        if self._group:
-            self._group.check_whole()
-        work = Work(name, self._group, inputs, results, self._limit(options))
+        finisher = self._finisher  # read once, because another thread can shut the backend down
+        require(finisher, "the process group was destroyed. Create another one")
+        assert finisher
+        if group := finisher.group:
+            group.check_whole()
+        work = Work(name, group, inputs, results, self._limit(options))
         self._sequence += not work.is_message
         work.sequence = self._sequence
         try:
@@ -183,10 +194,10 @@ class ProcessGroupPCCL(_Backend):
         except Exception as error:
             work.after.clear()
             work.finish()  # the operations that were launched before the error
-            if self._group and isinstance(error, PCCLError):
-                raise self._group.failure(error, name) from None
+            if group and isinstance(error, PCCLError):
+                raise group.failure(error, name) from None
             raise
-        self._finisher.add(work)
+        finisher.add(work)
         newest.work = weakref.ref(work)
 
     def broadcast(self, tensors: Tensors, options: Any) -> Work:

@@ -40,6 +40,17 @@ def flat(tensor: Tensor) -> Tensor:
     return tensor.detach().resolve_conj().resolve_neg().contiguous().as_strided((tensor.numel(),), (1,))
 
 
+def _copy(to: Tensor, source: Tensor) -> None:
+    """Writes as the library does, without a change of the version that autograd checks."""
+    to.data.copy_(source)
+
+
+def _await_stream(tensor: Tensor) -> None:
+    """The library does not order a receive after the kernels that use its tensor."""
+    if tensor.is_cuda:
+        torch.cuda.current_stream(tensor.device).synchronize()
+
+
 def _movable(tensor: Tensor) -> _pccl.View:
     return view(tensor if tensor.dtype in _NUMBERS else tensor.view(torch.uint8), "the tensor")
 
@@ -135,7 +146,7 @@ class Call:
         """Without a root, every rank gets the result."""
         source, how = _operand(to, op)
         if not self.group or not len(to):
-            to.copy_(source)
+            _copy(to, source)
             return
         send, recv = _combinable(source), _combinable(to)
         if root is None:
@@ -161,7 +172,7 @@ class Call:
     def all_gather(self, to: Tensor, source: Tensor) -> None:
         self._check_parts(to, source)
         if not self.group:
-            to.copy_(source)
+            _copy(to, source)
         elif len(to):
             send, recv = _movable(source), _movable(to)
             self._add(self.group.library.all_gather_async(send, recv, self._spec(recv), recv.count, self._shard(send)))
@@ -170,7 +181,7 @@ class Call:
         self._check_parts(source, to)
         source, how = _operand(source, op)
         if not self.group:
-            to.copy_(source)
+            _copy(to, source)
         elif len(to):
             send, recv = _combinable(source), _combinable(to)
             self._add(self.group.library.reduce_scatter_async(send, recv, self._spec(recv, how), send.count, self._shard(recv)))
@@ -186,7 +197,7 @@ class Call:
     def all_to_all(self, to: Tensor, source: Tensor, receives: list[int], sends: list[int] | None) -> None:
         _check_types(to, source)
         if not self.group:
-            to.copy_(source)
+            _copy(to, source)
             return
         send, recv = _movable(source), _movable(to)
         self._add(self.group.library.exchange_async("all_to_all", send, recv, self._spec(recv), 1, None, self._parts(source, sends), self._parts(to, receives)))
@@ -202,7 +213,7 @@ class Call:
         if not self.group:
             assert whole is not None
             to, source = (whole, part) if kind == "gather" else (part, whole)
-            to.copy_(source)
+            _copy(to, source)
             return
         peer, parts, own, all_parts = self.group.id_of(root), self._parts(part, counts), _movable(part), None if whole is None else _movable(whole)
         send, recv = (own, all_parts) if kind == "gather" else (all_parts, own)
@@ -216,7 +227,7 @@ class Call:
 
         def wait(_: Deadline) -> None:
             while not (outcome := group.library.await_post(post, _LOOK_MS / 1000)):
-                group.check_whole()
+                pass  # the library reads the tensor until the outcome is known, even if the group has ended
             _check(*outcome)
 
         self.work.waits.append(wait)
@@ -225,12 +236,14 @@ class Call:
         group = self.group
         require(group and rank != self.rank, f"cannot receive from rank {rank} at rank {self.rank}")
         assert group
+        _await_stream(to)
         number = group.library.recv_async(None if rank is None else group.id_of(rank), _movable(to), tag % 2**64)
         group.receiving[number] = to
 
         def wait(_: Deadline) -> None:
             while not (message := group.library.await_recv(number, _LOOK_MS)):
-                group.check_whole()
+                if group.aborted or rank is None:  # the library reports the loss of a named sender
+                    group.check_whole()
             del group.receiving[number]
             require(message[1] == to.nbytes, f"received {message[1]} bytes, but the tensor has {to.nbytes}")
             self.work.source = group.ids.index(message[0])

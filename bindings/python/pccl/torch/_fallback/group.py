@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import itertools
 import logging
@@ -53,12 +54,17 @@ class Group:
         self.abort_hooks: dict[int, Callable[[], None]] = {}
         self.receiving: dict[int, object] = {}
         """The tensors of receives that have not succeeded. The library can use them until this peer has left."""
+        self.aborted = False
         self._lock = threading.Lock()
         self._why_over = ""
         try:
             self.library = Communicator(master or self._find_master(store, deadline, hopeless))._communicator
             try:
                 self._join(size, deadline, hopeless)
+                # A later group can have the same key. All ranks have read it, and none can return before the all-gather.
+                if rank == 0 and not master:
+                    with contextlib.suppress(RuntimeError):  # not every store can delete
+                        store.delete_key(_MASTER_KEY)
                 self._order_by_rank(size, handle, deadline)
             except BaseException:
                 self.library.close()
@@ -155,6 +161,7 @@ class Group:
         """Ends the group, and all calls in flight at all members."""
         if not self.library.closed:
             self._end(f"the process group was aborted at rank {self.rank}")
+            self.aborted = True
             self.library.abort()
 
     def _end(self, why: str) -> None:

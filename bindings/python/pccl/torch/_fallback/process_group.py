@@ -6,6 +6,8 @@ wait() and get_future(), so that is_completed() is never true and a receive has 
 
 from __future__ import annotations
 
+import sys
+import types
 from collections.abc import Callable
 from typing import Any
 
@@ -19,6 +21,7 @@ _CALLS = """
     broadcast allreduce allreduce_coalesced reduce allgather allgather_coalesced all_gather_single all_gather_single_coalesced gather scatter
     reduce_scatter reduce_scatter_single reduce_scatter_single_coalesced all_to_all_single alltoall barrier send recv recv_anysource reconfigure
 """.split()
+_OLD_NAMES = "_allgather_base _reduce_scatter_base alltoall_base allgather_into_tensor_coalesced reduce_scatter_tensor_coalesced".split()
 
 
 def complete(backend: ProcessGroupPCCL, plain: Any) -> Any:
@@ -61,5 +64,18 @@ def _with_own_work(name: str) -> Callable[..., Any]:
     return call
 
 
+def _with_old_name(name: str) -> property:
+    """C++ looks for an override under both names of a call. Inside a wrapper it must not find this one, or the two would call each other."""
+    inherited, own = getattr(dist.ProcessGroup, name), _with_own_work(name)
+
+    def find(self: ProcessGroup) -> Any:
+        caller = sys._getframe().f_back
+        return types.MethodType(inherited if caller and caller.f_globals is globals() else own, self)
+
+    return property(find)
+
+
+for _name in _OLD_NAMES:
+    setattr(ProcessGroup, _name, _with_old_name(_name))
 for _name in _CALLS:
     setattr(ProcessGroup, _name, _with_own_work(_name))

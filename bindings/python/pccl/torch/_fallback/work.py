@@ -18,6 +18,7 @@ from .group import Deadline, Group
 
 newest = threading.local()
 """`work`: a weak reference to the last Work that this thread launched."""
+_COLLECTIVES_THREAD = "pccl-collectives"
 
 
 class Work(dist.Work):
@@ -37,6 +38,9 @@ class Work(dist.Work):
         self._inference = torch.is_inference_mode_enabled()
         self._failure: Exception | None = None
         self._ended = threading.Event()
+        self._claim = threading.RLock()
+        """Held by the thread that waits for the library."""
+        self._future_is_used = False
         self._outcome: Any = torch.futures.Future()
         # C++ would take the exception of set_exception() for a value. The exception of a callback is an error there too.
         self._future = self._outcome.then(_unwrap)
@@ -46,9 +50,9 @@ class Work(dist.Work):
             record = torch._C._autograd._record_function_with_args_enter(f"pccl:{name}", *inputs)
             torch.ops.profiler._call_end_callbacks_on_jit_fut._RecordFunction(record, self._profiled)
 
-    def await_library(self) -> None:
+    def await_library(self, limit: datetime.timedelta | None = None) -> None:
         """Waits for all calls, because the library uses their tensors even if one has failed. Raises the first failure."""
-        deadline, failures = Deadline(self.limit), []
+        deadline, failures = Deadline(limit or self.limit), []
         while self.waits:
             assert self.group
             try:
@@ -61,9 +65,20 @@ class Work(dist.Work):
         if failures:
             raise failures[0]
 
-    def finish(self) -> None:
+    def finish(self, limit: datetime.timedelta | None = None, blocking: bool = True) -> None:
+        """Ends the operation once. If another thread has claimed it, `blocking` selects whether to wait for that thread."""
         try:
-            self.await_library()
+            if not self._claim.acquire(blocking) or self._ended.is_set():
+                return
+            self._end(limit)
+        finally:  # Ctrl-C can arrive directly after acquire()
+            with contextlib.suppress(RuntimeError):  # another thread has the claim
+                self._claim.release()
+        self._outcome.set_result(str(self._failure) if self._failure else self._results)
+
+    def _end(self, limit: datetime.timedelta | None) -> None:
+        try:
+            self.await_library(limit)
             if self.after:
                 with torch.inference_mode(self._inference), torch.no_grad(), self._stream or contextlib.nullcontext():
                     for copy in self.after:
@@ -72,16 +87,28 @@ class Work(dist.Work):
                     self._stream.synchronize()
         except Exception as error:
             self._failure = error.with_traceback(None)
+        except BaseException:  # the finisher's thread will wait for the remaining calls
+            self._failure = dist.DistBackendError(f"{self.name} was interrupted")
+            self.after.clear()
+            raise
         self.after.clear()
         if self._profiled:
             self._profiled.set_result(None)
         self._ended.set()
-        self._outcome.set_result(str(self._failure) if self._failure else self._results)
 
     def wait(self, timeout: datetime.timedelta | None = None) -> bool:
-        """A timeout ends the group, except for a message, which can be awaited again."""
+        """A timeout or Ctrl-C ends the group, except for a message, which can be awaited again. A collective never exceeds `limit`."""
         deadline = Deadline(timeout or self.limit)
-        if not self._ended.wait(deadline.left_s() if timeout or self.is_message else None):
+        try:
+            # Callbacks can launch collectives, so a finisher runs them in order. A callback that waits must not depend on its own thread.
+            if not self.is_message and (not self._future_is_used or threading.current_thread().name == _COLLECTIVES_THREAD):
+                self.finish(min(timeout or self.limit, self.limit), blocking=False)
+            ended = self._ended.wait(deadline.left_s() if timeout or self.is_message else None)
+        except (KeyboardInterrupt, SystemExit):
+            if self.group and not self.is_message:
+                self.group.abort()
+            raise
+        if not ended:
             if self.group and not self.is_message:
                 self.group.abort()
                 self._ended.wait()
@@ -94,6 +121,7 @@ class Work(dist.Work):
         self.wait()
 
     def get_future(self) -> Any:
+        self._future_is_used = True
         return self._future
 
     def is_completed(self) -> bool:
@@ -127,33 +155,44 @@ class Finisher:
     """The threads of one group."""
 
     def __init__(self, group: Group | None) -> None:
-        self._group = group
+        self.group = group
+        self._lock = threading.Lock()
+        self._closed = False
         self._collectives: queue.SimpleQueue[Work | None] = queue.SimpleQueue()
-        self._thread = threading.Thread(target=self._finish_collectives, name="pccl-collectives", daemon=True)
+        self._thread = threading.Thread(target=self._finish_collectives, name=_COLLECTIVES_THREAD, daemon=True)
         self._thread.start()
         self._messages: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
 
     def add(self, work: Work) -> None:
-        if work.is_message:
-            thread = threading.Thread(target=work.finish, name="pccl-message", daemon=True)
-            thread.start()
-            self._messages.add(thread)
-        elif threading.current_thread() is self._thread:  # the callback of a future can wait for the collective that it launches
-            work.finish()
-        else:
-            self._collectives.put(work)
+        with self._lock:
+            if work.is_message:
+                thread = threading.Thread(target=work.finish, name="pccl-message", daemon=True)
+                thread.start()
+                self._messages.add(thread)
+                return
+            # The callback of a future can wait for the collective that it launches.
+            if not self._closed and threading.current_thread() is not self._thread:
+                self._collectives.put(work)
+                return
+        work.finish()
 
     def _finish_collectives(self) -> None:
         while work := self._collectives.get():
             work.finish()
             del work  # frees its tensors before the next one arrives
 
-    def close(self) -> None:
-        """Finishes the collectives and leaves the group. Messages in flight fail."""
-        self._collectives.put(None)
-        if threading.current_thread() is not self._thread:
-            self._thread.join()
-        if self._group:
-            self._group.library.close()
-        for thread in set(self._messages) - {threading.current_thread()}:
+    def close(self, limit_s: float | None) -> None:
+        """Waits up to `limit_s` for the collectives, and leaves the group. Operations that are still in flight fail."""
+        with self._lock:
+            self._closed = True
+            self._collectives.put(None)
+        try:
+            if threading.current_thread() is not self._thread:
+                self._thread.join(limit_s)
+        finally:
+            if self.group:
+                self.group.library.close()
+        with self._lock:
+            threads = {self._thread, *self._messages}
+        for thread in threads - {threading.current_thread()}:
             thread.join()
