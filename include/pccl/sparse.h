@@ -81,6 +81,23 @@ PCCL_EXPORT pcclResult_t pcclSparseAllReduceAsync(const pcclSparseInput_t *input
                                                   const pcclSparseDescriptor_t *descriptor, const pcclComm_t *communicator,
                                                   pcclAsyncReduceOp_t *reduce_handle_out);
 
+/** As pcclSparseAllReduce, with `on_peer_loss` and `membership` of the options.
+ *
+ * With pcclLossPolicyRepair, a loss does not fail the call: the survivors merge their packed elements again. The whole result
+ * then contains exactly the `world_size` peers of the report, so all merges support it, including sums.
+ * @param[in] options  NULL: the defaults.
+ * @retval pcclInvalidArgument  `error_feedback`, `factor`, `algorithm` or a stream is set. */
+PCCL_EXPORT pcclResult_t pcclSparseAllReduceWithOptions(const pcclSparseInput_t *input, float *recvbuff,
+                                                        const pcclSparseDescriptor_t *descriptor,
+                                                        const pcclReduceOptions_t *options, const pcclComm_t *communicator,
+                                                        pcclReduceReport_t *report);
+
+/** As pcclSparseAllReduceAsync, with the options of pcclSparseAllReduceWithOptions, which are copied. */
+PCCL_EXPORT pcclResult_t pcclSparseAllReduceAsyncWithOptions(const pcclSparseInput_t *input, float *recvbuff,
+                                                             const pcclSparseDescriptor_t *descriptor,
+                                                             const pcclReduceOptions_t *options, const pcclComm_t *communicator,
+                                                             pcclAsyncReduceOp_t *reduce_handle_out);
+
 #ifdef __cplusplus
 }
 #endif

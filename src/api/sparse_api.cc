@@ -62,8 +62,25 @@ Status check_buffers(const peer::ReduceRequest &request, const peer::ConstBuffer
     return {};
 }
 
+/// Checks the options as those of an average, and takes the ones that apply.
+Status take_options(const pcclReduceOptions_t *options, op::OperationSpec &spec) {
+    pcclReduceDescriptor_t average{};
+    average.count = spec.count;
+    average.op = pcclAvg;
+    average.src_descriptor.datatype = pcclFloat;
+    const auto parsed = parse_reduce(&average, options);
+    if (!parsed) return parsed.error();
+    const peer::ReduceRequest &dense = parsed->request;
+    if (dense.spec.algorithm != op::Algorithm::automatic || dense.use.stream || dense.use.ordered)
+        return invalid(
+            "options->algorithm, stream or stream_ordered is set, which a sparse all-reduce does not support. Clear it");
+    spec.on_peer_loss = dense.spec.on_peer_loss;
+    spec.membership = dense.spec.membership;
+    return {};
+}
+
 Result<ParsedReduce> sparse(const pcclSparseInput_t *input, float *recv, const pcclSparseDescriptor_t *descriptor,
-                            const pcclComm_t *communicator) {
+                            const pcclReduceOptions_t *options, const pcclComm_t *communicator) {
     if (!descriptor) return invalid("descriptor is NULL");
     if (!input) return invalid("input is NULL. Pass a zeroed pcclSparseInput_t to send nothing");
     if (!recv) return invalid("recvbuff is NULL");
@@ -80,6 +97,7 @@ Result<ParsedReduce> sparse(const pcclSparseInput_t *input, float *recv, const p
     request.spec.type = op::Type::f32;
     request.spec.collective = op::Collective::sparse_all_reduce;
     request.spec.sparse = {static_cast<op::SparseValues>(descriptor->values), static_cast<op::SparseMerge>(descriptor->merge)};
+    PCCL_TRY(take_options(options, request.spec));
     request.send = {input->values, size * sizeof(float)};
     request.recv = {recv, descriptor->count * sizeof(float)};
     PCCL_TRY(check_buffers(request, {input->residual, input->residual ? size * sizeof(float) : 0}));
@@ -107,16 +125,28 @@ extern "C" {
 
 pcclResult_t pcclSparseAllReduce(const pcclSparseInput_t *input, float *recvbuff, const pcclSparseDescriptor_t *descriptor,
                                  const pcclComm_t *communicator, pcclReduceReport_t *report) {
+    return pcclSparseAllReduceWithOptions(input, recvbuff, descriptor, nullptr, communicator, report);
+}
+
+pcclResult_t pcclSparseAllReduceWithOptions(const pcclSparseInput_t *input, float *recvbuff,
+                                            const pcclSparseDescriptor_t *descriptor, const pcclReduceOptions_t *options,
+                                            const pcclComm_t *communicator, pcclReduceReport_t *report) {
     return guarded_initialized([&] {
         if (const auto status = check(report); !status) return fail(status.error());
-        return perform(sparse(input, recvbuff, descriptor, communicator), communicator, report);
+        return perform(sparse(input, recvbuff, descriptor, options, communicator), communicator, report);
     });
 }
 
 pcclResult_t pcclSparseAllReduceAsync(const pcclSparseInput_t *input, float *recvbuff, const pcclSparseDescriptor_t *descriptor,
                                       const pcclComm_t *communicator, pcclAsyncReduceOp_t *reduce_handle_out) {
+    return pcclSparseAllReduceAsyncWithOptions(input, recvbuff, descriptor, nullptr, communicator, reduce_handle_out);
+}
+
+pcclResult_t pcclSparseAllReduceAsyncWithOptions(const pcclSparseInput_t *input, float *recvbuff,
+                                                 const pcclSparseDescriptor_t *descriptor, const pcclReduceOptions_t *options,
+                                                 const pcclComm_t *communicator, pcclAsyncReduceOp_t *reduce_handle_out) {
     return guarded_initialized(
-        [&] { return launch(sparse(input, recvbuff, descriptor, communicator), communicator, reduce_handle_out); });
+        [&] { return launch(sparse(input, recvbuff, descriptor, options, communicator), communicator, reduce_handle_out); });
 }
 
 }  // extern "C"

@@ -96,7 +96,7 @@ inline constexpr CollectiveRow kCollectiveTable[kCollectives] = {
     {"scatter", Extent::parts, Extent::parts, Phases{Phase::exchange}, algorithms_of(Algorithm::one_hop), false, true},
     {"all-to-all", Extent::parts, Extent::parts, Phases{Phase::exchange}, algorithms_of(Algorithm::one_hop), false, false},
     {"sparse all-reduce", Extent::whole, Extent::whole, Phases{Phase::reduce_to_owner, Phase::gather_from_owner},
-     algorithms_of(Algorithm::ring, Algorithm::one_hop), false, false},
+     algorithms_of(Algorithm::ring, Algorithm::one_hop), true, false},
 };
 
 constexpr const CollectiveRow &row_of(Collective collective) { return kCollectiveTable[static_cast<int>(collective)]; }

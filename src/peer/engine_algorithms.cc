@@ -38,7 +38,7 @@ std::unique_ptr<Operation> Engine::make_repair(const OpId &id, ReduceRequest &re
 std::unique_ptr<Operation> Engine::make_operation(const OpId &id, ReduceRequest &request, std::uint64_t spec_hash,
                                                   std::vector<PeerId> &to) {
     const std::size_t n = ring_.size();
-    if (const auto *how = repaired(id, request); how && (n == 1 || !how->holdings.empty())) {
+    if (const auto *how = repaired(id, request); how && !request.sparse && (n == 1 || !how->holdings.empty())) {
         std::vector<op::FinalRanges> held(n);
         for (const auto &holding : how->holdings) {
             const auto rank = static_cast<std::size_t>(std::ranges::find(ring_, holding.member) - ring_.begin());

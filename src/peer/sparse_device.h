@@ -25,6 +25,8 @@ public:
     Result<SparseBuffers> read_input(std::size_t keep);
     /// Keeps the packed result of some elements. False: it is not well-formed. I/O thread.
     bool take_result(op::SparseValues format, std::span<const std::byte> packed, op::Span elements);
+    /// The operation begins again after a loss. I/O thread.
+    void forget_results() { merged_ = {}; }
     /// Writes the result and the residual, after SparseInput::write_residual(). Error: the device has failed.
     Status write_outputs();
 

@@ -26,6 +26,7 @@ SparseOp::SparseOp(OpId id, ReduceRequest &request, std::uint64_t spec_hash, con
     request_.algorithm = full_mesh ? op::Algorithm::one_hop : op::Algorithm::ring;
     request_.chunk_elements = plan_.chunks_of_piece() * op::kSparseChunk;
     request_.reduced_on_device = false;
+    if (request_.sparse_on_device) request_.sparse_on_device->forget_results();
     for (std::size_t piece = 0; ring.size() == 1 && piece < plan_.pieces(); ++piece)
         merge(piece);
 }

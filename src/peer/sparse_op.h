@@ -32,6 +32,8 @@ public:
     bool produce(Link &link, OutFrame &frame) override;
     bool finished() const override { return finals_ == plan_.pieces(); }
     std::vector<PeerId> waits_for() const override;
+    /// A repair merges all pieces again: that sends fewer bytes than to pass on dense results.
+    void record_finals() override {}
     void posted_at(Link &link) override;
     bool wake_senders(Link &from) override;
 

@@ -186,6 +186,8 @@ TEST(Kill, LargeReduceScattersInPlaceSurvive) { kill_many_times(8, 4 << 20, true
 
 TEST(Kill, SparseAllReducesSurvive) { kill_many_times(30, 20000, false, "sparse"); }
 
+TEST(Kill, RepairedSparseAllReducesSurvive) { kill_many_times(30, 20000, false, "sparse with repair"); }
+
 TEST(Kill, OneHopReduceScattersSurvive) { kill_many_times(20, 100000, false, "one-hop", true); }
 
 }  // namespace

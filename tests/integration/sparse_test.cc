@@ -5,6 +5,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <latch>
 #include <limits>
 #include <random>
 
@@ -209,6 +210,33 @@ TEST_F(Sparse, RepeatsAfterALossWithUnchangedInputs) {
     });
     EXPECT_EQ(results[0], results[1]);
     EXPECT_EQ(results[0], results[2]);
+}
+
+TEST_F(Sparse, RepairGivesTheSumOfTheSurvivors) {
+    for (const std::size_t survivors : {1U, 3U}) {
+        comms.clear();
+        join(survivors + 1);
+        std::latch launched(static_cast<std::ptrdiff_t>(survivors));
+        each([&](std::size_t i) {
+            if (i == survivors) {
+                launched.wait();
+                return tools::require("pcclDisconnect", pcclDisconnect(comms[i].get()));
+            }
+            Floats x(4000, 1.0F), recv(x.size());
+            const auto d = described(x.size(), pcclSparseFloat, pcclSparseSum, 4096);
+            const pcclSparseInput_t input{x.data(), nullptr, 0, x.data()};
+            pcclReduceOptions_t options;
+            pcclReduceOptionsInit(&options);
+            options.on_peer_loss = pcclLossPolicyRepair;
+            pcclAsyncReduceOp_t handle;
+            EXPECT_EQ(pcclSparseAllReduceAsyncWithOptions(&input, recv.data(), &d, &options, comms[i].get(), &handle),
+                      pcclSuccess);
+            launched.count_down();
+            ASSERT_EQ(pcclAwaitAsyncReduce(&handle, nullptr), pcclSuccess) << pcclGetLastError();
+            EXPECT_EQ(recv, Floats(x.size(), static_cast<float>(survivors)));
+            EXPECT_EQ(x, Floats(x.size()));
+        });
+    }
 }
 
 }  // namespace

@@ -97,8 +97,8 @@ void Measurement::call(Collective collective, std::size_t i, const pcclReduceOpt
     case Collective::sparse: {
         const auto sparse = sparse_descriptor(i);
         const pcclSparseInput_t input{reinterpret_cast<const float *>(send_[i].data()), nullptr, 0, nullptr};
-        return tools::require("pcclSparseAllReduce",
-                              pcclSparseAllReduce(&input, static_cast<float *>(result(i)), &sparse, comm_, &report));
+        return tools::require("pcclSparseAllReduce", pcclSparseAllReduceWithOptions(&input, static_cast<float *>(result(i)),
+                                                                                    &sparse, &how, comm_, &report));
     }
     case Collective::all_reduce:
     case Collective::both: break;
@@ -131,8 +131,9 @@ void Measurement::launch(Collective collective, std::size_t i, const pcclReduceO
     case Collective::sparse: {
         const auto sparse = sparse_descriptor(i);
         const pcclSparseInput_t input{reinterpret_cast<const float *>(send_[i].data()), nullptr, 0, nullptr};
-        return tools::require("pcclSparseAllReduceAsync",
-                              pcclSparseAllReduceAsync(&input, static_cast<float *>(result(i)), &sparse, comm_, &handle));
+        return tools::require(
+            "pcclSparseAllReduceAsync",
+            pcclSparseAllReduceAsyncWithOptions(&input, static_cast<float *>(result(i)), &sparse, &how, comm_, &handle));
     }
     case Collective::all_reduce:
     case Collective::both: break;

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from . import _pccl
 from ._arguments import integer, parse_enum, seconds
 from ._descriptors import ReduceInfo
-from ._enums import DataType, SparseMerge, SparseValues
+from ._enums import DataType, LossPolicy, SparseMerge, SparseValues
 from ._errors import PCCLTensorError, PCCLTensorTypeError
 from ._operations import AsyncReduceHandle
 from ._tensors import settle, view
@@ -46,9 +46,10 @@ def _buffers(send: Tensor | None, recv: Tensor, positions: Tensor | None, residu
     return {"values": values, "positions": places, "residual": rest, "recv": to}
 
 
-def _spec(tag: int, keep: int, values: SparseValues | str, merge: SparseMerge | str) -> _pccl.SparseSpec:
+def _spec(tag: int, keep: int, values: SparseValues | str, merge: SparseMerge | str, on_peer_loss: LossPolicy | str) -> _pccl.SparseSpec:
     return _pccl.SparseSpec(
-        integer(tag, "tag"), integer(keep, "keep", 1, _CHUNK), parse_enum(SparseValues, values, "values"), parse_enum(SparseMerge, merge, "merge")
+        integer(tag, "tag"), integer(keep, "keep", 1, _CHUNK), parse_enum(SparseValues, values, "values"), parse_enum(SparseMerge, merge, "merge"),
+        parse_enum(LossPolicy, on_peer_loss, "on_peer_loss")
     )
 
 
@@ -66,6 +67,7 @@ class SparseCalls:
         values: SparseValues | str = SparseValues.TWO_BITS,
         merge: SparseMerge | str = SparseMerge.MEAN_OF_ALL,
         tag: int = 0,
+        on_peer_loss: LossPolicy | str = LossPolicy.RETRY,
         timeout: float | None = None,
     ) -> ReduceInfo:
         """Merges a few elements of each peer's tensor, and gives every peer the same bits in `recv`. Elements that no peer sent are 0.
@@ -75,10 +77,12 @@ class SparseCalls:
         `send`. It can be `send`. With None as `send` a peer sends nothing. All tensors are contiguous and float32. `positions` is in host memory;
         the others are all there, or all on one GPU.
 
-        `values`, `merge`, `tag` and the size of `recv` are the same at every peer. The errors are those of `all_reduce`.
+        With `on_peer_loss="repair"`, a loss does not fail the call, and the result is that of the survivors.
+
+        `values`, `merge`, `tag`, `on_peer_loss` and the size of `recv` are the same at every peer. The errors are those of `all_reduce`.
         """
         buffers = _buffers(send, recv, positions, residual)
-        report = self._communicator.sparse_all_reduce(_spec(tag, keep, values, merge), **buffers, timeout=seconds(timeout))
+        report = self._communicator.sparse_all_reduce(_spec(tag, keep, values, merge, on_peer_loss), **buffers, timeout=seconds(timeout))
         settle(buffers["recv"], buffers["residual"])
         return ReduceInfo._of(*report)
 
@@ -93,10 +97,11 @@ class SparseCalls:
         values: SparseValues | str = SparseValues.TWO_BITS,
         merge: SparseMerge | str = SparseMerge.MEAN_OF_ALL,
         tag: int = 0,
+        on_peer_loss: LossPolicy | str = LossPolicy.RETRY,
     ) -> AsyncReduceHandle:
         """Starts `sparse_all_reduce` and returns. The rules of `all_reduce_async` apply."""
         buffers = _buffers(send, recv, positions, residual)
-        operation = self._communicator.sparse_all_reduce_async(_spec(tag, keep, values, merge), **buffers)
+        operation = self._communicator.sparse_all_reduce_async(_spec(tag, keep, values, merge, on_peer_loss), **buffers)
         return AsyncReduceHandle(self._communicator, operation, buffers["recv"])
 
     def drop_error_feedback(self, tag: int = 0) -> None:

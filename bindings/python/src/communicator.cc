@@ -427,12 +427,13 @@ std::shared_ptr<Operation> Communicator::exchange_async(const std::string &kind,
 
 nb::tuple Communicator::sparse_all_reduce(const SparseSpec &spec, const nb::object &values, const nb::object &positions,
                                           const nb::object &residual, const View &recv, std::optional<double> timeout) {
+    const auto options = spec.options();
     const auto input = SparseSpec::input(view_or_null(values), view_or_null(positions), view_or_null(residual));
     const auto descriptor = spec.descriptor(recv.count());
     auto *const result = static_cast<float *>(recv.data());
     return collective("pcclSparseAllReduce", {}, recv.count(), recv.datatype(), timeout,
                       [&](const auto &, const auto &, auto &report) {
-                          return pcclSparseAllReduce(&input, result, &descriptor, comm_, &report);
+                          return pcclSparseAllReduceWithOptions(&input, result, &descriptor, &options, comm_, &report);
                       });
 }
 
@@ -440,13 +441,15 @@ std::shared_ptr<Operation> Communicator::sparse_all_reduce_async(const SparseSpe
                                                                  const nb::object &positions, const nb::object &residual,
                                                                  const nb::object &recv) {
     const View &result = nb::cast<const View &>(recv);
+    const auto options = spec.options();
     const auto input = SparseSpec::input(view_or_null(values), view_or_null(positions), view_or_null(residual));
     const auto descriptor = spec.descriptor(result.count());
     ReduceSpec tagged;
     tagged.tag = spec.tag;
     auto operation = launch("pcclSparseAllReduceAsync", values, recv, tagged, result.count(), false,
                             [&](const void *, void *to, const auto &, const auto &, auto &handle) {
-                                return pcclSparseAllReduceAsync(&input, static_cast<float *>(to), &descriptor, comm_, &handle);
+                                return pcclSparseAllReduceAsyncWithOptions(&input, static_cast<float *>(to), &descriptor,
+                                                                           &options, comm_, &handle);
                             });
     operation->residual_ = residual;
     return operation;

@@ -41,8 +41,9 @@ struct ReduceSpec {
 struct SparseSpec {
     std::uint64_t tag = 0;
     std::uint32_t keep = 0;
-    int values = 0, merge = 0;
+    int values = 0, merge = 0, on_peer_loss = 0;
 
+    pcclReduceOptions_t options() const;
     pcclSparseDescriptor_t descriptor(std::size_t count) const;
     static pcclSparseInput_t input(const View *values, const View *positions, const View *residual);
 };

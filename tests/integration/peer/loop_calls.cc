@@ -56,14 +56,18 @@ void admit_newcomers(pcclComm_t *comm, LoopState &state) {
 }
 
 /// Sums of integers by a sparse all-reduce: each word is cut into four parts, whose sums are exact as float32.
-pcclResult_t sparse_sum(pcclComm_t *comm, const std::vector<std::uint64_t> &send, std::vector<std::uint64_t> &receive) {
+pcclResult_t sparse_sum(pcclComm_t *comm, bool repairs, const std::vector<std::uint64_t> &send,
+                        std::vector<std::uint64_t> &receive) {
     constexpr std::size_t kParts = 4, kBits = 16;
     std::vector<float> parts(send.size() * kParts), sums(parts.size()), residual(parts.size(), 1.0F);
     for (std::size_t i = 0; i < parts.size(); ++i)
         parts[i] = static_cast<float>(send[i / kParts] >> (i % kParts * kBits) & 0xffffU);
     const pcclSparseDescriptor_t d{parts.size(), 1, 4096, pcclSparseFloat, pcclSparseSum};
     const pcclSparseInput_t input{parts.data(), nullptr, 0, residual.data()};
-    const pcclResult_t result = pcclSparseAllReduce(&input, sums.data(), &d, comm, nullptr);
+    pcclReduceOptions_t options;
+    pcclReduceOptionsInit(&options);
+    if (repairs) options.on_peer_loss = pcclLossPolicyRepair;
+    const pcclResult_t result = pcclSparseAllReduceWithOptions(&input, sums.data(), &d, &options, comm, nullptr);
     const float left = result == pcclSuccess ? 0.0F : 1.0F;
     if (std::ranges::count(residual, left) != static_cast<std::ptrdiff_t>(residual.size()))
         throw std::runtime_error("wrong residual after " + std::string(pcclGetErrorString(result)));
@@ -79,7 +83,8 @@ pcclResult_t sparse_sum(pcclComm_t *comm, const std::vector<std::uint64_t> &send
 
 /// Computes the sums over all members, with "sharded" by reduce-scatter and all-gather.
 pcclResult_t sum(pcclComm_t *comm, const Json &request, std::vector<std::uint64_t> &send, std::vector<std::uint64_t> &receive) {
-    if (request.value("algorithm", "") == "sparse") return sparse_sum(comm, send, receive);
+    if (const std::string how = request.value("algorithm", ""); how.starts_with("sparse"))
+        return sparse_sum(comm, how == "sparse with repair", send, receive);
     pcclReduceDescriptor_t d{};
     d.count = send.size();
     d.tag = 1;
