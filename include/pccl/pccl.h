@@ -269,6 +269,12 @@ typedef struct pcclReduceOptions_t {
     /** `error_feedback`: the part of the earlier rounding errors that is added, 0 to 1. Default 1: nothing is lost. A smaller
      * number forgets old errors, which helps when they belong to gradients of long ago. Members may differ in this option. */
     double error_feedback_decay;
+    /** `error_feedback` in memory of the caller, for example to save it in checkpoints. The operation reads the earlier rounding
+     * errors from `residual` (zeros at first) and writes the new ones to `next_residual`, which is undefined after a failure.
+     * After a success, swap the two. Each has `count` floats (doubles for pcclDouble), is in the same memory as the buffers, and
+     * overlaps no other buffer. The library owns them as long as the buffers. Both NULL: the communicator keeps the errors. */
+    const void *residual;
+    void *next_residual; /**< see `residual` */
 } pcclReduceOptions_t;
 
 /** A report on the execution of one operation. */

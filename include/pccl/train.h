@@ -202,7 +202,8 @@ typedef struct pcclTrainerConfig_t {
 
     pcclQuantizationOptions_t quantization; /**< of averages on the wire; zeroed: none */
     /** The options of averages. Copied. NULL: the defaults. pcclLossPolicyRepair cannot be combined with `weighted`: a
-     * repaired sum does not show which contributions are missing. */
+     * repaired sum does not show which contributions are missing. `residual` and `next_residual` are ignored: the outer state
+     * contains both. */
     const pcclReduceOptions_t *reduce;
 
     uint32_t min_peers; /**< a round begins when the group has this many peers; default 1 */
@@ -464,7 +465,8 @@ PCCL_EXPORT pcclResult_t pcclTrainerGetStatus(const pcclTrainer_t *trainer, pccl
 PCCL_EXPORT pcclResult_t pcclTrainerGetOuterParameters(const pcclTrainer_t *trainer, size_t index, float *out);
 
 /** Writes the outer state to a file. It writes a second file in the same directory and renames it, so that a crash leaves the old
- * file or the new one. An average in flight is not included.
+ * file or the new one. An average in flight is not included. The residual of error feedback or of pcclMethodSparse is included;
+ * it differs between peers, so give each peer a file of its own.
  * @retval pcclInternalError  The file cannot be written; pcclGetLastError has the system's reason. */
 PCCL_EXPORT pcclResult_t pcclTrainerSave(const pcclTrainer_t *trainer, const char *path);
 /** Reads a file that pcclTrainerSave wrote for the same tensors, with any method and settings. Sets the parameters as well. Only

@@ -128,6 +128,17 @@ bool overlaps_outstanding(pcclComm_t &comm, const ReduceRequest &request) {
     return false;
 }
 
+Status check_residuals(const ReduceRequest &request) {
+    const peer::ConstBufferView now = request.callers_residual, next = request.callers_next_residual;
+    if (now.bytes() == 0) return {};
+    if (device::place_of(now.read(0)) != request.use.place || device::place_of(next.read(0)) != request.use.place)
+        return invalid(
+            "options->residual or next_residual is not in the same memory as the buffers. Put all on the host, or on one device");
+    if (next.overlaps(now) || next.overlaps(request.send) || next.overlaps(request.recv) || now.overlaps(request.recv))
+        return invalid("options->residual or next_residual overlaps another buffer of the call. Pass separate buffers");
+    return {};
+}
+
 /// Collectives that only move data ignore the operator.
 Status check_operator(const op::OperationSpec &spec) {
     if (op::combines(spec.type, spec.op)) return {};
@@ -164,6 +175,14 @@ Result<ParsedReduce> parse_reduce(const pcclReduceDescriptor_t *descriptor, cons
     if (how->error_feedback_decay != 1 && !how->error_feedback)
         return invalid("options->error_feedback_decay is set, which requires error_feedback. Set that, or leave the decay at 1");
     request.error_decay = how->error_feedback_decay;
+    if (how->residual || how->next_residual) {
+        if (!how->residual || !how->next_residual || !how->error_feedback)
+            return invalid(
+                "options->residual and next_residual need each other and error_feedback. Set all three, or clear both buffers");
+        const std::size_t bytes = d.count * op::size_of(kernel::compute_type(request.spec.type));
+        request.callers_residual = {how->residual, bytes};
+        request.callers_next_residual = {how->next_residual, bytes};
+    }
     request.spec.on_peer_loss = static_cast<op::LossPolicy>(how->on_peer_loss);
     request.check_finite = how->check_finite;
     request.spec.membership = how->membership;
@@ -207,7 +226,7 @@ Status set_buffers(ReduceRequest &request, const void *send, void *recv) {
         return invalid("options->factor is set, which buffers on a device do not support. Scale the input on the device");
     request.use.place = to;
     request.set_buffers(send, recv);
-    return {};
+    return check_residuals(request);
 }
 
 pcclResult_t await_reduce(peer::Runtime &runtime, const CallPtr &call) {

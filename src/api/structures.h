@@ -32,7 +32,7 @@ template <> struct Growing<pcclReduceOptions_t> {
     static constexpr const char *name = "pcclReduceOptions_t", *init = "pcclReduceOptionsInit";
     static constexpr std::size_t least = offsetof(pcclReduceOptions_t, quantization_block);
     static constexpr std::size_t end_in_2_0_0 =
-        offsetof(pcclReduceOptions_t, error_feedback_decay) + sizeof(pcclReduceOptions_t::error_feedback_decay);
+        offsetof(pcclReduceOptions_t, next_residual) + sizeof(pcclReduceOptions_t::next_residual);
     static void set_defaults(pcclReduceOptions_t &options) { options.factor = options.error_feedback_decay = 1; }
 };
 

@@ -14,7 +14,7 @@ Status DeviceWork::begin(const std::shared_ptr<DeviceQueues> &queues, Residuals 
                              (request.use.reduce_on == ReduceOn::device || (request.use.reduce_on == ReduceOn::automatic &&
                                                                             device_combines_faster(**queue, queues->pinned()))));
     PCCL_TRY(work->begin_undo(request));
-    if (spec.error_feedback) PCCL_TRY(work->begin_feedback(residuals, tag, request));
+    if (spec.error_feedback && !request.residual) PCCL_TRY(work->begin_feedback(residuals, tag, request));
     if (request.use.stream) work->queue().wait_for(request.use.stream);
     if (request.check_finite) PCCL_TRY(work->check_finite(request));
     work->input_ = work->queue().mark();

@@ -93,7 +93,9 @@ struct ReduceRequest {
 
     std::shared_ptr<Residual> residual;  ///< with error feedback: added to the input
     ResidualMemory next_residual;        ///< with error feedback
-    double error_decay = 1;              ///< with error feedback: the part of the residual that is added
+    ConstBufferView callers_residual;    ///< with error feedback in memory of the caller; otherwise empty
+    BufferView callers_next_residual;
+    double error_decay = 1;  ///< with error feedback: the part of the residual that is added
 
     /// The error feedback of the elements from `element` on.
     kernel::Feedback feedback(std::size_t element) const {
@@ -150,8 +152,7 @@ struct ReduceRequest {
     bool overlaps_itself() const { return !in_place() && send.overlaps(recv); }
     /// True if one request writes memory that the other one reads or writes.
     bool overlaps(const ReduceRequest &o) const {
-        const ConstBufferView mine = recv, theirs = o.recv;
-        return mine.overlaps(theirs) || mine.overlaps(o.send) || send.overlaps(theirs);
+        return uses(o.recv) || uses(o.callers_next_residual) || o.uses(recv) || o.uses(callers_next_residual);
     }
 
     // The outcome.
@@ -169,6 +170,10 @@ struct ReduceRequest {
     std::uint64_t tx_before_loss = 0;  ///< `tx_bytes` at the first loss
 
 private:
+    bool uses(ConstBufferView memory) const {
+        return memory.overlaps(send) || memory.overlaps(recv) || memory.overlaps(callers_residual) ||
+               memory.overlaps(callers_next_residual);
+    }
     static op::Span up_to_end_of(const Parts &parts) {
         std::size_t end = 0;
         for (const Part &part : parts)

@@ -18,15 +18,17 @@
 
 namespace pccl::peer {
 
-/// Memory of the host or of a device.
+/// Memory of the host or of a device, or memory that the caller owns.
 class ResidualMemory {
 public:
     ResidualMemory() = default;
     ResidualMemory(MappedBuffer host) : host_(std::move(host)) {}
     ResidualMemory(device::Memory device) : device_(std::move(device)) {}
-    std::byte *get() const { return device_ ? device_.get() : host_.get(); }
+    explicit ResidualMemory(void *callers) : callers_(static_cast<std::byte *>(callers)) {}
+    std::byte *get() const { return callers_ ? callers_ : device_ ? device_.get() : host_.get(); }
 
 private:
+    std::byte *callers_ = nullptr;
     MappedBuffer host_;
     device::Memory device_;
 };
@@ -36,6 +38,9 @@ public:
     /// On a device, the first operation allocates the memory (DeviceWork).
     Residual(std::size_t count, op::Type operand, device::Place place)
         : count_(count), operand_(operand), place_(place), now_(place.host() ? allocate() : ResidualMemory()) {}
+    /// For one operation, which only reads this memory of the caller.
+    Residual(std::size_t count, op::Type operand, const void *callers)
+        : count_(count), operand_(operand), now_(const_cast<void *>(callers)) {}
 
     std::size_t bytes() const { return count_ * element_bytes(); }
     std::size_t element_bytes() const { return op::size_of(kernel::compute_type(operand_)); }

@@ -79,6 +79,12 @@ CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits) {
     own.check_finite = request.check_finite;
     own.factor = request.factor;
     own.error_decay = request.error_decay;
+    own.callers_residual = request.callers_residual;
+    own.callers_next_residual = request.callers_next_residual;
+    if (request.callers_residual.bytes() > 0) {
+        own.residual = std::make_shared<Residual>(own.spec.count, own.spec.type, request.callers_residual.read(0));
+        own.next_residual = ResidualMemory(request.callers_next_residual.write(0));
+    }
     own.sparse = request.sparse;
     own.sparse_on_device = request.sparse_on_device;
     own.refusal = request.refusal;
@@ -122,7 +128,7 @@ Status Runtime::prepare(Tag tag, ReduceRequest &request) {
     if (request.check_finite) request.refusal = not_finite(request);
     if (request.factor != 1) scale_input(request);
     request.begin_undo();
-    if (!request.spec.error_feedback) return {};
+    if (!request.spec.error_feedback || request.residual) return {};
     request.residual = residuals_.of(tag, request.spec.count, request.spec.type, {});
     request.next_residual = request.residual->allocate();
     return {};

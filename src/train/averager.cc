@@ -131,7 +131,12 @@ Status WholeAverage::attempt(const Contribution &c, Average &out) {
     OperationBatch ops(collectives_);
     auto what = describe_reduce(c.count + (weight_inside ? 1 : 0), c.weighted ? pcclSum : pcclAvg, c.tag, pcclFloat);
     what.quantization_options = c.quantization;
-    ops.add({c.send, c.recv, what, true});
+    ops.add({.send = c.send,
+             .recv = c.recv,
+             .descriptor = what,
+             .with_options = true,
+             .residual = c.residual,
+             .next_residual = c.next_residual});
     summary.add_to(ops, c.tag + 1);
     const auto members = summary.run(ops, out);
     if (!members) return members.error();

@@ -27,8 +27,9 @@ namespace pccl::train {
 
 /// One average of float32 elements.
 struct Contribution {
-    float *send = nullptr;  ///< `count` elements and, if weighted, a spare one
-    float *recv = nullptr;  ///< as `send`; receives the average
+    float *send = nullptr;                                ///< `count` elements and, if weighted, a spare one
+    float *recv = nullptr;                                ///< as `send`; receives the average
+    float *residual = nullptr, *next_residual = nullptr;  ///< with error feedback, as in pcclReduceOptions_t
     std::size_t count = 0;
     std::uint64_t tag = 0;  ///< first of kTagsPerAverage consecutive tags
     pcclQuantizationOptions_t quantization{};

@@ -1,9 +1,9 @@
 // Checkpoints: files that hold the outer state.
 //
 // Little-endian. Fields in order: "PCCLTRN" and a zero byte; u32 version (1); u32 flags (bit 0: the file has momentum; bit 1: it
-// has the residual of its peer); u64 revision; the counters; u64 number of tensors. For each tensor: u64 length of the name, the
-// name, u64 elements, the parameters as float32 and, if flagged, the momentum and the residual as float32. The last field is the
-// XXH3-64 of all preceding bytes.
+// has the residual of its peer; bit 2: that residual is weighted); u64 revision; the counters; u64 number of tensors. For each
+// tensor: u64 length of the name, the name, u64 elements, the parameters as float32 and, if flagged, the momentum and the
+// residual as float32. The last field is the XXH3-64 of all preceding bytes.
 #include <algorithm>
 #include <array>
 #include <bit>
@@ -32,7 +32,7 @@ static_assert(std::endian::native == std::endian::little, "the file format is li
 
 constexpr char kMagic[8] = "PCCLTRN";
 constexpr std::uint32_t kVersion = 1;
-constexpr std::uint32_t kHasMomentum = 1, kHasResidual = 2;
+constexpr std::uint32_t kHasMomentum = 1, kHasResidual = 2, kWeighted = 4;
 constexpr int kMostSaving = 4096;  ///< processes that save to one path at the same time
 
 struct CloseFile {
@@ -163,7 +163,7 @@ SegmentsOf segments_of(const Layout &layout, std::size_t parameters) {
 struct CheckpointHeader {
     std::uint64_t revision = 0;
     Counters counters;
-    bool has_momentum = false, has_residual = false;
+    bool has_momentum = false, has_residual = false, weighted = false;
 };
 
 /// Reads a file completely. With `state`, stores its values there; otherwise only checks that it can be loaded.
@@ -188,6 +188,7 @@ Status read_through(const std::string &path, OuterState *state, const SegmentsOf
     if (!in.value(flags) || !in.value(header.revision) || !in.value(header.counters) || !in.value(count)) return damaged();
     header.has_momentum = (flags & kHasMomentum) != 0;
     header.has_residual = (flags & kHasResidual) != 0;
+    header.weighted = (flags & kWeighted) != 0;
     std::vector<float *> buffers{state ? state->parameters : nullptr};
     if (header.has_momentum) buffers.push_back(state ? state->momentum : nullptr);
     if (header.has_residual) buffers.push_back(state ? state->residual : nullptr);
@@ -261,7 +262,8 @@ Status save_state(const std::string &path, const OuterState &state, const Layout
     Writer out(file);
     out.value(kMagic);
     out.value(kVersion);
-    out.value((state.momentum ? kHasMomentum : 0U) | (state.residual ? kHasResidual : 0U));
+    out.value((state.momentum ? kHasMomentum : 0U) | (state.residual ? kHasResidual : 0U) |
+              (state.residual && state.weighted ? kWeighted : 0U));
     out.value(revision);
     Counters counters = state.counters;
     counters.held = 0;  // averages in flight are not saved
@@ -291,7 +293,8 @@ Status load_state(const std::string &path, OuterState &state, const Layout &layo
     PCCL_TRY(read_through(path, nullptr, segments, parameters, header));
     PCCL_TRY(read_through(path, &state, segments, parameters, header));
     if (state.momentum && !header.has_momentum) std::fill_n(state.momentum, state.size, 0.0F);
-    if (state.residual && !header.has_residual) std::fill_n(state.residual, state.size, 0.0F);
+    if (state.residual && (!header.has_residual || header.weighted != state.weighted))
+        std::fill_n(state.residual, state.size, 0.0F);
     state.counters = header.counters;
     revision = header.revision;
     return {};

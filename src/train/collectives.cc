@@ -60,7 +60,10 @@ public:
     }
 
     Status launch(const CollectiveOp &r) override {
-        const auto *options = r.with_options ? &options_ : nullptr;
+        pcclReduceOptions_t own = options_;
+        own.residual = r.residual;
+        own.next_residual = r.next_residual;
+        const auto *options = r.with_options ? &own : nullptr;
         pcclAsyncReduceOp_t handle;  // holds the communicator and the tag only
         switch (r.kind) {
         case CollectiveOp::Kind::reduce_scatter:

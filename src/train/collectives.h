@@ -31,7 +31,8 @@ struct CollectiveOp {
     const pcclShard_t *shard = nullptr;  ///< for reduce_scatter and all_gather
     /// For sparse_all_reduce. `send` is null if this peer sends nothing.
     const pcclSparseDescriptor_t *sparse = nullptr;
-    float *residual = nullptr;  ///< for sparse_all_reduce, as in pcclSparseInput_t
+    float *residual = nullptr;       ///< for sparse_all_reduce, as in pcclSparseInput_t; otherwise as in pcclReduceOptions_t
+    float *next_residual = nullptr;  ///< as in pcclReduceOptions_t
 };
 
 struct ReduceReport {

@@ -107,7 +107,7 @@ Status GossipTrainer::round() {
         const Stopwatch blocked(status_.blocked_s);
         collect();
     }
-    if (interrupted_) return Error{pcclRankConnectionLost, "pcclTrainerInterrupt was called"};
+    if (interrupted_) return interruption();
     unsettled_ &= in_step_ < expected();
     merge();
     ++round_;

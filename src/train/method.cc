@@ -124,9 +124,6 @@ Status check_sparse(const pcclTrainerConfig_t &c) {
     if (c.weighted) return wrong("`weighted` cannot be combined with pcclMethodSparse; clear it");
     if (c.quantization.algorithm != pcclQuantNone)
         return wrong("`quantization` cannot be combined with pcclMethodSparse, which packs its values itself; clear it");
-    if (c.reduce && c.reduce->on_peer_loss == pcclLossPolicyRepair)
-        return wrong(
-            "pcclLossPolicyRepair cannot be combined with pcclMethodSparse; leave `reduce->on_peer_loss` at its default");
     return {};
 }
 
@@ -212,7 +209,8 @@ Buffers buffers_of(const pcclTrainerConfig_t &config) {
     out.average = true;
     out.momentum = config.outer_optimizer != pcclOuterSgd && !config.sharded;
     out.overlay = method.merge == Merge::overlay;
-    out.residual = method.is_sparse();
+    out.next_residual = !method.is_sparse() && config.reduce && config.reduce->error_feedback;
+    out.residual = method.is_sparse() || out.next_residual;
     out.left = config.quorum != 0;
     return out;
 }

@@ -10,7 +10,7 @@ namespace {
 
 std::size_t buffers(const Buffers &which) {
     return std::size_t{1} + (which.momentum ? 1 : 0) + (which.average ? 2 : 0) + (which.overlay ? 2 : 0) +
-           (which.residual ? 1 : 0) + (which.left ? 1 : 0) + (which.exchange ? 4 : 0);
+           (which.residual ? 1 : 0) + (which.next_residual ? 1 : 0) + (which.left ? 1 : 0) + (which.exchange ? 4 : 0);
 }
 
 constexpr std::size_t kDigestChunk = std::size_t{1} << 20U;
@@ -45,6 +45,7 @@ Status OuterState::open(const pcclTrainerConfig_t &config, std::string state_fil
     else
         PCCL_TRY(memory_.allocate(needed));
     size = layout.size;
+    weighted = config.weighted;
     parameters = memory_.take(size);
     if (which.momentum) momentum = memory_.take(size);
     if (which.average) {
@@ -56,6 +57,7 @@ Status OuterState::open(const pcclTrainerConfig_t &config, std::string state_fil
         overlay_momentum = memory_.take(size);
     }
     if (which.residual) residual = memory_.take(size);
+    if (which.next_residual) next_residual = memory_.take(size);
     if (which.left) left = memory_.take(size);
     if (which.exchange) {
         outgoing = memory_.take(size + kHeaderFloats);

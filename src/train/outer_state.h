@@ -35,11 +35,12 @@ constexpr std::size_t kCounterWords = sizeof(Counters) / sizeof(std::uint64_t);
 /// Which buffers a method needs. Each is `layout.size` floats.
 struct Buffers {
     bool momentum = false;
-    bool average = false;   ///< pseudo-gradient and average
-    bool overlay = false;   ///< start points and the overlay's momentum
-    bool residual = false;  ///< parts of pseudo-gradients that were not sent
-    bool left = false;      ///< the start points when rounds were first made without the program
-    bool exchange = false;  ///< an outgoing model, an incoming model, and a sum of models
+    bool average = false;        ///< pseudo-gradient and average
+    bool overlay = false;        ///< start points and the overlay's momentum
+    bool residual = false;       ///< parts of pseudo-gradients that were not sent
+    bool next_residual = false;  ///< for error feedback
+    bool left = false;           ///< the start points when rounds were first made without the program
+    bool exchange = false;       ///< an outgoing model, an incoming model, and a sum of models
 };
 
 constexpr std::size_t kHeaderFloats = 16;  ///< size of the header that precedes a model in a message
@@ -60,11 +61,13 @@ public:
     float *average = nullptr;          ///< the average over all peers
     float *start = nullptr;            ///< the pseudo-gradient is measured from here, if not from `parameters`
     float *overlay_momentum = nullptr;
-    float *residual = nullptr;  ///< this peer's: what it has not sent yet; not shared
-    float *left = nullptr;      ///< the pseudo-gradient of a program that was late is measured from here
-    float *outgoing = nullptr;  ///< a header of kHeaderFloats and a model
-    float *incoming = nullptr;  ///< a header of kHeaderFloats and a model
+    float *residual = nullptr;       ///< this peer's: what it has not sent yet; not shared
+    float *next_residual = nullptr;  ///< written by an average in flight; replaces `residual` when the average is applied
+    float *left = nullptr;           ///< the pseudo-gradient of a program that was late is measured from here
+    float *outgoing = nullptr;       ///< a header of kHeaderFloats and a model
+    float *incoming = nullptr;       ///< a header of kHeaderFloats and a model
     double *sum = nullptr;
+    bool weighted = false;  ///< `residual` belongs to contributions that were multiplied by their weights
     Counters counters;
     std::size_t size = 0;
 

@@ -214,6 +214,10 @@ Status OuterTrainer::launch(std::size_t index) {
     Contribution c;
     c.send = state_.pseudo_gradient + fragment.first;
     c.recv = state_.average + fragment.first;
+    if (state_.next_residual) {
+        c.residual = state_.residual + fragment.first;
+        c.next_residual = state_.next_residual + fragment.first;
+    }
     c.count = fragment.count;
     c.tag = kFirstTag + kTagsPerAverage * index;
     c.quantization = config_.quantization;
@@ -261,6 +265,10 @@ Status OuterTrainer::collect(bool &has_average) {
     stale_ |= average.stale;
     own_stale_ |= average.own_stale;
     has_average = !average.nothing;
+    // A peer that is alone rounds nothing, unless it has lost the others during an average that was repaired.
+    const bool rounded = average.world > 1 || (collectives_->repairs() && average.counted > 1);
+    if (state_.next_residual && has_average && rounded)
+        arithmetic_->copy(state_.next_residual + fragment.first, state_.residual + fragment.first, fragment.count);
     return note_contributions(fragment, average);
 }
 
@@ -426,7 +434,7 @@ Status OuterTrainer::on_synchronized(const SyncResult &result) {
     if (result.newcomer || result.received) {
         averager_->renew();
         replaced_.clear();
-        if (state_.residual) arithmetic_->zero(state_.residual, state_.size);
+        if (state_.residual && !result.resumed) arithmetic_->zero(state_.residual, state_.size);
         if (state_.start) {
             arithmetic_->copy(state_.parameters, state_.start, state_.size);
             arithmetic_->zero(state_.overlay_momentum, state_.size);
@@ -498,7 +506,7 @@ Status OuterTrainer::attend() {
     if (!consensus_.is_single_process()) PCCL_TRY(missed_outcome_);  // its processes meet no more
     const bool prepared = std::exchange(prepared_, true);
     do {
-        if (interrupted_) return consensus_.conclude(Error{pcclRankConnectionLost, "pcclTrainerInterrupt was called"});
+        if (interrupted_) return consensus_.conclude(interruption());
         presence_ = Presence::stepping;
         if (prepared && is_called()) presence_ = attendance_->is_over(rounds_->present()) ? Presence::over : Presence::called;
         PCCL_TRY(meet(presence_));

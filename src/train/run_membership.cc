@@ -10,8 +10,6 @@ namespace {
 constexpr auto kPoll = std::chrono::milliseconds(20);    // while waiting for peers
 constexpr auto kRetry = std::chrono::milliseconds(250);  // while the master cannot be reached
 
-const Error kInterrupted{pcclRankConnectionLost, "pcclTrainerInterrupt was called"};
-
 }  // namespace
 
 RunMembership::RunMembership(Collectives &collectives, IslandConsensus &consensus, const std::atomic<bool> &interrupted,
@@ -26,10 +24,10 @@ RunMembership::RunMembership(Collectives &collectives, IslandConsensus &consensu
 
 Status RunMembership::connect(Clock::Time deadline) {
     for (;;) {
-        if (interrupted_) return kInterrupted;
+        if (interrupted_) return interruption();
         auto outcome = collectives_.connect();
         if (outcome) return outcome;
-        if (interrupted_) return kInterrupted;
+        if (interrupted_) return interruption();
         const bool may_pass = outcome.code() == pcclMasterConnectionFailed || outcome.code() == pcclRankConnectionFailed ||
                               outcome.code() == pcclRankConnectionLost;
         if (!may_pass || collectives_.clock().now() + kRetry > deadline) return outcome;
@@ -82,7 +80,7 @@ Status RunMembership::newcomers_wait(bool &wait) {
 
 Status RunMembership::ask(bool &wait) {
     for (;;) {
-        if (interrupted_) return kInterrupted;
+        if (interrupted_) return interruption();
         auto outcome = collectives_.are_peers_pending(wait);
         if (!lost(outcome) || dropped_) return outcome;
     }
@@ -128,7 +126,7 @@ Status RunMembership::count_members() {
 
 Status RunMembership::await_quorum(SyncResult &result) {
     for (bool first = true;; first = false) {
-        if (interrupted_) return kInterrupted;
+        if (interrupted_) return interruption();
         auto outcome = count_members();
         if (lost(outcome)) continue;
         if (!outcome) return outcome;
@@ -171,7 +169,7 @@ Status RunMembership::receive_state(SyncResult &result) {
 
 Status RunMembership::synchronize(pcclSharedStateSyncStrategy_t strategy, SyncResult &result) {
     for (;;) {
-        if (interrupted_) return kInterrupted;
+        if (interrupted_) return interruption();
         auto tensors = state_();
         pcclSharedState_t state{revision_, tensors.size(), tensors.data()};
         pcclSharedStateSyncInfo_t info{};

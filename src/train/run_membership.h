@@ -17,6 +17,8 @@
 
 namespace pccl::train {
 
+inline Error interruption() { return {pcclRankConnectionLost, "pcclTrainerInterrupt was called"}; }
+
 struct RunMembershipOptions {
     std::uint32_t min_peers = 1;
     std::chrono::milliseconds rejoin{600'000};
@@ -31,6 +33,7 @@ struct SyncResult {
     bool synchronized = false;
     bool received = false;  ///< bytes were received because this peer held another content
     bool newcomer = false;  ///< it was this peer's first since it joined
+    bool resumed = false;   ///< the run has the state that this peer loaded from a checkpoint
     std::uint64_t tx_bytes = 0;
     std::uint64_t rx_bytes = 0;
 };

@@ -64,7 +64,8 @@ Status ShardedStep::attempt(const Contribution &c, Average &out) {
     auto what = describe_reduce(c.count, pcclAvg, c.tag + 4, pcclFloat);
     what.quantization_options = c.quantization;
     OperationBatch scatter(collectives_);
-    scatter.add({c.send, gradient_.data(), what, true, CollectiveOp::Kind::reduce_scatter, &shard});
+    scatter.add(
+        {c.send, gradient_.data(), what, true, CollectiveOp::Kind::reduce_scatter, &shard, nullptr, c.residual, c.next_residual});
     auto outcome = scatter.run(out);
     const bool alone = outcome.code() == pcclTooFewPeers;
     if (!alone && !outcome) return outcome;

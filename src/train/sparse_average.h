@@ -4,6 +4,8 @@
 // residual. pcclSparseAllReduce merges them. Source: SparseLoCo (arXiv 2508.15706). The average of a peer that is alone is its
 // contribution, and its residual does not change.
 //
+// After a loss, the average is repeated with either loss policy, because a sparse repair would also merge everything again.
+//
 // Guarantee: all members get the same bits. The residual changes only with an average that has succeeded.
 #pragma once
 

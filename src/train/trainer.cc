@@ -34,6 +34,15 @@ pcclTensorInfo_t describe_tensor(const char *name, void *data, std::size_t count
     return info;
 }
 
+/// Copies the parts that checkpoints contain between the host and a device.
+Status copy_saved(OuterState &to, const OuterState &from) {
+    for (const auto buffer : {&OuterState::parameters, &OuterState::momentum, &OuterState::residual}) {
+        if (from.*buffer) PCCL_TRY(device::copy_now(to.*buffer, from.*buffer, from.size * sizeof(float)));
+    }
+    to.counters = from.counters;
+    return {};
+}
+
 }  // namespace
 
 /// While it exists, a call is running that interrupt() can end.
@@ -72,7 +81,6 @@ Trainer::Trainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives>
     definition_ = definition_names(lines_of(parameters_), parameters_);
     if (config_.state_file) state_file_ = config_.state_file;
     config_.state_file = nullptr;
-    config_.reduce = nullptr;       // the collectives have a copy
     config_.uncorrected = nullptr;  // the method has a copy
     status_.non_finite_tensor = SIZE_MAX;
     RunMembershipOptions options;
@@ -97,6 +105,7 @@ Status Trainer::open() {
     for (const Parameter &parameter : parameters_)
         PCCL_TRY(check_place(parameter));
     const Buffers buffers = buffers_of(config_);
+    config_.reduce = nullptr;  // the collectives have a copy
     PCCL_TRY(state_.open(config_, state_file_, layout_, buffers, place_));
     auto arithmetic = make_arithmetic(place_, parameters_, config_.stream);
     if (!arithmetic) return arithmetic.error();
@@ -243,6 +252,7 @@ Status Trainer::enter() {
     if (outcome.code() == pcclInvalidUsage) return Error{outcome.code(), explain_refusal(outcome.what(), shared_state())};
     PCCL_TRY(outcome);
     joined_ = ever_joined_ = true;
+    result.resumed = std::exchange(loaded_, false) && !result.received;
     PCCL_TRY(record_sync(result));
     return arithmetic_->wait();
 }
@@ -266,6 +276,7 @@ Status Trainer::step(bool end_round) {
     if (end_round && config_.quorum != 0)
         return Error{pcclInvalidUsage, "pcclTrainerEndRound cannot be combined with `quorum`, which ends rounds. Call "
                                        "pcclTrainerStep instead, or clear `quorum`"};
+    status_.events = 0;
     PCCL_TRY(leave(attend()));
     const bool together = end_round || is_known_due();  // otherwise this step contains nothing that an island must agree on
     // The other events of missed rounds belong to the step that changes the parameters.
@@ -304,7 +315,7 @@ Status Trainer::depart() {
 }
 
 Status Trainer::advance_or_rejoin(bool end_round) {
-    if (interrupted_) return Error{pcclRankConnectionLost, "pcclTrainerInterrupt was called"};
+    if (interrupted_) return interruption();
     Status outcome = advance(end_round);
     if (outcome.code() == pcclMasterConnectionFailed && config_.rejoin_ms != 0 && !interrupted_) {
         pcclLogWarning(("this peer is out of the run and joins again: " + outcome.what()).c_str());
@@ -320,8 +331,8 @@ Status Trainer::finish() {
     if (departed_) return {};  // the step in which it left has ended training
     if (!joined_)
         return Error{pcclInvalidUsage, "this peer is not in the run, so there is nothing to finish. Call pcclTrainerJoin first"};
-    PCCL_TRY(leave(attend()));
     status_.events = 0;
+    PCCL_TRY(leave(attend()));
     const Busy busy(*this);
     return end_training();
 }
@@ -345,16 +356,16 @@ Status Trainer::add_weight(double weight) {
 
 /// Makes a state in host memory with the buffers that checkpoints contain.
 Status Trainer::open_on_host(OuterState &host) const {
-    return host.open({}, "", layout_, {.momentum = state_.momentum != nullptr});
+    pcclTrainerConfig_t in_memory{};
+    in_memory.weighted = config_.weighted;
+    return host.open(in_memory, "", layout_, {.momentum = state_.momentum != nullptr, .residual = state_.residual != nullptr});
 }
 
 Status Trainer::save(const std::string &path) const {
     if (place_.host()) return save_state(path, state_, layout_, parameters_, membership_->revision());
     OuterState host;
     PCCL_TRY(open_on_host(host));
-    PCCL_TRY(device::copy_now(host.parameters, state_.parameters, state_.size * sizeof(float)));
-    if (host.momentum) PCCL_TRY(device::copy_now(host.momentum, state_.momentum, state_.size * sizeof(float)));
-    host.counters = state_.counters;
+    PCCL_TRY(copy_saved(host, state_));
     return save_state(path, host, layout_, parameters_, membership_->revision());
 }
 
@@ -370,9 +381,7 @@ Status Trainer::load(const std::string &path) {
         OuterState host;
         PCCL_TRY(open_on_host(host));
         PCCL_TRY(load_state(path, host, layout_, parameters_, revision));
-        PCCL_TRY(device::copy_now(state_.parameters, host.parameters, state_.size * sizeof(float)));
-        if (host.momentum) PCCL_TRY(device::copy_now(state_.momentum, host.momentum, state_.size * sizeof(float)));
-        state_.counters = host.counters;
+        PCCL_TRY(copy_saved(state_, host));
     }
     membership_->set_revision(revision);
     loaded_ = true;

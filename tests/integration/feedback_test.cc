@@ -3,7 +3,9 @@
 // left.
 #include "harness/reduce.h"
 #include "harness/sanitized.h"
+#include "harness/thread_world.h"
 
+#include <cmath>
 #include <iostream>
 
 namespace pccl::itest {
@@ -93,6 +95,41 @@ TEST(ErrorFeedback, SurvivesAChangeOfTheGroupAndResetsForANewCount) {
     EXPECT_TRUE(all_right(world.call_each("reduce", ranked(4, other))));
     other["type"] = "double";
     EXPECT_TRUE(all_right(world.call_each("reduce", ranked(4, other))));
+}
+
+using CallersResidual = ThreadWorld;
+
+TEST_F(CallersResidual, GivesTheSameBitsAsThatOfTheCommunicator) {
+    sites = {"a", "a", "b"};
+    join(3);
+    each([&](std::size_t peer) {
+        constexpr std::size_t kCount = 20011;
+        std::vector<float> send(kCount), expected(kCount), result(kCount), residual(kCount), next;
+        for (std::size_t i = 0; i < kCount; ++i)
+            send[i] = std::sin(static_cast<float>(i + peer));
+        pcclReduceDescriptor_t d{};
+        d.count = kCount;
+        d.src_descriptor.datatype = pcclFloat;
+        d.quantization_options = {pcclUint8, pcclQuantMinMax};
+        const auto reduce = [&](pcclReduceAlgorithm_t algorithm, std::vector<float> &to, const float *in, float *out) {
+            pcclReduceOptions_t options;
+            pcclReduceOptionsInit(&options);
+            options.algorithm = algorithm;
+            options.error_feedback = true;
+            options.residual = in;
+            options.next_residual = out;
+            return pcclAllReduceWithOptions(send.data(), to.data(), &d, &options, comms[peer].get(), nullptr);
+        };
+        for (const auto algorithm : {pcclAlgorithmRing, pcclAlgorithmOneHop, pcclAlgorithmHierarchical, pcclAlgorithmRing}) {
+            next.assign(kCount, 1e6F);
+            EXPECT_EQ(reduce(algorithm, expected, nullptr, nullptr), pcclSuccess);
+            EXPECT_EQ(reduce(algorithm, result, residual.data(), next.data()), pcclSuccess);
+            EXPECT_EQ(result, expected);
+            residual.swap(next);
+        }
+        for (float *const out : {static_cast<float *>(nullptr), residual.data(), result.data()})
+            EXPECT_EQ(reduce(pcclAlgorithmRing, result, residual.data(), out), pcclInvalidArgument);
+    });
 }
 
 }  // namespace

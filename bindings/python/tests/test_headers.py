@@ -69,7 +69,8 @@ STRUCTS = {
     "pcclReduceOptions_t": (
         lambda: parameters(pccl.Communicator.all_reduce) | fields(pccl.QuantizationOptions),
         {"quantization_block": "block", "quantization_scale": "scale"},
-        {"struct_size", "membership", "factor"},  # used by the backend of torch.distributed; a tensor is scaled in one line
+        # The backend of torch.distributed and the trainers use these. A tensor is scaled in one line.
+        {"struct_size", "membership", "factor", "residual", "next_residual"},
     ),
     "pcclCommConfig_t": (
         lambda: parameters(pccl.Communicator),

@@ -275,6 +275,47 @@ def test_training_continues_from_checkpoint_and_state_dict(master, tmp_path):
         methods.DiLoCo(model_of(0), communicator=Communicator(master)).load(tmp_path / "state")
 
 
+TWO_BITS = {"quantization": QuantizationOptions(DataType.UINT2, QuantizationAlgorithm.BLOCK_SCALE), "error_feedback": True}
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings", "forgetful"),
+    [
+        (methods.DiLoCo, TWO_BITS, {"error_feedback_decay": 0.0}),
+        (methods.DiLoCo, {**TWO_BITS, "sharded": True, "outer_optimizer": OuterOptimizer.SGD, "outer_momentum": 0.0}, {"error_feedback_decay": 0.0}),
+        (methods.SparseLoCo, {"keep": 8}, {"error_decay": 0.0}),
+    ],
+    ids=["dense", "sharded", "sparse"],
+)
+def test_resumed_peers_keep_their_residuals(master, kind, settings, forgetful):
+    def run(steps, states=None, **more):
+        def live(peer):
+            model = model_of(0)
+            with Communicator(master) as communicator:
+                trainer = kind(model, communicator=communicator, sync_every=5, min_peers=2, **settings, **more)
+                if states:
+                    trainer.load_state_dict(states[peer])
+                if peer == 1:  # the rank decides which elements a peer rounds
+                    assert founded.wait(30)
+                else:
+                    communicator.connect()
+                    founded.set()
+                with trainer:
+                    for step in steps:
+                        inner_step(model, torch.optim.SGD(model.parameters(), lr=0.1), peer, step)
+                        trainer.step()
+                    trainer.finish()
+                    return values(model), trainer.state_dict()
+
+        founded = threading.Event()
+        (result, first), (_, second) = all_at_once(lambda: live(0), lambda: live(1))
+        return result, [first, second]
+
+    whole, _ = run(range(20))
+    assert not torch.equal(run(range(20), **forgetful)[0], whole), "the residual has no effect"
+    assert torch.equal(run(range(10, 20), run(range(10))[1])[0], whole)
+
+
 def test_outer_parameters_are_copies(master):
     model = model_of(0)
     trainer = methods.DiLoCo(model, communicator=Communicator(master))
