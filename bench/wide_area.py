@@ -23,7 +23,6 @@ QUANTIZED = ("-q", "minmax:u8")
 WARM_UP = ("-w", 10)
 PEERS_PER_SITE = 4
 SITES = ((0, 1), (2, 3))  # hosts
-START_APART_S = 0.5
 SLOW_LANES = 16
 SLOW_PART = 10  # the slow lane has this fraction of its equal share
 
@@ -47,8 +46,8 @@ def iperf3_gbits(network, seconds):
 
 
 def pccl(network, build, sizes, iterations, options=(), meanwhile=None, per_host=1):
-    """{size: sample} of one run of pccl-perf on all hosts. The master runs on host 0. Calls `meanwhile` once the peers have started. Several
-    peers of a host start one after another, so that the ring, which is in the order of joining, visits each host once."""
+    """{size: sample} of one run of pccl-perf on all hosts. The master runs on host 0. Calls `meanwhile` once the peers have started.
+    Peers of one host use shared memory."""
     master = network.start(0, [str(build / "bin" / "pccl-master"), "--no-journal", "--listen", f"0.0.0.0:{netlab.MASTER_PORT}"], stdout=subprocess.PIPE,
                            stderr=subprocess.DEVNULL, text=True)
     if "listening" not in master.stdout.readline():
@@ -59,10 +58,9 @@ def pccl(network, build, sizes, iterations, options=(), meanwhile=None, per_host
         outs = [pathlib.Path(folder) / f"{rank}.json" for rank in range(ranks)]
         peers = []
         for rank, out in enumerate(outs):
-            time.sleep(START_APART_S if per_host > 1 else 0)
             peers.append(network.start(rank // per_host, [str(word) for word in (
                 build / "bin" / "pccl-perf", "--master", f"{network.addresses[0]}:{netlab.MASTER_PORT}", "--peers", ranks,
-                "-b", sizes[0], "-e", sizes[-1], "-f", factor, "-n", iterations, *options, "--json", out)], stdout=subprocess.DEVNULL))
+                "-b", sizes[0], "-e", sizes[-1], "-f", factor, "-n", iterations, *options, "--json", out)], {"PCCL_LOCAL_LINKS": "auto"}, stdout=subprocess.DEVNULL))
         try:
             if meanwhile:
                 meanwhile()
@@ -153,8 +151,8 @@ def wan_latency(context):
 
 def sites(context, layout=SITES, large=(64 * MIB, 256 * MIB)):
     """Two sites with one uplink each, which all of their peers share. All peers run on this machine, and two cores do not fill uplinks of
-    1 Gbit/s. The short measurement therefore has slower ones, which need fewer connections."""
-    sizes, rate, options = context.chosen(([16 * MIB], "50mbit", ("--lanes", 2, "-w", 3)), (list(large), "1gbit", ("-w", 5, "-c", 0)))
+    1 Gbit/s. The short measurement therefore has slower ones. Compression is off, so that the bytes do not depend on the values."""
+    sizes, rate, options = context.chosen(([16 * MIB], "50mbit", ("-w", 3)), (list(large), "1gbit", ("-w", 5, "-c", 0)))
     ways = {"ring": ("-a", "ring"), "hierarchical": (), "ring, 8 bits": ("-a", "ring", *QUANTIZED), "hierarchical, 8 bits": QUANTIZED,
             "halves, ring": ("-a", "ring", "--collective", "both"), "halves, hierarchical": ("--collective", "both")}
     with netlab.Lab(len(layout) * len(layout[0]), delay="20ms", rate="10gbit") as network:
@@ -163,7 +161,7 @@ def sites(context, layout=SITES, large=(64 * MIB, 256 * MIB)):
             if len(site) > 1:
                 network.command(f"set {here} {here} delay 0.05ms")
             network.command(f"share {here} {away} rate {rate}")
-        taken = take_turns({name: lambda way=way: pccl(network, context.build, sizes, 4, (*options, *way), per_host=PEERS_PER_SITE // len(layout[0]))
+        taken = take_turns({name: lambda way=way: pccl(network, context.build, sizes, 4, (*options, "--compression", "off", *way), per_host=PEERS_PER_SITE // len(layout[0]))
                             for name, way in ways.items()},
                            context.lab_rounds, "sites")
     rows = []

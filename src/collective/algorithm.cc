@@ -75,10 +75,27 @@ bool direct_saves(const op::OperationSpec &spec, std::size_t members, bool full_
 
 std::size_t number_of(const Sites &sites) { return sites.empty() ? 1 : std::size_t{*std::ranges::max_element(sites)} + 1; }
 
-/// It has nothing to combine inside the sites if each has one member.
+/// Returns how often the ring leaves each site.
+std::vector<double> exits_of(const Sites &sites) {
+    std::vector<double> exits(number_of(sites));
+    for (std::size_t rank = 0; rank < sites.size(); ++rank)
+        exits[sites[rank]] += sites[rank] != sites[(rank + 1) % sites.size()];
+    return exits;
+}
+
+std::vector<double> sizes_of(const Sites &sites) {
+    std::vector<double> sizes(number_of(sites));
+    for (const std::uint32_t site : sites)
+        ++sizes[site];
+    return sizes;
+}
+
+/// It has nothing to combine inside the sites if each has one member. The links of a ring suffice for an all-reduce of two sites.
 bool hierarchical_works(const op::OperationSpec &spec, std::size_t members, bool full_mesh, const Sites &sites) {
-    return op::supports(spec.collective, Algorithm::hierarchical) && spec.count > 0 && one_hop_works(members, full_mesh) &&
-           !sites.empty() && number_of(sites) < members;
+    if (!op::supports(spec.collective, Algorithm::hierarchical) || spec.count == 0 || sites.empty() ||
+        number_of(sites) == members)
+        return false;
+    return full_mesh ? members <= kMaxOneHopMembers : !spec.has_own_part() && exits_of(sites) == std::vector<double>{1, 1};
 }
 
 /// An operation over a tree is one frame, and a member holds one of each child.
@@ -96,22 +113,27 @@ bool tree_saves(const op::OperationSpec &spec, std::size_t members) {
     return members >= kLeastTreeMembers && buffer_bytes(spec) <= kTreeBytesPerMember * static_cast<double>(members);
 }
 
-/// The time of an algorithm between sites, each of which has one uplink for all of its members. Inside a site, time counts as 0.
+/// Until they are measured, the paths inside a site count as this many times as fast as its uplink.
+constexpr double kInsideFactor = 10;
+
+/// The time of an algorithm between sites, each of which has one uplink for all of its members.
 struct Crossing {
     double one_way_delays = 0;
-    double buffers = 0;  ///< sent over the uplink of the site that sends most
+    double buffers = 0;  ///< sent over the uplink of the site that sends most, quantized if the operation is
+    double inside = 0;   ///< buffers that a member sends inside its site meanwhile, without quantization
 
     double us(const op::OperationSpec &spec, const Path &path) const {
-        return one_way_delays * path.round_trip_us / 2 + buffers * buffer_us(spec, path);
+        const double packed = spec.quantized() ? static_cast<double>(op::bits_of(spec.quantization.type)) /
+                                                     static_cast<double>(8 * op::size_of(spec.type))
+                                               : 1;
+        const double faster = path.inside_mbit_per_s > 0 ? path.inside_mbit_per_s / 8 / bytes_per_us(path) : kInsideFactor;
+        return one_way_delays * path.round_trip_us / 2 + std::max(buffers * packed, inside / faster) * buffer_us(spec, path);
     }
 };
 
-/// A ring uses the uplink of a site each time that it leaves the site: once if the ring was optimized, and more often if it has
-/// the order in which the members joined.
+/// A ring uses the uplink of a site each time that it leaves the site. Its other links carry no more than that.
 Crossing crossing_of_ring(const op::OperationSpec &spec, const Sites &sites) {
-    std::vector<double> exits(number_of(sites));
-    for (std::size_t rank = 0; rank < sites.size(); ++rank)
-        exits[sites[rank]] += sites[rank] != sites[(rank + 1) % sites.size()];
+    const std::vector<double> exits = exits_of(sites);
     const auto n = static_cast<double>(sites.size());
     const double laps = spec.rooted() ? 1 : spec.phases().count() * (n - 1) / n;
     return {laps * std::accumulate(exits.begin(), exits.end(), 0.0), laps * std::ranges::max(exits)};
@@ -120,38 +142,38 @@ Crossing crossing_of_ring(const op::OperationSpec &spec, const Sites &sites) {
 /// Every member of the largest site sends its whole contribution to every member of the others.
 Crossing crossing_of_direct(std::size_t members, const Sites &sites) {
     double most = 0;
-    for (const std::uint32_t site : sites) {
-        const auto here = static_cast<double>(std::ranges::count(sites, site));
+    for (const double here : sizes_of(sites))
         most = std::max(most, here * (static_cast<double>(members) - here));
-    }
     return {1, most};
 }
 
 Crossing crossing_of_hierarchical(const op::OperationSpec &spec, const Sites &sites) {
     const auto s = static_cast<double>(number_of(sites));
-    if (!spec.has_own_part()) return {s == 2 && sums_cross(spec) ? 1.0 : 2.0, 2 * (s - 1) / s};
+    const double inside = spec.combines() ? 1 - 1 / std::ranges::max(sizes_of(sites)) : 0;  // of one phase
+    if (!spec.has_own_part()) return {s == 2 && sums_cross(spec) ? 1.0 : 2.0, 2 * (s - 1) / s, 2 * inside};
     if (spec.rooted()) return {1, s - 1};
     double most = 0;  // the shards of a site cross once for each other site, and all other shards cross in the other direction
-    for (const std::uint32_t site : sites) {
-        const double share = static_cast<double>(std::ranges::count(sites, site)) / static_cast<double>(sites.size());
+    for (const double here : sizes_of(sites)) {
+        const double share = here / static_cast<double>(sites.size());
         most = std::max({most, share * (s - 1), 1 - share});
     }
-    return {1, most};
+    return {1, most, inside};
 }
 
-/// The two hops inside the sites cost more than the bytes of a small operation. A repair would begin again.
-bool hierarchical_saves(const op::OperationSpec &spec, std::size_t members, const Path &path, const Sites &sites) {
-    if (buffer_bytes(spec) <= kDirectBytes || spec.on_peer_loss == op::LossPolicy::repair) return false;
+/// The two hops inside the sites cost more than the bytes of a small operation.
+bool hierarchical_saves(const op::OperationSpec &spec, std::size_t members, bool full_mesh, const Path &path,
+                        const Sites &sites) {
+    if (buffer_bytes(spec) <= kDirectBytes || (!full_mesh && tree_works(spec) && tree_saves(spec, members))) return false;
     const Crossing hierarchical = crossing_of_hierarchical(spec, sites), ring = crossing_of_ring(spec, sites);
     // A root exchanges the whole buffer with each member of its site. For a large buffer, saved delays do not pay for that.
     if (spec.rooted() && buffer_bytes(spec) > kMaxOneHopBytes) return hierarchical.buffers < ring.buffers;
     const double us = hierarchical.us(spec, path);
-    const bool direct = direct_works(spec, members, true, kMaxDirectBytes / (members - 1));
+    const bool direct = direct_works(spec, members, full_mesh, kMaxDirectBytes / (members - 1));
     return us < ring.us(spec, path) && !(direct && crossing_of_direct(members, sites).us(spec, path) < us);
 }
 
 Algorithm best(const op::OperationSpec &spec, std::size_t members, bool full_mesh, const Path &path, const Sites &sites) {
-    if (hierarchical_works(spec, members, full_mesh, sites) && hierarchical_saves(spec, members, path, sites))
+    if (hierarchical_works(spec, members, full_mesh, sites) && hierarchical_saves(spec, members, full_mesh, path, sites))
         return Algorithm::hierarchical;
     const bool small =
         op::supports(spec.collective, Algorithm::direct) && !spec.quantized() && buffer_bytes(spec) <= kDirectBytes;

@@ -14,7 +14,8 @@ namespace pccl::collective {
 /// The slowest path between members, identical at all of them. 0 means that the value is unknown.
 struct Path {
     double round_trip_us = 0;
-    double mbit_per_s = 0;  ///< rate of one direction
+    double mbit_per_s = 0;         ///< rate of one direction
+    double inside_mbit_per_s = 0;  ///< of the slowest path inside a site
 };
 
 /// Between members that are near each other, a frame costs as much time as a hop. In larger groups of them, one member combines
@@ -29,6 +30,8 @@ inline constexpr std::size_t kMaxOneHopMembers = 256;
 
 /// The site of each member, numbered from 0 without gaps. Empty: all members are at one site.
 using Sites = std::vector<std::uint32_t>;
+/// The host of each member, in the same form. Empty: every member counts as a host.
+using Hosts = std::vector<std::uint32_t>;
 /// True if `sites` is empty, or has that form for this number of members.
 bool well_formed(const Sites &sites, std::size_t members);
 

@@ -21,9 +21,11 @@ template <class Work> void for_each_piece(std::size_t count, Work &&work) {
 
 /// One running checksum over an array.
 struct Seal {
-    Checksum sum;
+    bool wanted;
+    Checksum sum = {};
     std::uint64_t value = 0;
     void take(const std::byte *data, std::size_t bytes, bool last, const std::byte *read = nullptr, std::byte *write = nullptr) {
+        if (!wanted) return;
         if (last)
             value = sum.finish(data, bytes);
         else
@@ -33,12 +35,12 @@ struct Seal {
 
 }  // namespace
 
-Seals combine_checked(const Combine &how, void *out, const void *a, const void *b, std::size_t count) {
+Seals combine_checked(const Combine &how, void *out, const void *a, const void *b, std::size_t count, Wanted wanted) {
     const std::size_t wide = size_of(accumulator(how.type, how.op)), narrow = size_of(how.type);
     const std::size_t a_size = how.a_is_input ? narrow : wide, b_size = how.b_is_input ? narrow : wide;
     auto *to = static_cast<std::byte *>(out);
     const auto *first = static_cast<const std::byte *>(a), *second = static_cast<const std::byte *>(b);
-    Seal in, result;
+    Seal in{wanted.in}, result{wanted.out};
     for_each_piece(count, [&](std::size_t begin, std::size_t n, bool last) {
         in.take(first + begin * a_size, n * a_size, last, second + begin * b_size, out == a ? nullptr : to + begin * wide);
         combine(how, to + begin * wide, first + begin * a_size, second + begin * b_size, n);
@@ -48,13 +50,13 @@ Seals combine_checked(const Combine &how, void *out, const void *a, const void *
 }
 
 Seals combine_and_finish_checked(const Combine &how, void *out, const void *a, const void *b, std::size_t count,
-                                 std::uint32_t divisor) {
+                                 std::uint32_t divisor, Wanted wanted) {
     const std::size_t wide = size_of(accumulator(how.type, how.op)), narrow = size_of(how.type);
     const std::size_t a_size = how.a_is_input ? narrow : wide, b_size = how.b_is_input ? narrow : wide;
     auto *to = static_cast<std::byte *>(out);
     const auto *first = static_cast<const std::byte *>(a), *second = static_cast<const std::byte *>(b);
     alignas(64) std::array<std::byte, 2 * kPiece * 8> wider;  // used if the sum is wider than the result
-    Seal in, result;
+    Seal in{wanted.in}, result{wanted.out};
     for_each_piece(count, [&](std::size_t begin, std::size_t n, bool last) {
         std::byte *final = to + begin * narrow;
         std::byte *sum = wide == narrow ? final : wider.data();

@@ -191,6 +191,19 @@ std::uint64_t Checksum::finish(const void *data, std::size_t bytes) {
 
 std::uint64_t checksum(const void *data, std::size_t bytes) { return Checksum().finish(data, bytes); }
 
+std::uint64_t sampled_checksum(const void *data, std::size_t bytes) {
+    constexpr std::size_t kLine = 64, kLines = 32, kLeastBytes = 16 << 10;
+    if (bytes < kLeastBytes) return checksum(data, bytes);
+    std::byte sample[kLines][kLine];
+    for (std::size_t i = 0; i < kLines; ++i)
+        std::memcpy(sample[i], static_cast<const std::byte *>(data) + (bytes / kLine - 1) * i / (kLines - 1) * kLine, kLine);
+    return kSampledMark << 32 | (checksum(sample, sizeof sample) & UINT32_MAX);
+}
+
+bool has_checksum(const void *data, std::size_t bytes, std::uint64_t expected) {
+    return (looks_sampled(expected) && sampled_checksum(data, bytes) == expected) || checksum(data, bytes) == expected;
+}
+
 std::vector<std::uint64_t> chunk_checksums(const void *data, std::size_t bytes) {
     std::vector<std::uint64_t> sums;
     sums.reserve(bytes / kHashChunkBytes + 1);

@@ -14,6 +14,15 @@ inline constexpr std::size_t kHashChunkBytes = std::size_t{1} << 20;
 /// XXH3-64. The data may be NULL if there are none.
 std::uint64_t checksum(const void *data, std::size_t bytes);
 
+/// A checksum of 32 cache lines that are spread over the data, for data that no wire can damage. It notices a program that
+/// overwrites a buffer, and misses most changes of single elements. Data of less than 16 KiB get checksum().
+std::uint64_t sampled_checksum(const void *data, std::size_t bytes);
+/// The upper half of every sampled checksum, and of one in 2^32 others.
+inline constexpr std::uint64_t kSampledMark = 0x53414d50;  // "SAMP"
+constexpr bool looks_sampled(std::uint64_t checksum) { return checksum >> 32 == kSampledMark; }
+/// True if `expected` is checksum() or sampled_checksum() of the data.
+bool has_checksum(const void *data, std::size_t bytes, std::uint64_t expected);
+
 /// XXH3-64 of data that arrive in pieces: add() all pieces except the last, then finish() once.
 class Checksum {
 public:

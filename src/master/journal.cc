@@ -16,7 +16,7 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr int kApplicationId = 0x5043434c;  // "PCCL"
-constexpr int kFormat = 1;
+constexpr int kFormat = 2;
 constexpr const char *kSideFiles[] = {"-journal", "-wal", "-shm"};
 
 /// The checksum of a key with its value, so that flipped bits and swapped rows are detected.
@@ -136,9 +136,9 @@ Status Journal::load() {
     const auto application = number(db_, "PRAGMA application_id");
     if (application != kApplicationId) return damaged("it is not a journal of a PCCL master");
     const auto format = number(db_, "PRAGMA user_version").value_or(0);
-    if (format > kFormat)
-        return damaged("a newer pccl-master wrote it (format " + std::to_string(format) + ", this one supports up to " +
-                       std::to_string(kFormat) + ")");
+    if (format != kFormat)
+        return damaged(std::string(format > kFormat ? "a newer" : "an older") + " pccl-master wrote it (format " +
+                       std::to_string(format) + ", this one reads format " + std::to_string(kFormat) + ")");
     const Statement check = prepare(db_, "PRAGMA integrity_check(1)");
     if (!check || sqlite3_step(check.get()) != SQLITE_ROW) return damaged(sqlite3_errmsg(db_));
     const std::string verdict = reinterpret_cast<const char *>(sqlite3_column_text(check.get(), 0));

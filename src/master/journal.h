@@ -2,7 +2,7 @@
 //
 // Guarantee: after write() has succeeded, open() finds that record even if the process or the machine has crashed. An
 // interrupted write leaves the record before it. Only the file's owner can read it, because it holds the members' secrets. A file
-// that is damaged, of a newer version or not a PCCL journal is refused. The journal is written when a membership changes or
+// that is damaged, of another version or not a PCCL journal is refused. The journal is written when a membership changes or
 // shared state was synchronized, never for an operation, and only the values that changed are written.
 #pragma once
 

@@ -32,7 +32,8 @@ std::size_t Compressor::pack(OutFrame &frame) {
         const Duration took = peer::pack(packed, frame.payload, plain, frame.planes);
         // The frame then has the checksum of the packed bytes. If the program has changed its buffer since the frame was made,
         // the plain payload must be sent, so that the receiver finds the wrong checksum.
-        if (packed.bytes && frame.owner && kernel::checksum(frame.payload, plain) != frame.header.checksum) packed.bytes.reset();
+        if (packed.bytes && frame.owner && !kernel::has_checksum(frame.payload, plain, frame.header.checksum))
+            packed.bytes.reset();
         gate_.learn(kind, plain, packed.bytes ? packed.length : plain, took, monotonic_now());
     }
     if (!packed.bytes) return 0;

@@ -65,8 +65,10 @@ void Engine::start_epoch(const protocol::StartEpoch &epoch, PeerId self) {
     ring_ = epoch.ring;
     rank_ = epoch.rank;
     full_mesh_ = epoch.full_mesh;
-    path_ = {static_cast<double>(epoch.path.round_trip_us), static_cast<double>(epoch.path.mbit_per_s)};
+    path_ = {static_cast<double>(epoch.path.round_trip_us), static_cast<double>(epoch.path.mbit_per_s),
+             static_cast<double>(epoch.path.inside_mbit_per_s)};
     sites_ = collective::well_formed(epoch.sites, ring_.size()) ? epoch.sites : collective::Sites();
+    hosts_ = collective::well_formed(epoch.hosts, ring_.size()) ? epoch.hosts : collective::Hosts();
     tree_ = collective::tree_of(epoch.tree, ring_.size(), full_mesh_);
     begun_.clear();
     floor_ = 0;
@@ -207,7 +209,9 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
     }
     op.begin();
     near_ = ring_.size() <= kMostAwake;
+    op.samples = true;
     for_each_link(partners, [&](Link &link) {
+        op.samples = op.samples && link.local();
         near_ = near_ && link.round_trip() < kLongPath;
         link.add_producer(&op);
     });
@@ -514,7 +518,7 @@ void Engine::send_again(Link &link, const FrameHeader &sent) {
     const char *const buffer = source.memory == Source::Memory::recvbuff ? "recvbuff" : "sendbuff";
     const Buffer copy = pool_.get(sent.bytes);
     if (!copy_carefully(copy.get(), source.bytes, sent.bytes)) return spoil(op, buffer, "was freed");
-    if (callers && kernel::checksum(copy.get(), sent.bytes) != sent.checksum) return spoil(op, buffer, "was modified");
+    if (callers && !kernel::has_checksum(copy.get(), sent.bytes, sent.checksum)) return spoil(op, buffer, "was modified");
     op.request().tx_bytes += wire::kFrameHeaderBytes + sent.bytes;
     link.send_again(sent, copy);
 }

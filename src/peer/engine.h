@@ -140,6 +140,7 @@ private:
     bool full_mesh_ = false;
     collective::Path path_;
     collective::Sites sites_;
+    collective::Hosts hosts_;
     collective::Tree tree_;
     bool near_ = false;                         ///< the partners of the operation started last are near
     std::map<Tag, wire::RepairedOp> repaired_;  ///< operations that the first operations of this epoch continue

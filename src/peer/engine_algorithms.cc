@@ -73,7 +73,7 @@ std::unique_ptr<Operation> Engine::make_operation(const OpId &id, ReduceRequest 
         return std::make_unique<OneHopOp>(id, request, spec_hash, ring_, rank_, plan, pool_, links_);
     }
     if (algorithm == op::Algorithm::hierarchical) {
-        const auto plan = collective::hierarchical_plan(request.spec, ring_, order_, sites_);
+        const auto plan = collective::hierarchical_plan(request.spec, ring_, order_, sites_, hosts_, full_mesh_);
         const auto partners = plan.partners(rank_);
         for (std::size_t i = 1; i < n; ++i) {
             const std::size_t other = (rank_ + i) % n;

@@ -3,7 +3,6 @@
 
 #include <algorithm>
 
-#include "kernel/hash.h"
 #include "kernel/quantize.h"
 #include "peer/device_steps.h"
 
@@ -167,7 +166,7 @@ void ExchangeOp::read_ahead(Member &member) {
                 frame.keep = device_->parked(input, bytes);
             }
             frame.payload = frame.keep.get();
-            frame.header.checksum = kernel::checksum(frame.payload, bytes);
+            frame.header.checksum = checksum(frame.payload, bytes);
             frame.planes = planes(spec().type);
         });
     }

@@ -29,12 +29,6 @@ HierarchicalGatherOp::HierarchicalGatherOp(OpId id, ReduceRequest &request, std:
     use_device(pool, true);
 }
 
-/// Returns the rank from which a member receives a chunk. For the owner, that is its own rank.
-std::size_t HierarchicalGatherOp::sender(std::size_t chunk, std::size_t to) const {
-    const std::size_t head = plan_.head(chunk, plan_.site_of(to));
-    return head == to ? plan_.owner(chunk) : head;
-}
-
 std::size_t HierarchicalGatherOp::payload_bytes(std::size_t chunk) const {
     const std::size_t count = plan_.chunk(chunk).count;
     return quantized() ? kernel::packed_bytes(spec().quantization, spec().type, count) : request_.in_bytes(count);
@@ -43,7 +37,7 @@ std::size_t HierarchicalGatherOp::payload_bytes(std::size_t chunk) const {
 const char *HierarchicalGatherOp::reject_reason(PeerId from, const FrameHeader &header) const {
     if (header.kind != FrameKind::gather_chunk) return "a chunk that this collective does not have";
     if (header.block() != 0 || header.chunk() >= plan_.chunks()) return "a chunk that does not exist";
-    if (ring_[sender(header.chunk(), rank_)] != from) return "a final chunk that another member distributes";
+    if (ring_[plan_.source(header.chunk(), rank_)] != from) return "a final chunk that another member distributes";
     if (held_[header.chunk()]) return "a final chunk that it sent before";
     return header.bytes == payload_bytes(header.chunk()) ? nullptr : "a chunk of the wrong length";
 }
@@ -70,7 +64,7 @@ Received HierarchicalGatherOp::receive(const FrameHeader &header, std::byte *pay
 
 std::vector<PeerId> HierarchicalGatherOp::waits_for() const {
     for (std::size_t chunk = 0; chunk < plan_.chunks(); ++chunk) {
-        if (!held_[chunk] && plan_.owner(chunk) != rank_) return {ring_[sender(chunk, rank_)]};
+        if (!held_[chunk] && plan_.owner(chunk) != rank_) return {ring_[plan_.source(chunk, rank_)]};
     }
     return {};
 }

@@ -1,5 +1,5 @@
-// One hierarchical all-gather or broadcast at one member: the owner of a chunk sends it to the members of its site and to one
-// head in each other site, which passes it on in its site. So a chunk enters each site once. The plan is in
+// One hierarchical all-gather or broadcast at one member: the owner of a chunk sends it down the tree of its site and to one
+// head in each other site, which passes it on in its site. So a chunk enters each site and each host once. The plan is in
 // collective/hierarchical_plan.h. I/O thread only.
 //
 // Chunks are received directly into the receive buffer, and are passed on from there. Quantized chunks stay packed on all paths.
@@ -28,6 +28,7 @@ public:
     Received receive(const wire::FrameHeader &header, std::byte *payload, const Buffer &keep) override;
     Source source(PeerId to, const wire::FrameHeader &sent) const override;
     bool produce(Link &link, OutFrame &frame) override;
+    std::size_t links_on_uplink() const override { return links_on_uplink_; }
     bool finished() const override { return missing_ == 0; }
     std::vector<PeerId> waits_for() const override;
     void posted_at(Link &link) override;
@@ -41,14 +42,14 @@ private:
         Partner partner;
     };
 
-    std::size_t sender(std::size_t chunk, std::size_t to) const;
-    bool sends(std::size_t chunk, std::size_t to) const { return to != rank_ && sender(chunk, to) == rank_; }
+    bool sends(std::size_t chunk, std::size_t to) const { return to != rank_ && plan_.source(chunk, to) == rank_; }
     std::size_t payload_bytes(std::size_t chunk) const;
     void start_chunk();
     void pass_on(std::size_t chunk, const std::byte *payload, const Buffer &keep, std::uint64_t checksum);
 
     const std::size_t rank_;
     const collective::HierarchicalPlan plan_;
+    const std::size_t links_on_uplink_ = plan_.links_of(plan_.site_of(rank_));
     BufferPool &pool_;
     LinkTable &links_;
     std::vector<Member> members_;  ///< by rank

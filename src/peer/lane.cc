@@ -293,6 +293,7 @@ bool Lane::accept_header() {
 /// Adds the bytes just read to the checksum while they are in cache, except those at the end.
 void Lane::sum_payload() {
     constexpr std::size_t kEnd = 64;  // the smallest number of bytes that finish() accepts
+    if (kernel::looks_sampled(header_.checksum)) return;
     if (intake_.action != Intake::Action::take || (intake_.taker_checks && !packed_) || received_ < summed_ + kBulk) return;
     const std::size_t sure = std::min<std::size_t>(received_, header_.bytes - kEnd);
     const std::size_t grains = (sure - summed_) / kernel::Checksum::kGrain * kernel::Checksum::kGrain;
@@ -307,7 +308,9 @@ bool Lane::finish_payload() {
     Buffer packed = std::exchange(packed_, nullptr);
     if (intake.action != Intake::Action::take) return true;
     const bool checked_here = header_.bytes > 0 && (packed || !intake.taker_checks);
-    bool damaged = checked_here && checksum_.finish(read + summed_, header_.bytes - summed_) != header_.checksum;
+    bool damaged = kernel::looks_sampled(header_.checksum)
+                       ? !kernel::has_checksum(read, header_.bytes, header_.checksum)
+                       : checked_here && checksum_.finish(read + summed_, header_.bytes - summed_) != header_.checksum;
     if (!damaged && packed && intake.owner) {
         // The checksum that this peer passes on must not be computed over memory that the program can change.
         intake.keep = packed_memory(plain_.bytes);
@@ -358,7 +361,7 @@ bool Lane::copy_payload() {
         if (arrived.size() < piece) return await_payload(piece);
         const iovec rest{intake_.into + received_, left};
         if (intake_.owner && copied % kChecked == 0 && !can_write_ends({&rest, 1}, kChecked)) return drop_unwritable();
-        if (piece < left) {
+        if (piece < left && !kernel::looks_sampled(header_.checksum)) {
             checksum_.add(arrived.data(), piece);
             summed_ += piece;
         }

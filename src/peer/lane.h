@@ -47,7 +47,7 @@ struct Intake {
     Buffer keep;                  ///< keeps `into` alive if set
     const void *owner = nullptr;  ///< for detach()
     std::string why;              ///< reject
-    bool taker_checks = false;    ///< take: on_frame() verifies the checksum, while it processes the payload
+    bool taker_checks = false;    ///< take: on_frame() verifies the checksum while it processes the payload, unless it is sampled
     bool in_place = false;    ///< take, with taker_checks: on_frame() only reads the payload, which may then be in the memory of
                               ///< the lane instead of `into`. `keep` is null in this case
     bool past_cache = false;  ///< take: this process does not read the payload soon

@@ -10,6 +10,7 @@
 #include "base/descriptors.h"
 #include "base/interfaces.h"
 #include "base/log.h"
+#include "base/mapped.h"
 #include "base/outgoing.h"
 #include "kernel/hash.h"
 #include "peer/credentials.h"
@@ -45,6 +46,15 @@ constexpr int kLocalDials = 10;
 constexpr Duration kLocalRetry = std::chrono::milliseconds(2);
 
 std::uint64_t us(Duration d) { return static_cast<std::uint64_t>(d.count()); }
+
+/// Gives a frame that leaves the host a checksum of all its bytes. A payload that has changed keeps its wrong checksum.
+void complete_checksum(OutFrame &frame) {
+    if (!kernel::looks_sampled(frame.header.checksum)) return;
+    const iovec payload{const_cast<std::byte *>(frame.payload), frame.header.bytes};
+    if (frame.owner && !can_read_ends({&payload, 1}, payload.iov_len)) return;  // the lane reports it
+    const std::uint64_t whole = kernel::checksum(frame.payload, frame.header.bytes);
+    if (kernel::sampled_checksum(frame.payload, frame.header.bytes) == frame.header.checksum) frame.header.checksum = whole;
+}
 
 }  // namespace
 
@@ -312,19 +322,33 @@ void Link::tune(Time now) {
         return lane->backlogged() || pace.lags || pace.rests;
     });
     if (!producers_.empty()) kick();  // lanes that were held back may send now
-    if (!pacer_->observe(now, sample)) return;
+    if (pacer_->observe(now, sample)) limit_lanes();
+}
+
+/// Links that share an uplink together use as many lanes as one link would. More connections get very unequal shares of it, and
+/// the operation waits for the slowest one.
+std::size_t Link::lanes_in_use() const {
+    const std::size_t share = lanes_asked_ > 0 ? lanes_.size() : (lanes_.size() + links_on_uplink_ - 1) / links_on_uplink_;
+    return std::min(share, lane_choice_->in_use());
+}
+
+void Link::limit_lanes() {
     const auto limit = pacer_->limit();
     for (const auto &lane : lanes_) {
-        if (limit) lane->limit_rate(*limit / lane_choice_->in_use());
+        if (limit) lane->limit_rate(*limit / lanes_in_use());
     }
 }
 
-/// Decides which lanes rest. Lagging lanes do not count as used.
 void Link::choose_lanes(const LaneChoice::Work &work) {
     if (!lane_choice_ || lane_choice_->lanes() != lanes_.size())
         lane_choice_.emplace(lanes_.size(), lanes_asked_ > 0 || !lanes_.front()->follows_rate());
     if (lane_choice_->observe(pacer_->limit().has_value(), work)) pacer_.emplace(round_trip_);
-    std::size_t left = lane_choice_->in_use();
+    rest_lanes();
+}
+
+/// Decides which lanes rest. Lagging lanes do not count as used.
+void Link::rest_lanes() {
+    std::size_t left = lanes_in_use();
     for (const auto &lane : lanes_) {
         Pace &pace = paces_[lane.get()];
         pace.rests = !pace.lags && left == 0;
@@ -398,7 +422,16 @@ void Link::fail_soon(std::string why) {
     });
 }
 
-void Link::add_producer(Producer *producer) { producers_.push_back(producer); }
+void Link::add_producer(Producer *producer) {
+    producers_.push_back(producer);
+    if (round_trip_ < kLongPath) return;
+    std::size_t most = 1;
+    for (const Producer *each : producers_)
+        most = std::max(most, each->links_on_uplink());
+    if (std::exchange(links_on_uplink_, most) == most || !lane_choice_) return;
+    rest_lanes();
+    limit_lanes();
+}
 
 void Link::remove_producer(Producer *producer) {
     std::erase(producers_, producer);
@@ -543,6 +576,7 @@ void Link::send_again(const FrameHeader &header, Buffer payload) {
     frame.header = header;
     frame.payload = payload.get();
     frame.keep = std::move(payload);
+    complete_checksum(frame);
     send_urgent(std::move(frame));
 }
 
@@ -568,6 +602,7 @@ bool Link::next_frame(Lane &lane, OutFrame &frame) {
     for (std::size_t i = 0; i < producers_.size(); ++i) {
         Producer *producer = producers_[next_producer_++ % producers_.size()];
         if (!producer->produce(*this, frame)) continue;
+        if (!lane.local()) complete_checksum(frame);
         if (const std::size_t saved = compressor_.pack(frame)) producer->sent_smaller(saved);
         return true;
     }

@@ -45,6 +45,8 @@ public:
     virtual bool produce(Link &link, OutFrame &frame) = 0;
     /// The link has compressed the frame that produce() just made, and saved this many bytes.
     virtual void sent_smaller(std::size_t /*bytes*/) {}
+    /// The number of links, of any members, over which the operation sends through the uplink of this site at the same time.
+    virtual std::size_t links_on_uplink() const { return 1; }
 };
 
 /// Learns when links come up and go down.
@@ -80,6 +82,8 @@ public:
     const wire::LinkHello &hello() const { return hello_; }
     std::size_t lanes() const { return lanes_.size(); }
     Duration round_trip() const { return round_trip_; }
+    /// True if it goes through shared memory.
+    bool local() const { return !lanes_.empty() && lanes_.front()->local(); }
     std::uint64_t read_bytes() const;
     /// During FrameConsumer::receive(): the compressed form in which the frame arrived. Null if it arrived plain, and at any
     /// other time.
@@ -163,7 +167,8 @@ private:
     Time watched_{};
     std::uint32_t looks_ = 0, backlogged_ = 0;  ///< ticks with something to send; those of them in which a lane was backlogged
     asio::steady_timer timer_, local_retry_;
-    int dialled_locally_ = 0;  ///< times that the other peer was on this host and did not listen
+    std::size_t links_on_uplink_ = 1;  ///< the most of any producer, when the last one was added
+    int dialled_locally_ = 0;          ///< times that the other peer was on this host and did not listen
     Duration round_trip_{};
     std::optional<Pacer> pacer_;             ///< set on a long path
     std::optional<LaneChoice> lane_choice_;  ///< set on a long path
@@ -198,6 +203,9 @@ private:
         bool rests = false;                            ///< not used: the other lanes are enough
     };
     void compare_lanes(Time now);
+    void rest_lanes();
+    void limit_lanes();
+    std::size_t lanes_in_use() const;
     void choose_lanes(const LaneChoice::Work &work);
     bool holds_back(Lane &lane);
 

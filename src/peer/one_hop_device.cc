@@ -2,8 +2,6 @@
 #include "peer/device_steps.h"
 #include "peer/one_hop_op.h"
 
-#include "kernel/hash.h"
-
 namespace pccl::peer {
 
 using op::Span;
@@ -70,7 +68,7 @@ void OneHopOp::read_ahead(std::size_t to) {
             frame.header.bytes = static_cast<std::uint32_t>(bytes);
             frame.keep = device_->parked(chunk, bytes);
             frame.payload = frame.keep.get();
-            frame.header.checksum = kernel::checksum(frame.payload, bytes);
+            frame.header.checksum = checksum(frame.payload, bytes);
             frame.planes = planes(spec().type);
         });
     }

@@ -9,7 +9,6 @@
 
 #include <algorithm>
 
-#include "kernel/hash.h"
 #include "kernel/quantize.h"
 #include "kernel/reduce.h"
 #include "peer/device_steps.h"
@@ -213,7 +212,7 @@ void OneHopOp::publish(std::size_t index, Buffer held) {
     frame.payload = held ? held.get() : request_.result(span.begin);
     frame.owner = held ? nullptr : this;
     frame.keep = std::move(held);
-    frame.header.checksum = kernel::checksum(frame.payload, frame.header.bytes);
+    frame.header.checksum = checksum(frame.payload, frame.header.bytes);
     frame.planes = planes(spec().type);
     frame.packed = std::make_shared<Packed>();  // compressed once for all receivers
     for (std::size_t i = 1; i < ring_.size(); ++i)

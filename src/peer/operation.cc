@@ -60,7 +60,7 @@ void Operation::fill_from_own(OutFrame &frame, op::Span span, std::size_t bytes,
         frame.payload = mine;
         frame.owner = this;
     }
-    frame.header.checksum = kernel::checksum(frame.payload, bytes);
+    frame.header.checksum = checksum(frame.payload, bytes);
 }
 
 void Operation::store_own_chunk(const OutFrame &frame, op::Span span) {

@@ -135,6 +135,7 @@ public:
         request_.tx_saved += bytes;
     }
 
+    bool samples = false;          ///< its chunks go through shared memory, and get sampled checksums
     bool reported = false;         ///< the host knows that it has finished or failed
     std::set<PeerId> silent;       ///< members whose call must be known before this member may report that it has finished
     bool finals_recorded = false;  ///< record_finals() has run
@@ -158,6 +159,10 @@ protected:
 
     /// The byte planes that compression splits a payload of this type into: the size of an element, or 1 for quantized payloads.
     std::uint8_t planes(op::Type type) const { return static_cast<std::uint8_t>(quantized() ? 1 : op::size_of(type)); }
+
+    std::uint64_t checksum(const std::byte *payload, std::size_t bytes) const {
+        return samples ? kernel::sampled_checksum(payload, bytes) : kernel::checksum(payload, bytes);
+    }
 
     bool quantized() const { return spec().quantized(); }
 

@@ -2,7 +2,6 @@
 //
 // A step is queued when its chunk has arrived. The functions given to it run when the device has done it: they put the chunk into
 // the outbox, and count it as final. Chunks that begin at this member are read before the successor can take them.
-#include "kernel/hash.h"
 #include "peer/device_steps.h"
 #include "peer/ring_op.h"
 
@@ -54,7 +53,7 @@ void RingOp::send_from_device(FrameHeader header, std::size_t hop, const Buffer 
     header.hop = static_cast<std::uint16_t>(hop);
     const std::size_t bytes = payload_bytes(header, span_of(header).count);
     const Buffer payload = device_->parked(chunk, bytes);
-    header.checksum = kernel::checksum(payload.get(), bytes);
+    header.checksum = checksum(payload.get(), bytes);
     forward(header, hop, payload.get(), bytes, payload);
 }
 

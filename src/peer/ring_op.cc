@@ -245,7 +245,7 @@ bool RingOp::combine_and_forward(const FrameHeader &header, Span span, std::byte
     FrameHeader out = header;
     if (quantized()) {
         kernel::requantize(spec().quantization, spec().type, spec().op, payload, mine, span.count, request_.feedback(span.begin));
-        out.checksum = kernel::checksum(payload, header.bytes);
+        out.checksum = checksum(payload, header.bytes);
         forward(out, header.hop + 1u, payload, header.bytes, keep);
         return true;
     }
@@ -259,9 +259,10 @@ bool RingOp::combine_and_forward(const FrameHeader &header, Span span, std::byte
         held = pool_.get(bytes);
         result = held.get();
     }
-    const auto seals = kernel::combine_checked({spec().type, spec().op, input, true}, result, payload, mine, span.count);
-    if (seals.in != header.checksum) return false;
-    out.checksum = seals.out;
+    const kernel::Wanted wanted{!kernel::looks_sampled(header.checksum), !samples};
+    const auto seals = kernel::combine_checked({spec().type, spec().op, input, true}, result, payload, mine, span.count, wanted);
+    if (wanted.in && seals.in != header.checksum) return false;
+    out.checksum = wanted.out ? seals.out : checksum(result, bytes);
     forward(out, header.hop + 1u, result, bytes, std::move(held));
     return true;
 }
@@ -280,16 +281,16 @@ bool RingOp::complete_block_chunk(const FrameHeader &header, Span span, std::byt
     const std::byte *mine = own_contribution_copy(chunk_index(header), span);
     std::byte *final = request_.output(span.begin);
     const kernel::Combine how{spec().type, spec().op, header.hop == 0, true};
-    const auto seals =
-        kernel::combine_and_finish_checked(how, final, payload, mine, span.count, static_cast<std::uint32_t>(plan_.members()));
-    if (seals.in != header.checksum) {
+    const kernel::Wanted wanted{!kernel::looks_sampled(header.checksum), !samples && plan_.has(Phase::gather_from_owner)};
+    const auto seals = kernel::combine_and_finish_checked(how, final, payload, mine, span.count, request_.world, wanted);
+    if (wanted.in && seals.in != header.checksum) {
         if (mine == temporary_.get()) request_.store(span, mine);
         return false;
     }
     if (!plan_.has(Phase::gather_from_owner)) return true;
     FrameHeader out = header;
     out.kind = FrameKind::gather_chunk;
-    out.checksum = seals.out;
+    out.checksum = wanted.out ? seals.out : checksum(final, span.count * element_bytes_);
     forward(out, 0, final, span.count * element_bytes_, nullptr);
     return true;
 }
@@ -302,7 +303,7 @@ void RingOp::complete_quantized(const FrameHeader &header, Span span, std::byte 
     if (!plan_.has(Phase::gather_from_owner)) return;
     FrameHeader out = header;
     out.kind = FrameKind::gather_chunk;
-    out.checksum = kernel::checksum(payload, header.bytes);
+    out.checksum = checksum(payload, header.bytes);
     forward(out, 0, payload, header.bytes, keep);
 }
 
@@ -356,7 +357,7 @@ void RingOp::relay_final(OutFrame &frame) {
     frame.payload = request_.result(span.begin);
     frame.owner = this;
     frame.planes = static_cast<std::uint8_t>(element_bytes_);
-    frame.header.checksum = kernel::checksum(frame.payload, frame.header.bytes);
+    frame.header.checksum = checksum(frame.payload, frame.header.bytes);
 }
 
 Source RingOp::source(PeerId to, const FrameHeader &sent) const {

@@ -1,7 +1,6 @@
 // See tree_op.h.
 #include "peer/tree_op.h"
 
-#include "kernel/hash.h"
 #include "kernel/reduce.h"
 #include "peer/device_steps.h"
 
@@ -128,7 +127,7 @@ bool TreeOp::produce(Link &link, OutFrame &frame) {
     frame.header = header(edge.up ? FrameKind::reduce_chunk : FrameKind::gather_chunk);
     frame.header.hop = static_cast<std::uint16_t>(rank_);
     frame.header.bytes = static_cast<std::uint32_t>(bytes);
-    frame.header.checksum = kernel::checksum(frame.payload, bytes);
+    frame.header.checksum = checksum(frame.payload, bytes);
     request_.tx_bytes += wire::kFrameHeaderBytes + bytes;
     return true;
 }

@@ -155,8 +155,19 @@ void LinkBook::restore_bandwidth(PeerId first, PeerId second, double mbit_forth,
     entry.mbit_back = mbit_back;
 }
 
-std::optional<std::uint32_t> LinkBook::round_trip_us(PeerId a, PeerId b) const {
-    return is_up(a, b) ? std::optional(find(a, b)->least_round_trip_us) : std::nullopt;
+std::vector<MeasuredLink> LinkBook::measured(const std::vector<PeerId> &ids) const {
+    std::map<PeerId, std::size_t> positions;
+    for (std::size_t i = 0; i < ids.size(); ++i)
+        positions[ids[i]] = i;
+    std::vector<MeasuredLink> all;
+    for (const auto &[id, position] : positions) {
+        for (const auto &[other, link] : of(id)) {
+            const auto found = id < other && link->state == State::up ? positions.find(other) : positions.end();
+            if (found == positions.end()) continue;
+            all.push_back({position, found->second, link->least_round_trip_us, std::min(link->mbit_forth, link->mbit_back)});
+        }
+    }
+    return all;
 }
 
 double LinkBook::bandwidth(PeerId from, PeerId to) const {
@@ -220,41 +231,46 @@ bool LinkBook::full_mesh(const std::vector<PeerId> &ids) const {
     return true;
 }
 
-topology::Matrix LinkBook::matrix(const std::vector<PeerId> &ids, Trust trust, Time now) const {
+topology::Matrix LinkBook::matrix(const std::vector<PeerId> &ids, const Estimate &estimate, Trust trust, Time now) const {
     topology::Matrix matrix(ids.size());
     for (std::size_t i = 0; i < ids.size(); ++i) {
         for (std::size_t j = 0; j < ids.size(); ++j) {
             if (i == j) continue;
             matrix.at(i, j).reachable = usable(ids[i], ids[j], trust, now);
-            if (find(ids[i], ids[j])) matrix.at(i, j).mbit_per_s = bandwidth(ids[i], ids[j]);
+            const double mbit = bandwidth(ids[i], ids[j]);
+            matrix.at(i, j).mbit_per_s = mbit > 0 ? mbit : estimate(i, j);
         }
     }
     return matrix;
 }
 
-topology::SparseLinks LinkBook::sparse(const std::vector<PeerId> &ids, Trust trust, Time now) const {
+topology::SparseLinks LinkBook::sparse(const std::vector<PeerId> &ids, const Estimate &estimate, Trust trust, Time now) const {
     topology::SparseLinks all(ids.size());
     for (std::size_t i = 0; i < ids.size(); ++i) {
         for (const auto &[other, link] : of(ids[i])) {
             const auto at = std::ranges::lower_bound(ids, other);
             if (at == ids.end() || *at != other || !usable(*link, trust, now)) continue;
-            all[i].push_back({static_cast<std::size_t>(at - ids.begin()), ids[i] < other ? link->mbit_forth : link->mbit_back});
+            const auto j = static_cast<std::size_t>(at - ids.begin());
+            const double mbit = ids[i] < other ? link->mbit_forth : link->mbit_back;
+            all[i].push_back({j, mbit > 0 ? mbit : estimate(i, j)});
         }
     }
     return all;
 }
 
-std::optional<std::vector<std::size_t>> LinkBook::ring_of(const std::vector<PeerId> &ids, Trust trust, Time now,
-                                                          std::vector<std::size_t> &left_out) const {
+std::optional<std::vector<std::size_t>> LinkBook::ring_of(const std::vector<PeerId> &ids, const Estimate &estimate, Trust trust,
+                                                          Time now, std::vector<std::size_t> &left_out) const {
     if (ids.size() > mesh_) {
-        auto order = topology::sparse_ring(sparse(ids, trust, now), left_out);
+        auto order = topology::sparse_ring(sparse(ids, estimate, trust, now), left_out);
         if (order || ids.size() > topology::kExactLimit) return order;
     }
-    return topology::best_ring(matrix(ids, trust, now));
+    return topology::best_ring(matrix(ids, estimate, trust, now));
 }
 
-std::optional<std::vector<PeerId>> LinkBook::best_ring(const std::vector<PeerId> &ids, Time now,
-                                                       std::vector<PeerId> *left_out) const {
+std::optional<std::vector<PeerId>> LinkBook::best_ring(const std::vector<PeerId> &ids, Time now, std::vector<PeerId> *left_out,
+                                                       const Places &places) const {
+    const auto rates = places == Places{} ? std::array<double, 3>{} : typical_rates(places, measured(ids));
+    const Estimate estimate = [&](std::size_t a, std::size_t b) { return rates[places.distance(a, b)]; };
     const auto peers = [&](const std::vector<std::size_t> &indices) {
         std::vector<PeerId> all;
         for (const std::size_t i : indices)
@@ -262,14 +278,14 @@ std::optional<std::vector<PeerId>> LinkBook::best_ring(const std::vector<PeerId>
         return all;
     };
     std::vector<std::size_t> left;
-    auto order = ring_of(ids, Trust::steady, now, left);
-    if (!order) order = ring_of(ids, Trust::any, now, left);
+    auto order = ring_of(ids, estimate, Trust::steady, now, left);
+    if (!order) order = ring_of(ids, estimate, Trust::any, now, left);
     if (order) return peers(*order);
     if (left_out) *left_out = peers(left);
     return std::nullopt;
 }
 
-wire::PathFacts LinkBook::path_facts(const std::vector<PeerId> &ring) const {
+wire::PathFacts LinkBook::path_facts(const std::vector<PeerId> &ring, const Places &places) const {
     wire::PathFacts facts;
     std::vector<PeerId> ids = ring;
     std::ranges::sort(ids);
@@ -279,13 +295,16 @@ wire::PathFacts LinkBook::path_facts(const std::vector<PeerId> &ring) const {
                 facts.round_trip_us = std::max(facts.round_trip_us, link->round_trip_us);
         }
     }
-    double slowest = 0;
+    double slowest = 0, inside = 0;
     for (std::size_t i = 0; ring.size() > 1 && i < ring.size(); ++i) {
         const double mbit = bandwidth(ring[i], ring[(i + 1) % ring.size()]);
         if (mbit <= 0) return facts;  // one link of the ring was not measured
         slowest = i == 0 ? mbit : std::min(slowest, mbit);
+        if (!places.sites.empty() && places.distance(i, (i + 1) % ring.size()) != Places::far)
+            inside = inside == 0 ? mbit : std::min(inside, mbit);
     }
     facts.mbit_per_s = static_cast<std::uint32_t>(std::clamp(slowest, 0.0, 4e9));
+    facts.inside_mbit_per_s = static_cast<std::uint32_t>(std::clamp(inside, 0.0, 4e9));
     return facts;
 }
 

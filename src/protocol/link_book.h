@@ -20,6 +20,7 @@
 
 #include "base/ids.h"
 #include "base/time.h"
+#include "protocol/sites.h"
 #include "topology/ring.h"
 #include "topology/sparse_ring.h"
 #include "wire/messages.h"
@@ -96,8 +97,9 @@ public:
     void restore(PeerId a, PeerId b, const wire::KnownLink &forth, const wire::KnownLink &back);
     void restore_bandwidth(PeerId first, PeerId second, double mbit_forth, double mbit_back);
 
-    /// The shorter of the two ends' measurements, which a busy host has lengthened less. None: the two have no link.
-    std::optional<std::uint32_t> round_trip_us(PeerId a, PeerId b) const;
+    /// The links between `ids` that are up. A round trip is the shorter of the two ends' measurements, which a busy host has
+    /// lengthened less.
+    std::vector<MeasuredLink> measured(const std::vector<PeerId> &ids) const;
     /// Mbit/s as probed; 0: not measured.
     double bandwidth(PeerId from, PeerId to) const;
     /// Ignores an unknown pair, and a value that is not a positive number.
@@ -123,11 +125,11 @@ public:
     bool full_mesh(const std::vector<PeerId> &ids) const;
     /// The best ring of steady links over `ids`, which are in ascending order; if there is none, the best ring of any links.
     /// None: no ring exists or, in a group that is not meshed, none was found. `left_out` then receives the peers without a
-    /// place, if the group is not meshed.
+    /// place, if the group is not meshed. `places`: of `ids`, to estimate the links that were not measured.
     std::optional<std::vector<PeerId>> best_ring(const std::vector<PeerId> &ids, Time now,
-                                                 std::vector<PeerId> *left_out = nullptr) const;
+                                                 std::vector<PeerId> *left_out = nullptr, const Places &places = {}) const;
     /// Facts about the paths of a ring that all its members share.
-    wire::PathFacts path_facts(const std::vector<PeerId> &ring) const;
+    wire::PathFacts path_facts(const std::vector<PeerId> &ring, const Places &places = {}) const;
 
     /// Aborts through PCCL_ASSERT, or throws, where an invariant of the head comment does not hold.
     void check_invariants() const;
@@ -138,10 +140,12 @@ private:
     static bool usable(const Link &link, Trust trust, Time now) {
         return trust == Trust::steady ? steady(link, now) : link.state == State::up;
     }
-    topology::Matrix matrix(const std::vector<PeerId> &ids, Trust trust, Time now) const;
-    topology::SparseLinks sparse(const std::vector<PeerId> &ids, Trust trust, Time now) const;
-    std::optional<std::vector<std::size_t>> ring_of(const std::vector<PeerId> &ids, Trust trust, Time now,
-                                                    std::vector<std::size_t> &left_out) const;
+    /// The Mbit/s to assume between two positions of a list of peers, if their link was not measured.
+    using Estimate = std::function<double(std::size_t, std::size_t)>;
+    topology::Matrix matrix(const std::vector<PeerId> &ids, const Estimate &estimate, Trust trust, Time now) const;
+    topology::SparseLinks sparse(const std::vector<PeerId> &ids, const Estimate &estimate, Trust trust, Time now) const;
+    std::optional<std::vector<std::size_t>> ring_of(const std::vector<PeerId> &ids, const Estimate &estimate, Trust trust,
+                                                    Time now, std::vector<std::size_t> &left_out) const;
 
     std::size_t mesh_;
     std::map<Pair, Link> links_;

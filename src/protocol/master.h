@@ -191,11 +191,11 @@ private:
         std::vector<PeerId> ring;
         bool full_mesh = false;
         wire::PathFacts path;
-        std::vector<std::uint32_t> tree;   ///< as in wire::View
-        std::vector<std::uint32_t> sites;  ///< as in wire::View
-        wire::EpochOutcome ended;          ///< as in the view that began the epoch
-        std::string why;                   ///< as in that view
-        wire::CallOutcome outcome;         ///< of the last synchronization
+        std::vector<std::uint32_t> tree;  ///< as in wire::View
+        Places places;                    ///< as in wire::View
+        wire::EpochOutcome ended;         ///< as in the view that began the epoch
+        std::string why;                  ///< as in that view
+        wire::CallOutcome outcome;        ///< of the last synchronization
         std::optional<FreezeState> freeze;
         std::set<OpId> failed;  ///< failed operations of this epoch
         TagCounts tags;         ///< of this epoch
@@ -273,6 +273,8 @@ private:
     void refuse_unreachable();
     void refuse_incomplete_islands();
     void newcomers_changed();
+    Places places_of(const std::vector<PeerId> &ids) const;
+    std::optional<std::vector<PeerId>> best_ring(const std::vector<PeerId> &ids, std::vector<PeerId> *left_out = nullptr) const;
     void set_ring(Group &group, const std::vector<PeerId> &ring);
 
     // master_views.cc: the end of a view and the start of the next

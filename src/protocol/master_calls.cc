@@ -65,7 +65,7 @@ bool Master::try_update() {
     for (const GroupId id : grown) {
         Group &group = groups_[id];
         const auto ids = members_of(id);
-        set_ring(group, links_.best_ring(ids, now_).value_or(ids));  // refresh_ready() made sure that a ring exists
+        set_ring(group, best_ring(ids).value_or(ids));  // refresh_ready() made sure that a ring exists
     }
     std::set<GroupId> all;
     for (const auto &[id, group] : groups_)

@@ -151,11 +151,30 @@ void Master::close_idle_links(const std::set<GroupId> &quiet) {
     }
 }
 
+Places Master::places_of(const std::vector<PeerId> &ids) const {
+    std::vector<Whereabouts> members;
+    for (const PeerId id : ids)
+        members.push_back({peers_.at(id).address.ip, peers_.at(id).site});
+    Places places = find_places(members, links_.measured(ids));
+    const bool scattered = !places.sites.empty() && places.sites.back() + 1 == ids.size();
+    if (scattered && ids.size() > options_.links.mesh) places.sites.clear();  // the list would only make the views longer
+    return places;
+}
+
+/// As LinkBook::best_ring. Before any probe, the ring already keeps the members of a host, and of a site, together.
+std::optional<std::vector<PeerId>> Master::best_ring(const std::vector<PeerId> &ids, std::vector<PeerId> *left_out) const {
+    const Places places = places_of(ids);
+    auto ring = links_.best_ring(ids, now_, left_out, places);
+    // The search is not exhaustive, and newcomers were found to fit without regard to places.
+    return ring || places == Places{} ? ring : links_.best_ring(ids, now_, left_out);
+}
+
 /// Gives the group a ring and the facts about its paths, which every member receives with the view.
 void Master::set_ring(Group &group, const std::vector<PeerId> &ring) {
     group.ring = ring;
     group.full_mesh = links_.full_mesh(ring);
-    group.path = links_.path_facts(ring);
+    group.places = places_of(ring);
+    group.path = links_.path_facts(ring, group.places);
     RankLinks links;
     if (!group.full_mesh) {
         std::map<PeerId, std::size_t> ranks;
@@ -178,12 +197,7 @@ void Master::set_ring(Group &group, const std::vector<PeerId> &ring) {
         }
     }
     group.tree = make_done_tree(ring.size(), group.full_mesh, group.path.round_trip_us < kNearUs, links);
-    group.sites.clear();
-    if (!group.full_mesh) return;  // the algorithms that use sites need all links
-    std::vector<std::uint64_t> named;
-    for (const PeerId id : ring)
-        named.push_back(peers_.at(id).site);
-    group.sites = find_sites(named, [&](std::size_t a, std::size_t b) { return links_.round_trip_us(ring[a], ring[b]); });
+    if (!group.full_mesh || group.places.sites.empty()) group.places.hosts.clear();  // no algorithm would use them
 }
 
 /// Newcomers can be ready now, or not any more. In a large run thousands of links come up in a second, and the newcomers are

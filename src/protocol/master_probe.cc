@@ -60,8 +60,12 @@ void Master::finish_probing() {
     std::string why = "new ring order:";
     for (auto &[id, group] : groups_) {
         const auto ids = members_of(id);
-        const auto ring = links_.best_ring(ids, now_);
-        if (!ring || *ring == group.ring) continue;
+        const auto ring = best_ring(ids);
+        if (!ring) continue;
+        // With sites, the choice of an algorithm depends on the measurements even if the ring stays.
+        const Places places = places_of(*ring);
+        const bool same_rates = places.sites.empty() || links_.path_facts(*ring, places) == group.path;
+        if (*ring == group.ring && places.sites == group.places.sites && same_rates) continue;
         set_ring(group, *ring);
         changed.insert(id);
         why += " group " + std::to_string(id.value) + " (slowest link " + std::to_string(group.path.mbit_per_s) + " Mbit/s)";

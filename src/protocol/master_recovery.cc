@@ -94,7 +94,7 @@ void Master::restore(const Record &record) {
         group.full_mesh = known.view.full_mesh;
         group.path = known.view.path;
         group.tree = known.view.tree;
-        group.sites = known.view.sites;
+        group.places = {known.view.sites, known.view.hosts};
         group.ended = known.view.ended;
         group.why = known.view.why;
         group.outcome = known.answer;

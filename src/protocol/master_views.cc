@@ -91,7 +91,7 @@ bool Master::try_install(GroupId id, Group &group) {
     if (!group.freeze->awaiting.empty()) return false;
     const auto ids = members_of(id);
     std::vector<PeerId> left_out;
-    const auto ring = links_.best_ring(ids, now_, &left_out);
+    const auto ring = best_ring(ids, &left_out);
     if (!ring) {
         if (!links_.all_settled(ids)) return false;  // a link is being made; its report will come
         if (retry_given_up(ids, *group.freeze) || link_more(left_out)) return false;
@@ -176,7 +176,8 @@ wire::View Master::view_of(const Group &group) const {
     view.groups = published_.sizes;
     view.full_mesh = group.full_mesh;
     view.tree = group.tree;
-    view.sites = group.sites;
+    view.sites = group.places.sites;
+    view.hosts = group.places.hosts;
     view.path = group.path;
     view.generation = published_.generation;
     view.ended = group.ended;

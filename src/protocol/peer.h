@@ -201,6 +201,7 @@ struct StartEpoch {
     std::vector<wire::RepairedOp> repaired;  ///< results that the first operations with these tags start from
     std::vector<std::uint32_t> sites = {};   ///< as in wire::View
     std::vector<std::uint32_t> tree = {};    ///< as in wire::View
+    std::vector<std::uint32_t> hosts = {};   ///< as in wire::View
 };
 /// Start an operation. If CarryOps named its call, the operation continues what that call began.
 struct StartOp {

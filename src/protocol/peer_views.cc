@@ -157,8 +157,8 @@ void Peer::start_epoch(const wire::View &view) {
     forget_epoch();
     const auto rank = static_cast<std::size_t>(std::ranges::find(view.ring, id_) - view.ring.begin());
     done_tree_.start_epoch(view.ring, rank, view.tree);
-    effects_->push_back(
-        StartEpoch{view.epoch, view.ring, rank, view.full_mesh, view.path, view.ended.repaired, view.sites, view.tree});
+    effects_->push_back(StartEpoch{view.epoch, view.ring, rank, view.full_mesh, view.path, view.ended.repaired, view.sites,
+                                   view.tree, view.hosts});
 
     // 4. Carried calls continue if the view names them with the same number. Otherwise a member aborted, or began a later call
     // with the tag. Step 5 completes those.

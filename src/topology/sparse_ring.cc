@@ -13,6 +13,13 @@ constexpr std::size_t kReach = 16;
 /// The ring is tried from this number of peers: the first ones can have too few links.
 constexpr std::size_t kStarts = 4;
 
+/// The sum is that of the links' times for a fixed number of bits, negated. A sum of speeds would accept many crossings between
+/// sites to gain a few links inside hosts.
+Score with_link(const Score &score, std::int64_t bits_per_s) {
+    constexpr std::int64_t kBits = 10'000'000'000'000;
+    return {std::min(score.slowest, bits_per_s), score.sum - kBits / bits_per_s};
+}
+
 /// Both ways as far as the last placed peer, which is the end of one of them.
 struct Ends {
     std::size_t other = 0;  ///< the end of the other way
@@ -79,7 +86,7 @@ private:
         std::vector<Ends> all;
         const auto add = [&](std::size_t other, bool up, const Ends &from, std::size_t index, std::int64_t added) {
             if (added == 0 || !can_continue(other, next)) return;
-            const Score score{std::min(from.score.slowest, added), from.score.sum + added};
+            const Score score = with_link(from.score, added);
             const auto same = std::ranges::find_if(all, [&](const Ends &ends) { return ends.other == other && ends.up == up; });
             if (same == all.end())
                 all.push_back({other, up, score, index});
@@ -104,8 +111,9 @@ private:
             for (std::size_t i = 0; i < last.ends.size(); ++i) {
                 const Ends &ends = last.ends[i];
                 const std::int64_t added = ends.up ? speed(last.peer, ends.other) : speed(ends.other, last.peer);
-                const Score score{std::min(ends.score.slowest, added), ends.score.sum + added};
-                if (added == 0 || (best && score <= most)) continue;
+                if (added == 0) continue;
+                const Score score = with_link(ends.score, added);
+                if (best && score <= most) continue;
                 best = i;
                 most = score;
             }

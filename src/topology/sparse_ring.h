@@ -20,8 +20,9 @@ struct SparseLink {
 /// The links of every peer, in ascending order of the other end. Both ends list a link.
 using SparseLinks = std::vector<std::vector<SparseLink>>;
 
-/// Returns a ring over all peers that begins at peer 0, and prefers rings whose slowest link is fast, then a large sum. Returns
-/// nullopt if none was found; a ring of another kind can exist. `left_out` then receives the peers for which there was no place.
+/// Returns a ring over all peers that begins at peer 0, and prefers rings whose slowest link is fast, then few slow links.
+/// Returns nullopt if none was found; a ring of another kind can exist. `left_out` then receives the peers for which there was no
+/// place.
 std::optional<std::vector<std::size_t>> sparse_ring(const SparseLinks &links, std::vector<std::size_t> &left_out);
 
 }  // namespace pccl::topology

@@ -1,7 +1,8 @@
 // The frames of data lanes: a header of 64 bytes, then the payload. Little-endian.
 //
 // `checksum` is XXH3-64 of the payload, `header_checksum` that of the 56 header bytes before it. The shell that does the I/O
-// computes both: the 16-bit checksum of TCP is too weak for the traffic of a training run.
+// computes both: the 16-bit checksum of TCP is too weak for the traffic of a training run. In shared memory, the
+// `checksum` of a chunk can be sampled (kernel/hash.h).
 //
 // The fields `epoch`, `index`, `aux` and `offset` have a meaning per kind; callers use the accessor named for it.
 #pragma once

@@ -24,7 +24,7 @@
 namespace pccl::wire {
 
 inline constexpr std::uint32_t kMagic = 0x4c434350;  // "PCCL"
-inline constexpr std::uint16_t kVersion = 17;
+inline constexpr std::uint16_t kVersion = 18;
 
 /// The calls that need every member of the run or the group, one at a time per peer.
 enum class Call : std::uint8_t { none = 0, connect, update_topology, optimize_topology, sync_shared_state, all_reduce };
@@ -475,11 +475,12 @@ template <class V> void visit(V &v, GroupSize &m) { v(m.group, m.size); }
 
 /// Facts about the paths between the members of a group, equal at all of them. 0: not known.
 struct PathFacts {
-    std::uint32_t round_trip_us = 0;  ///< the longest between any two members
-    std::uint32_t mbit_per_s = 0;     ///< of the slowest link of the ring, if all were measured
+    std::uint32_t round_trip_us = 0;      ///< the longest between any two members
+    std::uint32_t mbit_per_s = 0;         ///< of the slowest link of the ring, if all were measured
+    std::uint32_t inside_mbit_per_s = 0;  ///< of its slowest link inside a site, if there are sites and all were measured
     friend bool operator==(const PathFacts &, const PathFacts &) = default;
 };
-template <class V> void visit(V &v, PathFacts &m) { v(m.round_trip_us, m.mbit_per_s); }
+template <class V> void visit(V &v, PathFacts &m) { v(m.round_trip_us, m.mbit_per_s, m.inside_mbit_per_s); }
 
 /// The outcome of the last calls of an epoch. Each number is the next one of the tag in that epoch.
 struct EpochOutcome {
@@ -503,6 +504,7 @@ struct View {
     bool full_mesh = false;            ///< every two members of the group have a link
     std::vector<std::uint32_t> tree;   ///< the way of Done, as in protocol/done_tree.h; empty: from each member to all others
     std::vector<std::uint32_t> sites;  ///< the site of each member of `ring`, numbered from 0; empty: all are at one site
+    std::vector<std::uint32_t> hosts;  ///< the host of each member, numbered as `sites`; empty: hosts do not matter
     PathFacts path;                    ///< as measured when the ring was made
     std::uint64_t generation = 0;      ///< generation of AskPending
     EpochOutcome ended;                ///< the calls of the last epoch
@@ -510,7 +512,7 @@ struct View {
 };
 template <class V> void visit(V &v, View &m) {
     v(m.number, m.epoch, bounded(m.ring, kMaxPeers), bounded(m.groups, kMaxPeers), m.full_mesh, bounded(m.tree, kMaxPeers),
-      bounded(m.sites, kMaxPeers), m.path, m.generation, m.ended, bounded(m.why, kMaxText));
+      bounded(m.sites, kMaxPeers), bounded(m.hosts, kMaxPeers), m.path, m.generation, m.ended, bounded(m.why, kMaxText));
 }
 
 struct PendingAnswer {

@@ -5,11 +5,12 @@
 namespace pccl::itest {
 namespace {
 
-/// Spawns a peer for each letter, at the site with that name, and joins them.
+/// Spawns a peer for each letter, at the site with that name, and joins them. The peers with capital letters share a second host.
 void join_sites(World &world, const std::string &sites) {
     for (const char site : sites) {
         PeerOptions options;
-        options.site = std::string(1, site);
+        options.site = std::string(1, static_cast<char>(std::tolower(site)));
+        if (std::isupper(site)) options.advertise = "127.0.0.2";
         world.spawn(options);
     }
     world.join_all(static_cast<int>(world.size()));
@@ -46,11 +47,11 @@ TEST(Tree, EveryTypeAndOperatorIsExactAndBitIdentical) {
     expect_exact_matrix("aaaa", "matrix", {{"counts", {1, 7, 1000, 10007}}, {"algorithm", "tree"}});
 }
 
-INSTANTIATE_TEST_SUITE_P(Sites, HierarchicalMatrix, ::testing::Values("aab", "abab", "aabbcc"),
+INSTANTIATE_TEST_SUITE_P(Sites, HierarchicalMatrix, ::testing::Values("aab", "aAbA", "aabbcc"),
                          [](const auto &sites) { return std::string(sites.param); });
 
 TEST(Hierarchical, EveryQuantizationIsWithinToleranceAndBitIdentical) {
-    for (const char *sites : {"aabb", "aabbc"}) {
+    for (const char *sites : {"aAAb", "aabbc"}) {
         World world;
         join_sites(world, sites);
         const int peers = static_cast<int>(world.size());
@@ -83,7 +84,7 @@ TEST(Hierarchical, IsUsedForLargeBuffersOfSeveralSites) {
 }
 
 TEST(Hierarchical, ConcurrentOperationsSurviveDifferentOrders) {
-    expect_concurrent_operations_to_survive_different_orders(between("aabb"));
+    expect_concurrent_operations_to_survive_different_orders(between("aAAb"));
 }
 
 TEST(Hierarchical, LossFailsItEverywhereAndTheInputIsIntact) {
@@ -94,12 +95,30 @@ TEST(Hierarchical, MemoryHeldForALatePeerIsBounded) { expect_bounded_memory_for_
 
 TEST(Hierarchical, LargeAndQuantizedHalvesAreBitIdentical) {
     World world;
-    join_sites(world, "abaac");
+    join_sites(world, "AbaAc");
     for (const char *quant : {"none", "minmax:u8", "blockscale:i4:64:pow2"}) {
         for (const bool in_place : {false, true}) {
             const Json request = hierarchical({{"count", in_place ? 2000003 : 10007}, {"quant", quant}, {"in_place", in_place}});
             EXPECT_TRUE(all_right(world.call_each("sharded", ranked(5, request)))) << quant << ' ' << in_place;
         }
+    }
+}
+
+TEST(Hierarchical, BuffersBeyondTheWindowPassThroughHosts) {
+    World world;
+    join_sites(world, "aaAAb");
+    for (const char *command : {"reduce", "sharded"})
+        EXPECT_TRUE(all_right(world.call_each(command, ranked(5, hierarchical({{"count", 9000001}, {"in_place", true}})))));
+}
+
+TEST(Hierarchical, TwoSitesNeedNoFullMesh) {
+    World world;
+    for (const char *site : {"a", "b"})
+        world.join(14, {.site = site});
+    for (const char *quant : {"none", "minmax:u8"}) {
+        const auto answers = world.call_each("reduce", ranked(28, {{"count", 200003}, {"quant", quant}}));
+        EXPECT_TRUE(all_right(answers));
+        EXPECT_EQ(answers[0].at("algorithm"), "hierarchical");
     }
 }
 

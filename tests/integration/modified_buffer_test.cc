@@ -16,7 +16,7 @@ struct Modification {
     int peers;
     const char *algorithm;
     const char *buffer;  ///< "send" or "receive"
-    int compression;
+    bool tcp;            ///< in shared memory, the checksum is sampled
 };
 
 /// Prints the name. Otherwise the test's description would contain addresses, which change.
@@ -30,7 +30,7 @@ TEST_P(ModifiedBuffer, FailsOnlyTheOperationAndAtEveryMember) {
 #endif
     const Modification &what = GetParam();
     World world;
-    world.join(what.peers, {.compression = what.compression});
+    world.join(what.peers, {.tcp = what.tcp});
     std::vector<int> honest, calls;
     for (int i = 0; i < what.peers; ++i) {
         honest.push_back(world[i].start(
@@ -57,8 +57,8 @@ TEST_P(ModifiedBuffer, FailsOnlyTheOperationAndAtEveryMember) {
                                                  : mine ? pcclInvalidUsage
                                                         : pcclRankConnectionLost)
                 << "call " << k << " at peer " << i;
-            // The receive buffer of the culprit is not compared if its program wrote to it.
-            if (!fails && !(mine && what.buffer == std::string("receive"))) {
+            // The receive buffer of the culprit is not compared if its program wrote to it. A sample can miss such a write.
+            if (!fails && !((mine || !what.tcp) && what.buffer == std::string("receive"))) {
                 ASSERT_EQ(answers[i].at("hashes")[k], answers[0].at("hashes")[k]) << "call " << k << " at peer " << i;
             }
         }
@@ -76,11 +76,12 @@ TEST_P(ModifiedBuffer, FailsOnlyTheOperationAndAtEveryMember) {
 }
 
 INSTANTIATE_TEST_SUITE_P(Cases, ModifiedBuffer,
-                         ::testing::Values(Modification{"SendOfTwo", 2, "ring", "send", 0},
-                                           Modification{"SendOfThree", 3, "ring", "send", 0},
-                                           Modification{"SendInOneHop", 3, "one-hop", "send", 0},
-                                           Modification{"ReceiveOfThree", 3, "ring", "receive", 0},
-                                           Modification{"ReceiveInOneHop", 3, "one-hop", "receive", 0}),
+                         ::testing::Values(Modification{"SendOfTwo", 2, "ring", "send", true},
+                                           Modification{"SendOfThree", 3, "ring", "send", false},
+                                           Modification{"SendInOneHop", 3, "one-hop", "send", false},
+                                           Modification{"ReceiveOfThree", 3, "ring", "receive", true},
+                                           Modification{"ReceiveInSharedMemory", 3, "ring", "receive", false},
+                                           Modification{"ReceiveInOneHop", 3, "one-hop", "receive", true}),
                          [](const auto &param) { return std::string(param.param.name); });
 
 }  // namespace

@@ -55,7 +55,7 @@ Json average(std::size_t slot, Json request = Json::object()) {
 std::vector<Json> average_with_deaths(const std::map<std::size_t, double> &deaths, const Json &request) {
     World world;
     for (int i = 0; i < 4; ++i)
-        world.join(1);
+        world.join(1, {.site = request.value("sites", std::string("aaaa")).substr(static_cast<std::size_t>(i), 1)});
     std::vector<int> calls;
     for (std::size_t i = 0; i < 4; ++i) {
         Json one = average(i, request);
@@ -121,6 +121,15 @@ TEST(Repairs, LastSurvivorSucceedsWithFinalAndOwnValues) {
     EXPECT_GT(result.participants[0b1111], 0u);
     EXPECT_GT(result.participants[0b0100], 0u);
     EXPECT_EQ(answers[0].at("fewest"), 1);
+}
+
+TEST(Repairs, HierarchicalAverageKeepsFinalElements) {
+    for (const bool in_place : {false, true}) {
+        const Json request{{"sites", "aabb"}, {"algorithm", "hierarchical"}, {"in_place", in_place}};
+        auto result = expect_repaired(average_in_parts({0b1111, 0b1011}, {{2, 0.1}}, request), kCount, 0b1011);
+        EXPECT_GT(result.participants[0b1111], 0u);
+        EXPECT_GT(result.participants[0b1011], 0u);
+    }
 }
 
 TEST(Repairs, OtherAlgorithmsRestart) {

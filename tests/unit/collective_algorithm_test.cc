@@ -132,10 +132,14 @@ TEST(Algorithm, SeveralSitesCombineLargeBuffersFirst) {
     EXPECT_EQ(choose_for(floats(16 << 20, Algorithm::ring), two, far), Algorithm::ring);
     EXPECT_EQ(choose_for(floats(1, Algorithm::hierarchical), two, far), Algorithm::hierarchical);
     EXPECT_EQ(choose_for(floats(1, Algorithm::hierarchical), lone, far), Algorithm::one_hop);
-    EXPECT_EQ(choose_algorithm(floats(16 << 20), 4, false, far, two), Algorithm::ring) << "not all are connected";
+    EXPECT_EQ(choose_algorithm(floats(16 << 20), 4, false, far, two), Algorithm::hierarchical) << "along the ring";
+    for (const Sites &sites : {Sites{0, 1, 0, 1}, Sites{0, 0, 1, 2}})
+        EXPECT_EQ(choose_algorithm(floats(16 << 20), 4, false, far, sites), Algorithm::ring) << "its links do not exist";
     auto packed = floats(16 << 20);
     packed.quantization = {op::Quant::block_scale, op::Type::i8, 32, {}};
     EXPECT_EQ(choose_for(packed, two, far), Algorithm::hierarchical);
+    EXPECT_NE(choose_for(packed, two, {40'000, 1000, 1000}), Algorithm::hierarchical)
+        << "plain chunks inside the sites take longer";
     auto scattered = floats(16 << 20);
     scattered.collective = op::Collective::reduce_scatter;
     EXPECT_EQ(choose_for(scattered, two, far), Algorithm::hierarchical);

@@ -33,12 +33,9 @@ TEST(HierarchicalPlan, MembersOfASiteAreHeadsInTurn) {
         const HierarchicalPlan plan(3 << 20, 4, sites, true);
         for (std::size_t rank = 0; rank < sites.size(); ++rank) {
             std::size_t headed = 0;
-            for (std::size_t c = 0; c < plan.chunks(); ++c) {
-                EXPECT_EQ(plan.chunks_below(rank, c), headed);
-                if (plan.head(c, sites[rank]) != rank) continue;
-                EXPECT_EQ(plan.nth_chunk(rank, headed++), c);
-            }
-            const std::size_t share = plan.chunks() / plan.members_of(sites[rank]).size();
+            for (std::size_t c = 0; c < plan.chunks(); ++c)
+                headed += plan.head(c, sites[rank]) == rank;
+            const std::size_t share = plan.chunks() / static_cast<std::size_t>(std::ranges::count(sites, sites[rank]));
             EXPECT_TRUE(headed == share || headed == share + 1);
         }
     }
@@ -56,6 +53,7 @@ TEST(HierarchicalPlan, SitesOwnChunksInTurnUnlessSumsCross) {
 
 TEST(HierarchicalPlan, PartnersAreTheSiteAndTheHeadsOfOthers) {
     const HierarchicalPlan plan(3 << 20, 4, {0, 0, 0, 1, 1, 1}, true);
+    EXPECT_EQ(plan.links_of(0), 3u);
     EXPECT_EQ(plan.partners(1), (std::vector<bool>{true, false, true, false, true, false}));
     for (const Sites &sites : kLayouts) {
         for (const std::size_t count : {1, 5000, 3 << 20}) {
@@ -73,7 +71,22 @@ TEST(HierarchicalPlan, WindowIsWithinTheBound) {
         const HierarchicalPlan plan(std::size_t{1} << 30, 4, sites, true);
         const std::size_t chunk = plan.max_chunk_elements() * 4;
         EXPECT_GE(plan.window(chunk), 8u);
-        EXPECT_LE(plan.window(chunk) * (sites.size() + 1) * chunk, 2 * HierarchicalPlan::kMaxHeld);
+        for (std::size_t rank = 0; rank < sites.size(); ++rank) {
+            std::size_t buffers = 0;
+            for (std::size_t c = 0; c < plan.window(chunk); ++c)
+                buffers += plan.combines(c, rank) ? plan.operands(c, rank).size() - 1 + plan.sites() : 0;
+            EXPECT_LE(buffers * chunk, HierarchicalPlan::kMaxHeld);
+        }
+    }
+}
+
+TEST(HierarchicalPlan, NeedsOnlyTheLinksOfTheRingWithoutAMesh) {
+    for (const Sites &sites : {Sites{0, 0, 0, 1, 1, 1}, Sites{0, 0, 1, 1, 1, 0}, Sites{0, 0, 0, 1, 0, 0}}) {
+        const HierarchicalPlan plan(1 << 20, 4, sites, true, {}, false);
+        for (std::size_t a = 0; a < 6; ++a) {
+            for (std::size_t b = 0; b < 6; ++b)
+                EXPECT_EQ(plan.partners(a)[b], (a + 1) % 6 == b || (b + 1) % 6 == a);
+        }
     }
 }
 

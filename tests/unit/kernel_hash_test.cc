@@ -83,5 +83,20 @@ TEST(KernelContentHash, HashOfTheEmptyListIsXxh3OfNoBytes) {
     EXPECT_EQ(empty.bytes[15], 0x7f);
 }
 
+TEST(SampledChecksum, NoticesEveryOverwrittenSixteenth) {
+    for (const std::size_t bytes : {100, 16 << 10, 100'003, 1 << 20}) {
+        const std::vector<char> data(bytes, 1);
+        const std::uint64_t sampled = sampled_checksum(data.data(), bytes);
+        EXPECT_EQ(looks_sampled(sampled), bytes > 100);
+        EXPECT_TRUE(has_checksum(data.data(), bytes, sampled));
+        EXPECT_TRUE(has_checksum(data.data(), bytes, checksum(data.data(), bytes)));
+        for (std::size_t at = 0; at + bytes / 16 <= bytes; at += bytes / 50) {
+            auto changed = data;
+            std::fill_n(changed.data() + at, bytes / 16, 2);
+            EXPECT_FALSE(has_checksum(changed.data(), bytes, sampled)) << bytes << ' ' << at;
+        }
+    }
+}
+
 }  // namespace
 }  // namespace pccl::kernel

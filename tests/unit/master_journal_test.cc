@@ -138,7 +138,7 @@ TEST_F(JournalTest, NewerFormatIsRefused) {
     write(5);
     sqlite3 *db = nullptr;
     ASSERT_EQ(sqlite3_open(path().c_str(), &db), SQLITE_OK);
-    ASSERT_EQ(sqlite3_exec(db, "PRAGMA user_version = 2", nullptr, nullptr, nullptr), SQLITE_OK);
+    ASSERT_EQ(sqlite3_exec(db, "PRAGMA user_version = 3", nullptr, nullptr, nullptr), SQLITE_OK);
     sqlite3_close(db);
     EXPECT_THAT(refusal(), AllOf(HasSubstr("newer pccl-master"), HasSubstr("--journal new:")));
 }

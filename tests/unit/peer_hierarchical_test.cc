@@ -51,8 +51,9 @@ private:
 
 class Group {
 public:
-    Group(const op::OperationSpec &spec, const Sites &sites, Links &links) : links_(links), random_(sites.size()) {
-        const HierarchicalPlan plan(spec.count, op::size_of(spec.type), sites, collective::sums_cross(spec));
+    Group(const op::OperationSpec &spec, const Sites &sites, Links &links, const Sites &hosts = {}, bool full_mesh = true)
+        : links_(links), random_(sites.size()) {
+        const HierarchicalPlan plan(spec.count, op::size_of(spec.type), sites, collective::sums_cross(spec), hosts, full_mesh);
         std::vector<PeerId> ring;
         for (std::size_t rank = 0; rank < sites.size(); ++rank)
             ring.push_back(PeerId{rank + 1});
@@ -149,8 +150,8 @@ op::OperationSpec average(std::size_t count) {
 }
 
 /// Returns the largest error against float64. All members must have the same bits.
-double error_of(const op::OperationSpec &spec, const Sites &sites, Links &links) {
-    Group group(spec, sites, links);
+double error_of(const op::OperationSpec &spec, const Sites &sites, Links &links, const Sites &hosts = {}, bool full_mesh = true) {
+    Group group(spec, sites, links, hosts, full_mesh);
     group.run(sites);
     EXPECT_TRUE(group.finished());
     double worst = 0;
@@ -196,6 +197,33 @@ TEST(Hierarchical, EverySiteSendsTheLeastPossible) {
     const auto crossed = Group(average(count), three, links).run(three);
     for (std::size_t site = 0; site < 3; ++site)
         EXPECT_NEAR(static_cast<double>(crossed[site]) / (4 * count), 4.0 / 3, 0.05);
+}
+
+TEST(Hierarchical, EveryDivisionIntoHostsIsExact) {
+    Links links(6);
+    for (const Sites &sites : {Sites{0, 0, 0, 0, 0, 1}, Sites{0, 1, 0, 2, 0, 0}}) {
+        for (const Sites &hosts : layouts(6))
+            ASSERT_LT(error_of(average(12007), sites, links, hosts), 1e-6) << testing::PrintToString(hosts);
+    }
+}
+
+TEST(Hierarchical, TwoSitesAlongARingAreExact) {
+    Links links(7);
+    for (Sites sites : {Sites{0, 0, 0, 0, 1, 1, 1}, Sites{0, 0, 0, 0, 0, 0, 1}}) {
+        for (std::size_t turn = 0; turn < sites.size(); ++turn) {
+            std::ranges::rotate(sites, sites.begin() + 1);
+            ASSERT_LT(error_of(average(20011), sites, links, {}, false), 1e-6) << testing::PrintToString(sites);
+        }
+    }
+}
+
+TEST(Hierarchical, TrafficOfAHostDoesNotGrowWithItsMembers) {
+    const Sites sites{0, 0, 0, 0, 0, 0, 0, 0, 1}, hosts{0, 0, 0, 0, 1, 1, 1, 1, 2};
+    const std::size_t count = 1 << 18, bytes = 4 * count;
+    Links links(9);
+    EXPECT_EQ(Group(average(count), sites, links, hosts).run(hosts)[0], bytes + bytes / 2)
+        << "to the other host, and to the other site";
+    EXPECT_EQ(Group(average(count), sites, links).run(hosts)[0], 4 * bytes + bytes / 2);
 }
 
 /// Rank 1 of six: ranks 0 to 2 are at one site, and it heads the chunks 1, 4, 7...
@@ -262,10 +290,10 @@ TEST_F(HierarchicalMember, RejectsDuplicates) {
 }
 
 TEST_F(HierarchicalMember, RejectsChunksBeyondTheCredit) {
-    const std::size_t window = plan.window(plan.max_chunk_elements() * 4), beyond = plan.nth_chunk(1, window);
+    const std::size_t window = plan.window(plan.max_chunk_elements() * 4), beyond = (window + 1) / 3 * 3 + 1;
     ASSERT_LT(beyond, plan.chunks()) << "the buffer of this test is too small";
     for (const std::size_t from : {0, 4}) {
-        EXPECT_EQ(reject_reason(frame(FrameKind::reduce_chunk, from, plan.nth_chunk(1, window - 1))), "");
+        EXPECT_EQ(reject_reason(frame(FrameKind::reduce_chunk, from, beyond - 3)), "");
         EXPECT_THAT(reject_reason(frame(FrameKind::reduce_chunk, from, beyond)), HasSubstr("beyond its credit"));
     }
 }

@@ -37,7 +37,7 @@ protected:
                 if (a == b) continue;
                 const bool planned = plan_.contains(a, b);
                 EXPECT_EQ(planned, std::ranges::find(others, b) != others.end());
-                if (planned) EXPECT_TRUE(linked_.contains(std::minmax(a, b))) << a.value << " and " << b.value;
+                EXPECT_TRUE(!planned || linked_.contains(std::minmax(a, b))) << a.value << " and " << b.value;
             }
         }
     }

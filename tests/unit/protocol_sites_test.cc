@@ -16,13 +16,23 @@ struct Area {
     Numbers layout;
     std::uint32_t inside_us = 200, between_us = 40'000;
     std::vector<std::pair<std::size_t, std::size_t>> noisy = {};  ///< pairs whose measurement was disturbed
+    double inside_mbit = 0, between_mbit = 0;
+    std::size_t per_host = 1;
 
     Numbers find(std::vector<std::uint64_t> named = {}) const {
         named.resize(layout.size());
-        return find_sites(named, [&](std::size_t a, std::size_t b) -> std::optional<std::uint32_t> {
-            const bool disturbed = std::ranges::find(noisy, std::pair(std::min(a, b), std::max(a, b))) != noisy.end();
-            return (layout[a] == layout[b] ? inside_us : between_us) + (disturbed ? 30'000 : 0);
-        });
+        std::vector<Whereabouts> members(layout.size());
+        std::vector<MeasuredLink> links;
+        for (std::size_t b = 0; b < layout.size(); ++b) {
+            members[b].site = named[b];
+            members[b].host.octets[0] = static_cast<std::uint8_t>(b / per_host);
+            for (std::size_t a = 0; a < b; ++a) {
+                const bool disturbed = std::ranges::find(noisy, std::pair(a, b)) != noisy.end(), near = layout[a] == layout[b];
+                links.push_back({a, b, (near ? inside_us : between_us) + (disturbed ? 30'000 : 0),
+                                 near && !disturbed ? inside_mbit : between_mbit});
+            }
+        }
+        return find_places(members, links).sites;
     }
 };
 
@@ -54,11 +64,48 @@ TEST(Sites, DisturbedMeasurementsDoNotSplitASite) {
 }
 
 TEST(Sites, PairsWithoutALinkBelongToTheSiteOfOthers) {
-    const auto chain = [](std::size_t a, std::size_t b) {
-        return a + 1 == b || b + 1 == a ? std::optional<std::uint32_t>(a + b == 5 ? 50'000 : 100) : std::nullopt;
-    };
-    EXPECT_EQ(find_sites(std::vector<std::uint64_t>(6), chain), (Numbers{0, 0, 0, 1, 1, 1}));
-    EXPECT_EQ(find_sites(std::vector<std::uint64_t>(3), [](std::size_t, std::size_t) { return std::nullopt; }), Numbers());
+    const std::vector<Whereabouts> five(5);
+    EXPECT_EQ(find_places(five, {{0, 1, 100}, {1, 2, 100}, {2, 3, 50'000}, {3, 4, 100}}).sites, (Numbers{0, 0, 0, 1, 1}));
+    EXPECT_EQ(find_places(five, {}), Places());
+}
+
+TEST(Sites, SlowPathsSeparateMembersThatAreNear) {
+    Area area{{0, 0, 0, 1, 1, 1}, 200, 200, {{0, 1}}, 10'000, 2500};
+    EXPECT_EQ(area.find(), area.layout);
+    area.per_host = 3;
+    EXPECT_EQ(area.find(), area.layout) << "each host is a site";
+    area.between_mbit = 2600;
+    EXPECT_EQ(area.find(), Numbers()) << "the factor is small";
+    area.between_mbit = 100;
+    area.per_host = 6;
+    EXPECT_EQ(area.find(), Numbers()) << "a host is never split";
+}
+
+TEST(Sites, FirstRingKeepsSitesAndHostsTogether) {
+    for (const std::uint32_t n : {8, 24, 64}) {
+        LinkBook book;
+        LinkPlan plan({});
+        std::vector<PeerId> ids;
+        std::vector<Whereabouts> members(n);
+        for (std::uint32_t i = 0; i < n; ++i) {  // four hosts at two sites start their peers in turn
+            const PeerId id = ids.emplace_back(PeerId{i + 1});
+            members[i].host.octets[0] = i % 4;
+            for (const PeerId other : plan.add(id, members[i].host)) {
+                const std::uint32_t attempt = book.open(id, other, id).number, us = (id.value + other.value) % 2 ? 40'000 : 100;
+                book.report({}, id, {other, attempt, true, us, ""});
+                book.report({}, other, {id, attempt, true, us, ""});
+            }
+        }
+        const auto ring = book.best_ring(ids, {}, nullptr, find_places(members, book.measured(ids))).value();
+        const auto crossings = [&](std::uint64_t places) {
+            std::uint64_t count = 0;
+            for (std::size_t i = 0; i < n; ++i)
+                count += ring[i].value % places != ring[(i + 1) % n].value % places;
+            return count;
+        };
+        EXPECT_EQ(crossings(2), 2u) << n;
+        EXPECT_TRUE(n > kMostMeshed || crossings(4) == 4) << n;
+    }
 }
 
 TEST(Sites, NamesArePreferredToMeasurements) {
