@@ -380,18 +380,21 @@ void OuterTrainer::restart(const Fragment &fragment) {
 
 /// Admits newcomers and repairs states. All members do this at the same point of the run.
 Status OuterTrainer::boundary() {
-    // A late program may be changing the shared tensors, so a later round admits newcomers.
-    bool late = status_.late != 0 && shares_tensors();
-    if (attendance_) PCCL_TRY(consensus_.any(IslandConsensus::Topic::lateness, late));
-    skipped_ = late && skipped_ < kMostSkipped ? skipped_ + 1 : 0;
-    if (skipped_ != 0) return {};
     const Stopwatch blocked(status_.blocked_s);
     bool wait = false;
     PCCL_TRY(membership_->newcomers_wait(wait));
     bool too_few = membership_->world() < config_.min_peers, diverged = diverged_ || stale_;
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::world, too_few));
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::repair, diverged));
-    if (!wait && !too_few && !diverged) return {};
+    if (!wait && !too_few && !diverged) {
+        skipped_ = 0;
+        return {};
+    }
+    // A late program may be changing the shared tensors, so a later round admits newcomers.
+    bool late = status_.late != 0 && shares_tensors();
+    if (attendance_) PCCL_TRY(consensus_.any(IslandConsensus::Topic::lateness, late));
+    skipped_ = late && skipped_ < kMostSkipped ? skipped_ + 1 : 0;
+    if (skipped_ != 0) return {};
     PCCL_TRY(drain());
     PCCL_TRY(arithmetic_->wait());
     diverged |= consensus_.is_single_process() && (diverged_ || stale_);

@@ -521,6 +521,27 @@ def test_late_program_holds_nobody_up_and_loses_nothing(master):
     assert steps < 40  # the others made the missing ones
 
 
+def test_late_peer_with_shared_tensors_leaves_only_for_a_newcomer(master):
+    def frozen():
+        model = model_of(0)
+        model[0].requires_grad_(False)
+        return model
+
+    late = {"quorum": 1, "grace_s": 0.02}
+    with member(master, frozen(), lambda: time.sleep(0.01), **late) as founded:
+        assert founded.wait(20)
+        with methods.DiLoCo(frozen(), communicator=Communicator(master), sync_every=1, **late) as trainer:
+            trainer.step()
+            deadline = time.monotonic() + 20
+            while trainer.status.rounds_missed < 8:
+                assert time.monotonic() < deadline, "the peer has left the run"
+                time.sleep(0.05)
+            assert not trainer.step().rejoined
+            with member(master, frozen(), lambda: time.sleep(0.01), **late) as admitted:
+                assert admitted.wait(20)
+                assert any(trainer.step().rejoined for _ in range(2))
+
+
 def test_signal_handler_can_use_a_trainer_that_waits_in_a_step(master):
     seen = []
     with member(master, model_of(0), lambda: time.sleep(0.2), quorum=1, grace_s=5.0):
