@@ -6,7 +6,7 @@ import re
 import statistics
 
 import plot
-from language import FEWEST
+from language import FEWEST, FEWEST_MUON
 
 NAMES = {"ddp": "data-parallel", "diloco": "DiLoCo", "async": "async", "eager": "eager", "streaming": "streaming", "co2": "CO2",
          "one": "one process, all data", "alone": "one process, its shard alone"}  # fmt: skip
@@ -311,7 +311,8 @@ LANGUAGE = {
     "ddp": ("data-parallel", {"method": "local"}),
     "diloco": ("DiLoCo", {"method": "diloco", "quantize": None, "peers": range(5), "seed": 1}),
     "4bit": ("DiLoCo, 4 bits", {"quantize": "uint4"}),
-    "2bit": ("DiLoCo, 2 bits", {"quantize": "uint2"}),
+    "2bit": ("DiLoCo, 2 bits", {"quantize": "uint2", "decay": None}),
+    "muloco": ("MuLoCo: 2 bits, decay 0.9, outer rate 0.8", {"quantize": "uint2", "decay": 0.9}),
     "256": ("sparse, 256 of 4096, mean of senders", {"keep": 256, "mean": "senders"}),
     "256all": ("sparse, 256 of 4096, mean of all", {"keep": 256, "mean": "all"}),
     "64": ("sparse, 64 of 4096, mean of senders", {"keep": 64, "mean": "senders"}),
@@ -352,7 +353,8 @@ def language(runs):
 def language_hundredth(runs):
     """The sparse method with less than a hundredth of DiLoCo's bytes. Each run is compared with that of DiLoCo with the same seed."""
     rows = []
-    for (peers, keep), (optimizer, words) in itertools.product(FEWEST.items(), (("adamw", "AdamW"), ("muon", "Muon"))):
+    for peers, (optimizer, words), fewest in itertools.product(FEWEST, (("adamw", "AdamW"), ("muon", "Muon")), (FEWEST_MUON, FEWEST)):
+        keep = fewest[peers]
         same = {"peers": peers, "optimizer": optimizer}
         dense = {r["run"]["options"]["seed"]: r["result"] for r in runs.of("language", method="diloco", quantize=None, **same)}
         for rate in sorted({r["run"]["options"].get("outer-lr") for r in runs.of("language", keep=keep, **same)}, key=lambda rate: rate or 1):
@@ -430,7 +432,7 @@ class Chart:
         for tick, part in self.ticks():
             parts += [plot.line(left, y(part), left + width, y(part), plot.GRID), plot.text(left - 7, y(part) + 4, tick, 11, plot.SOFT, "end")]
         for power in range(math.floor(low), math.ceil(high) + 1):
-            for step in (1, 2, 5) if high - low < 4 else (1,):
+            for step in (1, 2, 5) if width > 100 * (high - low) else (1,):
                 value = step * 10**power
                 if 0.999 * 10**low <= value <= 1.001 * 10**high:
                     parts += [plot.line(x(value), bottom, x(value), bottom + 4, plot.SOFT),
@@ -485,6 +487,38 @@ class LossChart(Chart):
         return (min(max(loss, self.LOW), self.HIGH) - self.LOW) / (self.HIGH - self.LOW)
 
 
+class SparseChart(Chart):
+    NAMES = {way: name for way, name in LossChart.NAMES.items() if way != "ddp"}
+    COLOURS = {way: LossChart.COLOURS[way] for way in NAMES}
+
+
+class RateChart(Chart):
+    NAMES = {**NAMES, "sparse": "sparse"}
+    COLOURS = {**{method: COLOURS[method] for method in ("ddp", "diloco", "streaming")}, "sparse": "#1d4ed8"}
+
+
+class GoodputChart(Chart):
+    """A group of bars for each fault. `rows` are those of the table that bench/goodput.py prints, with its head."""
+
+    WORDS = "goodput"
+    FAULTS = ("no fault", "one slow program", "a hang every minute", "a kill every minute", "all three")
+
+    def __init__(self, rows):
+        names = rows[0][2:]
+        self.NAMES, self.COLOURS = dict(enumerate(names)), dict(enumerate(("#7fb7a4", "#0b6e4f", "#1d4ed8", "#c2410c", "#52606d")))
+        panels = [(words, {i: [(1, float(cell))] for i, cell in enumerate(row[2:])}) for words, row in zip(self.FAULTS, rows[1:])]
+        super().__init__("Goodput of 8 peers: the part of all possible steps that reaches the model", "fault", panels)
+
+    def panel(self, left, width, words, curves, low, high):
+        bottom, step = self.HEIGHT - self.BOTTOM, width / len(curves)
+        parts = [plot.text(left + width / 2, bottom + 20, words, 13, plot.SOFT, "middle")]
+        for i, [(_, value)] in curves.items():
+            x, height = left + i * step, value * (bottom - self.TOP)
+            parts += [f'<rect x="{x + 1:.1f}" y="{bottom - height:.1f}" width="{step - 2:.1f}" height="{height:.1f}" fill="{self.COLOURS[i]}"/>',
+                      plot.text(x + step / 2, bottom - height - 5, f"{value:.2f}", 11, plot.SOFT, "middle")]  # fmt: skip
+        return parts
+
+
 def language_curves(runs, optimizer):
     """The loss by megabytes sent, for each way of LossChart: the means over the seeds."""
     dense, out = dense_mb_of_round(runs), {}
@@ -507,14 +541,21 @@ def gossip_curves(runs, values, **conditions):
     return out
 
 
+def mean_curve(found, column):
+    """The means over these runs of the sent bytes (column 1) or the time (column 2), and of the accuracy."""
+    return [(mean(p[column] for p in points), mean(p[3] for p in points)) for points in zip(*(r["result"]["curve"] for r in found))]
+
+
 def curves(runs, group, column, **conditions):
-    """Curves by method: the means over seeds of the sent bytes (column 1) or the time (column 2), and of the accuracy."""
-    out = {}
-    for method in COLOURS:
-        found = [r["result"]["curve"] for r in runs.of(group, method=method, **conditions)]
-        if found:
-            out[method] = [(mean(p[column] for p in points), mean(p[3] for p in points)) for points in zip(*found)]
-    return out
+    """The mean curve of each method."""
+    return {method: mean_curve(found, column) for method in COLOURS if (found := runs.of(group, method=method, **conditions))}
+
+
+def sparse_curves(runs, **conditions):
+    ways = {"4bit": {"quantize": "i4-block"}, "2bit": {"quantize": "u2-block"}}
+    ways |= {f"{keep}": {"keep": keep, "mean": "senders", "decay": None} for keep in (256, 64)}
+    dense = mean_curve(runs.of("methods", method="diloco", **conditions), 1)
+    return {"diloco": dense} | {way: mean_curve(runs.of("sparse", **same, **conditions), 1) for way, same in ways.items()}
 
 
 def charts(runs):
@@ -525,6 +566,15 @@ def charts(runs):
         (f"{peers} peers", curves(runs, "time", 2, peers=peers)) for peers in (4, 8)
     ])  # fmt: skip
 
+    if runs.of("sparse"):
+        yield "training-sparse.svg", SparseChart("Accuracy by megabytes sent, 8 peers; sparse with the mean of the senders", "megabytes sent", [
+            (f"shards {words}", sparse_curves(runs, split=split, peers=8)) for split, words in (("random", "at random"), ("sorted", "sorted by label"))
+        ])  # fmt: skip
+    if timed := runs.of("rates"):
+        yield "training-rates.svg", RateChart("Accuracy by time at four rates, 4 peers", "seconds", [
+            (f"{rate} Mbit/s", {r["run"]["options"]["method"]: mean_curve([r], 2) for r in timed if r["run"]["path"]["rate"] == f"{rate}mbit"})
+            for rate in RATES
+        ])  # fmt: skip
     if runs.of("language"):
         yield "training-language.svg", LossChart("A language model: loss on held-out text by megabytes sent, 4 peers", "megabytes sent", [
             (f"inner optimizer {words}", language_curves(runs, optimizer)) for optimizer, words in (("adamw", "AdamW"), ("muon", "Muon"))
@@ -553,6 +603,10 @@ def write(runs, graphs, docs):
     known = Runs(runs)
     for name, chart in charts(known):
         (docs / name).write_text(chart.render())
+    methods_page = docs / "methods.md"
+    if methods_page.exists() and (goodput := re.search(r"^\| fault \| most possible.*?\n\n", methods_page.read_text(), re.DOTALL | re.MULTILINE)):
+        rows = [line.strip("| ").split(" | ") for line in goodput[0].splitlines() if line.startswith("| ")]
+        (docs / "training-goodput.svg").write_text(GoodputChart(rows).render())
     page = docs / "experiments.md"
     if not page.exists():
         return

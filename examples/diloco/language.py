@@ -28,6 +28,8 @@ ADAMW_ONLY = [
     {"method": "sparse", "keep": 256, "mean": "all"},
 ]
 FEWEST = {4: 32, 8: 20}  # by peers: the values of 4096 with which the sparse method sends less than a hundredth of DiLoCo's bytes
+FEWEST_MUON = {4: 44, 8: 23}  # the results of Muon's peers are shorter, so they can send more values
+MULOCO = {"method": "diloco", "quantize": "uint2", "error-feedback": True, "decay": 0.9, "outer-lr": 0.8}
 
 
 def write_text(path):
@@ -64,15 +66,16 @@ def run(variant, optimizer, seed, peers=PEERS, **more):
 
 def plan(seeds):
     """All variants with four peers and one seed. Steps of Muon take almost twice as long, so it has fewer runs."""
-    kinds = [(variant, optimizer) for variant in VARIANTS for optimizer in RATES] + [(variant, "adamw") for variant in ADAMW_ONLY]
+    kinds = [(variant, optimizer) for variant in VARIANTS for optimizer in RATES] + [(variant, "adamw") for variant in ADAMW_ONLY] + [(MULOCO, "muon")]
     return [run(variant, optimizer, seeds[0]) for variant, optimizer in kinds]
 
 
 def plan_hundredth(seeds, peers):
-    """DiLoCo, and the sparse method with less than a hundredth of its bytes. With Muon, a larger outer rate is tried too."""
-    pair = ({"method": "diloco"}, {"method": "sparse", "keep": FEWEST[peers], "mean": "senders"})
-    kinds = [(variant, optimizer) for optimizer in RATES for variant in pair] + [({**pair[1], "outer-lr": 1.5}, "muon")]
-    return [run(variant, optimizer, seed, peers) for seed in seeds for variant, optimizer in kinds]
+    """DiLoCo, and the sparse method with less than a hundredth of its bytes. With Muon, the outer rate that was best for four peers and the first seed is used, and two others are shown."""
+    dense, sparse = {"method": "diloco"}, {"method": "sparse", "keep": FEWEST[peers], "mean": "senders"}
+    kinds = [(dense, "adamw"), (sparse, "adamw"), (dense, "muon"), ({**sparse, "keep": FEWEST_MUON[peers], "outer-lr": 0.5}, "muon")]
+    others = [run(variant, "muon", seeds[0], peers) for variant in (sparse, {**sparse, "outer-lr": 1.5})]
+    return [run(variant, optimizer, seed, peers) for seed in seeds for variant, optimizer in kinds] + others
 
 
 def one_run(spec, build, text, folder):

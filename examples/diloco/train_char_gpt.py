@@ -148,6 +148,8 @@ class Peer:
             place["error_feedback"] = options.error_feedback
         if options.method == "sparse":
             place |= {"keep": options.keep, "mean": options.mean}
+        if options.decay is not None:
+            place["error_decay" if options.method == "sparse" else "error_feedback_decay"] = options.decay
         return METHODS[options.method](self.model, **settings, **place)
 
     def learning_rate(self, step, mine):
@@ -299,6 +301,7 @@ def parse_arguments():
     add("--min-peers", type=int, default=1, help="number of peers to wait for (default: %(default)s)")
     add("--quantize", choices=["int8", "int4", "uint4", "uint2"], help="quantization of averages on the wire")
     add("--error-feedback", action="store_true", help="with --quantize: add the rounding error of an average to the next one")
+    add("--decay", type=float, help="the part of the residual that remains after a round, with --method sparse (default: 0.95) or --error-feedback (default: 1)")
     add("--keep", type=int, default=64, help="with --method sparse: values that a peer sends of each 4096 (default: %(default)s)")
     add("--mean", choices=["all", "senders"], default="all", help="with --method sparse: the peers whose number divides a sum (default: %(default)s)")
     add("--batch", type=int, default=16, help="windows per step and process (default: %(default)s)")
