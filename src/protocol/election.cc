@@ -2,6 +2,7 @@
 #include "protocol/election.h"
 
 #include <algorithm>
+#include <tuple>
 
 namespace pccl::protocol {
 namespace {
@@ -14,10 +15,11 @@ bool same_schema(const std::vector<TensorOffer> &a, const std::vector<TensorOffe
     return std::ranges::equal(a, b, [](const auto &x, const auto &y) { return x.same_shape(y); });
 }
 
-/// Tensors that must not differ have equal hashes.
+/// Zero for a tensor that may differ between members.
+auto binding_hash(const TensorOffer &t) { return t.allow_content_inequality ? decltype(t.hash){} : t.hash; }
+
 bool same_content(const OfferState &a, const OfferState &b) {
-    return std::ranges::equal(a.tensors, b.tensors,
-                              [](const auto &x, const auto &y) { return x.allow_content_inequality || x.hash == y.hash; });
+    return std::ranges::equal(a.tensors, b.tensors, {}, binding_hash, binding_hash);
 }
 
 std::string describe(const TensorOffer &t) {
@@ -35,18 +37,24 @@ std::string schema_difference(const std::vector<TensorOffer> &theirs, const std:
     return "";
 }
 
-/// The offer that is equal, by `same`, to the offers of the most voters; the earliest one if several are.
-template <class Same> const Ballot *most_common(const std::vector<const Ballot *> &voters, Same same) {
-    const Ballot *best = nullptr;
-    std::ptrdiff_t best_votes = 0;
-    for (const Ballot *candidate : voters) {
-        const auto votes = std::ranges::count_if(voters, [&](const Ballot *b) { return same(*candidate->offer, *b->offer); });
-        if (votes > best_votes) {
-            best = candidate;
-            best_votes = votes;
-        }
-    }
-    return best;
+bool schema_before(const Ballot *a, const Ballot *b) {
+    const auto shape = [](const TensorOffer &t) { return std::tie(t.name, t.type, t.count, t.allow_content_inequality); };
+    return std::ranges::lexicographical_compare(a->offer->tensors, b->offer->tensors, {}, shape, shape);
+}
+
+bool content_before(const Ballot *a, const Ballot *b) {
+    return std::ranges::lexicographical_compare(a->offer->tensors, b->offer->tensors, {}, binding_hash, binding_hash);
+}
+
+/// The offer that is equivalent, by the order `before`, to the offers of the most voters; the earliest one if several are.
+template <class Before> const Ballot *most_common(const std::vector<const Ballot *> &voters, Before before) {
+    std::map<const Ballot *, std::size_t, Before> votes(before);  // the key is the earliest of its voters
+    for (const Ballot *voter : voters)
+        ++votes[voter];
+    const auto loses = [](const auto &a, const auto &b) {
+        return a.second != b.second ? a.second < b.second : a.first->peer > b.first->peer;
+    };
+    return std::ranges::max_element(votes, loses)->first;
 }
 
 /// The voters: members of the last synchronization, or all peers if none of those is left.
@@ -60,14 +68,13 @@ std::vector<const Ballot *> electorate(const std::vector<Ballot> &ballots, bool 
 
 void check_schema(const SyncHistory &history, const std::vector<Ballot> &ballots, bool continuing, Election &out) {
     const auto voters = electorate(ballots, continuing);
-    const auto by_schema = [](const OfferState &a, const OfferState &b) { return same_schema(a.tensors, b.tensors); };
     const Ballot *winner = nullptr;
     if (continuing) {  // the schema stays while any member of the last synchronization offers it
         const auto keeps =
             std::ranges::find_if(voters, [&](const Ballot *b) { return same_schema(b->offer->tensors, history.schema); });
         if (keeps != voters.end()) winner = *keeps;
     }
-    if (!winner) winner = most_common(voters, by_schema);
+    if (!winner) winner = most_common(voters, schema_before);
     for (const auto &b : ballots) {
         const auto difference = schema_difference(b.offer->tensors, winner->offer->tensors);
         if (!difference.empty()) {
@@ -143,31 +150,32 @@ std::vector<const Ballot *> candidates(std::uint64_t elected, const std::vector<
         all.push_back(&b);
         if (b.offer->strategy == Strategy::send_only) send_only.push_back(&b);
     }
+    const auto as_first = [&](const Ballot *b) { return same_content(*b->offer, *send_only.front()->offer); };
+    const auto other = std::ranges::find_if_not(send_only, as_first);
     for (const Ballot *b : send_only) {
-        const auto differs =
-            std::ranges::find_if(send_only, [&](const Ballot *o) { return !same_content(*b->offer, *o->offer); });
-        if (differs == send_only.end()) continue;
+        if (other == send_only.end()) break;
+        const Ballot *differs = as_first(b) ? *other : send_only.front();
         out.violations.push_back({b->peer, "peer " + std::to_string(b->peer.value) + " was removed: it and peer " +
-                                               std::to_string((*differs)->peer.value) +
+                                               std::to_string(differs->peer.value) +
                                                " are both SEND_ONLY and their contents differ"});
     }
     return send_only.empty() ? all : send_only;
 }
 
-/// The peers that hold the elected content of this tensor, even if their other tensors differ.
-std::vector<PeerId> sources_of(std::size_t tensor, const Ballot &winner, const std::vector<Ballot> &ballots) {
-    const auto &elected = winner.offer->tensors[tensor];
-    if (elected.allow_content_inequality) return {winner.peer};  // exists once
-    std::vector<PeerId> sources;
-    for (const auto &b : ballots) {
-        if (b.can_send() && b.offer->tensors[tensor].hash == elected.hash) sources.push_back(b.peer);
+/// The tensors whose elected content the peer holds, even if its other tensors differ. That of a tensor that may differ between
+/// members exists once.
+std::vector<bool> held_by(const Ballot &ballot, const Ballot &winner) {
+    std::vector<bool> held(winner.offer->tensors.size());
+    for (std::size_t i = 0; i < held.size(); ++i) {
+        const auto &elected = winner.offer->tensors[i];
+        held[i] = elected.allow_content_inequality ? ballot.peer == winner.peer : ballot.offer->tensors[i].hash == elected.hash;
     }
-    return sources;
+    return held;
 }
 
 /// Only content that no peer can need is overwritten before the commit. A member's content can be needed, however old it is: if
 /// the holders of newer content are lost, nothing else is left.
-Receiver plan_receiver(const Ballot &ballot, const Ballot &winner, const std::vector<Ballot> &ballots, bool continuing) {
+Receiver plan_receiver(const Ballot &ballot, const Ballot &winner, bool continuing) {
     Receiver receiver{ballot.peer, false, {}};
     const bool behind = ballot.offer->revision != winner.offer->revision || ballot.tainted;
     const bool may_be_needed = ballot.in_last_sync && ballot.can_send();
@@ -177,12 +185,20 @@ Receiver plan_receiver(const Ballot &ballot, const Ballot &winner, const std::ve
         const auto &elected = winner.offer->tensors[i];
         const bool free_to_differ = elected.allow_content_inequality;
         if (!ballot.tainted && (mine.hash == elected.hash || (free_to_differ && !behind))) continue;
-        receiver.pull.push_back({static_cast<std::uint32_t>(i), elected.hash, sources_of(i, winner, ballots)});
+        receiver.pull.push_back({static_cast<std::uint32_t>(i), elected.hash, {}});
     }
     return receiver;
 }
 
 }  // namespace
+
+std::vector<PeerId> holders_of(const Holders &holders, std::size_t tensor) {
+    std::vector<PeerId> peers;
+    for (const auto &[peer, held] : holders) {
+        if (held[tensor]) peers.push_back(peer);
+    }
+    return peers;
+}
 
 Election elect(const SyncHistory &history, const std::vector<Ballot> &ballots) {
     Election out;
@@ -203,11 +219,12 @@ Election elect(const SyncHistory &history, const std::vector<Ballot> &ballots) {
                                 " (all are RECEIVE_ONLY, behind, or were being overwritten); let one peer offer it"};
         return out;
     }
-    const Ballot *winner = most_common(holders, same_content);
+    const Ballot *winner = most_common(holders, content_before);
     out.revision = elected;
     for (const auto &b : ballots) {
+        if (b.can_send()) out.holders[b.peer] = held_by(b, *winner);
         if (b.offer->strategy == Strategy::send_only) continue;  // never overwritten
-        auto receiver = plan_receiver(b, *winner, ballots, continuing);
+        auto receiver = plan_receiver(b, *winner, continuing);
         if (!receiver.pull.empty()) out.receivers.push_back(std::move(receiver));
     }
     return out;

@@ -1,7 +1,10 @@
-// Elects the content of a shared-state synchronization, and plans which peer pulls which tensor from which peers. Pure.
+// Elects the content of a shared-state synchronization, and finds the peers that lack and hold each tensor. Pure.
+//
+// An election of N peers with T tensors takes O(T N log N).
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <string>
 #include <vector>
 
@@ -37,8 +40,14 @@ struct Violation {
 struct Receiver {
     PeerId peer;
     bool in_place = false;
-    std::vector<wire::PullTensor> pull;
+    std::vector<wire::PullTensor> pull;  ///< without sources, which depend on the receiver's links
 };
+
+/// By peer and index of the tensor: the peer can send the elected content.
+using Holders = std::map<PeerId, std::vector<bool>>;
+
+/// In ascending order.
+std::vector<PeerId> holders_of(const Holders &holders, std::size_t tensor);
 
 /// Exactly one of three: violations (remove these and elect again), a failure for all, or a plan.
 struct Election {
@@ -46,6 +55,7 @@ struct Election {
     Status failure;
     std::uint64_t revision = 0;
     std::vector<Receiver> receivers;  ///< peers that lack some content; empty if all agree
+    Holders holders;
 };
 
 /// `ballots` in order of peer id, not empty.

@@ -513,7 +513,8 @@ void Master::check_invariants() const {
         for (const OpId &op : group.failed)
             PCCL_ASSERT(op.epoch == group.epoch);
         if (group.freeze) PCCL_ASSERT(std::ranges::includes(members[id], group.freeze->awaiting));
-        if (group.sync.pulling) PCCL_ASSERT(std::ranges::includes(members[id], group.sync.awaiting));
+        for (const auto &receiver : group.sync.awaiting)
+            PCCL_ASSERT(!group.sync.pulling || members[id].contains(receiver.first));
     }
 }
 

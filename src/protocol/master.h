@@ -178,9 +178,11 @@ private:
     struct SyncState {
         bool pulling = false;
         std::uint64_t id = 0;
-        std::set<PeerId> awaiting;                          ///< receivers that have a plan and have not reported
-        std::map<PeerId, Receiver> unplanned;               ///< receivers without a link to a holder yet
-        std::map<PeerId, std::set<std::uint32_t>> planned;  ///< tensors that the other receivers pull
+        /// Receivers that have a plan and have not reported, with the indices of the tensors that they pull.
+        std::map<PeerId, std::vector<std::uint32_t>> awaiting;
+        std::map<PeerId, Receiver> unplanned;  ///< receivers without a link to a holder yet
+        Holders holders;                       ///< including receivers that are done
+        std::size_t tensors = 0;               ///< of each offer
         std::uint64_t revision = 0;
         std::set<PeerId> tainted;
         SyncHistory history;
@@ -351,7 +353,9 @@ private:
     // master_sync.cc: shared state
     bool try_sync(GroupId id, Group &group);
     void plan_wave(GroupId id, Group &group);
+    void plan_pull(SyncState &sync, PeerId id, LinkBook::Trust trust);
     void plan_pulls(SyncState &sync, LinkBook::Trust trust);
+    void pass_on(SyncState &sync, const Peer &peer, const std::vector<std::uint32_t> &pulled);
     bool link_to_holders(const SyncState &sync);
     void continue_pulls(GroupId id);
     void on(Peer &peer, const wire::SyncDone &done);

@@ -37,7 +37,8 @@ bool Master::try_sync(GroupId id, Group &group) {
     sync.pulling = true;
     sync.awaiting.clear();
     sync.unplanned.clear();
-    sync.planned.clear();
+    sync.holders = std::move(election.holders);
+    sync.tensors = ballots.front().offer->tensors.size();
     for (auto &receiver : election.receivers) {
         const PeerId peer = receiver.peer;
         if (receiver.in_place) sync.tainted.insert(peer);
@@ -54,23 +55,41 @@ bool Master::try_sync(GroupId id, Group &group) {
     return true;
 }
 
-/// Sends a plan to every receiver that has a link of this trust to a holder of each tensor that it lacks.
-void Master::plan_pulls(SyncState &sync, LinkBook::Trust trust) {
-    for (auto it = sync.unplanned.begin(); it != sync.unplanned.end();) {
-        auto plan = it->second.pull;
-        for (auto &tensor : plan) {
-            std::erase_if(tensor.sources, [&](PeerId source) { return !links_.usable(it->first, source, trust, now_); });
-        }
-        if (std::ranges::any_of(plan, [](const auto &tensor) { return tensor.sources.empty(); })) {
-            ++it;
-            continue;
-        }
-        for (const auto &tensor : plan)
-            sync.planned[it->first].insert(tensor.index);
-        send(peers_.at(it->first), wire::SyncPlan{sync.id, calls_.of(it->first).number, it->second.in_place, std::move(plan)});
-        sync.awaiting.insert(it->first);
-        it = sync.unplanned.erase(it);
+/// Sends a plan to a receiver that waits for one, if it has a link of this trust to a holder of each tensor that it lacks.
+void Master::plan_pull(SyncState &sync, PeerId id, LinkBook::Trust trust) {
+    const auto waiting = sync.unplanned.find(id);
+    if (waiting == sync.unplanned.end()) return;
+    Holders linked;
+    for (const auto &[other, link] : links_.of(id)) {
+        const auto holder = sync.holders.find(other);
+        if (holder != sync.holders.end() && links_.usable(id, other, trust, now_)) linked.insert(*holder);
     }
+    Receiver &receiver = waiting->second;
+    std::vector<std::uint32_t> indices;
+    for (auto &tensor : receiver.pull) {
+        tensor.sources = holders_of(linked, tensor.index);
+        if (tensor.sources.empty()) return;
+        indices.push_back(tensor.index);
+    }
+    send(peers_.at(id), wire::SyncPlan{sync.id, calls_.of(id).number, receiver.in_place, std::move(receiver.pull)});
+    sync.awaiting[id] = std::move(indices);
+    sync.unplanned.erase(waiting);
+}
+
+void Master::plan_pulls(SyncState &sync, LinkBook::Trust trust) {
+    for (auto next = sync.unplanned.begin(); next != sync.unplanned.end();)
+        plan_pull(sync, (next++)->first, trust);
+}
+
+/// A receiver that is done is a holder. Only its neighbours can gain a source by that.
+void Master::pass_on(SyncState &sync, const Peer &peer, const std::vector<std::uint32_t> &pulled) {
+    if (peer.offer.strategy == wire::Strategy::receive_only) return;
+    std::vector<bool> &held = sync.holders[peer.id];
+    held.resize(sync.tensors);
+    for (const std::uint32_t index : pulled)
+        held[index] = true;
+    for (const auto &[other, link] : links_.of(peer.id))
+        plan_pull(sync, other, LinkBook::Trust::steady);
 }
 
 /// Receivers without a steady link to a holder wait for the next wave: a receiver that is done is a holder for them. Links that
@@ -91,17 +110,19 @@ void Master::plan_wave(GroupId id, Group &group) {
 bool Master::link_to_holders(const SyncState &sync) {
     bool waits = false;
     std::size_t turn = 0;
+    std::vector<std::vector<PeerId>> holders(sync.tensors);
+    for (std::size_t i = 0; i < holders.size(); ++i)
+        holders[i] = holders_of(sync.holders, i);
     for (const auto &[id, receiver] : sync.unplanned) {
         for (const auto &tensor : receiver.pull) {
             const auto is = [&](LinkBook::State state) {
-                return std::ranges::any_of(tensor.sources, [&](PeerId source) {
-                    const LinkBook::Link *link = links_.find(id, source);
-                    return link && link->state == state;
+                return std::ranges::any_of(links_.of(id), [&](const auto &end) {
+                    return end.second->state == state && std::ranges::binary_search(holders[tensor.index], end.first);
                 });
             };
             waits = waits || is(LinkBook::State::dialing);
             if (is(LinkBook::State::up) || is(LinkBook::State::dialing)) continue;
-            std::vector<PeerId> untried = tensor.sources;
+            std::vector<PeerId> untried = holders[tensor.index];
             std::erase_if(untried, [&](PeerId source) { return links_.find(id, source) != nullptr; });
             if (untried.empty()) continue;
             const PeerId source = untried[turn++ % untried.size()];
@@ -113,7 +134,7 @@ bool Master::link_to_holders(const SyncState &sync) {
     return waits;
 }
 
-/// A link has come up or failed.
+/// A link has come up or failed, or a receiver is done.
 void Master::continue_pulls(GroupId id) {
     const auto group = groups_.find(id);
     if (group == groups_.end()) return;
@@ -129,15 +150,8 @@ void Master::on(Peer &peer, const wire::SyncDone &done) {
                          to_string(peer.id) + " could not get the shared state: " + done.why);
     }
     SyncState &sync = group.sync;
-    sync.awaiting.erase(peer.id);
-    const bool can_send = peer.offer.strategy != wire::Strategy::receive_only;
-    for (auto &[waiting, receiver] : sync.unplanned) {
-        if (!can_send || !links_.find(peer.id, waiting)) continue;
-        for (auto &tensor : receiver.pull) {
-            if (sync.planned[peer.id].contains(tensor.index)) tensor.sources.push_back(peer.id);
-        }
-    }
-    if (!sync.unplanned.empty()) plan_wave(peer.group, group);
+    pass_on(sync, peer, sync.awaiting.extract(peer.id).mapped());
+    continue_pulls(peer.group);
     if (sync.pulling && sync.awaiting.empty() && sync.unplanned.empty()) commit_sync(peer.group, group);
 }
 
@@ -158,6 +172,7 @@ void Master::commit_sync(GroupId id, Group &group) {
     sync.history.schema = peers_.at(members.front()).offer.tensors;
     sync.last_members = {members.begin(), members.end()};
     sync.tainted.clear();
+    sync.holders.clear();
     sync.pulling = false;
     decide_sync(group, pcclSuccess, "");
     for (const PeerId m : members) {

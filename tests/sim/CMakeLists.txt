@@ -11,6 +11,9 @@ target_compile_options(pccl_simulator PRIVATE $<$<CXX_COMPILER_ID:GNU>:-Wno-rest
 
 add_executable(pccl-sim pccl_sim.cc)
 target_link_libraries(pccl-sim PRIVATE pccl_simulator pccl_base pccl_wire pccl_topology pccl_collective pccl_protocol)
+add_test(NAME sim.crowd COMMAND pccl-sim --peers 200)
+add_test(NAME sim.storm COMMAND pccl-sim --peers 200 --storm)
+set_tests_properties(sim.crowd sim.storm PROPERTIES LABELS sim TIMEOUT 600)
 
 file(GLOB sim_tests CONFIGURE_DEPENDS *_test.cc)
 pccl_test(sim_tests ${sim_tests})

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <map>
+#include <set>
 
 #include "cluster.h"
 #include "data_plane.h"
@@ -18,7 +19,7 @@ constexpr std::size_t kDeaths = 20;
 constexpr Duration kPause = std::chrono::milliseconds(700), kPauseEvery = std::chrono::seconds(1),
                    kStorm = std::chrono::seconds(10);
 constexpr Duration kTidy = std::chrono::seconds(8);  ///< the master closes links that it has made before the group was large
-constexpr std::size_t kPeersPerHost = 8;
+constexpr std::size_t kPeersPerHost = 8, kTensors = 100;
 
 NetworkOptions network_of(const CrowdOptions &options) {
     NetworkOptions network;
@@ -49,7 +50,7 @@ public:
         const Time tidy = cluster_.queue().now() + kTidy;
         if (!run_until([&] { return cluster_.queue().now() >= tidy; }, tidy)) return report_;
         count_links();
-        stopped_ = true;
+        synchronize();
         lose_one();
         report_.members = ring_;
         measure_memory();
@@ -65,10 +66,34 @@ private:
     }
     void update(Node &node) {
         if (stopped_) return;
+        updating_.insert(&node);
         cluster_.call(node, CallKind::update, [this, &node](const protocol::Complete &done) {
             if (done.code != pcclSuccess) return violated("an update fails: " + done.why);
+            updating_.erase(&node);
             cluster_.at_node(node, kUpdateEvery, [this, &node] { update(node); });
         });
+    }
+
+    /// Begins after a last update in which every member takes part.
+    void synchronize() {
+        const Time began = cluster_.queue().now();
+        if (!run_until([&] { return updating_.size() == alive_; }, began)) return;
+        stopped_ = true;
+        if (!run_until([&] { return updating_.empty(); }, began)) return;
+        const Time offered = cluster_.queue().now();
+        std::uint64_t content = 0;
+        for (const auto &node : cluster_.nodes()) {
+            if (!node->alive) continue;
+            node->state.tensors.assign(kTensors, ++content);
+            cluster_.call(*node, CallKind::sync, [this, &state = node->state](const protocol::Complete &done) {
+                if (done.code != pcclSuccess) return violated("the synchronization fails: " + done.why);
+                ++holders_[state.tensors];
+            });
+        }
+        const auto all_hold = [&] { return !holders_.empty() && holders_.begin()->second == alive_; };
+        if (run_until([&] { return all_hold() || holders_.size() > 1; }, offered) && !all_hold())
+            violated("members have different content after the synchronization");
+        report_.synchronized = cluster_.queue().now() - offered;
     }
 
     void begin_storm() {
@@ -87,6 +112,7 @@ private:
         if (!victim.alive) return;
         cluster_.crash(victim, Cluster::Crash::reset);
         --alive_;
+        updating_.erase(&victim);
         const auto had = epochs_.extract(&victim);
         if (!had.empty() && had.mapped() == newest_) --up_to_date_;
     }
@@ -143,6 +169,8 @@ private:
     Cluster cluster_;
     CrowdReport report_;
     std::map<const Node *, ViewNumber> epochs_;  ///< the last one of each node
+    std::set<const Node *> updating_;
+    std::map<std::vector<std::uint64_t>, std::size_t> holders_;  ///< members that have synchronized, by their content
     ViewNumber newest_;
     std::size_t alive_;
     std::size_t ring_ = 0, up_to_date_ = 0, views_ = 0;

@@ -1,5 +1,5 @@
 // Large runs: thousands of peers join a master at once, and some are lost. The state machines are the real ones; the peers only
-// join and update, because a modelled operation of n peers takes n^2 events.
+// join, update and synchronize shared state, because a modelled operation of n peers takes n^2 events.
 #pragma once
 
 #include <cstddef>
@@ -24,6 +24,7 @@ struct CrowdReport {
     std::size_t members = 0;       ///< in the last view
     Duration joined{};             ///< from the first start until every member has the view with all of them
     Duration lost{};               ///< from the loss of a member until every other one has its next view
+    Duration synchronized{};       ///< a first synchronization of shared state, in which all members have different content
     std::size_t views = 0;         ///< published until all had joined
     std::size_t most_links = 0;    ///< of one peer
     std::size_t master_bytes = 0;  ///< memory of the master for each peer

@@ -109,6 +109,7 @@ int run_crowd(const Options &options) {
                     violation.c_str());
     std::printf("%zu peers: all joined after %.1f s in %zu views; the loss of one was over after %.2f s\n", options.peers,
                 seconds(report.joined), report.views, seconds(report.lost));
+    std::printf("the shared state of one member reached all others in %.1f s\n", seconds(report.synchronized));
     std::printf(
         "at most %zu links of a peer; %.1f KiB of the master's memory for each peer; %llu events; %.0f s of processor time\n",
         report.most_links, static_cast<double>(report.master_bytes) / 1024, static_cast<unsigned long long>(report.events),

@@ -78,7 +78,7 @@ TEST_F(ElectionTest, MostCommonContentWins) {
     ASSERT_EQ(who(election.receivers), Ids{1});
     ASSERT_EQ(election.receivers[0].pull.size(), 1u);
     EXPECT_EQ(election.receivers[0].pull[0].index, 0u);
-    EXPECT_EQ(who(election.receivers[0].pull[0].sources), (Ids{2, 3}));
+    EXPECT_EQ(who(holders_of(election.holders, election.receivers[0].pull[0].index)), (Ids{2, 3}));
     EXPECT_FALSE(election.receivers[0].in_place);
 }
 
@@ -95,7 +95,7 @@ TEST_F(ElectionTest, PeerDifferingInAnotherTensorIsASource) {
     offer(0, {8, 2});
     const auto election = held();
     ASSERT_EQ(who(election.receivers), (Ids{3, 4}));
-    EXPECT_EQ(who(election.receivers[1].pull[0].sources), (Ids{1, 2, 3}));
+    EXPECT_EQ(who(holders_of(election.holders, election.receivers[1].pull[0].index)), (Ids{1, 2, 3}));
 }
 
 TEST_F(ElectionTest, FirstSynchronizationTakesTheHighestRevision) {
@@ -114,7 +114,7 @@ TEST_F(ElectionTest, ReceiveOnlyNeitherWinsNorSends) {
     const auto election = held();
     EXPECT_EQ(election.revision, 2u);
     ASSERT_EQ(who(election.receivers), (Ids{1, 3}));
-    EXPECT_EQ(who(election.receivers[0].pull[0].sources), Ids{2});
+    EXPECT_EQ(who(holders_of(election.holders, election.receivers[0].pull[0].index)), Ids{2});
 }
 
 TEST_F(ElectionTest, AllReceiveOnlyIsAFailure) {
@@ -163,7 +163,7 @@ TEST_F(ElectionTest, MemberBehindReceivesWithoutLosingItsContent) {
     EXPECT_EQ(election.revision, 4u);
     ASSERT_EQ(who(election.receivers), Ids{3});
     ASSERT_EQ(election.receivers[0].pull.size(), 1u);
-    EXPECT_EQ(who(election.receivers[0].pull[0].sources), (Ids{1, 2}));
+    EXPECT_EQ(who(holders_of(election.holders, election.receivers[0].pull[0].index)), (Ids{1, 2}));
     EXPECT_FALSE(election.receivers[0].in_place) << "if the holders are lost, only its content is left";
 }
 
@@ -348,7 +348,7 @@ TEST_F(ElectionTest, TensorsThatMayDifferAreSentOnlyToPeersBehind) {
     ASSERT_EQ(who(election.receivers), Ids{3});
     ASSERT_EQ(election.receivers[0].pull.size(), 1u);
     EXPECT_EQ(election.receivers[0].pull[0].index, 1u);
-    EXPECT_EQ(who(election.receivers[0].pull[0].sources), Ids{1});
+    EXPECT_EQ(who(holders_of(election.holders, election.receivers[0].pull[0].index)), Ids{1});
 }
 
 TEST_F(ElectionTest, PeerWithOverwrittenContentPullsEverything) {
@@ -358,7 +358,7 @@ TEST_F(ElectionTest, PeerWithOverwrittenContentPullsEverything) {
     const auto election = held();
     ASSERT_EQ(who(election.receivers), Ids{1});
     EXPECT_EQ(election.receivers[0].pull.size(), 2u);
-    EXPECT_EQ(who(election.receivers[0].pull[0].sources), Ids{2});
+    EXPECT_EQ(who(holders_of(election.holders, election.receivers[0].pull[0].index)), Ids{2});
 }
 
 TEST_F(ElectionTest, OnlyPartlyOverwrittenContentIsAFailure) {
