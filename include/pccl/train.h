@@ -252,8 +252,9 @@ typedef struct pcclTrainerConfig_t {
     pcclNonFinite_t non_finite;
     /** The memory that holds the outer state. Default pcclDeviceCpu: parameters of a device are copied to the host and back at
      * the steps that communicate. pcclDeviceCuda: it is on the device of the parameters, which must be on one device, and that
-     * device computes the outer steps; the bits are the same. For pcclMethodDiLoCo, pcclMethodAsyncDiLoCo, pcclMethodEagerDiLoCo
-     * and pcclMethodStreamingDiLoCo, without `sharded`, `state_file` and `state_buffer`. Peers may differ in this setting. */
+     * device computes the outer steps; the bits are the same. For pcclMethodDiLoCo, pcclMethodAsyncDiLoCo, pcclMethodEagerDiLoCo,
+     * pcclMethodStreamingDiLoCo and pcclMethodSparse, without `sharded`, `state_file` and `state_buffer`. Peers may differ in
+     * this setting. */
     pcclDeviceType_t outer_state_device;
     /** Parameters on a device: the cudaStream_t on which the program uses them, with the values of pcclReduceOptions_t. The
      * trainer waits for its work on the device. After each call, the parameters are valid for every stream. NULL: the program's

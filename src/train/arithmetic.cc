@@ -35,6 +35,7 @@ public:
 
     void copy(const float *from, float *to, std::size_t count) override { std::copy_n(from, count, to); }
     void zero(float *x, std::size_t count) override { std::fill_n(x, count, 0.0F); }
+    void add(float *x, const float *y, std::size_t count) override { sgd(x, y, -1.0F, count); }
     void multiply(float *x, float by, std::size_t count) override { train::multiply(x, by, count); }
     void divide(float *x, float by, std::size_t count) override { train::divide(x, by, count); }
     void overlay(float *x, float *q, const float *p, const float *d, float rate, float momentum, std::size_t count) override {

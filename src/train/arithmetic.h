@@ -40,6 +40,7 @@ public:
 
     virtual void copy(const float *from, float *to, std::size_t count) = 0;
     virtual void zero(float *x, std::size_t count) = 0;
+    virtual void add(float *x, const float *y, std::size_t count) = 0;
     virtual void multiply(float *x, float by, std::size_t count) = 0;
     virtual void divide(float *x, float by, std::size_t count) = 0;
     /// q = momentum q + d; x = p - rate (d + momentum q)

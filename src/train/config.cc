@@ -34,7 +34,7 @@ Status check_enums(const pcclTrainerConfig_t &c) {
 Status check_device(const pcclTrainerConfig_t &c) {
     if (c.outer_state_device == pcclDeviceCpu) return {};
     const MethodTraits &method = traits_of(c);
-    if (method.is_gossip() || method.is_sparse() || method.outer_step == OuterStep::penalized) {
+    if (method.is_gossip() || method.outer_step == OuterStep::penalized) {
         return wrong(std::string("`outer_state_device` is pcclDeviceCuda, and ") + method.name +
                      " computes its outer steps on the host; leave it at pcclDeviceCpu");
     }

@@ -48,6 +48,9 @@ public:
 
     void copy(const float *from, float *to, std::size_t count) override { queue_->copy(to, from, count * sizeof(float)); }
     void zero(float *x, std::size_t count) override { queue_->outer({.op = OuterCall::Op::zero, .state = x, .count = count}); }
+    void add(float *x, const float *y, std::size_t count) override {
+        queue_->outer({.op = OuterCall::Op::sgd, .state = x, .gradient = y, .rate = -1.0F, .count = count});
+    }
     void multiply(float *x, float by, std::size_t count) override {
         queue_->outer({.op = OuterCall::Op::multiply, .state = x, .by = by, .count = count});
     }

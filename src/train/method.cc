@@ -209,8 +209,7 @@ Buffers buffers_of(const pcclTrainerConfig_t &config) {
     out.average = true;
     out.momentum = config.outer_optimizer != pcclOuterSgd && !config.sharded;
     out.overlay = method.merge == Merge::overlay;
-    out.next_residual = !method.is_sparse() && config.reduce && config.reduce->error_feedback;
-    out.residual = method.is_sparse() || out.next_residual;
+    out.residual = out.next_residual = method.is_sparse() || (config.reduce && config.reduce->error_feedback);
     out.left = config.quorum != 0;
     return out;
 }

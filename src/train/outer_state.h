@@ -38,7 +38,7 @@ struct Buffers {
     bool average = false;        ///< pseudo-gradient and average
     bool overlay = false;        ///< start points and the overlay's momentum
     bool residual = false;       ///< parts of pseudo-gradients that were not sent
-    bool next_residual = false;  ///< for error feedback
+    bool next_residual = false;  ///< with `residual`, except in the copy for a checkpoint
     bool left = false;           ///< the start points when rounds were first made without the program
     bool exchange = false;       ///< an outgoing model, an incoming model, and a sum of models
 };

@@ -47,7 +47,7 @@ Status OuterTrainer::open() {
         reducer = sharded_.get();
     } else {
         if (method_.is_sparse())
-            whole_ = std::make_unique<SparseAverage>(*collectives_, config_, state_.residual);
+            whole_ = std::make_unique<SparseAverage>(*collectives_, *averaging_, config_);
         else
             whole_ = std::make_unique<WholeAverage>(*collectives_, *averaging_);
         reducer = whole_.get();

@@ -1,10 +1,6 @@
 // See train/sparse_average.h.
 #include "train/sparse_average.h"
 
-#include <algorithm>
-
-#include "train/vector.h"
-
 namespace pccl::train {
 namespace {
 
@@ -15,8 +11,8 @@ pcclSparseValues_t values_of(std::uint32_t bits) {
 }  // namespace
 
 /// The mean of all is over the peers that contribute, whose number the summary of the contributions gives.
-SparseAverage::SparseAverage(Collectives &collectives, const pcclTrainerConfig_t &config, float *residual)
-    : collectives_(collectives), decay_(config.error_decay), residual_(residual) {
+SparseAverage::SparseAverage(Collectives &collectives, Arithmetic &arithmetic, const pcclTrainerConfig_t &config)
+    : collectives_(collectives), arithmetic_(arithmetic), decay_(config.error_decay) {
     descriptor_.keep = config.sparse_keep;
     descriptor_.values = values_of(config.sparse_bits);
     descriptor_.merge = config.sparse_mean == pcclMeanOfSenders ? pcclSparseMeanOfSenders : pcclSparseSum;
@@ -26,39 +22,38 @@ SparseAverage::SparseAverage(Collectives &collectives, const pcclTrainerConfig_t
 /// finite, this peer is left out as if its contribution was not finite.
 void SparseAverage::add_residual(Contribution &c) {
     if (c.missing()) return;
-    next_.assign(residual_, residual_ + c.count);
-    multiply(next_.data(), decay_, c.count);
-    for (std::size_t i = 0; i < c.count; ++i)
-        next_[i] += c.send[i];
-    const std::size_t first = first_not_finite(next_.data(), c.count);
+    arithmetic_.copy(c.residual, c.next_residual, c.count);
+    arithmetic_.multiply(c.next_residual, decay_, c.count);
+    arithmetic_.add(c.next_residual, c.send, c.count);
+    const std::size_t first = arithmetic_.first_not_finite(c.next_residual, c.count);
     if (first != c.count) c.not_finite = first;
 }
 
 Status SparseAverage::attempt(const Contribution &given, Average &out) {
     Contribution c = given;
     add_residual(c);
+    PCCL_TRY(arithmetic_.wait());
     descriptor_.count = c.count;
     descriptor_.tag = c.tag;
     ContributionSummary summary(c, collectives_.self());
     OperationBatch ops(collectives_);
-    float *const values = c.missing() ? nullptr : next_.data();
+    float *const values = c.missing() ? nullptr : c.next_residual;
     ops.add({values, c.recv, describe_reduce(c.count, pcclSum, c.tag, pcclFloat), false, CollectiveOp::Kind::sparse_all_reduce,
              nullptr, &descriptor_, values});
     summary.add_to(ops, c.tag + 1);
     const auto members = summary.run(ops, out);
     if (!members) return members.error();
     if (out.nothing) return {};
+    if (*members == 1 || c.missing()) arithmetic_.copy(c.residual, c.next_residual, c.count);
     if (*members == 1) {
-        std::copy_n(c.send, c.count, c.recv);
+        arithmetic_.copy(c.send, c.recv, c.count);
         return {};
     }
-    if (descriptor_.merge == pcclSparseSum) divide(c.recv, static_cast<float>(out.counted), c.count);
-    const std::size_t overflow = first_not_finite(c.recv, c.count);
+    if (descriptor_.merge == pcclSparseSum) arithmetic_.divide(c.recv, static_cast<float>(out.counted), c.count);
+    const std::size_t overflow = arithmetic_.first_not_finite(c.recv, c.count);
     if (overflow != c.count) {
         out.overflow = overflow;
         out.nothing = true;
-    } else if (!c.missing()) {
-        std::ranges::copy(next_, residual_);
     }
     return {};
 }

@@ -6,10 +6,9 @@
 //
 // After a loss, the average is repeated with either loss policy, because a sparse repair would also merge everything again.
 //
-// Guarantee: all members get the same bits. The residual changes only with an average that has succeeded.
+// Guarantee: all members get the same bits. The contribution's `residual` is only read; after an average that has succeeded,
+// `next_residual` is the one for the next round.
 #pragma once
-
-#include <vector>
 
 #include "train/averager.h"
 
@@ -17,18 +16,16 @@ namespace pccl::train {
 
 class SparseAverage final : public Reducer {
 public:
-    /// `residual`: as many elements as a contribution; outlives this object.
-    SparseAverage(Collectives &collectives, const pcclTrainerConfig_t &config, float *residual);
+    SparseAverage(Collectives &collectives, Arithmetic &arithmetic, const pcclTrainerConfig_t &config);
     Status attempt(const Contribution &c, Average &out) override;
 
 private:
     void add_residual(Contribution &c);
 
     Collectives &collectives_;
+    Arithmetic &arithmetic_;
     pcclSparseDescriptor_t descriptor_{};
     const float decay_;
-    float *const residual_;
-    std::vector<float> next_;  ///< the values to send, then the residual after this average
 };
 
 }  // namespace pccl::train

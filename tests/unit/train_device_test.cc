@@ -61,11 +61,12 @@ public:
         const std::size_t bytes = reduce.descriptor.count * size_of(reduce.descriptor.src_descriptor.datatype);
         const std::lock_guard lock(mutex_);
         Staged &staged = staged_[reduce.descriptor.tag];
-        staged = {reduce.recv, Bytes(bytes), Bytes(bytes)};
+        staged = {reduce.recv, reduce.residual, Bytes(bytes), Bytes(bytes)};
         PCCL_TRY(device::copy_now(staged.send.data(), reduce.send, bytes));
         CollectiveOp on_host = reduce;
         on_host.send = staged.send.data();
         on_host.recv = staged.recv.data();
+        if (reduce.sparse) on_host.residual = reinterpret_cast<float *>(staged.send.data());
         return inner_->launch(on_host);
     }
     Status await(std::uint64_t tag, ReduceReport &report) override {
@@ -73,14 +74,16 @@ public:
         const std::lock_guard lock(mutex_);
         const auto found = staged_.find(tag);
         if (found == staged_.end()) return outcome;
-        if (outcome) outcome = device::copy_now(found->second.to, found->second.recv.data(), found->second.recv.size());
+        const Staged &staged = found->second;
+        if (outcome) outcome = device::copy_now(staged.to, staged.recv.data(), staged.recv.size());
+        if (outcome && staged.residual) outcome = device::copy_now(staged.residual, staged.send.data(), staged.send.size());
         staged_.erase(found);
         return outcome;
     }
 
 private:
     struct Staged {
-        void *to;
+        void *to, *residual;
         Bytes send, recv;
     };
     std::unique_ptr<Collectives> inner_;
@@ -242,6 +245,7 @@ const Case kCases[] = {
     {"Streaming", pcclMethodStreamingDiLoCo},
     {"StreamingCutTensors", pcclMethodStreamingDiLoCo, [](pcclTrainerConfig_t &c) { c.fragment_pattern = pcclFragmentsEven; },
      pcclBFloat16},
+    {"Sparse", pcclMethodSparse},
     {"CO2", pcclMethodCO2, [](pcclTrainerConfig_t &) {}, pcclFloat, {1000, 3, 77}, false},
     {"Gossip", pcclMethodGossip, [](pcclTrainerConfig_t &c) { c.merge = pcclMergeSynchronous; }, pcclFloat, {1000, 3, 77}, false},
     {"LargerThanASlot",

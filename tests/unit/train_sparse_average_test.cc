@@ -49,8 +49,15 @@ protected:
         c.send = contributions[id].data();
         c.recv = average.data();
         c.count = kCount;
+        Values next(kCount);
+        c.residual = residuals[id].data();
+        c.next_residual = next.data();
         Average out;
-        return SparseAverage(*collectives[id], config, residuals[id].data()).attempt(c, out);
+        const std::vector<Parameter> none;
+        const auto arithmetic = make_arithmetic({}, none, nullptr);
+        PCCL_TRY(SparseAverage(*collectives[id], **arithmetic, config).attempt(c, out));
+        residuals[id] = next;
+        return {};
     }
 
     FakeRun run;

@@ -1,15 +1,19 @@
 """Tests of tensors on devices, with the simulated device of the C++ tests. Its memory cannot be touched by this process."""
 
+import contextlib
 import ctypes
 import os
 import pathlib
+from functools import partial
 
 import numpy as np
 import pytest
 from world import all_at_once, finish, script, world
 
 import pccl
-from pccl import PCCLTensorError, PCCLTensorTypeError, QuantizationAlgorithm, QuantizationOptions, ReduceOn, SharedState, TensorInfo
+from pccl import PCCLTensorError, PCCLTensorTypeError, QuantizationAlgorithm, QuantizationOptions, ReduceOn, SharedState, TensorInfo, _pccl
+from pccl._enums import Method
+from pccl._tensors import view
 
 LIBRARY = pathlib.Path(pccl.__file__).resolve().parents[2] / "lib" / "libpccl_simulated_device.so"
 if not LIBRARY.exists():
@@ -27,10 +31,13 @@ class DeviceArray:
         values = np.ascontiguousarray(values)
         self.shape, self.dtype, self.nbytes = values.shape, values.dtype, values.nbytes
         self.address = SIMULATED.pccl_sim_allocate(0, ctypes.c_size_t(max(values.nbytes, 1)))
-        assert SIMULATED.pccl_sim_write(ctypes.c_void_p(self.address), values.ctypes.data_as(ctypes.c_void_p), ctypes.c_size_t(values.nbytes)) == 0
+        self.write(values)
         self.__cuda_array_interface__ = {
             "shape": self.shape, "typestr": self.dtype.str, "data": (self.address, False), "version": 3, "strides": None, **interface
         }
+
+    def write(self, values):
+        assert SIMULATED.pccl_sim_write(ctypes.c_void_p(self.address), values.ctypes.data_as(ctypes.c_void_p), ctypes.c_size_t(values.nbytes)) == 0
 
     def read(self):
         values = np.empty(self.shape, self.dtype)
@@ -191,3 +198,22 @@ def test_sparse_all_reduce_names_invalid_input(pair):
     assert not any([handle.wait(60)[0] for handle in handles])
     assert "element 5000 of the values" in handles[1].message
     assert np.array_equal(send.read(), values)
+
+
+def test_sparse_trainer_has_the_bits_of_the_host(master):
+    """Uses the extension's trainer, because PyTorch has no tensors on the simulated device."""
+
+    def train(peer, where):
+        model, random = DeviceArray(np.zeros(9001, np.float32)), np.random.default_rng(peer)
+        settings = {"sync_every": 1, "min_peers": 2, "outer_state_device": int(where)}
+        with contextlib.closing(pccl.Communicator(master)) as member:
+            with contextlib.closing(_pccl.Trainer(member._communicator, Method.SPARSE, [("w", view(model, "w", writable=True))], settings)) as trainer:
+                trainer.join(60)
+                for _ in range(5):
+                    model.write(model.read() + random.standard_normal(9001, np.float32))
+                    trainer.step(60)
+                trainer.finish(60)
+        return model.read()
+
+    models = [model for where in (pccl.DeviceType.CPU, pccl.DeviceType.CUDA) for model in all_at_once(*[partial(train, peer, where) for peer in range(2)])]
+    assert 0 < np.count_nonzero(models[0]) < 9001 and all(np.array_equal(model, models[0]) for model in models)

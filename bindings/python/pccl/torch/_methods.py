@@ -208,6 +208,7 @@ class SparseLoCo(Trainer):
         optimize_topology: Measures the paths and chooses the ring again whenever peers have joined. Default: False.
         rejoin_s: Seconds for which a peer that has lost the run tries to join it again. 0: never. Default: 600.0.
         state_file: Holds the outer state in this file, mapped to memory. It is not a checkpoint: see `save`. None: in memory.
+        outer_state_device: "cpu", or "cuda": the GPU of the parameters holds the outer state and computes the outer steps. Default: "cpu".
         share_buffers: Buffers that newcomers receive: True (all), "persistent", a function of the name, or False. Default: True.
         share_frozen: True: newcomers receive frozen parameters. "compare": others are refused. False: ignored. Default: True.
         masters: Float32 masters: their optimizer, a dict by name, tensors in order, or (parameter, master) pairs.
@@ -253,6 +254,7 @@ class SparseLoCo(Trainer):
         optimize_topology: bool = False,
         rejoin_s: float = 600.0,
         state_file: str | os.PathLike[str] | None = None,
+        outer_state_device: DeviceType | str = DeviceType.CPU,
         share_buffers: Choice = True,
         share_frozen: bool | str = True,
         masters: Any = None,
@@ -267,7 +269,7 @@ class SparseLoCo(Trainer):
             outer_optimizer=outer_optimizer, sparse_keep=keep, sparse_bits=value_bits, error_decay=error_decay,
             sparse_mean=mean, quorum=quorum, grace_s=grace_s, communication_share=communication_share,
             non_finite=non_finite, min_peers=min_peers, verify_every=verify_every,
-            optimize_topology=optimize_topology, rejoin_s=rejoin_s, state_file=state_file,
+            optimize_topology=optimize_topology, rejoin_s=rejoin_s, state_file=state_file, outer_state_device=outer_state_device,
         )
 
 
