@@ -101,7 +101,9 @@ class Work(dist.Work):
         deadline = Deadline(timeout or self.limit)
         try:
             # Callbacks can launch collectives, so a finisher runs them in order. A callback that waits must not depend on its own thread.
-            if not self.is_message and (not self._future_is_used or threading.current_thread().name == _COLLECTIVES_THREAD):
+            # The profiler shows a collective as asynchronous only if another thread ends it.
+            needs_finisher = self._future_is_used or self._profiled is not None
+            if not self.is_message and (not needs_finisher or threading.current_thread().name == _COLLECTIVES_THREAD):
                 self.finish(min(timeout or self.limit, self.limit), blocking=False)
             ended = self._ended.wait(deadline.left_s() if timeout or self.is_message else None)
         except (KeyboardInterrupt, SystemExit):
