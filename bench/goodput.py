@@ -12,6 +12,7 @@ timeout of 1 s, it made a new group in every round even without a fault. It is i
 
 import argparse
 import concurrent.futures
+import itertools
 import multiprocessing
 import os
 import pathlib
@@ -90,10 +91,11 @@ def live(settings):
     goodput_peer.live(settings)
 
 
-def measure(options, contestant, fault):
+def measure(options, contestant, fault, turn):
+    """Concurrent measurements begin at different moments of a round, so that their averages do not compete for the cores."""
     title, library, method, has_quorum = CONTESTANTS[contestant]
     words, kinds = FAULTS[fault]
-    begin = time.monotonic() + JOIN_S
+    begin = time.monotonic() + JOIN_S + turn % options.jobs / options.jobs * SYNC_EVERY * STEP_S
     hangs, kills = (schedule(options, kind, begin) if kind in kinds else [] for kind in ("hang", "kill"))
 
     def peer(number):
@@ -148,8 +150,9 @@ def main():
     if sys.executable != (python := str(torchft_python(options.build))):
         os.execve(python, [python, *sys.argv], {**os.environ, "PYTHONPATH": f"{options.build / 'python'}:{HERE}", "OMP_NUM_THREADS": "1"})
     multiprocessing.set_forkserver_preload(["goodput_peer"])
+    turns = itertools.count()
     with concurrent.futures.ThreadPoolExecutor(options.jobs) as pool:
-        rows = {fault: [pool.submit(measure, options, name, fault) for name in options.contestants] for fault in options.faults}
+        rows = {fault: [pool.submit(measure, options, name, fault, next(turns)) for name in options.contestants] for fault in options.faults}
     print("| fault | most possible |", *(f"{CONTESTANTS[name][0]} |" for name in options.contestants))
     print("|---|" + "---:|" * (1 + len(options.contestants)))
     for fault, cells in rows.items():
