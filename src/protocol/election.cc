@@ -2,7 +2,6 @@
 #include "protocol/election.h"
 
 #include <algorithm>
-#include <tuple>
 
 namespace pccl::protocol {
 namespace {
@@ -38,8 +37,8 @@ std::string schema_difference(const std::vector<TensorOffer> &theirs, const std:
 }
 
 bool schema_before(const Ballot *a, const Ballot *b) {
-    const auto shape = [](const TensorOffer &t) { return std::tie(t.name, t.type, t.count, t.allow_content_inequality); };
-    return std::ranges::lexicographical_compare(a->offer->tensors, b->offer->tensors, {}, shape, shape);
+    return std::ranges::lexicographical_compare(a->offer->tensors, b->offer->tensors, {}, &TensorOffer::shape,
+                                                &TensorOffer::shape);
 }
 
 bool content_before(const Ballot *a, const Ballot *b) {

@@ -5,6 +5,7 @@
 #include <array>
 #include <cstdint>
 #include <string>
+#include <tuple>
 #include <variant>
 #include <vector>
 
@@ -155,10 +156,9 @@ struct TensorOffer {
     bool allow_content_inequality = false;
     std::array<std::uint8_t, 16> hash{};
 
-    /// Same name, type, count and flag; the content may differ.
-    bool same_shape(const TensorOffer &o) const {
-        return name == o.name && type == o.type && count == o.count && allow_content_inequality == o.allow_content_inequality;
-    }
+    /// All fields except the hash of the content.
+    auto shape() const { return std::tie(name, type, count, allow_content_inequality); }
+    bool same_shape(const TensorOffer &o) const { return shape() == o.shape(); }
 };
 template <class V> void visit(V &v, TensorOffer &m) {
     v(bounded(m.name, kMaxTensorName), checked(m.type, op::is_operand), m.count, m.allow_content_inequality, m.hash);
