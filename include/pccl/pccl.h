@@ -38,8 +38,10 @@
 #define PCCL_NULLABLE
 
 #define PCCL_VERSION_MAJOR 2
-#define PCCL_VERSION_MINOR 0
+#define PCCL_VERSION_MINOR 1
 #define PCCL_VERSION_PATCH 0
+
+#include <pccl/old_names.h>
 
 #ifdef __cplusplus
 extern "C" {
@@ -240,10 +242,12 @@ typedef struct pcclReduceOptions_t {
     /** Quantized sums and averages: the rounding error of an operation is added to the next operation with the same tag, so
      * that errors do not accumulate. See pcclDropErrorFeedback. */
     bool error_feedback;
+    PCCL_TWO_NAMES
     /** pcclLossPolicyRepair needs pcclAvg. In place, a repair keeps no copy of overwritten elements: if the call fails after
      * all (pcclAbort, or this peer loses the master), each element of the buffer is either its old value or the average.
-     * All algorithms except pcclAlgorithmRing restart the operation after a loss. */
+     * The ring and the hierarchical algorithm keep final elements; the others restart the operation after a loss. */
     pcclLossPolicy_t on_peer_loss;
+    PCCL_OLD_NAME_OF_ON_PEER_LOSS
     /** Checks this peer's input before anything is sent. If an element is infinite or NaN, the call fails at every member with
      * pcclInvalidArgument, and pcclGetLastError names the peer and the first such element. `sendbuff` is unchanged. Each peer
      * checks its own buffer, in the calling thread, at memory speed. An overflow of the sum is not detected. Members may differ
