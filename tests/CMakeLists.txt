@@ -3,9 +3,9 @@ find_package(GTest REQUIRED)
 find_package(Python3 REQUIRED COMPONENTS Interpreter)
 include(GoogleTest)
 
-# Test code takes longer to compile than to run, and the optimizer takes a third of that time. The code under test stays optimized.
+# Test code takes longer to compile than to run, and the optimizer takes half of that time. The code under test stays optimized.
 function(pccl_optimize_less target)
-  target_compile_options(${target} PRIVATE $<$<CONFIG:Release>:-O1>)
+  target_compile_options(${target} PRIVATE $<$<CONFIG:Release>:-O0>)
 endfunction()
 
 function(pccl_test name)
