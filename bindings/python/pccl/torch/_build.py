@@ -23,6 +23,8 @@ import time
 from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, ThreadPoolExecutor, wait
 from types import ModuleType
 
+from ._cache import private_folder
+
 _HERE = pathlib.Path(__file__).resolve().parent
 _SOURCES = _HERE / "_backend"
 _PACKAGE = _HERE.parent
@@ -59,28 +61,20 @@ def _cached() -> pathlib.Path:
             key.update(file.read_bytes())
     import torch
 
-    folder = _cache_folder() / f"torch-{torch.__version__}-{sys.implementation.cache_tag}-{key.hexdigest()[:16]}"
+    folder = private_folder(f"torch-{torch.__version__}-{sys.implementation.cache_tag}-{key.hexdigest()[:16]}")
+    if folder is None:
+        raise BuildError(
+            'the "pccl" backend of torch.distributed cannot be built: neither the cache nor the temporary folder is writable and private. '
+            "Set XDG_CACHE_HOME to a folder that only you can write to"
+        )
     library = folder / f"{_MODULE}.so"
     if library.exists():
         return library
-    folder.mkdir(parents=True, exist_ok=True)
-    with open(folder / "lock", "w") as lock:
+    with open(os.open(folder / "lock", os.O_WRONLY | os.O_CREAT, 0o600), "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # several ranks start at once
         if not library.exists():
             _compile(sources, program, flags, library)
     return library
-
-
-def _cache_folder() -> pathlib.Path:
-    named = os.environ.get("XDG_CACHE_HOME")
-    folder = (pathlib.Path(named) if named else pathlib.Path.home() / ".cache") / "pccl"
-    try:
-        folder.mkdir(parents=True, exist_ok=True)
-        if os.access(folder, os.W_OK):
-            return folder
-    except OSError:
-        pass
-    return pathlib.Path(tempfile.gettempdir()) / f"pccl-{os.getuid()}"
 
 
 def _includes() -> pathlib.Path:
@@ -142,6 +136,8 @@ def _compile(sources: list[pathlib.Path], program: pathlib.Path, flags: list[str
             *compiler, "-shared", "-o", built, *objects, "-L", str(_of_torch("lib", "libtorch_python.so")), "-ltorch_python", "-ltorch", "-ltorch_cpu", "-lc10",
             str(_PACKAGE / _LIBRARY),
         ])
+        for file in (masters, built):
+            os.chmod(file, 0o700)  # whatever the umask permits
         os.replace(masters, library.with_name(_PROGRAM))
         os.replace(built, library)
 
@@ -151,7 +147,7 @@ def _run_all(commands: list[list[str]], title: str) -> None:
     terminal = sys.stderr.isatty()
     begin = time.monotonic()
     print(f"{title}: about a minute", end="" if terminal else "\n", file=sys.stderr, flush=True)
-    with ThreadPoolExecutor(max_workers=os.cpu_count()) as pool:
+    with ThreadPoolExecutor(max_workers=len(os.sched_getaffinity(0))) as pool:
         running = {pool.submit(_run, command) for command in commands}
         try:
             while running:

@@ -1,0 +1,72 @@
+"""Chooses the folder of the built backend. The process runs the code in it, so no other user may be able to change it."""
+
+from __future__ import annotations
+
+import grp
+import os
+import pathlib
+import pwd
+import stat
+import tempfile
+import warnings
+from collections.abc import Iterator
+
+
+def private_folder(name: str) -> pathlib.Path | None:
+    """Makes or finds a writable folder with this name. Warns of each place that is unsafe, and returns None if no place is left."""
+    for place in _places():
+        try:
+            # Without links in the path, nobody can redirect it after the check.
+            folder = (place / name).resolve()
+            reason = _make(folder) or next(filter(None, map(_exposure, folder.iterdir())), None)
+        except (OSError, RuntimeError):
+            continue
+        if reason:
+            warnings.warn(
+                f'the "pccl" backend of torch.distributed is not kept in {place}: {reason}. Correct that, or set XDG_CACHE_HOME '
+                "to a folder of your own",
+                stacklevel=2,
+            )
+        elif os.access(folder, os.W_OK):
+            return folder
+    return None
+
+
+def _places() -> Iterator[pathlib.Path]:
+    yield pathlib.Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "pccl")
+    yield pathlib.Path(tempfile.gettempdir(), f"pccl-{os.geteuid()}")
+
+
+def _make(folder: pathlib.Path) -> str | None:
+    """Makes the folder and its parents. Stops at the first that another user can change, and returns the reason."""
+    for path in (*reversed(folder.parents), folder):
+        if not path.exists():
+            path.mkdir(mode=0o700, exist_ok=True)
+        if reason := _exposure(path, is_parent=path != folder):
+            return reason
+    return None
+
+
+def _exposure(path: pathlib.Path, is_parent: bool = False) -> str | None:
+    """How another user can change this file or folder, or None."""
+    status = path.lstat()
+    # In a container without privileges, root's folders have the number of another user.
+    if status.st_uid not in (os.geteuid(), 0, os.stat("/").st_uid):
+        return f"{path} belongs to the user with the number {status.st_uid}"
+    if stat.S_ISLNK(status.st_mode):
+        return f"{path} is a symbolic link"
+    if is_parent and status.st_mode & stat.S_ISVTX:  # as in /tmp, only the owner of an entry can replace it
+        return None
+    if status.st_mode & stat.S_IWOTH or status.st_mode & stat.S_IWGRP and not _is_own_group(path, status.st_gid):
+        return f"other users can write to {path}"
+    return None
+
+
+def _is_own_group(path: pathlib.Path, number: int) -> bool:
+    """Many systems give each user a group without other members, and let that group write to new files."""
+    try:
+        user, group = pwd.getpwuid(os.geteuid()).pw_name, grp.getgrgid(number)
+        has_access_list = "system.posix_acl_access" in os.listxattr(path)
+    except (KeyError, OSError):
+        return False
+    return group.gr_name == user and set(group.gr_mem) <= {user} and not has_access_list

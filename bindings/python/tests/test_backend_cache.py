@@ -1,0 +1,70 @@
+"""The backend of torch.distributed is never taken from a folder that another user can change."""
+
+import importlib.util
+import os
+import pathlib
+import tempfile
+
+import pytest
+
+import pccl
+
+# By its path, because pccl.torch imports PyTorch.
+spec = importlib.util.spec_from_file_location("cache", pathlib.Path(pccl.__file__).parent / "torch/_cache.py")
+cache = importlib.util.module_from_spec(spec)
+spec.loader.exec_module(cache)
+pytestmark = pytest.mark.filterwarnings("error")
+
+
+@pytest.fixture
+def places(tmp_path, monkeypatch):
+    """The folder in the user's cache, and the one in a temporary folder that all users share."""
+    (tmp_path / "tmp").mkdir()
+    (tmp_path / "tmp").chmod(0o1777)
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "tmp"))
+    return tmp_path / "cache/pccl/key", tmp_path / f"tmp/pccl-{os.geteuid()}/key"
+
+
+def test_new_folder_is_private_with_any_umask(places):
+    before = os.umask(0)
+    try:
+        assert cache.private_folder("key") == cache.private_folder("key") == places[0]
+    finally:
+        os.umask(before)
+    assert places[0].stat().st_mode & 0o777 == 0o700
+
+
+@pytest.mark.parametrize("part", ["../..", "..", ".", "library.so"])
+def test_cache_that_others_can_write_is_not_used(places, part):
+    (cache.private_folder("key") / "library.so").touch()
+    exposed = (places[0] / part).resolve()
+    exposed.chmod(0o777)
+    with pytest.warns(UserWarning, match=f"other users can write to {exposed}\\."):
+        assert cache.private_folder("key") == places[1]
+
+
+def test_link_into_an_open_folder_is_not_used(places, tmp_path):
+    (cache.private_folder("key") / "library.so").symlink_to(tmp_path / "tmp/planted.so")
+    with pytest.warns(UserWarning, match="is a symbolic link"):
+        assert cache.private_folder("key") == places[1]
+
+
+def test_open_temporary_folder_is_not_used(places, tmp_path):
+    (tmp_path / "cache").touch()
+    places[1].parent.mkdir()
+    places[1].parent.chmod(0o777)
+    with pytest.warns(UserWarning, match="other users can write"):
+        assert cache.private_folder("key") is None
+    assert not places[1].exists()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
+@pytest.mark.parametrize(("user", "group", "words"), [(4711, 0, "belongs to the user with the number 4711"), (0, 4711, "can write")])
+def test_folder_of_another_user_or_group_is_not_used(places, user, group, words):
+    folder = cache.private_folder("key")
+    folder.chmod(0o770)
+    assert cache.private_folder("key") == folder  # the group of root has no other member
+    os.chown(folder, user, group)
+    with pytest.warns(UserWarning, match=words):
+        assert cache.private_folder("key") == places[1]
