@@ -6,6 +6,8 @@ import http.server
 import ipaddress
 import json
 import pathlib
+import socket
+import socketserver
 import threading
 import urllib.parse
 
@@ -40,9 +42,14 @@ class StatusPage(http.server.ThreadingHTTPServer):
             raise ValueError(f"invalid argument: http is {address!r}. Pass an address of this machine, such as '127.0.0.1:48180'; port 0 takes any free port")
         self.master = master
         self._slots = threading.BoundedSemaphore(_LIMIT)
+        if ":" in host:
+            self.address_family = socket.AF_INET6
         super().__init__((host, int(port)), _Handler)
-        self.url = f"http://{host}:{self.server_address[1]}/"
+        self.url = f"http://{f'[{host}]' if ':' in host else host}:{self.server_address[1]}/"
         threading.Thread(target=self.serve_forever, kwargs={"poll_interval": 0.1}, name="pccl-status", daemon=True).start()
+
+    def server_bind(self) -> None:
+        socketserver.TCPServer.server_bind(self)  # HTTPServer would ask the resolver for the name of the address
 
     def process_request(self, request, client_address) -> None:  # type: ignore[no-untyped-def]
         self._slots.acquire()

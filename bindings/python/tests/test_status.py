@@ -2,6 +2,7 @@
 
 import json
 import os
+import socket
 import subprocess
 import threading
 import time
@@ -97,6 +98,18 @@ def test_master_serves_the_page():
             get("api/v1/status", Host="evil.example")
     with pytest.raises(ValueError, match="http is '0.0.0.0:80'"):
         pccl.MasterNode("127.0.0.1:0", http="0.0.0.0:80")
+
+
+def test_page_is_served_over_ipv6():
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("no IPv6 on this system")
+    with pccl.MasterNode("127.0.0.1:0", http="[::1]:0", daemon=True) as master:
+        master.run()
+        assert master.url.startswith("http://[::1]:")
+        with urllib.request.urlopen(master.url + "healthz", timeout=10) as answer:
+            assert "idle" in answer.read().decode()
 
 
 def status(*arguments, name="pccl-status"):
