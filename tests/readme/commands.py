@@ -112,7 +112,8 @@ class Session:
     def __init__(self, folder, root, build):
         self.folder, self.master = folder, None
         self.environment = {**os.environ, "HOME": str(folder), "XDG_STATE_HOME": str(folder / "state"), "PATH": f"{build}/bin:{os.environ['PATH']}",
-                            "PYTHONPATH": f"{build}/python"}
+                            "PYTHONPATH": f"{build}/python", "METADATA_URL": f"http://127.0.0.1:{free_port()}", "no_proxy": "*",
+                            "RES_OPTIONS": "attempts:0"}
         self.port = free_port()
         (folder / "train.py").write_text("import os\nassert os.environ['PCCL_MASTER']\n")
         (folder / "ha.key").write_text("0" * 64)
@@ -134,6 +135,7 @@ class Session:
         row = row_of(command)
         for documented, here in self.names.items():
             command = command.replace(documented, here)
+        command = re.sub(r"\b10\.0\.0\.(\d+)\b", r"127.0.1.\1", command)  # the pages' addresses belong to other machines
         if command.startswith("pccl-master token"):
             command += f" --port {self.port}"  # each test has a port of its own
         COMMANDS[row](self, command)

@@ -147,7 +147,7 @@ TEST_F(Master, ReadsListenAddresses) {
         ASSERT_TRUE(parsed) << text << ": " << parsed.error().what;
         EXPECT_EQ(to_string(*parsed), expected) << text;
     }
-    for (const char *bad : {"", "host:", "70000", ":70000", "[::1", "name.invalid:1"}) {
+    for (const char *bad : {"", "host:", "70000", ":70000", "[::1", "name..invalid:1"}) {
         const auto parsed = parse_listen_address(bad);
         ASSERT_FALSE(parsed) << bad;
         EXPECT_EQ(parsed.error().code, pcclInvalidArgument);

@@ -22,11 +22,11 @@ TEST(KeyFolder, IsNextToTheJournal) { EXPECT_EQ(key_folder_of("/var/run.journal"
 TEST(KeyFolder, KeepsTheNewestAddresses) {
     const tls::PrivateFolder folder;
     ASSERT_TRUE(write_address(folder.path(), {{"old", 1}}));
-    ASSERT_TRUE(write_address(folder.path(), {{"host", 5}, {"fe80::1%eth0", 6}}));
+    ASSERT_TRUE(write_address(folder.path(), {{"host", 5}, {"fe80::1%lo", 6}}));
     const auto addresses = tls::must(read_address(folder.path()));
     ASSERT_EQ(addresses.size(), 2u);
     EXPECT_EQ(to_string(addresses[0]), "host:5");
-    EXPECT_EQ(to_string(addresses[1]), "[fe80::1%eth0]:6");
+    EXPECT_EQ(to_string(addresses[1]), "[fe80::1%lo]:6");
 }
 
 TEST(KeyFolder, ErrorSuggestsTheAddressOption) {

@@ -1,8 +1,13 @@
 """Fixtures that the tests share."""
 
+import os
+
 import pytest
 
 import pccl
+
+# No test asks a name server, not even PyTorch for the names of its clients, and Gloo needs no address of the host's name.
+os.environ.update(RES_OPTIONS="attempts:0", GLOO_SOCKET_IFNAME="lo", no_proxy="*", HF_HUB_OFFLINE="1", HF_HUB_DISABLE_TELEMETRY="1")
 
 
 @pytest.fixture

@@ -52,7 +52,7 @@ def test_master_is_reached_and_compared():
     assert status == 0 and [found[about][0] for about in ("master", "release", "clock")] == ["good"] * 3
 
 
-@pytest.mark.parametrize(("address", "words"), [("nowhere.invalid:1", "cannot resolve"), ("127.0.0.1:1", "Connection refused")])
+@pytest.mark.parametrize(("address", "words"), [("nowhere..invalid:1", "cannot resolve"), ("127.0.0.1:1", "Connection refused")])
 def test_unreachable_master_is_a_problem(address, words):
     found, status = doctor("--master", address)
     assert status == 1 and found["master"][0] == "PROBLEM" and words in found["master"][1]
