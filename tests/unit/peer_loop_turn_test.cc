@@ -26,13 +26,13 @@ protected:
     }
 
     LoopTurn turn_;
-    std::atomic<bool> ending_{false}, busy_{false};
+    std::atomic<bool> ending_{false};
     std::atomic<int> returns_{0};
     int shared_ = 0;  ///< only the holder of the turn uses it
     std::thread io_{[this] {
         LoopTurn::Hold hold = turn_.take();
         while (!ending_) {
-            turn_.rest(hold, [this] { return busy_.load(); });
+            turn_.rest(hold, [] { return false; });
             ++returns_;
             ++shared_;
         }
@@ -69,19 +69,37 @@ TEST_F(LoopTurnTest, CallerDoesNotOvertakeATask) {
     }
 }
 
+/// While a caller holds the turn, the rest does not end by itself. The caller then takes the turn again as fast as it can.
 TEST_F(LoopTurnTest, IoThreadReturnsForATask) {
+    LoopTurn::Hold hold = borrow();
     const int before = returns_;
-    while (returns_ < before + 100) {  // without tasks, each rest takes half a millisecond
-        turn_.task_posted();
-        std::this_thread::yield();
+    turn_.task_posted();
+    int borrowed = 0;
+    while (returns_ == before && borrowed < 1000) {
+        if (hold) turn_.give_back(std::move(hold), false);
+        hold = turn_.borrow();
+        borrowed += hold && returns_ == before;
     }
+    EXPECT_EQ(borrowed, 0);
 }
 
-TEST_F(LoopTurnTest, BusyIoThreadDoesNotRest) {
-    busy_ = true;
-    const int before = returns_;
-    while (returns_ < before + 1000)
+/// A rest gives up the turn, which the waiting thread would take at once.
+TEST(LoopTurn, BusyIoThreadDoesNotRest) {
+    LoopTurn turn;
+    LoopTurn::Hold hold = turn.take();
+    std::atomic<bool> started{false}, taken{false};
+    std::thread other([&] {
+        started = true;
+        const LoopTurn::Hold own = turn.take();
+        taken = true;
+    });
+    while (!started)
         std::this_thread::yield();
+    for (int n = 0; n < 1000; ++n)
+        turn.rest(hold, [] { return true; });
+    EXPECT_FALSE(taken);
+    hold.unlock();
+    other.join();
 }
 
 TEST(LoopTurn, CallerGetsNothingWhileTheIoThreadRuns) {

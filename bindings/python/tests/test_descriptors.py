@@ -188,7 +188,8 @@ def test_fork_can_make_a_communicator(service):
                 os._exit(0)
             os._exit(1)
         assert os.waitpid(child, 0)[1] == 0
-        assert not first.are_peers_pending(timeout=10) or True
+        first.update_topology(timeout=10)
+        assert first.get_attribute(pccl.Attribute.PEER_GROUP_WORLD_SIZE) == 1
         first.close()
         print("well")
     """
