@@ -40,14 +40,14 @@ if(PCCL_SANITIZE)
 endif()
 
 # Peers on one host use shared memory. These tests also run over TCP, as between hosts.
-set(also_over_tcp fault_test kill_test reduce_test)
+set(also_over_tcp fault_test kill_test reduce_test repair_test restart_test shared_state_test)
 
 file(GLOB integration_tests CONFIGURE_DEPENDS *_test.cc)
 foreach(source ${integration_tests})
   get_filename_component(name ${source} NAME_WE)
   set(target integration_${name})
   add_executable(${target} ${source})
-  pccl_optimize_less(${target})
+  pccl_test_program(${target})
   target_link_libraries(${target} PRIVATE pccl_harness)
   if(NOT name STREQUAL "arguments_test")  # has its own main()
     target_link_libraries(${target} PRIVATE GTest::gtest_main)

@@ -21,7 +21,7 @@ foreach(source ${security_tests})
   get_filename_component(name ${source} NAME_WE)
   set(target security_${name})
   add_executable(${target} ${source})
-  pccl_optimize_less(${target})
+  pccl_test_program(${target})
   target_link_libraries(${target} PRIVATE pccl_attacks pccl_base pccl_wire pccl_kernel pccl_tls GTest::gtest_main)
   add_dependencies(${target} pccl-test-peer pccl-master)
   gtest_discover_tests(${target}
