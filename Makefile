@@ -1,17 +1,18 @@
 # Short names for frequent tasks. CMake builds (see CMakePresets.json). Requires GNU make.
 BUILD := build
 JOBS ?= $(shell nproc)
-TEST_JOBS ?= $(shell expr 2 \* $(JOBS))
+TEST_JOBS ?= $(shell expr 3 \* $(JOBS))
 MINUTES ?= 5
 PREFIX ?= /usr/local
 CLANG_FORMAT ?= $(or $(shell command -v clang-format-14),clang-format)
 
 .DEFAULT_GOAL := help
-.PHONY: help deps python build test netlab demo demo-torch experiments test-torch test-page test-ha test-aarch64 test-clusters test-packages test-wheels wheel package stress chaos asan tsan fuzz mutations docs bench format tidy commits install clean
+SUITE = python3 tests/suite/run.py --build $(BUILD) --jobs $(TEST_JOBS) $(CTEST)
+.PHONY: help deps python build ready lint test test-slow test-bare check-release netlab demo demo-torch experiments test-torch test-page test-ha test-aarch64 test-clusters test-packages test-wheels wheel package stress chaos asan tsan fuzz mutations docs bench format tidy commits install clean
 
 help: ## show this list
 	@echo "make <target>, where the targets are:"
-	@sed -nE 's/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 14
+	@sed -nE 's/^([a-z0-9-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 18
 
 deps: ## install missing Debian packages (as root, or with sudo)
 	@cmake/install-debian-packages.sh
@@ -23,9 +24,27 @@ build: ## build the library and the tools into build/
 python: ## make the virtual environment in build/ that builds and tests the Python package
 	@bindings/python/venv.sh $(BUILD)/venv
 
-test: deps python ## install missing packages, build, and run all tests
-	@$(MAKE) --no-print-directory build
-	ctest --preset release --parallel $(TEST_JOBS) $(CTEST)
+# PyTorch and the frameworks are installed while the library compiles.
+ready: deps
+	@bindings/python/venv.sh $(BUILD)/venv --only-to-build
+	@$(MAKE) --no-print-directory --jobs 2 python build
+
+lint: deps python ## run ruff, mypy, shellcheck and clang-tidy on all files except those of tools/dev/lint_exempt.txt
+	@test -f $(BUILD)/compile_commands.json || cmake --preset release
+	$(BUILD)/venv/bin/python tools/dev/lint.py --build $(BUILD)
+
+test: ready ## install missing packages, build, lint and test; as root, a packet that tries to leave the machine fails the run
+	@$(MAKE) --no-print-directory lint
+	python3 tests/suite/isolate.py --if-permitted -- $(SUITE)
+
+test-slow: ready ## run the long repetitions that `make test` leaves out
+	python3 tests/suite/isolate.py --if-permitted -- $(SUITE) --without netlab -L '^slow$$'
+
+test-bare: ready ## as root: run the tests as an ordinary user, on a machine with loopback only
+	python3 tests/suite/isolate.py --bare --ordinary-user -- $(SUITE)
+
+check-release: ## as root: run every check that `make test` leaves out, for hours, and end with a table; PARTS="asan netlab" for some
+	@python3 tools/dev/check_release.py --logs $(BUILD)/check-release $(PARTS)
 
 netlab: deps ## test the emulated network itself, as root and on an idle machine: its rates and delays are timed
 	@$(MAKE) --no-print-directory build

@@ -1,22 +1,33 @@
 #!/usr/bin/env bash
-# Makes, once, the virtual environment in which the Python package is built and tested: venv.sh FOLDER. Does nothing if it is up to date.
-# PYTHON is the interpreter (python3). PyTorch is installed if there is a build for the CPU alone; the tests that need it are skipped
-# otherwise, and say so. To have them run, install any PyTorch into FOLDER.
+# Makes, once, the virtual environment in which the Python package is built and tested: venv.sh FOLDER [--only-to-build]. Does nothing
+# if it is up to date. PYTHON is the interpreter (python3). A PyTorch that FOLDER has already is kept.
 set -euo pipefail
 
 folder="$1"
 here="$(cd "$(dirname "$0")" && pwd)"
 python="$folder/bin/python"
-wanted="$(cat "$here/venv.sh" "$here/requirements.txt" | sha256sum)"
 
-if [[ -x $python && -f $folder/ready && $(cat "$folder/ready") == "$wanted" ]]; then
-    exit 0
+# install LIST [more requirements]
+install() {
+    local list="$1" wanted
+    shift
+    wanted="$(cat "$here/venv.sh" "$here/$list" | sha256sum)"
+    [[ -f $folder/$list.ready && $(cat "$folder/$list.ready") == "$wanted" ]] && return
+    echo "python: installing $list into $folder"
+    # Python compiles the few modules that are imported; compiling all of PyTorch takes a minute.
+    "$python" -m pip install --quiet --disable-pip-version-check --no-compile --requirement "$here/$list" "$@" || return
+    echo "$wanted" >"$folder/$list.ready"
+}
+
+[[ -x $python ]] || "${PYTHON:-python3}" -m venv --clear "$folder"
+install requirements.txt
+[[ ${2-} == --only-to-build ]] && exit 0
+
+# PyPI's PyTorch includes CUDA and has several GB. pip prefers the build for the CPU if PIP_EXTRA_INDEX_URL names
+# https://download.pytorch.org/whl/cpu.
+torch="$("$python" -c "import importlib.metadata as m; print(m.version('torch'))" 2>/dev/null || echo 2.13.0)"
+if ! install requirements-test.txt "torch==$torch"; then
+    echo "python: cannot install PyTorch $torch and the packages of requirements-test.txt; pip has given the reason above." >&2
+    echo "The tests need them. Install any PyTorch from 2.13 on into $folder, and try again." >&2
+    exit 1
 fi
-echo "python: preparing $folder"
-[[ -x $python ]] || "${PYTHON:-python3}" -m venv "$folder"
-"$python" -m pip install --quiet --disable-pip-version-check --requirement "$here/requirements.txt"
-if ! "$python" -c "import torch" 2>/dev/null; then
-    "$python" -m pip install --quiet --disable-pip-version-check "torch==2.13.0+cpu" ||
-        echo "python: PyTorch for the CPU could not be installed; the tests that need it will be skipped"
-fi
-echo "$wanted" >"$folder/ready"

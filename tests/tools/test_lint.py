@@ -1,0 +1,48 @@
+"""Each linter of `make lint` finds a planted fault in a new file, and ignores it in an exempt one."""
+
+import json
+import pathlib
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+ROOT = pathlib.Path(__file__).parents[2]
+FAULTS = {
+    "tests/unused.py": ("import os\n", "F401"),
+    "untyped.py": ("def f(x):\n    return x\n", "no-untyped-def"),
+    "unquoted": ("#!/bin/sh\nrm $1\n", "SC2086"),
+    "tests/zero.cc": ("int *pointer() { return 0; }\n", "modernize-use-nullptr"),
+    "zero.h": ("#pragma once\ninline int *pointer() { return 0; }\n", "modernize-use-nullptr"),
+}
+
+
+def lint(root, files, exempt=()):
+    commands = [{"file": str(root / "old.cc"), "command": "c++ -std=c++20 -o old.o -c old.cc"}]
+    files = {**files, "tools/dev/lint_exempt.txt": "\n".join(exempt), "compile_commands.json": json.dumps(commands)}
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    for settings in (".clang-tidy", "pyproject.toml"):
+        shutil.copy(ROOT / settings, root)
+    command = [sys.executable, ROOT / "tools/dev/lint.py", "--root", root, "--build", root]
+    return subprocess.run(command, capture_output=True, text=True)
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_finding_in_a_new_file_is_an_error(tmp_path, name):
+    text, finding = FAULTS[name]
+    done = lint(tmp_path, {name: text})
+    assert done.returncode == 1 and finding in done.stdout, done
+
+
+def test_exempt_files_and_types_of_tests_are_not_checked(tmp_path):
+    files = {name: text for name, (text, _) in FAULTS.items()} | {"tests/untyped.py": FAULTS["untyped.py"][0]}
+    done = lint(tmp_path, files, exempt=FAULTS)
+    assert (done.returncode, done.stdout) == (0, "lint: 1 files, no findings\n"), done
+
+
+def test_moved_file_must_be_moved_in_the_list(tmp_path):
+    done = lint(tmp_path, {}, exempt=["gone.py"])
+    assert done.returncode == 1 and "gone.py does not exist" in done.stdout, done

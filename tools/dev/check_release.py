@@ -1,0 +1,75 @@
+"""Runs the checks that a release needs and `make test` leaves out. Each part is a target of the Makefile. Ends with one table."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import pathlib
+import subprocess
+import sys
+import time
+from typing import NamedTuple
+
+
+class Part(NamedTuple):
+    make: str
+    what: str
+    needs_root: bool = False
+
+
+PARTS = {
+    "slow": Part("test-slow", "the long repetitions of the tests"),
+    "bare": Part("test-bare", "the tests as an ordinary user, with loopback only", needs_root=True),
+    "asan": Part("deps asan", "address and undefined-behaviour sanitizers"),
+    "tsan": Part("deps tsan", "thread sanitizer"),
+    "mutants": Part("mutations", "the simulator detects every mutant"),
+    "fuzz": Part("fuzz MINUTES=1", "a minute of each fuzzer"),
+    "netlab": Part("netlab", "faults of an emulated wide area", needs_root=True),
+    "etcd": Part("test-ha", "several masters with a real etcd"),
+    "torch": Part("test-torch", "PyTorch's suite on both backends"),
+    "packages": Part("test-packages", "Debian packages and the wheel on an empty system", needs_root=True),
+    "browser": Part("test-page", "the status page in a browser, and Prometheus"),
+    "clusters": Part("test-clusters", "the examples for Slurm, SSH, torchrun and Kubernetes", needs_root=True),
+    "arm": Part("test-aarch64", "kernels and formats on 64-bit ARM", needs_root=True),
+    "docs": Part("docs", "the manual builds without a warning"),
+}
+
+
+def run(part: Part, log: pathlib.Path) -> str:
+    """The result for the table. Without root, a part's tests would skip themselves and look like a success."""
+    with log.open("w") as output:
+        if part.needs_root and os.geteuid() != 0:
+            print("This part needs root.", file=output)
+            return "NEEDS ROOT"
+        try:
+            done = subprocess.run(["make", *part.make.split()], stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        except KeyboardInterrupt:
+            return "INTERRUPTED"
+    return "passed" if done.returncode == 0 else "FAILED"
+
+
+def main() -> int:
+    listed = "\n".join(f"  {name:10}{part.what} (make {part.make})" for name, part in PARTS.items())
+    parser = argparse.ArgumentParser(description=__doc__, epilog=f"parts:\n{listed}", formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--logs", type=pathlib.Path, required=True, help="the folder for the output of each part")
+    parser.add_argument("parts", nargs="*", default=list(PARTS), help="default: all")
+    arguments = parser.parse_args()
+    if unknown := [name for name in arguments.parts if name not in PARTS]:
+        parser.error(f"there is no part {unknown[0]!r}. The parts are: {', '.join(PARTS)}")
+
+    arguments.logs.mkdir(parents=True, exist_ok=True)
+    results = dict.fromkeys(arguments.parts, ("NOT RUN", 0.0))
+    for name in results:
+        log, begin = arguments.logs / f"{name}.log", time.monotonic()
+        print(f"{name}: make {PARTS[name].make} > {log}", flush=True)
+        results[name] = run(PARTS[name], log), (time.monotonic() - begin) / 60
+        if results[name][0] == "INTERRUPTED":
+            break
+    print(f"\n{'part':10}{'result':13}{'minutes':>7}  checks")
+    for name, (result, minutes) in results.items():
+        print(f"{name:10}{result:13}{minutes:7.1f}  {PARTS[name].what}")
+    return 0 if all(result == "passed" for result, _ in results.values()) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,116 @@
+"""Runs ruff, mypy, shellcheck and clang-tidy on the files of the tree that lint_exempt.txt does not list. A finding is an error.
+
+mypy does not check tests. clang-tidy needs a configured build folder.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import pathlib
+import re
+import shlex
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+EXEMPT = pathlib.PurePath("tools/dev/lint_exempt.txt")
+PACKAGE = "bindings/python/pccl/"
+SUFFIXES = {".py": "python", ".pyi": "python", ".sh": "shell", ".c": "c", ".cc": "c", ".h": "c"}
+INCLUDED = re.compile(r'^#include "(.+)"$', re.MULTILINE)
+
+
+def language(path: pathlib.Path) -> str | None:
+    if path.suffix:
+        return SUFFIXES.get(path.suffix)
+    with path.open("rb") as file:
+        first = file.readline(80)
+    return "python" if re.match(rb"#!.*python", first) else "shell" if re.match(rb"#!.*sh\b", first) else None
+
+
+def files_of(root: pathlib.Path) -> list[str]:
+    """Every file that git does not ignore. An unpacked archive has no repository, so git gets an empty one."""
+    with tempfile.TemporaryDirectory() as empty:
+        subprocess.run(["git", "init", "--quiet", "--bare", empty], check=True)
+        command = ["git", f"--git-dir={empty}", "--work-tree=.", "ls-files", "-z", "--others", "--exclude-standard"]
+        listed = subprocess.run(command, cwd=root, check=True, capture_output=True, text=True).stdout
+    return [name for name in listed.split("\0") if (root / name).is_file()]
+
+
+def is_test(name: str) -> bool:
+    return "tests" in pathlib.PurePath(name).parts
+
+
+def compile_commands(build: pathlib.Path) -> dict[pathlib.Path, list[str]]:
+    """The compiler and its flags for each source, including those that are compiled together with others."""
+    commands = {}
+    for entry in json.loads((build / "compile_commands.json").read_text()):
+        # GCC's precompiled header means nothing to clang.
+        flags = shlex.split(re.sub(r" (-Xclang )?-include(-pch)? (-Xclang )?\S*cmake_pch\S*| -[oc] \S+", "", entry["command"]))
+        source = pathlib.Path(entry["file"])
+        for part in INCLUDED.findall(source.read_text()) if source.parent.name == "Unity" else [source]:
+            commands[pathlib.Path(part)] = flags
+    return commands
+
+
+def flags_for(path: pathlib.Path, commands: dict[pathlib.Path, list[str]]) -> list[str]:
+    """A header, and a source that this build leaves out, gets the flags of the nearest source in its language."""
+    is_c = path.suffix == ".c" or "include" in path.parts[-3:-1]
+    similar = [source for source in commands if source.suffix == (".c" if is_c else ".cc")] or list(commands)
+    nearest = path if path in commands else max(similar, key=lambda source: len(os.path.commonpath([source, path])))
+    quiet = ["-Wno-unknown-warning-option", "-Wno-pragma-once-outside-header"]
+    return [*commands[nearest][1:], *quiet, "-x", "c" if is_c else "c++"]
+
+
+def checks(root: pathlib.Path, build: pathlib.Path, names: list[str]) -> Iterator[list[str]]:
+    """The commands that check these files."""
+    by_language = {kind: [name for name in names if language(root / name) == kind] for kind in ("python", "shell", "c")}
+    if by_language["python"]:
+        yield [sys.executable, "-m", "ruff", "check", "--no-cache", "--quiet", *by_language["python"]]
+    # Modules that a new file imports are read for their types, and their own findings are not reported.
+    mypy = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "--scripts-are-modules", "--no-error-summary"]
+    if typed := [name for name in by_language["python"] if not is_test(name)]:
+        yield [*mypy, f"--cache-dir={build / 'mypy-cache'}", *typed]
+    if by_language["shell"]:
+        yield ["shellcheck", *by_language["shell"]]
+    commands = compile_commands(build) if by_language["c"] else {}
+    for name in by_language["c"]:
+        # Each new header is checked by itself. The analyzer needs minutes for the paths through GoogleTest's macros.
+        tidy = [os.environ.get("CLANG_TIDY", "clang-tidy-14"), "--quiet", "--warnings-as-errors=*", "--header-filter=^$"]
+        without = ["--checks=-clang-analyzer-*,-cert-err58-cpp"] if is_test(name) else []
+        yield [*tidy, *without, name, "--", *flags_for(root / name, commands)]
+
+
+def findings(root: pathlib.Path, command: list[str]) -> str:
+    environment = {**os.environ, "MYPYPATH": str((root / PACKAGE).parent)}
+    try:
+        done = subprocess.run(command, cwd=root, env=environment, capture_output=True, text=True)
+    except FileNotFoundError:
+        return f"{command[0]} is not installed. Run `make deps`\n"
+    return "" if done.returncode == 0 else done.stdout + done.stderr or f"{command[0]} ended with status {done.returncode}\n"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--root", type=pathlib.Path, default=pathlib.Path(__file__).parents[2])
+    parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build"))
+    parser.add_argument("files", nargs="*", help="check only these, relative to the root")
+    arguments = parser.parse_args()
+    root, build = arguments.root.resolve(), arguments.build.resolve()
+
+    exempt = {line for line in (root / EXEMPT).read_text().splitlines() if line and not line.startswith("#")}
+    files = files_of(root)
+    found = [f"{EXEMPT}: {name} does not exist. Write its new path, or remove it\n" for name in sorted(exempt - set(files))]
+    names = [name for name in arguments.files or files if name not in exempt and language(root / name)]
+    with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+        found += filter(None, pool.map(lambda command: findings(root, command), checks(root, build, names)))
+    print("".join(found), end="")
+    print(f"lint: {len(names)} files, {'with findings' if found else 'no findings'}")
+    return 1 if found else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
