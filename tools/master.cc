@@ -46,8 +46,8 @@ Examples:
   pccl-master --advertise train.example.org    peers reach this machine by that name
   pccl-master token new --expires 7d           another join string for the same run (see pccl-master token --help)
 
-When it is ready it prints the join string, with which peers join the run:
-  pccl-master: listening on 0.0.0.0:48148 (TLS); peers join with
+When it is ready it prints a line that ends with its address, and then the join string, with which peers join the run:
+  pccl-master: listening on 0.0.0.0:48148
     PCCL_MASTER=pccl://203.0.113.7:48148/K1.<hash>.<secret>
 Set that variable for the peers. Peers of this user on this machine need nothing: they find the string by themselves.
 The string is a secret: whoever has it can join and read the weights. --token-file FILE writes it to a file instead.
@@ -149,25 +149,30 @@ struct Destroy {
     void operator()(pcclMasterInstance_t *master) const { static_cast<void>(pcclDestroyMaster(master)); }
 };
 
-/// Prints the address, which scripts wait for, and the join string. False: it cannot be written to the requested file.
-bool announce(const pcclMasterInstance_t *master, const std::string &address, const Options &options) {
+/// Prints the address, the join string and the page's URL, if there is one. False: the join string cannot be written to the
+/// requested file. Scripts of all releases read these lines: the first ends with the address, and new lines come last.
+bool announce(const pcclMasterInstance_t *master, const std::string &address, const std::string &url, const Options &options) {
     std::size_t length = 0;
     static_cast<void>(pcclMasterGetJoinString(master, nullptr, 0, &length));
     std::string join(length + 1, '\0');
     static_cast<void>(pcclMasterGetJoinString(master, join.data(), join.size(), &length));
     join.resize(length);
+    std::string lines = "pccl-master: listening on " + address + "\n";
+    std::string access;
     if (join.empty()) {
-        std::printf("pccl-master: listening on %s (plain TCP: everybody who reaches this port can join)\n", address.c_str());
+        access = "plain TCP: everybody who reaches this port can join";
     } else if (!options.token_file.empty()) {
         if (const pccl::Status written = pccl::tls::write_private_file(options.token_file, join + "\n"); !written) {
             std::fprintf(stderr, "pccl-master: --token-file: %s\n", written.error().what.c_str());
             return false;
         }
-        std::printf("pccl-master: listening on %s (TLS); peers join with PCCL_MASTER_FILE=%s\n", address.c_str(),
-                    options.token_file.c_str());
+        access = "connections use TLS; peers join with PCCL_MASTER_FILE=" + options.token_file;
     } else {
-        std::printf("pccl-master: listening on %s (TLS); peers join with\n  PCCL_MASTER=%s\n", address.c_str(), join.c_str());
+        lines += "  PCCL_MASTER=" + join + "\n";
+        access = "connections use TLS; peers on other machines join with the variable above";
     }
+    if (!url.empty()) lines += "pccl-master: the run is shown at " + url + "\n";
+    std::printf("%spccl-master: %s\n", lines.c_str(), access.c_str());
     std::fflush(stdout);
     return true;
 }
@@ -308,9 +313,7 @@ int serve(const Options &options) {
         std::fprintf(stderr, "pccl-master: --http: %s\n", status.error().what.c_str());
         return kExitFailure;
     }
-    if (!announce(handle, to_string(*listen), options)) return kExitFailure;
-    if (*status) std::printf("pccl-master: the run is shown at %s\n", (*status)->url().c_str());
-    std::fflush(stdout);
+    if (!announce(handle, to_string(*listen), *status ? (*status)->url() : "", options)) return kExitFailure;
 
     while (sigwait(&ending, &signal) == 0 && signal == SIGHUP) {
         if (pcclMasterReloadCertificates(handle) != pcclSuccess) failed();

@@ -205,7 +205,7 @@ TEST(Program, MasterAtATakenPortNamesItsHolder) {
     ASSERT_TRUE(first.serves);
     const auto address = first.said.find("127.0.0.1:");
     auto second =
-        start_master("", "--no-journal --listen " + first.said.substr(address, first.said.find(' ', address) - address));
+        start_master("", "--no-journal --listen " + first.said.substr(address, first.said.find('\n', address) - address));
     EXPECT_THAT(second.said, HasSubstr("process " + std::to_string(first.child.pid()) + " (pccl-master) listens there"));
     EXPECT_EQ(exit_status(second.child), 1);
 }

@@ -70,7 +70,7 @@ def ccoip_master(options):
             environment = {**os.environ, "HOME": home, "XDG_STATE_HOME": home, "STATE_DIRECTORY": home}
             master = subprocess.Popen([options.ccoip_master], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment)
             try:
-                assert master.stdout.readline().startswith("pccl-master: listening on 0.0.0.0:48148 ")
+                assert master.stdout.readline() == "pccl-master: listening on 0.0.0.0:48148\n"
                 for host in ("127.0.0.1", "127.8.7.6"):
                     join(options.peer, f"{host}:48148", environment)
                 master.send_signal(signal.SIGTERM)
