@@ -44,19 +44,14 @@ endforeach()
 target_link_libraries(pccl_static INTERFACE $<INSTALL_INTERFACE:Threads::Threads> $<INSTALL_INTERFACE:stdc++> $<INSTALL_INTERFACE:m>)
 
 # ---------------------------------------------------------------------------------------------------------------- install --
-# Two components, so that `cmake --install <build> --component pccl` and `pccl-dev` need no tool or example built.
+# `cmake --install <build> --component NAME` needs no tool or example built:
+#   pccl-runtime  the shared library, with which programs run
+#   pccl-dev      the other files, with which programs are built
+#   pccl          both
 set(pccl_package_dir ${CMAKE_INSTALL_LIBDIR}/cmake/pccl)
-install(TARGETS pccl EXPORT pccl-targets LIBRARY COMPONENT pccl NAMELINK_COMPONENT pccl-dev)
-install(TARGETS pccl_static EXPORT pccl-static-targets ARCHIVE COMPONENT pccl-dev)
-install(DIRECTORY ${PROJECT_SOURCE_DIR}/include/ DESTINATION ${CMAKE_INSTALL_INCLUDEDIR} COMPONENT pccl-dev FILES_MATCHING PATTERN "*.h")
-install(EXPORT pccl-targets NAMESPACE pccl:: DESTINATION ${pccl_package_dir} COMPONENT pccl-dev)
-install(EXPORT pccl-static-targets NAMESPACE pccl:: DESTINATION ${pccl_package_dir} COMPONENT pccl-dev)
-
 configure_package_config_file(${PROJECT_SOURCE_DIR}/cmake/pcclConfig.cmake.in ${PROJECT_BINARY_DIR}/pcclConfig.cmake
                               INSTALL_DESTINATION ${pccl_package_dir})
 write_basic_package_version_file(${PROJECT_BINARY_DIR}/pcclConfigVersion.cmake COMPATIBILITY SameMajorVersion)
-install(FILES ${PROJECT_BINARY_DIR}/pcclConfig.cmake ${PROJECT_BINARY_DIR}/pcclConfigVersion.cmake DESTINATION ${pccl_package_dir}
-        COMPONENT pccl-dev)
 
 # pccl.pc derives its prefix from its own path, so that an installed tree can be moved.
 set(pc_dir ${CMAKE_INSTALL_LIBDIR}/pkgconfig)
@@ -65,4 +60,23 @@ string(REGEX REPLACE "/$" "" pc_prefix "${pc_prefix}")
 list(TRANSFORM PCCL_SYSTEM_LIBRARIES PREPEND "-l" OUTPUT_VARIABLE pc_private)
 list(JOIN pc_private " " pc_private)
 configure_file(${PROJECT_SOURCE_DIR}/cmake/pccl.pc.in ${PROJECT_BINARY_DIR}/pccl.pc @ONLY)
-install(FILES ${PROJECT_BINARY_DIR}/pccl.pc DESTINATION ${pc_dir} COMPONENT pccl-dev)
+
+install(TARGETS pccl EXPORT pccl-targets LIBRARY COMPONENT pccl)
+install(TARGETS pccl_static EXPORT pccl-static-targets ARCHIVE COMPONENT pccl)
+# A full installation has these files through the component pccl.
+install(TARGETS pccl LIBRARY COMPONENT pccl-runtime NAMELINK_COMPONENT pccl-dev EXCLUDE_FROM_ALL)
+install(TARGETS pccl_static ARCHIVE COMPONENT pccl-dev EXCLUDE_FROM_ALL)
+if(TARGET pccl_cuda)
+  install(TARGETS pccl_cuda LIBRARY DESTINATION ${CMAKE_INSTALL_LIBDIR} COMPONENT pccl-runtime EXCLUDE_FROM_ALL)
+endif()
+
+function(pccl_install_development_files)
+  install(DIRECTORY ${PROJECT_SOURCE_DIR}/include/ DESTINATION ${CMAKE_INSTALL_INCLUDEDIR} ${ARGN} FILES_MATCHING PATTERN "*.h")
+  install(EXPORT pccl-targets NAMESPACE pccl:: DESTINATION ${pccl_package_dir} ${ARGN})
+  install(EXPORT pccl-static-targets NAMESPACE pccl:: DESTINATION ${pccl_package_dir} ${ARGN})
+  install(FILES ${PROJECT_BINARY_DIR}/pcclConfig.cmake ${PROJECT_BINARY_DIR}/pcclConfigVersion.cmake DESTINATION ${pccl_package_dir}
+          ${ARGN})
+  install(FILES ${PROJECT_BINARY_DIR}/pccl.pc DESTINATION ${pc_dir} ${ARGN})
+endfunction()
+pccl_install_development_files(COMPONENT pccl)
+pccl_install_development_files(COMPONENT pccl-dev EXCLUDE_FROM_ALL)

@@ -12,10 +12,15 @@ set(names headers_compile_alone interface_is_unchanged library_exports_the_inter
 
 # A program built without the sanitizer cannot load a library built with it.
 if(NOT PCCL_SANITIZE)
+  # Each way to install the library has a shared and a static test.
+  set(components_cmake pccl)
+  set(components_cmake-static pccl-runtime pccl-dev)
+  set(components_pkg-config pccl-runtime pccl-dev)
+  set(components_pkg-config-static pccl)
   foreach(how cmake cmake-static pkg-config pkg-config-static)
     add_test(NAME install.outside_project_by_${how}
              COMMAND Python3::Interpreter ${here}/outside_build.py --how ${how} --build ${CMAKE_BINARY_DIR} --cmake ${CMAKE_COMMAND}
-                     --cc ${CMAKE_C_COMPILER} --version ${PROJECT_VERSION})
+                     --cc ${CMAKE_C_COMPILER} --version ${PROJECT_VERSION} --components ${components_${how}})
     list(APPEND names outside_project_by_${how})
   endforeach()
 endif()

@@ -50,12 +50,13 @@ def main():
     parser.add_argument("--cmake", default="cmake")
     parser.add_argument("--cc", default="cc")
     parser.add_argument("--version", required=True)
+    parser.add_argument("--components", nargs="+", default=["pccl-runtime", "pccl-dev"])
     args = parser.parse_args()
 
     with tempfile.TemporaryDirectory(prefix="pccl-install-") as folder:
         prefix, work = pathlib.Path(folder) / "moved", pathlib.Path(folder) / "work"
         work.mkdir()
-        for component in ("pccl", "pccl-dev"):
+        for component in args.components:
             run([args.cmake, "--install", args.build, "--prefix", prefix.with_name("first"), "--component", component])
         shutil.move(prefix.with_name("first"), prefix)
         if args.how.startswith("cmake"):
