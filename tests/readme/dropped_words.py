@@ -6,6 +6,9 @@ import subprocess
 import sys
 
 FOLDERS = ("include", "src", "bindings", "tools", "tests", "examples", "bench")
+# These files and folders hold the names of earlier releases, which must keep working.
+OLD_NAMES = ("include/pccl/old_names.h", "src/api/old_names.cc", "bindings/python/pccl/_old_names.py",
+             "bindings/python/pccl/torch/_old_names.py", "tools/common/old_spellings.h", "tests/released/")  # fmt: skip
 ENDINGS = {".c", ".cc", ".h", ".py", ".pyi"}
 ROW = re.compile(r"^\| (`[^|]+`) \| ([^|]+?) \|([^|]*)\|$", re.MULTILINE)
 NOT_CODE = re.compile(r'//[^\n]*|/\*.*?\*/|"""(?:.*?)"""|"(?:\\.|[^"\\\n])*"|\'(?:\\.|[^\'\\\n])*\'|(?<![\w"\'])#(?!\s*(?:include|define|if|endif|else|pragma|undef|error|line))[^\n]*',
@@ -23,6 +26,8 @@ def dropped(page):
 
 
 def breaches(words, name, text):
+    if name.startswith(OLD_NAMES):
+        return
     code = NOT_CODE.sub(lambda m: re.sub(r"[^\n]", " ", m[0]), text)
     for match in re.finditer(r"[A-Za-z_]\w*", code):
         new, where = words.get(match[0], (None, ()))
@@ -35,6 +40,8 @@ def self_test():
     assert words == {"owed": ("`pending`", ("src",)), "owe": ("`pending`", ("src",)), "Say": ("`Log`", ())}, words
     assert len(list(breaches(words, "src/a.cc", "int owed; // owed\nSay x(\"owed\"); owed_;\n"))) == 2
     assert not list(breaches(words, "tests/a.cc", "int owed;\n"))
+    assert not list(breaches(words, "include/pccl/old_names.h", "Say x;\n"))
+    assert list(breaches(words, "include/pccl/pccl.h", "Say x;\n"))
     print("ok")
 
 
