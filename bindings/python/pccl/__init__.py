@@ -64,6 +64,7 @@ from ._errors import MissingModuleError, PCCLError, PCCLTensorError, PCCLTensorT
 from ._exchange import Message, PostHandle
 from ._logging import use_logging
 from ._master import MasterNode, command_run, read_status, report_event
+from ._old_names import Fault as Fault
 
 if TYPE_CHECKING:
     from types import ModuleType

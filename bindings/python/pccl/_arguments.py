@@ -6,6 +6,7 @@ An argument of a wrong type raises TypeError, one of a wrong value ValueError. B
 from __future__ import annotations
 
 import math
+import numbers
 import operator
 import os
 import sys
@@ -16,6 +17,8 @@ from ._enums import (
     Attribute,
     DataType,
     DistributionHint,
+    Graph,
+    GraphKind,
     QuantizationAlgorithm,
     QuantizationScale,
     ReduceOp,
@@ -36,9 +39,9 @@ _CONSTANTS = (
 
 
 def parse_enum(kind: type[_E], value: Any, what: str) -> _E:
-    """The member of an enumeration that `value` is or names. A ReduceOp can be that of torch.distributed.
+    """The member of an enumeration that `value` is, names or is the number of. A ReduceOp can be that of torch.distributed.
 
-    Numbers and members of other enumerations are refused: the same number has another meaning there.
+    Members of other enumerations are refused: the same number has another meaning there. Graph and GraphKind have the same meanings.
     """
     if type(value) is kind:
         return value
@@ -55,7 +58,17 @@ def parse_enum(kind: type[_E], value: Any, what: str) -> _E:
             return cast(_E, _OF_TORCH[name])
         if name is not None:
             raise TypeError(f"invalid argument: {what} is torch.distributed.ReduceOp.{name}, which this library does not compute. Pass one of {names}")
+    if _is_number(value) or {kind, type(value)} == {Graph, GraphKind}:
+        try:
+            return kind(int(value))
+        except ValueError:
+            raise ValueError(f"invalid argument: {what} is {shown(value)}, which is no {_public(kind)}. Pass one of {names}") from None
     raise TypeError(f"invalid argument: {what} is {shown(value)}. Pass a {_public(kind)} or its name, one of {names}")
+
+
+def _is_number(value: Any) -> bool:
+    """Whether `value` is an integer of Python or NumPy, and neither a bool nor a member of an enumeration."""
+    return isinstance(value, numbers.Integral) and not isinstance(value, (bool, Enum))
 
 
 def _name_in_torch(value: Any) -> str | None:
@@ -200,7 +213,7 @@ def island_of(island: Any) -> tuple[int, int]:
     """The island's number and its number of peers; 0 and 0 for none."""
     if island is None:
         return 0, 0
-    if not isinstance(island, tuple) or len(island) != 2:
+    if not isinstance(island, (tuple, list)) or len(island) != 2:
         raise TypeError(f"invalid argument: island is {shown(island)}. Pass a tuple (number, peers) of two integers, or None")
     return integer(island[0], "island[0]"), integer(island[1], "island[1]", 0, _MOST_32)
 

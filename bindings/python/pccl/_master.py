@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Any, cast
 
 from . import _pccl, _serving
-from ._arguments import OfThisProcess, flag, integer, optional_path, optional_text, parse_enum, seconds, text
+from ._arguments import OfThisProcess, flag, integer, number, optional_path, optional_text, parse_enum, seconds, text
 from ._enums import RunAction, StatusPart
 from ._status_page import StatusPage
 
@@ -30,8 +30,8 @@ def command_run(action: RunAction | str, value: int = 0, address: str | None = N
 
     `address` is a join string with the role admin: `pccl-master token new --role admin` prints one. Raises PCCLError: MASTER_CONNECTION_FAILED
     if no master answers or the string has another role."""
-    number = parse_enum(RunAction, action, "action")
-    _pccl.command_run(optional_text(address, "address"), optional_path(token_file, "token_file"), number, integer(value, "value"))
+    chosen = parse_enum(RunAction, action, "action")
+    _pccl.command_run(optional_text(address, "address"), optional_path(token_file, "token_file"), chosen, integer(value, "value"))
 
 
 def report_event(event: str, address: str | None = None, *, token_file: str | os.PathLike[str] | None = None) -> None:
@@ -122,7 +122,7 @@ class MasterNode(OfThisProcess):
 
     def wait(self, timeout: float | None = None) -> bool:
         """Waits until the master has ended, by `interrupt` from another thread or a signal handler. Returns False if `timeout` seconds pass first."""
-        allowed = seconds(timeout)
+        allowed = None if timeout is None else number(timeout, "timeout")  # negative: a deadline that has passed
         limit = None if allowed is None else time.monotonic() + allowed
         while not self._master.ended:
             if limit is not None and time.monotonic() >= limit:

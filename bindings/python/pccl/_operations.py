@@ -22,7 +22,7 @@ class AsyncReduceHandle(OfThisProcess):
     The handle keeps the tensors alive. Do not read or write them before `wait` has returned.
     """
 
-    def __init__(self, communicator: _pccl.Communicator, operation: _pccl.Operation, recv: _pccl.View | None) -> None:
+    def __init__(self, communicator: _pccl.Communicator, operation: _pccl.Operation, recv: _pccl.View | None = None) -> None:
         self._communicator: _pccl.Communicator | None = communicator
         self._operation = operation
         self._recv: Staged | None = recv if isinstance(recv, Staged) else None

@@ -43,6 +43,7 @@ if _torch is not None or TYPE_CHECKING:
     from ._names import flatten, unflatten
     from ._reconfigure import reconfigure, reconfigure_handle, survivors
     from ._trainer import Trainer, TrainerStatus
+    from . import _old_names
 
 if _torch is not None:
     _register()

@@ -1,11 +1,12 @@
 """Averages of gradients, and conversion between tensors and one flat row, for programs with their own training loop.
 
-No conversion loses precision: a type that would is refused. Gradients are sent in buckets, each of which has one type. A row has a type that
+No conversion loses precision silently. Gradients are sent in buckets, each of which has one type. A new row has a type that
 represents all its tensors exactly.
 """
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
@@ -28,8 +29,8 @@ _PAIRS = {torch.complex64: torch.float32, torch.complex128: torch.float64}
 def flatten(tensors: Iterable[torch.Tensor], out: torch.Tensor | None = None) -> torch.Tensor:
     """Copies the elements of all tensors into one row on the CPU, and returns it. `out`: an existing row to write to.
 
-    The tensors are floating-point, on any device. A new row is float32, or float64 if one of the tensors is. Raises TypeError for a type that
-    the row cannot represent exactly: integers, complex numbers (pass `torch.view_as_real` of them), and float64 if `out` is float32.
+    The tensors are on any device. A new row is float32, or float64 if one of the tensors is. Raises TypeError for complex numbers (pass
+    `torch.view_as_real` of them), and for integers whose values the row cannot represent exactly. Warns if `out` rounds floating-point tensors.
     """
     named = named_tensors(tensors, "tensors", "tensors[{}]")
     for name, tensor in named:
@@ -40,9 +41,16 @@ def flatten(tensors: Iterable[torch.Tensor], out: torch.Tensor | None = None) ->
     else:
         kind = instance(out, torch.Tensor, "out").dtype
         check_dense(out, "out")
+    rounded = ""
     for name, tensor in named:
-        if not _holds(kind, tensor.dtype):
-            raise TypeError(f"invalid argument: {name} is {tensor.dtype}, which a row of {kind} cannot represent exactly. Convert it, or pass an `out` of its type")
+        if _holds(kind, tensor.dtype) or _holds_integers(kind, tensor):
+            continue
+        inexact = f"{name} is {tensor.dtype}, which a row of {kind} cannot represent exactly. Convert it, or pass an `out` of its type"
+        if not (kind.is_floating_point and tensor.is_floating_point()):
+            raise TypeError(f"invalid argument: {inexact}")
+        rounded = rounded or inexact
+    if rounded:
+        warnings.warn(f"flatten rounds: {rounded}", RuntimeWarning, stacklevel=3)
     rows = [tensor.detach().reshape(-1) for _, tensor in named]
     count = sum(row.numel() for row in rows)
     if out is None:
@@ -56,13 +64,13 @@ def flatten(tensors: Iterable[torch.Tensor], out: torch.Tensor | None = None) ->
 def unflatten(flat: torch.Tensor, tensors: Sequence[torch.Tensor]) -> None:
     """Copies a row that `flatten` made to tensors of the same shapes, and rounds to their types.
 
-    Raises TypeError if the row or a tensor is not floating-point, unless both have the same type. Nothing is written then.
+    Raises TypeError if a tensor is complex or the row is not floating-point, unless both have the same type. Nothing is written then.
     """
     check_dense(instance(flat, torch.Tensor, "flat"), "flat")
-    named = named_tensors(tensors, "tensors", "tensors[{}]")
+    named = named_tensors([tensors] if isinstance(tensors, torch.Tensor) else tensors, "tensors", "tensors[{}]")
     for name, tensor in named:
         check_dense(tensor, name)
-        if tensor.dtype != flat.dtype and not (tensor.is_floating_point() and flat.is_floating_point()):
+        if tensor.dtype != flat.dtype and (tensor.is_complex() or not flat.is_floating_point()):
             raise TypeError(f"invalid argument: {name} is {tensor.dtype}, and flat is {flat.dtype}. Pass the row that `flatten` made of these tensors")
     count = sum(tensor.numel() for _, tensor in named)
     if flat.dim() != 1 or flat.numel() != count:
@@ -74,6 +82,13 @@ def _holds(row: torch.dtype, kind: torch.dtype) -> bool:
     """Whether a row of type `row` represents every value of type `kind` exactly."""
     wider = row in (torch.float32, torch.float64) and kind.is_floating_point and kind.itemsize < row.itemsize
     return row == kind or wider
+
+
+def _holds_integers(row: torch.dtype, tensor: torch.Tensor) -> bool:
+    """Whether `tensor` has integers or truth values that a row of type `row` represents exactly."""
+    if tensor.is_floating_point() or tensor.is_complex() or row.is_complex:
+        return False
+    return torch.equal(tensor.to(row).to(tensor.dtype), tensor)
 
 
 def _gather(rows: Iterable[torch.Tensor], out: torch.Tensor) -> None:
@@ -89,7 +104,9 @@ def _scatter(row: torch.Tensor, tensors: Iterable[torch.Tensor]) -> None:
     at = 0
     with torch.no_grad():
         for tensor in tensors:
-            tensor.copy_(row[at : at + tensor.numel()].reshape(tensor.shape))
+            values = row[at : at + tensor.numel()].reshape(tensor.shape)
+            to_integers = row.is_floating_point() and not tensor.is_floating_point()
+            tensor.copy_(values.round() if to_integers else values)  # an average of equal integers can be slightly below them
             at += tensor.numel()
 
 

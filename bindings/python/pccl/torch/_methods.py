@@ -40,6 +40,7 @@ class Local(Trainer):
     Args:
         parameters: A module, whose parameters that require a gradient are trained; or tensors; or (name, tensor) pairs.
         communicator: Not used by this method. Accepted so that programs can switch methods.
+        island: The processes that hold one copy of the model together (FSDP2, HSDP). Each saves its part to a file of its own.
         non_finite: For an infinity or a NaN in a contribution: "leave_out" excludes it, "fail" raises. Default: "leave_out".
         state_file: Holds the outer state in this file, mapped to memory. It is not a checkpoint: see `save`. None: in memory.
         share_buffers: Buffers that newcomers receive: True (all), "persistent", a function of the name, or False. Default: True.
@@ -69,6 +70,7 @@ class Local(Trainer):
         parameters: Parameters,
         *,
         communicator: Optional[Communicator] = None,
+        island: Optional[Island] = None,
         non_finite: NonFinite | str = NonFinite.LEAVE_OUT,
         state_file: str | os.PathLike[str] | None = None,
         share_buffers: Choice = True,
@@ -79,7 +81,7 @@ class Local(Trainer):
         leave: bool = True,
     ) -> None:
         super().__init__(
-            parameters, communicator, None, WireOptions(),
+            parameters, communicator, island, WireOptions(),
             ModelOptions(share_buffers, share_frozen, masters, find_masters, on_parameters_changed, leave),
             non_finite=non_finite, state_file=state_file,
         )

@@ -114,8 +114,8 @@ def _unwrapped(name: str) -> str:
     return ".".join([step for step in path if step not in _WRAPPERS] + [last])
 
 
-def _pairs_of(parameters: Any) -> list[tuple[str, torch.Tensor]]:
-    pairs = [(_unwrapped(name), tensor) for name, tensor in named_tensors(parameters)]
+def _pairs_of(named: list[tuple[str, torch.Tensor]]) -> list[tuple[str, torch.Tensor]]:
+    pairs = [(_unwrapped(name), tensor) for name, tensor in named]
     if pairs and all(name.startswith("module.") for name, _ in pairs):  # of DistributedDataParallel
         pairs = [(name.removeprefix("module."), tensor) for name, tensor in pairs]
     return pairs
@@ -285,13 +285,18 @@ class Model:
             raise TypeError(f"invalid argument: share_buffers is {share_buffers!r}. Pass True, False, \"persistent\" or a function of a buffer's name")
         if not isinstance(share_frozen, bool) and share_frozen != "compare":
             raise TypeError(f"invalid argument: share_frozen is {share_frozen!r}. Pass True, False or \"compare\"")
-        self._root = parameters if isinstance(parameters, torch.nn.Module) else None
+        self.root = parameters if isinstance(parameters, torch.nn.Module) else None
         self._wanted = _Wanted(share_buffers, share_frozen)
         if isinstance(parameters, torch.nn.Module):
             found = [item for item in _tensors_of(parameters) if self._wanted.has(item)]
             mirrors = [Mirror(item.name, item.kind, item.tensor, item.holder, item.attribute) for item in found]
+            given_names = [item.full for item in found]
         else:
-            mirrors = [Mirror(name, "trained", tensor) for name, tensor in _pairs_of(parameters)]
+            named = named_tensors(parameters)
+            mirrors = [Mirror(name, "trained", tensor) for name, tensor in _pairs_of(named)]
+            given_names = [name for name, _ in named]
+        self.given_names = {mirror.name: name for mirror, name in zip(mirrors, given_names)}
+        """The name of each tensor with the parts that wrappers add."""
         if not any(mirror.kind == "trained" for mirror in mirrors):
             raise ValueError("invalid argument: parameters has nothing to train, because no tensor requires a gradient. Set requires_grad for those to train")
         self._all = {mirror.name: mirror for mirror in mirrors}
@@ -300,7 +305,7 @@ class Model:
             for i, mirror in enumerate(mirrors):
                 if mirror.kind == "frozen":
                     self._lines[i] += f", content {mirror.content()}"
-        if self._root is not None:
+        if self.root is not None:
             self._lines.append(self._wanted.line())
         full = [mirror for mirror in mirrors if mirror.local.numel() != 0]
         self.trained = [mirror for mirror in full if mirror.kind == "trained"]
@@ -315,8 +320,8 @@ class Model:
 
     def _replace_buffer(self, old: torch.Tensor, new: torch.Tensor) -> None:
         """Replaces a buffer in every module that has it."""
-        assert self._root is not None
-        for _, _, module in _modules(self._root):
+        assert self.root is not None
+        for _, _, module in _modules(self.root):
             for name, buffer in module._buffers.items():
                 if buffer is old:
                     module._buffers[name] = new
@@ -340,11 +345,11 @@ class Model:
 
     def refresh(self) -> None:
         """Looks up all tensors by name. Raises RuntimeError if the model has changed in a way that is not possible during a run."""
-        if self._root is None:
+        if self.root is None:
             for mirror in self._all.values():
                 mirror.follow(mirror.tensor)
             return
-        found = {item.name: item for item in _tensors_of(self._root)}
+        found = {item.name: item for item in _tensors_of(self.root)}
         for name, mirror in self._all.items():
             item = found.pop(name, None)
             if item is None:

@@ -17,7 +17,13 @@ def flatten(input: torch.Tensor, start_dim: int = 0, end_dim: int = -1) -> torch
 
 
 def flatten(*arguments: Any, **named: Any) -> torch.Tensor:
-    """Returns all elements of several tensors in one vector: float32, on the CPU, in `out` if given. With one tensor, calls `torch.flatten`."""
+    """Returns all elements of several tensors in one vector: float32, on the CPU, in `out` if given. With one tensor and no `out`, calls `torch.flatten`."""
+    out = arguments[1] if len(arguments) == 2 else named.get("out", 0)
+    has_out = out is None or (isinstance(out, torch.Tensor) and out.ndim != 0)  # a scalar tensor is a start_dim
+    if isinstance(named.get("tensors"), torch.Tensor):
+        named["tensors"] = [named["tensors"]]
+    if has_out and arguments and isinstance(arguments[0], torch.Tensor):
+        arguments = ([arguments[0]], *arguments[1:])
     if "input" in named or (arguments and isinstance(arguments[0], torch.Tensor)):
         return torch.flatten(*arguments, **named)
     return _gradients.flatten(*arguments, **named)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import abc
 import contextlib
 import os
 import tempfile
@@ -145,7 +146,7 @@ class WireOptions:
         )
 
 
-class Trainer(OfThisProcess):
+class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     """The base class of all training methods: `isinstance(thing, pccl.torch.Trainer)`. Programs use its subclasses, such as DiLoCo.
 
     The tensors of a module are found by name at each outer step, so a tensor that the program replaced is followed; tensors and pairs are
@@ -160,6 +161,7 @@ class Trainer(OfThisProcess):
     """
 
     _METHOD = Method.LOCAL
+    _ignores_weights = False  # `weighted` was given to a method without it, so the calls that need it have no effect either
 
     def __init__(
         self,
@@ -247,6 +249,8 @@ class Trainer(OfThisProcess):
 
     def end_round(self, *, timeout: float | None = None) -> TrainerStatus:
         """As `step`, and ends the round here with as many steps as it had. Needs `weighted`."""
+        if self._ignores_weights:
+            return self.step(timeout=timeout)
         limit = seconds(timeout)
         return self._watched(lambda: self._trainer.end_round(limit))
 
@@ -363,7 +367,7 @@ class Trainer(OfThisProcess):
     def add_weight(self, weight: float) -> None:
         """With `weighted`: adds to the weight of this peer's next contribution, such as the tokens of the last step."""
         more = number(weight, "weight")
-        if self._leads:
+        if self._leads and not self._ignores_weights:
             self._trainer.add_weight(more)
 
     @property

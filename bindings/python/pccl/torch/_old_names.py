@@ -1,0 +1,189 @@
+"""The part of pccl/_old_names.py that needs PyTorch: keywords, base classes, keys and pickles of the first 2.0 release.
+
+pccl.torch imports this module last, and the import attaches the names to the present classes. Entries are only added.
+"""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import functools
+import inspect
+import warnings
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from .._arguments import integer
+from .._enums import Fragments, Graph, Merge, Newcomers, OuterOptimizer, Partners, Penalty, Variance
+from .._old_names import attach, rename
+from . import _methods, _trainer
+from ._gossip import Gossip, PushSum
+from ._island import Island
+from ._methods import CO2, AsyncDiLoCo, DiLoCo, EagerDiLoCo, Local, SparseLoCo, StreamingDiLoCo
+from ._trainer import Trainer, TrainerStatus
+
+# ------------------------------------------------------------------------------------------------------------------- settings
+
+_METHODS = (Local, DiLoCo, SparseLoCo, AsyncDiLoCo, EagerDiLoCo, StreamingDiLoCo, CO2, Gossip, PushSum)
+_SETTINGS = {method: frozenset(inspect.signature(method).parameters) for method in _METHODS}
+_RENAMED = {"fault": "on_peer_loss", "outer_learning_rate": "outer_lr"}
+_MILLISECONDS = {"round_ms": "round_s", "rejoin_ms": "rejoin_s", "exchange_wait_ms": "exchange_wait_s"}
+_KNOWN = frozenset(_RENAMED).union(_MILLISECONDS, *_SETTINGS.values())
+
+
+def _drop_foreign(method: type[Trainer], settings: dict[str, Any]) -> dict[str, Any]:
+    """Removes the settings of other methods, and returns those that have a value. Unknown names stay, and the call refuses them."""
+    present = _RENAMED | _MILLISECONDS
+    names = [name for name in settings if name in _KNOWN and present.get(name, name) not in _SETTINGS[method]]
+    return {name: value for name in names if (value := settings.pop(name)) is not None}
+
+
+def _translate(settings: dict[str, Any]) -> None:
+    """Replaces old keywords and old forms of values."""
+    for old, new in _RENAMED.items():
+        rename(settings, old, new)
+    for old, new in _MILLISECONDS.items():
+        milliseconds = settings.pop(old, None)
+        if milliseconds is not None and settings.get(new) is None:  # seconds had precedence in that release
+            settings[new] = integer(milliseconds, old, 0, (1 << 32) - 1) / 1000
+    sharing = settings.get("share_buffers", True)
+    if sharing is None or type(sharing) is int:
+        settings["share_buffers"] = bool(sharing)
+    if type(settings.get("weigh_by_age")) is int and settings["weigh_by_age"] == 0:
+        settings["weigh_by_age"] = False
+
+
+def _accepting_old_settings(method: type[Trainer]) -> Callable[..., None]:
+    construct = method.__init__
+
+    @functools.wraps(construct)
+    def accepting(self: Trainer, *arguments: Any, **settings: Any) -> None:
+        foreign = _drop_foreign(method, settings)
+        _translate(settings)
+        if foreign:
+            what = "has no effect: it is a setting" if len(foreign) == 1 else "have no effect: they are settings"
+            remedy = f"help(pccl.torch.{method.__name__}) lists the settings of this method"
+            warnings.warn(f"{method.__name__}: {', '.join(foreign)} {what} of other methods. {remedy}", stacklevel=2)
+        construct(self, *arguments, **settings)
+        self._ignores_weights = bool(foreign.get("weighted"))
+
+    return accepting
+
+
+def _accepting_pool_size(construct: Callable[..., None]) -> Callable[..., None]:
+    @functools.wraps(construct)
+    def accepting(self: Island, *arguments: Any, **options: Any) -> None:
+        rename(options, "p2p_connection_pool_size", "lanes")
+        construct(self, *arguments, **options)
+
+    return accepting
+
+
+# --------------------------------------------------------------------------------------------------------------------- status
+
+_OLD_FIELDS = (
+    "world_size", "contributors", "outer_steps", "inner_steps", "tx_bytes", "rx_bytes", "communicating_s", "blocked_s", "digest",
+    "penalty", "outer_step", "world_grew", "world_shrank", "state_received", "rejoined", "diverged",
+)
+_NEUTRAL = {"int": 0, "bool": False, "float": 1.0, "str | None": None}  # the only float is push_weight
+_LATER_FIELDS = {f.name: _NEUTRAL[str(f.type)] for f in dataclasses.fields(TrainerStatus) if f.name not in _OLD_FIELDS}
+
+
+def _present_fields(fields: dict[str, Any]) -> dict[str, Any]:
+    present = _LATER_FIELDS | fields
+    if "averaged" in present:  # dataclasses.replace passes both names
+        present["contributors"] = present.pop("averaged")
+    return present
+
+
+def _accepting_old_fields(construct: Callable[..., None]) -> Callable[..., None]:
+    @functools.wraps(construct)
+    def accepting(self: TrainerStatus, *values: Any, **fields: Any) -> None:
+        if len(values) > len(_OLD_FIELDS) or (values and "rounds_missed" in fields):
+            return construct(self, *values, **fields)
+        construct(self, **dict(zip(_OLD_FIELDS, values, strict=False)) | _present_fields(fields))
+
+    return accepting
+
+
+def _set_status(self: TrainerStatus, state: dict[str, Any]) -> None:
+    vars(self).update(_present_fields(state))
+
+
+# ------------------------------------------------------------------------------------------------- keys of outer_parameters()
+
+
+class _ByEitherName(dict[str, torch.Tensor]):
+    """Tensors under their names without wrappers. A lookup also finds the names with wrappers."""
+
+    def __init__(self, tensors: dict[str, torch.Tensor], short_names: dict[str, str]) -> None:
+        super().__init__(tensors)
+        self._short_names = short_names
+
+    def __missing__(self, name: str) -> torch.Tensor:
+        return self[self._short_names[name]]
+
+    def __contains__(self, name: Any) -> bool:
+        return super().__contains__(self._short_names.get(name, name)) or super().__contains__(name)
+
+    def get(self, name: str, default: Any = None) -> Any:
+        return self[name] if name in self else default
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Saved files load without this package, and with `torch.load(weights_only=True)`."""
+        return collections.OrderedDict, (), None, None, iter(self.items())
+
+
+def _restore_wrapped_names(short_names: dict[str, str], state: dict[str, Any], prefix: str, *_: object) -> None:
+    """A hook of `load_state_dict`, which compares the keys of its own copy of the dictionary with the names of the module."""
+    for full, short in short_names.items():
+        if prefix + short in state and prefix + full not in state:
+            state[prefix + full] = state.pop(prefix + short)
+
+
+def _let_load(module: torch.nn.Module, short_names: dict[str, str]) -> None:
+    """Lets `module.load_state_dict` accept the names without wrappers. A module gets one hook, however often this is called."""
+    hooks = module._load_state_dict_pre_hooks
+    hook = hooks.get(_HOOK_KEY)
+    known = hook.args[0] if isinstance(hook, functools.partial) else {}
+    hooks[_HOOK_KEY] = functools.partial(_restore_wrapped_names, known | short_names)
+
+
+_HOOK_KEY = -48148  # PyTorch numbers its hooks from 0
+
+
+def _with_wrapped_names(call: Callable[[Trainer], dict[str, torch.Tensor]]) -> Callable[[Trainer], dict[str, torch.Tensor]]:
+    @functools.wraps(call)
+    def outer_parameters(self: Trainer) -> dict[str, torch.Tensor]:
+        tensors = call(self)
+        given = self._model.given_names
+        short_names = {given[name]: name for name in tensors if given.get(name, name) not in tensors}
+        if not short_names:
+            return tensors
+        if self._model.root is not None:
+            _let_load(self._model.root, short_names)
+        return _ByEitherName(tensors, short_names)
+
+    return outer_parameters
+
+
+# ----------------------------------------------------------------------------------------------------------------------------
+
+for _method in _METHODS:
+    attach(_method, __init__=_accepting_old_settings(_method))
+for _base, _derived in ((DiLoCo, AsyncDiLoCo), (DiLoCo, StreamingDiLoCo), (AsyncDiLoCo, EagerDiLoCo), (AsyncDiLoCo, CO2)):
+    _base.register(_derived)
+attach(Island, __init__=_accepting_pool_size(Island.__init__))
+attach(Trainer, outer_parameters=_with_wrapped_names(Trainer.outer_parameters))
+attach(
+    TrainerStatus,
+    __init__=_accepting_old_fields(TrainerStatus.__init__),
+    __setstate__=_set_status,
+    averaged=property(lambda status: status.contributors),
+)
+# Pickles name the modules that defined these classes.
+attach(_methods, Gossip=Gossip, PushSum=PushSum)
+for _kind in (Fragments, Graph, Merge, Newcomers, OuterOptimizer, Partners, Penalty, Variance):
+    attach(_trainer, **{_kind.__name__: _kind})
