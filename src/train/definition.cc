@@ -13,11 +13,6 @@ constexpr std::size_t kMaxLines = 16384;                  // a shared state has 
 constexpr std::size_t kMaxBytes = std::size_t{4} << 20U;  // of all lines: a message to the master has at most 16 MiB
 constexpr const char *kPrefix = "pccl.";
 
-const char *type_name(pcclDataType_t type) {
-    if (type == pcclFloat16) return "float16";
-    return type == pcclBFloat16 ? "bfloat16" : "float32";
-}
-
 std::string shortened(const std::string &line) {
     if (line.size() <= kMaxLine) return line;
     return line.substr(0, kMaxLine - 40) + " ... (hash " + std::to_string(XXH3_64bits(line.data(), line.size())) + ")";
@@ -38,7 +33,7 @@ std::string without_prefix(const std::string &name) {
 std::vector<std::string> lines_of(const std::vector<Parameter> &parameters) {
     std::vector<std::string> lines;
     for (const Parameter &p : parameters)
-        lines.push_back(p.name + ", " + std::to_string(p.count) + " elements of " + type_name(p.type));
+        lines.push_back(p.name + ", " + std::to_string(p.count) + " elements of float32");
     return lines;
 }
 

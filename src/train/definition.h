@@ -15,7 +15,8 @@
 
 namespace pccl::train {
 
-/// A line for each parameter: name, number of elements, type.
+/// A line for each parameter: name, number of elements, and the type of its outer parameters. The parameter's own type is not
+/// compared, because peers exchange only float32.
 std::vector<std::string> lines_of(const std::vector<Parameter> &parameters);
 
 /// The tensor names that represent a definition in the shared state: one for each line, then a last one that holds a hash of

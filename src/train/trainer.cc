@@ -123,7 +123,7 @@ Status Trainer::check_place(const Parameter &parameter) const {
         ", which holds the outer state. Move all parameters to one device, or set `outer_state_device` to pcclDeviceCpu");
 }
 
-void Trainer::take_parameters() {
+void Trainer::take_parameters() const {
     for (const Fragment &fragment : layout_.fragments)
         arithmetic_->load(fragment, state_.parameters);
 }
@@ -184,12 +184,14 @@ Status Trainer::define(const char *const *lines, std::size_t count) {
     return {};
 }
 
-Status Trainer::relocate(const std::string &name, void *data) {
+Status Trainer::relocate(const std::string &name, void *data, std::optional<pcclDataType_t> type) {
     if (!data) return invalid("data is NULL");
     for (Parameter &p : parameters_) {
         if (p.name != name) continue;
         Parameter moved = p;
         moved.data = data;
+        moved.type = type.value_or(p.type);
+        if (parameter_bytes(moved.type) == 0) return invalid("'" + name + "' is not of pcclFloat, pcclFloat16 or pcclBFloat16");
         moved.place = device::place_of(data);
         PCCL_TRY(check_place(moved));
         p = std::move(moved);
@@ -341,7 +343,7 @@ Status Trainer::end_training() {
     Status outcome = consensus_.conclude(conclude());
     joined_ = false;
     if (outcome) membership_->retire();
-    if (outcome && !method_.is_local()) publish_all();
+    if (outcome) method_.is_local() ? take_parameters() : publish_all();
     return outcome ? arithmetic_->wait() : outcome;
 }
 
@@ -362,6 +364,10 @@ Status Trainer::open_on_host(OuterState &host) const {
 }
 
 Status Trainer::save(const std::string &path) const {
+    if (trains_locally()) {  // no outer step has updated the state
+        take_parameters();
+        PCCL_TRY(arithmetic_->wait());
+    }
     if (place_.host()) return save_state(path, state_, layout_, parameters_, membership_->revision());
     OuterState host;
     PCCL_TRY(open_on_host(host));
@@ -385,6 +391,7 @@ Status Trainer::load(const std::string &path) {
     }
     membership_->set_revision(revision);
     loaded_ = true;
+    loaded_until_ = (state_.counters.inner_steps / config_.sync_every + 1) * config_.sync_every;
     publish_all();
     return arithmetic_->wait();
 }
@@ -392,10 +399,16 @@ Status Trainer::load(const std::string &path) {
 Status Trainer::outer_parameters(std::size_t index, float *out) const {
     if (index >= parameters_.size()) return invalid("there is no parameter " + std::to_string(index));
     if (!out) return invalid("out is NULL");
+    // Every method reports the parameters of a checkpoint until the round in which it was saved has ended.
+    const bool follows = trains_locally() && state_.counters.inner_steps >= loaded_until_;
     for (const Fragment &fragment : layout_.fragments) {
         for (const Segment &segment : fragment.segments) {
-            if (segment.parameter == index)
-                PCCL_TRY(device::copy_now(out + segment.first, state_.parameters + segment.flat, segment.count * sizeof(float)));
+            if (segment.parameter != index) continue;
+            if (follows) {
+                arithmetic_->load({segment.flat, segment.count, {segment}}, state_.parameters);
+                PCCL_TRY(arithmetic_->wait());
+            }
+            PCCL_TRY(device::copy_now(out + segment.first, state_.parameters + segment.flat, segment.count * sizeof(float)));
         }
     }
     return {};

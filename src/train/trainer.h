@@ -8,6 +8,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <string>
 #include <thread>
 #include <vector>
@@ -50,8 +51,9 @@ public:
     Status share(const pcclTensorInfo_t *tensors, std::size_t count);
     /// Replaces the lines that describe the model.
     Status define(const char *const *lines, std::size_t count);
-    /// The tensor of this name, a parameter or a shared tensor, has the address `data` from now on.
-    Status relocate(const std::string &name, void *data);
+    /// The tensor of this name, a parameter or a shared tensor, has the address `data` from now on. A parameter also has `type`,
+    /// if it is given.
+    Status relocate(const std::string &name, void *data, std::optional<pcclDataType_t> type = std::nullopt);
     Status join();
     Status step(bool end_round);
     Status finish();
@@ -139,7 +141,8 @@ protected:
 
 private:
     std::vector<pcclTensorInfo_t> shared_state();
-    void take_parameters();
+    void take_parameters() const;
+    bool trains_locally() const { return method_.is_local() && joined_; }
     Status check_place(const Parameter &parameter) const;
     Status open_on_host(OuterState &host) const;
     Status enter();
@@ -156,9 +159,10 @@ private:
     std::vector<std::unique_ptr<std::string>> shared_names_;
     bool joined_ = false;
     bool ever_joined_ = false;
-    bool loaded_ = false;            ///< the outer state was read from a checkpoint
-    bool departed_ = false;          ///< an operator has asked this peer to leave, and it has left
-    std::atomic<bool> busy_{false};  ///< a call that may block is running
+    bool loaded_ = false;             ///< the outer state was read from a checkpoint
+    std::uint64_t loaded_until_ = 0;  ///< the local method reports the loaded parameters before this inner step
+    bool departed_ = false;           ///< an operator has asked this peer to leave, and it has left
+    std::atomic<bool> busy_{false};   ///< a call that may block is running
     std::atomic<std::thread::id> busy_thread_;
 
     friend class Busy;

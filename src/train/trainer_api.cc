@@ -9,6 +9,7 @@
 #include "base/float_mode.h"
 #include "base/structures.h"
 #include "train/config.h"
+#include "train/retype.h"
 #include "train/trainer.h"
 
 struct pcclTrainer_t {
@@ -47,6 +48,10 @@ template <class T, class Body> pcclResult_t with(T *trainer, Body &&body) noexce
 }
 
 }  // namespace
+
+pcclResult_t pccl::train::relocate_and_retype(pcclTrainer_t *trainer, const std::string &name, void *data, pcclDataType_t type) {
+    return with(trainer, [&](Trainer &t) { return t.relocate(name, data, type); });
+}
 
 extern "C" {
 

@@ -56,9 +56,9 @@ std::unique_ptr<Trainer> make_trainer(FakeRun &run, int id, std::vector<Paramete
 }  // namespace
 
 TEST(Definition, HasALinePerParameterAndALastName) {
-    EXPECT_THAT(lines_of(two_parameters()), ElementsAre("a, 6 elements of float32", "b, 2 elements of bfloat16"));
+    EXPECT_THAT(lines_of(two_parameters()), ElementsAre("a, 6 elements of float32", "b, 2 elements of float32"));
     const auto names = definition_names(lines_of(two_parameters()), two_parameters());
-    EXPECT_THAT(names, ElementsAre("pccl.tensor 0: a, 6 elements of float32", "pccl.tensor 1: b, 2 elements of bfloat16",
+    EXPECT_THAT(names, ElementsAre("pccl.tensor 0: a, 6 elements of float32", "pccl.tensor 1: b, 2 elements of float32",
                                    StartsWith("pccl.tensors: 2 in all, definition ")));
 }
 

@@ -641,6 +641,7 @@ void bind_communicator(nb::module_ &module) {
              nb::arg("pinned_bytes"), nb::arg("name").none(), nb::arg("site").none())
         .def_prop_ro("closed", &Communicator::closed)
         .def("close", &Communicator::close)
+        .def("explain_closing", &Communicator::explain_closing)
         .def("connect", &Communicator::connect, timeout)
         .def("update_topology", &Communicator::update_topology, timeout)
         .def("are_peers_pending", &Communicator::are_peers_pending, timeout)

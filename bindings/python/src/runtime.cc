@@ -98,7 +98,7 @@ void Resource::check_usable(const char *function) const {
                   ", and this process is a fork of it. Make another one here, or start processes with the 'spawn' method");
     }
     if (phase != Phase::running) raise(pcclInvalidUsage, function, "the interpreter is shutting down");
-    if (closed_) raise(pcclInvalidUsage, function, std::string("this ") + kind() + " is closed. Make a new one");
+    if (closed_) raise(pcclInvalidUsage, function, std::string("this ") + kind() + " is closed. " + remedy_);
 }
 
 void Resource::close() {

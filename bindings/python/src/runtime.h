@@ -52,6 +52,8 @@ public:
     /// Ends blocked calls, and frees the handle when none is left. Waits for that, unless a signal handler calls this during a
     /// blocked call. A second call does nothing.
     void close();
+    /// Replaces the remedy in the error of later calls on the closed resource.
+    void explain_closing(const std::string &remedy) { remedy_ = remedy; }
 
 protected:
     virtual const char *kind() const = 0;
@@ -77,6 +79,7 @@ private:
     const int generation_;
     const int process_;
     std::atomic<bool> closed_{false};
+    std::string remedy_ = "Make a new one";
     State state_ = State::open;
     int calls_ = 0;  ///< threads in blocking calls
 };

@@ -6,6 +6,8 @@
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>
 
+#include "train/retype.h"
+
 namespace pccl_python {
 
 namespace {
@@ -255,8 +257,9 @@ void Trainer::describe(const std::vector<std::string> &lines) {
 void Trainer::relocate(const std::string &name, const nb::object &view) {
     check_usable("pcclTrainerRelocate");
     void *const data = nb::cast<const View &>(view).data();
+    const pcclDataType_t type = nb::cast<const View &>(view).datatype();
     blocking(*this, "pcclTrainerRelocate", {}, [&] {
-        return pcclTrainerRelocate(trainer_, name.c_str(), data);
+        return pccl::train::relocate_and_retype(trainer_, name, data, type);
     }).check("pcclTrainerRelocate");
     kept_[name] = view;
 }

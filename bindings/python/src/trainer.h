@@ -26,7 +26,7 @@ public:
     void share(const nb::list &tensors);
     /// Sets the lines that peers compare when they join.
     void describe(const std::vector<std::string> &lines);
-    /// The tensor of this name has the memory of this View from now on. Its previous View is dropped.
+    /// The tensor of this name has the memory and the type of this View from now on. Its previous View is dropped.
     void relocate(const std::string &name, const nb::object &view);
     void join(std::optional<double> timeout);
     /// (events, world_size, contributors, outer_steps, inner_steps, tx_bytes, rx_bytes, communicating_s, blocked_s, digest,
