@@ -12,6 +12,7 @@ from typing import Any, cast
 from . import _pccl, _serving
 from ._arguments import OfThisProcess, flag, integer, number, optional_path, optional_text, parse_enum, seconds, text
 from ._enums import RunAction, StatusPart
+from ._errors import PCCLError
 from ._status_page import StatusPage
 
 _POLL = 0.02
@@ -90,15 +91,21 @@ class MasterNode(OfThisProcess):
     ) -> None:
         self.listen_address = text(listen_address, "listen_address")
         self.daemon = flag(daemon, "daemon")
-        self._master = _pccl.Master(
-            listen_address, optional_path(journal, "journal"), seconds(heartbeat_timeout, "heartbeat_timeout"),
-            seconds(misuse_grace, "misuse_grace"), seconds(recovery_window, "recovery_window"), seconds(straggler_after, "straggler_after"),
-            seconds(remove_stragglers_after, "remove_stragglers_after"),
-            None if max_connections is None else integer(max_connections, "max_connections", 0, (1 << 32) - 1),
-            optional_text(advertise_address, "advertise_address"), flag(insecure, "insecure"), optional_path(certificate_file, "certificate_file"),
-            optional_path(key_file, "key_file"), optional_path(client_authority_file, "client_authority_file"),
-            seconds(certificate_lifetime, "certificate_lifetime"),
-        )
+        try:
+            self._master = _pccl.Master(
+                listen_address, optional_path(journal, "journal"), seconds(heartbeat_timeout, "heartbeat_timeout"),
+                seconds(misuse_grace, "misuse_grace"), seconds(recovery_window, "recovery_window"), seconds(straggler_after, "straggler_after"),
+                seconds(remove_stragglers_after, "remove_stragglers_after"),
+                None if max_connections is None else integer(max_connections, "max_connections", 0, (1 << 32) - 1),
+                optional_text(advertise_address, "advertise_address"), flag(insecure, "insecure"), optional_path(certificate_file, "certificate_file"),
+                optional_path(key_file, "key_file"), optional_path(client_authority_file, "client_authority_file"),
+                seconds(certificate_lifetime, "certificate_lifetime"),
+            )
+        except PCCLError as error:
+            if not _serving.holds_port_of(listen_address):
+                raise
+            remedy = "A master of this process serves on this port. Close it, or make it with daemon=True, so that it ends with its last reference"
+            raise PCCLError(error.result, error.func_name, f"{error.message}. {remedy}") from None
         self._page: StatusPage | None = None
         if http is not None:
             try:

@@ -43,6 +43,11 @@ def release(master: _pccl.Master) -> None:
     _running.pop(master, None)
 
 
+def holds_port_of(address: str) -> bool:
+    """Whether a master that this module keeps listens on the port of `address`. Any thread."""
+    return any(str(master.port) == address.rpartition(":")[2] for master in _mine())
+
+
 def _mine() -> list[_pccl.Master]:
     """Those of this process: a fork inherits the list, but not the masters."""
     return [master for master, (_, process) in list(_running.items()) if process == os.getpid() and not master.ended]
@@ -81,7 +86,7 @@ def _serve() -> None:
                 with contextlib.suppress(ValueError):  # an embedded interpreter may end on another thread than the main one
                     before[number] = signal.signal(number, _interrupt)
         addresses = " and ".join(_running[master][0] for master in waiting if master in _running)
-        _tell(f"the program has ended; its master on {addresses} serves until SIGINT or SIGTERM")
+        _tell(f"the program has ended; its master on {addresses} serves until SIGINT or SIGTERM. With daemon=True it ends with the program")
         while _mine():
             time.sleep(_POLL)
     except (KeyboardInterrupt, SystemExit):  # raised by a handler of the program

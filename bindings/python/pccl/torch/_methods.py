@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 class Local(Trainer):
     """Trains without communication: the baseline for comparisons. Calls and status are those of the other methods.
+    Checkpoints hold the model's trained parameters.
 
     Args:
         parameters: A module, whose parameters that require a gradient are trained; or tensors; or (name, tensor) pairs.

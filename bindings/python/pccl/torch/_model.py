@@ -25,6 +25,12 @@ Choice = Union[bool, str, Callable[[str], bool]]
 # Names under which torch.compile, FSDP and activation checkpointing insert a module. Names of tensors leave them out.
 _WRAPPERS = frozenset(("_orig_mod", "_fsdp_wrapped_module", "_checkpoint_wrapped_module"))
 
+_UNSHARE = "Register it with persistent=False if it is a cache, or leave it out with share_buffers"
+_TRAIN_FROM_START = "Pass model.named_parameters() to the trainer to include it from the start"
+
+_NARROW = (torch.float16, torch.bfloat16)
+_REAL = (*_NARROW, torch.float32, torch.float64)
+
 
 def local_part(tensor: torch.Tensor) -> torch.Tensor:
     """This process's part of a distributed tensor, or the tensor itself."""
@@ -125,7 +131,8 @@ class Mirror:
     """A tensor of the model and the memory on which the library works.
 
     That memory is the tensor's own if the library can use it, in host memory or on a GPU, and a copy in host memory otherwise. The library receives trained tensors with their
-    type, and frozen parameters and buffers as bytes, because those can have any type.
+    type, and frozen parameters and buffers as bytes, because those can have any type. `dtype` is the type of that memory. Buffers of 16-bit floats
+    have a float32 copy, so that peers of different precision can exchange them.
     """
 
     def __init__(self, name: str, kind: str, tensor: torch.Tensor, holder: torch.nn.Module | None = None, attribute: str = "") -> None:
@@ -138,9 +145,11 @@ class Mirror:
         self.attribute = attribute
         self._check()
         self.shape = tensor.shape
-        self.dtype = tensor.dtype
+        self.dtype = torch.float32 if kind == "buffer" and tensor.dtype in _NARROW else tensor.dtype
         self.local = local_part(tensor)
-        self.staged = not _is_plain(self.local)
+        self.staged = not self._is_usable()
+        self.detached = False
+        """The model's buffer no longer fits `memory`, which keeps the last content that did."""
         self.memory = self._staging() if self.staged else self.local
         self.replace: Callable[[torch.Tensor, torch.Tensor], None] = lambda old, new: None
         self._copied: tuple[int, int] | None = None  # version and address of a frozen tensor when it was copied
@@ -162,10 +171,14 @@ class Mirror:
         if self.kind == "trained" and _overlaps(local_part(self.tensor)):
             raise ValueError(f"invalid argument: {what} is an expanded view, whose elements share memory. Make it contiguous")
 
+    def _is_usable(self) -> bool:
+        """Whether the library can work on the tensor's own memory."""
+        return self.local.dtype == self.dtype and _is_plain(self.local)
+
     def _staging(self) -> torch.Tensor:
         pin = self.local.is_cuda and self.kind != "frozen"
-        raw = torch.empty(self.local.numel() * self.local.element_size(), dtype=torch.uint8, device="cpu", pin_memory=pin)
-        return raw.view(self.local.dtype).reshape(self.local.shape)
+        raw = torch.empty(self.local.numel() * self.dtype.itemsize, dtype=torch.uint8, device="cpu", pin_memory=pin)
+        return raw.view(self.dtype).reshape(self.local.shape)
 
     def library_view(self) -> _pccl.View:
         if self.kind == "trained":
@@ -181,7 +194,8 @@ class Mirror:
         """The description of this tensor that peers compare when they join."""
         part, whole = list(self.local.shape), list(self.shape)
         shape = f"{part}" if part == whole else f"{part} of {whole}"
-        return f"{self.name} {shape} {_type_name(self.dtype)}, {self.kind}"
+        exchanged = torch.float32 if self.kind == "trained" else self.dtype  # outer parameters are float32 at every peer
+        return f"{self.name} {shape} {_type_name(exchanged)}, {self.kind}"
 
     def content(self) -> str:
         """A hash of the elements."""
@@ -189,27 +203,41 @@ class Mirror:
         elements: Any = data.reshape(-1).view(torch.uint8).numpy()
         return hashlib.blake2b(elements, digest_size=8).hexdigest()
 
+    def _converts(self, tensor: torch.Tensor) -> bool:
+        return tensor.dtype == self.dtype or (tensor.dtype in _REAL and self.dtype in _REAL)
+
+    def is_outgrown_by(self, tensor: torch.Tensor) -> bool:
+        """Whether `tensor` does not fit `memory`, and has left its content intact. `resize_` frees or reuses that memory."""
+        if tensor.shape == self.shape and self._converts(tensor):
+            return False
+        if tensor is not self.tensor or self.staged or self.detached:
+            return True
+        return local_part(tensor).untyped_storage().data_ptr() != self.memory.untyped_storage().data_ptr()
+
     def follow(self, tensor: torch.Tensor) -> None:
-        """Uses `tensor` from now on. Raises RuntimeError if its shape or type differs from that of the previous tensor."""
+        """Uses `tensor` from now on. Raises RuntimeError if its shape has changed, or its type other than among floating-point types."""
         if tensor.shape != self.shape:
             raise _cannot_follow(self.kind, self.name, f"its shape was {list(self.shape)} when the trainer was made and is {list(tensor.shape)} now")
-        if tensor.dtype != self.dtype:
+        if not self._converts(tensor):
             types = f"{_type_name(self.dtype)} when the trainer was made and is {_type_name(tensor.dtype)} now"
             raise _cannot_follow(self.kind, self.name, f"its type was {types}")
+        if self.kind == "trained":  # the library allows for the rounding of 16-bit parameters, so it must know their type
+            self.dtype = torch.float32 if tensor.dtype is torch.float64 else tensor.dtype
         self.tensor = tensor
+        self.detached = False
 
     def _needs_no_copy(self) -> bool:
-        return self.local.data_ptr() == self.memory.data_ptr() and _is_plain(self.local)
+        return self.detached or (self.local.data_ptr() == self.memory.data_ptr() and self.memory.dtype == self.dtype and self._is_usable())
 
     def fetch(self, relocate: Callable[[str, _pccl.View], None]) -> None:
         """Updates `memory` with the tensor's values. An optimizer, FSDP or the program may have moved the tensor."""
         self.local = local_part(self.tensor)
         if self._needs_no_copy():
             return
-        if _is_plain(self.local):
+        if self._is_usable():
             self.memory, self.staged = self.local, False
             return relocate(self.key, self.library_view())
-        if not self.staged:
+        if not self.staged or self.memory.dtype != self.dtype:
             self.memory, self.staged, self._copied = self._staging(), True, None
             relocate(self.key, self.library_view())
         if self.kind == "frozen":  # constant: once is enough
@@ -233,13 +261,13 @@ class Mirror:
 
     def _put_overlapping(self) -> None:
         """Writes `memory` into an expanded view. If elements that share memory get different values, replaces the view in its module."""
-        if torch.equal(self.local.cpu(), self.memory):
+        if torch.equal(self.local.to("cpu", self.dtype), self.memory):
             return
         once = tuple(slice(0, 1) if step == 0 else slice(None) for step in self.local.stride())
         if not _overlaps(self.local[once]) and torch.equal(self.memory[once].expand(self.local.shape), self.memory):
             self.local[once].copy_(self.memory[once])
             return
-        whole = self.memory.to(self.local.device, copy=True)
+        whole = self.memory.to(self.local.device, self.local.dtype, copy=True)
         if self.kind == "buffer":
             self.replace(self.tensor, whole)
             self.tensor = whole
@@ -280,15 +308,22 @@ class _Wanted:
 class Model:
     """The tensors that a trainer was given."""
 
-    def __init__(self, parameters: Parameters, share_buffers: Choice, share_frozen: Choice) -> None:
+    def __init__(self, parameters: Parameters, share_buffers: Choice, share_frozen: Choice, alone: bool = False) -> None:
+        """`alone`: the method has no peers, so only trained parameters matter."""
         if not isinstance(share_buffers, bool) and share_buffers != "persistent" and not callable(share_buffers):
             raise TypeError(f"invalid argument: share_buffers is {share_buffers!r}. Pass True, False, \"persistent\" or a function of a buffer's name")
         if not isinstance(share_frozen, bool) and share_frozen != "compare":
             raise TypeError(f"invalid argument: share_frozen is {share_frozen!r}. Pass True, False or \"compare\"")
         self.root = parameters if isinstance(parameters, torch.nn.Module) else None
+        if alone:
+            share_buffers = share_frozen = False
         self._wanted = _Wanted(share_buffers, share_frozen)
+        self._own: set[str] = set()  # frozen parameters that are not shared
         if isinstance(parameters, torch.nn.Module):
-            found = [item for item in _tensors_of(parameters) if self._wanted.has(item)]
+            tensors = _tensors_of(parameters)
+            found = [item for item in tensors if self._wanted.has(item)]
+            self._own = {item.name for item in tensors if item.kind == "frozen" and not self._wanted.has(item)}
+            self._persistent = {item.name for item in found if item.persistent}
             mirrors = [Mirror(item.name, item.kind, item.tensor, item.holder, item.attribute) for item in found]
             given_names = [item.full for item in found]
         else:
@@ -315,6 +350,7 @@ class Model:
         for mirror in self.given:
             mirror.replace = self._replace_buffer
         self._now_frozen: set[str] = set()
+        self._warned: set[str] = set()
         self._glances: list[tuple[dict[str, Any], str, torch.Tensor, bool, torch.dtype]] = []
         self._prepare_glances()
 
@@ -339,7 +375,7 @@ class Model:
 
     def _prepare_glances(self) -> None:
         self._glances = [
-            (mirror.holder._parameters, mirror.attribute, mirror.tensor, mirror.kind == "trained", mirror.dtype)
+            (mirror.holder._parameters, mirror.attribute, mirror.tensor, mirror.kind == "trained", mirror.tensor.dtype)
             for mirror in self._all.values() if mirror.holder is not None and mirror.kind != "buffer" and mirror.name not in self._now_frozen
         ]
 
@@ -352,10 +388,18 @@ class Model:
         found = {item.name: item for item in _tensors_of(self.root)}
         for name, mirror in self._all.items():
             item = found.pop(name, None)
+            if mirror.kind == "buffer" and (item is None or (item.kind == "buffer" and mirror.is_outgrown_by(item.tensor))):
+                mirror.detached = True
+                if name in self._persistent:
+                    self._warn_once(name, f"buffer '{name}' was removed, or has another shape or type. Newcomers receive its earlier content. {_UNSHARE}")
+                continue
             if item is None:
                 raise _cannot_follow(mirror.kind, name, "the model no longer has it, or has tied it to another tensor")
             if mirror.kind == "frozen" and item.kind == "trained":
-                raise _cannot_follow(mirror.kind, name, "it was frozen when the trainer was made and requires a gradient now")
+                raise RuntimeError(
+                    f"this trainer cannot follow parameter '{name}': it was frozen when the trainer was made and requires a gradient now. "
+                    f"{_TRAIN_FROM_START}, or set share_frozen=False to keep it this peer's own"
+                )
             if (mirror.kind == "buffer") != (item.kind == "buffer"):
                 raise _cannot_follow(mirror.kind, name, "it was a buffer, and is a parameter now" if mirror.kind == "buffer" else "it is a buffer now")
             if mirror.kind == "trained" and item.kind == "frozen":
@@ -363,9 +407,23 @@ class Model:
             mirror.holder, mirror.attribute = item.holder, item.attribute
             mirror.follow(item.tensor)
         for item in found.values():
-            if item.kind == "trained" or self._wanted.has(item):
+            if item.kind == "trained" and item.name in self._own:
+                self._warn_once(item.name, f"parameter '{item.name}' requires a gradient now. It is neither averaged nor saved. {_TRAIN_FROM_START}")
+            elif item.kind == "buffer":
+                if item.persistent and self._wanted.has(item):
+                    self._warn_once(item.name, f"buffer '{item.name}' is new. Newcomers do not receive it. {_UNSHARE}")
+            elif self._wanted.has(item):
                 raise _cannot_follow(item.kind, item.name, f"the model did not have it as {_as_what(item)} when the trainer was made")
         self._prepare_glances()
+
+    def _warn_once(self, name: str, words: str) -> None:
+        if name not in self._warned:
+            self._warned.add(name)
+            warnings.warn(words, RuntimeWarning, stacklevel=5)
+
+    def frozen_samples(self) -> dict[str, torch.Tensor]:
+        """The bytes of the first elements of each frozen parameter that newcomers receive. Call `fetch` first."""
+        return {m.name: m.wire()[:256].to("cpu", copy=True) for m in self.given if m.kind == "frozen"}
 
     def _warn_frozen(self, name: str) -> None:
         if name not in self._now_frozen:

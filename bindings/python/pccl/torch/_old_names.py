@@ -26,7 +26,7 @@ from ._trainer import Trainer, TrainerStatus
 
 # ------------------------------------------------------------------------------------------------------------------- settings
 
-_METHODS = (Local, DiLoCo, SparseLoCo, AsyncDiLoCo, EagerDiLoCo, StreamingDiLoCo, CO2, Gossip, PushSum)
+_METHODS: tuple[type[Trainer], ...] = (Local, DiLoCo, SparseLoCo, AsyncDiLoCo, EagerDiLoCo, StreamingDiLoCo, CO2, Gossip, PushSum)
 _SETTINGS = {method: frozenset(inspect.signature(method).parameters) for method in _METHODS}
 _RENAMED = {"fault": "on_peer_loss", "outer_learning_rate": "outer_lr"}
 _MILLISECONDS = {"round_ms": "round_s", "rejoin_ms": "rejoin_s", "exchange_wait_ms": "exchange_wait_s"}
@@ -34,7 +34,7 @@ _KNOWN = frozenset(_RENAMED).union(_MILLISECONDS, *_SETTINGS.values())
 
 
 def _drop_foreign(method: type[Trainer], settings: dict[str, Any]) -> dict[str, Any]:
-    """Removes the settings of other methods, and returns those that have a value. Unknown names stay, and the call refuses them."""
+    """Removes the settings of other methods, and returns those that have a value. Unknown names stay, to be refused."""
     present = _RENAMED | _MILLISECONDS
     names = [name for name in settings if name in _KNOWN and present.get(name, name) not in _SETTINGS[method]]
     return {name: value for name in names if (value := settings.pop(name)) is not None}
@@ -114,6 +114,8 @@ def _set_status(self: TrainerStatus, state: dict[str, Any]) -> None:
 
 # ------------------------------------------------------------------------------------------------- keys of outer_parameters()
 
+_HOOK_KEY = -48148  # PyTorch numbers its hooks from 0
+
 
 class _ByEitherName(dict[str, torch.Tensor]):
     """Tensors under their names without wrappers. A lookup also finds the names with wrappers."""
@@ -149,9 +151,6 @@ def _let_load(module: torch.nn.Module, short_names: dict[str, str]) -> None:
     hook = hooks.get(_HOOK_KEY)
     known = hook.args[0] if isinstance(hook, functools.partial) else {}
     hooks[_HOOK_KEY] = functools.partial(_restore_wrapped_names, known | short_names)
-
-
-_HOOK_KEY = -48148  # PyTorch numbers its hooks from 0
 
 
 def _with_wrapped_names(call: Callable[[Trainer], dict[str, torch.Tensor]]) -> Callable[[Trainer], dict[str, torch.Tensor]]:

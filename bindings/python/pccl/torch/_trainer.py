@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 import contextlib
 import os
+import re
 import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -17,8 +18,9 @@ from .. import _pccl
 from .._arguments import OfThisProcess, flag, number, optional_instance, path as path_of, seconds
 from .._communicator import Communicator
 from .._descriptors import QuantizationOptions, reduce_spec
-from .._enums import Attribute, LossPolicy, Method, ReduceAlgorithm, ReduceOp
+from .._enums import Attribute, LossPolicy, Method, ReduceAlgorithm, ReduceOp, Result
 from .._errors import PCCLError
+from .._serving import _tell
 from .._tensors import view
 from ._arguments import Parameters, library_settings
 from ._island import Island, IslandError
@@ -117,6 +119,15 @@ def _is_connected(communicator: Communicator) -> bool:
     return True
 
 
+def _with_remedy(error: PCCLError) -> PCCLError:
+    """Adds the setting that leaves a tensor out to a refusal that is about a frozen parameter or a buffer."""
+    kinds = re.findall(r', (trained|frozen|buffer)(?:, content \w+)?"', error.message)
+    remedy = {"frozen": "share_frozen=False", "buffer": "share_buffers=False"}.get(kinds[0]) if len(set(kinds)) == 1 else None
+    if error.result != Result.INVALID_USAGE or remedy is None:
+        return error
+    return PCCLError(error.result, error.func_name, f"{error.message}, or set {remedy} at every peer")
+
+
 @dataclass(frozen=True)
 class ModelOptions:
     """How a trainer follows the program's model: parameters of every method, in the order of their signatures."""
@@ -150,11 +161,11 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     """The base class of all training methods: `isinstance(thing, pccl.torch.Trainer)`. Programs use its subclasses, such as DiLoCo.
 
     The tensors of a module are found by name at each outer step, so a tensor that the program replaced is followed; tensors and pairs are
-    kept. A tensor that is new, gone, requires a gradient now, or has another shape or type raises RuntimeError at the next step. Trained
-    tensors are float32, float16 or bfloat16, on any device. Names leave out the parts that DistributedDataParallel, torch.compile, FSDP and
-    activation checkpointing add.
+    kept. A parameter that is new, gone, requires a gradient now, or has another shape raises RuntimeError at the next step; such a buffer stays
+    this peer's own. Trained tensors are float32, float16 or bfloat16, on any device, and can be cast in a run. Names leave out the parts
+    that DistributedDataParallel, torch.compile, FSDP and activation checkpointing add.
 
-    Every peer gives the same tensors: names, shapes, types, order and frozen parameters are compared when a peer joins.
+    Every peer gives the same tensors: names, shapes, order and frozen parameters are compared when a peer joins.
 
     A communicator that the trainer has connected is closed by `finish` and at the end of the `with` block. One that the program has
     connected stays connected. All processes of an island make the same calls; if one fails, all raise and leave the run.
@@ -177,7 +188,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         flag(model.leave, "leave")
         if self._METHOD != Method.LOCAL and (communicator is None) == (island is None):
             raise TypeError(f"invalid argument: a trainer needs either a communicator or an island, and {'neither' if island is None else 'both'} was given. Pass one of them")
-        self._model = Model(parameters, model.share_buffers, model.share_frozen)
+        self._model = Model(parameters, model.share_buffers, model.share_frozen, alone=self._METHOD == Method.LOCAL)
         self._masters = Masters(self._model.trained, flag(model.find_masters, "find_masters"))
         if model.masters is not None:
             self._masters.add(hook_of(model.masters, self._model.trained))
@@ -192,6 +203,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         self._connected_here = False
         self._rested = False  # the last call of a replica that follows had nothing to do
         self._has_left = False
+        self._is_training = False  # from `join` to `finish`
         given = library_settings(settings)
         if not self._leads:
             given.pop("quorum", None)  # its trainer makes no rounds
@@ -233,10 +245,18 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         def join() -> tuple[Any, ...]:
             if self._island is not None:
                 self._island.connect(limit)
-            self._trainer.join(limit)
+            frozen = self._model.frozen_samples()
+            try:
+                self._trainer.join(limit)
+            except PCCLError as error:
+                raise _with_remedy(error) from None
+            replaced = [name for name, now in self._model.frozen_samples().items() if not torch.equal(now, frozen[name])]
+            if replaced:
+                _tell(f"the run's values have replaced this peer's frozen parameters, such as '{replaced[0]}'. share_frozen=False keeps a peer's own")
             return self._trainer.status()
 
         self._call(join, look=True)
+        self._is_training = True
         self._masters.tell()
 
     def step(self, *, timeout: float | None = None) -> TrainerStatus:
@@ -260,6 +280,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         status, outer_parameters and save still work."""
         limit = seconds(timeout)
         status = self._call(lambda: self._trainer.finish(limit), look=True)
+        self._is_training = False
         self._masters.tell()
         self._leave()
         return status
@@ -377,6 +398,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     def outer_parameters(self) -> dict[str, torch.Tensor]:
         """Copies of the outer parameters (in an island: of this process's parts), float32, in host memory, for evaluation and export. Names
         leave out the parts that wrappers add."""
+        self._fetch_local()
         out = {}
         for i, mirror in enumerate(self._model.trained):
             tensor = torch.empty(mirror.memory.shape, dtype=torch.float32, device="cpu")
@@ -384,12 +406,19 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
             out[mirror.name] = tensor
         return out
 
+    def _fetch_local(self) -> None:
+        """Local makes no outer steps, so the library reads the model when it is asked for the outer state."""
+        if self._METHOD == Method.LOCAL and self._is_training and not self._trainer.closed:
+            self._model.refresh()
+            self._model.fetch(self._trainer.relocate)
+
     # -------------------------------------------------------------------------------------------------------------- checkpoints
 
     def save(self, path: str | os.PathLike[str]) -> None:
         """Writes the outer state to a file. A crash leaves the old file or the new one. Each process of an island writes its part to a file
         of its own next to `path`; the parts form a checkpoint if all processes saved after the same step."""
         if self._leads:
+            self._fetch_local()
             self._trainer.save(self._file(path))
 
     def load(self, path: str | os.PathLike[str]) -> None:
@@ -486,6 +515,8 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         """Leaves the run, if the trainer has connected the communicator. Other peers then do not wait for this one."""
         if self._has_left or not self._leaves:
             return
+        if self.communicator is not None and (self._island is not None or self._connected_here) and not self.communicator.closed:
+            self.communicator._communicator.explain_closing("Its trainer has left the run. Make a new one, or give the trainer leave=False")
         if self._island is not None:
             self._has_left = True
             if self.communicator is not None:
