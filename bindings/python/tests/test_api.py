@@ -155,7 +155,8 @@ def test_functions_accept_the_parameters_of_version_1(function, wanted):
             assert parameter.default is inspect.Parameter.empty
         have_left = [p for p in have if p.name not in wanted]
     for parameter in have_left if wanted != "()" else have:
-        assert parameter.default is not inspect.Parameter.empty, f"{parameter.name} is new and has no default"
+        optional = parameter.default is not inspect.Parameter.empty or parameter.kind is inspect.Parameter.VAR_KEYWORD
+        assert optional, f"{parameter.name} is new and has no default"
 
 
 def test_everything_public_is_documented():

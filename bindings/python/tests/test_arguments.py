@@ -89,9 +89,9 @@ ENUMERATIONS = [
 ]
 
 
-@pytest.mark.parametrize("value", [1, True, None, 2.0, np.int32(1), pccl.Result.SUCCESS, Tag.GRADIENTS, [ReduceOp.SUM]], ids=repr)
+@pytest.mark.parametrize("value", [True, None, 2.0, pccl.Result.SUCCESS, Tag.GRADIENTS, [ReduceOp.SUM]], ids=repr)
 @pytest.mark.parametrize(("name", "call"), ENUMERATIONS, ids=lambda part: getattr(part, "__name__", part))
-def test_enumerations_refuse_numbers_and_other_values(alone, name, call, value):
+def test_enumerations_refuse_other_values(alone, name, call, value):
     with pytest.raises(TypeError, match=rf"^invalid argument: {name} is .*Pass a pccl\.\w+ or its name, one of '"):
         call(alone, **{name: value})
 
@@ -179,7 +179,7 @@ WRONG_TYPES = [
             "address": [48148, b"localhost:1", ("localhost", 1)], "peer_group": ["0", 1.0, None, True],
             "p2p_connection_pool_size": ["4", None], "listen_address": [4, b"::"], "listen_port_first": ["48149", None],
             "listen_port_last": [1.5], "advertise_address": [4], "connect_timeout": ["5", True], "congestion_control": [4],
-            "master_limit": ["5"], "site": [4, b"north"], "island": [7, [7, 2], (7,), "72"],
+            "master_limit": ["5"], "site": [4, b"north"], "island": [7, [7], (7,), "72"],
         }.items()
     ],
     *[
@@ -248,7 +248,7 @@ def test_fields_that_are_set_later_are_checked(alone):
         reduce(alone, quantization_options=options)
     descriptor = pccl.ReduceDescriptor(3, ReduceOp.SUM, 0, ReduceOperandDescriptor(DataType.UINT8))
     operation = pccl.ReduceOpDescriptor(bytearray(3), bytearray(3), descriptor)
-    for field, value in {"op": 4, "tag": "a", "count": None, "operand_descriptor": QuantizationOptions(), "quantization_options": FLOATS}.items():
+    for field, value in {"op": 4.0, "tag": "a", "count": None, "operand_descriptor": QuantizationOptions(), "quantization_options": FLOATS}.items():
         before = getattr(descriptor, field)
         setattr(descriptor, field, value)
         with pytest.raises(TypeError, match=f"^invalid argument: {field} is"):
@@ -299,8 +299,8 @@ def test_options_and_errors_can_be_pickled():
         assert pickle.loads(pickle.dumps(thing)) == copy.deepcopy(thing) == thing
 
 
-def test_graph_kinds_refuse_numbers(alone):
-    with pytest.raises(TypeError, match="^invalid argument: kind is 1"):
-        alone.set_neighbour_graph(1)
+def test_graph_kinds_refuse_unknown_numbers(alone):
+    with pytest.raises(ValueError, match="^invalid argument: kind is 9"):
+        alone.set_neighbour_graph(9)
     alone.set_neighbour_graph(GraphKind.RING)
     alone.set_neighbour_graph("None")

@@ -35,9 +35,9 @@ def test_shape_that_differs_is_refused_with_both_shapes(master):
     assert 'in the run "tensor 0: weight [4, 8] float32, trained"' in words
 
 
-def test_type_that_differs_is_refused_with_both_types(master):
-    words = refusal(master, linear(4, 8), linear(4, 8, dtype=torch.bfloat16))
-    assert "weight [4, 8] bfloat16" in words and "weight [4, 8] float32" in words
+def test_frozen_type_that_differs_is_refused_with_both_types(master):
+    words = refusal(master, with_base(0), with_base(0).bfloat16())
+    assert "weight [4, 4] bfloat16" in words and "weight [4, 4] float32" in words and "set share_frozen=False" in words
 
 
 def test_name_that_differs_is_refused_with_both_names(master):

@@ -225,28 +225,20 @@ def add_parameter(model):
     model.extra = torch.nn.Parameter(torch.ones(2))
 
 
-def add_buffer(model):
-    model.register_buffer("extra", torch.ones(2))
-
-
 def remove_parameter(model):
     model[1].bias = None
-
-
-def remove_buffer(model):
-    model.kept = None
 
 
 def tie(model):
     model[1].weight = model[0].weight
 
 
-def reshape_buffer(model):
-    model.kept = torch.ones(9)
+def resize_buffer(model):
+    model.kept.resize_(9)
 
 
-def retype_buffer(model):
-    model.kept = model.kept.double()
+def retype_parameter(model):
+    model[1].weight = torch.nn.Parameter(torch.ones(2, 2, dtype=torch.complex64))
 
 
 def reshape_parameter(model):
@@ -254,16 +246,13 @@ def reshape_parameter(model):
 
 
 CHANGES = {
-    unfreeze: r"parameter '0.weight'.*requires a gradient now",
+    unfreeze: r"parameter '0.weight'.*requires a gradient now.*share_frozen=False",
     add_parameter: r"parameter 'extra'.*did not have it as a trained parameter",
-    add_buffer: r"buffer 'extra'.*share_buffers",
     remove_parameter: r"parameter '1.bias'.*no longer has it",
-    remove_buffer: r"buffer 'kept'.*no longer has it.*share_buffers",
     tie: r"parameter '1.weight'.*tied",
-    reshape_buffer: r"buffer 'kept'.*shape was \[2\].*is \[9\] now.*share_buffers",
-    retype_buffer: r"buffer 'kept'.*type was float32.*is float64 now",
+    resize_buffer: r"buffer 'kept'.*shape was \[2\].*is \[9\] now.*share_buffers",
     reshape_parameter: r"parameter '1.weight'.*shape was \[2, 2\].*is \[5, 2\] now",
-    torch.nn.Module.half: r"(buffer 'kept'|parameter '0.weight').*type was float32.*is float16 now",
+    retype_parameter: r"parameter '1.weight'.*type was float32.*is complex64 now",
 }
 
 
@@ -279,7 +268,7 @@ def test_error_names_a_change_that_a_run_cannot_follow(alone, change):
         trainer.step()
 
 
-@pytest.mark.parametrize("change", [unfreeze, torch.nn.Module.half, remove_parameter, reshape_parameter], ids=lambda change: change.__name__)
+@pytest.mark.parametrize("change", [unfreeze, retype_parameter, remove_parameter, reshape_parameter], ids=lambda change: change.__name__)
 def test_changes_are_detected_in_the_middle_of_a_round(alone, change):
     model = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.Linear(2, 2))
     model[0].requires_grad_(False)

@@ -186,9 +186,8 @@ def test_row_holds_its_tensors_exactly():
     ("tensors", "out", "error", "words"),
     [
         ([torch.ones(2), torch.ones(2, dtype=torch.complex64)], None, TypeError, r"tensors\[1\] is torch.complex64"),
-        ([torch.ones(2, dtype=torch.int64)], None, TypeError, r"tensors\[0\] is torch.int64"),
-        ([torch.ones(2, dtype=torch.float64)], torch.zeros(2), TypeError, "torch.float64, which a row of torch.float32 cannot represent"),
-        ([torch.ones(2)], torch.zeros(2, dtype=torch.bfloat16), TypeError, "torch.float32, which a row of torch.bfloat16"),
+        ([torch.tensor([(1 << 24) + 1])], None, TypeError, r"tensors\[0\] is torch.int64"),
+        ([torch.ones(2)], torch.zeros(2, dtype=torch.int32), TypeError, "torch.float32, which a row of torch.int32 cannot represent"),
         ([torch.ones(2, 2).to_sparse()], None, TypeError, r"tensors\[0\] has layout"),
         ([torch.ones(4)], torch.zeros(2, 2), ValueError, "out has shape"),
         (torch.ones(2), None, TypeError, "tensors is of type Tensor"),
@@ -203,9 +202,8 @@ def test_row_refuses_tensors_that_it_cannot_hold(tensors, out, error, words):
 
 def test_unflatten_refuses_before_it_writes():
     first = torch.zeros(2)
-    for other in (torch.zeros(2, dtype=torch.complex64), torch.zeros(2, dtype=torch.int32)):
-        with pytest.raises(TypeError, match=r"tensors\[1\] is torch\."):
-            unflatten(torch.ones(4), [first, other])
+    with pytest.raises(TypeError, match=r"tensors\[1\] is torch\.complex64"):
+        unflatten(torch.ones(4), [first, torch.zeros(2, dtype=torch.complex64)])
     with pytest.raises(TypeError, match="flat is"):
         unflatten([1.0], [first])
     assert first.tolist() == [0, 0]

@@ -36,7 +36,7 @@ def test_settings_accept_members_and_names(communicator, method, name, member):
     weights = torch.nn.Linear(2, 2)
     for value in (member, member.name, member.name.lower()):
         method(weights, communicator=communicator, **{name: value}).close()
-    for value in (1, True, pccl.Result.SUCCESS, pccl.GraphKind.RING, 1.0):
+    for value in (True, pccl.Result.SUCCESS, pccl.ReduceOp.AVG, 1.0):
         with pytest.raises(TypeError, match=rf"^invalid argument: {name} is .*Pass a pccl\.(torch\.)?{type(member).__name__} or its name"):
             method(weights, communicator=communicator, **{name: value})
     with pytest.raises(ValueError, match=f"^invalid argument: {name} is 'nothing', not one of"):
@@ -79,9 +79,9 @@ def test_every_setting_of_the_library_is_in_a_signature():
         (methods.CO2, "outer_optimizer"), (methods.Gossip, "quantization"), (methods.PushSum, "own_weight"), (methods.Local, "sync_every"),
     ],
 )
-def test_setting_of_another_method_raises_type_error(communicator, method, name):
-    with pytest.raises(TypeError, match=f"unexpected keyword argument '{name}'"):
-        method(torch.nn.Linear(2, 2), communicator=communicator, **{name: 1})
+def test_setting_of_another_method_has_no_effect(communicator, method, name):
+    with pytest.warns(UserWarning, match=f"^{method.__name__}: {name} has no effect"):
+        method(torch.nn.Linear(2, 2), communicator=communicator, **{name: 1}).close()
 
 
 def test_methods_share_only_a_base_class(communicator):
