@@ -1,4 +1,4 @@
-# README.md explains the labels: unit, sim, fuzz, integration, security, install, compat, python, stress, netlab.
+# README.md explains the labels: unit, sim, fuzz, integration, security, install, compat, released, python, stress, netlab.
 find_package(GTest REQUIRED)
 find_package(Python3 REQUIRED COMPONENTS Interpreter)
 include(GoogleTest)
@@ -89,7 +89,7 @@ set_tests_properties(layers layers.self_test coverage_map coverage_map.self_test
 add_test(NAME format.clang COMMAND Python3::Interpreter ${PROJECT_SOURCE_DIR}/tools/dev/format.py)
 set_tests_properties(format.clang PROPERTIES LABELS unit TIMEOUT 120 SKIP_RETURN_CODE 77)
 
-foreach(folder sim fuzz integration device security tools install readme stress netlab examples compat)
+foreach(folder sim fuzz integration device security tools install readme stress netlab examples compat released)
   if(EXISTS ${CMAKE_CURRENT_SOURCE_DIR}/${folder}/CMakeLists.txt)
     add_subdirectory(${folder})
   endif()

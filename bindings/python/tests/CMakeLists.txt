@@ -43,3 +43,7 @@ set_tests_properties(python.wheel PROPERTIES TIMEOUT 1800
 if(EXISTS ${PROJECT_SOURCE_DIR}/tests/compat/python/CMakeLists.txt)
   add_subdirectory(${PROJECT_SOURCE_DIR}/tests/compat/python ${CMAKE_CURRENT_BINARY_DIR}/compat)
 endif()
+
+if(COMMAND pccl_released_test)  # tests/released
+  pccl_released_test(python ${Python_EXECUTABLE})
+endif()

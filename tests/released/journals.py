@@ -1,0 +1,62 @@
+"""Journals of the master: files/members.journal has two members, and files/ended.journal is of a run that all have left."""
+
+import contextlib
+import json
+import sqlite3
+import subprocess
+import time
+
+from http_routes import response_to
+from release import LIMIT_S, MasterDidNotStart, scratch, started
+
+MEMBERS = {"members.journal": 2, "ended.journal": 0}
+ENDLESS_STEPS = 10**12
+POLL_S = 0.02
+
+
+def members_at(master):
+    with response_to(master, "GET", "/api/v1/status") as response:
+        return json.load(response).get("world_size")
+
+
+def reaches(master, members):
+    """The status page follows the run with a delay."""
+    deadline = time.monotonic() + LIMIT_S
+    while members_at(master) != members:
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(POLL_S)
+    return True
+
+
+def write_journal(build, journal, members):
+    """The master ends first, so that the journal keeps the members that have not left."""
+    with contextlib.ExitStack() as peers, build.master(journal) as master:
+        for _ in range(2):
+            peers.enter_context(started(build.program("hello"), master.address, ENDLESS_STEPS, stdout=subprocess.DEVNULL))
+        joined = reaches(master, 2)
+        if members == 0:
+            peers.close()
+        if not joined or not reaches(master, members):
+            raise RuntimeError(f"the run for {journal.name} did not reach {members} members. Check that build/bin/hello runs")
+
+
+def record(build, release):
+    for name, members in MEMBERS.items():
+        with scratch() as folder:
+            write_journal(build, folder / name, members)
+            with contextlib.closing(sqlite3.connect(folder / name)) as database:
+                database.execute("VACUUM INTO ?", [str(release / "files" / name)])
+
+
+def breaks(build, release):
+    for name, members in MEMBERS.items():
+        with scratch() as folder:  # a master writes to its journal
+            (folder / name).touch(0o600)
+            (folder / name).write_bytes((release / "files" / name).read_bytes())
+            try:
+                with build.master(folder / name) as master:
+                    if not reaches(master, members):
+                        yield f"a master finds {members_at(master)} members in {name} instead of {members}"
+            except MasterDidNotStart as error:
+                yield f"a master does not start from {name}: {error}"

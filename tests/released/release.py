@@ -1,0 +1,123 @@
+"""The folders of the releases, and the build that is held against them. docs/internals/releases.md describes the guard.
+
+Each part of the guard is a module with two functions. `record(build, release)` writes the part's files into the folder of a new
+release. `breaks(build, release)` yields one sentence for each promise of that folder that the build does not keep.
+"""
+
+import contextlib
+import dataclasses
+import os
+import pathlib
+import re
+import subprocess
+import tempfile
+
+HERE = pathlib.Path(__file__).resolve().parent
+LIMIT_S = 60
+
+
+def releases(home=HERE):
+    """The folders that have the name of a commit."""
+    return sorted(path for path in home.iterdir() if re.fullmatch(r"[0-9a-f]{7,40}", path.name))
+
+
+def read_list(path):
+    return path.read_text().splitlines()
+
+
+def write_list(path, lines):
+    path.write_text("".join(f"{line}\n" for line in lines))
+
+
+def read_programs(path):
+    """{title: source} of a file in which each program begins with a line `## title`. The text above the first begins them all."""
+    if not path.exists():
+        return {}
+    head, *parts = re.split(r"^## (.*)\n", path.read_text(), flags=re.MULTILINE)
+    return {title: head + source for title, source in zip(parts[::2], parts[1::2], strict=True)}
+
+
+def run(*words, timeout=LIMIT_S, **options):
+    """The ended process, with both streams in `stdout`."""
+    streams = dict(stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    return subprocess.run([str(word) for word in words], text=True, timeout=timeout, **streams, **options)
+
+
+def output_of(*words, **options):
+    ended = run(*words, **options)
+    if ended.returncode != 0:
+        raise RuntimeError(f"{words[0]} ended with status {ended.returncode}:\n{ended.stdout}")
+    return ended.stdout
+
+
+@contextlib.contextmanager
+def started(*words, stdout=subprocess.PIPE, **options):
+    """A process whose standard output can be read. It is ended with the block."""
+    with subprocess.Popen([str(word) for word in words], stdout=stdout, text=True, **options) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+@contextlib.contextmanager
+def scratch():
+    with tempfile.TemporaryDirectory(prefix="pccl-released-") as folder:
+        yield pathlib.Path(folder)
+
+
+@contextlib.contextmanager
+def private_environment():
+    """Keeps the user's own runs, journals and settings away from this process and its children."""
+    before = dict(os.environ)
+    with scratch() as state:
+        for name in before:
+            if name.startswith("PCCL_") or name == "STATE_DIRECTORY":
+                del os.environ[name]
+        os.environ["XDG_STATE_HOME"] = str(state)
+        try:
+            yield
+        finally:
+            os.environ.clear()
+            os.environ.update(before)
+
+
+class MasterDidNotStart(RuntimeError):
+    pass
+
+
+@dataclasses.dataclass(frozen=True)
+class Master:
+    address: str
+    http_port: int
+
+
+@dataclasses.dataclass(frozen=True)
+class Build:
+    source: pathlib.Path
+    folder: pathlib.Path
+    cc: str = "cc"
+    cxx: str = "c++"
+
+    @classmethod
+    def from_environment(cls):
+        source = HERE.parents[1]
+        folder = pathlib.Path(os.environ.get("BUILD", source / "build")).resolve()
+        return cls(source, folder, os.environ.get("CC", "cc"), os.environ.get("CXX", "c++"))
+
+    def program(self, name):
+        return self.folder / "bin" / name
+
+    @contextlib.contextmanager
+    def master(self, journal=None):
+        """A pccl-master on free ports of loopback."""
+        options = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", *(["--journal", journal] if journal else ["--no-journal"])]
+        with tempfile.TemporaryFile("w+") as log, started(self.program("pccl-master"), *options, stderr=log) as process:
+            text = ""
+            for line in process.stdout:
+                text += line
+                if page := re.search(r"shown at http://127.0.0.1:(\d+)", line):
+                    yield Master(re.search(r"listening on (\S+)", text)[1], int(page[1]))
+                    return
+            log.seek(0)
+            raise MasterDidNotStart(log.read().strip())
