@@ -9,10 +9,11 @@ import contextlib
 import json
 import warnings
 
-import pccl
-import pccl.torch
 import torch
 from release import LIMIT_S
+
+import pccl
+import pccl.torch
 
 SYNC_EVERY = 4
 

@@ -10,10 +10,11 @@ import json
 import pickle
 import warnings
 
-import pccl
-import pccl.torch
 import torch
 from release import read_list, scratch, write_list
+
+import pccl
+import pccl.torch
 
 NAMES, CLASSES = "python-names.json", "python-classes.txt"
 MODULES = (pccl, pccl.torch)

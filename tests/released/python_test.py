@@ -8,13 +8,14 @@ from unittest import mock
 import add_release
 import checkpoints
 import command_lines
-import pccl
-import pccl.torch
 import python_names
 import python_programs
 import seals
 from guard_case import BUILD, GuardCase
 from release import HERE, read_list
+
+import pccl
+import pccl.torch
 
 FIRST = HERE / "e9d86e7"
 
