@@ -4,6 +4,8 @@
 #include <algorithm>
 #include <set>
 
+#include "protocol/record_layout.h"
+
 namespace pccl::protocol {
 
 namespace {
@@ -13,73 +15,10 @@ constexpr const char *kRun = "run", *kMembers = "members", *kPaths = "paths", *k
 
 std::string group_key(GroupId group, const char *what) { return "group/" + std::to_string(group.value) + "/" + what; }
 
-/// The parts of a record. Each is stored as one value.
-struct RunPart {
-    Record &record;
-    std::vector<GroupId> groups;
-};
-template <class V> void visit(V &v, RunPart &m) {
-    v(m.record.run, m.record.starts, m.record.view, wire::bounded(m.record.view_groups, wire::kMaxPeers),
-      m.record.view_generation, m.record.next_peer, m.record.generation, m.record.answer,
-      wire::bounded(m.groups, wire::kMaxPeers));
-}
-
-template <class T> struct ListPart {
-    std::vector<T> &items;
-    std::size_t limit;
-};
-template <class V, class T> void visit(V &v, ListPart<T> &m) { v(wire::bounded(m.items, m.limit)); }
-
-struct SyncPart {
-    GroupRecord &group;
-};
-template <class V> void visit(V &v, SyncPart &m) {
-    v(m.group.answer, m.group.synced, m.group.revision, wire::bounded(m.group.last_members, wire::kMaxPeers));
-}
-
-/// More edges than a graph of kMaxPeers members has.
-constexpr std::size_t kMaxEdges = wire::kMaxPeers * wire::kMaxDegree;
-
-struct GraphPart {
-    GraphRecord &graph;
-};
-template <class V> void visit(V &v, GraphPart &m) {
-    v(m.graph.spec, m.graph.epoch, m.graph.changes, wire::bounded(m.graph.members, wire::kMaxPeers),
-      wire::bounded(m.graph.edges, kMaxEdges));
-}
-
-struct ClosedPart {
-    std::string &why;
-};
-template <class V> void visit(V &v, ClosedPart &m) { v(wire::bounded(m.why, wire::kMaxText)); }
-
-/// The island of a member.
-struct IslandRecord {
-    PeerId peer;
-    std::uint64_t island = 0;
-    std::uint32_t peers = 0;
-};
-template <class V> void visit(V &v, IslandRecord &m) { v(m.peer, m.island, m.peers); }
-
-/// The site that a member has named.
-struct SiteRecord {
-    PeerId peer;
-    std::uint64_t site = 0;
-};
-template <class V> void visit(V &v, SiteRecord &m) { v(m.peer, m.site); }
-
-/// Every pair of peers.
-constexpr std::size_t kMaxPaths = wire::kMaxPeers * (wire::kMaxPeers - 1) / 2;
-
-ListPart<MemberRecord> members_part(Record &record) { return {record.members, wire::kMaxPeers}; }
-ListPart<PathRecord> paths_part(Record &record) { return {record.paths, kMaxPaths}; }
-ListPart<wire::TensorOffer> schema_part(GroupRecord &group) { return {group.schema, wire::kMaxTensors}; }
-
-template <class Part> wire::Bytes bytes_of(Part part) {
-    wire::Bytes bytes;
-    wire::Writer write(bytes);
-    visit(write, part);
-    return bytes;
+template <class Layout> wire::Bytes bytes_of(Layout layout) {
+    stored::Writer writer;
+    layout(writer);
+    return writer.take();
 }
 
 /// Reads values into parts until one fails. status() is the first error.
@@ -87,15 +26,15 @@ class Source {
 public:
     explicit Source(const NamedValues &values) : values_(values) {}
 
-    template <class Part> void read(const std::string &key, Part &&part) {
+    template <class Layout> void read(const std::string &key, Layout layout) {
         if (!status_) return;
         const auto found = values_.find(key);
         if (found == values_.end()) {
             status_ = Error{pcclInvalidArgument, "'" + key + "' is missing"};
             return;
         }
-        wire::Reader reader(found->second);
-        visit(reader, part);
+        stored::Reader reader(found->second);
+        layout(reader);
         if (!reader.finished()) status_ = Error{pcclInvalidArgument, "'" + key + "' cannot be read"};
     }
     const Status &status() const { return status_; }
@@ -105,18 +44,18 @@ private:
     Status status_;
 };
 
-void take_islands(const std::vector<IslandRecord> &islands, Record &record) {
-    for (const IslandRecord &known : islands) {
-        const auto member = std::ranges::find(record.members, known.peer, &MemberRecord::id);
+void take_islands(const std::vector<MemberRecord> &islands, Record &record) {
+    for (const MemberRecord &known : islands) {
+        const auto member = std::ranges::find(record.members, known.id, &MemberRecord::id);
         if (member == record.members.end()) continue;
         member->island = known.island;
-        member->island_peers = known.peers;
+        member->island_peers = known.island_peers;
     }
 }
 
-void take_sites(const std::vector<SiteRecord> &sites, Record &record) {
-    for (const SiteRecord &known : sites) {
-        const auto member = std::ranges::find(record.members, known.peer, &MemberRecord::id);
+void take_sites(const std::vector<MemberRecord> &sites, Record &record) {
+    for (const MemberRecord &known : sites) {
+        const auto member = std::ranges::find(record.members, known.id, &MemberRecord::id);
         if (member != record.members.end()) member->site = known.site;
     }
 }
@@ -173,60 +112,57 @@ Status check(const Record &record) {
 }  // namespace
 
 NamedValues encode(const Record &record) {
-    Record &fields = const_cast<Record &>(record);  // visit() is shared with the reader, which does write
+    Record &fields = const_cast<Record &>(record);  // a layout is shared with the reader, which does write
     NamedValues values;
-    RunPart run{fields, {}};
+    std::vector<GroupId> groups;
     for (GroupRecord &group : fields.groups) {
-        run.groups.push_back(group.id);
-        values[group_key(group.id, "view")] = bytes_of(group.view);
-        values[group_key(group.id, "sync")] = bytes_of(SyncPart{group});
-        values[group_key(group.id, "schema")] = bytes_of(schema_part(group));
-        values[group_key(group.id, "graph")] = bytes_of(GraphPart{group.graph});
+        groups.push_back(group.id);
+        values[group_key(group.id, "view")] = bytes_of([&](auto &io) { stored::view(io, group.view, kRecordFormat); });
+        values[group_key(group.id, "sync")] = bytes_of([&](auto &io) { stored::sync(io, group); });
+        values[group_key(group.id, "schema")] = bytes_of([&](auto &io) { stored::schema(io, group.schema); });
+        values[group_key(group.id, "graph")] = bytes_of([&](auto &io) { stored::graph(io, group.graph); });
     }
-    values[kRun] = bytes_of(run);
-    values[kMembers] = bytes_of(members_part(fields));
-    values[kPaths] = bytes_of(paths_part(fields));
-    std::vector<IslandRecord> islands;
+    values[kRun] = bytes_of([&](auto &io) { stored::run(io, fields, groups); });
+    values[kMembers] = bytes_of([&](auto &io) { stored::members(io, fields.members); });
+    values[kPaths] = bytes_of([&](auto &io) { stored::paths(io, fields.paths); });
+    std::vector<MemberRecord> islands, sites;
     for (const MemberRecord &member : record.members) {
-        if (member.island != 0) islands.push_back({member.id, member.island, member.island_peers});
+        if (member.island != 0) islands.push_back(member);
+        if (member.site != 0) sites.push_back(member);
     }
-    values[kIslands] = bytes_of(ListPart<IslandRecord>{islands, wire::kMaxPeers});
-    std::vector<SiteRecord> sites;
-    for (const MemberRecord &member : record.members) {
-        if (member.site != 0) sites.push_back({member.id, member.site});
-    }
-    if (!sites.empty()) values[kSites] = bytes_of(ListPart<SiteRecord>{sites, wire::kMaxPeers});
-    if (!record.closed.empty()) values[kClosed] = bytes_of(ClosedPart{fields.closed});
+    values[kIslands] = bytes_of([&](auto &io) { stored::islands(io, islands); });
+    if (!sites.empty()) values[kSites] = bytes_of([&](auto &io) { stored::sites(io, sites); });
+    if (!record.closed.empty()) values[kClosed] = bytes_of([&](auto &io) { io.text(fields.closed, stored::kMaxText); });
     return values;
 }
 
-Result<Record> decode_record(const NamedValues &values) {
+Result<Record> decode_record(const NamedValues &values, int format) {
     Record record;
-    RunPart run{record, {}};
+    std::vector<GroupId> groups;
     Source source(values);
-    source.read(kRun, run);
-    source.read(kMembers, members_part(record));
-    source.read(kPaths, paths_part(record));
+    source.read(kRun, [&](auto &io) { stored::run(io, record, groups); });
+    source.read(kMembers, [&](auto &io) { stored::members(io, record.members); });
+    source.read(kPaths, [&](auto &io) { stored::paths(io, record.paths); });
     if (values.contains(kIslands)) {  // older journals have none
-        std::vector<IslandRecord> islands;
-        source.read(kIslands, ListPart<IslandRecord>{islands, wire::kMaxPeers});
+        std::vector<MemberRecord> islands;
+        source.read(kIslands, [&](auto &io) { stored::islands(io, islands); });
         take_islands(islands, record);
     }
     if (values.contains(kSites)) {
-        std::vector<SiteRecord> sites;
-        source.read(kSites, ListPart<SiteRecord>{sites, wire::kMaxPeers});
+        std::vector<MemberRecord> sites;
+        source.read(kSites, [&](auto &io) { stored::sites(io, sites); });
         take_sites(sites, record);
     }
-    if (values.contains(kClosed)) source.read(kClosed, ClosedPart{record.closed});
-    for (const GroupId id : run.groups) {
+    if (values.contains(kClosed)) source.read(kClosed, [&](auto &io) { io.text(record.closed, stored::kMaxText); });
+    for (const GroupId id : groups) {
         if (!source.status()) break;
         GroupRecord &group = record.groups.emplace_back();
         group.id = id;
-        source.read(group_key(id, "view"), group.view);
-        source.read(group_key(id, "sync"), SyncPart{group});
-        source.read(group_key(id, "schema"), schema_part(group));
-        if (values.contains(group_key(id, "graph")))
-            source.read(group_key(id, "graph"), GraphPart{group.graph});  // older journals have none
+        source.read(group_key(id, "view"), [&](auto &io) { stored::view(io, group.view, format); });
+        source.read(group_key(id, "sync"), [&](auto &io) { stored::sync(io, group); });
+        source.read(group_key(id, "schema"), [&](auto &io) { stored::schema(io, group.schema); });
+        if (values.contains(group_key(id, "graph")))  // older journals have none
+            source.read(group_key(id, "graph"), [&](auto &io) { stored::graph(io, group.graph); });
     }
     if (!source.status()) return source.status().error();
     if (const Status good = check(record); !good) return good.error();

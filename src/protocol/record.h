@@ -2,6 +2,7 @@
 //
 // A record changes with the membership or a synchronization of shared state, never with an operation: members report operations
 // to the new process (wire::RecoveryReport). It is stored as named values, so that a journal writes only those that changed.
+// record_layout.h defines their bytes.
 #pragma once
 
 #include <cstdint>
@@ -26,12 +27,10 @@ struct MemberRecord {
     std::uint32_t island_peers = 0;
     std::uint64_t site = 0;  ///< stored separately, and only if peers have named their sites
 };
-template <class V> void visit(V &v, MemberRecord &m) { v(m.id, m.group, m.secret, m.address, m.lanes); }
 
 struct EdgeRecord {
     PeerId first, second;
 };
-template <class V> void visit(V &v, EdgeRecord &m) { v(m.first, m.second); }
 
 /// A group's graph of neighbours.
 struct GraphRecord {
@@ -57,7 +56,6 @@ struct PathRecord {
     PeerId first, second;
     double mbit_forth = 0, mbit_back = 0;
 };
-template <class V> void visit(V &v, PathRecord &m) { v(m.first, m.second, m.mbit_forth, m.mbit_back); }
 
 struct Record {
     Secret run{};
@@ -76,8 +74,11 @@ struct Record {
 
 using NamedValues = std::map<std::string, wire::Bytes>;
 
+/// The format that encode() writes. decode_record() reads this one and all earlier ones, from 1.
+inline constexpr int kRecordFormat = 2;
+
 NamedValues encode(const Record &record);
 /// Error: a value is missing, unreadable or contradicts another. A Master can start from every record that it accepts.
-Result<Record> decode_record(const NamedValues &values);
+Result<Record> decode_record(const NamedValues &values, int format = kRecordFormat);
 
 }  // namespace pccl::protocol

@@ -73,6 +73,10 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t *data, std::size_t size
         }
         }
     }
+    if (const auto old = decode_record(values, 1)) {  // what a conversion writes can be read
+        FUZZ_CHECK(decode_record(encode(*old)));
+        start_from(*old);
+    }
     const auto record = decode_record(values);
     if (!record) {
         FUZZ_CHECK(!record.error().what.empty());
