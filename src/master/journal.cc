@@ -6,8 +6,11 @@
 #include <cstring>
 #include <filesystem>
 
+#include "base/log.h"
+#include "base/newer_format.h"
 #include "kernel/hash.h"
 #include "master/sqlite.h"
+#include "tls/private_file.h"
 
 namespace pccl::master {
 
@@ -16,7 +19,7 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr int kApplicationId = 0x5043434c;  // "PCCL"
-constexpr int kFormat = 2;
+constexpr int kFormat = protocol::kRecordFormat;
 constexpr const char *kSideFiles[] = {"-journal", "-wal", "-shm"};
 
 /// The checksum of a key with its value, so that flipped bits and swapped rows are detected.
@@ -45,6 +48,21 @@ Status set_aside(const std::string &path) {
     for (const char *suffix : kSideFiles)
         fs::rename(path + suffix, old + suffix, error);  // usually there is none
     return {};
+}
+
+/// Writes `content` to `name`, or to `name`.2, `name`.3 ... if another file has that name, and returns the name. A file with this
+/// content is the copy of an interrupted conversion, and is written again.
+Result<std::string> keep_copy(const std::string &name, const std::string &content) {
+    for (int number = 1;; ++number) {
+        const std::string path = number == 1 ? name : name + "." + std::to_string(number);
+        std::error_code error;
+        if (fs::exists(path, error)) {
+            const auto held = tls::read_private_file(path, content.size());
+            if (!held || *held != content) continue;
+        }
+        PCCL_TRY(tls::write_private_file(path, content));
+        return path;
+    }
 }
 
 }  // namespace
@@ -126,6 +144,8 @@ Status Journal::begin() {
 }
 
 Status Journal::load() {
+    // Another program can have left a write-ahead log. Closing must not merge it into a file that is refused.
+    sqlite3_db_config(db_, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, nullptr);
     // The lock is held while this process lives. An interrupted write is rolled back here.
     if (!run("PRAGMA locking_mode = EXCLUSIVE") || !run("BEGIN EXCLUSIVE") || !run("COMMIT")) {
         const int code = sqlite3_errcode(db_);
@@ -136,15 +156,17 @@ Status Journal::load() {
     const auto application = number(db_, "PRAGMA application_id");
     if (application != kApplicationId) return damaged("it is not a journal of a PCCL master");
     const auto format = number(db_, "PRAGMA user_version").value_or(0);
-    if (format != kFormat)
-        return damaged(std::string(format > kFormat ? "a newer" : "an older") + " pccl-master wrote it (format " +
-                       std::to_string(format) + ", this one reads format " + std::to_string(kFormat) + ")");
+    if (format > kFormat) {
+        Error newer = newer_format("the journal " + path_, format, kFormat);
+        newer.what += ", or abandon its run and start a new one with --journal new:" + path_;
+        return newer;
+    }
+    if (format < 1) return damaged("no release writes its format, " + std::to_string(format));
     const Statement check = prepare(db_, "PRAGMA integrity_check(1)");
     if (!check || sqlite3_step(check.get()) != SQLITE_ROW) return damaged(sqlite3_errmsg(db_));
     const std::string verdict = reinterpret_cast<const char *>(sqlite3_column_text(check.get(), 0));
     if (verdict != "ok") return damaged(verdict);
-    // TRUNCATE keeps one file that is synced twice per write. A second file (WAL) could be lost unnoticed.
-    if (const Status set = run("PRAGMA journal_mode = TRUNCATE; PRAGMA synchronous = FULL"); !set) return set;
+    sqlite3_reset(check.get());  // the journal mode cannot change while a statement runs
 
     const Statement rows = prepare(db_, "SELECT name, value, checksum FROM facts");
     if (!rows) return damaged(sqlite3_errmsg(db_));
@@ -160,10 +182,37 @@ Status Journal::load() {
             return damaged("the checksum of '" + name + "' is wrong");
     }
     if (step != SQLITE_DONE) return damaged(sqlite3_errmsg(db_));
-    if (written_.empty()) return {};
-    auto record = protocol::decode_record(written_);
-    if (!record) return damaged(record.error().what);
-    record_ = std::move(*record);
+    if (!written_.empty()) {
+        auto record = protocol::decode_record(written_, static_cast<int>(format));
+        if (!record) return damaged(record.error().what);
+        record_ = std::move(*record);
+    }
+    // TRUNCATE keeps one file that is synced twice per write. A second file (WAL) could be lost unnoticed, and is merged here.
+    if (const Status set = run("PRAGMA journal_mode = TRUNCATE; PRAGMA synchronous = FULL"); !set) return set;
+    return format < kFormat ? convert(static_cast<int>(format)) : Status();
+}
+
+/// The file is changed in place: it stays locked, and keeps its owner and the links to it.
+Status Journal::convert(int format) {
+    const std::string formats = "from format " + std::to_string(format) + " to format " + std::to_string(kFormat);
+    const auto cannot = [&](const std::string &why) {
+        return Error{pcclInternalError, "cannot convert the journal " + path_ + " " + formats + ": " + why +
+                                            ". It is unchanged. Make its folder writable and free some space, or copy it to "
+                                            "another folder and pass --journal FILE"};
+    };
+    const std::string old = content();
+    if (old.empty()) return cannot("there is no memory for a copy");
+    const auto copy = keep_copy(path_ + ".format-" + std::to_string(format), old);
+    if (!copy) return cannot(copy.error().what);
+    if (const Status stored = store(record_ ? protocol::encode(*record_) : protocol::NamedValues(), true); !stored)
+        return cannot(stored.error().what);
+    converted_ = true;
+    PCCL_LOG_WARN("the journal %s was converted %s. The old file is kept as %s", path_.c_str(), formats.c_str(), copy->c_str());
+    if (record_ && !record_->members.empty()) {
+        PCCL_LOG_WARN("its %zu members use the protocol of an older release and cannot return. New peers are admitted at once: "
+                      "start them from a checkpoint",
+                      record_->members.size());
+    }
     return {};
 }
 
@@ -196,8 +245,10 @@ Status Journal::drop(const std::string &key) {
     return {};
 }
 
-Status Journal::write(const protocol::Record &record) {
-    protocol::NamedValues values = protocol::encode(record);
+Status Journal::write(const protocol::Record &record) { return store(protocol::encode(record), false); }
+
+/// One transaction. `with_format`: it sets the number of the format, too.
+Status Journal::store(protocol::NamedValues values, bool with_format) {
     const auto changes = [&]() -> Status {
         if (const Status begun = run("BEGIN IMMEDIATE"); !begun) return begun;
         for (const auto &[key, value] : values) {
@@ -209,6 +260,7 @@ Status Journal::write(const protocol::Record &record) {
             if (values.contains(key)) continue;
             if (const Status dropped = drop(key); !dropped) return dropped;
         }
+        if (with_format) PCCL_TRY(run(("PRAGMA user_version = " + std::to_string(kFormat)).c_str()));
         return run("COMMIT");
     };
     if (const Status written = changes(); !written) {

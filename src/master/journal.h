@@ -2,8 +2,11 @@
 //
 // Guarantee: after write() has succeeded, open() finds that record even if the process or the machine has crashed. An
 // interrupted write leaves the record before it. Only the file's owner can read it, because it holds the members' secrets. A file
-// that is damaged, of another version or not a PCCL journal is refused. The journal is written when a membership changes or
-// shared state was synchronized, never for an operation, and only the values that changed are written.
+// that is damaged, of a newer format or not a PCCL journal is refused, and is not changed. The journal is written when a
+// membership changes or shared state was synchronized, never for an operation, and only the values that changed are written.
+//
+// open() converts a file of an older format. It first makes a durable copy, PATH.format-N, and then changes the values and the
+// number of the format in one transaction. An interruption therefore leaves the whole old format or the whole new one.
 #pragma once
 
 #include <memory>
@@ -34,6 +37,8 @@ public:
 
     /// The record that the file held when it was opened; nullopt: none.
     const std::optional<protocol::Record> &record() const { return record_; }
+    /// True if open() has converted the file. Its members then use an older protocol, and cannot return.
+    bool converted() const { return converted_; }
     /// Returns when the record is on disk. Error: the system's text, for example that the disk is full; the file is unchanged.
     Status write(const protocol::Record &record);
     /// The content of the file. Reading the file itself would end SQLite's lock.
@@ -44,6 +49,8 @@ private:
     Journal(sqlite3 *db, std::string path) : db_(db), path_(std::move(path)) {}
     Status begin();
     Status load();
+    Status convert(int format);
+    Status store(protocol::NamedValues values, bool with_format);
     Status put(const std::string &key, const wire::Bytes &value);
     Status drop(const std::string &key);
     Status run(const char *sql);
@@ -53,6 +60,7 @@ private:
     sqlite3 *db_;
     std::string path_;
     std::optional<protocol::Record> record_;
+    bool converted_ = false;
     protocol::NamedValues written_;  ///< the content of the file
 };
 

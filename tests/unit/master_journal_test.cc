@@ -140,7 +140,7 @@ TEST_F(JournalTest, NewerFormatIsRefused) {
     ASSERT_EQ(sqlite3_open(path().c_str(), &db), SQLITE_OK);
     ASSERT_EQ(sqlite3_exec(db, "PRAGMA user_version = 3", nullptr, nullptr, nullptr), SQLITE_OK);
     sqlite3_close(db);
-    EXPECT_THAT(refusal(), AllOf(HasSubstr("newer pccl-master"), HasSubstr("--journal new:")));
+    EXPECT_THAT(refusal(), AllOf(HasSubstr("format 3, this release reads up to format 2"), HasSubstr("--journal new:")));
 }
 
 TEST_F(JournalTest, ForeignFileIsRefusedAndUnchanged) {
