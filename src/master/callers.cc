@@ -1,7 +1,25 @@
 // See callers.h.
 #include "master/callers.h"
 
+#include <algorithm>
+
+#include "base/log.h"
+
 namespace pccl::master {
+namespace {
+
+/// Descriptors reserved for the rest of the process.
+constexpr std::size_t kSpareFiles = 64;
+
+}  // namespace
+
+std::size_t connection_limit(std::size_t wanted) {
+    const std::size_t files = raise_file_limit();
+    const std::size_t possible = files > 2 * kSpareFiles ? files - kSpareFiles : files / 2;
+    if (wanted > possible)
+        PCCL_LOG_INFO("at most %zu connections: the limit of open files is %zu. Raise it with ulimit -n", possible, files);
+    return std::max<std::size_t>(1, std::min(wanted, possible));
+}
 
 void Callers::add(Connection *connection) {
     all_[connection->id()] = connection;

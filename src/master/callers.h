@@ -16,6 +16,9 @@
 
 namespace pccl::master {
 
+/// `wanted`, or fewer if the limit of open files requires it. Raises that limit as far as the system allows.
+std::size_t connection_limit(std::size_t wanted);
+
 class Callers {
 public:
     /// `on_unused` is called when a connection has lost its last channel.

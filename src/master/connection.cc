@@ -1,9 +1,14 @@
 // See connection.h.
 #include "master/connection.h"
 
+#include <array>
+#include <cerrno>
 #include <memory>
 
+#include <sys/socket.h>
+
 #include "wire/channel.h"
+#include "wire/preamble.h"
 
 namespace pccl::master {
 namespace {
@@ -46,6 +51,14 @@ void Connection::watch(int events) {
 
 StreamResult Connection::handshake(const std::function<std::unique_ptr<tls::Session>()> &accept, std::string &why) {
     if (!session_) {
+        // The handshake would consume the preamble of a peer without TLS.
+        std::array<std::byte, wire::kMaxPreambleBytes> first{};
+        if (const ssize_t got = ::recv(socket_.get(), first.data(), first.size(), MSG_PEEK | MSG_DONTWAIT); got > 0)
+            note_version(wire::version_of_stream(std::span(first).first(static_cast<std::size_t>(got))));
+        if (other_version_) {
+            state_ = State::before_hello;
+            return {StreamResult::State::failed, 0, EPROTO};
+        }
         auto session = accept();
         session_ = session.get();
         stream_ = Stream(socket_.get(), std::move(session));
@@ -63,6 +76,15 @@ StreamResult Connection::handshake(const std::function<std::unique_ptr<tls::Sess
     }
     watch(stream_.unsent() ? UV_READABLE | UV_WRITABLE : UV_READABLE);
     return result;
+}
+
+void Connection::note_version(std::optional<std::uint16_t> version) {
+    if (version && *version != wire::kVersion) other_version_ = version;
+}
+
+wire::Bytes Connection::encode(const wire::ToPeer &message) const {
+    const auto *removed = std::get_if<wire::Removed>(&message);
+    return removed && other_version_ ? wire::encode_refusal(*other_version_, removed->code, removed->why) : wire::encode(message);
 }
 
 void Connection::welcome(std::size_t output_limit) {
@@ -131,7 +153,9 @@ wire::FrameBuffer::Next Connection::next_frame(std::span<const std::byte> &frame
         large_ = false;
     }
     const auto next = frames_.next(frame);
-    if (next == wire::FrameBuffer::Next::frame) buffered_ -= sizeof(std::uint32_t) + frame.size();
+    if (next != wire::FrameBuffer::Next::frame) return next;
+    buffered_ -= sizeof(std::uint32_t) + frame.size();
+    if (state_ == State::before_hello) note_version(wire::version_of_frame(frame));
     return next;
 }
 

@@ -75,6 +75,11 @@ public:
     /// The other end uses plain TCP where TLS is required, or the reverse.
     bool lacks_tls() const { return lacks_tls_; }
     bool wants_tls() const { return wants_tls_; }
+    /// The version of the protocol in the preamble of the other end, if it is not this master's. Set by handshake() and
+    /// next_frame().
+    std::optional<std::uint16_t> other_version() const { return other_version_; }
+    /// The control frame of a message. A refusal has the form that the version of the other end can read.
+    wire::Bytes encode(const wire::ToPeer &message) const;
     /// Bytes can be read without waiting for the socket.
     bool buffered() const { return stream_.buffered(); }
 
@@ -123,6 +128,7 @@ private:
         : owner_(owner), id_(id), socket_(std::move(socket)), stream_(socket_.get()), from_(from),
           state_(secure ? State::handshaking : State::before_hello) {}
     void watch(int events);
+    void note_version(std::optional<std::uint16_t> version);
     void end_output();
     template <class Handle> void close_handle(Handle &handle);
 
@@ -138,6 +144,7 @@ private:
     State state_;
     tls::Session *session_ = nullptr;  ///< of `stream_`
     bool lacks_tls_ = false, wants_tls_ = false;
+    std::optional<std::uint16_t> other_version_;
     union {
         uv_poll_t poll_{};
         uv_idle_t idle_;  ///< of a channel: only for the end of the object's life

@@ -30,8 +30,6 @@ constexpr Duration kDrainTime = std::chrono::seconds(2);
 constexpr unsigned kRemarksPerMinute = 120;
 constexpr std::size_t kReadBytes = std::size_t{64} << 10;
 constexpr int kReadsAtOnce = 4;  ///< reads of one connection before the others have their turn
-/// Descriptors reserved for the rest of the process.
-constexpr std::size_t kSpareFiles = 64;
 /// Interval between attempts to write a record that the journal could not write.
 constexpr Duration kRetryJournal = std::chrono::seconds(1);
 /// How long a master that ends when it is empty waits for its first peer.
@@ -41,14 +39,6 @@ protocol::MasterOptions protocol_options(const ServerOptions &options, bool jour
     protocol::MasterOptions protocol = options.protocol;
     protocol.journal = journal;
     return protocol;
-}
-
-std::size_t connection_limit(std::size_t wanted) {
-    const std::size_t files = raise_file_limit();
-    const std::size_t possible = files > 2 * kSpareFiles ? files - kSpareFiles : files / 2;
-    if (wanted > possible)
-        PCCL_LOG_INFO("at most %zu connections: the limit of open files is %zu. Raise it with ulimit -n", possible, files);
-    return std::max<std::size_t>(1, std::min(wanted, possible));
 }
 
 }  // namespace
@@ -105,6 +95,7 @@ private:
     bool take_credentials(Connection &connection, std::span<const std::byte> frame);
     bool may_join(const Connection &connection, const wire::ToMaster &message) const;
     void refuse(Connection &connection, const std::string &why);
+    void refuse_version(Connection &connection);
     void answer(Connection &connection, const wire::StatusRequest &request);
     void answer(Connection &connection, const wire::RunCommand &command);
     void answer(Connection &connection, const wire::Remark &remark);
@@ -350,7 +341,9 @@ bool Server::Service::shake(Connection &connection, bool broken) {
         if (broken) disconnect(connection, "its connection broke");
         return false;
     }
-    if (connection.lacks_tls()) {
+    if (connection.other_version()) {
+        refuse_version(connection);
+    } else if (connection.lacks_tls()) {
         refuse(connection, "it does not use TLS, which this master requires. Set PCCL_MASTER to the join string that the master "
                            "printed when it started, or start the master with --insecure");
     } else {
@@ -368,6 +361,11 @@ void Server::Service::refuse(Connection &connection, const std::string &why) {
     connection.flush();
     feed(protocol::Disconnected{connection.id(), why});
     callers_.drain(connection, monotonic_now() + kDrainTime);
+}
+
+/// Passes on only the preamble of a peer of another version. The protocol refuses it with both numbers.
+void Server::Service::refuse_version(Connection &connection) {
+    feed(protocol::Received{connection.id(), wire::Hello{wire::kMagic, *connection.other_version(), {}, {}}});
 }
 
 /// False: the connection was closed.
@@ -443,6 +441,7 @@ void Server::Service::take_frames(Connection &connection) {
     while (connection.receives()) {
         const auto next = connection.next_frame(frame);
         if (next == wire::FrameBuffer::Next::need_more) return;
+        if (connection.other_version()) return refuse_version(connection);
         if (next == wire::FrameBuffer::Next::frame && wire::is_channel_bytes(frame) && take_channel(connection, frame)) continue;
         if (next == wire::FrameBuffer::Next::frame && wire::is_credentials(frame) && take_credentials(connection, frame)) {
             if (connection.state() == Connection::State::closed) return;
@@ -546,7 +545,7 @@ void Server::Service::send(ConnId to, const wire::ToPeer &message) {
     if (welcome) callers_.welcome(*connection, max_output_);
     bool queued = false;
     try {
-        queued = connection->queue(wire::encode(message));
+        queued = connection->queue(connection->encode(message));
     } catch (const std::bad_alloc &) {
         PCCL_LOG_ERROR("out of memory for the output to %s", to_string(connection->from()).c_str());
         return disconnect(*connection, "the master is out of memory for its output");
