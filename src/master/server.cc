@@ -35,9 +35,10 @@ constexpr Duration kRetryJournal = std::chrono::seconds(1);
 /// How long a master that ends when it is empty waits for its first peer.
 constexpr Duration kFirstPeer = std::chrono::minutes(1);
 
-protocol::MasterOptions protocol_options(const ServerOptions &options, bool journal) {
+protocol::MasterOptions protocol_options(const ServerOptions &options, const Journal *journal) {
     protocol::MasterOptions protocol = options.protocol;
-    protocol.journal = journal;
+    protocol.journal = journal != nullptr;
+    if (journal && journal->converted()) protocol.recovery_window = std::chrono::milliseconds(1);  // no member can return
     return protocol;
 }
 
@@ -50,7 +51,7 @@ public:
     Service(Fd socket, std::unique_ptr<Journal> journal, std::unique_ptr<Admission> admission, const ServerOptions &options)
         : version_(options.version), max_output_(options.max_output_bytes), end_when_empty_(options.end_when_empty),
           journal_(std::move(journal)), admission_(std::move(admission)),
-          master_(protocol_options(options, journal_ != nullptr), random_secret,
+          master_(protocol_options(options, journal_.get()), random_secret,
                   journal_ ? journal_->record() : std::optional<protocol::Record>{}),
           callers_(connection_limit(options.max_connections),
                    // It has the time of a Hello to open another channel.
