@@ -7,6 +7,7 @@
 #include "base/state_folder.h"
 #include "tls/join_file.h"
 #include "tls/pki_files.h"
+#include "wire/messages.h"
 
 namespace pccl::peer {
 namespace {
@@ -58,7 +59,9 @@ Result<tls::JoinString> Credentials::find_join_string(const HostPort &master, co
         return Error{pcclInvalidArgument, is_of_this_host(target.ip)
                                               ? "there is no join string of a master at port " + std::to_string(target.port) +
                                                     " among this user's files. " + kHowToJoin +
-                                                    ". A master that runs with --insecure needs PCCL_INSECURE=1"
+                                                    ". A master that runs with --insecure needs PCCL_INSECURE=1. A master of "
+                                                    "protocol version 6 has no join string, and this peer uses version " +
+                                                    std::to_string(wire::kVersion) + "; use one release everywhere"
                                               : std::string("there is no join string. ") + kHowToJoin};
     }
     if (!join->authority) {

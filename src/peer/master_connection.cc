@@ -46,6 +46,13 @@ std::string text_of(const HostPort &master) {
            std::to_string(master.port);
 }
 
+/// For a connection that ends before the master has sent anything, so that its version is not known.
+std::string version_advice() {
+    return "This peer uses protocol version " + std::to_string(wire::kVersion) +
+           ". A master of protocol version 6 has no TLS, and closes the connection of such a peer without an answer; use one "
+           "release everywhere";
+}
+
 }  // namespace
 
 std::shared_ptr<MasterConnection> MasterConnection::get(asio::io_context &io, const HostPort &master, const Security &security,
@@ -204,7 +211,7 @@ void MasterConnection::greet() {
         const bool ended = result.error != EPROTO;
         return fail("the TLS handshake with the master at " + where_ + " failed: " + stream_.reason(result) +
                     (session_ && session_->not_tls() ? not_tls_advice()
-                     : ended                         ? ". The master's log has the reason"
+                     : ended                         ? ". The master's log has the reason. " + version_advice()
                                                      : ""));
     }
     const auto what = stream_.unsent() ? asio::ip::tcp::socket::wait_write : asio::ip::tcp::socket::wait_read;
@@ -250,9 +257,13 @@ void MasterConnection::read_some() {
         if (result.state == StreamResult::State::closed) {
             return fail(heard_any_
                             ? "the master closed the connection"
-                            : "the master closed the connection at once. Check that pccl-master of this version runs there");
+                            : "the master closed the connection at once. Check that pccl-master of this version runs there. " +
+                                  version_advice());
         }
-        if (!result.done()) return fail("the connection to the master failed: " + stream_.reason(result));
+        if (!result.done()) {
+            return fail("the connection to the master failed: " + stream_.reason(result) +
+                        (heard_any_ ? "" : ". " + version_advice()));
+        }
         heard_ = monotonic_now();
         heard_any_ = true;
         frames_.append({chunk_.data(), result.bytes});
