@@ -6,6 +6,7 @@ pccl_test(tools_tests warm_up_test.cc doctor_test.cc ha_test.cc ${PROJECT_SOURCE
           ${PROJECT_SOURCE_DIR}/tools/doctor/checks.cc ${PROJECT_SOURCE_DIR}/tools/ha/etcd.cc ${PROJECT_SOURCE_DIR}/tools/ha/lead.cc ${PROJECT_SOURCE_DIR}/tools/ha/sealed.cc
           ${PROJECT_SOURCE_DIR}/tools/ha/store.cc ${PROJECT_SOURCE_DIR}/src/master/key_folder.cc)
 target_include_directories(tools_tests PRIVATE ${PROJECT_SOURCE_DIR}/tools)
+target_compile_definitions(tools_tests PRIVATE PCCL_RELEASED="${PROJECT_SOURCE_DIR}/tests/released")
 target_link_libraries(tools_tests PRIVATE pccl_common pccl_tls pccl_base pccl::pccl PkgConfig::HTTPLIB OpenSSL::SSL nlohmann_json::nlohmann_json)
 gtest_discover_tests(tools_tests DISCOVERY_TIMEOUT 60 PROPERTIES LABELS unit TIMEOUT 60)
 
@@ -28,6 +29,9 @@ set_tests_properties(bench PROPERTIES LABELS unit TIMEOUT 60)
 
 add_test(NAME tools.status_page COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/status_test.py --master $<TARGET_FILE:pccl-master>)
 set_tests_properties(tools.status_page PROPERTIES LABELS integration TIMEOUT 120)
+
+add_test(NAME tools.stored_formats COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/stored_formats_test.py --bin $<TARGET_FILE_DIR:pccl-master>)
+set_tests_properties(tools.stored_formats PROPERTIES LABELS integration TIMEOUT 120)
 
 add_test(NAME tools.check_commits COMMAND Python3::Interpreter ${PROJECT_SOURCE_DIR}/tools/dev/check_commits.py --self-test)
 set_tests_properties(tools.check_commits PROPERTIES LABELS unit TIMEOUT 60)

@@ -111,6 +111,63 @@ TEST_F(SharedLead, MasterThatHasLostTheLeadEndsBeforeItsMessagesLeave) {
     EXPECT_EXIT(deposed(), testing::ExitedWithCode(kExitNoLead), "another master leads the run");
 }
 
+std::string bytes_in(const std::filesystem::path &file) {
+    std::ifstream in(file, std::ios::binary);
+    return {std::istreambuf_iterator<char>(in), {}};
+}
+
+/// The store of a run that release b2c7941 led. The sample has one file for each key of etcd.
+class ReleasedStore : public SharedLead {
+protected:
+    ReleasedStore() {
+        for (const auto &entry : std::filesystem::recursive_directory_iterator(files_ / "etcd")) {
+            if (entry.is_regular_file())
+                content_->values[entry.path().lexically_relative(files_ / "etcd")].text = bytes_in(entry);
+        }
+        std::filesystem::copy_file(files_ / "etcd.key", folder_ / "key");
+        std::filesystem::permissions(folder_ / "key", std::filesystem::perms::owner_read);
+    }
+    /// The reason why a master does not continue the run; "": it does.
+    std::string refusal() {
+        try {
+            return Lead(store_, *read_shared_key(folder_ / "key"), journal("one")).take([] { return false; }) ? "" : "stopped";
+        } catch (const std::runtime_error &error) {
+            return error.what();
+        }
+    }
+
+    const std::filesystem::path files_ = PCCL_RELEASED "/b2c7941/files";
+};
+
+TEST_F(ReleasedStore, RestoresTheJournalAndAllKeys) {
+    ASSERT_EQ(refusal(), "");
+    EXPECT_EQ(bytes_in(journal("one")), bytes_in(files_ / "run.journal"));
+    for (const char *name : {"address", "ca-key.pem", "ca.pem", "join-secret", "tokens"})
+        EXPECT_EQ(bytes_in(journal("one") + ".keys/" + name), bytes_in(files_ / "run.journal.keys" / name)) << name;
+    EXPECT_EQ(content_->values.at("format").text, "1");
+}
+
+TEST_F(ReleasedStore, ChangedByteIsRefused) {
+    content_->values.at("journal").text.at(5000) ^= 1;
+    EXPECT_THAT(refusal(), testing::HasSubstr("the stored journal"));
+    EXPECT_FALSE(std::filesystem::exists(journal("one")));
+}
+
+TEST_F(ReleasedStore, NewerFormatIsRefusedBeforeTheLeadIsTaken) {
+    content_->values["format"].text = "2";
+    EXPECT_THAT(refusal(), testing::HasSubstr("format 2, this release reads up to format 1"));
+    EXPECT_EQ(content_->last, 0) << "it has asked for a lease";
+    EXPECT_EQ(content_->values.at("format").text, "2");
+    EXPECT_FALSE(std::filesystem::exists(journal("one")));
+}
+
+TEST_F(ReleasedStore, InterruptedWriteOfTheFormerJournalIsDropped) {
+    std::filesystem::create_directories(folder_ / "one");
+    std::ofstream(journal("one") + "-journal") << "pages of the former journal";
+    ASSERT_EQ(refusal(), "");
+    EXPECT_FALSE(std::filesystem::exists(journal("one") + "-journal"));
+}
+
 TEST(StoreAddress, UnknownKindIsRefusedWithTheRightForm) {
     EXPECT_TRUE(store_at("etcd://one/run"));
     for (const char *wrong : {"", "consul://one/run", "etcd://one"})

@@ -10,6 +10,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/newer_format.h"
 #include "common/child.h"
 #include "common/names.h"
 #include "master/key_folder.h"
@@ -24,7 +25,9 @@ using Clock = std::chrono::steady_clock;
 using master::key_folder_of;
 using std::chrono::milliseconds;
 
-constexpr const char *kLeader = "leader", *kJournal = "journal", *kKeys = "keys/";
+constexpr const char *kLeader = "leader", *kJournal = "journal", *kKeys = "keys/", *kFormatKey = "format";
+/// Covers the names of the keys and their encryption. The journal and the key folder have formats of their own.
+constexpr int kStoreFormat = 1;
 constexpr const char *kSupervised = "PCCL_MASTER_SUPERVISED";
 constexpr milliseconds kAskAgain{250}, kLook{20}, kStoreAgain{100};
 
@@ -58,6 +61,15 @@ void write(const fs::path &file, const std::string &content) {
         throw std::runtime_error(written.error().what);
 }
 
+/// Throws std::runtime_error if the format is newer. False: the store has no number, which means format 1. The number is not
+/// encrypted, so that every release can read it.
+bool check_format(Store &store) {
+    const auto format = store.read(kFormatKey);
+    if (const Status known = check_format_text("the run in the store of --ha", format.value_or("1"), kStoreFormat); !known)
+        throw std::runtime_error(known.error().what);
+    return format.has_value();
+}
+
 }  // namespace
 
 Lead::~Lead() {
@@ -78,6 +90,7 @@ bool Lead::take(const std::function<bool()> &stopped) {
     };
     while (!stopped()) {
         try {
+            check_format(*store_);  // a master that cannot continue the run must not take the lead from one that can
             const auto leader = store_->read(kLeader);
             if (leader) {
                 say("waits, because " + *leader + " leads the run");
@@ -115,6 +128,8 @@ void Lead::restore() {
     };
     for (;; std::this_thread::sleep_for(kStoreAgain)) {
         try {
+            if (!check_format(*store_) && !store_->write(kFormatKey, std::to_string(kStoreFormat), kLeader, revision_))
+                end_term("another master leads the run");
             const auto journal = store_->read(kJournal);
             const auto keys = store_->read_all(kKeys);
             const fs::path folder = key_folder_of(journal_);
@@ -132,7 +147,10 @@ void Lead::restore() {
             }
             for (const auto &[name, content] : files)
                 write(folder / name, content);
-            if (journal) write(journal_, run);
+            if (!journal) return;
+            // SQLite would undo an interrupted write of the former file in the new one.
+            fs::remove(journal_ + "-journal");
+            write(journal_, run);
             return;
         } catch (const NoAnswer &) {  // watch() ends this process if it takes too long
         }
