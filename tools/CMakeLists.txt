@@ -38,6 +38,7 @@ foreach(name pccl-events pccl-top pccl-ctl)
 endforeach()
 
 add_executable(pccl-trace trace.cc)
+target_include_directories(pccl-trace PRIVATE ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/include)
 target_link_libraries(pccl-trace PRIVATE pccl_options CLI11::CLI11 nlohmann_json::nlohmann_json)
 install(TARGETS pccl-trace RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 

@@ -100,7 +100,9 @@ int TokenCommand::run() {
             folder.c_str());
         return kExitFailure;
     }
-    const Status done = new_->parsed()    ? make(folder)
+    const Status usable = master::check_key_folder(folder);
+    const Status done = !usable           ? usable
+                        : new_->parsed()  ? make(folder)
                         : show_->parsed() ? show(folder)
                         : list_->parsed() ? list(folder)
                                           : revoke(folder);

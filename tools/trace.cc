@@ -13,11 +13,14 @@
 #include <CLI/CLI.hpp>
 #include <nlohmann/json.hpp>
 
+#include "common/json_format.h"
+
 namespace {
 
 using nlohmann::json;
 
 constexpr int kFailure = 1, kUsage = 64;
+constexpr int kNewestFormat = 1;
 
 constexpr const char *kHelp = R"(
 Every peer writes its last 16384 events: after `pccl-ctl traces`, after a failed call if PCCL_TRACE_DIR is set, on SIGUSR1 if
@@ -41,6 +44,7 @@ Trace read(const std::string &file) {
     if (!in) throw std::runtime_error("cannot read " + file);
     try {
         json all = json::parse(in);
+        pccl::tools::require_format(all.at("metadata").at("pccl"), "format", kNewestFormat, "the trace " + file);
         Trace trace{file, all.at("metadata").at("pccl"), std::move(all.at("traceEvents"))};
         (void)trace.on_master_clock();
         (void)trace.to_wall();

@@ -20,13 +20,17 @@ tls::WallTime now() { return std::chrono::system_clock::now(); }
 Result<std::unique_ptr<Admission>> Admission::create(const Security &security, const std::string &journal) {
     std::unique_ptr<Admission> admission(new Admission(security));
     if (security.insecure) return admission;
-    if (!journal.empty()) admission->folder_ = key_folder_of(journal);
+    if (!journal.empty()) {
+        admission->folder_ = key_folder_of(journal);
+        PCCL_TRY(check_key_folder(admission->folder_));
+    }
     auto authority = journal.empty() ? tls::Authority::create() : tls::Authority::open(admission->folder_);
     if (!authority) return authority.error();
     admission->authority_.emplace(std::move(*authority));
     auto tokens = TokenStore::open(journal.empty() ? ":memory:" : admission->folder_ + "/" + TokenStore::kFile);
     if (!tokens) return tokens.error();
     admission->tokens_ = std::move(*tokens);
+    if (!journal.empty()) PCCL_TRY(mark_key_folder(admission->folder_));
     if (const Status ready = admission->own_pki() ? admission->reload() : admission->issue_own(); !ready) return ready.error();
     return admission;
 }

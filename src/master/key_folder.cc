@@ -3,19 +3,34 @@
 
 #include <algorithm>
 
+#include "base/newer_format.h"
 #include "tls/private_file.h"
 
 namespace pccl::master {
 
 namespace {
 
-constexpr std::size_t kMaxAddressFile = 4096;
+constexpr std::size_t kMaxAddressFile = 4096, kMaxFormatFile = 64;
+constexpr int kKeyFolderFormat = 1;
+constexpr const char *kFormatFile = "/format";
 
 std::string path_in(const std::string &folder) { return folder + "/address"; }
 
 }  // namespace
 
 std::string key_folder_of(const std::string &journal) { return journal + ".keys"; }
+
+Status check_key_folder(const std::string &folder) {
+    const auto content = tls::read_private_file(folder + kFormatFile, kMaxFormatFile);
+    if (!content) return content.error();
+    return check_format_text("the key folder " + folder, content->value_or("1"), kKeyFolderFormat);
+}
+
+Status mark_key_folder(const std::string &folder) {
+    const auto content = tls::read_private_file(folder + kFormatFile, kMaxFormatFile);
+    if (!content) return content.error();
+    return *content ? Status() : tls::write_private_file(folder + kFormatFile, std::to_string(kKeyFolderFormat) + "\n");
+}
 
 Status write_address(const std::string &folder, const std::vector<HostPort> &addresses) {
     std::string text;

@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 
 #include "base/fd.h"
+#include "base/newer_format.h"
 #include "master/sqlite.h"
 #include "tls/private_file.h"
 #include "tls/secrets.h"
@@ -152,10 +153,8 @@ Status TokenStore::begin() {
             return run(sql.c_str());
         }
         if (application != kApplicationId) return damaged("it does not hold tokens of a PCCL master");
-        if (format != kFormat) {
-            return damaged("a newer pccl-master wrote it (format " + std::to_string(format) + ", this one supports up to " +
-                           std::to_string(kFormat) + ")");
-        }
+        if (format > kFormat) return newer_format("the file of tokens " + path_, format, kFormat);
+        if (format != kFormat) return damaged("no release writes its format, " + std::to_string(format));
         return run("COMMIT");
     };
     const Status done = changes();

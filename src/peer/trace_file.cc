@@ -14,6 +14,8 @@ namespace {
 
 using nlohmann::json;
 
+constexpr int kTraceFormat = 1;
+
 constexpr int kCalls = 0;  ///< the row of calls and notes
 /// The row of the frames that a lane sends to a peer, or receives from it.
 std::uint64_t row_of(const TraceEvent &frame) {
@@ -50,7 +52,8 @@ public:
         }
         const double wall =
             std::chrono::duration<double, std::micro>(std::chrono::system_clock::now().time_since_epoch()).count();
-        json about = {{"run", std::to_string(origin_.run)},
+        json about = {{"format", kTraceFormat},
+                      {"run", std::to_string(origin_.run)},
                       {"peer", origin_.peer.value},
                       {"name", origin_.name},
                       {"host", origin_.host},

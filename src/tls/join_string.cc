@@ -64,7 +64,9 @@ Status parse_key(std::string_view text, JoinString &out) {
     if (parts[0] != kVersion) {
         const bool version = parts[0].size() >= 2 && parts[0].size() <= 4 && parts[0][0] == 'K' &&
                              std::all_of(parts[0].begin() + 1, parts[0].end(), [](char c) { return c >= '0' && c <= '9'; });
-        if (version) return invalid("a newer version made it (" + std::string(parts[0]) + "). Update PCCL on this machine");
+        if (version)
+            return invalid("a newer version made it (" + std::string(parts[0]) +
+                           "), and this one reads K1. Update PCCL on this machine");
         return invalid("the text after the slash does not begin with K1. Copy the whole string");
     }
     if (parts.size() != 3)

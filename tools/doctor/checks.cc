@@ -17,6 +17,7 @@
 
 #include <pccl/master.h>
 
+#include "common/json_format.h"
 #include "common/names.h"
 #include "common/port.h"
 #include "status/keep_text.h"
@@ -156,7 +157,11 @@ std::vector<Finding> check_master(const pcclCommConfig_t &config, nlohmann::json
         return {{Grade::bad, "master", pcclGetLastError(),
                  "start pccl-master, open its port, and pass the join string that it prints"}};
     const double end = seconds(Clock::now());
-    status = nlohmann::json::parse(text);
+    try {
+        status = tools::parse_status(text);
+    } catch (const std::runtime_error &newer) {
+        return {{Grade::bad, "master", newer.what(), "use one release everywhere"}};
+    }
     char words[160];
     std::snprintf(words, sizeof words, "it answers after %.0f ms; the run has %zu members", 1000 * (end - begin),
                   status.at("world_size").get<std::size_t>());

@@ -16,6 +16,8 @@ import sys
 from dataclasses import dataclass, field
 from html import escape
 
+NEWEST_FORMAT = 1  # of the JSON of pccl-perf; a file without a number has format 1
+
 WIDTH, LEFT, RIGHT, GAP = 960, 84, 24, 64
 TOP, BOTTOM, ROW_GAP, LEGEND_LINE = 66, 58, 66, 22
 INK, SOFT, GRID, GROUND = "#1f2933", "#52606d", "#e4e7eb", "#fafbfc"
@@ -166,7 +168,11 @@ def render(title, panels, columns=1, x_title="size of one buffer, bytes"):
 
 def series_of(words, path):
     """{name: rows} of a file's results. The name is `words` alone if the file has one type and operator."""
-    rows = json.loads(path.read_text())["rows"]
+    results = json.loads(path.read_text())
+    if isinstance(results, dict) and results.get("format", 1) > NEWEST_FORMAT:
+        sys.exit(f"pccl-perf-plot: {path} cannot be used: a newer release of PCCL wrote it (format {results['format']}, "
+                 f"this release reads up to format {NEWEST_FORMAT}). Update PCCL on this machine")
+    rows = results["rows"]
     kinds = list(dict.fromkeys((row["type"], row["op"]) for row in rows))
     return {words if len(kinds) == 1 else f"{words}, {kind[0]} {kind[1]}": [row for row in rows if (row["type"], row["op"]) == kind]
             for kind in kinds}

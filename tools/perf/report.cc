@@ -78,6 +78,7 @@ bool Report::end() {
 
 bool Report::write_json(const std::string &path) const {
     nlohmann::ordered_json json;
+    json["format"] = 1;
     json["peers"] = options_.peers;
     json["collective"] = name_of(options_.collective);
     json["lanes"] = options_.lanes;

@@ -18,6 +18,7 @@
 #include <ncurses.h>
 #include <nlohmann/json.hpp>
 
+#include "common/json_format.h"
 #include "status/keep_text.h"
 #include "status/view.h"
 
@@ -69,7 +70,7 @@ void sleep_for(double seconds) { ::usleep(static_cast<useconds_t>(seconds * 1e6)
 int show_status(const Options &options) {
     for (;;) {
         const std::string text = read(options, pcclStatusRun);
-        const json status = json::parse(text);
+        const json status = parse_status(text);
         if (options.watch > 0 && ::isatty(STDOUT_FILENO)) std::printf("\033[H\033[2J");
         if (options.print_json)
             std::printf("%s\n", text.c_str());
@@ -86,7 +87,7 @@ int show_events(const Options &options) {
     std::uint64_t last = 0;
     for (;;) {
         try {
-            const json events = json::parse(read(options, pcclStatusEvents, last)).at("events");
+            const json events = parse_status(read(options, pcclStatusEvents, last)).at("events");
             for (const json &event : events) {
                 last = event.at("number");
                 if (options.print_json)
@@ -105,7 +106,7 @@ int show_events(const Options &options) {
 
 /// Full screen, until the user presses q.
 int show_top(const Options &options) {
-    std::string text = read(options, pcclStatusRun);  // an error is printed before the screen is taken
+    json status = parse_status(read(options, pcclStatusRun));  // an error is printed before the screen is taken
     std::setlocale(LC_ALL, "");
     ::initscr();
     ::cbreak();
@@ -124,7 +125,7 @@ int show_top(const Options &options) {
     std::size_t first = 0;
     for (bool all = true;;) {
         const auto rows = static_cast<std::size_t>(std::max(LINES, 3)), width = static_cast<std::size_t>(std::max(COLS, 20));
-        std::vector<Line> lines = lines_of(json::parse(text), width - 1, all);
+        std::vector<Line> lines = lines_of(status, width - 1, all);
         if (!problem.empty()) lines.insert(lines.begin(), {("no answer: " + problem).substr(0, width - 1), Tone::bad});
         first = std::min(first, lines.size() > rows - 1 ? lines.size() - (rows - 1) : 0);
         ::erase();
@@ -144,7 +145,7 @@ int show_top(const Options &options) {
         if (key == KEY_UP && first > 0) --first;
         if (key != ERR) continue;  // a key redraws; the time reads
         try {
-            text = read(options, pcclStatusRun);
+            status = parse_status(read(options, pcclStatusRun));
             problem.clear();
         } catch (const std::runtime_error &error) {
             problem = error.what();
