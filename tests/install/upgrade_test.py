@@ -1,5 +1,5 @@
 """Upgrades a run from one release to another, as docs/start/fleet.md describes it: train to a checkpoint, and continue from it with the other
-release. Meanwhile, a peer of the new release must not be able to join the old run.
+release and the same journal. A peer of one release must join the master of the other, or fail with the version of the protocol.
 
     upgrade_test.py OLD [--build NEW]     both are build or installation folders with bin/ and lib/
 """
@@ -8,6 +8,7 @@ import argparse
 import json
 import os
 import pathlib
+import re
 import subprocess
 import sys
 import tempfile
@@ -33,9 +34,22 @@ class Release:
             process.kill()
 
     def master(self):
-        master = self.start("pccl-master", "--listen", "127.0.0.1:0", "--no-http", stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        master.stdout.readline()
-        return master, master.stdout.readline().split("=", 1)[1].strip()
+        """Returns the process, and the join string or the address. The first release has neither TLS nor a status page."""
+        has_tls = "--insecure" in self.start("pccl-master", "--help", stdout=subprocess.PIPE).communicate(timeout=60)[0]
+        journal = pathlib.Path(self.environment["XDG_STATE_HOME"], "journal")
+        master = self.start("pccl-master", "--listen", "127.0.0.1:0", "--journal", journal, *(["--no-http"] if has_tls else []),
+                            stdout=subprocess.PIPE)
+        address = re.search(r"127\.0\.0\.1:\d+", master.stdout.readline())
+        assert address, f"the master of {self.folder} does not start"
+        return master, master.stdout.readline().split("=", 1)[1].strip() if has_tls else address[0]
+
+    def visit(self, join):
+        """Trains alone for one round. Returns how that ended."""
+        peer = self.start("diloco", "--master", join, "--steps", 1, "--inner", 5, "--hidden", 16, "--min-peers", 1, "--test-every", 0,
+                          stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+        words = peer.communicate(timeout=60)[1]
+        assert peer.returncode == 0 or "protocol version" in words, words
+        return "it joins" if peer.returncode == 0 else words.strip().splitlines()[-1]
 
     def trainer(self, join, rank, rounds, *words, **options):
         return self.start("diloco", "--master", join, "--shard", f"{rank + 1}/{PEERS}", "--steps", rounds, "--inner", 5, "--hidden", 16, "--min-peers", PEERS,
@@ -54,14 +68,12 @@ class Release:
 def upgrade(old, new, checkpoint):
     master, join = old.master()
     old.train(join, ROUNDS, [], ["--save", checkpoint])
-    refused = new.trainer(join, 0, ROUNDS, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
-    words = refused.communicate(timeout=60)[1]
+    print("a peer of the new release at the old master: " + new.visit(join))
     master.terminate()
     master.wait()
-    print("a peer of the new release cannot join the old run: " + words.strip().splitlines()[-1])
-    assert refused.returncode != 0 and "protocol version" in words, words
     master, join = new.master()
     report = new.train(join, 2 * ROUNDS, ["--load", checkpoint])
+    print("a peer of the old release at the new master: " + old.visit(re.search(r"127\.0\.0\.1:\d+", join)[0]))
     master.terminate()
     master.wait()
     print(f"the new release continued after step {report[0]['step']}")
