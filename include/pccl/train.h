@@ -40,7 +40,7 @@ extern "C" {
 
 /** The method that combines the models of the peers. */
 typedef enum pcclMethod_t {
-    /** The models are not combined. For comparison, and to use the other functions of a trainer on one machine. */
+    /** The models are not combined, and checkpoints hold the trained parameters. For comparison, and for one machine. */
     pcclMethodLocal = 0,
     /** Every `sync_every` steps; the outer step waits for the average. Source: Douillard et al. 2023, alg. 1. */
     pcclMethodDiLoCo = 1,
@@ -383,8 +383,8 @@ PCCL_EXPORT pcclResult_t pcclDestroyTrainer(pcclTrainer_t *trainer);
  * one of them. */
 PCCL_EXPORT pcclResult_t pcclTrainerShare(pcclTrainer_t *trainer, const pcclTensorInfo_t *tensors, size_t count);
 
-/** Replaces the description of the model that peers compare when they join. The default is one line per parameter, with its name,
- * number of elements and type. A program can describe more: shapes, the order of layers, which layers are frozen, a hash of
+/** Replaces the description of the model that peers compare when they join. The default is one line per parameter, with its name
+ * and its number of elements. A program can describe more: shapes, the order of layers, which layers are frozen, a hash of
  * frozen layers. A peer with a different line is refused, and pcclGetLastError shows the first different line of both sides.
  * Names, numbers of elements and order of the parameters are compared in any case. Only before pcclTrainerJoin.
  *
