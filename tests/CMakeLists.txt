@@ -69,7 +69,7 @@ pccl_unit_tests(peer ${pure} kernel device codec tls)
 pccl_unit_tests(api ${pure} kernel device codec tls master peer)
 pccl_unit_tests(train ${pure} kernel device codec tls master peer api)
 
-foreach(target api collective master wire)
+foreach(target api collective master wire kernel device topology)
   if(TARGET ${target}_tests)
     pccl_compile_together(${target}_tests)
   endif()

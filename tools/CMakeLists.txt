@@ -53,6 +53,8 @@ target_include_directories(pccl-doctor PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PRO
 target_link_libraries(pccl-doctor PRIVATE pccl_common pccl_base CLI11::CLI11 nlohmann_json::nlohmann_json)
 install(TARGETS pccl-doctor RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 
+pccl_optimize_for_size(pccl-master pccl-status pccl-trace pccl-run pccl-doctor)
+
 # The name of version 1's program.
 add_custom_command(TARGET pccl-master POST_BUILD VERBATIM
                    COMMAND ${CMAKE_COMMAND} -E create_symlink pccl-master $<TARGET_FILE_DIR:pccl-master>/ccoip_master)

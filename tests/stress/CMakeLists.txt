@@ -36,3 +36,8 @@ foreach(graph barabasi-albert random)
   add_test(NAME graphs.losses_are_mended.${graph} COMMAND pccl-graph-losses --graph ${graph} --degree 3)
   set_tests_properties(graphs.losses_are_mended.${graph} PROPERTIES LABELS unit TIMEOUT 60)
 endforeach()
+
+foreach(program pccl-crowd pccl-repair-member pccl-graph-losses)
+  pccl_optimize_less(${program})
+endforeach()
+set_source_files_properties(churn/main.cc PROPERTIES COMPILE_OPTIONS -O0)

@@ -83,6 +83,7 @@ __all__ = [
     "SharedState", "SharedStateSyncInfo", "SharedStateSyncStrategy", "SparseMerge", "SparseValues", "TensorInfo", "cuda",
     "command_run", "read_status", "report_event", "use_logging",
 ]
+__all__ += ["Fault"]  # for old programs with `from pccl import *`
 
 
 if not TYPE_CHECKING:

@@ -1,7 +1,7 @@
 """The names that the first 2.0 release had and later releases changed. Those of pccl.torch are in torch/_old_names.py.
 
-Programs and pickles of that release keep working, without a warning. The names are in neither `__all__` nor the manual; the
-migration page lists them. Entries are only added. The package imports this module last, and the import attaches the names to
+Programs and pickles of that release keep working, without a warning. In the manual, only the
+migration page lists the names. Entries are only added. The package imports this module last, and the import attaches the names to
 the present classes.
 """
 
