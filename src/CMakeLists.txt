@@ -30,7 +30,7 @@ pccl_compile_together(pccl_protocol)
 pccl_compile_together(pccl_tls tls/context.cc tls/keys.cc tls/names.cc)
 pccl_compile_together(pccl_peer peer/tcp_health.cc peer/one_hop_device.cc peer/ring_device.cc)
 pccl_compile_together(pccl_master master/tokens.cc)
-pccl_compile_together(pccl_api api/shard_api.cc api/comm_api.cc)
+pccl_compile_together(pccl_api api/shard_api.cc api/comm_api.cc api/rooted_api.cc api/parts_api.cc)
 pccl_compile_together(pccl_train train/memory.cc train/method.cc train/outer_state.cc train/outer_trainer.cc
                       train/parameter_access.cc train/trainer.cc train/vector.cc)
 # Each dependency belongs to one layer. It is PUBLIC if programs that link the layer's objects need the library as well.

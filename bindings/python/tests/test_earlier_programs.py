@@ -74,7 +74,7 @@ def test_old_members_are_found_and_not_listed(kind, names, first):
 
 
 def test_communicator_accepts_old_names_and_numbers(master):
-    assert pccl.Fault is pccl.LossPolicy and "Fault" not in pccl.__all__
+    assert pccl.Fault is pccl.LossPolicy and "Fault" in pccl.__all__
     with world(master, 2) as (one, other):
         assert one.rank() == one.peer_id()
         assert one.get_attribute(np.int32(1)) == 2
