@@ -19,14 +19,23 @@ def members_at(master):
         return json.load(response).get("world_size")
 
 
-def reaches(master, members):
-    """The status page follows the run with a delay."""
+def comes_true(condition):
+    """The status page and the log follow the run with a delay."""
     deadline = time.monotonic() + LIMIT_S
-    while members_at(master) != members:
+    while not condition():
         if time.monotonic() > deadline:
             return False
         time.sleep(POLL_S)
     return True
+
+
+def reaches(master, members):
+    return comes_true(lambda: members_at(master) == members)
+
+
+def has_read(master, members):
+    """Members of an older protocol are dropped at once, so only the log has their number."""
+    return comes_true(lambda: f"a run with {members} members" in master.log.read_text()) if members else reaches(master, 0)
 
 
 def write_journal(build, journal, members):
@@ -56,7 +65,7 @@ def breaks(build, release):
             (folder / name).write_bytes((release / "files" / name).read_bytes())
             try:
                 with build.master(folder / name) as master:
-                    if not reaches(master, members):
-                        yield f"a master finds {members_at(master)} members in {name} instead of {members}"
+                    if not has_read(master, members):
+                        yield f"a master does not find {members} members in {name}:\n{master.log.read_text()}"
             except MasterDidNotStart as error:
                 yield f"a master does not start from {name}: {error}"

@@ -90,6 +90,7 @@ class MasterDidNotStart(RuntimeError):
 class Master:
     address: str
     http_port: int
+    log: pathlib.Path
 
 
 @dataclasses.dataclass(frozen=True)
@@ -112,12 +113,11 @@ class Build:
     def master(self, journal=None):
         """A pccl-master on free ports of loopback."""
         options = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", *(["--journal", journal] if journal else ["--no-journal"])]
-        with tempfile.TemporaryFile("w+") as log, started(self.program("pccl-master"), *options, stderr=log) as process:
-            text = ""
+        with tempfile.NamedTemporaryFile() as file, started(self.program("pccl-master"), *options, stderr=file) as process:
+            text, log = "", pathlib.Path(file.name)
             for line in process.stdout:
                 text += line
                 if page := re.search(r"shown at http://127.0.0.1:(\d+)", line):
-                    yield Master(re.search(r"listening on (\S+)", text)[1], int(page[1]))
+                    yield Master(re.search(r"listening on (\S+)", text)[1], int(page[1]), log)
                     return
-            log.seek(0)
-            raise MasterDidNotStart(log.read().strip())
+            raise MasterDidNotStart(log.read_text().strip())
