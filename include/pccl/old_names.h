@@ -19,7 +19,7 @@
 #define pcclAgree_t pcclIslandConsensus_t
 
 /* A field with two names is a union without a name. A macro for the old name would also rename a program's own variables.
- * PCCL_TWO_NAMES stands before the field, and one of the other macros after it. */
+ * PCCL_TWO_NAMES comes before the field, and one of the other macros after it. */
 #if defined(__GNUC__)
 #define PCCL_TWO_NAMES __extension__ union {
 #else

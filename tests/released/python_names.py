@@ -18,7 +18,6 @@ import pccl.torch
 
 NAMES, CLASSES = "python-names.json", "python-classes.txt"
 MODULES = (pccl, pccl.torch)
-NOT_IN_ALL = {"pccl.Fault"}  # a star import does not bring this old name; CHANGELOG.md has the remedy
 MADE_BY_THE_LIBRARY = ("Handle", "TrainerStatus")  # programs do not call these constructors
 
 # A valid value of each setting. Trainers accept more settings than their signatures show.
@@ -115,7 +114,7 @@ def differences(path, then, now, is_tried):
 def breaks(build, release):
     stored = json.loads((release / NAMES).read_text())
     programs = "".join(path.read_text() for path in release.glob("programs-python.txt"))
-    star_imports = exported().keys() | NOT_IN_ALL
+    star_imports = exported().keys()
     for path, then in stored["names"].items():
         try:
             now = description(look_up(path))

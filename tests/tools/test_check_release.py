@@ -1,4 +1,4 @@
-"""`make check-release` runs every chosen part, also after a failure, and its status is that of its table."""
+"""`make check-release` runs every chosen part, even after a failure, and its status is that of its table."""
 
 import pathlib
 import re
