@@ -37,8 +37,8 @@ test: ready ## install missing packages, build, lint and test; as root, a packet
 	@$(MAKE) --no-print-directory lint
 	python3 tests/suite/isolate.py --if-permitted -- $(SUITE)
 
-test-slow: ready ## run the long repetitions that `make test` leaves out
-	python3 tests/suite/isolate.py --if-permitted -- $(SUITE) --without netlab -L '^slow$$'
+test-slow: ready ## run the tests with all the seeds and repetitions that `make test` leaves out
+	python3 tests/suite/isolate.py --if-permitted -- $(SUITE) --all
 
 test-bare: ready ## as root: run the tests as an ordinary user, on a machine with loopback only
 	python3 tests/suite/isolate.py --bare --ordinary-user -- $(SUITE)

@@ -1,6 +1,7 @@
 // Error feedback: the part that quantization removes from one round is added to later ones. The sum of the results over all
 // rounds is that of the true means, minus the residual; after the residual has been flushed, only the rounding error of floats is
 // left.
+#include "../suite/brief.h"
 #include "harness/reduce.h"
 #include "harness/sanitized.h"
 #include "harness/thread_world.h"
@@ -22,13 +23,13 @@ Json rounds(const char *quant, const char *algorithm, bool feedback) {
 TEST(ErrorFeedback, ReturnsAllThatQuantizationRemoved) {
     World world;
     for (const int peers : {4, 8}) {
-        if (kSanitized && peers > 4) break;  // takes minutes
+        if ((kSanitized || thinning() > 1) && peers > 4) break;  // takes minutes
         while (static_cast<int>(world.size()) < peers)
             world.spawn();
         world.join_all(peers);
         for (const char *algorithm : {"ring", "one-hop"}) {
             std::vector<const char *> quants = {"blockscale:i4", "zps:u2"};
-            if (peers == 4)  // one size of the group is enough for the others
+            if (peers == 4 && thinning() == 1)  // one size of the group is enough for the others
                 quants.insert(quants.end(),
                               {"blockscale:i8:128:pow2", "minmax:u8", "zps:i8", "blockscale:u4", "blockscale:u2", "minmax:u4"});
             for (const char *quant : quants) {

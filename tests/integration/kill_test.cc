@@ -1,5 +1,6 @@
 // Kills peers with SIGKILL a hundred times, at random times. No call hangs, no sum is wrong, all peers have the same outcomes,
 // and the next operation succeeds within a second.
+#include "../suite/brief.h"
 #include "harness/outcome_log.h"
 #include "harness/reduce.h"
 #include "harness/sanitized.h"
@@ -155,7 +156,7 @@ void kill_many_times(int rounds, std::size_t count, bool in_place, const std::st
     TrainingWorld world(count, in_place, algorithm, sharded);
     Millis slowest{0};
     try {
-        slowest = kill_and_replace(world, rounds, random);
+        slowest = kill_and_replace(world, thinned(rounds), random);
     } catch (const NoAnswer &failure) {
         world.report_ended_loops();
         FAIL() << failure.what();

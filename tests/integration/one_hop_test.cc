@@ -1,5 +1,6 @@
 // All-reduces in two hops are correct for every type, operator and quantization, give the same bits at every peer, and work in
 // any order of calls. Failures leave inputs unchanged. The memory for a slow peer is bounded.
+#include "../suite/brief.h"
 #include "harness/several_hops.h"
 
 #include <iostream>
@@ -64,7 +65,7 @@ TEST(OneHop, ErrorOfAQuantizedMeanDoesNotGrowWithTheGroup) {
              {"blockscale:i8", "blockscale:i4", "blockscale:i8:32:pow2", "minmax:u8", "blockscale:u4", "blockscale:u2",
               "blockscale:u4:32:pow2", "blockscale:u2:32:pow2", "minmax:u4", "minmax:u2", "zps:u4", "zps:u2"}) {
             for (const char *algorithm : {"ring", "one-hop"}) {
-                const auto answers = world.call_each("reduce", ranked(peers, {{"count", 1 << 18},
+                const auto answers = world.call_each("reduce", ranked(peers, {{"count", thinned(1 << 18)},
                                                                               {"quant", quant},
                                                                               {"op", "avg"},
                                                                               {"pattern", "normal:0,1"},

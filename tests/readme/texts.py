@@ -100,9 +100,9 @@ def functions(root):
 
 
 def make_targets(root):
-    targets = set(re.findall(r"^(\w+):", (root / "Makefile").read_text(), re.MULTILINE))
+    targets = set(re.findall(r"^([\w-]+):", (root / "Makefile").read_text(), re.MULTILINE))
     for page in [root / "README.md", root / "CONTRIBUTING.md"]:
-        for target in re.findall(r"(?:^    |`)make (\w+)", page.read_text(), re.MULTILINE):
+        for target in re.findall(r"(?:^    |`)make ([\w-]+)", page.read_text(), re.MULTILINE):
             if target not in targets:
                 yield f"{page.name}: there is no `make {target}`"
 

@@ -4,6 +4,7 @@
 
 #include <gtest/gtest.h>
 
+#include "../suite/brief.h"
 #include "simulation.h"
 
 namespace pccl::sim {
@@ -12,7 +13,7 @@ namespace {
 /// Seeds per profile. PCCL_SIM_SEEDS overrides the number: fewer for builds with a sanitizer, which are slow, or more.
 std::uint64_t seeds() {
     const char *asked = std::getenv("PCCL_SIM_SEEDS");
-    return asked ? std::strtoull(asked, nullptr, 10) : 600;
+    return asked ? std::strtoull(asked, nullptr, 10) : thinned(600);
 }
 
 class Seeds : public testing::TestWithParam<const Profile *> {};

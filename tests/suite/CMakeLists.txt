@@ -1,5 +1,6 @@
 # The schedule of all tests, and the tests of the programs that run and check the suite.
-set_property(DIRECTORY APPEND PROPERTY TEST_INCLUDE_FILES ${CMAKE_CURRENT_SOURCE_DIR}/schedule.cmake)
+file(TOUCH ${CMAKE_CURRENT_BINARY_DIR}/scheduled.cmake)  # schedule.py fills it
+set_property(DIRECTORY APPEND PROPERTY TEST_INCLUDE_FILES ${CMAKE_CURRENT_BINARY_DIR}/scheduled.cmake)
 
 set(python ${PROJECT_BINARY_DIR}/venv/bin/python)
 if(EXISTS ${python})

@@ -25,6 +25,7 @@ TCP, UDP = 6, 17
 HOST, NOBODY = "isolated", 65534
 # From the ranges that RFC 5737 and RFC 3849 reserve for examples.
 ADDRESSES, NAME_SERVER = ("198.51.100.2/24", "2001:db8:100::2/64"), "198.51.100.53"
+REPLACEMENTS = tempfile.TemporaryDirectory(prefix="pccl-isolate-")
 
 
 def permitted():
@@ -42,13 +43,12 @@ def shell(*commands):
 
 
 def replace_file(path, text):
-    """Gives a file other contents in this mount namespace."""
+    """Gives a file other contents in this mount namespace. They stay on disk, or else tests could not mount over them."""
     if os.path.exists(path):
-        with tempfile.NamedTemporaryFile("w") as file:
-            file.write(text)
-            file.flush()
-            os.chmod(file.name, 0o644)
-            subprocess.run(["mount", "--bind", file.name, path], check=True)
+        file = pathlib.Path(REPLACEMENTS.name, os.path.basename(path))
+        file.write_text(text)
+        file.chmod(0o644)
+        subprocess.run(["mount", "--bind", file, path], check=True)
 
 
 def enter(bare):
@@ -126,6 +126,7 @@ def main():
     arguments = parser.parse_args()
     if arguments.if_permitted and not permitted():
         print("isolate: namespaces are not permitted here, so packets are not counted", flush=True)
+        REPLACEMENTS.cleanup()
         os.execvp(arguments.command[0], arguments.command)
     way_out = enter(arguments.bare)
     command = (as_ordinary_user() if arguments.ordinary_user else []) + arguments.command

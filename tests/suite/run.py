@@ -8,11 +8,13 @@ import argparse
 import collections
 import os
 import pathlib
+import signal
 import subprocess
 import sys
 import tempfile
 import xml.etree.ElementTree
 
+import schedule
 import skips
 
 
@@ -27,10 +29,17 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
     parser.add_argument("--build", required=True, type=pathlib.Path)
     parser.add_argument("--jobs", default=str(2 * len(os.sched_getaffinity(0))), help="most tests wait much of their time")
-    parser.add_argument("--without", default="netlab|slow", help="labels of the tests to leave out")
+    parser.add_argument("--all", action="store_true", help="include the label `slow`, and make every repetition (brief.h)")
     arguments, more = parser.parse_known_args()
+    if unused := schedule.apply(arguments.build):
+        sys.exit(f"{schedule.SCHEDULE} has lines that match no test: {unused}. Correct or remove them")
+    if not arguments.all:
+        os.environ["PCCL_TEST_BRIEF"] = "1"
 
-    without = f"^({arguments.without})$"
+    # A shell starts a job in the background with SIGINT ignored. The tests of Ctrl-C would inherit that.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+
+    without = "^netlab$" if arguments.all else "^(netlab|slow)$"
     passes = {
         "untimed": ["--parallel", arguments.jobs, "-LE", f"^timed$|{without}"],
         "timed": ["--parallel", "1", "-L", "^timed$", "-LE", without, "--repeat", "until-pass:2"],

@@ -18,6 +18,8 @@ MASTER = None
 
 class Master:
     def __init__(self, *arguments, port=0):
+        if "--http" not in arguments:  # the master of another test can have the default port
+            arguments = ("--http", "127.0.0.1:0", *arguments)
         self.process = subprocess.Popen(
             [MASTER, "--listen", f"127.0.0.1:{port}", "--no-journal", *arguments], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         self.url = None
@@ -115,10 +117,12 @@ class Status(unittest.TestCase):
         self.assertLess(time.monotonic() - start, 5, "the master ends at once")
 
     def test_log_can_be_json(self):
-        with subprocess.Popen([MASTER, "--listen", "127.0.0.1:0", "--no-http", "--no-journal"], stdout=subprocess.DEVNULL,
+        with subprocess.Popen([MASTER, "--listen", "127.0.0.1:0", "--no-http", "--no-journal"], stdout=subprocess.PIPE,
                               stderr=subprocess.PIPE, text=True, env={**os.environ, "PCCL_LOG_FORMAT": "json", "PCCL_INSECURE": "1"}) as process:
+            process.stdout.readline()
             process.send_signal(signal.SIGTERM)
             lines = [line for line in process.communicate(timeout=20)[1].splitlines() if line.startswith("{")]
+        self.assertTrue(lines, "a master without TLS logs a warning")
         for line in lines:
             self.assertEqual(set(json.loads(line)), {"time", "process", "level", "text"})
 

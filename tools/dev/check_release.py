@@ -18,7 +18,7 @@ class Part(NamedTuple):
 
 
 PARTS = {
-    "slow": Part("test-slow", "the long repetitions of the tests"),
+    "slow": Part("test-slow", "the tests with every seed and repetition"),
     "bare": Part("test-bare", "the tests as an ordinary user, with loopback only", needs_root=True),
     "asan": Part("deps asan", "address and undefined-behaviour sanitizers"),
     "tsan": Part("deps tsan", "thread sanitizer"),

@@ -5,20 +5,34 @@ if(missing)
   return()
 endif()
 
+function(pccl_pytest name file limit_s marks labels)
+  add_test(NAME ${name} COMMAND ${Python_EXECUTABLE} -m pytest -q -p no:cacheprovider -ra -o faulthandler_timeout=${limit_s} -m ${marks} ${file})
+  math(EXPR limit_s "${limit_s} + 120")
+  set_tests_properties(${name} PROPERTIES LABELS "${labels}" TIMEOUT ${limit_s} PROCESSORS 2 SKIP_RETURN_CODE 5
+                       ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
+endfunction()
+
 file(GLOB tests CONFIGURE_DEPENDS test_*.py)
 foreach(test ${tests})
   get_filename_component(name ${test} NAME_WE)
   string(REPLACE "test_" "python." name ${name})
-  # Tests of PyTorch are skipped if it is not installed; ctest then reports them as skipped.
   set(limit 120)
   if(name STREQUAL "python.wheel")  # it compiles the library if the compiler's cache does not have it
     set(limit 1700)
+  elseif(name STREQUAL "python.islands")
+    set(limit 280)
   elseif(name STREQUAL "python.distributed")  # it runs many tests of PyTorch
     set(limit 500)
   endif()
-  add_test(NAME ${name} COMMAND ${Python_EXECUTABLE} -m pytest -q -p no:cacheprovider -ra -o faulthandler_timeout=${limit} ${test})
-  set_tests_properties(${name} PROPERTIES LABELS python TIMEOUT 180 PROCESSORS 2 SKIP_RETURN_CODE 5
-                       ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
+  pccl_pytest(${name} ${test} ${limit} "not slow and not timed" python)
+  # Cases with the mark `slow` or `timed` are a test of their own, with that label.
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${test})
+  foreach(mark slow timed)
+    file(STRINGS ${test} marked REGEX "pytest\\.mark\\.${mark}")
+    if(marked)
+      pccl_pytest(${name}.${mark} ${test} 500 ${mark} "python;${mark}")
+    endif()
+  endforeach()
 endforeach()
 if(TARGET pccl-master)
   add_test(NAME readme.commands_of_the_documentation_run
@@ -35,7 +49,6 @@ set_tests_properties(python.backend PROPERTIES LABELS python TIMEOUT 900 PROCESS
                      ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
 set_tests_properties(python.distributed PROPERTIES TIMEOUT 520 FIXTURES_REQUIRED backend)
 # With the same path of the same compiler, the compiler's cache has the objects of this build.
-set_tests_properties(python.islands PROPERTIES TIMEOUT 400)
 set_tests_properties(python.wheel PROPERTIES TIMEOUT 1800
                      ENVIRONMENT "PCCL_SOURCE=${PROJECT_SOURCE_DIR};PYTHONPATH=${PROJECT_BINARY_DIR}/python;CC=${CMAKE_C_COMPILER};CXX=${CMAKE_CXX_COMPILER}")
 

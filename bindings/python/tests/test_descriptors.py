@@ -189,7 +189,7 @@ def test_fork_can_make_a_communicator(service):
             os._exit(1)
         assert os.waitpid(child, 0)[1] == 0
         first.update_topology(timeout=10)
-        assert first.get_attribute(pccl.Attribute.PEER_GROUP_WORLD_SIZE) == 1
+        assert first.get_attribute(pccl.Attribute.LOCAL_WORLD_SIZE) == 1
         first.close()
         print("well")
     """

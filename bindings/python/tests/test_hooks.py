@@ -116,7 +116,7 @@ def _train_fsdp(peer, communicator):
 _ISLANDS_OF_STEP = [(0, 1), (0, 1), (0,), (0, 2), (0, 2)]
 
 
-@pytest.mark.parametrize("insecure", [True, False], ids=["plain", "tls"])
+@pytest.mark.parametrize("insecure", [pytest.param(True, marks=pytest.mark.slow), False], ids=["plain", "tls"])
 def test_hsdp_loses_an_island_and_admits_another(insecure):
     store = dist.TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
     with pccl.MasterNode("127.0.0.1:0", insecure=insecure) as node:

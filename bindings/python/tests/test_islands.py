@@ -104,7 +104,7 @@ def assert_alike(lines):
     assert len(ends) == 1 and len(outer) > 5
 
 
-@pytest.mark.parametrize("kind", ["DiLoCo", "AsyncDiLoCo"])
+@pytest.mark.parametrize("kind", ["DiLoCo", pytest.param("AsyncDiLoCo", marks=pytest.mark.slow)])
 def test_models_stay_equal_when_islands_join_and_are_lost(master, tmp_path, kind):
     first, second = IslandProcesses(tmp_path, master, kind, 1), IslandProcesses(tmp_path, master, kind, 2)
     first.until_world_is(2)
@@ -126,7 +126,7 @@ def test_first_replica_is_in_the_run_and_others_copy_it(master, tmp_path):
     assert_alike([line for island in islands for line in island.finish()])
 
 
-@pytest.mark.parametrize("replicas, shards", [(1, 2), (2, 1)])
+@pytest.mark.parametrize("replicas, shards", [(1, 2), pytest.param(2, 1, marks=pytest.mark.slow)])
 def test_island_whose_process_hangs_holds_nobody_up(master, tmp_path, replicas, shards):
     first, second = (IslandProcesses(tmp_path, master, "DiLoCo:1", seed, replicas, shards) for seed in (1, 2))
     first.until_world_is(2)

@@ -7,6 +7,7 @@
 
 #include <gtest/gtest.h>
 
+#include "../../suite/brief.h"
 #include "sim/trainers/simulation.h"
 #include "train/config.h"
 

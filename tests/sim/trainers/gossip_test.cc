@@ -368,7 +368,7 @@ protected:
         if (config.merge == pcclMergeSynchronous && stride > 1) stride *= 2;
         const auto messages = train_with(config, script).messages;
         ASSERT_GT(messages, 100U);
-        for (script.after = 1; script.after <= messages && !HasFailure(); script.after += stride) {
+        for (script.after = 1; script.after <= messages && !HasFailure(); script.after += stride * thinning()) {
             script.victim = (script.after / stride + script.seed) % kPeers;
             expect_sound(train_with(config, script), script);
         }
@@ -422,7 +422,7 @@ TEST_P(Gossip, IsSoundWheneverANewcomerComes) {
 
 /// The share of a peer that finishes goes to a neighbour, and no message is lost with it.
 TEST_P(Gossip, IsSoundWheneverAPeerFinishesBeforeTheOthers) {
-    for (std::uint64_t seed = 1; seed <= 4 * seeds(); ++seed) {
+    for (std::uint64_t seed = 1; seed <= thinned(4) * seeds(); ++seed) {
         for (std::size_t who = 0; who < kPeers; ++who) {
             for (std::uint64_t steps = 8; steps < kSteps - 2 && !HasFailure(); ++steps) {
                 Script script{.seed = seed};

@@ -170,7 +170,7 @@ protected:
 
 TEST_P(LateParts, StepBeforeOrDuringAHangCountsOnce) {
     for (const std::uint32_t processes : {1U, 2U}) {
-        for (int step = 10; step < 18 && !HasFailure(); ++step) {
+        for (int step = 10; step < 18 && !HasFailure(); step += thinning()) {
             expect_step_to_count_once({processes, step, step - 1});
             expect_step_to_count_once({processes, step, step});
         }
@@ -190,7 +190,7 @@ TEST_P(LateParts, SurvivorsAgreeWhereverAProcessIsKilled) {
     any.overlap_steps = 6;  // two averages of streaming are in flight
     Script script{2, 12, 12};
     const std::uint64_t messages = Training(any, script).messages;
-    for (std::uint64_t kill = 1, kills = 24 * seeds(); kill <= kills && !HasFailure(); ++kill) {
+    for (std::uint64_t kill = 1, kills = thinned(24) * seeds(); kill <= kills && !HasFailure(); ++kill) {
         script.victim = kill % (kIslands * script.processes);
         script.killed_after = messages * kill / kills * 3 / 4;
         SCOPED_TRACE("process " + std::to_string(script.victim) + " killed after " + std::to_string(script.killed_after));

@@ -292,7 +292,8 @@ protected:
         script = script_of(script);
         const auto messages = train_with(config(), script).messages;
         ASSERT_GT(messages, 50U);
-        for (script.killed_after = 1; script.killed_after <= messages && !HasFailure(); script.killed_after += stride) {
+        for (script.killed_after = 1; script.killed_after <= messages && !HasFailure();
+             script.killed_after += stride * thinning()) {
             // Consecutive messages are similar, so each of the three peers is hit in all kinds of situations.
             script.victim = (script.killed_after / stride + script.seed) % kPeers;
             expect_parity(train_with(config(), script), script, config());
@@ -326,7 +327,7 @@ TEST_P(Parity, HoldsWhereThreadsStopBetweenReductions) {
 
 TEST_P(Parity, HoldsWheneverANewcomerComes) {
     for (std::uint64_t seed = 1; seed <= seeds(); ++seed) {
-        for (milliseconds at = kSecond; at <= milliseconds(55); ++at) {
+        for (milliseconds at = kSecond; at <= milliseconds(55); at += milliseconds(thinning())) {
             const Script script = script_of({seed, at});
             const auto run = train_with(config(), script);
             expect_parity(run, script, config());

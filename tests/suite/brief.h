@@ -1,0 +1,15 @@
+// `make test` sets PCCL_TEST_BRIEF. Tests that repeat one experiment with many seeds or at many moments then take a part of
+// them. `make test-slow` and a plain ctest take all.
+#pragma once
+
+#include <cstdlib>
+
+namespace pccl {
+
+/// One in this many repetitions is made.
+inline int thinning() { return std::getenv("PCCL_TEST_BRIEF") ? 7 : 1; }
+
+/// The number of repetitions to make out of `all`.
+inline int thinned(int all) { return (all + thinning() - 1) / thinning(); }
+
+}  // namespace pccl
