@@ -176,8 +176,8 @@ Status Server::Service::publish(const ServerOptions &options) {
     auto join = admission_->join_string(places);
     if (!join) return join.error();
     join_string_ = std::move(*join);
-    auto file = tls::JoinFile::create(state_folder(), address_.port, join_string_);
-    if (!file) file = tls::JoinFile::create(temporary_state_folder(), address_.port, join_string_);
+    auto file = tls::JoinFile::create(state_folder(), address_.port, join_string_, address_.ip);
+    if (!file) file = tls::JoinFile::create(temporary_state_folder(), address_.port, join_string_, address_.ip);
     if (file)
         join_file_ = std::move(*file);
     else

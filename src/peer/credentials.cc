@@ -43,9 +43,9 @@ Result<tls::JoinString> Credentials::find_join_string(const HostPort &master, co
     // A join string of the environment may belong to another run than the one that a program starts on this machine.
     const bool named = join && std::ranges::find(join->addresses, master) != join->addresses.end();
     if (!named && is_of_this_host(target.ip)) {
-        auto found = tls::find_join_string(state_folder(), target.port);
+        auto found = tls::find_join_string(state_folder(), target.port, target.ip);
         if (!found || !*found) {
-            auto other = tls::find_join_string(temporary_state_folder(), target.port);
+            auto other = tls::find_join_string(temporary_state_folder(), target.port, target.ip);
             if (other && *other) found = std::move(other);
         }
         if (!found) return found.error();

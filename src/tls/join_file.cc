@@ -2,6 +2,7 @@
 #include "tls/join_file.h"
 
 #include <array>
+#include <filesystem>
 
 #include <unistd.h>
 
@@ -25,17 +26,31 @@ std::string path_of(const std::string &state_folder, std::uint16_t port) {
     return folder_in(state_folder) + "/" + std::to_string(port) + "-" + to_hex(here).substr(0, 12);
 }
 
+/// A master at all addresses has the port to itself, so the files of single addresses are those of killed masters.
+void remove_files_of_addresses(const std::filesystem::path &of_port) {
+    std::error_code ignored;
+    for (const auto &entry : std::filesystem::directory_iterator(of_port.parent_path(), ignored)) {
+        if (entry.path().string().starts_with(of_port.string() + "-")) std::filesystem::remove(entry.path(), ignored);
+    }
+}
+
 }  // namespace
 
 JoinFile::JoinFile(std::string path, std::string content)
     : path_(std::move(path)), content_(std::move(content)), owner_(::getpid()) {}
 
 Result<std::unique_ptr<JoinFile>> JoinFile::create(const std::string &state_folder, std::uint16_t port,
-                                                   const std::string &join_string) {
+                                                   const std::string &join_string, const IpAddress &ip) {
     if (state_folder.empty()) return Error{pcclInvalidArgument, "there is no folder for the join string: HOME is not set"};
     if (const Status made = make_private_folder(folder_in(state_folder)); !made) return made.error();
     std::unique_ptr<JoinFile> file(new JoinFile(path_of(state_folder, port), join_string + "\n"));
     if (const Status written = write_private_file(file->path_, file->content_); !written) return written.error();
+    if (ip.unspecified()) {
+        remove_files_of_addresses(file->path_);
+    } else {
+        file->of_address_.reset(new JoinFile(file->path_ + "-" + to_string(ip), file->content_));
+        if (const Status written = write_private_file(file->of_address_->path_, file->content_); !written) return written.error();
+    }
     return file;
 }
 
@@ -45,9 +60,10 @@ JoinFile::~JoinFile() {
     if (content && *content == content_) ::unlink(path_.c_str());
 }
 
-Result<std::optional<std::string>> find_join_string(const std::string &state_folder, std::uint16_t port) {
+Result<std::optional<std::string>> find_join_string(const std::string &state_folder, std::uint16_t port, const IpAddress &ip) {
     if (state_folder.empty()) return std::optional<std::string>();
-    const std::string path = path_of(state_folder, port);
+    std::string path = path_of(state_folder, port);
+    if (const std::string of_address = path + "-" + to_string(ip); ::access(of_address.c_str(), F_OK) == 0) path = of_address;
     const auto content = read_private_file(path, kMaxJoinString);
     if (!content)
         return Error{content.error().code, "the join string of the local master cannot be used: " + content.error().what};

@@ -1,4 +1,5 @@
 // The join strings that masters leave for peers of the same user on the same machine: <state folder>/join/<port>-<machine>.
+// Masters at different addresses can share a port, so a master at one address also leaves <port>-<machine>-<address>.
 #pragma once
 
 #include <cstdint>
@@ -8,6 +9,7 @@
 
 #include <sys/types.h>
 
+#include "base/address.h"
 #include "base/result.h"
 
 namespace pccl::tls {
@@ -18,7 +20,7 @@ public:
     /// Writes the file (0600) and its folder (0700). An older file of the same port is replaced. `state_folder`: see
     /// base/state_folder.h.
     static Result<std::unique_ptr<JoinFile>> create(const std::string &state_folder, std::uint16_t port,
-                                                    const std::string &join_string);
+                                                    const std::string &join_string, const IpAddress &ip = {});
     /// Removes the file, unless another master has replaced it or this process is a fork of the creator.
     ~JoinFile();
     JoinFile(const JoinFile &) = delete;
@@ -32,10 +34,12 @@ private:
     const std::string path_;
     const std::string content_;
     const pid_t owner_;
+    std::unique_ptr<JoinFile> of_address_;
 };
 
 /// Returns the join string of the master that listens at `port` of this machine. nullopt: no file. Error: pcclInvalidArgument if
 /// the file belongs to another user, or others can access it.
-Result<std::optional<std::string>> find_join_string(const std::string &state_folder, std::uint16_t port);
+Result<std::optional<std::string>> find_join_string(const std::string &state_folder, std::uint16_t port,
+                                                    const IpAddress &ip = {});
 
 }  // namespace pccl::tls

@@ -36,6 +36,24 @@ TEST_F(JoinFileTest, BelongsToTheNewestMasterOfThePort) {
     EXPECT_EQ(found(5), "pccl://new");
 }
 
+TEST_F(JoinFileTest, MastersAtTwoAddressesShareAPort) {
+    const IpAddress first = must(parse_ip("127.0.0.2")), second = must(parse_ip("127.0.0.3"));
+    const auto earlier = must(JoinFile::create(state, 5, "pccl://first", first));
+    auto later = must(JoinFile::create(state, 5, "pccl://second", second));
+    EXPECT_EQ(must(find_join_string(state, 5, first)), "pccl://first");
+    EXPECT_EQ(must(find_join_string(state, 5, second)), "pccl://second");
+    later.reset();
+    EXPECT_EQ(must(find_join_string(state, 5, first)), "pccl://first");
+    EXPECT_EQ(must(find_join_string(state, 5, second)), std::nullopt);
+}
+
+TEST_F(JoinFileTest, MasterAtAllAddressesReplacesAKilledOne) {
+    const IpAddress ip = must(parse_ip("127.0.0.1"));
+    const auto killed = must(JoinFile::create(state, 5, "pccl://old", ip));
+    const auto present = must(JoinFile::create(state, 5, "pccl://new"));
+    EXPECT_EQ(must(find_join_string(state, 5, ip)), "pccl://new");
+}
+
 TEST_F(JoinFileTest, SurvivesAForkOfItsMaster) {
     auto file = must(JoinFile::create(state, 5, "pccl://host"));
     const pid_t child = ::fork();
