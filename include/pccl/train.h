@@ -374,6 +374,11 @@ PCCL_EXPORT pcclResult_t pcclCreateTrainer(const pcclTrainerConfig_t *config, pc
  * The communicator remains connected. */
 PCCL_EXPORT pcclResult_t pcclDestroyTrainer(pcclTrainer_t *trainer);
 
+/** Aborts averages in flight as pcclDestroyTrainer does, and keeps the state. The trainer does not use the communicator or
+ * `island_consensus` afterwards. It still provides its status, its outer parameters and checkpoints; joining, steps and finishing
+ * fail with pcclInvalidUsage. A second call does nothing. */
+PCCL_EXPORT pcclResult_t pcclTrainerClose(pcclTrainer_t *trainer);
+
 /** Adds tensors that newcomers receive and that are compared when peers join: counters, buffers of normalization layers, a
  * position in the data. Any type. The trainer changes them only to give a newcomer the content of the run. Only before
  * pcclTrainerJoin.
@@ -395,6 +400,12 @@ PCCL_EXPORT pcclResult_t pcclTrainerDescribe(pcclTrainer_t *trainer, const char 
  * same. Must be called between two calls of the trainer. Afterwards the trainer does not access the old address.
  * @retval pcclInvalidArgument  No tensor has this name, or `data` is NULL. */
 PCCL_EXPORT pcclResult_t pcclTrainerRelocate(pcclTrainer_t *trainer, const char *name, void *data);
+
+/** Sets the inner step at which a run begins if this peer founds it. For a program that resumes from a checkpoint without the
+ * outer state. A run that has members keeps its own step. Only before pcclTrainerJoin.
+ * @retval pcclInvalidUsage     The trainer has joined, or has loaded a file of pcclTrainerSaveExact.
+ * @retval pcclInvalidArgument  `inner_steps` is 2^63 or more. */
+PCCL_EXPORT pcclResult_t pcclTrainerStartAt(pcclTrainer_t *trainer, uint64_t inner_steps);
 
 /** Joins the run. Connects the communicator if it is not connected, waits until the members admit this peer and the group has
  * `min_peers` peers, and receives the outer state of the run. The members admit a newcomer at one of their next outer steps, at
@@ -457,6 +468,16 @@ PCCL_EXPORT pcclResult_t pcclTrainerEndRound(pcclTrainer_t *trainer, pcclTrainer
  * @param[out] status  NULL if not wanted. */
 PCCL_EXPORT pcclResult_t pcclTrainerFinish(pcclTrainer_t *trainer, pcclTrainerStatus_t *status);
 
+/** As pcclTrainerFinish, but the inner steps since the last outer step are averaged in a last, short round. There is no such
+ * round if there are no such steps. `inner_steps` does not change. Blocks until the other members have finished too, or have come
+ * to the end of their round. Members that continue get this peer's steps as an ordinary contribution.
+ *
+ * pcclMethodStreamingDiLoCo averages every fragment. In gossip and push-sum, the peers that finish at the same step get the mean
+ * of their models; the call waits until each other member has finished, has passed that step, or has left. With `quorum`, a
+ * program whose last step followed a missed round contributes nothing, because the others may have ended without it.
+ * @param[out] status  NULL if not wanted. */
+PCCL_EXPORT pcclResult_t pcclTrainerFinishWithLastRound(pcclTrainer_t *trainer, pcclTrainerStatus_t *status);
+
 /** Makes the blocked call of this trainer, or the next call that would block, return pcclRankConnectionLost. Any thread. Not safe
  * inside a signal handler. */
 PCCL_EXPORT pcclResult_t pcclTrainerInterrupt(pcclTrainer_t *trainer);
@@ -474,8 +495,17 @@ PCCL_EXPORT pcclResult_t pcclTrainerGetOuterParameters(const pcclTrainer_t *trai
  * it differs between peers, so give each peer a file of its own.
  * @retval pcclInternalError  The file cannot be written; pcclGetLastError has the system's reason. */
 PCCL_EXPORT pcclResult_t pcclTrainerSave(const pcclTrainer_t *trainer, const char *path);
-/** Reads a file that pcclTrainerSave wrote for the same tensors, with any method and settings. Sets the parameters as well. Only
- * before pcclTrainerJoin. If the run already has members, pcclTrainerJoin then replaces the loaded state by that of the run.
+/** As pcclTrainerSave, at any step, with this peer's whole state: also its own parameters, its place in the round and the
+ * averages in flight. Blocks until those have arrived, and does not change the course of training. Give each peer its own file.
+ *
+ * Peers that load their files of one step and found a run together (see `min_peers`) continue with the bits of the unbroken run.
+ * Gossip and push-sum lose the models that were in flight. A peer that joins a run with members is an ordinary newcomer.
+ * @retval pcclRankConnectionLost  pcclTrainerInterrupt was called.
+ * @retval pcclInvalidUsage        Another call of the trainer is running, as when a signal handler makes this one. */
+PCCL_EXPORT pcclResult_t pcclTrainerSaveExact(pcclTrainer_t *trainer, const char *path);
+/** Reads a file that pcclTrainerSave or pcclTrainerSaveExact wrote for the same tensors, with any method and settings. Sets the
+ * parameters as well. Only before pcclTrainerJoin. If the run already has members, pcclTrainerJoin then replaces the loaded state
+ * by that of the run.
  * @retval pcclInvalidArgument  The file does not exist, is damaged, or belongs to other tensors. Nothing was changed. */
 PCCL_EXPORT pcclResult_t pcclTrainerLoad(pcclTrainer_t *trainer, const char *path);
 

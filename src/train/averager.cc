@@ -76,8 +76,15 @@ Averager::~Averager() {
     worker_->drop([this] { collectives_.abort(); }, std::chrono::milliseconds(0));
 }
 
+void Averager::close() {
+    stop_ = true;
+    worker_->drop([this] { collectives_.abort(); }, std::chrono::milliseconds(0));
+    worker_ = collectives_.worker();
+}
+
 void Averager::launch(const Contribution &contribution) {
     Average &out = averages_.emplace_back();
+    out.outcome = Error{pcclRankConnectionLost, "the average was dropped before it began"};
     worker_->begin([this, contribution, &out] {
         const auto start = collectives_.clock().now();
         out = carry_out(contribution);
@@ -85,8 +92,14 @@ void Averager::launch(const Contribution &contribution) {
     });
 }
 
+const std::deque<Average> &Averager::settle() {
+    while (worker_->pending() != 0)
+        worker_->wait();
+    return averages_;
+}
+
 Average Averager::wait() {
-    worker_->wait();
+    if (worker_->pending() == averages_.size()) worker_->wait();
     Average result = std::move(averages_.front());
     averages_.pop_front();
     return result;

@@ -15,6 +15,7 @@
 #include <cstdint>
 #include <deque>
 #include <memory>
+#include <utility>
 #include <vector>
 
 #include "base/result.h"
@@ -121,6 +122,12 @@ public:
     void launch(const Contribution &contribution);
     /// Waits for the earliest launch that was not waited for, and returns its result.
     Average wait();
+    /// Waits for all launches, and returns the results that wait() will return.
+    const std::deque<Average> &settle();
+    /// Adds a result for wait(), as if it had been launched. Must not be called while an average is in flight.
+    void restore(Average average) { averages_.push_back(std::move(average)); }
+    /// Aborts the averages in flight, whose results are then failures, and ends the worker. Nothing may be launched afterwards.
+    void close();
     /// This peer has the run's state now. Must not be called while an average is in flight.
     void renew() { streak_ = 0; }
 
@@ -136,7 +143,7 @@ private:
     const std::uint32_t stale_after_;
     std::uint32_t streak_ = 0;      ///< contributions in a row that were left out; only the worker uses it
     std::deque<Average> averages_;  ///< one for each launch that was not waited for
-    const std::unique_ptr<Worker> worker_;
+    std::unique_ptr<Worker> worker_;
 };
 
 }  // namespace pccl::train

@@ -4,6 +4,10 @@
 // has the residual of its peer; bit 2: that residual is weighted); u64 revision; the counters; u64 number of tensors. For each
 // tensor: u64 length of the name, the name, u64 elements, the parameters as float32 and, if flagged, the momentum and the
 // residual as float32. The last field is the XXH3-64 of all preceding bytes.
+//
+// An exact checkpoint has version 2 and bit 3 of the flags. Each tensor ends with the program's own parameters as float32. The
+// parts of train/own_state.h follow the tensors: u64 number of parts and, for each, u64 length of the name, the name, u64 bytes,
+// the content.
 #include <algorithm>
 #include <array>
 #include <bit>
@@ -31,8 +35,9 @@ namespace {
 static_assert(std::endian::native == std::endian::little, "the file format is little-endian");
 
 constexpr char kMagic[8] = "PCCLTRN";
-constexpr std::uint32_t kVersion = 1;
-constexpr std::uint32_t kHasMomentum = 1, kHasResidual = 2, kWeighted = 4;
+constexpr std::uint32_t kVersion = 1, kExactVersion = 2;
+constexpr std::uint64_t kMostParts = 64, kLongestPartName = 64;
+constexpr std::uint32_t kHasMomentum = 1, kHasResidual = 2, kWeighted = 4, kExact = 8;
 constexpr int kMostSaving = 4096;  ///< processes that save to one path at the same time
 
 struct CloseFile {
@@ -89,6 +94,13 @@ public:
             n -= now;
         }
         return true;
+    }
+    /// True if the file has this many bytes after the present position.
+    bool has_left(std::uint64_t n) const {
+        struct stat file;
+        const off_t at = ftello(file_);
+        return at >= 0 && ::fstat(fileno(file_), &file) == 0 && file.st_size >= at &&
+               n <= static_cast<std::uint64_t>(file.st_size - at);
     }
     /// True if the file ends with the hash of the bytes that were read.
     bool finished() {
@@ -163,12 +175,38 @@ SegmentsOf segments_of(const Layout &layout, std::size_t parameters) {
 struct CheckpointHeader {
     std::uint64_t revision = 0;
     Counters counters;
-    bool has_momentum = false, has_residual = false, weighted = false;
+    bool has_momentum = false, has_residual = false, weighted = false, exact = false;
 };
 
+/// Reads the parts of an exact checkpoint into `own`, or skips them if it is NULL. False: the file is damaged.
+bool read_parts(Reader &in, OwnState *own) {
+    std::uint64_t count = 0;
+    if (!in.value(count) || count > kMostParts) return false;
+    for (; count != 0; --count) {
+        std::uint64_t length = 0, bytes = 0;
+        if (!in.value(length) || length == 0 || length > kLongestPartName) return false;
+        std::string name(length, '\0');
+        if (!in.bytes(name.data(), length) || !in.value(bytes) || !in.has_left(bytes)) return false;
+        if (own) own->parts[name].resize(bytes);
+        if (!(own && bytes != 0 ? in.bytes(own->parts[name].data(), bytes) : in.skip(bytes))) return false;
+    }
+    return true;
+}
+
+void write_parts(Writer &out, const OwnState &own) {
+    out.value(std::uint64_t{own.parts.size()});
+    for (const auto &[name, content] : own.parts) {
+        out.value(std::uint64_t{name.size()});
+        out.bytes(name.data(), name.size());
+        out.value(std::uint64_t{content.size()});
+        if (!content.empty()) out.bytes(content.data(), content.size());
+    }
+}
+
 /// Reads a file completely. With `state`, stores its values there; otherwise only checks that it can be loaded.
+/// `own` gets the parts of an exact checkpoint in a check, and its parameters otherwise.
 Status read_through(const std::string &path, OuterState *state, const SegmentsOf &segments,
-                    const std::vector<Parameter> &parameters, CheckpointHeader &header) {
+                    const std::vector<Parameter> &parameters, CheckpointHeader &header, OwnState &own) {
     const auto refuse = [&](const std::string &what) { return invalid("checkpoint " + path + ": " + what); };
     const File file(std::fopen(path.c_str(), "rbe"));
     if (!file) return refuse(std::strerror(errno));
@@ -181,17 +219,19 @@ Status read_through(const std::string &path, OuterState *state, const SegmentsOf
     std::uint64_t count = 0;
     if (!in.value(magic) || std::memcmp(magic, kMagic, sizeof magic) != 0)
         return refuse("the file is not a checkpoint of a trainer");
-    if (!in.value(version)) return damaged();
-    if (version != kVersion)
+    if (!in.value(version) || !in.value(flags)) return damaged();
+    header.exact = (flags & kExact) != 0;
+    if (version != (header.exact ? kExactVersion : kVersion))
         return refuse("the file has version " + std::to_string(version) +
-                      ", and this library reads version 1. Use a newer library");
-    if (!in.value(flags) || !in.value(header.revision) || !in.value(header.counters) || !in.value(count)) return damaged();
+                      ", and this library reads version 1, and exact checkpoints of version 2. Use a newer library");
+    if (!in.value(header.revision) || !in.value(header.counters) || !in.value(count)) return damaged();
     header.has_momentum = (flags & kHasMomentum) != 0;
     header.has_residual = (flags & kHasResidual) != 0;
     header.weighted = (flags & kWeighted) != 0;
     std::vector<float *> buffers{state ? state->parameters : nullptr};
     if (header.has_momentum) buffers.push_back(state ? state->momentum : nullptr);
     if (header.has_residual) buffers.push_back(state ? state->residual : nullptr);
+    if (header.exact) buffers.push_back(own.parameters.empty() ? nullptr : own.parameters.data());
     if (count != parameters.size()) {
         return refuse("the file has " + std::to_string(count) + " tensors, the trainer has " + std::to_string(parameters.size()));
     }
@@ -216,6 +256,7 @@ Status read_through(const std::string &path, OuterState *state, const SegmentsOf
             }
         }
     }
+    if (header.exact && !read_parts(in, state ? nullptr : &own)) return damaged();
     if (!in.finished()) return damaged();
     return {};
 }
@@ -250,7 +291,7 @@ NewFile open_beside(const std::string &checkpoint) {
 }  // namespace
 
 Status save_state(const std::string &path, const OuterState &state, const Layout &layout,
-                  const std::vector<Parameter> &parameters, std::uint64_t revision) {
+                  const std::vector<Parameter> &parameters, std::uint64_t revision, const OwnState *own) {
     const NewFile made = open_beside(path);
     std::FILE *const file = made.file.get();
     const auto failed = [&](const char *what) {
@@ -261,24 +302,27 @@ Status save_state(const std::string &path, const OuterState &state, const Layout
     if (!file) return failed("the temporary file next to it could not be opened");
     Writer out(file);
     out.value(kMagic);
-    out.value(kVersion);
+    out.value(own ? kExactVersion : kVersion);
     out.value((state.momentum ? kHasMomentum : 0U) | (state.residual ? kHasResidual : 0U) |
-              (state.residual && state.weighted ? kWeighted : 0U));
+              (state.residual && state.weighted ? kWeighted : 0U) | (own ? kExact : 0U));
     out.value(revision);
     Counters counters = state.counters;
     counters.held = 0;  // averages in flight are not saved
     out.value(counters);
     out.value(std::uint64_t{parameters.size()});
     const auto segments = segments_of(layout, parameters.size());
+    const std::array<const float *, 4> buffers{state.parameters, state.momentum, state.residual,
+                                               own ? own->parameters.data() : nullptr};
     for (std::size_t i = 0; i < parameters.size(); ++i) {
         out.value(std::uint64_t{parameters[i].name.size()});
         out.bytes(parameters[i].name.data(), parameters[i].name.size());
         out.value(std::uint64_t{parameters[i].count});
-        for (const float *from : {state.parameters, state.momentum, state.residual}) {
+        for (const float *from : buffers) {
             for (const Segment *segment : segments[i])
                 if (from) out.bytes(from + segment->flat, segment->count * sizeof(float));
         }
     }
+    if (own) write_parts(out, *own);
     out.finish();
     if (!out.good() || std::fflush(file) != 0 || fsync(fileno(file)) != 0) return failed("the write failed");
     // Before it is closed, because the lock ends then.
@@ -287,15 +331,23 @@ Status save_state(const std::string &path, const OuterState &state, const Layout
 }
 
 Status load_state(const std::string &path, OuterState &state, const Layout &layout, const std::vector<Parameter> &parameters,
-                  std::uint64_t &revision) {
+                  std::uint64_t &revision, OwnState *own, const std::function<bool(OwnState &)> &accept) {
     const auto segments = segments_of(layout, parameters.size());
     CheckpointHeader header;
-    PCCL_TRY(read_through(path, nullptr, segments, parameters, header));
-    PCCL_TRY(read_through(path, &state, segments, parameters, header));
+    OwnState read;
+    PCCL_TRY(read_through(path, nullptr, segments, parameters, header, read));
+    if (header.exact && own) {
+        if (accept && !accept(read))
+            return invalid("checkpoint " + path + ": the file is damaged: a part has a wrong size. Load an older checkpoint");
+        read.parameters.resize(layout.size);
+    }
+    PCCL_TRY(read_through(path, &state, segments, parameters, header, read));
+    if (own) *own = std::move(read);
     if (state.momentum && !header.has_momentum) std::fill_n(state.momentum, state.size, 0.0F);
     if (state.residual && (!header.has_residual || header.weighted != state.weighted))
         std::fill_n(state.residual, state.size, 0.0F);
     state.counters = header.counters;
+    state.counters.held = 0;
     revision = header.revision;
     return {};
 }

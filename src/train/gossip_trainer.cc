@@ -31,6 +31,13 @@ constexpr std::uint64_t kMailboxModels = 16;
 // After this many rounds without a finite model, the mix of the neighbours' models counts as a received state.
 constexpr std::uint32_t kStaleRounds = 3;
 
+/// The numbers of a peer in an exact checkpoint.
+struct GossipRecord {
+    std::uint64_t since = 0, round = 0;
+    std::uint64_t merged = 0, oldest_age = 0;
+    double weights = 0.0, push_weight = 1.0;
+};
+
 bool matches(const std::string &name, std::string pattern) {
     const bool any_before = pattern.starts_with('*');
     if (any_before) pattern.erase(0, 1);
@@ -66,12 +73,18 @@ bool is_named(const std::string &name, const std::string &patterns) {
 GossipTrainer::GossipTrainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives,
                              std::vector<Parameter> parameters)
     : Trainer(config, std::move(collectives), std::move(parameters)), access_(parameters_, config_.stream),
-      uncorrected_(config.uncorrected ? config.uncorrected : "") {
+      uncorrected_(config.uncorrected ? config.uncorrected : ""),
+      final_(*collectives_, state_, interrupted_, config_.exchange_wait_ms, [this] { drain_mailbox(); }) {
     status_.push_weight = pushes_sums() ? 1.0 : 0.0;
 }
 
 /// A message in flight is read from this trainer's memory until its outcome is known.
-GossipTrainer::~GossipTrainer() { await_posts(PCCL_FOREVER); }
+GossipTrainer::~GossipTrainer() { GossipTrainer::stop(); }
+
+void GossipTrainer::stop() {
+    await_posts(PCCL_FOREVER);
+    final_.await_posts();
+}
 
 Status GossipTrainer::open() {
     static_assert(sizeof(MessageHeader) == kHeaderFloats * sizeof(float));
@@ -93,6 +106,7 @@ Status GossipTrainer::advance(bool) {
 }
 
 Status GossipTrainer::round() {
+    final_.answer(state_.counters.inner_steps);
     PCCL_TRY(capture());
     {
         const Stopwatch blocked(status_.blocked_s);
@@ -270,6 +284,7 @@ void GossipTrainer::collect() {
         } else if (got == Got::no_more || timeout == 0) {
             return;
         } else {
+            final_.answer(state_.counters.inner_steps);
             std::vector<pcclPeerId_t> now;
             std::uint64_t epoch = neighbours_epoch_;
             if (!collectives_->point_to_point()->neighbours(now, epoch) || epoch != neighbours_epoch_) return;
@@ -416,7 +431,7 @@ Status GossipTrainer::boundary() {
     set_world_size(collectives_->world());
     if (!wait) return {};
     bool grown = false;
-    PCCL_TRY(membership_->admit(grown));
+    PCCL_TRY(final_.answer_during([&] { return membership_->admit(grown); }));
     SyncResult result;
     PCCL_TRY(membership_->await_quorum(result));
     return record_sync(result);
@@ -435,6 +450,9 @@ Status GossipTrainer::on_synchronized(const SyncResult &result) {
         status_.push_weight = pushes_sums() ? 1.0 : 0.0;
         PCCL_TRY(p2p.limit_mailbox(std::max(kSmallestMailbox, kMailboxModels * message_bytes()), 4096));
     }
+    concluded_ = false;
+    final_.begin(generation_);
+    if (state_.counters.held == kResumed) resume(result.own);
     pcclGraphOptions_t graph{};
     graph.kind = config_.graph;
     if (config_.graph == pcclGraphRandomRegular || config_.graph == pcclGraphBarabasiAlbert) graph.degree = config_.graph_degree;
@@ -443,7 +461,7 @@ Status GossipTrainer::on_synchronized(const SyncResult &result) {
 }
 
 void GossipTrainer::abandon() {
-    await_posts(PCCL_FOREVER);
+    stop();
     membership_->outdated();
     std::fill_n(state_.sum, state_.size, 0.0);
     std::ranges::fill(variances_, 0.0);
@@ -454,7 +472,9 @@ void GossipTrainer::abandon() {
 
 Status GossipTrainer::conclude() {
     const Stopwatch blocked(status_.blocked_s);
+    final_.await_posts();
     PCCL_TRY(capture());
+    concluded_ = true;
     not_finite_ = 0;  // the model that is handed over is finite
     if (pushes_sums()) {
         hand_over();
@@ -462,6 +482,87 @@ Status GossipTrainer::conclude() {
         await_posts(PCCL_FOREVER);
     }
     return {};
+}
+
+Status GossipTrainer::conclude_with_last_round() {
+    const Stopwatch blocked(status_.blocked_s);
+    PCCL_TRY(capture());
+    concluded_ = true;
+    not_finite_ = 0;
+    await_posts(PCCL_FOREVER);  // before the notice, so that the peers that finish have received all of each other's shares
+    Status outcome = average_with_finishing_peers();
+    final_.await_posts();
+    return outcome;
+}
+
+Status GossipTrainer::average_with_finishing_peers() {
+    PCCL_TRY(final_.call_roll());
+    drain_mailbox();
+    const bool others_continue = final_.others_continue();
+    if (pushes_sums()) quotient(state_.sum, push_weight_, state_.parameters, state_.size);
+    const double weight = pushes_sums() ? push_weight_ : 1.0;
+    FinalAverage::Outcome average;
+    PCCL_TRY(final_.average(weight, average));
+    if (pushes_sums() && others_continue) hand_over();
+    std::ranges::copy(average.mean, state_.parameters);
+    if (average.contributors > 1) {
+        state_.counters.outer_steps = average.outer_steps + 1;
+        state_.counters.age = average.age;
+        status_.contributors = average.contributors;
+        status_.events |= PCCL_TRAINER_OUTER_STEP;
+    }
+    if (config_.verify_every != 0) status_.digest = state_.digest();
+    return {};
+}
+
+void GossipTrainer::drain_mailbox() {
+    for (std::uint64_t tag = 0; tag < (config_.merge == pcclMergeSynchronous ? kTags : 1); ++tag) {
+        MessageHeader header;
+        while (receive(tag_of(tag), 0, header) == Got::message)
+            absorb(std::exchange(header, {}));
+    }
+}
+
+/// Models in flight and in the mailbox are not saved.
+Status GossipTrainer::keep(OwnState &own) {
+    if (concluded_) return {};
+    const GossipRecord record{since_, round_, merged_now_, oldest_age_, weights_, push_weight_};
+    own.put("gossip", &record);
+    if (!pushes_sums() && merged_now_ == 0) return {};
+    own.put("sum", state_.sum, state_.size);
+    own.put("variances", variances_.data(), variances_.size());
+    return {};
+}
+
+bool GossipTrainer::fits(const OwnState &own) const {
+    return own.has_size("gossip", sizeof(GossipRecord)) && own.has_size("sum", state_.size * sizeof(double)) &&
+           own.has_size("variances", variances_.size() * sizeof(double));
+}
+
+/// The counters carry the place in the round, so that a peer that receives this state is in step with its sender.
+void GossipTrainer::offer(const OwnState &own) {
+    GossipRecord record;
+    own.get("gossip", &record);
+    state_.counters.held = kResumed;
+    state_.counters.round_end = record.round;
+    state_.counters.round_length = static_cast<std::uint32_t>(record.since);
+}
+
+/// `own` is NULL if this peer has received the state.
+void GossipTrainer::resume(const OwnState *own) {
+    state_.counters.held = 0;
+    round_ = std::exchange(state_.counters.round_end, 0U);
+    since_ = std::exchange(state_.counters.round_length, 0U);
+    if (!own || !own->has("sum")) return;
+    GossipRecord record;
+    own->get("gossip", &record);
+    own->get("sum", state_.sum);
+    own->get("variances", variances_.data());
+    merged_now_ = record.merged;
+    oldest_age_ = record.oldest_age;
+    weights_ = record.weights;
+    push_weight_ = record.push_weight;
+    status_.push_weight = pushes_sums() ? push_weight_ : 0.0;
 }
 
 /// Push-sum: a peer that ends sends its share of the sum to a neighbour. Otherwise the others would lose the steps in that share.

@@ -20,6 +20,7 @@
 #include <string>
 #include <vector>
 
+#include "train/final_average.h"
 #include "train/parameter_access.h"
 #include "train/point_to_point.h"
 #include "train/trainer.h"
@@ -48,6 +49,11 @@ private:
     Status on_synchronized(const SyncResult &result) override;
     void abandon() override;
     Status conclude() override;
+    Status conclude_with_last_round() override;
+    void stop() override;
+    Status keep(OwnState &own) override;
+    bool fits(const OwnState &own) const override;
+    void offer(const OwnState &own) override;
     bool members_agree() const override { return false; }
 
     bool pushes_sums() const { return method_.exchange == ModelExchange::sums; }
@@ -73,6 +79,9 @@ private:
     bool neighbour_is_ahead();
     void merge();
     void hand_over();
+    void drain_mailbox();
+    Status average_with_finishing_peers();
+    void resume(const OwnState *own);
     std::uint64_t tag_of(std::uint64_t round) const;
 
     ParameterAccess access_;
@@ -96,6 +105,8 @@ private:
     std::size_t not_finite_ = 0;  ///< 1 + this peer's first parameter that was not finite in this round; 0: none
     std::uint32_t streak_ = 0;    ///< rounds in a row in which a parameter was not finite
     bool posted_notice_ = false;  ///< state_.outgoing holds a notice, not a model
+    bool concluded_ = false;      ///< training has ended, and the sums are no longer part of the run
+    FinalAverage final_;
 };
 
 }  // namespace pccl::train

@@ -8,6 +8,7 @@
 #include <utility>
 
 #include <fcntl.h>
+#include <sys/file.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
@@ -19,6 +20,18 @@ namespace {
 constexpr std::size_t kAlignment = 64;
 
 std::string megabytes(std::size_t bytes) { return std::to_string((bytes + (1U << 20U) - 1) >> 20U) + " MiB"; }
+
+/// Removes the name of a file that another trainer has mapped, which keeps its content. If the file were emptied instead, that
+/// trainer's next access would kill the process.
+void unlink_if_mapped(const std::string &path) {
+    const int file = open(path.c_str(), O_RDWR | O_CLOEXEC);
+    if (file < 0) return;
+    const bool mapped = flock(file, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK;
+    close(file);
+    char *const target = mapped ? realpath(path.c_str(), nullptr) : nullptr;
+    if (target) unlink(target);
+    std::free(target);
+}
 
 }  // namespace
 
@@ -70,8 +83,10 @@ Status Memory::map(const std::string &path, std::size_t bytes) {
     const auto failed = [&](const char *what) {
         return invalid("state_file " + path + ": " + what + ": " + std::strerror(errno));
     };
+    unlink_if_mapped(path);
     const int file = open(path.c_str(), O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
     if (file < 0) return failed("cannot be opened");
+    flock(file, LOCK_EX | LOCK_NB);  // the lock lasts as long as the mapping
     // The file is allocated completely now. If the disk became full later, a store to memory would kill the process.
     if (const int error = posix_fallocate(file, 0, static_cast<off_t>(bytes)); error != 0) {
         close(file);

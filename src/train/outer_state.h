@@ -6,6 +6,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <span>
 #include <string>
 #include <vector>
@@ -15,6 +16,7 @@
 #include "base/result.h"
 #include "train/layout.h"
 #include "train/memory.h"
+#include "train/own_state.h"
 
 namespace pccl::train {
 
@@ -80,11 +82,12 @@ std::uint64_t digest_of(const Counters &counters, std::span<const std::uint64_t>
                         std::span<const std::uint64_t> momentum);
 
 /// Writes parameters, momentum, counters and the residual. Tensors are stored by name, so the file does not depend on the layout.
-/// After a failure the previous file is unchanged.
+/// After a failure the previous file is unchanged. With `own` the file is an exact checkpoint.
 Status save_state(const std::string &path, const OuterState &state, const Layout &layout,
-                  const std::vector<Parameter> &parameters, std::uint64_t revision);
-/// Reads a file of save_state. Changes nothing if it fails.
+                  const std::vector<Parameter> &parameters, std::uint64_t revision, const OwnState *own = nullptr);
+/// Reads a file of save_state. Changes nothing if it fails. `own` gets the rest of an exact checkpoint, if `accept` returns true
+/// for its parts.
 Status load_state(const std::string &path, OuterState &state, const Layout &layout, const std::vector<Parameter> &parameters,
-                  std::uint64_t &revision);
+                  std::uint64_t &revision, OwnState *own = nullptr, const std::function<bool(OwnState &)> &accept = {});
 
 }  // namespace pccl::train

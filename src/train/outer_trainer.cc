@@ -20,6 +20,7 @@ constexpr std::uint64_t kFirstTag = (std::uint64_t{1} << 63U) + 16;
 constexpr std::uint64_t kAttendanceTag = kFirstTag - 1;
 constexpr std::uint32_t kMostSkipped = 3;  // boundaries in a row without newcomers, because of programs that are late
 constexpr std::uint32_t kStaleRounds = 3;  // a peer without a finite contribution in this many rounds receives the run's state
+constexpr double kShortestAverageS = 1e-3;
 
 }  // namespace
 
@@ -31,6 +32,11 @@ OuterTrainer::~OuterTrainer() {
     interrupted_ = true;
     attendance_.reset();
     averager_.reset();  // before the buffers that it uses
+}
+
+void OuterTrainer::stop() {
+    if (attendance_) attendance_->end();
+    averager_->close();
 }
 
 bool OuterTrainer::delayed() const { return method_.is_delayed(); }
@@ -64,9 +70,17 @@ Status OuterTrainer::open() {
 }
 
 void OuterTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
-    if (!delayed() || config_.newcomers != pcclNewcomersSharePending) return;
-    if (state_.counters.held == 0) arithmetic_->zero(state_.average, state_.size);
     pcclTensorInfo_t info{};
+    if (shared_flights_.empty()) {
+        if (!delayed() || config_.newcomers != pcclNewcomersSharePending) return;
+        if (state_.counters.held != 1) arithmetic_->zero(state_.average, state_.size);
+    } else {
+        info.name = "pccl.flights";
+        info.data = shared_flights_.data();
+        info.count = shared_flights_.size() * sizeof(FlightRecord);
+        info.datatype = pcclUint8;
+        tensors.push_back(info);
+    }
     info.name = "pccl.pending_average";
     info.data = state_.average;
     info.count = state_.size;
@@ -104,6 +118,7 @@ Status OuterTrainer::advance(bool end_round) {
 
 Status OuterTrainer::count_step(bool end_round) {
     ++round_steps_;
+    returned_ = away_;
     if (presence_ >= Presence::called) PCCL_TRY(return_to_run());
     if (away_) return {};  // a round was made after the program's last is_due(), so it has not prepared its parameters
     end_round |= presence_ == Presence::over;
@@ -223,19 +238,23 @@ Status OuterTrainer::launch(std::size_t index) {
     c.quantization = config_.quantization;
     c.weighted = config_.weighted;
     c.weight = weight_given_ ? weight_ : static_cast<double>(round_steps_);
+    if (ending_ && round_steps_ == 0 && !weight_given_) c.weight = last_weight_;  // a further fragment with the same steps
     c.late = absent_;
     c.average_s = average_s_;
+    // Streaming has no use for this time. Its average reports 0 only if all members are in their last rounds.
+    if (method_.is_overlapped()) c.average_s = ending_ ? 0.0 : std::max(average_s_, kShortestAverageS);
     c.step_s = absent_ ? 0.0 : steps_s_ / static_cast<double>(std::max<std::uint64_t>(round_steps_, 1));
     c.not_finite = absent_ ? kAllFinite : not_finite_;
     c.verify = config_.verify_every != 0 && state_.counters.outer_steps % config_.verify_every == 0;
     if (c.verify) status_.digest = c.digest = arithmetic_->digest(state_);
     PCCL_TRY(arithmetic_->wait());  // the averager's thread uses the pseudo-gradient from here on
     if (sharded_) sharded_->set_penalty(status_.penalty = rule_.penalty(state_.counters));
-    if (!absent_ && attendance_) attendance_->arrive(rounds_->ending());
+    if ((!absent_ || ending_) && attendance_) attendance_->arrive(rounds_->ending());
     averager_->launch(c);
     flights_.push_back({index, state_.counters.inner_steps + (method_.is_overlapped() ? config_.overlap_steps : 0), !absent_});
     round_start_ = collectives_->clock().now();
     if (absent_) return {};
+    last_weight_ = c.weight;
     round_steps_ = 0;
     steps_s_ = 0.0;
     weight_ = 0.0;
@@ -265,11 +284,16 @@ Status OuterTrainer::collect(bool &has_average) {
     stale_ |= average.stale;
     own_stale_ |= average.own_stale;
     has_average = !average.nothing;
-    // A peer that is alone rounds nothing, unless it has lost the others during an average that was repaired.
-    const bool rounded = average.world > 1 || (collectives_->repairs() && average.counted > 1);
-    if (state_.next_residual && has_average && rounded)
+    others_continue_ = average.average_s > 0.0;
+    if (replaces_residual(average))
         arithmetic_->copy(state_.next_residual + fragment.first, state_.residual + fragment.first, fragment.count);
     return note_contributions(fragment, average);
+}
+
+bool OuterTrainer::replaces_residual(const Average &average) const {
+    // A peer that is alone rounds nothing, unless it has lost the others during an average that was repaired.
+    const bool rounded = average.world > 1 || (collectives_->repairs() && average.counted > 1);
+    return state_.next_residual && !average.nothing && rounded;
 }
 
 /// Counts and logs contributions and averages that are not finite. All members have the same information.
@@ -434,6 +458,9 @@ Status OuterTrainer::drain() {
 }
 
 Status OuterTrainer::on_synchronized(const SyncResult &result) {
+    const bool resumes = state_.counters.held == kResumed;
+    if (resumes) state_.counters.held = 0;
+    if (result.founded && !resumes) quiet_at_ = state_.counters.inner_steps;
     if (result.newcomer || result.received) {
         averager_->renew();
         replaced_.clear();
@@ -447,15 +474,16 @@ Status OuterTrainer::on_synchronized(const SyncResult &result) {
     second_sync_ = delayed() && config_.newcomers == pcclNewcomersResync && state_.counters.held != 0;
     resyncing_ = second_sync_ && result.newcomer;
     round_start_ = collectives_->clock().now();
-    if (absent_) return {};
-    round_steps_ = 0;
-    if (attendance_) attendance_->begin();
+    if (!absent_) round_steps_ = 0;
+    if (result.own) PCCL_TRY(resume(*result.own));
+    if (resumes) PCCL_TRY(resume_flights(result.own));
+    if (!absent_ && attendance_) attendance_->begin();
     return {};
 }
 
 void OuterTrainer::abandon() {
     if (attendance_) attendance_->end();
-    away_ = false;
+    away_ = returned_ = false;
     unmerged_.clear();
     skipped_ = 0;
     missed_outcome_ = {};
@@ -488,6 +516,17 @@ Status OuterTrainer::conclude() {
         if (has_average) PCCL_TRY(apply(fragment));
     }
     if (config_.verify_every != 0) status_.digest = arithmetic_->digest(state_);
+    // The program gets the outer parameters, so an exact checkpoint of this state has no open round.
+    quiet_at_ = state_.counters.inner_steps;
+    round_steps_ = 0;
+    weight_ = 0.0;
+    weight_given_ = returned_ = false;
+    unmerged_.clear();
+    replaced_.clear();
+    if (state_.start) {
+        arithmetic_->copy(state_.parameters, state_.start, state_.size);
+        arithmetic_->zero(state_.overlay_momentum, state_.size);
+    }
     return {};
 }
 

@@ -44,11 +44,19 @@ private:
         bool contributed = true;     ///< false: it was launched without the program
     };
 
+    /// The average in flight of a fragment, in an exact checkpoint and in the shared state.
+    struct FlightRecord {
+        std::uint64_t kind = 0;  ///< 0: there is none
+        std::uint64_t apply_at = 0;
+        double average_s = 0.0, step_s = 0.0;
+    };
+
     Status open() override;
     Status advance(bool end_round) override;
     Status on_synchronized(const SyncResult &result) override;
     void abandon() override;
     Status conclude() override;
+    void stop() override;
     void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;
     Status attend() override;
     bool is_known_due() const override;
@@ -86,6 +94,21 @@ private:
     Status leave_for_newcomers();
     Status return_to_run();
     void follow(const Fragment &fragment);
+    bool replaces_residual(const Average &average) const;
+
+    // In last_round.cc.
+    Status conclude_with_last_round() override;
+    bool has_steps(std::size_t fragment) const;
+    Status make_last_rounds(std::size_t fragments);
+    Status between_last_rounds();
+
+    // In outer_resume.cc.
+    Status keep(OwnState &own) override;
+    bool fits(const OwnState &own) const override;
+    void offer(const OwnState &own) override;
+    Status keep_flights(OwnState &own, bool &complete);
+    Status resume(const OwnState &own);
+    Status resume_flights(const OwnState *own);
 
     const OuterRule rule_;
     std::optional<Rounds> rounds_;           ///< has a value after open()
@@ -106,6 +129,15 @@ private:
     bool own_stale_ = false;               ///< this peer needs the run's state
     bool second_sync_ = false;             ///< newcomers must still receive the state after the members' next outer step
     bool resyncing_ = false;               ///< this peer is such a newcomer
+
+    std::vector<FlightRecord> shared_flights_;  ///< by fragment, during resume_flights()
+
+    // For the last round.
+    std::uint64_t quiet_at_ = 0;    ///< the inner step at which the run began or ended, with no steps to average
+    double last_weight_ = 0.0;      ///< of the last contribution
+    bool ending_ = false;           ///< the last rounds are being made
+    bool others_continue_ = false;  ///< the last average had a member that was not in its last rounds (streaming only)
+    bool returned_ = false;         ///< the program's last step took up rounds that were made without it
 
     // For rounds that are made without the program.
     std::unique_ptr<Attendance> attendance_;  ///< or NULL

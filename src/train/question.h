@@ -5,6 +5,7 @@
 
 #include <functional>
 #include <memory>
+#include <utility>
 
 #include "base/result.h"
 #include "train/worker.h"
@@ -28,13 +29,18 @@ public:
     Status answer(bool &out);
     /// Discards the answer. If it does not arrive within a short time, the call is aborted.
     void drop();
+    /// As drop(), and ends the worker. `idle` takes its place.
+    void close(std::unique_ptr<Worker> idle) {
+        drop();
+        worker_ = std::move(idle);
+    }
 
 private:
     const Ask ask_;
     const std::function<void()> abort_;
     bool answer_ = false;
     Status outcome_;
-    const std::unique_ptr<Worker> worker_;
+    std::unique_ptr<Worker> worker_;
 };
 
 }  // namespace pccl::train

@@ -140,6 +140,7 @@ Status RunMembership::await_quorum(SyncResult &result) {
             continue;
         }
         if (!unsynchronized_) return {};
+        if (founders_only_ && !founding_ && world_ > 1) revision_ = 0;
         if (options_.optimize_topology) {
             outcome = collectives_.optimize_topology();
             if (lost(outcome)) continue;
@@ -182,7 +183,8 @@ Status RunMembership::synchronize(pcclSharedStateSyncStrategy_t strategy, SyncRe
         if (!outcome) return outcome;
         result.synchronized = true;
         result.newcomer = newcomer_;
-        newcomer_ = founding_ = unsynchronized_ = loaded_ = false;
+        result.founded = newcomer_ && (founding_ || world_ == 1);
+        newcomer_ = founding_ = unsynchronized_ = loaded_ = founders_only_ = false;
         revision_ = state.revision + 1;
         return {};
     }

@@ -13,6 +13,7 @@
 #include "base/result.h"
 #include "train/collectives.h"
 #include "train/island_consensus.h"
+#include "train/own_state.h"
 #include "train/question.h"
 
 namespace pccl::train {
@@ -34,6 +35,9 @@ struct SyncResult {
     bool received = false;  ///< bytes were received because this peer held another content
     bool newcomer = false;  ///< it was this peer's first since it joined
     bool resumed = false;   ///< the run has the state that this peer loaded from a checkpoint
+    bool founded = false;   ///< no member was in the run before
+    /// The run has the state of this peer's exact checkpoint, and this is the rest of that checkpoint; or NULL.
+    const OwnState *own = nullptr;
     std::uint64_t tx_bytes = 0;
     std::uint64_t rx_bytes = 0;
 };
@@ -51,6 +55,8 @@ public:
     Status join(SyncResult &result, bool usable = true);
     /// After this, no call is made on the communicator until join().
     void retire() { drop_question(); }
+    /// As retire(), for ever.
+    void close() { question_.close(collectives_.worker()); }
     /// Asks whether newcomers wait. The k-th question has the same answer at all members, and in all groups of an island.
     Status newcomers_wait(bool &wait);
     /// Asks the next question of newcomers_wait() now, in the background, so that newcomers_wait() need not wait for the master.
@@ -68,6 +74,12 @@ public:
     }
     /// One synchronization, repeated while peers are lost during it.
     Status synchronize(pcclSharedStateSyncStrategy_t strategy, SyncResult &result);
+    /// One more synchronization directly after one, of tensors that only some members have. Those `send`. Fails with
+    /// pcclNoSharedStateAvailable at all members if none of them sends.
+    Status synchronize_again(bool sends, SyncResult &result) {
+        return synchronize(sends ? PCCL_SHARED_STATE_SYNC_STRATEGY_ENFORCE_POPULAR : PCCL_SHARED_STATE_SYNC_STRATEGY_RECEIVE_ONLY,
+                           result);
+    }
 
     std::uint32_t world() const { return world_; }
     void set_world_size(std::uint32_t world) { world_ = world; }
@@ -83,6 +95,8 @@ public:
         revision_ = revision;
         loaded_ = true;
     }
+    /// The state that this peer brings is offered only if no member is in the run yet.
+    void offer_to_founders_only() { founders_only_ = true; }
 
 private:
     Status connect(Clock::Time deadline);
@@ -104,6 +118,7 @@ private:
     bool founding_ = false;
     bool unsynchronized_ = false;
     bool loaded_ = false;
+    bool founders_only_ = false;
     bool receives_ = false;             ///< this peer receives its next state from others
     bool usable_ = true;                ///< this peer's own state can be used if there are no others
     std::atomic<bool> dropped_{false};  ///< the answer to the question is no longer wanted

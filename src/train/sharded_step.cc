@@ -15,8 +15,8 @@ constexpr std::uint64_t kAverageOverflows = std::uint64_t{1} << 63U;  // one bit
 /// Agrees whether all members use the same division, whether a member still lacks its part of the momentum, and which members
 /// contribute.
 Status ShardedStep::agree(const Contribution &c, const pcclShard_t &shard, bool &divide, Average &out) {
-    const bool missing = !divided_ || shard_.membership != shard.membership;
-    ContributionSummary summary(c, collectives_.self(), {shard.membership, ~shard.membership, missing ? 1U : 0U});
+    const bool missing = !divided_ || resumed_ || shard_.membership != shard.membership;
+    ContributionSummary summary(c, collectives_.self(), {shard.membership, ~shard.membership, resumed_ ? 2U : missing ? 1U : 0U});
     OperationBatch ops(collectives_);
     summary.add_to(ops, c.tag + 1);
     const auto members = summary.run(ops, out);
@@ -24,6 +24,7 @@ Status ShardedStep::agree(const Contribution &c, const pcclShard_t &shard, bool 
     if (summary.extra(0) != ~summary.extra(1))
         return Error{pcclRankConnectionLost, "a peer was lost while the outer state was being divided"};
     divide = *members == 1 ? missing : summary.extra(2) != 0 && rule_.has_momentum();
+    resumed_ = summary.extra(2) == 2;
     return {};
 }
 
@@ -34,8 +35,46 @@ Status ShardedStep::redivide_momentum(const Contribution &c, const pcclShard_t &
     OperationBatch ops(collectives_);
     ops.add({c.recv, c.recv, describe_reduce(c.count, pcclSum, c.tag, pcclFloat)});
     if (auto outcome = ops.run(out); !outcome && outcome.code() != pcclTooFewPeers) return outcome;
+    if (resumed_) PCCL_TRY(divide_by_holders(c, out));
     momentum_.assign(c.recv + shard.first, c.recv + shard.first + shard.elements);
+    resumed_ = false;
     return {};
+}
+
+/// Peers that resume from copies of one checkpoint have each added the same part of the momentum.
+Status ShardedStep::divide_by_holders(const Contribution &c, Average &out) {
+    std::vector<float> holders(c.count, 0.0F);
+    if (divided_) std::fill_n(holders.data() + shard_.first, momentum_.size(), 1.0F);
+    OperationBatch ops(collectives_);
+    ops.add({holders.data(), holders.data(), describe_reduce(c.count, pcclSum, c.tag + 3, pcclFloat)});
+    if (auto outcome = ops.run(out); !outcome && outcome.code() != pcclTooFewPeers) return outcome;
+    for (std::size_t i = 0; i < c.count; ++i)
+        c.recv[i] /= std::max(holders[i], 1.0F);
+    return {};
+}
+
+void ShardedStep::keep(OwnState &own) const {
+    if (!divided_ || !rule_.has_momentum()) return;
+    own.put("shard", &shard_.first);
+    own.put("shard momentum", momentum_.data(), momentum_.size());
+}
+
+bool ShardedStep::fits(const OwnState &own, std::size_t count) const {
+    if (!own.has("shard momentum")) return true;
+    std::uint64_t first = 0;
+    if (!own.has_size("shard", sizeof first)) return false;
+    own.get("shard", &first);
+    const std::size_t bytes = own.parts.at("shard momentum").size();
+    return bytes % sizeof(float) == 0 && first <= count && bytes / sizeof(float) <= count - first;
+}
+
+void ShardedStep::resume(const OwnState &own) {
+    if (!own.has("shard momentum") || !rule_.has_momentum()) return;
+    shard_ = {};
+    own.get("shard", &shard_.first);
+    momentum_.resize(own.parts.at("shard momentum").size() / sizeof(float));
+    own.get("shard momentum", momentum_.data());
+    divided_ = resumed_ = true;
 }
 
 /// Names the first element of this shard that is not finite, in the average or, if that is finite, in the new state. 0: all are

@@ -14,6 +14,7 @@
 #include "train/averager.h"
 #include "train/collectives.h"
 #include "train/outer_rule.h"
+#include "train/own_state.h"
 
 namespace pccl::train {
 
@@ -29,6 +30,11 @@ public:
         momentum_.clear();
     }
 
+    /// This peer's shard of the momentum in an exact checkpoint. None of these may be called during a step.
+    void keep(OwnState &own) const;
+    bool fits(const OwnState &own, std::size_t count) const;
+    void resume(const OwnState &own);
+
     /// Sets the divisor of the average in the next step. Must not be called during a step.
     void set_penalty(double penalty) { penalty_ = penalty; }
 
@@ -42,6 +48,7 @@ private:
     Status agree(const Contribution &c, const pcclShard_t &shard, bool &divide, Average &out);
     Status redivide_momentum(const Contribution &c, const pcclShard_t &shard, Average &out);
 
+    Status divide_by_holders(const Contribution &c, Average &out);
     std::uint64_t overflow_word(const pcclShard_t &shard) const;
 
     Collectives &collectives_;
@@ -49,6 +56,7 @@ private:
     const float *parameters_;
     double penalty_ = 1.0;
     bool divided_ = false;  ///< `momentum_` belongs to `shard_`
+    bool resumed_ = false;  ///< `momentum_` of a member comes from a checkpoint, which another member can have loaded too
     pcclShard_t shard_{};
     std::vector<float> momentum_, next_momentum_, gradient_, next_;
 };

@@ -1,14 +1,18 @@
 // See train/trainer.h.
 #include "train/trainer.h"
 
+#include <algorithm>
+#include <array>
 #include <chrono>
 #include <cmath>
 #include <cstdint>
 #include <cstring>
+#include <span>
 #include <thread>
 #include <utility>
 
 #include <pccl/extend.h>
+#include <xxhash.h>
 
 #include "base/arguments.h"
 #include "base/float_mode.h"
@@ -42,6 +46,21 @@ Status copy_saved(OuterState &to, const OuterState &from) {
     to.counters = from.counters;
     return {};
 }
+
+/// The weight of the next contribution, in an exact checkpoint.
+struct WeightRecord {
+    double sum = 0.0;
+    std::uint64_t given = 0;
+};
+
+/// 0 for a type that a shared tensor cannot have.
+std::size_t element_bytes(const pcclDataType_t &type) {
+    constexpr std::array<std::uint8_t, 20> kBytes{1, 1, 2, 2, 4, 4, 8, 8, 2, 2, 4, 8, 0, 0, 0, 1, 8, 16, 1, 1};
+    static_assert(kBytes.size() == pcclFloat8E5M2 + 1);
+    return is_within(type, kBytes.size()) ? kBytes[type] : 0;
+}
+
+Error closed_error() { return {pcclInvalidUsage, "this trainer is closed. Make a new one"}; }
 
 }  // namespace
 
@@ -207,11 +226,13 @@ Status Trainer::relocate(const std::string &name, void *data, std::optional<pccl
 
 Status Trainer::join() {
     const FloatMode mode;  // for values that must be equal at all peers: norms, penalties, averages of weights
+    if (closed_) return closed_error();
     if (joined_) return Error{pcclInvalidUsage, "the trainer has joined already"};
     interrupted_ = departed_ = false;
     status_.events = 0;
     if (method_.is_local()) {
         joined_ = ever_joined_ = true;
+        resumable_.reset();
         return {};
     }
     const Busy busy(*this);
@@ -245,6 +266,9 @@ Status Trainer::enter() {
         pcclLogWarning(
             (unusable + " is infinite or not a number. This peer receives the run's state and does not send its own").c_str());
     }
+    OwnState unequal;
+    std::uint64_t offered = 0;
+    if (resumable_) PCCL_TRY(prepare_resumption(unequal, offered));
     SyncResult result;
     Status outcome = membership_->join(result, unusable.empty());
     if (outcome.code() == pcclNoSharedStateAvailable && !unusable.empty()) {
@@ -255,8 +279,44 @@ Status Trainer::enter() {
     PCCL_TRY(outcome);
     joined_ = ever_joined_ = true;
     result.resumed = std::exchange(loaded_, false) && !result.received;
+    const std::optional<OwnState> own = std::exchange(resumable_, std::nullopt);
+    if (own) {  // received bytes prove nothing here: the first peers of a run also exchange tensors that may differ
+        result.resumed = arithmetic_->digest(state_) == offered;
+        result.own = result.resumed ? &*own : nullptr;
+    }
     PCCL_TRY(record_sync(result));
-    return arithmetic_->wait();
+    return result.own ? complete_resumption(*result.own, unequal) : arithmetic_->wait();
+}
+
+/// Gets the digest of the state that this peer offers, and a copy of the shared tensors in which members may differ.
+Status Trainer::prepare_resumption(OwnState &unequal, std::uint64_t &digest) {
+    offer(*resumable_);
+    digest = arithmetic_->digest(state_);
+    for (const pcclTensorInfo_t &shared : shared_) {
+        if (!shared.allow_content_inequality) continue;
+        PCCL_TRY(device::wait_for(shared.data, config_.stream));
+        PCCL_TRY(unequal.put_buffer(shared.name, shared.data, shared.count * element_bytes(shared.datatype)));
+    }
+    return {};
+}
+
+Status Trainer::complete_resumption(const OwnState &own, const OwnState &unequal) {
+    WeightRecord weight;
+    own.get("weight", &weight);
+    weight_ += weight.sum;
+    weight_given_ |= weight.given != 0;
+    for (const pcclTensorInfo_t &shared : shared_)
+        PCCL_TRY(unequal.get_buffer(shared.name, shared.data));
+    return publish_own(own);
+}
+
+Status Trainer::publish_own(const OwnState &own) {
+    PCCL_TRY(arithmetic_->wait());
+    auto host = make_arithmetic({}, parameters_, config_.stream);
+    if (!host) return host.error();
+    for (const Fragment &fragment : layout_.fragments)
+        (*host)->store(fragment, own.parameters.data());
+    return (*host)->wait();
 }
 
 /// Updates this peer's membership in the run after a failure.
@@ -267,6 +327,7 @@ Status Trainer::leave(Status outcome) {
 
 Status Trainer::step(bool end_round) {
     const FloatMode mode;
+    if (closed_) return closed_error();
     if (departed_) {
         return Error{pcclInvalidUsage, "this peer has left the run, because it was asked to. End the program, or call "
                                        "pcclTrainerJoin to return"};
@@ -328,19 +389,42 @@ Status Trainer::advance_or_rejoin(bool end_round) {
     return outcome;
 }
 
-Status Trainer::finish() {
+Status Trainer::finish(bool last_round) {
     const FloatMode mode;
     if (departed_) return {};  // the step in which it left has ended training
+    if (closed_) return closed_error();
     if (!joined_)
         return Error{pcclInvalidUsage, "this peer is not in the run, so there is nothing to finish. Call pcclTrainerJoin first"};
     status_.events = 0;
     PCCL_TRY(leave(attend()));
     const Busy busy(*this);
-    return end_training();
+    return end_training(last_round);
 }
 
-Status Trainer::end_training() {
-    Status outcome = consensus_.conclude(conclude());
+void Trainer::close() {
+    if (std::exchange(closed_, true)) return;
+    interrupted_ = true;
+    stop();
+    membership_->close();
+}
+
+Status Trainer::start_at(std::uint64_t inner_steps) {
+    if (ever_joined_)
+        return Error{pcclInvalidUsage,
+                     "the trainer has joined already, and has the run's step. Set the step before pcclTrainerJoin"};
+    if (resumable_)
+        return Error{pcclInvalidUsage, "the trainer has loaded an exact checkpoint, which sets the step. Do not set another one"};
+    if (inner_steps > INT64_MAX) return invalid("inner_steps is " + std::to_string(inner_steps) + ". Pass a number below 2^63");
+    state_.counters.inner_steps = inner_steps;
+    if (config_.communication_share != 0.0F) state_.counters.round_end = inner_steps + config_.sync_every;
+    // A later revision wins against peers that begin at step 0. In gossip the first peer of a run wins.
+    if (!loaded_ && !method_.is_gossip()) membership_->set_revision(inner_steps != 0 ? 1 : 0);
+    membership_->offer_to_founders_only();
+    return {};
+}
+
+Status Trainer::end_training(bool last_round) {
+    Status outcome = consensus_.conclude(last_round ? conclude_with_last_round() : conclude());
     joined_ = false;
     if (outcome) membership_->retire();
     if (outcome) method_.is_local() ? take_parameters() : publish_all();
@@ -363,16 +447,75 @@ Status Trainer::open_on_host(OuterState &host) const {
     return host.open(in_memory, "", layout_, {.momentum = state_.momentum != nullptr, .residual = state_.residual != nullptr});
 }
 
-Status Trainer::save(const std::string &path) const {
+Status Trainer::save(const std::string &path) const { return write(path, nullptr); }
+
+Status Trainer::save_exact(const std::string &path) {
+    if (resumable_) return write(path, &*resumable_);
+    if (busy_) {
+        return Error{pcclInvalidUsage,
+                     "an exact checkpoint cannot be written during another call of the trainer, as from a signal "
+                     "handler. Write it after that call has returned"};
+    }
+    OwnState own;
+    if (ever_joined_) {
+        std::optional<Busy> busy;
+        if (joined_ && !closed_) busy.emplace(*this);
+        PCCL_TRY(arithmetic_->wait());
+        PCCL_TRY(keep(own));
+    } else if (!loaded_) {
+        take_parameters();  // as join() would
+    }
+    const std::string settings = signature();
+    own.put("settings", settings.data(), settings.size());
+    const WeightRecord weight{weight_, weight_given_ ? 1U : 0U};
+    own.put("weight", &weight);
+    own.parameters.resize(state_.size);
+    auto host = make_arithmetic({}, parameters_, config_.stream);
+    if (!host) return host.error();
+    for (const Fragment &fragment : layout_.fragments)
+        (*host)->load(fragment, own.parameters.data());
+    PCCL_TRY((*host)->wait());
+    PCCL_TRY(arithmetic_->wait());
+    return write(path, &own);
+}
+
+/// Everything that gives the parts of an exact checkpoint their meaning. Files contain this text, so it must not change.
+std::string Trainer::signature() const {
+    std::string places;
+    for (const Fragment &fragment : layout_.fragments) {
+        for (const Segment &segment : fragment.segments)
+            places += parameters_[segment.parameter].name + ' ' + std::to_string(segment.flat) + ' ';
+    }
+    return std::string(method_.name) + " every " + std::to_string(config_.sync_every) + (config_.weighted ? ", weighted" : "") +
+           (config_.sharded ? ", sharded" : "") + (state_.residual ? ", residual" : "") + (state_.left ? ", quorum" : "") +
+           (config_.communication_share != 0.0F ? ", adaptive" : "") + ", " + std::to_string(layout_.fragments.size()) +
+           " fragments, layout " + std::to_string(XXH3_64bits(places.data(), places.size()));
+}
+
+/// Checks the parts of an exact checkpoint, and drops them if they belong to other settings.
+bool Trainer::accept(OwnState &own) const {
+    const std::string settings = signature();
+    if (!std::ranges::equal(own.parts["settings"], std::as_bytes(std::span(settings)))) {
+        own.parts.clear();
+        if (!method_.is_local()) {
+            pcclLogWarning(
+                "the exact checkpoint was written with another method, `sync_every` or order of tensors. Its outer state "
+                "and parameters are loaded, and its averages in flight are not");
+        }
+    }
+    return own.has_size("weight", sizeof(WeightRecord)) && fits(own);
+}
+
+Status Trainer::write(const std::string &path, const OwnState *own) const {
     if (trains_locally()) {  // no outer step has updated the state
         take_parameters();
         PCCL_TRY(arithmetic_->wait());
     }
-    if (place_.host()) return save_state(path, state_, layout_, parameters_, membership_->revision());
+    if (place_.host()) return save_state(path, state_, layout_, parameters_, membership_->revision(), own);
     OuterState host;
     PCCL_TRY(open_on_host(host));
     PCCL_TRY(copy_saved(host, state_));
-    return save_state(path, host, layout_, parameters_, membership_->revision());
+    return save_state(path, host, layout_, parameters_, membership_->revision(), own);
 }
 
 Status Trainer::load(const std::string &path) {
@@ -381,17 +524,24 @@ Status Trainer::load(const std::string &path) {
             pcclInvalidUsage,
             "the trainer has joined already, and all peers share the run's state. Load checkpoints before pcclTrainerJoin"};
     std::uint64_t revision = 0;
+    OwnState own;
+    const auto check = [this](OwnState &read) { return accept(read); };
     if (place_.host()) {
-        PCCL_TRY(load_state(path, state_, layout_, parameters_, revision));
+        PCCL_TRY(load_state(path, state_, layout_, parameters_, revision, &own, check));
     } else {
         OuterState host;
         PCCL_TRY(open_on_host(host));
-        PCCL_TRY(load_state(path, host, layout_, parameters_, revision));
+        PCCL_TRY(load_state(path, host, layout_, parameters_, revision, &own, check));
         PCCL_TRY(copy_saved(state_, host));
     }
     membership_->set_revision(revision);
     loaded_ = true;
     loaded_until_ = (state_.counters.inner_steps / config_.sync_every + 1) * config_.sync_every;
+    resumable_.reset();
+    if (!own.parameters.empty()) {
+        membership_->offer_to_founders_only();
+        return publish_own(resumable_.emplace(std::move(own)));
+    }
     publish_all();
     return arithmetic_->wait();
 }

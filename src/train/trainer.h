@@ -56,9 +56,16 @@ public:
     Status relocate(const std::string &name, void *data, std::optional<pcclDataType_t> type = std::nullopt);
     Status join();
     Status step(bool end_round);
-    Status finish();
+    /// `last_round`: the inner steps since the last outer step are averaged first.
+    Status finish(bool last_round = false);
+    /// Aborts everything in flight. The trainer does not use the communicator afterwards, and keeps its state.
+    void close();
+    /// A run that this peer founds begins at this inner step.
+    Status start_at(std::uint64_t inner_steps);
     Status add_weight(double weight);
     Status save(const std::string &path) const;
+    /// Waits for the averages in flight, and writes an exact checkpoint.
+    Status save_exact(const std::string &path);
     Status load(const std::string &path);
     Status outer_parameters(std::size_t index, float *out) const;
     void interrupt();
@@ -91,6 +98,16 @@ protected:
     virtual void abandon() = 0;
     /// Called after the last step: applies the averages in flight.
     virtual Status conclude() = 0;
+    /// As conclude(), after an average of the inner steps that no average contains yet.
+    virtual Status conclude_with_last_round() = 0;
+    /// Ends all background work and all use of the communicator.
+    virtual void stop() = 0;
+    /// Adds the method's parts to an exact checkpoint. It must not change the course of training.
+    virtual Status keep(OwnState &own) = 0;
+    /// Whether the method's parts of an exact checkpoint have valid sizes and indices. Each part can be missing.
+    virtual bool fits(const OwnState &own) const = 0;
+    /// Prepares the counters of an exact checkpoint for the synchronization in which this peer joins.
+    virtual void offer(const OwnState &own) = 0;
     /// Whether members hold the same parameters and counters. If not, only newcomers receive them.
     virtual bool members_agree() const { return true; }
     /// Adds the tensors of the shared state other than parameters, momentum and counters.
@@ -149,7 +166,13 @@ private:
     std::string not_finite_in_state() const;
     Status leave(Status outcome);
     Status advance_or_rejoin(bool end_round);
-    Status end_training();
+    Status end_training(bool last_round = false);
+    Status write(const std::string &path, const OwnState *own) const;
+    std::string signature() const;
+    bool accept(OwnState &own) const;
+    Status prepare_resumption(OwnState &unequal, std::uint64_t &digest);
+    Status complete_resumption(const OwnState &own, const OwnState &unequal);
+    Status publish_own(const OwnState &own);
     Status depart();
 
     std::string description_, state_file_;
@@ -159,10 +182,12 @@ private:
     std::vector<std::unique_ptr<std::string>> shared_names_;
     bool joined_ = false;
     bool ever_joined_ = false;
-    bool loaded_ = false;             ///< the outer state was read from a checkpoint
-    std::uint64_t loaded_until_ = 0;  ///< the local method reports the loaded parameters before this inner step
-    bool departed_ = false;           ///< an operator has asked this peer to leave, and it has left
-    std::atomic<bool> busy_{false};   ///< a call that may block is running
+    bool closed_ = false;
+    std::optional<OwnState> resumable_;  ///< of an exact checkpoint, from load() to the end of the first join
+    bool loaded_ = false;                ///< the outer state was read from a checkpoint
+    std::uint64_t loaded_until_ = 0;     ///< the local method reports the loaded parameters before this inner step
+    bool departed_ = false;              ///< an operator has asked this peer to leave, and it has left
+    std::atomic<bool> busy_{false};      ///< a call that may block is running
     std::atomic<std::thread::id> busy_thread_;
 
     friend class Busy;

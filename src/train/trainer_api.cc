@@ -138,6 +138,22 @@ pcclResult_t pcclTrainerFinish(pcclTrainer_t *trainer, pcclTrainerStatus_t *stat
     return reporting(trainer, status, [](Trainer &t) { return t.finish(); });
 }
 
+pcclResult_t pcclTrainerFinishWithLastRound(pcclTrainer_t *trainer, pcclTrainerStatus_t *status) {
+    return reporting(trainer, status, [](Trainer &t) { return t.finish(true); });
+}
+
+pcclResult_t pcclTrainerClose(pcclTrainer_t *trainer) {
+    return run([&]() -> Status {  // without Trainer::Use, which would wait for a round that is made without the program
+        if (!trainer) return invalid("trainer is NULL");
+        trainer->impl->close();
+        return {};
+    });
+}
+
+pcclResult_t pcclTrainerStartAt(pcclTrainer_t *trainer, uint64_t inner_steps) {
+    return with(trainer, [&](Trainer &t) { return t.start_at(inner_steps); });
+}
+
 pcclResult_t pcclTrainerIsDue(const pcclTrainer_t *trainer, bool *due_out) {
     return with(trainer, [&](const Trainer &t) -> Status {
         if (!due_out) return invalid("due_out is NULL");
@@ -173,6 +189,10 @@ pcclResult_t pcclTrainerGetOuterParameters(const pcclTrainer_t *trainer, size_t 
 
 pcclResult_t pcclTrainerSave(const pcclTrainer_t *trainer, const char *path) {
     return with(trainer, [&](const Trainer &t) { return path ? t.save(path) : invalid("path is NULL"); });
+}
+
+pcclResult_t pcclTrainerSaveExact(pcclTrainer_t *trainer, const char *path) {
+    return with(trainer, [&](Trainer &t) { return path ? t.save_exact(path) : invalid("path is NULL"); });
 }
 
 pcclResult_t pcclTrainerLoad(pcclTrainer_t *trainer, const char *path) {
