@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import time
 import uuid
-import weakref
 from collections.abc import Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from . import _pccl
 from ._arguments import OfThisProcess, flag, instance, integer, island_of, items, lanes_of, number, optional_path, optional_text, parse_enum, seconds, without_secret
+from ._closing import Closing, keywords_of
 from ._descriptors import (
     QuantizationOptions,
     ReduceInfo,
@@ -39,7 +39,7 @@ _MOST_IN_FLIGHT = (1 << 31) - 1
 _WORTH_ANOTHER_ATTEMPT = (Result.MASTER_CONNECTION_FAILED, Result.RANK_CONNECTION_FAILED)
 
 
-class Communicator(OperatorCalls, SparseCalls, OfThisProcess):
+class Communicator(Closing, OperatorCalls, SparseCalls, OfThisProcess):
     """One peer's membership in a run: from `connect` until it is closed or its last reference is dropped.
 
     Threads: reduces with distinct tags can be launched and awaited by any thread; calls that every peer makes are one at a time. A blocking
@@ -102,9 +102,9 @@ class Communicator(OperatorCalls, SparseCalls, OfThisProcess):
         site: str | None = None,
         progress: bool = False,
     ) -> None:
+        self._arguments = keywords_of(locals())
         self.address = without_secret(optional_text(address, "address"))
         self.peer_group = integer(peer_group, "peer_group", 0, _MOST_32)
-        self._trainers: weakref.WeakSet[_pccl.Trainer] = weakref.WeakSet()  # they are closed before the communicator is
         self._communicator = _pccl.Communicator(
             address, self.peer_group, lanes_of(lanes, p2p_connection_pool_size), optional_text(listen_address, "listen_address"),
             integer(listen_port_first, "listen_port_first", 0, _LAST_PORT), integer(listen_port_last, "listen_port_last", 0, _LAST_PORT),
@@ -163,17 +163,6 @@ class Communicator(OperatorCalls, SparseCalls, OfThisProcess):
     def disconnect(self) -> None:
         """Leaves the run. `connect` joins again."""
         self._communicator.disconnect()
-
-    def close(self) -> None:
-        """Leaves the run. Blocked calls of other threads fail. Closing again does nothing; other calls raise PCCLError: INVALID_USAGE."""
-        for trainer in list(self._trainers):
-            trainer.close()
-        self._communicator.close()
-
-    @property
-    def closed(self) -> bool:
-        """Whether the communicator was closed."""
-        return self._communicator.closed
 
     # ------------------------------------------------------------------------------------------------------------- all-reduce
 

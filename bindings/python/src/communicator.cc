@@ -169,8 +169,9 @@ bool Communicator::leave_requested() const {
     return requested;
 }
 
-void Communicator::write_trace(const std::string &path) const {
+void Communicator::write_trace(const std::string &path) {
     check_usable("pcclWriteTrace");
+    const Use use(*this);
     check_without_gil("pcclWriteTrace", [&] { return pcclWriteTrace(comm_, path.c_str()); });
 }
 
@@ -483,7 +484,7 @@ void Communicator::await_elsewhere(const Operation &operation, Deadline deadline
         wait_briefly();
         if (!deadline || Clock::now() < *deadline) continue;
         outcome = {pcclRankConnectionLost, {}, false, true};
-        interrupt_calls();
+        if (!closed()) interrupt_calls();
     }
     outcome.check("pcclAwaitAsyncReduce");
 }

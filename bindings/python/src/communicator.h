@@ -94,7 +94,7 @@ public:
     explicit Communicator(const pcclCommConfig_t &config);
     ~Communicator() override;
 
-    /// The library's handle. Trainers use it, and none outlives the communicator.
+    /// The library's handle. A trainer that uses it depends on this resource.
     pcclComm_t *handle() const { return comm_; }
 
     void connect(std::optional<double> timeout);
@@ -106,7 +106,7 @@ public:
     void publish(const std::string &name, double value) const;
     void disconnect();
     bool leave_requested() const;
-    void write_trace(const std::string &path) const;
+    void write_trace(const std::string &path);
     /// `display`: called as display(phase, done, total, in_bytes) while a call waits, with "" at its end. None: nothing.
     void set_progress(nb::object display) { display_ = std::move(display); }
     void show_progress(bool ended) override;

@@ -141,8 +141,9 @@ std::string read_status(const std::optional<std::string> &address, const std::op
 
 }  // namespace
 
-std::string Master::status(int part, std::uint64_t after) const {
+std::string Master::status(int part, std::uint64_t after) {
     check_usable("pcclMasterGetStatus");
+    const Use use(*this);
     std::string text;
     check_without_gil("pcclMasterGetStatus",
                       [&] { return pcclMasterGetStatus(master_, static_cast<pcclStatusPart_t>(part), after, &keep, &text); });
@@ -151,6 +152,7 @@ std::string Master::status(int part, std::uint64_t after) const {
 
 void Master::command(int action, std::uint64_t value, const std::optional<std::string> &token) {
     check_usable("pcclMasterCommandRun");
+    const Use use(*this);
     check_without_gil("pcclMasterCommandRun", [&] {
         return pcclMasterCommandRun(master_, token ? token->c_str() : nullptr, static_cast<pcclRunAction_t>(action), value);
     });

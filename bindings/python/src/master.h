@@ -22,7 +22,7 @@ public:
     bool ended() const { return ended_ || closed(); }
     int port() const;
     std::string join_string() const;
-    std::string status(int part, std::uint64_t after) const;
+    std::string status(int part, std::uint64_t after);
     /// `token`: see pcclMasterCommandRun.
     void command(int action, std::uint64_t value, const std::optional<std::string> &token);
     void reload_certificates();

@@ -6,6 +6,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <set>
 #include <thread>
 
@@ -91,31 +92,64 @@ Resource::~Resource() { resources().erase(this); }
 
 bool Resource::is_forked() const { return generation_ != generation; }
 
-void Resource::check_usable(const char *function) const {
+void Resource::check_process(const char *function) const {
     if (is_forked()) {
         raise(pcclInvalidUsage, function,
               std::string("this ") + kind() + " belongs to process " + std::to_string(process_) +
                   ", and this process is a fork of it. Make another one here, or start processes with the 'spawn' method");
     }
     if (phase != Phase::running) raise(pcclInvalidUsage, function, "the interpreter is shutting down");
+}
+
+void Resource::check_readable(const char *function) const {
+    check_process(function);
+    while (state_ == State::releasing)
+        wait_briefly();
+}
+
+void Resource::check_usable(const char *function) const {
+    check_process(function);
     if (closed_) raise(pcclInvalidUsage, function, std::string("this ") + kind() + " is closed. " + remedy_);
 }
 
 void Resource::close() {
     if (is_forked() || state_ == State::released || phase == Phase::over) return;
     closed_ = true;
+    close_dependents();
     if (state_ == State::open && calls_ == 0) return give_back();
-    {
-        const nb::gil_scoped_release without;  // the blocked thread may need it to return
-        interrupt_calls();
-    }
+    interrupt();
     for (const BlockingCall *call = current_call; call; call = call->outer_) {
-        if (&call->resource_ == this) return;  // that call frees the handle when it ends
+        if (&call->resource_ == this || call->resource_.depends_on_ == this) return;  // that call frees the handle when it ends
     }
     while (state_ != State::released) {
         const nb::gil_scoped_release release;
         std::this_thread::sleep_for(std::chrono::milliseconds(1));
     }
+}
+
+void Resource::depend_on(Resource &other) {
+    depends_on_ = &other;
+    ++other.calls_;
+}
+
+/// The search begins again after each one, because closing releases the GIL. A resource that is being destroyed is closed
+/// already.
+void Resource::close_dependents() {
+    for (;;) {
+        const auto next = std::ranges::find_if(
+            resources(), [this](const Resource *other) { return other->depends_on_ == this && !other->closed_; });
+        if (next == resources().end()) return;
+        Resource *const dependent = *next;
+        const nb::object kept = dependent->self();
+        dependent->close();
+    }
+}
+
+void Resource::interrupt() {
+    if (state_ != State::open) return;
+    const Use use(*this);                  // the last blocked call can return first
+    const nb::gil_scoped_release without;  // the blocked thread may need it to return
+    interrupt_calls();
 }
 
 /// Called when a thread has left a blocking call.
@@ -129,6 +163,7 @@ void Resource::give_back() {
         const nb::gil_scoped_release without;
         release();
     }
+    if (depends_on_) std::exchange(depends_on_, nullptr)->leave();
     released();
     state_ = State::released;
 }
@@ -194,14 +229,15 @@ void end_all() {
                 else
                     blocked = resource;
             }
-            if (next)
+            if (next) {
+                const nb::object kept = next->self();
                 next->give_back();
-            else if (!blocked || Clock::now() > limit)
+            } else if (!blocked || Clock::now() > limit) {
                 break;
-            else {
+            } else {
                 const nb::object kept = blocked->self();
-                const nb::gil_scoped_release release;  // the blocked thread may need the GIL to return
-                blocked->interrupt_calls();
+                blocked->interrupt();
+                const nb::gil_scoped_release release;
                 std::this_thread::sleep_for(std::chrono::milliseconds(5));
             }
         }

@@ -49,13 +49,31 @@ public:
     /// Raises PCCLError if this is closed, if this process is a fork, or if the interpreter is ending.
     void check_usable(const char *function) const;
     bool closed() const { return closed_; }
-    /// Ends blocked calls, and frees the handle when none is left. Waits for that, unless a signal handler calls this during a
-    /// blocked call. A second call does nothing.
+    /// Closes the resources that depend on this, ends blocked calls, and frees the handle when none is left. Waits for that,
+    /// unless a signal handler calls this during a blocked call. A second call does nothing.
     void close();
     /// Replaces the remedy in the error of later calls on the closed resource.
     void explain_closing(const std::string &remedy) { remedy_ = remedy; }
 
+    /// While it exists, the handle is not freed. For calls that release the GIL and do not wait for peers.
+    class Use {
+    public:
+        explicit Use(Resource &resource) : resource_(resource) { ++resource_.calls_; }
+        ~Use() { resource_.leave(); }
+        Use(const Use &) = delete;
+        Use &operator=(const Use &) = delete;
+
+    private:
+        Resource &resource_;
+    };
+
 protected:
+    /// This resource's handle uses that of `other`, which is therefore freed later. Closing `other` closes this resource.
+    void depend_on(Resource &other);
+    /// As check_usable(), but accepts a closed resource. Waits while another thread frees the handle.
+    void check_readable(const char *function) const;
+    bool is_released() const { return state_ == State::released; }
+
     virtual const char *kind() const = 0;
     /// The Python object of this.
     virtual nb::object self() = 0;
@@ -73,6 +91,9 @@ private:
     friend void end_all();
     enum class State { open, releasing, released };
 
+    void check_process(const char *function) const;
+    void close_dependents();
+    void interrupt();
     void leave();
     void give_back();
 
@@ -81,7 +102,8 @@ private:
     std::atomic<bool> closed_{false};
     std::string remedy_ = "Make a new one";
     State state_ = State::open;
-    int calls_ = 0;  ///< threads in blocking calls
+    int calls_ = 0;  ///< calls without the GIL, and resources that depend on this
+    Resource *depends_on_ = nullptr;
 };
 
 using Deadline = std::optional<std::chrono::steady_clock::time_point>;
@@ -127,9 +149,8 @@ private:
     bool waited_ = false;  ///< show_progress() was called
 };
 
-/// Makes a call that may block.
-template <class F> Outcome blocking(Resource &resource, const char *function, Deadline deadline, F &&call) {
-    resource.check_usable(function);
+/// Makes a call that may block, after the caller has checked the resource.
+template <class F> Outcome blocking_unchecked(Resource &resource, Deadline deadline, F &&call) {
     Outcome outcome;
     {
         BlockingCall blocking_call(resource, deadline);
@@ -139,6 +160,12 @@ template <class F> Outcome blocking(Resource &resource, const char *function, De
         outcome.timed_out = blocking_call.timed_out();
     }
     return outcome;
+}
+
+/// Makes a call that may block.
+template <class F> Outcome blocking(Resource &resource, const char *function, Deadline deadline, F &&call) {
+    resource.check_usable(function);
+    return blocking_unchecked(resource, deadline, std::forward<F>(call));
 }
 
 }  // namespace pccl_python

@@ -188,13 +188,41 @@ Trainer::Trainer(const nb::object &communicator, int method, const nb::list &par
         names.push_back(nb::cast<std::string>(pair[0]));
         infos.push_back(info_of(names.back(), nb::cast<const View &>(pair[1])));
         kept_[names.back()] = pair[1];
+        counts_.push_back(infos.back().count);
     }
     names_ = names;
-    pcclComm_t *comm = communicator.is_none() ? nullptr : nb::cast<Communicator &>(communicator).handle();
-    check(pcclCreateTrainer(&config, comm, infos.data(), infos.size(), &trainer_), "pcclCreateTrainer");
+    Communicator *const used = communicator.is_none() ? nullptr : &nb::cast<Communicator &>(communicator);
+    if (used) used->check_usable("pcclCreateTrainer");
+    check(pcclCreateTrainer(&config, used ? used->handle() : nullptr, infos.data(), infos.size(), &trainer_),
+          "pcclCreateTrainer");
+    if (used) depend_on(*used);
 }
 
-Trainer::~Trainer() { close(); }
+Trainer::~Trainer() {
+    close();
+    if (is_released() && !is_forked()) (void)pcclDestroyTrainer(trainer_);
+}
+
+/// Makes a call when no other thread is in one.
+template <class F> void Trainer::in_turn(const char *function, Access access, std::optional<double> timeout, F call) {
+    const Deadline deadline = deadline_after(timeout);
+    const std::thread::id self = std::this_thread::get_id();
+    for (;;) {
+        access == Access::trains ? check_usable(function) : check_readable(function);
+        if (caller_ == std::thread::id() || caller_ == self) break;
+        if (deadline && std::chrono::steady_clock::now() >= *deadline) Outcome{pcclTimeout, {}, false, true}.check(function);
+        wait_briefly();
+    }
+    if (caller_ == self && access != Access::reads) {
+        raise(pcclInvalidUsage, function,
+              "this trainer is in another call, which a signal handler or a hook has interrupted. Call after that one has "
+              "returned");
+    }
+    const std::thread::id before = std::exchange(caller_, self);
+    const Outcome outcome = blocking_unchecked(*this, deadline, call);
+    caller_ = before;
+    outcome.check(function);
+}
 
 /// Runs in a call of the trainer or on a thread of the trainer, without the GIL.
 pcclResult_t Trainer::agree_with_island(void *self, std::uint32_t question, std::uint64_t *value) {
@@ -221,11 +249,10 @@ void Trainer::show_progress(bool ended) {
 void Trainer::interrupt_calls() { (void)pcclTrainerInterrupt(trainer_); }
 
 void Trainer::release() {
-    if (trainer_) (void)pcclDestroyTrainer(trainer_);
+    if (trainer_) (void)pcclTrainerClose(trainer_);
 }
 
 void Trainer::released() {
-    kept_.clear();
     communicator_.reset();
     island_consensus_.reset();
 }
@@ -255,19 +282,19 @@ void Trainer::describe(const std::vector<std::string> &lines) {
 }
 
 void Trainer::relocate(const std::string &name, const nb::object &view) {
-    check_usable("pcclTrainerRelocate");
     void *const data = nb::cast<const View &>(view).data();
     const pcclDataType_t type = nb::cast<const View &>(view).datatype();
-    blocking(*this, "pcclTrainerRelocate", {}, [&] {
-        return pccl::train::relocate_and_retype(trainer_, name, data, type);
-    }).check("pcclTrainerRelocate");
+    in_turn("pcclTrainerRelocate", Access::changes, {},
+            [&] { return pccl::train::relocate_and_retype(trainer_, name, data, type); });
     kept_[name] = view;
 }
 
+void Trainer::start_at(std::uint64_t inner_steps) {
+    in_turn("pcclTrainerStartAt", Access::trains, {}, [&] { return pcclTrainerStartAt(trainer_, inner_steps); });
+}
+
 void Trainer::join(std::optional<double> timeout) {
-    blocking(*this, "pcclTrainerJoin", deadline_after(timeout), [&] {
-        return pcclTrainerJoin(trainer_);
-    }).check("pcclTrainerJoin");
+    in_turn("pcclTrainerJoin", Access::trains, timeout, [&] { return pcclTrainerJoin(trainer_); });
 }
 
 nb::tuple Trainer::to_tuple(const pcclTrainerStatus_t &s) const {
@@ -281,7 +308,7 @@ nb::tuple Trainer::to_tuple(const pcclTrainerStatus_t &s) const {
 
 template <class F> nb::tuple Trainer::reporting(const char *function, std::optional<double> timeout, F call) {
     pcclTrainerStatus_t status = empty_status();
-    blocking(*this, function, deadline_after(timeout), [&] { return call(trainer_, &status); }).check(function);
+    in_turn(function, Access::trains, timeout, [&] { return call(trainer_, &status); });
     return to_tuple(status);
 }
 
@@ -289,51 +316,50 @@ nb::tuple Trainer::step(std::optional<double> timeout) { return reporting("pcclT
 nb::tuple Trainer::end_round(std::optional<double> timeout) {
     return reporting("pcclTrainerEndRound", timeout, pcclTrainerEndRound);
 }
-nb::tuple Trainer::finish(std::optional<double> timeout) { return reporting("pcclTrainerFinish", timeout, pcclTrainerFinish); }
+nb::tuple Trainer::finish(std::optional<double> timeout, bool last_round) {
+    if (last_round) return reporting("pcclTrainerFinishWithLastRound", timeout, pcclTrainerFinishWithLastRound);
+    return reporting("pcclTrainerFinish", timeout, pcclTrainerFinish);
+}
 
+/// Takes no turn, so that a thread can watch a trainer that waits for peers.
 nb::tuple Trainer::status() {
-    check_usable("pcclTrainerGetStatus");
+    check_readable("pcclTrainerGetStatus");
     pcclTrainerStatus_t status = empty_status();
-    blocking(*this, "pcclTrainerGetStatus", {}, [&] {
-        return pcclTrainerGetStatus(trainer_, &status);
-    }).check("pcclTrainerGetStatus");
+    blocking_unchecked(*this, {}, [&] { return pcclTrainerGetStatus(trainer_, &status); }).check("pcclTrainerGetStatus");
     return to_tuple(status);
 }
 
 bool Trainer::is_due(std::optional<double> timeout) {
-    check_usable("pcclTrainerIsDue");
     bool due = true;
-    blocking(*this, "pcclTrainerIsDue", deadline_after(timeout), [&] {
-        return pcclTrainerIsDue(trainer_, &due);
-    }).check("pcclTrainerIsDue");
+    in_turn("pcclTrainerIsDue", Access::reads, timeout, [&] { return pcclTrainerIsDue(trainer_, &due); });
     return due;
 }
 
 void Trainer::add_weight(double weight) {
-    check_usable("pcclTrainerAddWeight");
-    blocking(*this, "pcclTrainerAddWeight", {}, [&] {
-        return pcclTrainerAddWeight(trainer_, weight);
-    }).check("pcclTrainerAddWeight");
+    in_turn("pcclTrainerAddWeight", Access::reads, {}, [&] { return pcclTrainerAddWeight(trainer_, weight); });
 }
 
 void Trainer::outer_parameters(std::size_t index, const View &out) {
-    check_usable("pcclTrainerGetOuterParameters");
     if (out.datatype() != pcclFloat) throw nb::type_error("invalid argument: out is not float32. Pass a tensor of float32");
-    blocking(*this, "pcclTrainerGetOuterParameters", {}, [&] {
-        return pcclTrainerGetOuterParameters(trainer_, index, static_cast<float *>(out.data()));
-    }).check("pcclTrainerGetOuterParameters");
+    if (index < counts_.size() && out.count() != counts_[index])
+        throw nb::value_error(
+            "invalid argument: the parameter has another size than when the trainer was made. Make a new trainer");
+    in_turn("pcclTrainerGetOuterParameters", Access::reads, {},
+            [&] { return pcclTrainerGetOuterParameters(trainer_, index, static_cast<float *>(out.data())); });
 }
 
-void Trainer::save(const std::string &path) {
-    blocking(*this, "pcclTrainerSave", {}, [&] { return pcclTrainerSave(trainer_, path.c_str()); }).check("pcclTrainerSave");
+void Trainer::save(const std::string &path, bool exact) {
+    if (exact)
+        return in_turn("pcclTrainerSaveExact", Access::changes, {}, [&] { return pcclTrainerSaveExact(trainer_, path.c_str()); });
+    in_turn("pcclTrainerSave", Access::reads, {}, [&] { return pcclTrainerSave(trainer_, path.c_str()); });
 }
 
 void Trainer::load(const std::string &path) {
-    blocking(*this, "pcclTrainerLoad", {}, [&] { return pcclTrainerLoad(trainer_, path.c_str()); }).check("pcclTrainerLoad");
+    in_turn("pcclTrainerLoad", Access::trains, {}, [&] { return pcclTrainerLoad(trainer_, path.c_str()); });
 }
 
 void bind_trainer(nb::module_ &module) {
-    nb::class_<Trainer>(module, "Trainer", nb::is_weak_referenceable())
+    nb::class_<Trainer>(module, "Trainer")
         .def(nb::init<const nb::object &, int, const nb::list &, const nb::dict &>(), nb::arg("communicator").none(),
              nb::arg("method"), nb::arg("parameters"), nb::arg("settings"))
         .def("share", &Trainer::share)
@@ -342,14 +368,16 @@ void bind_trainer(nb::module_ &module) {
         .def("join", &Trainer::join, nb::arg("timeout").none())
         .def("step", &Trainer::step, nb::arg("timeout").none())
         .def("end_round", &Trainer::end_round, nb::arg("timeout").none())
-        .def("finish", &Trainer::finish, nb::arg("timeout").none())
+        .def("finish", &Trainer::finish, nb::arg("timeout").none(), nb::arg("last_round") = false)
+        .def("start_at", &Trainer::start_at, nb::arg("inner_steps"))
         .def("status", &Trainer::status)
         .def("is_due", &Trainer::is_due, nb::arg("timeout") = nb::none())
         .def("add_weight", &Trainer::add_weight)
         .def("outer_parameters", &Trainer::outer_parameters)
-        .def("save", &Trainer::save)
+        .def("save", &Trainer::save, nb::arg("path"), nb::arg("exact") = false)
         .def("load", &Trainer::load)
         .def("close", &Trainer::close)
+        .def("explain_closing", &Trainer::explain_closing)
         .def_prop_ro("closed", &Trainer::closed);
     module.def("trainer_defaults", &trainer_defaults, nb::arg("method"));
     nb::dict events;

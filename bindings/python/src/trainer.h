@@ -1,9 +1,12 @@
 // pcclTrainer_t for Python: training methods over parameters in host memory, which it keeps alive.
+//
+// A closed trainer has no communicator, and keeps its state until its last reference is dropped. Threads take turns in its calls.
 #pragma once
 
 #include <memory>
 #include <optional>
 #include <string>
+#include <thread>
 #include <unordered_map>
 #include <vector>
 
@@ -34,15 +37,22 @@ public:
     /// non_finite_peer, name of the tensor or None, left_out, late, rounds_missed).
     nb::tuple step(std::optional<double> timeout);
     nb::tuple end_round(std::optional<double> timeout);
-    nb::tuple finish(std::optional<double> timeout);
+    nb::tuple finish(std::optional<double> timeout, bool last_round);
+    void start_at(std::uint64_t inner_steps);
     nb::tuple status();
     bool is_due(std::optional<double> timeout);
     void add_weight(double weight);
     void outer_parameters(std::size_t index, const View &out);
-    void save(const std::string &path);
+    void save(const std::string &path, bool exact);
     void load(const std::string &path);
 
 private:
+    enum class Access {
+        trains,   ///< needs an open trainer
+        changes,  ///< not during another call of this thread
+        reads     ///< also from a signal handler
+    };
+
     const char *kind() const override { return "trainer"; }
     nb::object self() override { return nb::find(*this); }
     void interrupt_calls() override;
@@ -52,11 +62,14 @@ private:
 
     static pcclResult_t agree_with_island(void *self, std::uint32_t question, std::uint64_t *value);
     nb::tuple to_tuple(const pcclTrainerStatus_t &status) const;
+    template <class F> void in_turn(const char *function, Access access, std::optional<double> timeout, F call);
     template <class F> nb::tuple reporting(const char *function, std::optional<double> timeout, F call);
 
     pcclTrainer_t *trainer_ = nullptr;
+    std::thread::id caller_;                            ///< the thread that is in a call
+    std::vector<std::size_t> counts_;                   ///< elements of the parameters
     std::vector<std::string> names_;                    ///< of the parameters
-    nb::object communicator_;                           ///< outlives the trainer
+    nb::object communicator_;                           ///< until the trainer is closed
     nb::object island_consensus_;                       ///< int agree(question, value); a result below 0 ends the island
     std::unordered_map<std::string, nb::object> kept_;  ///< the Views that the trainer works on, by name
 };

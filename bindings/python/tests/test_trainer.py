@@ -327,7 +327,7 @@ def test_outer_parameters_are_copies(master):
     trainer.close()
     assert repr(trainer) == "DiLoCo(closed)"
     with pytest.raises(PCCLError, match="closed"):
-        trainer.status  # noqa: B018
+        trainer.step()
 
 
 def test_gradients_are_averaged_in_buckets(master):

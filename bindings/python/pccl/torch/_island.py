@@ -19,6 +19,7 @@ import torch
 import torch.distributed as dist
 
 from .._arguments import OfThisProcess, number, shown
+from .._closing import keywords_of
 from .._communicator import Communicator
 from .._enums import Attribute, Compression, LocalLinks
 from .._errors import PCCLError
@@ -72,7 +73,12 @@ class Island(OfThisProcess):
         certificate_file: str | os.PathLike[str] | None = None,
         key_file: str | os.PathLike[str] | None = None,
         authority_file: str | os.PathLike[str] | None = None,
+        pinned_bytes: int = 0,
+        name: str | None = None,
+        site: str | None = None,
+        progress: bool = False,
     ) -> None:
+        self._arguments = keywords_of(locals())
         if not dist.is_initialized():
             raise RuntimeError("the island cannot be made: torch.distributed, whose processes it consists of, is not initialized. Call init_process_group first")
         if mesh is not None and not (hasattr(mesh, "ndim") and hasattr(mesh, "mesh")):
@@ -104,6 +110,7 @@ class Island(OfThisProcess):
                 listen_port_last=listen_port_last, advertise_address=advertise_address, connect_timeout=connect_timeout,
                 congestion_control=congestion_control, master_limit=master_limit, compression=compression, local_links=local_links, island=(int(chosen), self.parts),
                 insecure=insecure, token_file=token_file, certificate_file=certificate_file, key_file=key_file, authority_file=authority_file,
+                pinned_bytes=pinned_bytes, name=name, site=site, progress=progress,
             )
 
     @staticmethod
@@ -200,8 +207,18 @@ class Island(OfThisProcess):
     def connect(self, timeout: float | None) -> None:
         """Joins the run together with all other processes of the island."""
         assert self.communicator is not None
-        self.communicator.connect(timeout=timeout)
+        if not self._joined:  # an earlier trainer with leave=False has connected it
+            self.communicator.connect(timeout=timeout)
         self._joined = True
+
+    def _open_for_trainer(self) -> None:
+        if self._closed:
+            raise IslandError("this island cannot be used: it is closed. Make a new island in all of its processes")
+        if self.communicator is not None and self.communicator._closed_by_trainer:
+            # With another number, the master cannot take a process of the new island for one of the island that has left.
+            chosen, parts = self.communicator._arguments["island"]
+            self.communicator._arguments["island"] = (chosen + 1, parts)
+            self.communicator._open_for_trainer()
 
     # ------------------------------------------------------------------------------------------------------------------- its end
 
@@ -216,12 +233,14 @@ class Island(OfThisProcess):
         self._joined = False
         if self.communicator is not None:
             with self.ending_waits():
-                self.communicator.close()
+                self.communicator._close_until_next_trainer()
 
     def close(self) -> None:
         """Leaves the run, and all other processes of the island with it. Closing again does nothing."""
         self._closed = True
         self.leave()
+        if self.communicator is not None:
+            self.communicator.close()
 
     def __enter__(self) -> Self:
         return self

@@ -75,6 +75,8 @@ def _accepting_old_settings(method: type[Trainer]) -> Callable[..., None]:
 def _accepting_pool_size(construct: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(construct)
     def accepting(self: Island, *arguments: Any, **options: Any) -> None:
+        if options.get("p2p_connection_pool_size") == 0:  # the default of Communicator
+            del options["p2p_connection_pool_size"]
         rename(options, "p2p_connection_pool_size", "lanes")
         construct(self, *arguments, **options)
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Optional
 import torch
 
 from .. import _pccl
-from .._arguments import OfThisProcess, flag, number, optional_instance, path as path_of, seconds
+from .._arguments import OfThisProcess, flag, integer, number, optional_instance, path as path_of, seconds
 from .._communicator import Communicator
 from .._descriptors import QuantizationOptions, reduce_spec
 from .._enums import Attribute, LossPolicy, Method, ReduceAlgorithm, ReduceOp, Result
@@ -167,8 +167,8 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
 
     Every peer gives the same tensors: names, shapes, order and frozen parameters are compared when a peer joins.
 
-    A communicator that the trainer has connected is closed by `finish` and at the end of the `with` block. One that the program has
-    connected stays connected. All processes of an island make the same calls; if one fails, all raise and leave the run.
+    A communicator that the trainer has connected is closed by `finish` and at the end of the `with` block; the next trainer opens it
+    again. One that the program has connected stays connected. All processes of an island make the same calls; if one fails, all raise and leave the run.
     """
 
     _METHOD = Method.LOCAL
@@ -197,32 +197,43 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         self._island = island
         self._leads = island is None or island.replica == 0
         if island is not None:
+            island._open_for_trainer()
             communicator = island.communicator
+        elif communicator is not None and self._METHOD != Method.LOCAL:
+            communicator._open_for_trainer()
         self.communicator = communicator
         self._leaves = model.leave
         self._connected_here = False
         self._rested = False  # the last call of a replica that follows had nothing to do
-        self._has_left = False
+        self._has_joined = self._has_left = self._is_closed = False
         self._is_training = False  # from `join` to `finish`
         given = library_settings(settings)
         if not self._leads:
             given.pop("quorum", None)  # its trainer makes no rounds
         given["reduce"] = wire.reduce_spec()
-        if island is not None:
+        if island is not None and self._leads:
             given["island_consensus"] = island.agree
-        inner = None if communicator is None else communicator._communicator
+        inner = None if communicator is None or self._METHOD == Method.LOCAL else communicator._communicator
         named = [(mirror.key, mirror.library_view()) for mirror in self._model.trained]
         self._model.fetch(lambda *_: None)
-        # The other replicas of an island have a trainer that only checks their settings.
+        # The other replicas of an island have a trainer that checks their settings and keeps a copy of the outer parameters.
         self._trainer = _pccl.Trainer(inner, self._METHOD if self._leads else Method.LOCAL, named, given)
         self._status = TrainerStatus._of(*self._trainer.status())
-        if communicator is not None:
-            communicator._trainers.add(self._trainer)
+        self._trainer.explain_closing("It is not in the run, because it or its communicator was closed. Make a new trainer")
         self._trainer.describe(self._model.definition())
         # Buffers may differ between members, frozen parameters may not.
         self._trainer.share([(mirror.key, mirror.library_view(), mirror.kind == "buffer") for mirror in self._model.given])
 
     # ------------------------------------------------------------------------------------------------------------------ the run
+
+    def start_at(self, inner_steps: int) -> None:
+        """Before `join`: a run that this peer founds counts its inner steps from here. A run that has members keeps its own step.
+        For a program that resumes from a checkpoint without the outer state."""
+        steps = integer(inner_steps, "inner_steps", 0, (1 << 63) - 1)
+        if self._leads:
+            return self._trainer.start_at(steps)
+        self._check_not_joined("set its first step")
+        self._status = replace(self._status, inner_steps=steps)
 
     def join(self, *, timeout: float | None = None) -> None:
         """Joins the run: connects, waits until the members admit this peer (at their next outer step), and receives the run's parameters.
@@ -232,7 +243,9 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         """
         limit = seconds(timeout)
         if self._has_left:
-            raise RuntimeError("this trainer cannot join: it has left its run. Make a new communicator and a new trainer (leave=False keeps the communicator)")
+            raise RuntimeError("this trainer cannot join: it has left its run. Make a new trainer, which can use the same communicator")
+        if self._is_closed:
+            raise PCCLError(Result.INVALID_USAGE, "pcclTrainerJoin", "this trainer is closed. Make a new one")
         if self._island is not None:
             try:
                 self._island.gather()
@@ -256,7 +269,8 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
             return self._trainer.status()
 
         self._call(join, look=True)
-        self._is_training = True
+        self._is_training = self._has_joined = True
+        self._remember_parameters()
         self._masters.tell()
 
     def step(self, *, timeout: float | None = None) -> TrainerStatus:
@@ -274,13 +288,20 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         limit = seconds(timeout)
         return self._watched(lambda: self._trainer.end_round(limit))
 
-    def finish(self, *, timeout: float | None = None) -> TrainerStatus:
+    def finish(self, *, last_round: bool = False, timeout: float | None = None) -> TrainerStatus:
         """Ends training: averages in flight are applied, and the model's parameters become the outer ones, the same at all peers that
         finish at the same step. This peer then leaves the run, unless the program had connected the communicator, or `leave` is False:
-        status, outer_parameters and save still work."""
-        limit = seconds(timeout)
-        status = self._call(lambda: self._trainer.finish(limit), look=True)
+        status, outer_parameters and save still work.
+
+        The inner steps since the last outer step are discarded. With `last_round` they are averaged in a last, short round, for which
+        the call waits until the other members have finished too or have ended their round. Gossip and PushSum then give all peers that
+        finish at this step the mean of their models."""
+        limit, averages = seconds(timeout), flag(last_round, "last_round")
+        if self._has_left and self.status.left:  # the step in which an operator's request took effect has ended training
+            return self.status
+        status = self._call(lambda: self._trainer.finish(limit, averages), look=True)
         self._is_training = False
+        self._remember_parameters()
         self._masters.tell()
         self._leave()
         return status
@@ -290,6 +311,8 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         watch = self._masters.watch
         if not self._leads:  # the first replica watches for all
             status = self._call(call)
+            if status.outer_step or status.state_received:
+                self._remember_parameters()
             if not self._rested:
                 self._masters.tell()
             return status
@@ -398,6 +421,8 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     def outer_parameters(self) -> dict[str, torch.Tensor]:
         """Copies of the outer parameters (in an island: of this process's parts), float32, in host memory, for evaluation and export. Names
         leave out the parts that wrappers add."""
+        if not self._leads and self._is_training and not self._status.left and self._METHOD in (Method.EAGER_DILOCO, Method.STREAMING_DILOCO):
+            raise RuntimeError("a replica that follows does not have the outer parameters of this method during training. Ask the first replica, or call finish first")
         self._fetch_local()
         out = {}
         for i, mirror in enumerate(self._model.trained):
@@ -406,46 +431,81 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
             out[mirror.name] = tensor
         return out
 
+    def _fetch(self) -> None:
+        self._model.refresh()
+        self._model.fetch(self._trainer.relocate)
+
     def _fetch_local(self) -> None:
         """Local makes no outer steps, so the library reads the model when it is asked for the outer state."""
-        if self._METHOD == Method.LOCAL and self._is_training and not self._trainer.closed:
-            self._model.refresh()
-            self._model.fetch(self._trainer.relocate)
+        if self._METHOD == Method.LOCAL and self._is_training:
+            self._fetch()
+            if not self._leads:
+                self._remember_parameters()
 
     # -------------------------------------------------------------------------------------------------------------- checkpoints
 
-    def save(self, path: str | os.PathLike[str]) -> None:
+    def save(self, path: str | os.PathLike[str], *, exact: bool = False) -> None:
         """Writes the outer state to a file. A crash leaves the old file or the new one. Each process of an island writes its part to a file
-        of its own next to `path`; the parts form a checkpoint if all processes saved after the same step."""
+        of its own next to `path`; the parts form a checkpoint if all processes saved after the same step.
+
+        With `exact`, the file holds this peer's whole state at any step: also its own parameters and the averages in flight, for which
+        the call waits. Peers that load their own files and found a run together continue with the bits of the unbroken run."""
+        whole = flag(exact, "exact")
         if self._leads:
-            self._fetch_local()
-            self._trainer.save(self._file(path))
+            self._fetch() if whole else self._fetch_local()
+            self._trainer.save(self._file(path), whole)
 
     def load(self, path: str | os.PathLike[str]) -> None:
         """Reads a file of `save`, for the same parameters, before `join`. Sets the model's parameters, too."""
-        if self._leads:
-            self._model.refresh()
-            self._model.fetch(self._trainer.relocate)
-            self._trainer.load(self._file(path))
+        file = self._file(path)
+        if not self._leads:
+            self._check_not_joined("load a checkpoint")
+        if self._leads or os.path.exists(file):  # a replica that follows can be on another machine; `join` gives it the state
+            self._fetch()
+            self._trainer.load(file)
             self._model.put(given_too=False)
+            self._status = TrainerStatus._of(*self._trainer.status())
         self._masters.tell()
 
     def _file(self, path: str | os.PathLike[str]) -> str:
         return path_of(path, "path") + (f".part{self._island.part}of{self._island.parts}" if self._island is not None else "")
 
-    def state_dict(self) -> dict[str, torch.Tensor]:
-        """The outer state in one tensor of bytes, for torch.save."""
+    def _check_not_joined(self, action: str) -> None:
+        """For a replica that follows, whose trainer in the library does not know the run."""
+        if self._has_joined:
+            raise PCCLError(Result.INVALID_USAGE, "pccl.torch", f"this trainer cannot {action}: it has joined already. Do that before join")
+
+    def state_dict(self, *, exact: bool = False) -> dict[str, torch.Tensor]:
+        """The content of a file of `save` in one tensor of bytes, for torch.save. In an island it is this process's part; a replica that
+        follows has only the counters, and receives the rest in `join`. The processes need not make this call together."""
+        whole = flag(exact, "exact")
+        state = {} if self._island is None else {"part": torch.tensor([self._island.part, self._island.parts], device="cpu")}
+        if not self._leads:
+            return state | {"steps": torch.tensor([self._status.outer_steps, self._status.inner_steps], device="cpu")}
         with tempfile.TemporaryDirectory(prefix="pccl-") as folder:
             path = os.path.join(folder, "state")
-            self.save(path)
-            with open(path, "rb") as file, torch.device("cpu"):
-                return {"pccl": torch.frombuffer(bytearray(file.read()), dtype=torch.uint8)}
+            self.save(path, exact=True) if whole else self.save(path)
+            with open(self._file(path), "rb") as file, torch.device("cpu"):
+                return {"pccl": torch.frombuffer(bytearray(file.read()), dtype=torch.uint8)} | state
 
     def load_state_dict(self, state: dict[str, torch.Tensor]) -> None:
         """Loads the result of `state_dict`, before `join`."""
+        own = [0, 1] if self._island is None else [self._island.part, self._island.parts]
+        if "part" in state and (part := state["part"].tolist()) != own:
+            raise ValueError(
+                f"invalid argument: state holds part {part[0]} of {part[1]} of the model, and this process has part {own[0]} of {own[1]}. "
+                "Give each process of an island the state that it has saved"
+            )
+        if "steps" in state:
+            if self._leads:
+                raise ValueError("invalid argument: state is that of a replica that follows, which has no outer state. Pass that of the first replica")
+            self._check_not_joined("load a checkpoint")
+            outer_steps, inner_steps = state["steps"].tolist()
+            self._status = replace(self._status, outer_steps=outer_steps, inner_steps=inner_steps)
+            return
         with tempfile.TemporaryDirectory(prefix="pccl-") as folder:
             path = os.path.join(folder, "state")
-            with open(path, "wb") as file:
+            with open(self._file(path), "wb") as file:
                 file.write(state["pccl"].cpu().numpy().tobytes())
             self.load(path)
 
@@ -473,6 +533,12 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         if word == _CHANGED:
             for mirror in self._shared_now(status):
                 self._island.share(mirror.wire())
+
+    def _remember_parameters(self) -> None:
+        """A replica that follows keeps the parameters that it has received as its outer parameters."""
+        if not self._leads:
+            self._trainer.join(None)
+            self._trainer.finish(None)
 
     def _shared_now(self, status: TrainerStatus) -> list[Mirror]:
         return self._model.trained + (self._model.given if status.state_received else [])
@@ -507,25 +573,22 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     # ---------------------------------------------------------------------------------------------------------------- life, end
 
     def close(self) -> None:
-        """Aborts averages in flight. The communicator stays connected."""
-        with self._island.ending_waits() if self._island is not None else contextlib.nullcontext():
-            self._trainer.close()
+        """Aborts averages in flight. The communicator stays connected. Status, outer parameters and checkpoints stay available."""
+        self._is_closed = True
+        if self._leads:  # the trainer of a replica that follows has no work in flight
+            with self._island.ending_waits() if self._island is not None else contextlib.nullcontext():
+                self._trainer.close()
 
     def _leave(self) -> None:
         """Leaves the run, if the trainer has connected the communicator. Other peers then do not wait for this one."""
         if self._has_left or not self._leaves:
             return
-        if self.communicator is not None and (self._island is not None or self._connected_here) and not self.communicator.closed:
-            self.communicator._communicator.explain_closing("Its trainer has left the run. Make a new one, or give the trainer leave=False")
         if self._island is not None:
             self._has_left = True
-            if self.communicator is not None:
-                self.communicator._trainers.discard(self._trainer)
             return self._island.leave()
         if self.communicator is not None and self._connected_here:
             self._has_left = True
-            self.communicator._trainers.discard(self._trainer)  # which keeps the outer state
-            self.communicator.close()
+            self.communicator._close_until_next_trainer()
 
     def __enter__(self) -> Self:
         try:
@@ -544,7 +607,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         self._leave()
 
     def __repr__(self) -> str:
-        if self._trainer.closed:
+        if self._is_closed or (self._trainer.closed and not self._has_left):
             return f"{type(self).__name__}(closed)"
         status = self.status
         return f"{type(self).__name__}({len(self._model.trained)} tensors, {status.outer_steps} outer steps, {status.world_size} peers)"
