@@ -14,7 +14,8 @@ class Closing:
     _closed_by_trainer = False
 
     def close(self) -> None:
-        """Leaves the run. Blocked calls of other threads fail. Closing again does nothing; other calls raise PCCLError: INVALID_USAGE."""
+        """Leaves the run. Blocked calls of other threads fail. Closing again does nothing; other calls raise PCCLError:
+        INVALID_USAGE."""
         self._closed_by_trainer = False
         self._communicator.close()
 
