@@ -116,6 +116,12 @@ def _compiler() -> list[str]:
     )
 
 
+def _units(sources: list[pathlib.Path]) -> list[list[pathlib.Path]]:
+    """The files of each run of the compiler. Most of a run's time goes into PyTorch's headers, so the files that need the same ones share a run."""
+    alone = [source for source in sources if source.stem in ("module", "master_host")]
+    return [[source for source in sources if source not in alone], *([source] for source in reversed(alone))]
+
+
 def _compile(sources: list[pathlib.Path], program: pathlib.Path, flags: list[str], library: pathlib.Path) -> None:
     import torch
 
@@ -126,9 +132,13 @@ def _compile(sources: list[pathlib.Path], program: pathlib.Path, flags: list[str
         )
     compiler = _compiler()
     with tempfile.TemporaryDirectory(dir=library.parent) as folder:
-        objects = [os.path.join(folder, f"{source.stem}.o") for source in sources]
+        units = _units(sources)
+        objects = [os.path.join(folder, f"{unit[-1].stem}.o") for unit in units]
         masters = os.path.join(folder, _PROGRAM)
-        commands = [[*compiler, *flags, "-c", str(source), "-o", out] for source, out in zip(sources, objects)]
+        commands = [
+            [*compiler, *flags, *(word for source in unit[:-1] for word in ("-include", str(source))), "-c", str(unit[-1]), "-o", out]
+            for unit, out in zip(units, objects)
+        ]
         commands.append([*compiler, *flags, str(program), "-o", masters, str(_PACKAGE / _LIBRARY), "-pthread", f"-Wl,-rpath,{_PACKAGE}"])
         _run_all(commands, f'pccl: building the "pccl" backend for PyTorch {torch.__version__}, once')
         built = os.path.join(folder, library.name)
