@@ -5,6 +5,7 @@
 
 #include <algorithm>
 #include <cstring>
+#include <sstream>
 #include <thread>
 
 #include <c10/util/Exception.h>
@@ -18,10 +19,16 @@ namespace pccl_torch {
 
 namespace {
 
-const char *const kMasterKey = "pccl/master";
+/// The store can hold the address of an earlier master, for example after a restart. So each other rank draws a ticket, and
+/// accepts only an answer that rank 0 wrote after that: "<highest ticket> <predecessors> <join string>".
+const char *const kTicketsKey = "pccl/tickets";
+const char *const kAnswerKey = "pccl/answer";
+const char *const kGroupsKey = "pccl/groups";
 const char *const kLostAgain = "a rank was lost while the process group was formed. Form it with the ranks that are left";
 /// Interval between attempts to admit ranks that have not come yet.
 constexpr auto kBetweenUpdates = std::chrono::milliseconds(2);
+/// Longest interval between two reads of the store while rank 0 has not come.
+constexpr auto kLongestPause = std::chrono::milliseconds(100);
 /// The longest host name of Linux, with its terminator and padding.
 constexpr std::size_t kHostBytes = 68;
 
@@ -55,6 +62,7 @@ std::uint32_t Deadline::left_ms() const {
 // ---------------------------------------------------------------------------------------------------------------- formation --
 
 bool Takeover::broken() const {
+    if (hopeless && hopeless()) return true;
     if (!from) return false;
     const std::vector<int> alive = from->survivors();
     for (int rank = 0; rank < from->size(); ++rank) {
@@ -69,12 +77,12 @@ Group::Group(c10d::Store &store, int rank, int size, const std::string &master, 
     : rank_(rank) {
     require(pcclInit(), "cannot initialize PCCL");
     try {
-        if (master.empty() && rank == 0) store.set(kMasterKey, host_master(address_towards(host_of(store))));
-        join(master.empty() ? find_master(store, deadline, takeover) : master, size, deadline, takeover);
-        // A later group can have the same key. All ranks have read it, and none can return before the all-gather.
-        try {
-            if (master.empty() && rank == 0) (void)store.deleteKey(kMasterKey);
-        } catch (const std::exception &) {  // not every store can delete
+        if (master.empty() && rank == 0) {
+            const std::string own = host_master(address_towards(host_of(store)));
+            join(own, size, deadline, takeover, offer_master(store, own));
+            store.set(kAnswerKey, "0");  // the join string is a secret
+        } else {
+            join(master.empty() ? find_master(store, deadline, takeover) : master, size, deadline, takeover);
         }
         order_by_rank(size, handle, deadline);
     } catch (...) {
@@ -90,16 +98,33 @@ void Group::leave() {
     kept_.clear();
 }
 
-std::string Group::find_master(c10d::Store &store, const Deadline &deadline, const Takeover &takeover) {
-    while (takeover.from && !store.check({kMasterKey}) && !deadline.passed()) {
-        if (takeover.broken()) fail(kLostAgain);
-        std::this_thread::sleep_for(kBetweenUpdates);
-    }
-    store.wait({kMasterKey}, std::max(Milliseconds(1), Milliseconds(deadline.left_ms())));
-    return store.get_to_str(kMasterKey);
+/// Returns a function that answers the tickets that were drawn since its last call.
+std::function<void()> Group::offer_master(c10d::Store &store, const std::string &master) {
+    predecessors_ = store.add(kGroupsKey, 1) - 1;
+    (void)store.add(kTicketsKey, 0);
+    return [&store, rest = c10::str(" ", predecessors_, " ", master), answered = std::string()]() mutable {
+        const std::string highest = store.get_to_str(kTicketsKey);
+        if (std::exchange(answered, highest) != highest) store.set(kAnswerKey, highest + rest);
+    };
 }
 
-void Group::join(const std::string &master, int size, const Deadline &deadline, const Takeover &takeover) {
+std::string Group::find_master(c10d::Store &store, const Deadline &deadline, const Takeover &takeover) {
+    const std::int64_t ticket = store.add(kTicketsKey, 1);
+    const auto begin = Clock::now();
+    for (;;) {
+        std::istringstream answer(store.check({kAnswerKey}) ? store.get_to_str(kAnswerKey) : "");
+        std::int64_t highest = 0;
+        std::string master;
+        if (answer >> highest >> predecessors_ >> master && highest >= ticket) return master;
+        if (takeover.broken()) fail(kLostAgain);
+        if (deadline.passed()) timed_out("joining the process group", deadline);
+        std::this_thread::sleep_for(std::clamp<Clock::duration>((Clock::now() - begin) / 10, kBetweenUpdates, kLongestPause));
+    }
+}
+
+void Group::join(const std::string &master, int size, const Deadline &deadline, const Takeover &takeover,
+                 const std::function<void()> &answer) {
+    answer();
     pcclCommConfig_t config;
     (void)pcclCommConfigInit(&config);
     config.master_address = master.c_str();
@@ -119,6 +144,7 @@ void Group::join(const std::string &master, int size, const Deadline &deadline, 
                  " ms passed. Check that all ranks run and can reach one another");
         }
         if (takeover.broken()) fail(kLostAgain);
+        answer();
         std::this_thread::sleep_for(kBetweenUpdates);
         blocking("joining the process group", deadline, [&] { return pcclUpdateTopology(comm_); });
     }
@@ -163,6 +189,8 @@ void Group::order_by_rank(int size, const std::string &handle, const Deadline &d
     require(pcclGetEqualShard(comm_, count, &shard), "cannot divide the members");
     membership_ = shard.membership;
     ids_ = std::move(ids);
+    for (const std::uint8_t byte : ids_.front().data)
+        name += {"0123456789abcdef"[byte / 16], "0123456789abcdef"[byte % 16]};
 }
 
 // ------------------------------------------------------------------------------------------------------------------ failures --
@@ -184,9 +212,19 @@ std::vector<int> Group::survivors() const {
     return ranks;
 }
 
+std::string Group::why_cut_off() const {
+    return pcclGetMembers(comm_, nullptr, 0, nullptr, nullptr) == pcclSuccess ? "" : pcclGetLastError();
+}
+
+void Group::note_failure(std::uint64_t sequence) {
+    const std::lock_guard lock(mutex_);
+    if (over_ && (first_failure_ == 0 || sequence < first_failure_)) first_failure_ = sequence;
+}
+
 /// The part of an error text that names the lost ranks and their hosts; "" if no rank was lost.
 std::string Group::lost_ranks() const {
     const auto alive = survivors();
+    if (!why_cut_off().empty()) return "this rank lost the master of the process group: ";
     std::vector<int> ranks;
     std::vector<std::string> hosts;
     for (int rank = 0; rank < size(); ++rank) {

@@ -7,6 +7,7 @@
 #include <atomic>
 #include <chrono>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -47,6 +48,7 @@ class Group;
 struct Takeover {
     std::shared_ptr<Group> from;       ///< null: the group is not made from another one
     std::vector<std::string> handles;  ///< of all members of the new group
+    std::function<bool()> hopeless;    ///< another reason to fail; it is polled while the new group waits
     bool broken() const;
 };
 
@@ -70,6 +72,12 @@ public:
     const std::string &handle_of(int rank) const { return handles_.at(static_cast<std::size_t>(rank)); }
     /// Identifies the members: pcclReduceOptions_t::membership.
     std::uint64_t membership() const { return membership_; }
+
+    /// The same at all members, and different in every other group. pccl.torch.reconfigure() can replace it.
+    std::string name;
+    /// The number of groups that were begun with the same keys of the store before this one.
+    std::int64_t predecessors() const { return predecessors_; }
+    std::uint64_t next_tag() { return next_tag_++; }
 
     /// Throws if a rank was lost before.
     void check_whole();
@@ -95,6 +103,11 @@ public:
 
     /// The ranks that are still members.
     std::vector<int> survivors() const;
+    /// The reason why this process has no master any more; "": it has one, and survivors() is that master's list.
+    std::string why_cut_off() const;
+    /// The sequence number of the first collective that failed because the group had ended; 0: none.
+    std::uint64_t first_failure() const { return first_failure_; }
+    void note_failure(std::uint64_t sequence);
 
 private:
     /// Aborts the calling thread's blocked call at a deadline.
@@ -111,8 +124,11 @@ private:
         bool rang_ = false;
     };
 
+    std::function<void()> offer_master(c10d::Store &store, const std::string &master);
     std::string find_master(c10d::Store &store, const Deadline &deadline, const Takeover &takeover);
-    void join(const std::string &master, int size, const Deadline &deadline, const Takeover &takeover);
+    void join(
+        const std::string &master, int size, const Deadline &deadline, const Takeover &takeover,
+        const std::function<void()> &answer = [] {});
     void order_by_rank(int size, const std::string &handle, const Deadline &deadline);
     void leave();
     void end(const std::string &why);
@@ -124,6 +140,8 @@ private:
     std::vector<std::string> handles_;  ///< by rank
     std::vector<std::string> hosts_;    ///< by rank
     std::uint64_t membership_ = 0;
+    std::int64_t predecessors_ = 0;
+    std::atomic<std::uint64_t> next_tag_{0}, first_failure_{0};
     std::atomic<bool> over_{false};
     std::mutex mutex_;
     std::string why_over_;

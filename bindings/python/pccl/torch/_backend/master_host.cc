@@ -5,6 +5,7 @@
 #include <netdb.h>
 #include <spawn.h>
 #include <sys/socket.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include <cerrno>
@@ -22,6 +23,7 @@ struct Host {
     std::mutex mutex;
     std::string program;
     pid_t owner = 0;  ///< the process that started it: a fork starts its own
+    pid_t child = 0;
     int requests = -1, answers = -1;
 };
 Host &host() {
@@ -55,6 +57,7 @@ void start(Host &host) {
     host.answers = out[0];
     if (error != 0) fail(std::strerror(error));
     host.owner = ::getpid();
+    host.child = child;
 }
 
 }  // namespace
@@ -88,6 +91,11 @@ std::string address_towards(const std::string &host) {
 std::string host_master(const std::string &address) {
     Host &process = host();
     const std::lock_guard lock(process.mutex);
+    if (process.owner == ::getpid() && ::waitpid(process.child, nullptr, WNOHANG) != 0) {  // it was killed
+        ::close(process.requests);
+        ::close(process.answers);
+        process.owner = 0;
+    }
     if (process.owner != ::getpid()) start(process);
     std::string answer;
     const std::string request = address + "\n";

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import datetime
 import itertools
 import logging
@@ -23,9 +22,11 @@ from ..._errors import PCCLError, PCCLTimeoutError
 from ..._group_masters import host_master
 from ..._tensors import view
 
-_MASTER_KEY = "pccl/master"
+_TICKETS_KEY, _ANSWER_KEY, _GROUPS_KEY = "pccl/tickets", "pccl/answer", "pccl/groups"
+"""A rank accepts only an address that rank 0 wrote after the rank drew its ticket. See group.cc."""
 _LOST_AGAIN = "a rank was lost while the process group was formed. Form it with the ranks that are left"
 _BETWEEN_UPDATES_S = 0.002
+_LONGEST_PAUSE_S = 0.1
 _SEAT = struct.Struct("=i32s68s")
 """The rank, handle and host name of a member: `Seat` of group.cc."""
 
@@ -55,16 +56,17 @@ class Group:
         self.receiving: dict[int, object] = {}
         """The tensors of receives that have not succeeded. The library can use them until this peer has left."""
         self.aborted = False
+        self.predecessors = self.first_failure = 0
         self._lock = threading.Lock()
         self._why_over = ""
         try:
-            self.library = Communicator(master or self._find_master(store, deadline, hopeless))._communicator
+            hosts = rank == 0 and not master
+            master = self._host_master(store) if hosts else master or self._find_master(store, deadline, hopeless)
+            self.library = Communicator(master)._communicator
             try:
-                self._join(size, deadline, hopeless)
-                # A later group can have the same key. All ranks have read it, and none can return before the all-gather.
-                if rank == 0 and not master:
-                    with contextlib.suppress(RuntimeError):  # not every store can delete
-                        store.delete_key(_MASTER_KEY)
+                self._join(size, deadline, hopeless, self._offer_master(store, master) if hosts else lambda: None)
+                if hosts:
+                    store.set(_ANSWER_KEY, "0")  # the join string is a secret
                 self._order_by_rank(size, handle, deadline)
             except BaseException:
                 self.library.close()
@@ -74,21 +76,37 @@ class Group:
         except PCCLError as error:
             raise dist.DistBackendError(f"joining the process group failed at rank {rank}: {error.message}") from None
 
+    def _host_master(self, store: Any) -> str:
+        while isinstance(store, c10d.PrefixStore):
+            store = store.underlying_store
+        return host_master(store.host if isinstance(store, c10d.TCPStore) else "")
+
+    def _offer_master(self, store: Any, master: str) -> Callable[[], None]:
+        """Returns a function that answers the tickets that were drawn since its last call."""
+        self.predecessors, answered = store.add(_GROUPS_KEY, 1) - 1, 0
+        store.add(_TICKETS_KEY, 0)
+
+        def answer() -> None:
+            nonlocal answered
+            if (highest := int(store.get(_TICKETS_KEY))) != answered:
+                store.set(_ANSWER_KEY, f"{highest} {self.predecessors} {master}")
+                answered = highest
+
+        return answer
+
     def _find_master(self, store: Any, deadline: Deadline, hopeless: Callable[[], bool]) -> str:
-        if self.rank == 0:
-            inner = store
-            while isinstance(inner, c10d.PrefixStore):
-                inner = inner.underlying_store
-            store.set(_MASTER_KEY, host_master(inner.host if isinstance(inner, c10d.TCPStore) else ""))
-        while not store.check([_MASTER_KEY]):
+        ticket, begin = store.add(_TICKETS_KEY, 1), time.monotonic()
+        while not store.check([_ANSWER_KEY]) or int((answer := store.get(_ANSWER_KEY).decode().split())[0]) < ticket:
             if hopeless():
                 raise dist.DistBackendError(_LOST_AGAIN)
             if not deadline.left_s():
                 raise deadline.error("joining the process group")
-            time.sleep(5 * _BETWEEN_UPDATES_S)
-        return str(store.get(_MASTER_KEY).decode())
+            time.sleep(min(max((time.monotonic() - begin) / 10, _BETWEEN_UPDATES_S), _LONGEST_PAUSE_S))
+        self.predecessors = int(answer[1])
+        return str(answer[2])
 
-    def _join(self, size: int, deadline: Deadline, hopeless: Callable[[], bool]) -> None:
+    def _join(self, size: int, deadline: Deadline, hopeless: Callable[[], bool], answer: Callable[[], None]) -> None:
+        answer()
         self.library.connect(deadline.left_s())
         while (present := self.library.get_attribute(Attribute.GLOBAL_WORLD_SIZE)) != size:
             if present > size:
@@ -102,6 +120,7 @@ class Group:
                 )
             if hopeless():
                 raise dist.DistBackendError(_LOST_AGAIN)
+            answer()
             time.sleep(_BETWEEN_UPDATES_S)
             self.library.update_topology(deadline.left_s())
 
@@ -116,6 +135,7 @@ class Group:
         if ranks != tuple(range(size)):
             raise dist.DistBackendError(f"processes joined the process group with the ranks {ranks}. Give each process a rank of its own")
         self.ids = list(ids)
+        self.name = self.ids[0].hex()
         self.library.set_member_order(self.ids)
         _, _, self.membership, present, _ = self.library.equal_shard(size)
         if present != size:
@@ -136,6 +156,20 @@ class Group:
             return [self.rank]
         return [rank for rank, peer in enumerate(self.ids) if peer in members]
 
+    def why_cut_off(self) -> str:
+        """The reason why this process has no master any more; "": it has one, and `survivors` is that master's list."""
+        try:
+            self.library.members()
+        except PCCLError as error:
+            return error.message
+        return ""
+
+    def note_failure(self, sequence: int) -> None:
+        """Keeps the sequence number of the first collective that failed because the group had ended."""
+        with self._lock:
+            if self._why_over:
+                self.first_failure = min(self.first_failure or sequence, sequence)
+
     def lost(self) -> list[int]:
         return sorted(set(range(len(self.ids))) - set(self.survivors()))
 
@@ -148,7 +182,9 @@ class Group:
         if self.library.closed:
             return dist.DistBackendError(f"{call} had not ended when the process group was destroyed")
         text = f"{call} failed at rank {self.rank}: "
-        if lost := self.lost():
+        if (lost := self.lost()) and self.why_cut_off():
+            text += "this rank lost the master of the process group: "
+        elif lost:
             plural = "s" * (len(lost) > 1)
             hosts = b", ".join(self._hosts[rank].rstrip(b"\0") for rank in lost).decode(errors="replace")
             text += f"rank{plural} {', '.join(map(str, lost))} of the process group lost (host{plural} {hosts}): "
