@@ -52,7 +52,7 @@ at::Tensor flattened(const std::vector<at::Tensor> &tensors) {
     std::vector<at::Tensor> flat;
     for (const at::Tensor &tensor : tensors)
         flat.push_back(tensor.reshape({-1}));
-    return at::cat(flat);
+    return plain(at::cat(flat));
 }
 
 }  // namespace
@@ -60,7 +60,8 @@ at::Tensor flattened(const std::vector<at::Tensor> &tensors) {
 // ---------------------------------------------------------------------------------------------------------------------- life --
 
 Backend::Backend(const c10::intrusive_ptr<c10d::Store> &store, int rank, int size, c10::intrusive_ptr<GroupOptions> options)
-    : c10d::Backend(rank, size), store_(store), options_(std::move(options)), handle_(new_handle()),
+    : c10d::Backend(rank, size), store_(store), options_(std::move(options)),
+      handle_(options_->handle.empty() ? new_handle() : std::exchange(options_->handle, "")),
       finisher_(std::make_shared<Finisher>()) {
     const Takeover takeover = std::exchange(options_->takeover, {});
     if (size > 1 && !options_->deferred)
@@ -80,8 +81,18 @@ Backend::~Backend() {
 
 void Backend::shutdown() {
     finisher_.reset();
-    group_.reset();
+    set_group(nullptr);
     abort_hooks_->clear();
+}
+
+std::shared_ptr<Group> Backend::group() const {
+    const std::lock_guard lock(group_mutex_);
+    return group_;
+}
+
+void Backend::set_group(std::shared_ptr<Group> group) {
+    const std::lock_guard lock(group_mutex_);
+    group_.swap(group);  // the old group is left after the lock
 }
 
 void Backend::abort() {
@@ -132,24 +143,29 @@ Backend::WorkPtr Backend::reconfigure(const c10d::ReconfigureOptions &options) {
     TORCH_CHECK(used_.insert(options.uuid).second, "pccl: reconfigure uuid ", options.uuid,
                 " was already used. Pass a new one each time");
     finisher_ = std::make_shared<Finisher>();
+    order_ = std::make_shared<Order>();
     const auto rank = static_cast<int>(own - handles.begin()), size = static_cast<int>(handles.size());
-    c10d::PrefixStore store("reconfigure/" + std::to_string(options.uuid) + "/", store_);
+    // The members can come from groups with different prefixes.
+    auto *const prefixed = dynamic_cast<c10d::PrefixStore *>(store_.get());
+    c10d::PrefixStore store("pccl/reconfigure/" + handles.front() + "/" + std::to_string(options.uuid),
+                            prefixed ? prefixed->getUnderlyingNonPrefixStore() : store_);
     const Deadline deadline(options.timeout.value_or(options_->timeout));
     // The others find out from the old group who survived, so nobody leaves it before the new one is complete.
-    std::shared_ptr<Group> formed;
-    if (size > 1)
-        formed = std::make_shared<Group>(store, rank, size, "", handle_, deadline, std::exchange(options_->takeover, {}));
-    group_ = std::move(formed);
+    const Takeover takeover = std::exchange(options_->takeover, {});
+    set_group(size > 1 ? std::make_shared<Group>(store, rank, size, "", handle_, deadline, takeover) : nullptr);
     if (group_) group_->set_abort_hooks(abort_hooks_);
     rank_ = rank;
     size_ = size;
     options_->deferred = false;
-    sequence_ = next_tag_ = monitored_barriers_ = 0;
-    return start(c10d::OpType::UNKNOWN, "pccl:reconfigure", {}, kNoTimeout, [](Call &) {});
+    sequence_ = monitored_barriers_ = 0;
+    return start(c10d::OpType::UNKNOWN, "pccl:reconfigure", {}, {}, kNoTimeout, [](Call &) {});
 }
 #endif
 
-std::vector<int> Backend::survivors() const { return group_ ? group_->survivors() : std::vector<int>{getRank()}; }
+std::vector<int> Backend::survivors() const {
+    const auto present = group();
+    return present ? present->survivors() : std::vector<int>{getRank()};
+}
 
 c10d::ErrorType Backend::getError() {
     return static_cast<int>(survivors().size()) == getSize() ? c10d::ErrorType::SUCCESS : c10d::ErrorType::REMOTE_ERROR;
@@ -163,10 +179,9 @@ std::chrono::milliseconds Backend::limit(std::chrono::milliseconds timeout) cons
 
 Backend::WorkPtr Backend::broadcast(Tensors &tensors, const c10d::BroadcastOptions &options) {
     const at::Tensor &tensor = single(tensors, "the tensor of a broadcast");
-    return start(c10d::OpType::BROADCAST, "pccl:broadcast", tensors, options.timeout, [&](Call &call) {
-        call.operation.results = tensors;
+    return start(c10d::OpType::BROADCAST, "pccl:broadcast", tensors, tensors, options.timeout, [=](Call &call) {
         if (!call.group() || tensor.numel() == 0) return;
-        const at::Tensor buffer = call.dense(tensor);
+        const at::Tensor buffer = options.rootRank == call.rank ? call.source(tensor) : call.contiguous(tensor);
         const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
         call.make(buffer, movable(buffer), count_of(buffer), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
             return pcclBroadcastAsync(buffer.data_ptr(), buffer.data_ptr(), &descriptor, &root, &how, call.group()->comm(),
@@ -178,15 +193,13 @@ Backend::WorkPtr Backend::broadcast(Tensors &tensors, const c10d::BroadcastOptio
 Backend::WorkPtr Backend::allreduce(Tensors &tensors, const c10d::AllreduceOptions &options) {
     const at::Tensor &tensor = single(tensors, "the tensor of an all-reduce");
     if (tensor.is_sparse()) return allreduce_sparse(tensors, options);
-    return start(c10d::OpType::ALLREDUCE, "pccl:all_reduce", tensors, options.timeout, [&](Call &call) {
-        call.operation.results = tensors;
-        call.all_reduce(tensor, options.reduceOp);
-    });
+    return start(c10d::OpType::ALLREDUCE, "pccl:all_reduce", tensors, tensors, options.timeout,
+                 [=](Call &call) { call.all_reduce(tensor, options.reduceOp); });
 }
 
 Backend::WorkPtr Backend::allreduce_coalesced(Tensors &tensors, const c10d::AllreduceCoalescedOptions &options) {
-    return start(c10d::OpType::ALLREDUCE_COALESCED, "pccl:all_reduce", tensors, options.timeout, [&](Call &call) {
-        call.operation.results = tensors;
+    return start(c10d::OpType::ALLREDUCE_COALESCED, "pccl:all_reduce", tensors, tensors, options.timeout, [=](Call &call) {
+        call.separate(tensors, tensors);
         for (const at::Tensor &tensor : tensors)
             call.all_reduce(tensor, options.reduceOp);
     });
@@ -197,20 +210,19 @@ Backend::WorkPtr Backend::allreduce_sparse(Tensors &tensors, const c10d::Allredu
     const at::Tensor tensor = single(tensors, "the tensor of an all-reduce");
     TORCH_CHECK(tensor.is_sparse(), "pccl: pass a sparse tensor in COO format");
     TORCH_CHECK(options.reduceOp.op_ == c10d::ReduceOp::SUM, "pccl: sparse tensors support only SUM");
-    return start(c10d::OpType::_ALLREDUCE_SPARSE, "pccl:sparse_all_reduce", tensors, options.timeout, [&](Call &call) {
+    return start(c10d::OpType::_ALLREDUCE_SPARSE, "pccl:sparse_all_reduce", tensors, tensors, options.timeout, [=](Call &call) {
         const at::Tensor own = tensor.coalesce();
-        call.operation.results = tensors;
         if (!call.group()) return;
         const Deadline deadline(call.operation.timeout);
         const auto now = [&] {  // the sizes of the next call depend on this one
             for (const auto &wait : std::exchange(call.operation.waits, {}))
                 (void)wait(deadline);
         };
-        const at::Tensor entries = at::full({1}, own._nnz(), at::kLong), all = at::empty({getSize()}, at::kLong);
+        const at::Tensor entries = at::full({1}, own._nnz(), at::kLong), all = at::empty({call.ranks}, at::kLong);
         call.all_gather(all, entries);
         now();
         std::vector<std::size_t> theirs;
-        for (std::int64_t rank = 0; rank < getSize(); ++rank)
+        for (std::int64_t rank = 0; rank < call.ranks; ++rank)
             theirs.push_back(static_cast<std::size_t>(all[rank].item<std::int64_t>()));
         const std::int64_t total = all.sum().item<std::int64_t>();
         const auto gather = [&](const at::Tensor &part) {  // one row for each entry
@@ -235,16 +247,15 @@ Backend::WorkPtr Backend::allreduce_sparse(Tensors &tensors, const c10d::Allredu
 
 Backend::WorkPtr Backend::reduce(Tensors &tensors, const c10d::ReduceOptions &options) {
     const at::Tensor &tensor = single(tensors, "the tensor of a reduce");
-    return start(c10d::OpType::REDUCE, "pccl:reduce", tensors, options.timeout, [&](Call &call) {
-        call.operation.results = tensors;
+    return start(c10d::OpType::REDUCE, "pccl:reduce", tensors, tensors, options.timeout, [=](Call &call) {
         const Combination how = combination(tensor, options.reduceOp);
         if (!call.group() || tensor.numel() == 0) return Call::scale(tensor, options.reduceOp);
-        const at::Tensor buffer = call.dense(tensor);
+        const at::Tensor buffer = options.rootRank == call.rank ? call.contiguous(tensor) : call.source(tensor);
         const auto factor = factor_of(options.reduceOp);
         const at::Tensor from = factor ? buffer * *factor : buffer;
         call.keep(from);
         const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
-        void *const to = options.rootRank == getRank() ? buffer.data_ptr() : nullptr;
+        void *const to = options.rootRank == call.rank ? buffer.data_ptr() : nullptr;
         call.make(buffer, how.elements, count_of(buffer), how.op, [&](const auto &descriptor, const auto &more, auto &handle) {
             return pcclReduceAsync(from.data_ptr(), to, &descriptor, &root, &more, call.group()->comm(), &handle);
         });
@@ -256,9 +267,8 @@ Backend::WorkPtr Backend::allgather(TensorLists &outputs, Tensors &inputs, const
     TORCH_CHECK(outputs.size() == 1 && outputs[0].size() == static_cast<std::size_t>(getSize()),
                 "pccl: pass one output tensor for each of the ", getSize(), " ranks");
     const Tensors &to = outputs.front();
-    return start(c10d::OpType::ALLGATHER, "pccl:all_gather", inputs, options.timeout, [&](Call &call) {
-        call.operation.results = to;
-        const at::Tensor from = input.contiguous();
+    return start(c10d::OpType::ALLGATHER, "pccl:all_gather", inputs, to, options.timeout, [=](Call &call) {
+        const at::Tensor from = call.source(input);
         std::int64_t total = 0;
         for (const at::Tensor &output : to) {
             TORCH_CHECK(output.scalar_type() == input.scalar_type(), "pccl: an output has ", output.scalar_type(),
@@ -279,24 +289,25 @@ Backend::WorkPtr Backend::allgather(TensorLists &outputs, Tensors &inputs, const
 }
 
 Backend::WorkPtr Backend::_allgather_base(at::Tensor &output, at::Tensor &input, const c10d::AllgatherOptions &options) {
-    return start(c10d::OpType::_ALLGATHER_BASE, "pccl:_all_gather_base", {input}, options.timeout, [&](Call &call) {
-        call.operation.results = {output};
-        call.all_gather(output, input);
-    });
+    return start(c10d::OpType::_ALLGATHER_BASE, "pccl:_all_gather_base", {input}, {output}, options.timeout,
+                 [=](Call &call) { call.all_gather(output, input); });
 }
 
 Backend::WorkPtr Backend::allgather_coalesced(TensorLists &outputs, Tensors &inputs, const c10d::AllgatherOptions &options) {
     TORCH_CHECK(outputs.size() == static_cast<std::size_t>(getSize()), "pccl: pass one list of outputs for each of the ",
                 getSize(), " ranks");
-    for (const Tensors &list : outputs)
+    Tensors all;
+    for (const Tensors &list : outputs) {
         TORCH_CHECK(list.size() == inputs.size(), "pccl: each list of outputs needs one tensor for each input");
-    return start(c10d::OpType::ALLGATHER_COALESCED, "pccl:all_gather", inputs, options.timeout, [&](Call &call) {
+        all.insert(all.end(), list.begin(), list.end());
+    }
+    return start(c10d::OpType::ALLGATHER_COALESCED, "pccl:all_gather", inputs, all, options.timeout, [=](Call &call) {
         for (std::size_t i = 0; i < inputs.size(); ++i) {
             Tensors to;
             for (const Tensors &list : outputs)
                 to.push_back(list[i]);
             TORCH_CHECK(all_have(to, inputs[i].numel()), "pccl: output ", i, " has another size than its input");
-            const at::Tensor flat = flat_like(inputs[i], inputs[i].numel() * getSize());
+            const at::Tensor flat = flat_like(inputs[i], inputs[i].numel() * call.ranks);
             call.all_gather(flat, inputs[i]);
             call.after([flat, to] { copy_parts(flat, to); });
         }
@@ -306,8 +317,8 @@ Backend::WorkPtr Backend::allgather_coalesced(TensorLists &outputs, Tensors &inp
 Backend::WorkPtr Backend::allgather_into_tensor_coalesced(Tensors &outputs, Tensors &inputs,
                                                           const c10d::AllgatherOptions &options) {
     TORCH_CHECK(outputs.size() == inputs.size(), "pccl: pass one output for each input");
-    return start(c10d::OpType::COALESCED, "pccl:all_gather", inputs, options.timeout, [&](Call &call) {
-        call.operation.results = outputs;
+    return start(c10d::OpType::COALESCED, "pccl:all_gather", inputs, outputs, options.timeout, [=](Call &call) {
+        call.separate(outputs, inputs);
         for (std::size_t i = 0; i < inputs.size(); ++i)
             call.all_gather(outputs[i], inputs[i]);
     });
@@ -318,27 +329,26 @@ Backend::WorkPtr Backend::gather(TensorLists &outputs, Tensors &inputs, const c1
     const bool is_root = options.rootRank == getRank();
     TORCH_CHECK(is_root ? outputs.size() == 1 && outputs[0].size() == static_cast<std::size_t>(getSize()) : outputs.empty(),
                 "pccl: pass one output tensor for each of the ", getSize(), " ranks at the root, and none elsewhere");
-    return start(c10d::OpType::GATHER, "pccl:gather", inputs, options.timeout, [&](Call &call) {
-        const at::Tensor from = input.contiguous();
-        const Elements elements = movable(from);
-        call.keep(from);
-        at::Tensor flat;
-        if (is_root) {
-            const Tensors to = outputs.front();
-            TORCH_CHECK(all_have(to, input.numel()), "pccl: the outputs of a gather need the size of the input");
-            flat = flat_like(input, input.numel() * getSize());
-            call.keep(flat);
-            call.operation.results = to;
-            call.after([flat, to] { copy_parts(flat, to); });
-        }
-        if (!call.group()) return Call::copy_here(flat, from);
-        const auto parts = call.equal_parts(count_of(from), elements.each);
-        const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
-        call.make(from, elements, count_of(from), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
-            return pcclGatherAsync(from.data_ptr(), is_root ? flat.data_ptr() : nullptr, parts.data(), parts.size(), &descriptor,
-                                   &root, &how, call.group()->comm(), &handle);
+    return start(
+        c10d::OpType::GATHER, "pccl:gather", inputs, is_root ? outputs.front() : Tensors{}, options.timeout, [=](Call &call) {
+            const at::Tensor from = call.source(input);
+            const Elements elements = movable(from);
+            at::Tensor flat;
+            if (is_root) {
+                const Tensors to = outputs.front();
+                TORCH_CHECK(all_have(to, input.numel()), "pccl: the outputs of a gather need the size of the input");
+                flat = flat_like(input, input.numel() * call.ranks);
+                call.keep(flat);
+                call.after([flat, to] { copy_parts(flat, to); });
+            }
+            if (!call.group()) return Call::copy_here(flat, from);
+            const auto parts = call.equal_parts(count_of(from), elements.each);
+            const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
+            call.make(from, elements, count_of(from), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
+                return pcclGatherAsync(from.data_ptr(), is_root ? flat.data_ptr() : nullptr, parts.data(), parts.size(),
+                                       &descriptor, &root, &how, call.group()->comm(), &handle);
+            });
         });
-    });
 }
 
 Backend::WorkPtr Backend::scatter(Tensors &outputs, TensorLists &inputs, const c10d::ScatterOptions &options) {
@@ -346,38 +356,38 @@ Backend::WorkPtr Backend::scatter(Tensors &outputs, TensorLists &inputs, const c
     const bool is_root = options.rootRank == getRank();
     TORCH_CHECK(is_root ? inputs.size() == 1 && inputs[0].size() == static_cast<std::size_t>(getSize()) : inputs.empty(),
                 "pccl: pass one input tensor for each of the ", getSize(), " ranks at the root, and none elsewhere");
-    return start(c10d::OpType::SCATTER, "pccl:scatter", is_root ? inputs.front() : outputs, options.timeout, [&](Call &call) {
-        call.operation.results = outputs;
-        at::Tensor flat;
-        if (is_root) {
-            TORCH_CHECK(all_have(inputs.front(), output.numel()), "pccl: the inputs of a scatter need the size of the output");
-            flat = flattened(inputs.front());
-            call.keep(flat);
-        }
-        const at::Tensor to = call.contiguous(output);
-        if (!call.group()) return Call::copy_here(to, flat);
-        const Elements elements = movable(to);
-        const auto parts = call.equal_parts(count_of(to), elements.each);
-        const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
-        call.make(to, elements, count_of(to), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
-            return pcclScatterAsync(is_root ? flat.data_ptr() : nullptr, to.data_ptr(), parts.data(), parts.size(), &descriptor,
-                                    &root, &how, call.group()->comm(), &handle);
-        });
-    });
+    return start(c10d::OpType::SCATTER, "pccl:scatter", is_root ? inputs.front() : outputs, outputs, options.timeout,
+                 [=](Call &call) {
+                     at::Tensor flat;
+                     if (is_root) {
+                         TORCH_CHECK(all_have(inputs.front(), output.numel()),
+                                     "pccl: the inputs of a scatter need the size of the output");
+                         flat = flattened(inputs.front());
+                         call.keep(flat);
+                     }
+                     const at::Tensor to = call.contiguous(output);
+                     if (!call.group()) return Call::copy_here(to, flat);
+                     const Elements elements = movable(to);
+                     const auto parts = call.equal_parts(count_of(to), elements.each);
+                     const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
+                     call.make(to, elements, count_of(to), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
+                         return pcclScatterAsync(is_root ? flat.data_ptr() : nullptr, to.data_ptr(), parts.data(), parts.size(),
+                                                 &descriptor, &root, &how, call.group()->comm(), &handle);
+                     });
+                 });
 }
 
 Backend::WorkPtr Backend::reduce_scatter(Tensors &outputs, TensorLists &inputs, const c10d::ReduceScatterOptions &options) {
     const at::Tensor &output = single(outputs, "the output of a reduce-scatter");
     TORCH_CHECK(inputs.size() == 1 && inputs[0].size() == static_cast<std::size_t>(getSize()),
                 "pccl: pass one input tensor for each of the ", getSize(), " ranks");
-    return start(c10d::OpType::REDUCE_SCATTER, "pccl:reduce_scatter", inputs.front(), options.timeout, [&](Call &call) {
-        call.operation.results = outputs;
+    return start(c10d::OpType::REDUCE_SCATTER, "pccl:reduce_scatter", inputs.front(), outputs, options.timeout, [=](Call &call) {
         const at::Tensor flat = flattened(inputs.front());
         if (all_have(inputs.front(), output.numel())) return call.reduce_scatter(output, flat, options.reduceOp);
         std::int64_t first = 0;  // parts of different sizes
-        for (int rank = 0; rank < getRank(); ++rank)
+        for (int rank = 0; rank < call.rank; ++rank)
             first += inputs[0][static_cast<std::size_t>(rank)].numel();
-        TORCH_CHECK(inputs[0][static_cast<std::size_t>(getRank())].numel() == output.numel(),
+        TORCH_CHECK(inputs[0][static_cast<std::size_t>(call.rank)].numel() == output.numel(),
                     "pccl: the output of a reduce-scatter needs the size of this rank's input");
         call.all_reduce(flat, options.reduceOp);
         call.after([flat, output, first] { output.copy_(flat.narrow(0, first, output.numel()).view(output.sizes())); });
@@ -385,20 +395,19 @@ Backend::WorkPtr Backend::reduce_scatter(Tensors &outputs, TensorLists &inputs, 
 }
 
 Backend::WorkPtr Backend::_reduce_scatter_base(at::Tensor &output, at::Tensor &input, const c10d::ReduceScatterOptions &options) {
-    return start(c10d::OpType::_REDUCE_SCATTER_BASE, "pccl:_reduce_scatter_base", {input}, options.timeout, [&](Call &call) {
-        call.operation.results = {output};
-        call.reduce_scatter(output, input, options.reduceOp);
-    });
+    return start(c10d::OpType::_REDUCE_SCATTER_BASE, "pccl:_reduce_scatter_base", {input}, {output}, options.timeout,
+                 [=](Call &call) { call.reduce_scatter(output, input, options.reduceOp); });
 }
 
 Backend::WorkPtr Backend::reduce_scatter_tensor_coalesced(Tensors &outputs, Tensors &inputs,
                                                           const c10d::ReduceScatterOptions &options) {
     TORCH_CHECK(outputs.size() == inputs.size(), "pccl: pass one output for each input");
-    return start(c10d::OpType::REDUCE_SCATTER_TENSOR_COALESCED, "pccl:reduce_scatter", inputs, options.timeout, [&](Call &call) {
-        call.operation.results = outputs;
-        for (std::size_t i = 0; i < inputs.size(); ++i)
-            call.reduce_scatter(outputs[i], inputs[i], options.reduceOp);
-    });
+    return start(c10d::OpType::REDUCE_SCATTER_TENSOR_COALESCED, "pccl:reduce_scatter", inputs, outputs, options.timeout,
+                 [=](Call &call) {
+                     call.separate(outputs, inputs);
+                     for (std::size_t i = 0; i < inputs.size(); ++i)
+                         call.reduce_scatter(outputs[i], inputs[i], options.reduceOp);
+                 });
 }
 
 namespace {
@@ -429,15 +438,13 @@ std::vector<std::size_t> counts_of(const at::Tensor &tensor, const std::vector<s
 
 Backend::WorkPtr Backend::alltoall_base(at::Tensor &output, at::Tensor &input, std::vector<std::int64_t> &output_splits,
                                         std::vector<std::int64_t> &input_splits, const c10d::AllToAllOptions &options) {
-    return start(c10d::OpType::ALLTOALL_BASE, "pccl:all_to_all", {input}, options.timeout, [&](Call &call) {
+    return start(c10d::OpType::ALLTOALL_BASE, "pccl:all_to_all", {input}, {output}, options.timeout, [=](Call &call) {
         TORCH_CHECK(output.scalar_type() == input.scalar_type(), "pccl: the output has ", output.scalar_type(), " and the input ",
                     input.scalar_type(), ". Give both the same type");
-        call.operation.results = {output};
-        const auto out = counts_of(output, output_splits, getSize(), "output"),
-                   in = counts_of(input, input_splits, getSize(), "input");
-        const at::Tensor to = output.is_contiguous() ? output : at::empty_like(output, at::MemoryFormat::Contiguous);
-        call.all_to_all(to, input.contiguous(), out, in);
-        if (!to.is_same(output)) call.after([to, output] { output.copy_(to); });
+        const auto out = counts_of(output, output_splits, call.ranks, "output"),
+                   in = counts_of(input, input_splits, call.ranks, "input");
+        const at::Tensor to = call.contiguous(output);
+        call.all_to_all(to, call.source(input, to), out, in);
     });
 }
 
@@ -445,8 +452,7 @@ Backend::WorkPtr Backend::alltoall(Tensors &outputs, Tensors &inputs, const c10d
     const auto size = static_cast<std::size_t>(getSize());
     TORCH_CHECK(outputs.size() == size && inputs.size() == size, "pccl: pass one input and one output for each of the ", size,
                 " ranks");
-    return start(c10d::OpType::ALLTOALL, "pccl:all_to_all", inputs, options.timeout, [&](Call &call) {
-        call.operation.results = outputs;
+    return start(c10d::OpType::ALLTOALL, "pccl:all_to_all", inputs, outputs, options.timeout, [=](Call &call) {
         std::vector<std::size_t> out, in;
         std::int64_t total = 0;
         for (std::size_t i = 0; i < size; ++i) {
@@ -463,8 +469,8 @@ Backend::WorkPtr Backend::alltoall(Tensors &outputs, Tensors &inputs, const c10d
 }
 
 Backend::WorkPtr Backend::barrier(const c10d::BarrierOptions &options) {
-    return start(c10d::OpType::BARRIER, "pccl:barrier", {}, options.timeout,
-                 [&](Call &call) { call.all_reduce(at::zeros({1}, at::kByte), c10d::ReduceOp::SUM); });
+    return start(c10d::OpType::BARRIER, "pccl:barrier", {}, {}, options.timeout,
+                 [=](Call &call) { call.all_reduce(at::zeros({1}, at::kByte), c10d::ReduceOp::SUM); });
 }
 
 }  // namespace pccl_torch

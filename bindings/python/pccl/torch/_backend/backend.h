@@ -1,7 +1,7 @@
 // The backend "pccl" of torch.distributed: c10d's collectives on PCCL's.
 //
-// Each call is launched by the calling thread and awaited by whoever needs its result first (work.h). All ranks make the calls of
-// a group in the same order, which numbers them: the number is the tag.
+// A call is launched by the calling thread unless it must wait for an earlier one, and is awaited by whoever needs its result
+// first (work.h). All ranks launch the calls of a group in the same order, which numbers them: the number is the tag.
 #pragma once
 
 #include <memory>
@@ -22,6 +22,7 @@ struct GroupOptions : c10d::Backend::Options {
     std::string master;
     bool deferred = false;  ///< the group is formed by reconfigure(), not at once
     Takeover takeover;      ///< until the group is formed
+    std::string handle;     ///< of the backend that the next one replaces; "": a new one
 };
 
 class Backend final : public c10d::Backend {
@@ -50,7 +51,7 @@ public:
     void abort() override;
     void shutdown() override;
     /// The present group; null in a group of one. This process remains a member as long as it is held.
-    const std::shared_ptr<Group> &group() const { return group_; }
+    std::shared_ptr<Group> group() const;
     /// The ranks that have not been lost.
     std::vector<int> survivors() const;
     /// Names this process in reconfigure(), for as long as the backend exists.
@@ -95,18 +96,21 @@ private:
 
     /// Launches with `launch(call)`, and returns the handle.
     template <class Launch>
-    WorkPtr start(c10d::OpType type, const char *title, const Tensors &inputs, std::chrono::milliseconds timeout, Launch launch);
+    WorkPtr start(c10d::OpType type, const char *title, const Tensors &inputs, const Tensors &outputs,
+                  std::chrono::milliseconds timeout, Launch launch);
+    void set_group(std::shared_ptr<Group> group);
     WorkPtr receive(Tensors &tensors, std::optional<int> from, int tag);
     std::chrono::milliseconds limit(std::chrono::milliseconds timeout) const;
 
     c10::intrusive_ptr<c10d::Store> store_;
     c10::intrusive_ptr<GroupOptions> options_;
     const std::string handle_;
-    std::shared_ptr<Group> group_;  ///< null after shutdown(), and in a group of one
+    std::shared_ptr<Group> group_;    ///< null after shutdown(), and in a group of one
+    mutable std::mutex group_mutex_;  ///< for group(), which any thread can call
     std::shared_ptr<Finisher> finisher_;
+    std::shared_ptr<Order> order_ = std::make_shared<Order>();
     const std::shared_ptr<AbortHooks> abort_hooks_ = std::make_shared<AbortHooks>();
-    std::uint64_t sequence_ = 0;  ///< of collectives
-    std::uint64_t next_tag_ = 0;
+    std::atomic<std::uint64_t> sequence_ = 0;  ///< of collectives
     std::uint64_t monitored_barriers_ = 0;
     std::set<std::int64_t> used_;  ///< the uuids of earlier calls of reconfigure()
 };

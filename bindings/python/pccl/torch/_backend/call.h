@@ -1,5 +1,5 @@
-// One call of a collective, while the calling thread launches it: checks and prepares tensors, and starts the library's
-// operations.
+// One call of a collective, while it is launched: checks and prepares tensors, and starts the library's operations. The launch
+// of a held call (work.h) can outlive the backend, so it owns its arguments.
 #pragma once
 
 #include "backend.h"
@@ -15,18 +15,19 @@ inline const at::Tensor &single(const std::vector<at::Tensor> &tensors, const ch
 }
 
 struct Backend::Call {
-    Backend &backend;
     Operation &operation;
+    int rank, ranks;
+    bool staged = false;  ///< all results pass through copies
 
     const std::shared_ptr<Group> &group() const { return operation.group; }
-    std::size_t size() const { return static_cast<std::size_t>(backend.getSize()); }
+    std::size_t size() const { return static_cast<std::size_t>(ranks); }
 
     /// `make(descriptor, options, handle)` makes the library's asynchronous call for `count` elements of a tensor like this one.
     template <class Make> void make(const at::Tensor &like, Elements elements, std::size_t count, pcclRedOp_t op, Make make) {
         pcclReduceDescriptor_t descriptor{};
         descriptor.count = count * elements.each;
         descriptor.op = op;
-        descriptor.tag = backend.next_tag_++;
+        descriptor.tag = group()->next_tag();
         descriptor.src_descriptor.datatype = elements.type;
         pcclReduceOptions_t options;
         (void)pcclReduceOptionsInit(&options);
@@ -43,8 +44,8 @@ struct Backend::Call {
 
     /// This rank's shard of `count` elements. After a loss, pcclGetEqualShard would report that the count is not divisible.
     pcclShard_t shard(std::size_t count) const {
-        const auto rank = static_cast<std::uint32_t>(backend.getRank());
-        return {rank * (count / size()), count / size(), group()->membership(), static_cast<std::uint32_t>(size()), rank};
+        const auto own = static_cast<std::uint32_t>(rank);
+        return {own * (count / size()), count / size(), group()->membership(), static_cast<std::uint32_t>(size()), own};
     }
 
     void keep(const at::Tensor &tensor) { operation.tensors.push_back(tensor); }
@@ -57,26 +58,35 @@ struct Backend::Call {
 
     /// The tensor, or a contiguous copy that is copied back afterwards.
     at::Tensor contiguous(const at::Tensor &tensor) {
-        if (tensor.is_contiguous()) {
-            keep(tensor);
-            return tensor;
-        }
-        const at::Tensor copy = tensor.contiguous();
-        keep(copy);
-        after([tensor, copy] { tensor.copy_(copy); });
-        return copy;
+        const at::Tensor to = staged ? plain(tensor).clone() : plain(tensor);
+        keep(to);
+        if (!to.is_same(tensor)) after([tensor, to] { tensor.copy_(to); });
+        return to;
     }
-    /// As contiguous(), but keeps any order of dimensions in memory. Only for a tensor that is both input and output.
-    at::Tensor dense(const at::Tensor &tensor) {
-        if (!is_dense(tensor)) return contiguous(tensor);
-        keep(tensor);
-        return tensor;
+    /// The elements of a tensor that is only read.
+    at::Tensor source(const at::Tensor &tensor) {
+        keep(plain(tensor));
+        return operation.tensors.back();
+    }
+    /// As source(), but a copy if the elements overlap `to`. `in_place`: the distance in bytes from `to` that the library allows.
+    at::Tensor source(const at::Tensor &tensor, const at::Tensor &to, std::optional<std::size_t> in_place = {}) {
+        const at::Tensor from = source(tensor);
+        const Span read(from), written(to);
+        return read.overlaps(written) && read.begin - written.begin != in_place ? source(from.clone()) : from;
+    }
+    /// For the pairs of a coalesced call, which run at the same time: no pair may write memory that another one uses.
+    void separate(const Tensors &outputs, const Tensors &inputs) {
+        const std::vector<Span> writes(outputs.begin(), outputs.end()), reads(inputs.begin(), inputs.end());
+        for (std::size_t i = 0; i < writes.size(); ++i) {
+            for (std::size_t j = 0; j < writes.size(); ++j)
+                staged |= i != j && (writes[i].overlaps(writes[j]) || writes[i].overlaps(reads[j]));
+        }
     }
 
     void all_reduce(const at::Tensor &tensor, const c10d::ReduceOp &op) {
         const Combination how = combination(tensor, op);
         if (tensor.numel() == 0 || !group()) return scale(tensor, op);
-        const at::Tensor to = dense(tensor);
+        const at::Tensor to = contiguous(tensor);
         const auto factor = factor_of(op);
         const at::Tensor from = factor ? to * *factor : to;
         keep(from);
@@ -96,8 +106,7 @@ struct Backend::Call {
         TORCH_CHECK(count_of(output) == count_of(input) * size(), "pccl: the output has ", output.numel(), " elements. It needs ",
                     size(), " times the ", input.numel(), " of the input");
         if (input.numel() == 0) return;
-        const at::Tensor from = input.contiguous(), to = contiguous(output);
-        keep(from);
+        const at::Tensor to = contiguous(output), from = source(input, to, static_cast<std::size_t>(rank) * input.nbytes());
         if (!group()) return copy_here(to, from);
         const Elements elements = movable(from);
         const pcclShard_t part = shard(count_of(to) * elements.each);
@@ -115,8 +124,8 @@ struct Backend::Call {
         const Combination how = combination(input, op);
         if (output.numel() == 0) return;
         const auto factor = factor_of(op);
-        const at::Tensor from = factor ? (input * *factor).contiguous() : input.contiguous(), to = contiguous(output);
-        keep(from);
+        const at::Tensor to = contiguous(output);
+        const at::Tensor from = source(factor ? input * *factor : input, to, -static_cast<std::size_t>(rank) * output.nbytes());
         if (!group()) return copy_here(to, from);
         const pcclShard_t part = shard(count_of(from) * how.elements.each);
         make(to, how.elements, count_of(from), how.op, [&](const auto &descriptor, const auto &options, auto &handle) {
@@ -132,9 +141,9 @@ struct Backend::Call {
     std::vector<pcclPart_t> parts(const std::vector<std::size_t> &counts, std::size_t each) const {
         std::vector<pcclPart_t> parts;
         std::size_t first = 0;
-        for (std::size_t rank = 0; rank < counts.size(); ++rank) {
-            parts.push_back({group()->id_of(static_cast<int>(rank)), first * each, counts[rank] * each});
-            first += counts[rank];
+        for (std::size_t peer = 0; peer < counts.size(); ++peer) {
+            parts.push_back({group()->id_of(static_cast<int>(peer)), first * each, counts[peer] * each});
+            first += counts[peer];
         }
         return parts;
     }
@@ -171,8 +180,8 @@ private:
 };
 
 template <class Launch>
-Backend::WorkPtr Backend::start(c10d::OpType type, const char *title, const Tensors &inputs, std::chrono::milliseconds timeout,
-                                Launch launch) {
+Backend::WorkPtr Backend::start(c10d::OpType type, const char *title, const Tensors &inputs, const Tensors &outputs,
+                                std::chrono::milliseconds timeout, Launch launch) {
     TORCH_CHECK(finisher_, "pccl: the process group was destroyed. Create another one");
     TORCH_CHECK(!options_->deferred, "pccl: the process group has no members yet. Call reconfigure() first");
     if (group_) group_->check_whole();
@@ -180,14 +189,22 @@ Backend::WorkPtr Backend::start(c10d::OpType type, const char *title, const Tens
     operation->group = group_;
     operation->name = title + sizeof "pccl:" - 1;
     operation->timeout = limit(timeout);
-    if (type != c10d::OpType::SEND && type != c10d::OpType::RECV && type != c10d::OpType::RECVANYSOURCE) ++sequence_;
-    auto work = c10::make_intrusive<Work>(operation, finisher_, getRank(), type, title, inputs, sequence_);
-    try {
-        Call call{*this, *operation};
-        launch(call);
-    } catch (...) {
+    operation->message = type == c10d::OpType::SEND || type == c10d::OpType::RECV || type == c10d::OpType::RECVANYSOURCE;
+    operation->barrier = type == c10d::OpType::BARRIER;
+    operation->sequence = operation->message ? sequence_.load() : ++sequence_;
+    operation->use(inputs, outputs);
+    operation->launch = [call = Call{*operation, getRank(), getSize()}, launch = std::move(launch)]() mutable { launch(call); };
+    auto work = c10::make_intrusive<Work>(operation, finisher_, getRank(), type, title, inputs, operation->sequence);
+    if (operation->message) {
+        operation->start();
+    } else if (operation->order = order_; !order_->submit(operation)) {
+        operation->queued = true;
+        finisher_->add(operation);
+        return work;
+    }
+    if (operation->launch_failure()) {
         if (operation->claim()) (void)operation->finish(Deadline(operation->timeout));  // calls that were launched before
-        throw;
+        std::rethrow_exception(operation->launch_failure());
     }
     return work;
 }

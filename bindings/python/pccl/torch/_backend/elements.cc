@@ -21,6 +21,19 @@ std::optional<pcclDataType_t> arithmetic_type(at::ScalarType type) {
     }
 }
 
+Span::Span(const at::Tensor &tensor) {
+    if (tensor.layout() != at::kStrided) {  // a sparse result gets new memory, so the tensor itself is the buffer
+        begin = reinterpret_cast<std::uintptr_t>(tensor.unsafeGetTensorImpl());
+        end = begin + 1;
+    } else if (tensor.numel() > 0) {
+        std::int64_t last = 0;
+        for (std::int64_t dimension = 0; dimension < tensor.dim(); ++dimension)
+            last += (tensor.size(dimension) - 1) * tensor.stride(dimension);
+        begin = reinterpret_cast<std::uintptr_t>(tensor.const_data_ptr());
+        end = begin + static_cast<std::uintptr_t>((last + 1) * tensor.element_size());
+    }
+}
+
 Elements movable(const at::Tensor &tensor) {
     if (const auto type = arithmetic_type(tensor.scalar_type())) return {*type, 1};
     return {pcclUint8, static_cast<std::size_t>(tensor.element_size())};

@@ -36,9 +36,17 @@ std::optional<at::Scalar> factor_of(const c10d::ReduceOp &op);
 /// The stream whose work produces the tensor, as pcclReduceOptions_t::stream expects it; null for host memory.
 void *stream_of(const at::Tensor &tensor);
 
-/// True if the elements fill one piece of memory, in any order of dimensions.
-inline bool is_dense(const at::Tensor &tensor) {
-    return tensor.layout() == at::kStrided && tensor.is_non_overlapping_and_dense();
+/// The addresses from a tensor's first element to behind its last one.
+struct Span {
+    explicit Span(const at::Tensor &tensor);
+    bool overlaps(const Span &other) const { return std::max(begin, other.begin) < std::min(end, other.end); }
+
+    std::uintptr_t begin = 0, end = 0;
+};
+
+/// The elements in their logical order in memory, which is the same at all ranks whatever their strides are.
+inline at::Tensor plain(const at::Tensor &tensor) {
+    return (tensor.is_conj() || tensor.is_neg() ? tensor.resolve_conj().resolve_neg() : tensor).contiguous();
 }
 
 }  // namespace pccl_torch

@@ -18,11 +18,9 @@ void await_stream(const at::Tensor &tensor) {
 Backend::WorkPtr Backend::send(Tensors &tensors, int to, int tag) {
     const at::Tensor &tensor = single(tensors, "the tensor of a send");
     TORCH_CHECK(to != getRank() && to >= 0 && to < getSize(), "pccl: cannot send to rank ", to, " from rank ", getRank());
-    return start(c10d::OpType::SEND, "pccl:send", tensors, c10d::kUnsetTimeout, [&](Call &call) {
-        const at::Tensor from = tensor.contiguous();
+    return start(c10d::OpType::SEND, "pccl:send", tensors, {}, c10d::kUnsetTimeout, [&](Call &call) {
+        const at::Tensor from = call.source(tensor);
         await_stream(from);
-        call.keep(from);
-        call.operation.message = true;
         const Deadline deadline(call.operation.timeout);
         pcclPostOp_t post{};
         call.group()->check(pcclSendAsync(call.group()->comm(), &call.group()->id_of(to), static_cast<std::uint64_t>(tag),
@@ -42,12 +40,10 @@ Backend::WorkPtr Backend::receive(Tensors &tensors, std::optional<int> from, int
     TORCH_CHECK(!from || (*from != getRank() && *from >= 0 && *from < getSize()), "pccl: cannot receive from rank ",
                 from.value_or(-1), " at rank ", getRank());
     const auto type = from ? c10d::OpType::RECV : c10d::OpType::RECVANYSOURCE;
-    return start(type, from ? "pccl:recv" : "pccl:recvAnySource", tensors, c10d::kUnsetTimeout, [&](Call &call) {
+    return start(type, from ? "pccl:recv" : "pccl:recvAnySource", tensors, tensors, c10d::kUnsetTimeout, [&](Call &call) {
         TORCH_CHECK(call.group(), "pccl: a process group of one rank receives no messages");
         const at::Tensor to = call.contiguous(tensor);
         await_stream(to);
-        call.operation.results = tensors;
-        call.operation.message = true;
         pcclRecvOp_t receive{};
         const pcclPeerId_t *const sender = from ? &call.group()->id_of(*from) : nullptr;
         call.group()->check(

@@ -2,6 +2,7 @@
 #include <torch/csrc/utils/pybind.h>
 
 #include <pybind11/chrono.h>
+#include <pybind11/functional.h>
 
 #include "backend.h"
 #include "master_host.h"
@@ -14,6 +15,10 @@ PYBIND11_MODULE(PCCL_TORCH_MODULE, module) {
     const auto without_gil = py::call_guard<py::gil_scoped_release>();
     py::class_<Group, std::shared_ptr<Group>>(module, "Membership", "This process leaves a group when nobody holds this.")
         .def("survivors", &Group::survivors, "The ranks that have not been lost.", without_gil)
+        .def("why_cut_off", &Group::why_cut_off, "The reason why this process has no master any more, or \"\".", without_gil)
+        .def_readwrite("name", &Group::name, "The same at all members, and different in every other group.")
+        .def_property_readonly("predecessors", &Group::predecessors, "The number of earlier groups with the same keys.")
+        .def_property_readonly("first_failure", &Group::first_failure, "The first collective that the group's end made fail.")
         .def("handle_of", &Group::handle_of, py::arg("rank"), "The handle of the process with this rank.");
     py::class_<GroupOptions, c10d::Backend::Options, c10::intrusive_ptr<GroupOptions>>(
         module, "ProcessGroupOptions",
@@ -27,10 +32,15 @@ PYBIND11_MODULE(PCCL_TORCH_MODULE, module) {
              py::arg("master") = "", py::arg("timeout") = kBackendDefaultTimeout)
         .def_readwrite("master", &GroupOptions::master)
         .def_readwrite("deferred", &GroupOptions::deferred, "The group is formed by reconfigure(), not at once.")
+        .def_readwrite("handle", &GroupOptions::handle, "The handle that the next backend keeps; \"\": a new one.")
+        .def(
+            "give_up_when",
+            [](GroupOptions &options, std::function<bool()> hopeless) { options.takeover.hopeless = std::move(hopeless); },
+            py::arg("hopeless"), "The next group stops waiting for its members when this function returns True.")
         .def(
             "take_over",
             [](GroupOptions &options, const std::shared_ptr<Group> &from, const std::vector<std::string> &handles) {
-                options.takeover = {from, handles};
+                options.takeover = {from, handles, {}};
             },
             py::arg("membership"), py::arg("handles"),
             "The group gets these members of another one, and fails at once if that one loses one of them.");

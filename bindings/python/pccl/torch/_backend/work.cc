@@ -2,6 +2,7 @@
 #include "work.h"
 
 #include <ATen/core/ivalue.h>
+#include <c10/core/StreamGuard.h>
 
 namespace pccl_torch {
 
@@ -10,10 +11,66 @@ namespace {
 /// How long the thread of messages waits for one of them before it looks at the next.
 constexpr Milliseconds kLook{2};
 
-/// The Finisher whose collectives this thread finishes, if any.
-thread_local const Finisher *served = nullptr;
+/// The operations whose callbacks this thread runs, the innermost last.
+thread_local std::vector<const Operation *> calling;
+
+/// The backend's own copies write tensors as the library does, in any thread: autograd, inference mode and autocast do not apply.
+struct BelowModes {
+    c10::impl::ExcludeDispatchKeyGuard keys{c10::autograd_dispatch_keyset_with_ADInplaceOrView | c10::autocast_dispatch_keyset};
+    c10::AutoGradMode grad{false};
+};
+
+/// No public function of a future shows whether it has callbacks. An explicit instantiation may name private members.
+bool any_callback(c10::ivalue::Future &future);
+template <auto Mutex, auto Callbacks> struct InsideFuture {
+    friend bool any_callback(c10::ivalue::Future &future) {
+        const std::lock_guard lock(future.*Mutex);
+        return !(future.*Callbacks).empty();
+    }
+};
+template struct InsideFuture<&c10::ivalue::Future::mutex_, &c10::ivalue::Future::callbacks_>;
 
 }  // namespace
+
+void Operation::use(const std::vector<at::Tensor> &inputs, const std::vector<at::Tensor> &outputs) {
+    results = outputs;
+    const auto note = [&](const std::vector<at::Tensor> &used, auto &spans) {
+        for (const at::Tensor &tensor : used) {
+            spans.emplace_back(tensor);
+            if (!stream_ && !tensor.is_cpu())
+                stream_ = c10::impl::VirtualGuardImpl(tensor.device().type()).getStream(tensor.device());
+        }
+    };
+    note(outputs, writes_);
+    note(inputs, reads_);
+}
+
+bool Operation::conflicts_with(const Operation &other) const {
+    const auto meet = [](const auto &these, const auto &those) {
+        for (const Span &one : these) {
+            if (std::ranges::any_of(those, [&](const Span &span) { return span.overlaps(one); })) return true;
+        }
+        return false;
+    };
+    return meet(writes_, other.writes_) || meet(writes_, other.reads_) || meet(reads_, other.writes_);
+}
+
+bool Operation::has_callbacks() const {
+    const std::lock_guard lock(mutex_);
+    return future_ && any_callback(*future_);
+}
+
+void Operation::start() {
+    try {
+        const BelowModes below;
+        const c10::OptionalStreamGuard on_stream(stream_);
+        if (group) group->check_whole();
+        launch();
+    } catch (...) {
+        launch_failure_ = std::current_exception();
+    }
+    launch = nullptr;
+}
 
 bool Operation::claim() {
     const std::lock_guard lock(mutex_);
@@ -22,11 +79,16 @@ bool Operation::claim() {
 
 bool Operation::finish(const Deadline &deadline) {
     try {
+        if (launch_failure_) std::rethrow_exception(launch_failure_);
         while (!waits.empty()) {
             if (!waits.front()(deadline)) return false;
             waits.erase(waits.begin());
         }
-        if (after) after();
+        if (after) {
+            const BelowModes below;
+            const c10::OptionalStreamGuard on_stream(stream_);
+            after();
+        }
         end(nullptr);
     } catch (...) {
         const std::exception_ptr failure = std::current_exception();
@@ -45,21 +107,31 @@ void Operation::end(std::exception_ptr failure) {
     waits.clear();
     after = nullptr;
     tensors.clear();
+    if (failure && group && !message) group->note_failure(sequence);
     group.reset();
     if (on_end) on_end();
     c10::intrusive_ptr<c10::ivalue::Future> future;
+    std::unique_ptr<at::ThreadLocalState> modes;
     {
         const std::lock_guard lock(mutex_);
         failure_ = failure;
         ended_ = true;
         future = future_;
+        modes = std::move(modes_);
         changed_.notify_all();
     }
-    if (!future) return;
-    if (failure)
-        future->setError(failure);
+    const auto complete = [&] {
+        if (!future) return;
+        const at::ThreadLocalStateGuard as_caller(*modes);
+        if (failure)
+            future->setError(failure);
+        else
+            future->markCompleted(c10::IValue(results));
+    };
+    if (order)
+        order->retire(*this, std::cref(complete));
     else
-        future->markCompleted(c10::IValue(results));
+        complete();
 }
 
 void Operation::give_up() {
@@ -84,11 +156,13 @@ std::exception_ptr Operation::failure() const {
 
 c10::intrusive_ptr<c10::ivalue::Future> Operation::future() {
     bool over = false;
+    auto modes = std::make_unique<at::ThreadLocalState>();
     {
         const std::lock_guard lock(mutex_);
         if (future_) return future_;
         future_ = c10::make_intrusive<c10::ivalue::Future>(c10::ListType::create(c10::TensorType::get()));
         over = ended_;
+        if (!over) modes_ = std::move(modes);
     }
     if (over && failure_)
         future_->setError(failure_);
@@ -97,13 +171,121 @@ c10::intrusive_ptr<c10::ivalue::Future> Operation::future() {
     return future_;
 }
 
+// --------------------------------------------------------------------------------------------------------------------- Order --
+
+const Operation *Order::calling_back() const {
+    const auto found = std::find_if(calling.rbegin(), calling.rend(), [&](auto *one) { return one->order.get() == this; });
+    return found == calling.rend() ? nullptr : *found;
+}
+
+bool Order::submit(const OperationPtr &operation) {
+    Lock lock(mutex_);
+    if (const Operation *const caller = calling_back()) {
+        operation->place_ = (caller->fence_ != 0 ? caller->fence_ : next_place_) - 1;
+        const auto behind = std::ranges::find_if(pending_, [&](const auto &other) { return other->place_ > operation->place_; });
+        pending_.insert(behind, operation);
+        lock.unlock();
+        release(operation);
+        return true;
+    }
+    set_fences(lock);
+    operation->place_ = next_place_++;
+    pending_.push_back(operation);
+    if (obstacle(*operation, false)) return false;
+    start(*operation, lock);
+    return true;
+}
+
+/// The next call of the program comes after all callbacks that exist now.
+void Order::set_fences(Lock &lock) {
+    // A future that is being completed can have got its first callback just before, and no longer shows it.
+    changed_.wait(lock, [&] {
+        return std::ranges::none_of(pending_, [](auto &one) { return one->stage_ == Stage::completing && !one->had_callbacks_; });
+    });
+    for (const OperationPtr &other : pending_) {
+        if (other->fence_ == 0 && (other->had_callbacks_ || other->has_callbacks())) other->fence_ = next_place_;
+    }
+}
+
+OperationPtr Order::obstacle(const Operation &operation, bool forced) const {
+    bool earlier = true;
+    for (const OperationPtr &other : pending_) {
+        if (other.get() == &operation) {
+            earlier = false;
+        } else if (!forced || std::ranges::find(calling, other.get()) == calling.end()) {
+            if (earlier && (other->stage_ < Stage::launched || operation.barrier)) return other;
+            if (other->fence_ != 0 && other->fence_ <= operation.place_) return other;
+            if (other->stage_ == Stage::launched && operation.conflicts_with(*other)) return other;
+        }
+    }
+    return nullptr;
+}
+
+void Order::start(Operation &operation, Lock &lock) {
+    operation.stage_ = Stage::launching;
+    lock.unlock();
+    operation.start();
+    lock.lock();
+    operation.stage_ = Stage::launched;
+    changed_.notify_all();
+}
+
+void Order::release(const OperationPtr &operation) {
+    for (;;) {
+        OperationPtr other;  // outlives the lock, because its tensors can need the GIL when they are freed
+        Lock lock(mutex_);
+        changed_.wait(lock, [&] { return operation->stage_ != Stage::launching; });
+        if (operation->stage_ != Stage::held) return;
+        other = obstacle(*operation, true);
+        if (!other) return start(*operation, lock);
+        const Stage seen = other->stage_;
+        lock.unlock();
+        if (seen < Stage::launched)
+            release(other);
+        else
+            settle(other);
+        lock.lock();
+        changed_.wait(lock, [&] { return other->stage_ != seen; });
+    }
+}
+
+void Order::settle(const OperationPtr &operation) {
+    release(operation);
+    if (operation->claim()) (void)operation->finish(Deadline(operation->timeout));
+}
+
+bool Order::is_held(const Operation &operation) {
+    const Lock lock(mutex_);
+    return operation.stage_ == Stage::held;
+}
+
+void Order::retire(Operation &operation, const std::function<void()> &complete) {
+    Lock lock(mutex_);
+    operation.had_callbacks_ = operation.has_callbacks();
+    operation.stage_ = Stage::completing;
+    changed_.notify_all();
+    lock.unlock();
+    calling.push_back(&operation);
+    try {
+        complete();
+    } catch (const std::exception &error) {  // the program has completed the future itself
+        TORCH_WARN("pccl: cannot complete the future of ", operation.name, ": ", error.what());
+    }
+    calling.pop_back();
+    lock.lock();
+    operation.stage_ = Stage::retired;
+    pending_.erase(std::ranges::find(pending_, &operation, &OperationPtr::get));
+    changed_.notify_all();
+    for (;;) {  // the held operations that are free now run at the same time
+        const auto next = std::ranges::find_if(pending_, [](const auto &one) { return one->stage_ == Stage::held; });
+        if (next == pending_.end() || obstacle(**next, false)) return;
+        start(**next, lock);
+    }
+}
+
 // ------------------------------------------------------------------------------------------------------------------ Finisher --
 
 void Finisher::add(OperationPtr operation) {
-    if (served == this && !operation->message) {  // the callback of a future can wait for the collective that it launches
-        (void)operation->finish(Deadline(operation->timeout));
-        return;
-    }
     const std::lock_guard lock(mutex_);
     if (operation->message) {
         messages_.push_back(std::move(operation));
@@ -131,7 +313,6 @@ Finisher::~Finisher() {
 }
 
 void Finisher::finish_collectives() {
-    served = this;
     for (;;) {
         OperationPtr next;
         {
@@ -141,7 +322,7 @@ void Finisher::finish_collectives() {
             next = std::move(collectives_.front());
             collectives_.pop_front();
         }
-        (void)next->finish(Deadline(next->timeout));
+        next->order->settle(next);
     }
 }
 
@@ -170,24 +351,38 @@ void Finisher::finish_messages() {
 Work::Work(OperationPtr operation, std::shared_ptr<Finisher> finisher, int rank, c10d::OpType type, const char *title,
            const std::optional<std::vector<at::Tensor>> &inputs, std::uint64_t sequence)
     : c10d::Work(rank, type, title, inputs), operation_(std::move(operation)), finisher_(std::move(finisher)),
-      sequence_(sequence) {
+      group_(operation_->group), sequence_(sequence) {
     operation_->on_end = std::exchange(recordFunctionEndCallback_, nullptr);
 }
 
-Work::~Work() {
-    if (finisher_ && operation_->claim()) finisher_->add(operation_);
+Work::~Work() { hand_over(); }
+
+/// Makes sure that the operation ends without a call of wait().
+void Work::hand_over() {
+    if (!finisher_ || operation_->ended()) return;
+    if (operation_->message) {
+        if (operation_->claim()) finisher_->add(operation_);
+    } else if (operation_->order->calling_back()) {  // the callback can wait for the future, and blocks the Finisher
+        operation_->order->settle(operation_);
+    } else if (!operation_->queued.exchange(true)) {
+        finisher_->add(operation_);
+    }
 }
 
 bool Work::isCompleted() {
-    if (finisher_ && operation_->claim()) finisher_->add(operation_);
+    hand_over();
     return operation_->ended();
 }
 
 bool Work::wait(std::chrono::milliseconds timeout) {
     const Deadline deadline(timeout == kNoTimeout ? operation_->timeout : timeout);
-    const bool mine = operation_->claim();
+    const auto &order = operation_->order;
+    const bool in_callback = order && order->calling_back();
+    if (in_callback) order->release(operation_);
+    const bool mine = (in_callback || !operation_->queued) && operation_->claim();  // the Finisher runs callbacks in order
     if (!(mine ? operation_->finish(deadline) : operation_->await(deadline))) {
-        if (mine) finisher_->add(operation_);  // the wait ends, but the message may still arrive
+        if (mine) finisher_->add(operation_);               // the wait ends, but the message may still arrive
+        if (order && order->is_held(*operation_)) abort();  // it must not start after its failure
         timed_out(operation_->name, deadline);
     }
     finisher_.reset();
@@ -196,12 +391,12 @@ bool Work::wait(std::chrono::milliseconds timeout) {
 }
 
 void Work::abort() {
-    if (const auto group = operation_->group) group->abort();
+    if (const auto group = group_.lock(); group && !operation_->ended()) group->abort();
 }
 
 c10::intrusive_ptr<c10::ivalue::Future> Work::getFuture() {
     auto future = operation_->future();
-    if (finisher_ && operation_->claim()) finisher_->add(operation_);
+    hand_over();
     return future;
 }
 

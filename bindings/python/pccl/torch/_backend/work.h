@@ -2,6 +2,8 @@
 //
 // The first thread that waits finishes the operation: the one that calls Work::wait() or, if the program asks for a future or
 // drops the handle, a thread of the group. So a blocking call costs no change of threads.
+//
+// Order decides when a collective starts.
 #pragma once
 
 #include <condition_variable>
@@ -14,11 +16,16 @@
 #include <thread>
 #include <vector>
 
+#include <ATen/ThreadLocalState.h>
+
 #include <torch/csrc/distributed/c10d/Work.hpp>
 
+#include "elements.h"
 #include "group.h"
 
 namespace pccl_torch {
+
+class Order;
 
 /// Keeps its tensors and its group until it has ended.
 class Operation {
@@ -30,6 +37,7 @@ public:
     std::shared_ptr<Group> group;
     std::vector<at::Tensor> tensors;  ///< that the library uses
     std::vector<at::Tensor> results;
+    std::function<void()> launch;  ///< reads the inputs, and starts the library's calls
     std::vector<Wait> waits;
     std::function<void()> after;  ///< copies results to where the program wants them
     std::function<void()> on_end;
@@ -37,7 +45,16 @@ public:
     Milliseconds timeout{};
     bool message = false;  ///< a send or a receive: depends on the order of no other operation
     int source = -1;       ///< of a received message
+    std::uint64_t sequence = 0;
+    std::shared_ptr<Order> order;  ///< null for a message
+    bool barrier = false;
+    std::atomic<bool> queued{false};  ///< a collective that was given to the Finisher
 
+    /// Notes the tensors of the program that the operation reads and writes.
+    void use(const std::vector<at::Tensor> &inputs, const std::vector<at::Tensor> &outputs);
+    /// Runs `launch`. Its exception becomes the failure of the operation.
+    void start();
+    const std::exception_ptr &launch_failure() const { return launch_failure_; }
     /// True for the one caller that must call finish().
     bool claim();
     /// Waits for the library. Returns false if a message has not arrived by then.
@@ -51,15 +68,67 @@ public:
     c10::intrusive_ptr<c10::ivalue::Future> future();
 
 private:
+    friend class Order;
+    enum class Stage { held, launching, launched, completing, retired };
+
     void end(std::exception_ptr failure);
+    bool has_callbacks() const;
+    /// True if one of the two writes memory that the other one uses.
+    bool conflicts_with(const Operation &other) const;
+
+    c10::SmallVector<Span, 2> reads_, writes_;
+    std::optional<c10::Stream> stream_;  ///< of the caller; none for host memory
+    std::exception_ptr launch_failure_;
+
+    // The mutex of the Order guards these four.
+    Stage stage_ = Stage::held;
+    std::uint64_t place_ = 0;
+    std::uint64_t fence_ = 0;  ///< the place of the first call that was made after the future got a callback; 0: none
+    bool had_callbacks_ = false;
 
     mutable std::mutex mutex_;
     std::condition_variable changed_;
     bool claimed_ = false, ended_ = false;
     std::exception_ptr failure_;
     c10::intrusive_ptr<c10::ivalue::Future> future_;
+    std::unique_ptr<at::ThreadLocalState> modes_;  ///< of the thread that asked for the future, for the callbacks
 };
 using OperationPtr = std::shared_ptr<Operation>;
+
+/// Starts the collectives of a group in an order that is the same at all ranks. Thread-safe.
+///
+/// A callback runs inside Future::then() if its collective has ended by then, and otherwise later in another thread. The calls
+/// that it makes get the same place in both cases: that of then(). So a collective is held until the callbacks that were added
+/// before it have returned. It is also held while an earlier one uses its memory, and a barrier until all earlier ones have
+/// ended. Holding does not block the caller, unless the caller is a callback. ../_fallback/order.py has the same rules.
+class Order {
+public:
+    /// Starts the operation, or returns false: it is held, and the caller must give it to the Finisher.
+    bool submit(const OperationPtr &operation);
+    /// Returns when the operation has started. Finishes the operations that it is held for.
+    void release(const OperationPtr &operation);
+    /// Starts and finishes the operation, unless another thread finishes it.
+    void settle(const OperationPtr &operation);
+    bool is_held(const Operation &operation);
+    /// The operation no longer uses its tensors. `complete` completes its future, which runs the callbacks.
+    void retire(Operation &operation, const std::function<void()> &complete);
+    /// The operation of this group whose callback the calling thread runs; null: none.
+    const Operation *calling_back() const;
+
+private:
+    using Lock = std::unique_lock<std::mutex>;
+    using Stage = Operation::Stage;
+
+    void set_fences(Lock &lock);
+    /// An operation that this one must wait for; null: none. `forced`: except those whose callbacks this thread runs.
+    OperationPtr obstacle(const Operation &operation, bool forced) const;
+    void start(Operation &operation, Lock &lock);
+
+    std::mutex mutex_;
+    std::condition_variable changed_;
+    std::deque<OperationPtr> pending_;  ///< by place
+    std::uint64_t next_place_ = 1;
+};
 
 /// Two threads that finish operations nobody waits for: collectives in their order, and messages in any.
 class Finisher {
@@ -67,6 +136,7 @@ public:
     Finisher() = default;
     /// Finishes all that is left.
     ~Finisher();
+    /// The caller has claimed a message, and has not claimed a collective.
     void add(OperationPtr operation);
 
 private:
@@ -99,8 +169,11 @@ public:
     std::uint64_t getSequencenumber() const override { return sequence_; }
 
 private:
+    void hand_over();
+
     OperationPtr operation_;
     std::shared_ptr<Finisher> finisher_;
+    std::weak_ptr<Group> group_;
     std::uint64_t sequence_;
 };
 

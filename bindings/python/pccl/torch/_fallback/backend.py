@@ -1,4 +1,4 @@
-"""The subclass of c10d's Backend. PyTorch finds its methods by their names. The calling thread launches a call, and work.py finishes it."""
+"""The subclass of c10d's Backend. PyTorch finds its methods by their names. order.py decides when a call is launched, and work.py finishes it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import datetime
 import secrets
 import sys
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -56,12 +56,16 @@ class ProcessGroupOptions(c10d.Backend.Options):
 
     def __init__(self, master: str = "", timeout: datetime.timedelta = datetime.timedelta(minutes=30)) -> None:
         super().__init__("pccl", timeout)
-        self.master, self.deferred = master, False
+        self.master, self.deferred, self.handle = master, False, ""
         self.take_over(None, [])
 
     def take_over(self, membership: Group | None, handles: list[str]) -> None:
         """The next group gets these members of another one, and fails at once if that one loses one of them."""
         self.hopeless = lambda: membership is not None and any(membership.handle_of(rank) in handles for rank in membership.lost())
+
+    def give_up_when(self, hopeless: Callable[[], bool] | None) -> None:
+        """The next group stops waiting for its members when this function returns True."""
+        self.hopeless = hopeless or (lambda: False)
 
 
 class ProcessGroupPCCL(_Backend):
@@ -74,7 +78,7 @@ class ProcessGroupPCCL(_Backend):
     def __init__(self, store: c10d.Store, rank: int, size: int, options: ProcessGroupOptions) -> None:
         super().__init__(rank, size)
         self._store, self._rank, self._size, self._options = store, rank, size, options
-        self._handle = secrets.token_hex(16)
+        self._handle, options.handle = options.handle or secrets.token_hex(16), ""
         self._group: Group | None = None
         self._finisher: Finisher | None = None
         self._abort_hooks: dict[int, Callable[[], None]] = {}
@@ -105,9 +109,12 @@ class ProcessGroupPCCL(_Backend):
         require(len(set(handles)) == len(handles), "a reconfigure handle is there twice. Pass each process once")
         require(options.uuid not in self._used, f"reconfigure uuid {options.uuid} was already used. Pass a new one each time")
         self._used.add(options.uuid)
-        self._form(c10d.PrefixStore(f"reconfigure/{options.uuid}/", self._store), handles.index(self._handle), len(handles), "", self._limit(options))
-        with self._start("reconfigure", [], [], None) as call:
-            return call.work
+        store = self._store
+        while isinstance(store, c10d.PrefixStore):  # the members can come from groups with different prefixes
+            store = store.underlying_store
+        store = c10d.PrefixStore(f"pccl/reconfigure/{handles[0]}/{options.uuid}", store)
+        self._form(store, handles.index(self._handle), len(handles), "", self._limit(options))
+        return self._start("reconfigure", [], [], None, lambda call: None)
 
     def split(self, store: c10d.Store, ranks: list[int], options: Any) -> ProcessGroupPCCL:
         require(self._rank in ranks, f"rank {self._rank} is not among the ranks {ranks} of the new group. Pass the ranks of its own group")
@@ -160,7 +167,8 @@ class ProcessGroupPCCL(_Backend):
         return self._group
 
     def survivors(self) -> list[int]:
-        return self._group.survivors() if self._group else [self._rank]
+        group = self._group  # read once, because any thread can call this
+        return group.survivors() if group else [self._rank]
 
     def get_error(self) -> c10d.ErrorType:
         return c10d.ErrorType.SUCCESS if len(self.survivors()) == self._size else c10d.ErrorType.REMOTE_ERROR
@@ -177,9 +185,8 @@ class ProcessGroupPCCL(_Backend):
         limit: datetime.timedelta | None = options and options.timeout
         return limit if limit and limit.total_seconds() > 0 else self._options._timeout
 
-    @contextlib.contextmanager
-    def _start(self, name: str, inputs: Tensors, results: Tensors, options: Any) -> Iterator[Call]:
-        """The body launches the library's operations. The finisher gets them afterwards."""
+    def _start(self, name: str, inputs: Tensors, results: Tensors, options: Any, launch: Callable[[Call], None]) -> Work:
+        """`launch` starts the library's operations, now or when the call has its turn. The finisher gets them afterwards."""
         require(not self._options.deferred, "the process group has no members yet. Call reconfigure() first")
         finisher = self._finisher  # read once, because another thread can shut the backend down
         require(finisher, "the process group was destroyed. Create another one")
@@ -189,80 +196,94 @@ class ProcessGroupPCCL(_Backend):
         work = Work(name, group, inputs, results, self._limit(options))
         self._sequence += not work.is_message
         work.sequence = self._sequence
+        call = Call(work, self._rank, self._size)
+        work.launch, work.order = lambda: launch(call), None if work.is_message else finisher.order
         try:
-            yield Call(work, self._rank, self._size)
-        except Exception as error:
-            work.after.clear()
-            work.finish()  # the operations that were launched before the error
-            if group and isinstance(error, PCCLError):
-                raise group.failure(error, name) from None
+            if work.order:
+                started = work.order.submit(work)
+            else:
+                started = True
+                work.start()
+        except BaseException:
+            finisher.add(work)
             raise
+        if started and work.launch_failure:
+            work.finish()  # the operations that were launched before the error
+            raise work.launch_failure
         finisher.add(work)
         newest.work = weakref.ref(work)
+        return work
 
     def broadcast(self, tensors: Tensors, options: Any) -> Work:
-        with self._start("broadcast", tensors, tensors, options) as call:
-            call.broadcast(call.in_place(_single(tensors)), options.rootRank)
-        return call.work
+        def launch(call: Call) -> None:
+            call.broadcast((flat if call.rank == options.rootRank else call.output)(_single(tensors)), options.rootRank)
+
+        return self._start("broadcast", tensors, tensors, options, launch)
 
     def allreduce(self, tensors: Tensors, options: Any) -> Work:
         return self.allreduce_sparse(tensors, options) if _single(tensors).is_sparse else self.allreduce_coalesced(tensors, options)
 
     def allreduce_coalesced(self, tensors: Tensors, options: Any) -> Work:
-        with self._start("all_reduce", tensors, tensors, options) as call:
+        def launch(call: Call) -> None:
+            call.separate(tensors, tensors)
             for tensor in tensors:
-                call.reduce(call.in_place(tensor), options.reduceOp)
-        return call.work
+                call.reduce(call.output(tensor), options.reduceOp)
+
+        return self._start("all_reduce", tensors, tensors, options, launch)
 
     def allreduce_sparse(self, tensors: Tensors, options: Any) -> Work:
         require(options.reduceOp == dist.ReduceOp.SUM, "sparse tensors support only SUM")
-        with self._start("sparse_all_reduce", tensors, tensors, options) as call:
-            call.reduce_sparse(_single(tensors))
-        return call.work
+        return self._start("sparse_all_reduce", tensors, tensors, options, lambda call: call.reduce_sparse(_single(tensors)))
 
     def reduce(self, tensors: Tensors, options: Any) -> Work:
-        with self._start("reduce", tensors, tensors, options) as call:
-            call.reduce(call.in_place(_single(tensors)), options.reduceOp, options.rootRank)
-        return call.work
+        def launch(call: Call) -> None:
+            call.reduce((call.output if call.rank == options.rootRank else flat)(_single(tensors)), options.reduceOp, options.rootRank)
+
+        return self._start("reduce", tensors, tensors, options, launch)
 
     def allgather(self, outputs: list[Tensors], inputs: Tensors, options: Any) -> Work:
-        with self._start("all_gather", inputs, _single(outputs), options) as call:
+        def launch(call: Call) -> None:
             to, source, counts = call.outputs(outputs[0]), flat(_single(inputs)), call.counts(outputs[0])
             if set(counts) == {len(source)}:
                 call.all_gather(to, source)
             else:
                 call.all_to_all(to, source, counts, None)
-        return call.work
+
+        return self._start("all_gather", inputs, _single(outputs), options, launch)
 
     def allgather_coalesced(self, outputs: list[Tensors], inputs: Tensors, options: Any) -> Work:
         require(all(len(tensors) == len(inputs) for tensors in outputs), "each list of outputs needs one tensor for each input")
-        with self._start("all_gather", inputs, sum(outputs, []), options) as call:
+
+        def launch(call: Call) -> None:
             for index, tensor in enumerate(inputs):
                 call.all_gather(call.outputs([tensors[index] for tensors in outputs]), flat(tensor))
-        return call.work
+
+        return self._start("all_gather", inputs, sum(outputs, []), options, launch)
 
     def all_gather_single(self, output: Tensor, tensor: Tensor, options: Any) -> Work:
         return self.all_gather_single_coalesced([output], [tensor], options, "_all_gather_base")
 
     def all_gather_single_coalesced(self, outputs: Tensors, inputs: Tensors, options: Any, name: str = "all_gather") -> Work:
         require(len(outputs) == len(inputs), "pass one output for each input")
-        with self._start(name, inputs, outputs, options) as call:
+
+        def launch(call: Call) -> None:
+            call.separate(outputs, inputs)
             for output, tensor in zip(outputs, inputs):
                 call.all_gather(call.output(output), flat(tensor))
-        return call.work
+
+        return self._start(name, inputs, outputs, options, launch)
 
     def gather(self, outputs: list[Tensors], inputs: Tensors, options: Any) -> Work:
-        with self._start("gather", inputs, sum(outputs, []), options) as call:
-            call.rooted("gather", outputs, flat(_single(inputs)), options.rootRank)
-        return call.work
+        return self._start("gather", inputs, sum(outputs, []), options, lambda call: call.rooted("gather", outputs, flat(_single(inputs)), options.rootRank))
 
     def scatter(self, outputs: Tensors, inputs: list[Tensors], options: Any) -> Work:
-        with self._start("scatter", inputs[0] if inputs else outputs, outputs, options) as call:
+        def launch(call: Call) -> None:
             call.rooted("scatter", inputs, call.output(_single(outputs)), options.rootRank)
-        return call.work
+
+        return self._start("scatter", inputs[0] if inputs else outputs, outputs, options, launch)
 
     def reduce_scatter(self, outputs: Tensors, inputs: list[Tensors], options: Any) -> Work:
-        with self._start("reduce_scatter", _single(inputs), outputs, options) as call:
+        def launch(call: Call) -> None:
             output, counts, source = _single(outputs), call.counts(inputs[0]), torch.cat([flat(tensor) for tensor in inputs[0]])
             require(counts[call.rank] == output.numel(), "the output of a reduce-scatter needs the size of this rank's input")
             if len(set(counts)) == 1:
@@ -270,44 +291,50 @@ class ProcessGroupPCCL(_Backend):
             else:
                 call.reduce(source, options.reduceOp)
                 call.work.after.append(lambda: output.copy_(source.split_with_sizes(counts)[call.rank].view(output.shape)))
-        return call.work
+
+        return self._start("reduce_scatter", _single(inputs), outputs, options, launch)
 
     def reduce_scatter_single(self, output: Tensor, tensor: Tensor, options: Any) -> Work:
         return self.reduce_scatter_single_coalesced([output], [tensor], options, "_reduce_scatter_base")
 
     def reduce_scatter_single_coalesced(self, outputs: Tensors, inputs: Tensors, options: Any, name: str = "reduce_scatter") -> Work:
         require(len(outputs) == len(inputs), "pass one output for each input")
-        with self._start(name, inputs, outputs, options) as call:
+
+        def launch(call: Call) -> None:
+            call.separate(outputs, inputs)
             for output, tensor in zip(outputs, inputs):
                 call.reduce_scatter(call.output(output), flat(tensor), options.reduceOp)
-        return call.work
+
+        return self._start(name, inputs, outputs, options, launch)
 
     def all_to_all_single(self, output: Tensor, tensor: Tensor, output_splits: list[int], input_splits: list[int], options: Any) -> Work:
-        with self._start("all_to_all", [tensor], [output], options) as call:
+        def launch(call: Call) -> None:
             call.all_to_all(call.output(output), flat(tensor), call.counts_of_rows(output, output_splits), call.counts_of_rows(tensor, input_splits))
-        return call.work
+
+        return self._start("all_to_all", [tensor], [output], options, launch)
 
     def alltoall(self, outputs: Tensors, inputs: Tensors, options: Any) -> Work:
-        with self._start("all_to_all", inputs, outputs, options) as call:
+        def launch(call: Call) -> None:
             call.all_to_all(call.outputs(outputs), torch.cat([flat(tensor) for tensor in inputs]), call.counts(outputs), call.counts(inputs))
-        return call.work
+
+        return self._start("all_to_all", inputs, outputs, options, launch)
 
     def barrier(self, options: Any = None) -> Work:
-        with self._start("barrier", [], [], options) as call:
+        def launch(call: Call) -> None:
             call.reduce(torch.zeros(1, dtype=torch.uint8, device="cpu"), dist.ReduceOp(dist.ReduceOp.SUM))
-        return call.work
+
+        return self._start("barrier", [], [], options, launch)
 
     # --------------------------------------------------------------------------------------------------------------- messages
 
     def send(self, tensors: Tensors, rank: int, tag: int) -> Work:
-        with self._start("send", tensors, [], None) as call:
-            call.send(flat(_single(tensors)), rank, tag)
-        return call.work
+        return self._start("send", tensors, [], None, lambda call: call.send(flat(_single(tensors)), rank, tag))
 
     def recv(self, tensors: Tensors, rank: int | None, tag: int) -> Work:
-        with self._start("recvAnySource" if rank is None else "recv", tensors, tensors, None) as call:
+        def launch(call: Call) -> None:
             call.receive(call.output(_single(tensors)), rank, tag)
-        return call.work
+
+        return self._start("recvAnySource" if rank is None else "recv", tensors, tensors, None, launch)
 
     def recv_anysource(self, tensors: Tensors, tag: int) -> Work:
         return self.recv(tensors, None, tag)

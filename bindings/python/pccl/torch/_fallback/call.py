@@ -1,4 +1,4 @@
-"""One call while the calling thread launches it: checks and prepares tensors, and starts the library's operations. See ../_backend/call.h."""
+"""One call while it is launched: checks and prepares tensors, and starts the library's operations. See ../_backend/call.h."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from ..._enums import ReduceOp, Result
 from ..._errors import PCCLError
 from ..._tensors import view
 from .group import Deadline
+from .order import overlap, span
 from .work import Work
 
 _NUMBERS = {
@@ -43,6 +44,12 @@ def flat(tensor: Tensor) -> Tensor:
 def _copy(to: Tensor, source: Tensor) -> None:
     """Writes as the library does, without a change of the version that autograd checks."""
     to.data.copy_(source)
+
+
+def _apart(source: Tensor, to: Tensor, in_place: int | None = None) -> Tensor:
+    """`source`, or a copy if it overlaps `to`. `in_place`: the distance in bytes from `to` that the library allows."""
+    read, written = span(source), span(to)
+    return source.clone() if overlap(read, written) and read[0] - written[0] != in_place else source
 
 
 def _await_stream(tensor: Tensor) -> None:
@@ -84,20 +91,21 @@ class Call:
 
     def __init__(self, work: Work, rank: int, size: int) -> None:
         self.work, self.group, self.rank, self.size = work, work.group, rank, size
+        self._staged = False
+        """All results pass through copies."""
 
     def output(self, tensor: Tensor) -> Tensor:
         """The flat tensor, or a copy that is copied back afterwards."""
-        to = flat(tensor)
+        to = flat(tensor).clone() if self._staged else flat(tensor)
         if to.data_ptr() != tensor.data_ptr():
             self.work.after.append(lambda: tensor.copy_(to.view(tensor.shape)))
         return to
 
-    def in_place(self, tensor: Tensor) -> Tensor:
-        """As `output`, but in the order of memory if the elements fill one piece of it."""
-        if not tensor.is_contiguous():
-            ordered = tensor.permute(sorted(range(tensor.dim()), key=tensor.stride, reverse=True))
-            tensor = ordered if ordered.is_contiguous() else tensor
-        return self.output(tensor)
+    def separate(self, outputs: Sequence[Tensor], inputs: Sequence[Tensor]) -> None:
+        """For the pairs of a coalesced call, which run at the same time: no pair may write memory that another one uses."""
+        if len(outputs) > 1:
+            pairs = [(span(output), span(tensor)) for output, tensor in zip(outputs, inputs)]
+            self._staged = any(overlap(one[0], other[0]) or overlap(one[0], other[1]) for one, other in itertools.permutations(pairs, 2))
 
     def outputs(self, tensors: Sequence[Tensor]) -> Tensor:
         """A flat tensor whose parts are copied afterwards to these tensors, one for each rank."""
@@ -171,6 +179,7 @@ class Call:
 
     def all_gather(self, to: Tensor, source: Tensor) -> None:
         self._check_parts(to, source)
+        source = _apart(source, to, self.rank * source.nbytes)
         if not self.group:
             _copy(to, source)
         elif len(to):
@@ -180,6 +189,7 @@ class Call:
     def reduce_scatter(self, to: Tensor, source: Tensor, op: Any) -> None:
         self._check_parts(source, to)
         source, how = _operand(source, op)
+        source = _apart(source, to, -self.rank * to.nbytes)
         if not self.group:
             _copy(to, source)
         elif len(to):
@@ -196,6 +206,7 @@ class Call:
 
     def all_to_all(self, to: Tensor, source: Tensor, receives: list[int], sends: list[int] | None) -> None:
         _check_types(to, source)
+        source = _apart(source, to)
         if not self.group:
             _copy(to, source)
             return

@@ -7,7 +7,7 @@ import datetime
 import queue
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
@@ -15,10 +15,44 @@ import torch.distributed as dist
 
 from ..._errors import PCCLError, PCCLTimeoutError
 from .group import Deadline, Group
+from .order import Order, Stage, Turn
 
 newest = threading.local()
 """`work`: a weak reference to the last Work that this thread launched."""
 _COLLECTIVES_THREAD = "pccl-collectives"
+_works: weakref.WeakValueDictionary[int, Work] = weakref.WeakValueDictionary()
+"""By the id of the future that they gave to the program."""
+
+
+def _note_callbacks(name: str) -> None:
+    """A future does not show whether it has callbacks, and one that C++ completes with an error cannot have a subclass."""
+    inherited = getattr(torch._C.Future, name)
+
+    def add(self: Any, *arguments: Any, **named: Any) -> Any:
+        if work := _works.get(id(self)):
+            work.turn.has_callbacks = True
+        return inherited(self, *arguments, **named)
+
+    setattr(torch._C.Future, name, add)
+
+
+_note_callbacks("then")
+_note_callbacks("add_done_callback")
+
+
+class _Modes:
+    """The modes of the calling thread, for callbacks in another thread."""
+
+    def __init__(self) -> None:
+        self._inference, self._grad = torch.is_inference_mode_enabled(), torch.is_grad_enabled()
+        self._autocast = {device: torch.get_autocast_dtype(device) for device in ("cpu", "cuda") if torch.is_autocast_enabled(device)}
+
+    @contextlib.contextmanager
+    def applied(self) -> Iterator[None]:
+        with torch.inference_mode(self._inference), torch.set_grad_enabled(self._grad), contextlib.ExitStack() as stack:
+            for device, dtype in self._autocast.items():
+                stack.enter_context(torch.autocast(device, dtype))
+            yield
 
 
 class Work(dist.Work):
@@ -33,14 +67,21 @@ class Work(dist.Work):
         self.after: list[Callable[[], object]] = []
         """These functions copy the results to the program's tensors."""
         self.source, self.sequence = -1, 0
+        self.launch: Callable[[], None] | None = None
+        """Reads the inputs, and starts the library's calls."""
+        self.launch_failure: Exception | None = None
+        self.order: Order | None = None
+        """None for a message."""
+        self.turn = Turn(inputs, results, name == "barrier")
         self._results = results
-        self._stream = torch.cuda.current_stream(results[0].device) if results and results[0].is_cuda else None
-        self._inference = torch.is_inference_mode_enabled()
+        used = results or inputs
+        self._stream = torch.cuda.current_stream(used[0].device) if used and used[0].is_cuda else None
         self._failure: Exception | None = None
         self._ended = threading.Event()
         self._claim = threading.RLock()
         """Held by the thread that waits for the library."""
-        self._future_is_used = False
+        self._modes: _Modes | None = None
+        """Of the thread that asked for the future; None: no thread has."""
         self._outcome: Any = torch.futures.Future()
         # C++ would take the exception of set_exception() for a value. The exception of a callback is an error there too.
         self._future = self._outcome.then(_unwrap)
@@ -49,6 +90,21 @@ class Work(dist.Work):
             self._profiled = torch.futures.Future()
             record = torch._C._autograd._record_function_with_args_enter(f"pccl:{name}", *inputs)
             torch.ops.profiler._call_end_callbacks_on_jit_fut._RecordFunction(record, self._profiled)
+
+    def start(self) -> None:
+        """Runs `launch`. Its exception becomes the failure of the operation."""
+        launch, self.launch = self.launch, None
+        assert launch
+        try:
+            if self.group:
+                self.group.check_whole()
+            with torch._C._DisableAutocast(), self._stream or contextlib.nullcontext():
+                launch()
+        except Exception as error:
+            self.launch_failure = self.group.failure(error, self.name) if self.group and isinstance(error, PCCLError) else error
+        except BaseException:
+            self.launch_failure = dist.DistBackendError(f"{self.name} was interrupted")
+            raise
 
     def await_library(self, limit: datetime.timedelta | None = None) -> None:
         """Waits for all calls, because the library uses their tensors even if one has failed. Raises the first failure."""
@@ -67,26 +123,43 @@ class Work(dist.Work):
 
     def finish(self, limit: datetime.timedelta | None = None, blocking: bool = True) -> None:
         """Ends the operation once. If another thread has claimed it, `blocking` selects whether to wait for that thread."""
+        if self.order:
+            self.order.release(self)
         try:
-            if not self._claim.acquire(blocking) or self._ended.is_set():
+            if not self._claim.acquire(blocking):
                 return
-            self._end(limit)
+            if not self._ended.is_set():
+                self._end(limit)
+            elif not self.order:
+                return
         finally:  # Ctrl-C can arrive directly after acquire()
             with contextlib.suppress(RuntimeError):  # another thread has the claim
                 self._claim.release()
-        self._outcome.set_result(str(self._failure) if self._failure else self._results)
+        if self.order:
+            self.order.retire(self, self._complete)
+        else:
+            self._complete()
+
+    def _complete(self) -> None:
+        with self._modes.applied() if self._modes else contextlib.nullcontext():
+            self._outcome.set_result(str(self._failure) if self._failure else self._results)
 
     def _end(self, limit: datetime.timedelta | None) -> None:
         try:
             self.await_library(limit)
+            if self.launch_failure:
+                raise self.launch_failure
             if self.after:
-                with torch.inference_mode(self._inference), torch.no_grad(), self._stream or contextlib.nullcontext():
+                inference = any(tensor.is_inference() for tensor in self._results)
+                with torch.inference_mode(inference), torch.no_grad(), self._stream or contextlib.nullcontext():
                     for copy in self.after:
                         copy()
                 if self._stream:
                     self._stream.synchronize()
         except Exception as error:
             self._failure = error.with_traceback(None)
+            if self.group and not self.is_message:
+                self.group.note_failure(self.sequence)
         except BaseException:  # the finisher's thread will wait for the remaining calls
             self._failure = dist.DistBackendError(f"{self.name} was interrupted")
             self.after.clear()
@@ -102,7 +175,7 @@ class Work(dist.Work):
         try:
             # Callbacks can launch collectives, so a finisher runs them in order. A callback that waits must not depend on its own thread.
             # The profiler shows a collective as asynchronous only if another thread ends it.
-            needs_finisher = self._future_is_used or self._profiled is not None
+            needs_finisher = self._modes is not None or self._profiled is not None or self.turn.stage < Stage.LAUNCHED
             if not self.is_message and (not needs_finisher or threading.current_thread().name == _COLLECTIVES_THREAD):
                 self.finish(min(timeout or self.limit, self.limit), blocking=False)
             ended = self._ended.wait(deadline.left_s() if timeout or self.is_message else None)
@@ -123,7 +196,8 @@ class Work(dist.Work):
         self.wait()
 
     def get_future(self) -> Any:
-        self._future_is_used = True
+        if not self._modes:
+            self._modes, _works[id(self._future)] = _Modes(), self
         return self._future
 
     def is_completed(self) -> bool:
@@ -157,7 +231,7 @@ class Finisher:
     """The threads of one group."""
 
     def __init__(self, group: Group | None) -> None:
-        self.group = group
+        self.group, self.order = group, Order()
         self._lock = threading.Lock()
         self._closed = False
         self._collectives: queue.SimpleQueue[Work | None] = queue.SimpleQueue()
@@ -173,7 +247,7 @@ class Finisher:
                 self._messages.add(thread)
                 return
             # The callback of a future can wait for the collective that it launches.
-            if not self._closed and threading.current_thread() is not self._thread:
+            if not self._closed and not self.order.in_callback():
                 self._collectives.put(work)
                 return
         work.finish()
