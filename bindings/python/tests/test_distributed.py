@@ -117,15 +117,16 @@ def _lose_twice(rank, late):
 
 
 def test_reconfigure_waits_until_the_loss_is_reported():
-    from pccl.torch._reconfigure import _survivors_of_loss
+    from pccl.torch._succession import Succession
 
-    class Backend:
+    class Membership:
+        name, handle_of, why_cut_off = "group", str, str
         answers = [[0, 1, 2], [0, 1, 2], [0, 2]]  # the connection closed before the master reported the loss
 
         def survivors(self):
             return self.answers.pop(0)
 
-    assert _survivors_of_loss(Backend(), 3) == [0, 2]
+    assert Succession(dist.HashStore(), Membership(), 3, "0", 60).proposal(60) == ["0", "2"]
 
 
 def test_new_rank_joins():
@@ -142,11 +143,10 @@ def _admit(rank):
         tensor = torch.ones(1)
         dist.all_reduce(tensor)
         assert tensor.item() == 2
-    if hasattr(dist, "_reconfigure"):  # older versions make a new group, which has new handles
-        pccl.torch.reconfigure(handles=handles, uuid=2)
-        tensor = torch.ones(1)
-        dist.all_reduce(tensor)
-        assert tensor.item() == 3
+    pccl.torch.reconfigure(handles=handles, uuid=2)
+    tensor = torch.ones(1)
+    dist.all_reduce(tensor)
+    assert tensor.item() == 3
 
 
 def test_call_that_others_do_not_make_ends_with_its_timeout():
@@ -428,9 +428,7 @@ def _reconfigure_ends_pending_work(rank, store):
 
 def _launch_during_shutdown_ends(rank, store):
     backend = dist.group.WORLD._get_backend(torch.device("cpu"))
-    with backend._start("barrier", [], [], None) as call:
-        backend.shutdown()
-    assert call.work.is_completed()
+    assert backend._start("barrier", [], [], None, lambda call: backend.shutdown()).is_completed()
 
 
 def _store_serves_a_second_group(rank, store):

@@ -14,8 +14,10 @@ import torch
 import torch.distributed as dist
 
 from ._build import BuildError, load
+from ._succession import give_signs
 
 _module: ModuleType | None = None
+_NAMES_OF_ONE_START = 1_000_000
 
 
 def module() -> ModuleType:
@@ -55,6 +57,10 @@ def _create(options: Any, settings: Any) -> Any:
     settings._timeout = limit
     settings.deferred = settings.deferred or getattr(options, "enable_reconfigure", False)
     made = backend.ProcessGroupPCCL(options.store, options.group_rank, options.group_size, settings)
+    give_signs()
+    if not dist.is_initialized() and (membership := made.membership()):
+        # PyTorch names a group's keys by this count. After a restart, a subgroup with Gloo would read the addresses of the last start.
+        dist.distributed_c10d._world.group_count += membership.predecessors * _NAMES_OF_ONE_START
     return backend.complete(made, options.process_group) if hasattr(backend, "complete") else made
 
 

@@ -2,39 +2,42 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import hashlib
 import time
+import warnings
 from collections.abc import Callable, Sequence
 from typing import Any
 
-import torch
 import torch.distributed as dist
 
 from .._arguments import seconds
+from ._succession import LOSS_SECONDS, Succession, backend_of, close, give_signs, store_of
 
-LOSS_SECONDS = 2.0
-"""How long `reconfigure` waits for the master to report a lost rank. A collective can fail earlier than that, because its connection closed."""
+_ATTEMPTS = 3
+"""How often `reconfigure` tries to form a group with the same members."""
+_attempted: set[str] = set()
+"""The names of the groups that this process has tried to form. A later call continues with their successors."""
 
 
 def _backend(group: dist.ProcessGroup) -> Any:
-    backend: Any = group._get_backend(torch.device("cpu"))
-    backend = getattr(backend, "wrapped_pg", backend)  # TORCH_DISTRIBUTED_DEBUG=DETAIL
+    backend = backend_of(group)
     if not hasattr(backend, "survivors"):
         raise TypeError('invalid argument: group was not made with "pccl". Pass one that was')
     return backend
 
 
 def survivors(group: dist.ProcessGroup | None = None) -> list[int]:
-    """The ranks of a process group that have not been lost. None: the default group."""
-    return list(_backend(group or dist.distributed_c10d._get_default_group()).survivors())
-
-
-def _survivors_of_loss(membership: Any, size: int) -> list[int]:
-    deadline = time.monotonic() + LOSS_SECONDS
-    while len(ranks := list(membership.survivors())) == size and time.monotonic() < deadline:
-        time.sleep(0.002)
-    return ranks
+    """The ranks of a process group that have not been lost. None: the default group. If the group's master is lost, this takes up to 10 s."""
+    group = group or dist.distributed_c10d._get_default_group()
+    backend = _backend(group)
+    ranks, membership = list(backend.survivors()), backend.membership()
+    if membership is None or not membership.why_cut_off():
+        return ranks
+    limit = backend.options._timeout.total_seconds()
+    alive = Succession(store_of(group), membership, group.size(), backend.handle(), limit).proposal(0)
+    return [rank for rank in range(group.size()) if membership.handle_of(rank) in alive]
 
 
 def reconfigure_handle(group: dist.ProcessGroup | None = None) -> str:
@@ -53,7 +56,9 @@ def reconfigure(
 
     Without `handles`, the members are the survivors of the group, in their order. To admit processes, to merge groups or to divide one, pass the
     `reconfigure_handle` of each member, in the order of the new ranks, and a `uuid` that was not used before. The processes need a common store
-    that outlives the lost ones, which `torchrun` provides.
+    that outlives the lost ones.
+
+    Without `handles`, at most one group continues. A process that the others have left out, for example after a pause, gets a DistBackendError.
 
     With PyTorch 2.14 and newer the group keeps its identity, and so do models that were wrapped with it. Before that, the default group is
     destroyed, and a new one is made: wrap models again. Returns the group.
@@ -61,27 +66,74 @@ def reconfigure(
     group = group or dist.distributed_c10d._get_default_group()
     backend = _backend(group)
     limit = seconds(timeout)
-    deadline = time.monotonic() + (backend.options._timeout.total_seconds() if limit is None else limit)
+    limit = backend.options._timeout.total_seconds() if limit is None else limit
+    deadline = time.monotonic() + limit
     form = _in_place(group) if hasattr(dist, "_reconfigure") else _replacement(group)
     membership = backend.membership()  # held until the end: the others learn from the old group who survived
-    if handles is None and membership is None:  # a group of one
-        handles = [backend.handle()]
-    if handles is not None:
-        return form(list(handles), uuid, deadline, None)  # a process that has left the group can be among them
-    ranks = _survivors_of_loss(membership, group.size())
+    store, own = store_of(group), backend.handle()
+    if handles is not None:  # a process that has left the group can be among them
+        members = list(handles)
+        group = form(members, _number(members) if uuid is None else uuid, deadline, None)
+        if membership is not None:
+            close(store, membership, members)
+        if group is dist.group.WORLD:  # PyTorch names new groups by this count, and the members can have different ones
+            dist.distributed_c10d._world.group_count = _number([*members, str(uuid)]) >> 16
+        return group
+    if membership is None:  # a group of one
+        return form([own], _number([own, str(time.monotonic_ns())]), deadline, None)
+    signs = give_signs()
+    signs.reconfiguring[own] = store
+    succession = Succession(store, membership, group.size(), own, limit)
+    try:
+        if not succession.is_last(0):
+            return _continue(succession, form, deadline, store, membership)
+    except (dist.DistNetworkError, dist.DistStoreError) as error:
+        if not succession.is_last(LOSS_SECONDS):
+            raise dist.DistBackendError(
+                f"reconfigure failed: the survivors cannot agree on one group, because the store is lost ({str(error).splitlines()[0]}). "
+                "Restart all ranks. To survive the loss of any rank, run the store on a machine without ranks"
+            ) from error
+    finally:
+        signs.reconfiguring.pop(own, None)
+    return form([own], _number([succession.name]), deadline, None)
+
+
+_Form = Callable[[list[str], int, float, Callable[[], bool] | None], dist.ProcessGroup]
+"""Forms a group of the processes with these handles before the deadline. The number identifies the attempt. The attempt fails as soon as the
+function returns True."""
+
+
+def _continue(succession: Succession, form: _Form, deadline: float, store: Any, membership: Any) -> dist.ProcessGroup:
+    """Forms the successors of a group, until one formation succeeds."""
+    sizes: list[int] = []
     while True:
+        succession.advance()
+        if succession.name in _attempted:
+            continue
+        _attempted.add(succession.name)
+        sizes.append(len(succession.members))
+        # A master makes a collective fail at all survivors or at none. Without it, the survivors must compare.
+        failure = membership.first_failure if membership.why_cut_off() else 0
+        key = f"pccl/first failure/{succession.name}"
+        if failure and int(store.compare_set(key, "", str(failure))) != failure:
+            store.set(f"{key}/differs", "1")
         try:
-            return form([membership.handle_of(rank) for rank in ranks], uuid, deadline, membership)
+            group = form(succession.members, _number([succession.name]), deadline, succession.hopeless)
         except dist.DistBackendError:
-            left = _survivors_of_loss(membership, len(ranks))
-            if len(left) == len(ranks) or time.monotonic() >= deadline:
+            succession.mark("failed")
+            if time.monotonic() >= deadline or sizes.count(sizes[-1]) == _ATTEMPTS:
                 raise
-            ranks, uuid = left, None  # another rank was lost meanwhile
-
-
-_Form = Callable[[list[str], int | None, float, Any], dist.ProcessGroup]
-"""Forms a group of the processes with these handles before the deadline. The number identifies the attempt. If the last argument is the
-membership of a group, all of them are members of it, and the attempt fails as soon as one of them is lost."""
+            continue
+        with contextlib.suppress(dist.DistNetworkError):  # the group works without the store
+            if formed := _backend(group).membership():
+                formed.name = succession.name
+                succession.mark("formed")
+            if failure and store.check([f"{key}/differs"]):
+                warnings.warn(
+                    "pccl: the master of the process group was lost during a collective that succeeded at some survivors and failed at others, "
+                    "so they repeat different calls. Broadcast the step and the model from rank 0", RuntimeWarning, stacklevel=3,
+                )
+        return group
 
 
 def _number(handles: list[str]) -> int:
@@ -96,12 +148,30 @@ def _in_place(group: dist.ProcessGroup) -> _Form:
     """With PyTorch 2.14 and newer."""
     torch_distributed: Any = dist  # older releases have no such function
 
-    def form(handles: list[str], uuid: int | None, deadline: float, survivors_of: Any) -> dist.ProcessGroup:
-        _backend(group).options.take_over(survivors_of, handles)
-        torch_distributed._reconfigure(_number(handles) if uuid is None else uuid, handles, group, _left(deadline)).wait()
+    def form(handles: list[str], uuid: int, deadline: float, hopeless: Callable[[], bool] | None) -> dist.ProcessGroup:
+        backend = _backend(group)
+        old = backend.membership()
+        before = [old.handle_of(rank) for rank in range(group.size())] if old else [backend.handle()]
+        backend.options.give_up_when(hopeless)
+        try:
+            torch_distributed._reconfigure(uuid, handles, group, _left(deadline)).wait()
+        finally:
+            backend.options.give_up_when(None)
+        _renumber(group, {rank: handles.index(handle) for rank, handle in enumerate(before) if handle in handles})
         return group
 
     return form
+
+
+def _renumber(group: dist.ProcessGroup, new: dict[int, int]) -> None:
+    """Updates PyTorch's tables from ranks of the default group to ranks of each group. `new` has the new rank of each old one that stays."""
+    tables = dist.distributed_c10d._world.pg_group_ranks
+    if group is dist.group.WORLD:
+        for other, table in list(tables.items()):
+            tables[other] = {new[rank]: inner for rank, inner in table.items() if rank in new}
+        tables[group] = {rank: rank for rank in range(group.size())}
+    elif group in tables:
+        tables[group] = {rank: new[inner] for rank, inner in tables[group].items() if inner in new}
 
 
 def _replacement(group: dist.ProcessGroup) -> _Form:
@@ -113,16 +183,17 @@ def _replacement(group: dist.ProcessGroup) -> _Form:
     if group is not c10d._get_default_group():
         raise ValueError("invalid argument: before PyTorch 2.14, only the default process group can be reconfigured. Make a new group with torch.distributed.new_group")
     backend = _backend(group)
-    store, own, timeout = c10d._get_default_store(), backend.handle(), backend.options._timeout
+    store, own, timeout = store_of(group), backend.handle(), backend.options._timeout
 
-    def form(handles: list[str], uuid: int | None, deadline: float, survivors_of: Any) -> dist.ProcessGroup:
+    def form(handles: list[str], uuid: int, deadline: float, hopeless: Callable[[], bool] | None) -> dist.ProcessGroup:
         if own not in handles:
             raise ValueError("invalid argument: this process is not among the handles. Pass its reconfigure_handle(), too")
         if dist.is_initialized():
             dist.destroy_process_group()
         options = module().ProcessGroupOptions()
-        options.take_over(survivors_of, handles)
-        prefix = f"reconfigure/{_number(handles) if uuid is None else uuid}/"
+        options.handle = own
+        options.give_up_when(hopeless)
+        prefix = f"pccl/reconfigure/{handles[0]}/{uuid}"
         dist.init_process_group(
             "pccl", store=c10d.PrefixStore(prefix, store), rank=handles.index(own), world_size=len(handles), timeout=_left(deadline),
             pg_options=options,
