@@ -13,6 +13,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from ._accelerate import accept_name
 from ._build import BuildError, load
 from ._succession import give_signs
 
@@ -69,3 +70,4 @@ def register() -> None:
     if not dist.is_available() or hasattr(dist.Backend, "PCCL"):
         return
     dist.Backend.register_backend("pccl", _create, extended_api=True, devices=["cpu", "cuda"])
+    accept_name()
