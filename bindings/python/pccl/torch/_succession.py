@@ -27,6 +27,7 @@ LOSS_SECONDS = 2.0
 """How long a proposal waits for the master to report a loss. A collective can fail earlier, because its connection closed."""
 SILENCE_SECONDS = 10.0
 """A process without a sign of life for this time is lost, as for a master. At most a quarter of the timeout, and at least 1 s."""
+_c10d: Any = dist  # PyTorch's stubs lack the stores
 _SIGN_SECONDS = 0.2
 _LOOK_SECONDS = 0.05
 _REMOVED = "call pcclConnect to join again"
@@ -49,14 +50,14 @@ def backend_of(group: dist.ProcessGroup) -> Any:
 def store_of(group: dist.ProcessGroup) -> Any:
     """The group's store without prefixes, which differ between processes with different histories."""
     store: Any = group.get_group_store()
-    while isinstance(store, dist.PrefixStore):
+    while isinstance(store, _c10d.PrefixStore):
         store = store.underlying_store
     return store
 
 
 def has_ended(store: Any) -> bool:
     """True if the store's machine answers that its server is gone. A machine that does not answer proves nothing."""
-    if isinstance(store, dist.TCPStore):
+    if isinstance(store, _c10d.TCPStore):
         try:
             socket.create_connection((store.host, store.port), timeout=1).close()
         except OSError as error:
@@ -112,7 +113,8 @@ class _Signs:
         for handle, store in stores.items():
             try:
                 if handle not in self._own:
-                    self._own[handle] = None if has_ended(store) else store.clone() if isinstance(store, dist.TCPStore) else store
+                    has_connection = isinstance(store, _c10d.TCPStore)
+                    self._own[handle] = None if has_ended(store) else store.clone() if has_connection else store
                 if self._own[handle] is not None:
                     self._own[handle].add(f"pccl/alive/{handle}", 1)
             except RuntimeError:  # `reconfigure` reports a lost store
