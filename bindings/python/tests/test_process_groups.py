@@ -65,6 +65,10 @@ def total(value: float = 1.0, group: Any = None) -> float:
     return float(tensor)
 
 
+def membership() -> Any:
+    return dist.group.WORLD._get_backend(torch.device("cpu")).membership()
+
+
 def die() -> None:
     os.kill(os.getpid(), signal.SIGKILL)
 
@@ -254,13 +258,13 @@ def test_survivors_of_the_masters_machine_form_one_group() -> None:
 def _lose_machine(rank: int, store: Any) -> None:
     """Ranks 0 and 3 are lost with the master. Rank 2 notices nothing until rank 1 has decided."""
     meet(rank, store, "ready", range(4))
-    name = dist.group.WORLD._get_backend(torch.device("cpu")).membership().name
+    name = membership().name
     if rank in (0, 3):
         kill_master()
         die()
     if rank == 2:
         store.wait([f"pccl/successor/{name}"])
-    until(lambda: dist.group.WORLD._get_backend(torch.device("cpu")).membership().why_cut_off())
+    until(membership().why_cut_off)
     assert "lost the master" in see_loss()
     assert rank == 1 or pccl.torch.survivors() == [1, 2]
     with warnings.catch_warnings():
@@ -269,11 +273,11 @@ def _lose_machine(rank: int, store: Any) -> None:
     assert (dist.get_rank(), total(rank)) == (rank - 1, 3)
 
     # The master alone is lost, and the two ranks see the loss in different calls.
-    meet(rank, store, "summed", (1, 2))
-    if rank == 1:
-        kill_master()
-    else:
+    if rank == 2:
         dist.all_reduce(torch.ones(0))  # needs no other rank
+    meet(rank, store, "ahead", (1, 2))
+    kill_master()
+    until(membership().why_cut_off)
     see_loss()
     with pytest.warns(RuntimeWarning, match="repeat different calls"):
         pccl.torch.reconfigure()
@@ -412,7 +416,7 @@ def _lose_next_first_rank(rank: int, store: Any) -> None:
     """Rank 1 is lost after the others have chosen it to start the next master."""
     meet(rank, store, "ready", range(4))
     if rank == 1:
-        store.wait([f"pccl/successor/{dist.group.WORLD._get_backend(torch.device('cpu')).membership().name}"])
+        store.wait([f"pccl/successor/{membership().name}"])
     if rank < 2:
         kill_master()
         die()
