@@ -109,7 +109,7 @@ def watch(way_out, process):
 
 
 def as_ordinary_user():
-    """The beginning of a command that has no privileges, and can write only to its own folders. Root's files appear as its own."""
+    """The beginning of a command that has no privileges and can write only to its own folders. Root's files appear as its own."""
     for folder in (os.getcwd(), pathlib.Path.home(), tempfile.gettempdir()):
         subprocess.run(["mount", "--rbind", folder, folder], check=True)
     shell("mount -o remount,bind,ro /")

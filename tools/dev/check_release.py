@@ -50,7 +50,8 @@ def run(part: Part, log: pathlib.Path) -> str:
 
 def main() -> int:
     listed = "\n".join(f"  {name:10}{part.what} (make {part.make})" for name, part in PARTS.items())
-    parser = argparse.ArgumentParser(description=__doc__, epilog=f"parts:\n{listed}", formatter_class=argparse.RawTextHelpFormatter)
+    as_written = argparse.RawTextHelpFormatter
+    parser = argparse.ArgumentParser(description=__doc__, epilog=f"parts:\n{listed}", formatter_class=as_written)
     parser.add_argument("--logs", type=pathlib.Path, required=True, help="the folder for the output of each part")
     parser.add_argument("parts", nargs="*", default=list(PARTS), help="default: all")
     arguments = parser.parse_args()

@@ -62,7 +62,7 @@ def flags_for(path: pathlib.Path, commands: dict[pathlib.Path, list[str]]) -> li
     similar = [source for source in commands if source.suffix == (".c" if is_c else ".cc")] or list(commands)
     nearest = path if path in commands else max(similar, key=lambda source: len(os.path.commonpath([source, path])))
     quiet = ["-Wno-unknown-warning-option", "-Wno-pragma-once-outside-header"]
-    return [*commands[nearest][1:], *quiet, "-x", "c" if is_c else "c++"]
+    return [*commands[nearest][1:], *quiet, "-Isrc", "-x", "c" if is_c else "c++"]
 
 
 def checks(root: pathlib.Path, build: pathlib.Path, names: list[str]) -> Iterator[list[str]]:

@@ -5,9 +5,8 @@ import os
 import pathlib
 import tempfile
 
-import pytest
-
 import pccl
+import pytest
 
 # By its path, because pccl.torch imports PyTorch.
 spec = importlib.util.spec_from_file_location("cache", pathlib.Path(pccl.__file__).parent / "torch/_cache.py")
@@ -60,7 +59,9 @@ def test_open_temporary_folder_is_not_used(places, tmp_path):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
-@pytest.mark.parametrize(("user", "group", "words"), [(4711, 0, "belongs to the user with the number 4711"), (0, 4711, "can write")])
+@pytest.mark.parametrize(
+    ("user", "group", "words"), [(4711, 0, "belongs to the user with the number 4711"), (0, 4711, "can write")]
+)
 def test_folder_of_another_user_or_group_is_not_used(places, user, group, words):
     folder = cache.private_folder("key")
     folder.chmod(0o770)

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 
 def private_folder(name: str) -> pathlib.Path | None:
-    """Makes or finds a writable folder with this name. Warns of each place that is unsafe, and returns None if no place is left."""
+    """Makes or finds a writable folder with this name. Warns of each place that is unsafe, and returns None if none is left."""
     for place in _places():
         try:
             # Without links in the path, nobody can redirect it after the check.
