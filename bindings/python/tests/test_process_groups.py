@@ -369,7 +369,7 @@ def _lose_store(rank: int, store: Any) -> None:
 
 
 @pytest.mark.slow
-def test_slow_paused_store_ends_reconfigure() -> None:
+def test_paused_store_ends_reconfigure() -> None:
     assert in_processes(3, _pause_store, size=0) == [0, 0, 0]
 
 
@@ -388,7 +388,7 @@ def _pause_store(rank: int, store: Any) -> None:
 
 
 @pytest.mark.slow
-def test_slow_rank_that_the_master_removed_gets_an_error() -> None:
+def test_rank_that_the_master_removed_gets_an_error() -> None:
     assert in_processes(2, _return_after_removal) == [0, 0]
 
 
@@ -408,7 +408,7 @@ def _return_after_removal(rank: int, store: Any) -> None:
 
 
 @pytest.mark.slow
-def test_slow_loss_without_a_master_during_reconfigure() -> None:
+def test_loss_without_a_master_during_reconfigure() -> None:
     assert in_processes(4, _lose_next_first_rank) == [KILLED, KILLED, 0, 0]
 
 
@@ -493,7 +493,7 @@ def free_port() -> int:
 
 
 @pytest.mark.slow
-def test_slow_trainer_uses_the_backend_in_any_import_order(tmp_path: pathlib.Path) -> None:
+def test_trainer_uses_the_backend_in_any_import_order(tmp_path: pathlib.Path) -> None:
     pytest.importorskip("transformers")
     env = {"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(free_port()), "WORLD_SIZE": "2", "OMP_NUM_THREADS": "1"}
     orders = ("pccl.torch transformers.training_args", "transformers.training_args accelerate pccl.torch")
@@ -523,7 +523,7 @@ print(f"the sum is {tensor.item()}")
 
 
 @pytest.mark.slow
-def test_slow_survivors_continue_under_torchrun(tmp_path: pathlib.Path) -> None:
+def test_survivors_continue_under_torchrun(tmp_path: pathlib.Path) -> None:
     """The launch of docs/training/torch-distributed.md."""
     (tmp_path / "train.py").write_text(_TRAIN)
     command = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=3", "--master-addr=127.0.0.1"]

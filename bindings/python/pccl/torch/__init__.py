@@ -19,6 +19,7 @@ version 1.
 
 from __future__ import annotations
 
+import importlib
 from typing import TYPE_CHECKING, Any
 
 from .._enums import Fragments, Graph, Mean, Merge, Newcomers, NonFinite, OuterOptimizer, Partners, Penalty, Variance
@@ -41,7 +42,9 @@ if _torch is not None or TYPE_CHECKING:
     from ._masters import copy_to_masters, masters_of
     from ._methods import CO2, AsyncDiLoCo, DiLoCo, EagerDiLoCo, Local, SparseLoCo, StreamingDiLoCo
     from ._names import flatten, unflatten
+    from ._participant import Participant
     from ._reconfigure import reconfigure, reconfigure_handle, survivors
+    from ._sync_training import sync_training
     from ._trainer import Trainer, TrainerStatus
     from . import _old_names
 
@@ -49,6 +52,8 @@ if _torch is not None:
     _register()
 
 if TYPE_CHECKING:  # PyTorch's most used names with their types; __getattr__ below gives the others the type Any
+    from ._lightning import LightningCallback as LightningCallback
+    from ._transformers import TransformersCallback as TransformersCallback
     from torch import *
     from torch import autograd as autograd, backends as backends, cuda as cuda, device as device, distributed as distributed, dtype as dtype
     from torch import bfloat16 as bfloat16, float16 as float16, float32 as float32, float64 as float64, int8 as int8, int32 as int32
@@ -56,10 +61,11 @@ if TYPE_CHECKING:  # PyTorch's most used names with their types; __getattr__ bel
 
 __all__ = [
     "CO2", "AsyncDiLoCo", "DiLoCo", "EagerDiLoCo", "Fragments", "Gossip", "Graph", "Island", "IslandError", "Local", "Mean", "Merge",
-    "Newcomers", "NonFinite", "OuterOptimizer", "Partners", "Penalty", "PushSum", "SparseLoCo", "StreamingDiLoCo", "Trainer", "TrainerStatus", "Variance",
+    "Newcomers", "NonFinite", "OuterOptimizer", "Participant", "Partners", "Penalty", "PushSum", "SparseLoCo", "StreamingDiLoCo", "Trainer", "TrainerStatus", "Variance",
     "all_reduce_gradients", "copy_to_masters", "ddp_hook", "flatten", "fsdp_all_reduce_hook", "lightning_callback", "masters_of", "reconfigure",
-    "reconfigure_handle", "survivors", "transformers_callback", "unflatten",
+    "reconfigure_handle", "survivors", "sync_training", "transformers_callback", "unflatten",
 ]
+_CALLBACKS = {"LightningCallback": "._lightning", "TransformersCallback": "._transformers"}
 
 
 def __getattr__(name: str) -> Any:
@@ -69,6 +75,8 @@ def __getattr__(name: str) -> Any:
         from ._distributed import module
 
         return getattr(module(), name)
+    if name in _CALLBACKS:  # each imports its framework
+        return getattr(importlib.import_module(_CALLBACKS[name], __name__), name)
     try:
         return getattr(_torch, name)
     except AttributeError:

@@ -4,73 +4,41 @@ from __future__ import annotations
 
 from typing import Any
 
+from ._participant import Participant, check_method
 from ._trainer import Trainer, TrainerStatus
 
 
+class Callback:
+    """What the callbacks of all frameworks have in common."""
+
+    def __init__(self, method: type[Trainer], **settings: Any) -> None:
+        self._method, self.settings = check_method(method), settings
+        self.participant: Participant | None = None
+        """The part in the present run, or in the last one."""
+
+    def make_participant(self, model: Any, **program: Any) -> Participant:
+        """Called whenever training begins. `program` has the arguments of `Participant` that come from the framework."""
+        return Participant(self._method, model, **{**program, **self.settings})
+
+    @property
+    def method(self) -> Trainer | None:
+        """The method's trainer. None before training begins."""
+        return self.participant and self.participant.method
+
+    @property
+    def status(self) -> TrainerStatus | None:
+        return self.participant and self.participant.status
+
+
 def transformers_callback(method: type[Trainer], **settings: Any) -> Any:
-    """A callback for the Trainer of Hugging Face Transformers, which uses a training method with these settings.
+    """Returns `TransformersCallback(method, **settings)`."""
+    from ._transformers import TransformersCallback
 
-        from pccl.torch import DiLoCo, transformers_callback
-        trainer = transformers.Trainer(..., callbacks=[transformers_callback(DiLoCo, communicator=pccl.Communicator(), sync_every=100)])
-
-    The run is joined when training begins, and left when it ends. `callback.status` is the `TrainerStatus`.
-    """
-    import transformers  # type: ignore[import-not-found,unused-ignore]
-
-    class Callback(transformers.TrainerCallback):  # type: ignore[misc,unused-ignore]
-        method: Trainer | None = None
-        status: TrainerStatus | None = None
-
-        def on_train_begin(self, args: Any, state: Any, control: Any, model: Any = None, **_: Any) -> None:
-            self.method = method(model, **settings)
-            self.method.__enter__()
-
-        def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-            assert self.method is not None
-            self.method.step()
-            self.status = self.method.status
-
-        def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-            assert self.method is not None
-            self.method.__exit__(None, None, None)
-
-    return Callback()
+    return TransformersCallback(method, **settings)
 
 
 def lightning_callback(method: type[Trainer], **settings: Any) -> Any:
-    """A callback for the Trainer of Lightning, which uses a training method with these settings.
+    """Returns `LightningCallback(method, **settings)`."""
+    from ._lightning import LightningCallback
 
-        from pccl.torch import DiLoCo, lightning_callback
-        trainer = lightning.Trainer(..., callbacks=[lightning_callback(DiLoCo, communicator=pccl.Communicator(), sync_every=100)])
-
-    The run is joined when fitting begins, and left when it ends. `callback.status` is the `TrainerStatus`.
-    """
-    import lightning.pytorch as lightning  # type: ignore[import-not-found,unused-ignore]
-
-    class Callback(lightning.Callback):  # type: ignore[misc,unused-ignore]
-        method: Trainer | None = None
-        status: TrainerStatus | None = None
-        _steps = 0
-
-        def on_train_start(self, trainer: Any, pl_module: Any) -> None:
-            self._steps = trainer.global_step
-            self.method = method(pl_module, **settings)
-            self.method.__enter__()
-
-        def on_train_batch_end(self, trainer: Any, pl_module: Any, *_: Any) -> None:
-            if self.method is not None and trainer.global_step != self._steps:  # gradients can be accumulated over batches
-                self._steps = trainer.global_step
-                self.method.step()
-                self.status = self.method.status
-
-        def on_train_end(self, trainer: Any, pl_module: Any) -> None:
-            self._leave()
-
-        def on_exception(self, trainer: Any, pl_module: Any, exception: BaseException) -> None:
-            self._leave()
-
-        def _leave(self) -> None:
-            if self.method is not None:
-                self.method.__exit__(None, None, None)
-
-    return Callback()
+    return LightningCallback(method, **settings)

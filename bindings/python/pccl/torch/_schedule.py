@@ -1,0 +1,56 @@
+"""The learning rate of a peer that takes over the run's step."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterable
+from typing import Any
+
+import torch
+
+from ._masters import layers_of
+
+
+def advance(scheduler: Any, steps: int) -> None:
+    """Moves a scheduler as that many calls of `step` would. One that follows a metric stays as it is."""
+    if hasattr(scheduler, "split_batches") and hasattr(scheduler, "scheduler"):  # Accelerate steps once for each process
+        in_processes = scheduler.step_with_optimizer and not scheduler.split_batches and torch.distributed.is_initialized()
+        return advance(scheduler.scheduler, steps * (torch.distributed.get_world_size() if in_processes else 1))
+    if steps == 0 or hasattr(scheduler, "patience"):
+        return
+    if steps < 0:
+        scheduler.last_epoch, steps = scheduler.last_epoch + steps - 1, 1
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", r".*lr_scheduler\.step\(\)")  # PyTorch expects a step of the optimizer first
+        for _ in range(steps):
+            scheduler.step()
+
+
+class WarmUp:
+    """Raises the learning rate in `steps` equal parts to that of the schedule. The first steps of Adam are large, because it has
+    no estimate of the gradients' size yet. The rate differs only during the optimizer's step, so schedulers do not notice it."""
+
+    def __init__(self, optimizers: Iterable[Any], steps: int, done: int = 0) -> None:
+        self.steps, self.done = steps, done
+        self._rates: list[tuple[dict[str, Any], Any]] = []
+        self._hooks = []
+        for optimizer in optimizers:
+            hooked = [layer for layer in layers_of(optimizer) if hasattr(layer, "_optimizer_step_pre_hooks")]
+            for layer in hooked[-1:]:
+                self._hooks += [layer.register_step_pre_hook(self._lower), layer.register_step_post_hook(self._restore)]
+
+    def _lower(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
+        if self.done < self.steps and not self._rates:
+            self._rates = [(group, group["lr"]) for group in optimizer.param_groups if group.get("lr") is not None]
+            for group, rate in self._rates:
+                group["lr"] = rate * (self.done + 1) / self.steps
+
+    def _restore(self, *_: Any) -> None:
+        for group, rate in self._rates:
+            group["lr"] = rate
+        self._rates = []
+
+    def close(self) -> None:
+        self._restore()
+        for hook in self._hooks:
+            hook.remove()

@@ -1,0 +1,184 @@
+"""The callback for the Trainer of Hugging Face Transformers.
+
+Transformers gives a callback neither the Trainer nor an exception, and writes its log and its checkpoints before it calls one.
+The callback therefore finds the Trainer on the call stack, and stands in for two of its public methods while it trains.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import os
+import sys
+import threading
+import traceback
+import warnings
+from collections.abc import Callable, Iterator
+from types import FrameType
+from typing import Any
+
+import torch
+
+from ._callbacks import Callback
+from ._participant import Participant
+
+# Imported by name, because a type checker needs minutes to read Transformers.
+_transformers: Any = importlib.import_module("transformers")
+_LOOK_EVERY_S = 0.1
+
+
+def _training_frame() -> FrameType | None:
+    """The innermost call of a Trainer on this thread's stack: its training loop."""
+    frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
+    return next((frame for frame in frames if isinstance(frame.f_locals.get("self"), _transformers.Trainer)), None)
+
+
+@contextlib.contextmanager
+def _replaced(thing: Any, name: str, value: Any) -> Iterator[None]:
+    own = vars(thing).get(name)
+    setattr(thing, name, value)
+    try:
+        yield
+    finally:
+        delattr(thing, name) if own is None else setattr(thing, name, own)
+
+
+@contextlib.contextmanager
+def _when_gone(frame_id: int, action: Callable[[], None]) -> Iterator[None]:
+    """Calls `action` on another thread if the frame leaves this thread's stack. A reference would keep its tensors alive."""
+    thread, ended = threading.get_ident(), threading.Event()
+
+    def is_running() -> bool:
+        top = sys._current_frames().get(thread)
+        return top is not None and any(id(frame) == frame_id for frame, _ in traceback.walk_stack(top))
+
+    def watch() -> None:
+        while not ended.wait(_LOOK_EVERY_S):
+            if not is_running() and threading.main_thread().is_alive():
+                return action()
+
+    threading.Thread(target=watch, name="pccl-callback", daemon=True).start()
+    try:
+        yield
+    finally:
+        ended.set()
+
+
+class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ignore[misc]
+    """Makes a `transformers.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
+
+    Args:
+        method: The class of a training method, such as `DiLoCo`.
+        settings: Those of `Participant` and of the method, such as `master` and `sync_every`.
+
+    Example:
+        trainer = transformers.Trainer(..., callbacks=[pccl.torch.TransformersCallback(DiLoCo, sync_every=100)])
+    """
+
+    def __init__(self, method: Any, **settings: Any) -> None:
+        super().__init__(method, **settings)
+        self._trainer: Any = None
+        self._training = contextlib.ExitStack()
+        self._lock = threading.Lock()
+
+    def on_train_begin(self, args: Any, state: Any, control: Any, model: Any = None, **parts: Any) -> None:
+        self._end(self._training)  # auto_find_batch_size begins again at once after a failure
+        frame = _training_frame()
+        self._trainer = frame and frame.f_locals["self"]
+        checkpoint = frame and frame.f_locals.get("resume_from_checkpoint")
+        self.participant = peer = self.make_participant(
+            model,
+            optimizer=parts.get("optimizer"),
+            scheduler=parts.get("lr_scheduler"),
+            loader=parts.get("train_dataloader"),
+            total_steps=state.max_steps,
+        )
+        if checkpoint:
+            self._load(peer, checkpoint, args)
+        peer.join(state.global_step, batches_per_step=args.gradient_accumulation_steps)
+        self._training = training = contextlib.ExitStack()
+        training.callback(peer.leave)
+        if frame is not None:
+            training.enter_context(_when_gone(id(frame), lambda: self._end(training)))
+            for name, own in (("log", self._log), ("save_model", self._save_model)):
+                training.enter_context(_replaced(self._trainer, name, own(getattr(self._trainer, name))))
+        peer.run_ahead((peer.steps - state.global_step) * args.gradient_accumulation_steps)
+        self._take_step(state)
+        if peer.done:
+            # Transformers makes one step even so. It must not change the run's final model.
+            peer.finish()
+            control.should_training_stop = True
+
+    def on_pre_optimizer_step(self, args: Any, state: Any, control: Any, model: Any = None, **_: Any) -> None:
+        if self.participant is not None and not self.participant.in_run:
+            model.zero_grad(set_to_none=True)
+
+    def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        peer = self.participant
+        assert peer is not None
+        if peer.in_run:
+            peer.step(self._loss if hasattr(self._trainer, "_tr_loss") else None)
+        self._take_step(state)
+        # The last evaluation and the last checkpoint follow, and must have the final model.
+        if peer.done or control.should_training_stop:
+            peer.finish(keep_state=args.save_strategy != "no")
+            control.should_training_stop = True
+
+    def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        assert self.participant is not None
+        self.participant.finish()
+        self._end(self._training)
+
+    def _end(self, training: contextlib.ExitStack) -> None:
+        with self._lock:
+            training.close()
+
+    def _take_step(self, state: Any) -> None:
+        """Sets the Trainer's step to the run's. The Trainer divides its sums of losses by the steps since two marks."""
+        assert self.participant is not None
+        missed = self.participant.steps - state.global_step
+        state.global_step += missed
+        for mark in ("_globalstep_last_logged", "_initial_global_step"):
+            if missed and hasattr(self._trainer, mark):
+                setattr(self._trainer, mark, getattr(self._trainer, mark) + missed)
+
+    def _loss(self) -> Any:
+        """The mean since the last line of the log."""
+        return self._trainer._tr_loss / max(1, self._trainer.state.global_step - self._trainer._globalstep_last_logged)
+
+    def _log(self, log: Callable[..., None]) -> Callable[..., None]:
+        def with_metrics(logs: dict[str, float], *arguments: Any, **named: Any) -> None:
+            assert self.participant is not None
+            if "train_runtime" in logs:  # training has ended, and load_best_model_at_end will replace the parameters
+                self.participant.finish()
+            if "loss" in logs:
+                self.participant.publish("loss", logs["loss"])
+            if "loss" in logs or "train_runtime" in logs:
+                logs.update(self.participant.metrics())
+            log(logs, *arguments, **named)
+
+        return with_metrics
+
+    def _save_model(self, save_model: Callable[..., None]) -> Callable[..., None]:
+        def with_state(output_dir: str | None = None, _internal_call: bool = False) -> None:
+            # First, so that a checkpoint that the Trainer has completed always has the state.
+            if _internal_call and output_dir and not self._trainer.args.save_only_model:
+                assert self.participant is not None
+                os.makedirs(output_dir, exist_ok=True)
+                file = _file_in(output_dir, self._trainer.args)
+                torch.save(self.participant.state_dict(), unfinished := f"{file}.{os.getpid()}")
+                os.replace(unfinished, file)
+            save_model(output_dir, _internal_call=_internal_call)
+
+        return with_state
+
+    @staticmethod
+    def _load(peer: Participant, checkpoint: str, args: Any) -> None:
+        if os.path.exists(file := _file_in(checkpoint, args)):
+            peer.load_state_dict(torch.load(file, map_location="cpu", weights_only=True))
+        else:
+            warnings.warn(f"the outer optimizer starts without momentum: the checkpoint has no {file}", stacklevel=2)
+
+
+def _file_in(checkpoint: str, args: Any) -> str:
+    return os.path.join(checkpoint, f"pccl_state_{args.process_index}.pt")

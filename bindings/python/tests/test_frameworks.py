@@ -1,0 +1,246 @@
+"""The same program is one correct run with Transformers, with Lightning, and as a loop with Accelerate."""
+
+import contextlib
+import os
+import pathlib
+import shutil
+
+import accelerate
+import pccl
+import pccl.torch
+import pytest
+import torch
+from frameworks import PROGRAMS, RATE, ROWS, WithLightning, WithTransformers, in_processes, processes
+from world import free_port, until
+
+every_framework = pytest.mark.parametrize("kind", PROGRAMS.values(), ids=PROGRAMS)
+
+
+@contextlib.contextmanager
+def new_run():
+    with pccl.MasterNode("127.0.0.1:0", daemon=True) as node:
+        node.run()
+        node.at = {"master": f"127.0.0.1:{node.port}"}
+        yield node
+
+
+@pytest.fixture
+def run():
+    with new_run() as node:
+        yield node
+
+
+def result_of(program, steps):
+    records = {"logs": program.logs, "rates": program.rates, "seen": program.net.seen, "losses": program.net.losses}
+    return {"steps": steps, "weights": program.weights(), **records}
+
+
+def train(number, kind, folder, settings, options, resume=None):
+    program = kind(folder / str(number), settings, **options)
+    return result_of(program, program.train(resume))
+
+
+@every_framework
+@pytest.mark.parametrize(("method", "iterable"), [("DiLoCo", False), ("EagerDiLoCo", True)])
+def test_peers_have_own_batches_and_one_final_model(run, tmp_path, kind, method, iterable):
+    a, b = in_processes(2, train, kind, tmp_path, {**run.at, "min_peers": 2}, {"method": method, "iterable": iterable})
+    assert a["steps"] == b["steps"] == 11 and a["weights"] == b["weights"]
+    assert all(one != other for one, other in zip(a["seen"], b["seen"], strict=True))
+    if iterable or kind is WithTransformers:  # the others shuffle with random numbers of the peer's own
+        assert not set(sum(a["seen"][:3], [])) & set(sum(b["seen"][:3], []))
+    assert sorted(sum(a["seen"][:10], [])) == sorted(sum(b["seen"][:10], [])) == list(range(ROWS))
+    last = a["logs"][-1]
+    assert last["pccl/world_size"] == 2 and min(last["pccl/outer_step"], last["pccl/bytes_sent"], last["pccl/blocked_s"]) > 0
+
+
+@every_framework
+def test_steps_of_a_partial_round_are_kept(run, tmp_path, kind):
+    """An outer step of plain SGD with the rate 1 takes over the weights of a peer that is alone."""
+    plain = {**run.at, "sync_every": 100, "outer_optimizer": "sgd", "outer_lr": 1.0, "outer_momentum": 0.0}
+    program = kind(tmp_path, plain, steps=3)
+    before, trained = program.weights(), []
+    program.net.register_forward_hook(lambda *_: trained.append(program.weights()))
+    program.train()
+    moved = abs(program.weights()[0][0] - before[0][0])
+    assert program.participant.status.outer_steps == 1 and moved > abs(trained[1][0][0] - before[0][0]) > 0
+
+
+def join_late(number, kind, folder, settings, options, late):
+    def wait_for_newcomer(step, participant):
+        if number == 0 and step == 13:
+            late.set()
+            until(lambda: pccl.read_status(settings["master"])["newcomers"])
+
+    program = kind(folder / str(number), {**settings, "warmup_steps": 4}, steps=30, after=wait_for_newcomer, **options)
+    if number == 1:
+        assert late.wait(60)
+    return result_of(program, program.train())
+
+
+@pytest.mark.parametrize(
+    ("kind", "options"),
+    [*((kind, {}) for kind in PROGRAMS.values()), (WithLightning, {"max_steps": -1, "max_epochs": 3})],
+    ids=[*PROGRAMS, "lightning with epochs"],
+)
+def test_newcomer_follows_the_schedule_and_ends_with_the_run(run, tmp_path, kind, options):
+    more = {"options": options, "save_every": 3}
+    first, late = in_processes(2, join_late, kind, tmp_path, run.at, more, processes().Event())
+    assert first["steps"] == late["steps"] == 30 and first["weights"] == late["weights"]
+    joined = 30 - len(late["rates"])
+    assert joined in (16, 20) and first["rates"] == pytest.approx([RATE * (1 - step / 40) for step in range(30)])
+    assert late["rates"] == pytest.approx([rate * min(1, (i + 1) / 4) for i, rate in enumerate(first["rates"][joined:])])
+    if kind is WithTransformers:
+        assert late["logs"][0]["loss"] == pytest.approx(sum(late["losses"][:2]) / 2)
+    if not options:
+        with new_run() as again:
+            more.update(steps=30)
+            resumed = in_processes(2, train, kind, tmp_path, {**again.at, "min_peers": 2, "warmup_steps": 4}, more, 21)
+        assert resumed[0]["weights"] == resumed[1]["weights"] == first["weights"]
+
+
+@every_framework
+@pytest.mark.parametrize(("method", "step"), [("DiLoCo", 10), ("AsyncDiLoCo", 5)], ids=["end of an epoch", "average in flight"])
+def test_resumed_run_has_the_bits_of_an_unbroken_one(tmp_path, kind, method, step):
+    results = []
+    for resume in (None, step):
+        with new_run() as run:
+            options = {"method": method, "steps": 17, "save_every": 5}
+            results += in_processes(2, train, kind, tmp_path, {**run.at, "min_peers": 2}, options, resume)
+    assert all(result["weights"] == results[0]["weights"] for result in results)
+    assert [result["seen"] for result in results[2:]] == [result["seen"][step:] for result in results[:2]]
+
+
+@every_framework
+def test_ended_run_continues_with_more_steps(tmp_path, kind):
+    results = []
+    for steps, resume in ((14, None), (6, None), (14, 6)):
+        with new_run() as run:
+            results.append(train(resume or steps, kind, tmp_path, run.at, {"steps": steps, "save_every": 6}, resume))
+    assert results[2]["weights"] == results[0]["weights"]
+
+
+def test_copies_of_one_checkpoint_get_different_batches(run, tmp_path):
+    train(0, WithTransformers, tmp_path, run.at, {"save_every": 4})
+    shutil.copytree(tmp_path / "0", tmp_path / "1")
+    a, b = in_processes(2, train, WithTransformers, tmp_path, {**run.at, "min_peers": 2}, {}, 4)
+    assert a["weights"] == b["weights"] and all(one != other for one, other in zip(a["seen"], b["seen"], strict=True))
+
+
+def test_checkpoint_without_outer_state_keeps_its_step(run, tmp_path):
+    train(0, WithTransformers, tmp_path, run.at, {"save_every": 4})
+    os.remove(tmp_path / "0/checkpoint-8/pccl_state_0.pt")
+    program = WithTransformers(tmp_path / "0", run.at)
+    with pytest.warns(UserWarning, match="without momentum"):
+        assert program.train(8) == program.participant.status.inner_steps == 11
+    assert len(program.net.seen) == 3
+
+
+def test_stored_state_of_format_1_continues(run):
+    """The sample is from step 6 of 8 with rounds of 4."""
+    sample = torch.load(pathlib.Path(__file__).with_name("samples") / "participant-1.pt", weights_only=True)
+    model, loader = torch.nn.Linear(2, 1), torch.utils.data.DataLoader(range(10))
+    peer = pccl.torch.Participant(pccl.torch.DiLoCo, model, loader=loader, total_steps=8, sync_every=4, **run.at)
+    peer.load_state_dict(sample["participant"])
+    with peer:
+        assert (peer.steps, peer.status.outer_steps) == (6, 1) and torch.equal(model.weight, sample["weight"])
+        assert [(int(batch), peer.step().outer_steps) for batch in peer.batches()] == [(6, 1), (7, 2)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "make", "options"),
+    [
+        (WithTransformers, pccl.torch.transformers_callback, {"gradient_accumulation_steps": 2}),
+        (WithLightning, pccl.torch.lightning_callback, {"accumulate_grad_batches": 2}),
+    ],
+    ids=["transformers", "lightning"],
+)
+def test_accumulated_batches_are_one_step(run, tmp_path, kind, make, options):
+    program = kind(tmp_path, run.at, steps=12, options=options)
+    if kind is WithTransformers:
+        program.trainer.remove_callback(program.callback)
+    program.callback = make(pccl.torch.DiLoCo, communicator=pccl.Communicator(run.at["master"]), sync_every=4, min_peers=1)
+    if kind is WithTransformers:
+        program.trainer.add_callback(program.callback)
+    assert program.train() == 12 and program.callback.status.outer_steps == 3 and len(program.net.seen) == 24
+
+
+def test_loop_of_accelerate_works_with_a_method_alone(master):
+    accelerator, model = accelerate.Accelerator(cpu=True), torch.nn.Linear(20, 2)
+    model, optimizer = accelerator.prepare(model, torch.optim.SGD(model.parameters(), lr=0.1))
+    with pccl.torch.DiLoCo(accelerator.unwrap_model(model), communicator=pccl.Communicator(master), sync_every=4) as diloco:
+        for _ in range(12):
+            optimizer.zero_grad()
+            accelerator.backward(model(torch.ones(2, 20)).square().mean())
+            optimizer.step()
+            status = diloco.step()
+    assert status.outer_steps == 3
+
+
+def test_state_of_a_newer_format_is_refused(run):
+    peer = pccl.torch.Participant(pccl.torch.DiLoCo, torch.nn.Linear(2, 2), **run.at)
+    with pytest.raises(ValueError, match="format 2, and this release reads format 1"):
+        peer.load_state_dict({**peer.state_dict(), "format": 2})
+
+
+@every_framework
+@pytest.mark.parametrize("error", [ZeroDivisionError, KeyboardInterrupt])
+def test_exception_leaves_the_run_and_training_works_again(run, tmp_path, kind, error):
+    errors = [error]
+
+    def fail_once(step, _):
+        if step == 6 and errors:
+            raise errors.pop()
+
+    program = kind(tmp_path, {"communicator": pccl.Communicator(run.at["master"])}, after=fail_once)
+    with pytest.raises((error, SystemExit)) as kept:  # a notebook keeps the traceback too
+        program.train()
+    until(lambda: not run.status()["members"])
+    assert kept and program.train() == program.train() == 11
+    until(lambda: not run.status()["members"])
+
+
+def test_automatic_batch_size_joins_again(run, tmp_path):
+    def need_small_batches(_, arguments, named):
+        if len(named["x"]) > 2:
+            raise RuntimeError("CUDA out of memory.")
+
+    program = WithTransformers(tmp_path, run.at, options={"auto_find_batch_size": True})
+    program.net.register_forward_pre_hook(need_small_batches, with_kwargs=True)
+    assert program.train() == 11
+    until(lambda: not run.status()["members"])
+
+
+@pytest.mark.parametrize(
+    ("kind", "options"), [(kind, {"min_steps": 30} if kind is WithLightning else {}) for kind in PROGRAMS.values()], ids=PROGRAMS
+)
+def test_drain_ends_training_and_the_page_has_the_loss(run, tmp_path, kind, options):
+    def drain(step, participant):
+        if step == 5:
+            [peer] = until(lambda: [peer for peer in run.status()["members"] if "loss" in peer["published"]])
+            run.command("drain", peer["peer"])
+            until(lambda: participant.method.communicator.leave_requested)
+
+    program = kind(tmp_path, run.at, steps=30, after=drain, options=options)
+    assert program.train() == 8 and program.participant.status.left
+
+
+def in_island(number, ports, kind, folder, settings, options, resume):
+    island, rank = divmod(number, 2)
+    os.environ.update(MASTER_ADDR="127.0.0.1", MASTER_PORT=str(ports[island]), WORLD_SIZE="2", LOCAL_WORLD_SIZE="2")
+    os.environ.update(RANK=str(rank), LOCAL_RANK=str(rank), GROUP_RANK="0", TORCHELASTIC_RUN_ID="test")
+    settings = {"communicator": pccl.Communicator(settings["master"], name="island"), "min_peers": 2}
+    return train(island, kind, folder, settings, options, resume)
+
+
+@pytest.mark.parametrize(
+    ("framework", "sharded"), [("transformers", False), ("lightning", False), ("lightning", True), ("accelerate", True)]
+)
+def test_processes_become_an_island_and_resume(tmp_path, framework, sharded):
+    results = []
+    for resume in (None, 3):
+        with new_run() as run:
+            options = {"steps": 7, "save_every": 3, "sharded": sharded}
+            ports = [free_port(), free_port()]
+            results += in_processes(4, in_island, ports, PROGRAMS[framework], tmp_path, run.at, options, resume)
+    assert all(result["weights"] == results[0]["weights"] and result["steps"] == 7 for result in results)
+    assert len({row for result in results[:4] for row in result["seen"][0]}) == 16
