@@ -8,7 +8,7 @@ CLANG_FORMAT ?= $(or $(shell command -v clang-format-14),clang-format)
 
 .DEFAULT_GOAL := help
 SUITE = python3 tests/suite/run.py --build $(BUILD) --jobs $(TEST_JOBS) $(CTEST)
-.PHONY: help deps python build ready lint test test-slow test-bare check-release netlab demo demo-torch experiments test-torch test-page test-ha test-aarch64 test-clusters test-packages test-wheels wheel package stress chaos asan tsan fuzz mutations docs bench format tidy commits install clean
+.PHONY: help deps python build ready lint test test-slow test-bare check-release netlab demo demo-torch demo-finetune experiments test-torch test-page test-ha test-aarch64 test-clusters test-packages test-wheels wheel package stress chaos asan tsan fuzz mutations docs bench format tidy commits install clean
 
 help: ## show this list
 	@echo "make <target>, where the targets are:"
@@ -109,6 +109,12 @@ demo-torch: deps python ## train a small GPT with PyTorch and compare with one p
 	cmake --preset release
 	cmake --build --preset release --parallel $(JOBS) --target pccl-master pccl-python
 	$(BUILD)/venv/bin/python examples/diloco/demo_torch.py --build $(BUILD) $(DEMO)
+
+demo-finetune: deps python ## fine-tune SmolLM2 with Transformers at three peers, kill one and add one; DEMO="--full --text FILE --model NAME"
+	@cmake/install-debian-packages.sh cmake/debian-packages-demo-torch.txt
+	cmake --preset release
+	cmake --build --preset release --parallel $(JOBS) --target pccl-python
+	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python examples/finetune/demo.py --out $(BUILD)/demo-finetune $(DEMO)
 
 experiments: deps python ## train with every method under many conditions, and write tables and plots to docs/training; about two hours, as root; EXPERIMENTS="--only language" for a part
 	@cmake/install-debian-packages.sh cmake/debian-packages-experiments.txt

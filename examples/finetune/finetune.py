@@ -1,0 +1,67 @@
+"""Fine-tunes a language model on a text file, as one peer of a run. Start it on each machine, at any time."""
+
+import argparse
+import pathlib
+import sys
+
+import torch
+import transformers
+
+import pccl.torch
+
+parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+parser.add_argument("text", type=pathlib.Path, help="a file in UTF-8; its end is held out")
+parser.add_argument("--model", default="HuggingFaceTB/SmolLM2-135M-Instruct", help="a name on the Hugging Face hub, or a folder")
+parser.add_argument("--lora", action="store_true", help="train adapters instead of all weights")
+parser.add_argument("--steps", type=int, default=200, help="steps of the run")
+parser.add_argument("--sync-every", type=int, default=20, help="steps between two averages")
+parser.add_argument("--min-peers", type=int, default=1, help="peers to wait for")
+parser.add_argument("--batch", type=int, default=4, help="sequences in a step")
+parser.add_argument("--length", type=int, default=128, help="tokens in a sequence")
+parser.add_argument("--held-out", type=int, default=16, help="sequences that are held out")
+parser.add_argument("--out", default="finetuned", help="the folder for the result")
+options = parser.parse_args()
+
+try:
+    text = options.text.read_text(encoding="utf-8-sig")
+    tokenizer = transformers.AutoTokenizer.from_pretrained(options.model)
+    model = transformers.AutoModelForCausalLM.from_pretrained(options.model, dtype=torch.float32)
+except (OSError, ValueError) as error:
+    sys.exit(f"cannot load {options.text} and {options.model}: {error}")
+if options.lora:
+    import peft
+
+    model = peft.get_peft_model(model, peft.LoraConfig(task_type="CAUSAL_LM", target_modules="all-linear"))
+
+tokens = torch.tensor(tokenizer(text, verbose=False)["input_ids"])
+rows = [{"input_ids": row, "labels": row} for row in tokens.split(options.length) if len(row) == options.length]
+if len(rows) < options.held_out + options.batch:
+    sys.exit(f"{options.text} is too short: it has {len(tokens)} tokens. Use a longer text, or a smaller --length or --held-out")
+
+callback = pccl.torch.TransformersCallback(pccl.torch.DiLoCo, sync_every=options.sync_every, min_peers=options.min_peers)
+trainer = transformers.Trainer(
+    model,
+    transformers.TrainingArguments(
+        options.out,
+        max_steps=options.steps,
+        learning_rate=1e-3 if options.lora else 1e-4,
+        per_device_train_batch_size=options.batch,
+        logging_steps=options.sync_every,
+        save_strategy="no",
+        disable_tqdm=not sys.stdout.isatty(),
+        use_cpu=not torch.cuda.is_available(),
+    ),
+    train_dataset=rows[: -options.held_out],
+    eval_dataset=rows[-options.held_out :],
+    processing_class=tokenizer,
+    callbacks=[callback],
+)
+before = trainer.evaluate()["eval_loss"]
+try:
+    trainer.train()
+except pccl.PCCLError as error:
+    sys.exit(str(error))
+after = trainer.evaluate()["eval_loss"]
+trainer.save_model()
+assert callback.status is not None
+print(f"held-out loss {before:.4f} -> {after:.4f} at step {callback.status.inner_steps}, digest {callback.status.digest:016x}")
