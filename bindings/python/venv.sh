@@ -14,7 +14,6 @@ install() {
     wanted="$(cat "$here/venv.sh" "$here/$list" | sha256sum)"
     [[ -f $folder/$list.ready && $(cat "$folder/$list.ready") == "$wanted" ]] && return
     echo "python: installing $list into $folder"
-    # Python compiles the few modules that are imported; compiling all of PyTorch takes a minute.
     "$python" -m pip install --quiet --disable-pip-version-check --no-compile --requirement "$here/$list" "$@" || return
     echo "$wanted" >"$folder/$list.ready"
 }
@@ -30,4 +29,9 @@ if ! install requirements-test.txt "torch==$torch"; then
     echo "python: cannot install PyTorch $torch and the packages of requirements-test.txt; pip has given the reason above." >&2
     echo "The tests need them. Install any PyTorch from 2.13 on into $folder, and try again." >&2
     exit 1
+fi
+# Compiling all modules takes minutes, so only the imported ones are. With PYTHONDONTWRITEBYTECODE every process would repeat that.
+if [[ $folder/requirements-test.txt.ready -nt $folder/compiled ]]; then
+    env -u PYTHONDONTWRITEBYTECODE "$python" -c "import lightning, peft, pytest, torch.distributed.fsdp, transformers.trainer"
+    touch "$folder/compiled"
 fi

@@ -92,7 +92,7 @@ void Averager::launch(const Contribution &contribution) {
     });
 }
 
-const std::deque<Average> &Averager::settle() {
+const std::deque<Average> &Averager::await_arrival() {
     while (worker_->pending() != 0)
         worker_->wait();
     return averages_;

@@ -123,7 +123,7 @@ public:
     /// Waits for the earliest launch that was not waited for, and returns its result.
     Average wait();
     /// Waits for all launches, and returns the results that wait() will return.
-    const std::deque<Average> &settle();
+    const std::deque<Average> &await_arrival();
     /// Adds a result for wait(), as if it had been launched. Must not be called while an average is in flight.
     void restore(Average average) { averages_.push_back(std::move(average)); }
     /// Aborts the averages in flight, whose results are then failures, and ends the worker. Nothing may be launched afterwards.

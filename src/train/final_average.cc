@@ -150,7 +150,7 @@ bool FinalAverage::receive(Word &word, std::uint64_t &from) {
     return true;
 }
 
-Status FinalAverage::average(double weight, Outcome &out) {
+Status FinalAverage::average(double weight, Mean &out) {
     Word own = word_of(Kind::model);
     own.weight = weight;
     std::memcpy(state_.outgoing, &own, sizeof own);
@@ -177,7 +177,7 @@ Status FinalAverage::average(double weight, Outcome &out) {
 }
 
 /// The models are added in order of the peers' numbers, so that the bits do not depend on the time of their arrival.
-Status FinalAverage::collect(double weight, Outcome &out) {
+Status FinalAverage::collect(double weight, Mean &out) {
     std::vector<double> sum(state_.size, 0.0);
     add(sum.data(), state_.parameters, weight, state_.size);
     out = {{}, 1, state_.counters.outer_steps, state_.counters.age};

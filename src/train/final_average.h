@@ -25,7 +25,7 @@ namespace pccl::train {
 
 class FinalAverage {
 public:
-    struct Outcome {
+    struct Mean {
         std::vector<float> mean;
         std::uint32_t contributors = 1;
         std::uint64_t outer_steps = 0, age = 0;  ///< counters of the collecting peer
@@ -49,7 +49,7 @@ public:
     /// After call_roll(): whether a member does not finish at this step.
     bool others_continue() const { return finishing().size() != members_.size(); }
     /// After call_roll(): blocks until the weighted mean of the outer parameters of the finishing peers is known.
-    Status average(double weight, Outcome &out);
+    Status average(double weight, Mean &out);
     /// Returns when no message is being read from this object or from the state.
     void await_posts();
 
@@ -82,7 +82,7 @@ private:
     Status look_around();
     bool has_notice_of(std::uint64_t peer) const;
     std::vector<std::uint64_t> finishing() const;
-    Status collect(double weight, Outcome &out);
+    Status collect(double weight, Mean &out);
     Status deliver_posts();
 
     Collectives &collectives_;

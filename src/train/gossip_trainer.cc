@@ -501,7 +501,7 @@ Status GossipTrainer::average_with_finishing_peers() {
     const bool others_continue = final_.others_continue();
     if (pushes_sums()) quotient(state_.sum, push_weight_, state_.parameters, state_.size);
     const double weight = pushes_sums() ? push_weight_ : 1.0;
-    FinalAverage::Outcome average;
+    FinalAverage::Mean average;
     PCCL_TRY(final_.average(weight, average));
     if (pushes_sums() && others_continue) hand_over();
     std::ranges::copy(average.mean, state_.parameters);

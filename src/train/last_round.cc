@@ -52,7 +52,7 @@ Status OuterTrainer::make_last_rounds(std::size_t fragments) {
 Status OuterTrainer::between_last_rounds() {
     if (!flights_.empty()) {
         const Stopwatch blocked(status_.blocked_s);
-        others_continue_ = averager_->settle().back().average_s > 0.0;
+        others_continue_ = averager_->await_arrival().back().average_s > 0.0;
     }
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::continuation, others_continue_));
     return others_continue_ ? boundary() : Status{};

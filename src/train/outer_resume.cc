@@ -73,7 +73,7 @@ Status OuterTrainer::keep(OwnState &own) {
 Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
     const Stopwatch blocked(status_.blocked_s);
     const bool was_interrupted = interrupted_;
-    const std::deque<Average> &averages = averager_->settle();
+    const std::deque<Average> &averages = averager_->await_arrival();
     if (interrupted_ && !was_interrupted) return interruption();
     std::vector<FlightRecord> records(layout_.fragments.size());
     if (state_.counters.held != 0) records.front().kind = kWithAverage;

@@ -36,6 +36,8 @@ def main():
     if not arguments.all:
         os.environ["PCCL_TEST_BRIEF"] = "1"
 
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # hundreds of processes import the same modules
+
     # A shell starts a job in the background with SIGINT ignored. The tests of Ctrl-C would inherit that.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 

@@ -50,7 +50,7 @@ private:
     enum class Access {
         trains,   ///< needs an open trainer
         changes,  ///< not during another call of this thread
-        reads     ///< also from a signal handler
+        reads     ///< even from a signal handler
     };
 
     const char *kind() const override { return "trainer"; }

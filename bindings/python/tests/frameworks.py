@@ -185,7 +185,7 @@ PROGRAMS = {"transformers": WithTransformers, "lightning": WithLightning, "accel
 
 
 def processes():
-    return torch_processes("torch._dynamo", "torch.distributed.fsdp", "transformers.trainer", "frameworks")
+    return torch_processes("torch._dynamo", "torch.distributed.fsdp", "transformers.trainer", "lightning")
 
 
 def in_processes(count, body, *arguments):

@@ -26,6 +26,6 @@ def in_namespace(source, *arguments, prepare="", limit=60.0):
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        env=dict(os.environ),
+        env={**os.environ, "RES_OPTIONS": ""},  # no packet can leave the namespace
     )
     return finish(process, limit)[0]

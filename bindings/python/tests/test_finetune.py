@@ -24,7 +24,7 @@ def folder(tmp_path_factory):
     transformers.PreTrainedTokenizerFast(tokenizer_object=words, pad_token="?").save_pretrained(folder / "model")
     sizes = {"hidden_size": 16, "intermediate_size": 32, "num_hidden_layers": 1, "num_attention_heads": 2}
     transformers.set_seed(0)
-    transformers.LlamaForCausalLM(transformers.LlamaConfig(len(WORDS) + 1, **sizes)).save_pretrained(folder / "model")
+    transformers.LlamaForCausalLM(transformers.LlamaConfig(vocab_size=len(WORDS) + 1, **sizes)).save_pretrained(folder / "model")
     (folder / "text").write_text(" ".join(WORDS * 100))
     return folder
 

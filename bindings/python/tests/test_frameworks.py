@@ -243,4 +243,6 @@ def test_processes_become_an_island_and_resume(tmp_path, framework, sharded):
             ports = [free_port(), free_port()]
             results += in_processes(4, in_island, ports, PROGRAMS[framework], tmp_path, run.at, options, resume)
     assert all(result["weights"] == results[0]["weights"] and result["steps"] == 7 for result in results)
-    assert len({row for result in results[:4] for row in result["seen"][0]}) == 16
+    first, second = ({row for result in island for row in result["seen"][0]} for island in (results[:2], results[2:4]))
+    assert len(first) == len(second) == 8 and first != second
+    assert framework == "accelerate" or not first & second  # that loop shuffles with random numbers of the peer's own

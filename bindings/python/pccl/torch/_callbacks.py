@@ -9,7 +9,7 @@ from ._trainer import Trainer, TrainerStatus
 
 
 class Callback:
-    """What the callbacks of all frameworks have in common."""
+    """The part that the callbacks of all frameworks share."""
 
     def __init__(self, method: type[Trainer], **settings: Any) -> None:
         self._method, self.settings = check_method(method), settings
@@ -23,11 +23,11 @@ class Callback:
     @property
     def method(self) -> Trainer | None:
         """The method's trainer. None before training begins."""
-        return self.participant and self.participant.method
+        return self.participant.method if self.participant else None
 
     @property
     def status(self) -> TrainerStatus | None:
-        return self.participant and self.participant.status
+        return self.participant.status if self.participant else None
 
 
 def transformers_callback(method: type[Trainer], **settings: Any) -> Any:

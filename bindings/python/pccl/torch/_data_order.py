@@ -57,11 +57,13 @@ class _TurnedSampler(_Turned):
         self.drawn: tuple[int | None, list[torch.Tensor]] | None = None
         """The last epoch, and the states of the generators from which its order was drawn."""
         self.replays = False
+        self.private: list[torch.Generator] = []
+        """The generator that the loader has got for its iterators, if it has got one."""
 
     def generators(self) -> list[torch.Generator]:
         own = getattr(self.inner, "generator", None)
-        seeds_itself = hasattr(self.inner, "set_epoch")
-        return [torch.default_generator, *([own] if isinstance(own, torch.Generator) and not seeds_itself else [])]
+        is_drawn_from = isinstance(own, torch.Generator) and not hasattr(self.inner, "set_epoch")
+        return [torch.default_generator, *([own] if own and is_drawn_from else []), *self.private]
 
     def exchange(self, states: list[torch.Tensor]) -> list[torch.Tensor]:
         """Sets the generators to `states`, and returns those that they had."""
@@ -150,6 +152,11 @@ class DataOrder:
                 self.source = _TurnedDataset(inner, per_batch, stream, self._window(stream, batches and batches * per_batch))
             elif isinstance(inner, Sized):
                 self.source = _TurnedSampler(inner, per_batch, stream)
+                if stream and self._loader.generator is None:
+                    # Each iterator draws a seed. A newcomer's epochs begin at other steps than they do after it has resumed,
+                    # so that draw must not change the numbers of dropout.
+                    self._loader.generator = torch.Generator().manual_seed((torch.initial_seed() + stream) % 2**63)
+                    self.source.private = [self._loader.generator]
         if self.source is not None:
             self._install(self.source)
         elif stream:
@@ -199,6 +206,8 @@ class DataOrder:
             self.source.exchange(self._states)
 
     def close(self) -> None:
+        if isinstance(self.source, _TurnedSampler) and self.source.private:
+            self._loader.generator = None
         if self.source is not None:
             self._install(self.source.inner)
             self.source = None

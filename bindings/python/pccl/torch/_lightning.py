@@ -23,7 +23,7 @@ def _set(tracker: Any, value: int) -> None:
 
 
 def _optimizer_steps(trainer: Any) -> int:
-    """What one training step adds to `global_step`."""
+    """The number that one training step adds to `global_step`."""
     return 1 if trainer.lightning_module.automatic_optimization else max(1, len(trainer.optimizers))
 
 

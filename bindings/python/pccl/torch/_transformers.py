@@ -1,7 +1,7 @@
 """The callback for the Trainer of Hugging Face Transformers.
 
 Transformers gives a callback neither the Trainer nor an exception, and writes its log and its checkpoints before it calls one.
-The callback therefore finds the Trainer on the call stack, and stands in for two of its public methods while it trains.
+The callback therefore finds the Trainer on the call stack, and wraps two of its public methods while it trains.
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ public:
     /// Identifies the members: pcclReduceOptions_t::membership.
     std::uint64_t membership() const { return membership_; }
 
-    /// The same at all members, and different in every other group. pccl.torch.reconfigure() can replace it.
+    /// All members have this name, and no other group has it. pccl.torch.reconfigure() can replace it.
     std::string name;
     /// The number of groups that were begun with the same keys of the store before this one.
     std::int64_t predecessors() const { return predecessors_; }

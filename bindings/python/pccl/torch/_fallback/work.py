@@ -81,7 +81,7 @@ class Work(dist.Work):
         self._claim = threading.RLock()
         """Held by the thread that waits for the library."""
         self._modes: _Modes | None = None
-        """Of the thread that asked for the future; None: no thread has."""
+        """The modes of the thread that asked for the future; None: no thread has."""
         self._outcome: Any = torch.futures.Future()
         # C++ would take the exception of set_exception() for a value. The exception of a callback is an error there too.
         self._future = self._outcome.then(_unwrap)
