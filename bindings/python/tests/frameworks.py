@@ -53,6 +53,7 @@ class Program:
     save_every: int = 0
     iterable: bool = False
     sharded: bool = False
+    workers: int = 0
     after: object = staticmethod(lambda step, participant: None)
     options: dict = dataclasses.field(default_factory=dict)
 
@@ -70,7 +71,7 @@ class Program:
         return optimizer, torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: 1 - step / self.schedule)
 
     def loader(self):
-        return torch.utils.data.DataLoader(self.data, batch_size=BATCH, shuffle=not self.iterable)
+        return torch.utils.data.DataLoader(self.data, batch_size=BATCH, shuffle=not self.iterable, num_workers=self.workers)
 
     def shard(self):
         from torch.distributed.fsdp import fully_shard
@@ -102,7 +103,7 @@ class WithTransformers(Program):
         saving = {"save_steps": self.save_every} if self.save_every else {"save_strategy": "no"}
         arguments = transformers.TrainingArguments(
             self.folder, max_steps=self.steps, per_device_train_batch_size=BATCH, logging_steps=2, use_cpu=True, report_to=[],
-            disable_tqdm=True, **saving, **self.options,
+            disable_tqdm=True, dataloader_num_workers=self.workers, **saving, **self.options,
         )  # fmt: skip
         self.trainer = transformers.Trainer(
             self.net, arguments, train_dataset=self.data, optimizers=self.optimize(), callbacks=[Logger(), self.callback]

@@ -246,3 +246,28 @@ def test_processes_become_an_island_and_resume(tmp_path, framework, sharded):
     first, second = ({row for result in island for row in result["seen"][0]} for island in (results[:2], results[2:4]))
     assert len(first) == len(second) == 8 and first != second
     assert framework == "accelerate" or not first & second  # that loop shuffles with random numbers of the peer's own
+
+
+@pytest.mark.slow
+@every_framework
+def test_workers_of_a_loader_resume_with_the_same_bits(tmp_path, kind):
+    results = []
+    for resume in (None, 5):
+        with new_run() as run:
+            options = {"steps": 13, "save_every": 5, "workers": 2}
+            results += in_processes(2, train, kind, tmp_path, {**run.at, "min_peers": 2}, options, resume)
+    assert all(result["weights"] == results[0]["weights"] for result in results) and results[0]["seen"] != results[1]["seen"]
+
+
+@every_framework
+def test_notice_of_pccl_run_ends_training(run, tmp_path, monkeypatch, kind):
+    """pccl-run passes a notice on by making this file."""
+    monkeypatch.setenv("PCCL_LEAVE_FILE", str(tmp_path / "leave"))
+
+    def notice(step, participant):
+        if step == 5:
+            (tmp_path / "leave").touch()
+            until(lambda: participant.method.communicator.leave_requested)
+
+    program = kind(tmp_path, run.at, steps=30, after=notice)
+    assert program.train() == 8 and program.participant.status.left

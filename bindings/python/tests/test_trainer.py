@@ -386,7 +386,7 @@ SCRIPT = """
 """
 
 
-@pytest.mark.parametrize("kind", ["DiLoCo", "AsyncDiLoCo", "StreamingDiLoCo"])
+@pytest.mark.parametrize("kind", ["DiLoCo", *(pytest.param(kind, marks=pytest.mark.slow) for kind in ("AsyncDiLoCo", "StreamingDiLoCo"))])
 def test_models_stay_equal_when_processes_are_killed_and_join(master, kind, tmp_path):
     def start(seed):
         return script(SCRIPT, master, kind, seed, tmp_path / "last")

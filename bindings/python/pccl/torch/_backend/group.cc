@@ -186,8 +186,10 @@ void Group::order_by_rank(int size, const std::string &handle, const Deadline &d
         ids[rank] = joined[i];
     }
     require(pcclSetMemberOrder(comm_, ids.data(), count), "cannot order the members");
-    require(pcclGetEqualShard(comm_, count, &shard), "cannot divide the members");
+    // The group is formed, even if a rank has ended since. Its collectives then fail, because they name the former members.
     membership_ = shard.membership;
+    require(pcclGetEqualShard(comm_, count, &shard), "cannot divide the members");
+    if (shard.world_size == count) membership_ = shard.membership;
     ids_ = std::move(ids);
     for (const std::uint8_t byte : ids_.front().data)
         name += {"0123456789abcdef"[byte / 16], "0123456789abcdef"[byte % 16]};

@@ -137,9 +137,9 @@ class Group:
         self.ids = list(ids)
         self.name = self.ids[0].hex()
         self.library.set_member_order(self.ids)
-        _, _, self.membership, present, _ = self.library.equal_shard(size)
-        if present != size:
-            raise dist.DistBackendError(_LOST_AGAIN)
+        _, _, ordered, present, _ = self.library.equal_shard(size)
+        # The group is formed, even if a rank has ended since. Its collectives then fail, because they name the former members.
+        self.membership = ordered if present == size else shard[2]
 
     def id_of(self, rank: int) -> bytes:
         if not 0 <= rank < len(self.ids):
