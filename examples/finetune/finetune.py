@@ -34,7 +34,7 @@ if options.lora:
     model = peft.get_peft_model(model, peft.LoraConfig(task_type="CAUSAL_LM", target_modules="all-linear"))
 
 tokens = torch.tensor(tokenizer(text, verbose=False)["input_ids"])
-rows = [{"input_ids": row, "labels": row} for row in tokens.split(options.length) if len(row) == options.length]
+rows = [{"input_ids": row, "labels": row} for row in torch.split(tokens, options.length) if len(row) == options.length]
 if len(rows) < options.held_out + options.batch:
     sys.exit(f"{options.text} is too short: it has {len(tokens)} tokens. Use a longer text, or a smaller --length or --held-out")
 

@@ -66,15 +66,18 @@ worse: int = torch.DiLoCo
 """
 
 
+# With these options, the cache of `make lint` has PyTorch already. The first test checks every module of the package.
+CACHE = ["--follow-imports=silent", f"--cache-dir={PACKAGE.parents[1] / 'mypy-cache'}"]
+
+
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory):
-    """All tests share a folder, so that mypy uses its cache."""
     return tmp_path_factory.mktemp("typing")
 
 
 def mypy(folder, *arguments):
     return subprocess.run(
-        [sys.executable, "-m", "mypy", "--strict", "--no-error-summary", f"--cache-dir={folder / 'cache'}", *map(str, arguments)],
+        [sys.executable, "-m", "mypy", "--strict", "--no-error-summary", *CACHE, *map(str, arguments)],
         capture_output=True, text=True, cwd=folder, env={"MYPYPATH": str(PACKAGE.parent), "PATH": ""}, check=False)
 
 
