@@ -19,9 +19,9 @@ target_link_libraries(codec_bench PRIVATE pccl_options pccl_kernel pccl_codec be
 
 add_executable(master_bench master_bench.cc)
 target_include_directories(master_bench PRIVATE ${PROJECT_SOURCE_DIR}/src)
-target_link_libraries(master_bench PRIVATE pccl_options pccl_base pccl_wire pccl_topology pccl_collective pccl_protocol pccl_kernel pccl_tls
+target_link_libraries(master_bench PRIVATE pccl_options pccl_base pccl_wire pccl_topology pccl_collective pccl_protocol pccl_kernel pccl_net pccl_tls
                       pccl_master benchmark::benchmark Threads::Threads)
 
 add_executable(tls_bench tls_bench.cc)
 target_include_directories(tls_bench PRIVATE ${PROJECT_SOURCE_DIR}/src)
-target_link_libraries(tls_bench PRIVATE pccl_options pccl_base pccl_tls benchmark::benchmark Threads::Threads)
+target_link_libraries(tls_bench PRIVATE pccl_options pccl_base pccl_net pccl_tls benchmark::benchmark Threads::Threads)

@@ -1,6 +1,7 @@
 """Checks the rules of the layers and of tidiness; run by ctest. Prints one line per breach and fails if there is one.
 
-The layers have an order, and each includes only those before it. Neither of master and peer includes the other. Further rules:
+The layers have an order, and each includes only those before it. Neither of master and peer includes the other. The folders of peer have an
+order of their own. Further rules:
 protocol does not use kernel; train uses base, device and the public C interface only; each library that we depend on belongs to one layer;
 and the layers that decide contain no clock, socket, thread, random source or logging, so that a whole run can be simulated.
 
@@ -12,7 +13,9 @@ import re
 import sys
 import tempfile
 
-LAYERS = ["base", "op", "wire", "topology", "collective", "protocol", "kernel", "device", "codec", "tls", "master", "peer", "api", "train"]
+LAYERS = ["base", "op", "wire", "topology", "collective", "protocol", "kernel", "device", "codec", "net", "tls", "master", "peer", "api", "train"]
+# The folders of peer have an order too; "" is peer itself. Those in one set do not include each other.
+PARTS = [{"memory"}, {"trace"}, {"link"}, {"control", "transfer", "ops"}, {""}]
 PURE = {"op", "wire", "topology", "collective", "protocol"}
 PUBLIC_EVERYWHERE = {"pccl/address.h", "pccl/status.h", "pccl/ports.h"}
 USES_THE_C_INTERFACE = {"api", "train"}
@@ -35,8 +38,8 @@ IMPURE_WORDS = re.compile(r"\b(steady_clock|system_clock|high_resolution_clock|m
 
 # Ways to a descriptor that other processes inherit, or to a look-up that cannot be given up, and the file that may go it.
 DESCRIPTORS = [
-    (re.compile(r"::socket\(|\baccept4?\(\w+[.(]|\basync_accept\b"), "base/descriptors.cc", "sockets are made by base/descriptors.h"),
-    (re.compile(r"\bgetaddrinfo\(|\btcp::resolver\b"), "base/lookup.cc", "names are resolved by base/lookup.h"),
+    (re.compile(r"::socket\(|\baccept4?\(\w+[.(]|\basync_accept\b"), "net/descriptors.cc", "sockets are made by net/descriptors.h"),
+    (re.compile(r"\bgetaddrinfo\(|\btcp::resolver\b"), "net/lookup.cc", "names are resolved by net/lookup.h"),
     (re.compile(r"\b[io]?fstream\b"), None, "its file is not close-on-exec; read_file() and fopen() with e are"),
 ]
 
@@ -70,7 +73,7 @@ def include_breach(layer, path):
     top = path.split("/")[0]
     if top in ("pccl", "pccl.h", "ccoip.h", "ccoip_inet.h"):
         return None if path in PUBLIC_EVERYWHERE or layer in USES_THE_C_INTERFACE else f"{path} is for {' and '.join(sorted(USES_THE_C_INTERFACE))}"
-    if top not in LAYERS or "/" not in path or top == layer:
+    if top not in LAYERS or "/" not in path or top == layer or path == "net/if.h":  # that is a header of the system
         return None
     if layer == "train" and top not in ("base", "device"):
         return f"train uses base, device and <pccl/...> only, not {path}"
@@ -79,6 +82,17 @@ def include_breach(layer, path):
     if top == "kernel" and layer == "protocol":
         return "protocol decides and does not compute"
     return None
+
+
+def part_breach(source, included):
+    """Why one file of peer must not include another, or None. The paths are relative to src/."""
+    if not (source.startswith("peer/") and included.startswith("peer/")):
+        return None
+    own, other = ("/".join(path.split("/")[1:-1]) for path in (source, included))
+    ranks = {part: rank for rank, parts in enumerate(PARTS) for part in parts}
+    if own not in ranks:
+        return f"peer/{own} is no folder of peer: {', '.join(sorted(filter(None, ranks)))}"
+    return None if own == other or ranks.get(other, len(PARTS)) < ranks[own] else f"peer/{own} may not use {included}"
 
 
 def check_layers(root):
@@ -90,7 +104,7 @@ def check_layers(root):
             continue
         for number, line in enumerate(code_lines(path.read_text(errors="replace")), 1):
             include = INCLUDE.match(line)
-            if include and (why := include_breach(layer, include.group(1))):
+            if include and (why := include_breach(layer, include[1]) or part_breach(path.relative_to(sources).as_posix(), include[1])):
                 yield path, number, why
             elif layer in PURE and not include and (word := IMPURE_WORDS.search(line)):
                 yield path, number, f"{word.group(1)} is not for a layer that only decides"
@@ -129,9 +143,9 @@ def self_test():
         "src/protocol/e.cc": "auto t = std::chrono::steady_clock::now();\n",
         "src/protocol/f.cc": "int x = rand();\n",
         "src/protocol/g.cc": 'void f() { PCCL_LOG_WARN("lost"); }\n',
-        "src/master/h.cc": '#include "peer/engine.h"\n',
+        "src/master/h.cc": '#include "peer/ops/engine.h"\n',
         "src/peer/i.cc": '#include "master/server.h"\n',
-        "src/train/j.cc": '#include "peer/engine.h"\n',
+        "src/train/j.cc": '#include "peer/ops/engine.h"\n',
         "src/peer/k.cc": "#include <hwy/highway.h>\n",
         "src/peer/l.cc": "#include <pccl/pccl.h>\n",
         "src/other/m.cc": "\n",
@@ -145,6 +159,12 @@ def self_test():
         "src/peer/u.cc": "acceptor.async_accept(f);\n",
         "src/peer/v.cc": "asio::ip::tcp::resolver resolver(io);\n",
         "src/train/w.cc": "std::ifstream file(path);\n",
+        "src/protocol/y.cc": '#include "net/stream.h"\n',
+        "src/peer/link/a.cc": '#include "peer/ops/engine.h"\n',
+        "src/peer/ops/b.cc": '#include "peer/control/control.h"\n',
+        "src/peer/transfer/c.cc": '#include "peer/ops/request.h"\n',
+        "src/peer/control/d.cc": '#include "peer/runtime.h"\n',
+        "src/peer/other/e.cc": '#include "peer/link/lane.h"\n',
         "src/master/x.cc": "int s = ::accept(listener.get(), nullptr, nullptr);\n",
     }
     right = {
@@ -153,7 +173,9 @@ def self_test():
         "src/master/c.cc": '#include <uv.h>\n#include <thread>\n#include "protocol/master.h"\n',
         "src/api/d.cc": '#include "master/server.h"\n#include "peer/peer.h"\n#include <pccl/pccl.h>\n',
         "src/train/e.cc": "#include <pccl/train.h>\n#include <hwy/highway.h>\n#include \"base/result.h\"\n",
-        "src/base/descriptors.cc": "int s = ::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);\n",
+        "src/net/descriptors.cc": "int s = ::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);\n",
+        "src/peer/ops/h.cc": '#include "peer/link/lane.h"\n#include "peer/ops/request.h"\n#include "net/stream.h"\n',
+        "src/peer/i.cc": '#include "peer/ops/engine.h"\n#include "peer/io_thread.h"\n',
         "src/peer/g.cc": "if (!accepting_) accept();\nvoid on_accept(Lane &lane);\n",
         "src/base/f.cc": "#include <spdlog/logger.h>\n#include <pccl/status.h>\n",
     }

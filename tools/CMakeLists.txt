@@ -21,7 +21,7 @@ file(CONFIGURE OUTPUT ${CMAKE_CURRENT_BINARY_DIR}/status/page.h @ONLY
 # The library exports only pccl*. The other objects that the program needs are linked in again.
 add_executable(pccl-master master.cc master_tokens.cc ha/etcd.cc ha/lead.cc ha/sealed.cc ha/store.cc status/service.cc ${PROJECT_SOURCE_DIR}/src/api/listen_address.cc
                ${PROJECT_SOURCE_DIR}/src/master/key_folder.cc ${PROJECT_SOURCE_DIR}/src/master/tokens.cc)
-target_link_libraries(pccl-master PRIVATE pccl_options pccl_common pccl_base pccl_tls pccl::pccl PkgConfig::SQLITE3 CLI11::CLI11 PkgConfig::HTTPLIB OpenSSL::SSL nlohmann_json::nlohmann_json)
+target_link_libraries(pccl-master PRIVATE pccl_options pccl_common pccl_base pccl_net pccl_tls pccl::pccl PkgConfig::SQLITE3 CLI11::CLI11 PkgConfig::HTTPLIB OpenSSL::SSL nlohmann_json::nlohmann_json)
 target_include_directories(pccl-master PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR})
 install(TARGETS pccl-master RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 # One program with four names: three views, and changes to the run.
@@ -50,7 +50,7 @@ install(PROGRAMS notices/aws notices/azure notices/gcp DESTINATION ${CMAKE_INSTA
 
 add_executable(pccl-doctor doctor/main.cc doctor/checks.cc doctor/links.cc)
 target_include_directories(pccl-doctor PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR}/src)
-target_link_libraries(pccl-doctor PRIVATE pccl_common pccl_base CLI11::CLI11 nlohmann_json::nlohmann_json)
+target_link_libraries(pccl-doctor PRIVATE pccl_common pccl_base pccl_net CLI11::CLI11 nlohmann_json::nlohmann_json)
 install(TARGETS pccl-doctor RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 
 pccl_optimize_for_size(pccl-master pccl-status pccl-trace pccl-run pccl-doctor)

@@ -14,7 +14,7 @@
 #include "api/state.h"
 #include "api/structures.h"
 #include "kernel/hash.h"
-#include "peer/trace_signal.h"
+#include "peer/trace/trace_signal.h"
 
 namespace pccl::api {
 namespace {

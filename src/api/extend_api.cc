@@ -3,7 +3,7 @@
 
 #include "api/state.h"
 #include "base/log_receiver.h"
-#include "peer/wait_hook.h"
+#include "peer/transfer/wait_hook.h"
 
 void pcclSetLastError(const char *words) {
     static_cast<void>(pccl::api::guarded([&] { return pccl::api::fail(pcclSuccess, words ? words : ""); }));

@@ -5,7 +5,7 @@
 
 #include <pccl/ports.h>
 
-#include "base/interfaces.h"
+#include "net/interfaces.h"
 
 namespace pccl::api {
 

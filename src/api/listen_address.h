@@ -5,7 +5,7 @@
 #include <string>
 
 #include "base/address.h"
-#include "base/resolve.h"
+#include "net/resolve.h"
 
 namespace pccl::api {
 

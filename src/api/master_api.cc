@@ -14,10 +14,10 @@
 #include "api/security.h"
 #include "api/state.h"
 #include "api/structures.h"
-#include "base/descriptors.h"
 #include "base/float_mode.h"
 #include "base/threads.h"
 #include "master/server.h"
+#include "net/descriptors.h"
 
 using namespace pccl;
 using namespace pccl::api;

@@ -7,7 +7,7 @@
 #include "api/security.h"
 #include "api/state.h"
 #include "api/structures.h"
-#include "peer/master_request.h"
+#include "peer/control/master_request.h"
 
 using namespace pccl;
 using namespace pccl::api;

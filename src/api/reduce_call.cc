@@ -7,9 +7,9 @@
 #include "api/structures.h"
 #include "collective/repair_plan.h"
 #include "op/quantization.h"
-#include "peer/device_work.h"
-#include "peer/sparse_device.h"
-#include "peer/sparse_input.h"
+#include "peer/ops/device_work.h"
+#include "peer/ops/sparse_device.h"
+#include "peer/ops/sparse_input.h"
 
 namespace pccl::api {
 

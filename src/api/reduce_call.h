@@ -7,7 +7,7 @@
 
 #include "api/comm.h"
 #include "base/result.h"
-#include "peer/request.h"
+#include "peer/ops/request.h"
 
 namespace pccl::api {
 

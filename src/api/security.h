@@ -9,7 +9,7 @@
 #include "base/address.h"
 #include "base/result.h"
 #include "master/admission.h"
-#include "peer/options.h"
+#include "peer/link/options.h"
 
 namespace pccl::api {
 

@@ -9,7 +9,7 @@
 #include "api/reduce_call.h"
 #include "api/state.h"
 #include "collective/blocks.h"
-#include "peer/shard.h"
+#include "peer/ops/shard.h"
 
 namespace pccl::api {
 namespace {

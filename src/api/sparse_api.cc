@@ -10,8 +10,8 @@
 #include "api/state.h"
 #include "device/device.h"
 #include "op/sparse.h"
-#include "peer/sparse_device.h"
-#include "peer/sparse_input.h"
+#include "peer/ops/sparse_device.h"
+#include "peer/ops/sparse_input.h"
 
 namespace pccl::api {
 namespace {

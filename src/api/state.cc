@@ -8,7 +8,7 @@
 #include <pccl/pccl.h>
 
 #include "base/assert.h"
-#include "base/descriptors.h"
+#include "net/descriptors.h"
 
 namespace pccl::api {
 namespace {

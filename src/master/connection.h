@@ -16,8 +16,8 @@
 #include <uv.h>
 
 #include "base/address.h"
-#include "base/stream.h"
 #include "master/socket.h"
+#include "net/stream.h"
 #include "protocol/master.h"
 #include "tls/session.h"
 #include "wire/messages.h"

@@ -14,8 +14,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/descriptors.h"
-#include "base/port_holder.h"
+#include "net/descriptors.h"
+#include "net/port_holder.h"
 
 namespace pccl::master {
 namespace {

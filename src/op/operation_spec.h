@@ -130,7 +130,7 @@ struct OperationSpec {
     LossPolicy on_peer_loss{};
     Collective collective{};
     PeerId root;  ///< of a rooted collective; 0 otherwise
-    /// The members that the caller counts on, their order and the kind of their shards (peer/shard.h). 0: any members.
+    /// The members that the caller counts on, their order and the kind of their shards (peer/ops/shard.h). 0: any members.
     std::uint64_t membership = 0;
     SparseFormat sparse;  ///< of a sparse all-reduce
 

@@ -10,9 +10,9 @@
 
 #include <asio/post.hpp>
 
-#include "base/descriptors.h"
 #include "base/log.h"
 #include "base/threads.h"
+#include "net/descriptors.h"
 
 namespace pccl::peer {
 namespace {

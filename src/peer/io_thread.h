@@ -18,8 +18,8 @@
 #include "base/float_mode.h"
 #include "base/no_memory.h"
 #include "base/time.h"
+#include "peer/link/memory_lanes.h"
 #include "peer/loop_turn.h"
-#include "peer/memory_lanes.h"
 
 namespace pccl::peer {
 

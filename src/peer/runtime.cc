@@ -6,9 +6,9 @@
 #include <algorithm>
 #include <new>
 
-#include "base/descriptors.h"
 #include "base/log.h"
 #include "kernel/hash.h"
+#include "net/descriptors.h"
 
 namespace pccl::peer {
 

@@ -15,7 +15,7 @@
 
 #include <openssl/evp.h>
 
-#include "base/stream_security.h"
+#include "net/stream_security.h"
 
 namespace pccl::tls {
 

@@ -11,7 +11,7 @@
 
 #include <openssl/ssl.h>
 
-#include "base/stream_security.h"
+#include "net/stream_security.h"
 #include "tls/context.h"
 #include "tls/sealed_records.h"
 

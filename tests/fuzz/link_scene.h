@@ -20,11 +20,11 @@
 #include "check.h"
 #include "input.h"
 #include "kernel/hash.h"
-#include "peer/engine.h"
-#include "peer/link_table.h"
-#include "peer/message_transfer.h"
-#include "peer/prober.h"
-#include "peer/state_transfer.h"
+#include "peer/link/link_table.h"
+#include "peer/ops/engine.h"
+#include "peer/transfer/message_transfer.h"
+#include "peer/transfer/prober.h"
+#include "peer/transfer/state_transfer.h"
 
 namespace pccl::fuzz {
 

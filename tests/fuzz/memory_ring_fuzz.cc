@@ -4,9 +4,9 @@
 #include <deque>
 #include <vector>
 
-#include "base/memory_ring.h"
 #include "check.h"
 #include "input.h"
+#include "net/memory_ring.h"
 
 namespace {
 

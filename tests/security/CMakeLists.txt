@@ -9,7 +9,7 @@ list(FILTER tools EXCLUDE REGEX "_test\\.cc$")
 add_library(pccl_attacks STATIC ${tools} ${PROJECT_SOURCE_DIR}/src/master/key_folder.cc)
 pccl_optimize_less(pccl_attacks)
 target_include_directories(pccl_attacks PUBLIC ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR}/tests)
-target_link_libraries(pccl_attacks PUBLIC pccl_harness pccl_base pccl_wire pccl_kernel pccl_tls)
+target_link_libraries(pccl_attacks PUBLIC pccl_harness pccl_base pccl_wire pccl_kernel pccl_net pccl_tls)
 
 set(security_timeout 90)
 if(PCCL_SANITIZE)
@@ -22,7 +22,7 @@ foreach(source ${security_tests})
   set(target security_${name})
   add_executable(${target} ${source})
   pccl_test_program(${target})
-  target_link_libraries(${target} PRIVATE pccl_attacks pccl_base pccl_wire pccl_kernel pccl_tls GTest::gtest_main)
+  target_link_libraries(${target} PRIVATE pccl_attacks pccl_base pccl_wire pccl_kernel pccl_net pccl_tls GTest::gtest_main)
   add_dependencies(${target} pccl-test-peer pccl-master)
   gtest_discover_tests(${target}
     DISCOVERY_MODE PRE_TEST

@@ -1,7 +1,7 @@
 // One end of a TLS connection that a test makes or accepts itself, with any certificate or none. Its calls block.
 #pragma once
 
-#include "base/stream.h"
+#include "net/stream.h"
 #include "tls/session.h"
 
 #include <cstdint>

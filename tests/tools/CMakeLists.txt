@@ -7,7 +7,7 @@ pccl_test(tools_tests warm_up_test.cc doctor_test.cc ha_test.cc ${PROJECT_SOURCE
           ${PROJECT_SOURCE_DIR}/tools/ha/store.cc ${PROJECT_SOURCE_DIR}/src/master/key_folder.cc)
 target_include_directories(tools_tests PRIVATE ${PROJECT_SOURCE_DIR}/tools)
 target_compile_definitions(tools_tests PRIVATE PCCL_RELEASED="${PROJECT_SOURCE_DIR}/tests/released")
-target_link_libraries(tools_tests PRIVATE pccl_common pccl_tls pccl_base pccl::pccl PkgConfig::HTTPLIB OpenSSL::SSL nlohmann_json::nlohmann_json)
+target_link_libraries(tools_tests PRIVATE pccl_common pccl_net pccl_tls pccl_base pccl::pccl PkgConfig::HTTPLIB OpenSSL::SSL nlohmann_json::nlohmann_json)
 gtest_discover_tests(tools_tests DISCOVERY_TIMEOUT 60 PROPERTIES LABELS unit TIMEOUT 60)
 
 set(cases warm_up_is_automatic_and_counted warm_up_can_be_forced processor_time_of_each_peer_is_reported algorithm_and_lanes_are_reported

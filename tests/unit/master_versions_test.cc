@@ -4,7 +4,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "base/stream.h"
+#include "net/stream.h"
 #include "tls/join_string.h"
 #include "unit/tls_fixture.h"
 #include "wire/channel.h"

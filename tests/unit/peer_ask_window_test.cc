@@ -1,5 +1,5 @@
 // The number of chunks that are requested from a holder follows its delivery rate.
-#include "peer/ask_window.h"
+#include "peer/transfer/ask_window.h"
 
 #include <deque>
 

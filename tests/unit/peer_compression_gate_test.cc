@@ -1,5 +1,5 @@
 // Once both are measured, a link compresses if its path is slower than the rate at which the codec saves bytes.
-#include "peer/compression_gate.h"
+#include "peer/link/compression_gate.h"
 
 #include <gtest/gtest.h>
 

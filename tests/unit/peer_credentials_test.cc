@@ -1,5 +1,5 @@
 // How a peer joins a master and gets the certificate for its links, with the master's own authority at the other end.
-#include "peer/credentials.h"
+#include "peer/link/credentials.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

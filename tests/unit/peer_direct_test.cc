@@ -1,5 +1,5 @@
 // One member of a direct exchange: the frames that it rejects, and the result of the others.
-#include "peer/direct_op.h"
+#include "peer/ops/direct_op.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

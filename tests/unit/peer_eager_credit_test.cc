@@ -1,5 +1,5 @@
 // The credit for frames of operations that the other side has not posted.
-#include "peer/eager_credit.h"
+#include "peer/link/eager_credit.h"
 
 #include <gtest/gtest.h>
 

@@ -1,6 +1,6 @@
 // The engine of one peer: frames that arrive before their operation is posted, specs that differ, shards of other members, and
 // repairs that do not match. The frames of the other member are written here.
-#include "peer/engine.h"
+#include "peer/ops/engine.h"
 
 #include <cstring>
 #include <string>
@@ -9,7 +9,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "peer/shard.h"
+#include "peer/ops/shard.h"
 #include "unit/peer_operation.h"
 
 namespace pccl::peer {

@@ -1,5 +1,5 @@
 // The table of frame consumers: one consumer for each kind, and callbacks in the order of registration.
-#include "peer/frame_consumer.h"
+#include "peer/link/frame_consumer.h"
 
 #include <gtest/gtest.h>
 

@@ -1,5 +1,5 @@
 // The handshakes of two peers over a socket pair, in one event loop.
-#include "peer/greeting.h"
+#include "peer/link/greeting.h"
 
 #include <array>
 

@@ -1,6 +1,6 @@
 // All members of a hierarchical all-reduce in one thread, with frames that arrive in a random order: the results against float64,
 // for every layout of small groups. And the frames that a member rejects.
-#include "peer/hierarchical_op.h"
+#include "peer/ops/hierarchical_op.h"
 
 #include <cmath>
 #include <random>

@@ -1,5 +1,5 @@
 // Half of a link's lanes rest while only the path limits the others.
-#include "peer/lane_choice.h"
+#include "peer/link/lane_choice.h"
 
 #include <gtest/gtest.h>
 

@@ -1,5 +1,5 @@
 // The health of a connection inside this host, from the times at which its socket was full.
-#include "peer/local_health.h"
+#include "peer/link/local_health.h"
 
 #include <gtest/gtest.h>
 

@@ -1,5 +1,5 @@
 // Peers of one run find each other on this host by their ids.
-#include "peer/local_listener.h"
+#include "peer/link/local_listener.h"
 
 #include <vector>
 

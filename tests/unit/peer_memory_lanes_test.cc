@@ -1,5 +1,5 @@
 // Two lanes through shared memory, each with an event loop and a thread of its own, as in two processes.
-#include "peer/memory_lanes.h"
+#include "peer/link/memory_lanes.h"
 
 #include <atomic>
 #include <random>
@@ -13,7 +13,7 @@
 #include <sys/socket.h>
 
 #include "kernel/hash.h"
-#include "peer/lane.h"
+#include "peer/link/lane.h"
 
 namespace pccl::peer {
 namespace {

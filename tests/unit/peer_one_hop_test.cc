@@ -1,5 +1,5 @@
 // One member of a one-hop all-reduce: the frames that it rejects, and the result of the others.
-#include "peer/one_hop_op.h"
+#include "peer/ops/one_hop_op.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

@@ -9,8 +9,8 @@
 #include <gtest/gtest.h>
 
 #include "kernel/hash.h"
-#include "peer/link_table.h"
-#include "peer/operation.h"
+#include "peer/link/link_table.h"
+#include "peer/ops/operation.h"
 
 namespace pccl::peer {
 

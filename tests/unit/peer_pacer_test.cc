@@ -1,5 +1,5 @@
 // The limit of a link follows the delivery rate of its path.
-#include "peer/pacer.h"
+#include "peer/link/pacer.h"
 
 #include <gtest/gtest.h>
 

@@ -1,5 +1,5 @@
 // The pinned memory of a communicator: its limit, and ranges that are freed in any order.
-#include "peer/pinned_memory.h"
+#include "peer/memory/pinned_memory.h"
 
 #include <algorithm>
 #include <random>

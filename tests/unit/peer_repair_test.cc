@@ -1,6 +1,6 @@
 // All members of a ring in one thread, frame by frame. After losses at any moment, the survivors end with equal bits, and each
 // element is the average of its contributors.
-#include "peer/ring_op.h"
+#include "peer/ops/ring_op.h"
 
 #include <gtest/gtest.h>
 

@@ -1,5 +1,5 @@
 // One member of a ring: how it treats damaged chunks.
-#include "peer/ring_op.h"
+#include "peer/ops/ring_op.h"
 
 #include <vector>
 

@@ -3,7 +3,7 @@
 
 #include <gtest/gtest.h>
 
-#include "peer/self_report.h"
+#include "peer/control/self_report.h"
 
 namespace pccl::peer {
 namespace {

@@ -1,6 +1,6 @@
 // Shards, and one member of a reduce-scatter or an all-gather: the chunks that it needs, the elements that it writes, the frames
 // that it rejects. The tests of stale shards are in peer_engine_test.cc.
-#include "peer/shard.h"
+#include "peer/ops/shard.h"
 
 #include <memory>
 #include <vector>
@@ -8,8 +8,8 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "peer/one_hop_op.h"
-#include "peer/ring_op.h"
+#include "peer/ops/one_hop_op.h"
+#include "peer/ops/ring_op.h"
 #include "unit/peer_operation.h"
 
 namespace pccl::peer {

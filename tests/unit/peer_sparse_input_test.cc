@@ -1,5 +1,5 @@
 // The entries that a member sends in a sparse all-reduce, and the residual that it keeps.
-#include "peer/sparse_input.h"
+#include "peer/ops/sparse_input.h"
 
 #include <algorithm>
 #include <cmath>

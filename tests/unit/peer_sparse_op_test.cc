@@ -1,12 +1,12 @@
 // One member of a sparse all-reduce: the frames that it rejects, content that is invalid, and the results of its own pieces.
-#include "peer/sparse_op.h"
+#include "peer/ops/sparse_op.h"
 
 #include <cstring>
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "peer/sparse_input.h"
+#include "peer/ops/sparse_input.h"
 #include "unit/peer_operation.h"
 
 namespace pccl::peer {

@@ -1,5 +1,5 @@
 // The time for which a connection has had bytes outstanding without an acknowledgement.
-#include "peer/stall_watch.h"
+#include "peer/link/stall_watch.h"
 
 #include <gtest/gtest.h>
 

@@ -7,8 +7,8 @@
 #include <gtest/gtest.h>
 #include <nlohmann/json.hpp>
 
-#include "peer/trace_file.h"
-#include "peer/tracer.h"
+#include "peer/trace/trace_file.h"
+#include "peer/trace/tracer.h"
 
 namespace pccl::peer {
 namespace {

@@ -1,5 +1,5 @@
 // The tree of a small operation, and the frames that a member in its middle accepts and rejects.
-#include "peer/tree_op.h"
+#include "peer/ops/tree_op.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

@@ -1,5 +1,5 @@
-// The encrypted half of a stream (base/secure_stream.h), with real sessions over a socket pair with small buffers.
-#include "base/secure_stream.h"
+// The encrypted half of a stream (net/secure_stream.h), with real sessions over a socket pair with small buffers.
+#include "net/secure_stream.h"
 
 #include <cstring>
 

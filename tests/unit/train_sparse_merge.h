@@ -7,7 +7,7 @@
 #include <pccl/sparse.h>
 
 #include "kernel/sparse.h"
-#include "peer/sparse_input.h"
+#include "peer/ops/sparse_input.h"
 
 namespace pccl::train {
 

@@ -12,9 +12,9 @@
 
 #include <pccl/master.h>
 
-#include "base/interfaces.h"
 #include "common/handles.h"
 #include "common/names.h"
+#include "net/interfaces.h"
 #include "status/keep_text.h"
 
 namespace pccl::doctor {

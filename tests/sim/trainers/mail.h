@@ -15,7 +15,7 @@
 #include <string>
 #include <vector>
 
-#include "peer/post_office.h"
+#include "peer/transfer/post_office.h"
 #include "protocol/post.h"
 #include "sim/cluster.h"
 #include "wire/limits.h"

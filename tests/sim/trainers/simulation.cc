@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "peer/shard.h"
+#include "peer/ops/shard.h"
 #include "sim/data_plane.h"
 #include "sim/trainers/collectives.h"
 

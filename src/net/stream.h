@@ -1,0 +1,102 @@
+// Bytes over a connected, non-blocking stream socket. The outcome of each call is a value; no call waits.
+//
+// This is the one place where the lanes of a link, a peer's control connection and the master's connections touch their sockets'
+// bytes. A stream is plain TCP, or it has a layer: TLS encrypts its bytes, or they go through memory that two processes share. A
+// Stream does not own its socket: the event loop that waits for the socket closes it.
+#pragma once
+
+#include <cerrno>
+#include <cstddef>
+#include <memory>
+#include <span>
+#include <string>
+
+#include <sys/socket.h>
+#include <sys/uio.h>
+
+#include "net/stream_layer.h"
+#include "net/stream_security.h"
+
+namespace pccl {
+
+class Stream final {
+public:
+    /// Not connected.
+    Stream();
+    /// `security`: null for plain TCP. Otherwise call handshake() until it is done, before any other call.
+    explicit Stream(int socket, std::unique_ptr<StreamSecurity> security = {});
+    Stream(int socket, std::unique_ptr<StreamLayer> layer) : socket_(socket), layer_(std::move(layer)) {}
+    Stream(Stream &&) noexcept;
+    Stream &operator=(Stream &&) noexcept;
+    ~Stream();
+
+    /// For the side that has dialled: checks the connection. Returns 0 or an errno: ECONNREFUSED for a socket that is connected
+    /// to itself, which happens where nothing listens (see outgoing.h). Such a socket ends at once when it is closed.
+    [[nodiscard]] int check_dialled();
+
+    /// Exchanges keys and proves identities, at both ends. Would_block: wait until the socket is readable, or writable if
+    /// unsent(), and call again. Done at once over plain TCP.
+    [[nodiscard]] StreamResult handshake();
+
+    [[nodiscard]] StreamResult read(std::span<std::byte> into) {
+        const iovec part{into.data(), into.size()};
+        return readv({&part, 1});
+    }
+    [[nodiscard]] StreamResult write(std::span<const std::byte> from) {
+        const iovec part{const_cast<std::byte *>(from.data()), from.size()};
+        return writev({&part, 1});
+    }
+    /// The parts must not all be empty. Over plain TCP, at most one system call. `memory`: EFAULT is possible for Memory::program
+    /// only; with encryption, inaccessible memory of the library ends the process.
+    [[nodiscard]] StreamResult readv(std::span<const iovec> parts, Memory memory = Memory::library) {
+        if (layer_) return layer_->readv(parts, memory);
+        ssize_t got = -1;
+        do
+            got = ::readv(socket_, parts.data(), static_cast<int>(parts.size()));
+        while (got < 0 && errno == EINTR);
+        if (got == 0) return {StreamResult::State::closed, 0, 0};
+        return outcome(got);
+    }
+    [[nodiscard]] StreamResult writev(std::span<const iovec> parts, Memory memory = Memory::library) {
+        if (layer_) return layer_->writev(parts, memory);
+        return send(socket_, parts);
+    }
+
+    /// True if bytes that write() took are not in the socket yet. Call flush() when the socket is writable. Never over plain TCP.
+    bool unsent() const { return layer_ && layer_->unsent(); }
+    /// Sends these bytes. Done: there are none left.
+    [[nodiscard]] StreamResult flush() { return layer_ ? layer_->flush() : StreamResult{StreamResult::State::done, 0, 0}; }
+    /// True if read() returns bytes without waiting for the socket: a reader that stops before would_block must read again by
+    /// itself. Never over plain TCP.
+    bool buffered() const { return layer_ && layer_->buffered(); }
+    /// No more bytes will be written, and none are unsent(). The other end reads what was written, then `closed`.
+    void end_writing();
+
+    /// The text for a failed result.
+    std::string reason(const StreamResult &result) const;
+    /// Null without encryption.
+    StreamSecurity *security() const { return layer_ ? layer_->security() : nullptr; }
+
+private:
+    friend class SecureStream;
+    static StreamResult send(int socket, std::span<const iovec> parts) {
+        msghdr message{};
+        message.msg_iov = const_cast<iovec *>(parts.data());
+        message.msg_iovlen = parts.size();
+        ssize_t put = -1;
+        do
+            put = ::sendmsg(socket, &message, MSG_NOSIGNAL);
+        while (put < 0 && errno == EINTR);
+        return outcome(put);
+    }
+    static StreamResult outcome(ssize_t moved) {
+        if (moved >= 0) return {StreamResult::State::done, static_cast<std::size_t>(moved), 0};
+        const bool blocked = errno == EAGAIN || errno == EWOULDBLOCK;
+        return {blocked ? StreamResult::State::would_block : StreamResult::State::failed, 0, blocked ? 0 : errno};
+    }
+
+    int socket_ = -1;
+    std::unique_ptr<StreamLayer> layer_;
+};
+
+}  // namespace pccl

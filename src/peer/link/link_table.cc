@@ -1,0 +1,422 @@
+// See link_table.h.
+#include "peer/link/link_table.h"
+
+#include <algorithm>
+#include <cerrno>
+#include <cstring>
+
+#include <asio/ip/v6_only.hpp>
+
+#include "base/log.h"
+#include "net/descriptors.h"
+#include "net/port_holder.h"
+#include "peer/link/endpoint.h"
+#include "peer/link/tcp_tuning.h"
+#include "protocol/link_claim.h"
+
+namespace pccl::peer {
+
+using wire::FrameHeader;
+using wire::FrameKind;
+
+namespace {
+
+constexpr std::size_t kMaxPending = 512;
+constexpr int kAcceptsAtOnce = 64;
+
+}  // namespace
+
+LinkTable::LinkTable(asio::io_context &io, LinkOwner &owner, const Options &options)
+    : io_(io), owner_(owner), options_(options), credentials_(options.security), acceptor_(io),
+      local_(io, [this](Fd socket) { take_local(std::move(socket)); }), sweeper_(io) {}
+
+LinkTable::~LinkTable() { shut(); }
+
+void LinkTable::shut() {
+    shut_ = true;
+    drop_all();
+    close_pending();
+    asio::error_code ignored;
+    acceptor_.close(ignored);
+    sweeper_.cancel();
+    local_.close();
+}
+
+void LinkTable::close(const Pending &pending) {
+    if (pending.greeting) pending.greeting->close();
+    if (pending.lane) pending.lane->close();
+}
+
+Status LinkTable::bind(asio::ip::tcp::acceptor &acceptor, const asio::ip::tcp::endpoint &endpoint) {
+    const bool v6 = endpoint.protocol() == asio::ip::tcp::v6();
+    Fd fd = open_stream(v6);
+    if (!fd) return Error{pcclRankConnectionFailed, std::strerror(errno)};
+    asio::error_code error;
+    acceptor.assign(endpoint.protocol(), fd.get(), error);
+    if (error) return Error{pcclRankConnectionFailed, error.message()};
+    fd.release();
+    // The port can be used while connections of an earlier process on it are in TIME_WAIT.
+    acceptor.set_option(asio::socket_base::reuse_address(true), error);
+    if (!error && v6) acceptor.set_option(asio::ip::v6_only(!endpoint.address().is_unspecified()), error);
+    if (!error) tune_before_connecting(acceptor.native_handle(), options_.congestion_control);
+    if (!error) acceptor.bind(endpoint, error);
+    if (!error) acceptor.listen(1024, error);
+    if (!error) return {};
+    asio::error_code ignored;
+    acceptor.close(ignored);
+    return Error{pcclRankConnectionFailed, error.message()};
+}
+
+Status LinkTable::listen() {
+    if (!options_.congestion_control.empty()) {
+        if (auto offered = check_congestion_control(options_.congestion_control); !offered) return offered;
+    }
+    std::vector<asio::ip::address> addresses;
+    if (options_.listen_host.empty()) {
+        addresses = {asio::ip::address_v6::any(), asio::ip::address_v4::any()};  // the second one for systems without IPv6
+    } else {
+        const auto ip = parse_ip(options_.listen_host);
+        if (!ip) return Error{pcclInvalidArgument, "listen_address: " + ip.error().what};
+        listen_zone_ = ip->zone;
+        addresses = {to_endpoint({*ip, 0}).address()};
+    }
+    std::string last;
+    for (std::uint32_t port = options_.port_first; port <= options_.port_last; ++port) {
+        for (const auto &address : addresses) {
+            const auto bound = bind(acceptor_, {address, static_cast<std::uint16_t>(port)});
+            if (!bound) {
+                last = bound.error().what;
+                continue;
+            }
+            port_ = acceptor_.local_endpoint().port();
+            accept();
+            sweep();
+            return {};
+        }
+    }
+    const std::string holder = port_holder(options_.port_first);
+    return Error{pcclRankConnectionFailed,
+                 "cannot listen on any port from " + std::to_string(options_.port_first) + " to " +
+                     std::to_string(options_.port_last) + ": " + last +
+                     (holder.empty() ? "" : " (port " + std::to_string(options_.port_first) + ": " + holder + ")")};
+}
+
+void LinkTable::accept() {
+    accepting_ = true;
+    acceptor_.async_wait(asio::ip::tcp::acceptor::wait_read, [this](const asio::error_code &error) {
+        if (shut_ || error == asio::error::operation_aborted) return;
+        const int failed = error ? error.value() : accept_some();
+        if (failed == 0) return accept();
+        // Most likely out of descriptors. Existing connections are not affected. The next sweep() accepts again.
+        accepting_ = false;
+        if (refusals_.admit(monotonic_now()))
+            PCCL_LOG_WARN("cannot accept connections at present: %s. Retrying every second", std::strerror(failed));
+    });
+}
+
+/// Accepts a limited number of connections. Returns 0, or the errno that prevents accepting.
+int LinkTable::accept_some() {
+    asio::error_code error;
+    const auto protocol = acceptor_.local_endpoint(error).protocol();
+    for (int i = 0; i < kAcceptsAtOnce; ++i) {
+        Fd fd = accept_stream(acceptor_.native_handle());
+        if (!fd) {
+            switch (errno) {
+            case EAGAIN: return 0;
+            case EBADF:
+            case EINVAL:
+            case EMFILE:
+            case ENFILE:
+            case ENOBUFS:
+            case ENOMEM: return errno;
+            default: continue;  // the connection has ended already
+            }
+        }
+        asio::ip::tcp::socket socket(io_);
+        socket.assign(protocol, fd.get(), error);
+        if (error) continue;
+        fd.release();
+        take(std::move(socket));
+    }
+    return 0;
+}
+
+/// Closes the oldest connection that no link has adopted, if there are too many.
+void LinkTable::make_room() {
+    if (pending_.size() < kMaxPending) return;
+    close(pending_.front());
+    pending_.pop_front();
+}
+
+void LinkTable::take_local(Fd socket) {
+    auto connection = Connection::through_memory(io_, std::move(socket), false);
+    if (!connection) return;
+    make_room();
+    const auto lane = std::make_shared<Lane>(std::move(*connection), *this);
+    Pending pending;
+    pending.lane = lane;
+    pending.remote = lane->remote();
+    pending.since = monotonic_now();
+    pending_.push_back(std::move(pending));
+    lane->start();
+}
+
+void LinkTable::take(asio::ip::tcp::socket socket) {
+    make_room();
+    asio::error_code ignored;
+    const auto remote = socket.remote_endpoint(ignored);
+    const std::string from = ignored ? "an unknown address" : to_string(SocketAddress{to_ip(remote.address()), remote.port()});
+    pending_.push_back({std::make_shared<asio::ip::tcp::socket>(std::move(socket)),
+                        nullptr,
+                        nullptr,
+                        from,
+                        monotonic_now(),
+                        {},
+                        {},
+                        {},
+                        nullptr});
+    if (credentials_.ready()) greet(std::prev(pending_.end()));
+}
+
+void LinkTable::identity_ready() {
+    for (auto it = pending_.begin(); it != pending_.end();) {
+        const auto current = it++;
+        if (current->socket) greet(current);
+    }
+}
+
+void LinkTable::greet(std::list<Pending>::iterator pending) {
+    auto session = credentials_.accept([this](std::string_view name) { return find_link(name); });
+    if (!session) {
+        log_refusal(pending->remote, session.error().what);
+        pending_.erase(pending);
+        return;
+    }
+    asio::ip::tcp::socket socket = std::move(*pending->socket);
+    pending->socket.reset();
+    const Duration round_trip = tune_connected(socket.native_handle(), options_.congestion_control);
+    const auto greeting =
+        std::make_shared<Greeting>(std::move(socket), std::move(*session),
+                                   [this, round_trip](Greeting &g, const std::string &why) { greeted(g, round_trip, why); });
+    pending->greeting = greeting;
+    greeting->start();
+}
+
+/// A link whose first lane is up may be resumed by the peer that dialled it.
+std::optional<tls::Session::KnownLink> LinkTable::find_link(std::string_view name) const {
+    for (const auto &[other, link] : links_) {
+        if (!link->dials() && link->up() && link->secret() && link->name() == name)
+            return tls::Session::KnownLink{*link->secret(), credentials_.name_of(other)};
+    }
+    return std::nullopt;
+}
+
+void LinkTable::greeted(Greeting &greeting, Duration round_trip, const std::string &why) {
+    const auto pending = std::ranges::find_if(pending_, [&](const Pending &p) { return p.greeting.get() == &greeting; });
+    if (pending == pending_.end()) return;
+    const tls::Session *const session = greeting.session();
+    std::string problem = why;
+    if (session && session->not_tls())
+        problem += ". Plain TCP is used only if PCCL_INSECURE=1 is set at every peer and the master runs with --insecure";
+    if (problem.empty() && session) {
+        const auto name = session->peer();
+        if (!name)
+            problem = "its certificate names no peer";
+        else if (name->run != credentials_.name_of(self_).run)
+            problem = "its certificate belongs to another run";
+        else
+            pending->proven = name->peer;
+        pending->secret = session->link_secret();
+    }
+    if (!problem.empty()) {
+        log_refusal(pending->remote, problem);
+        greeting.close();
+        pending_.erase(pending);
+        return;
+    }
+    const auto lane = std::make_shared<Lane>(
+        Connection::over_tcp(std::move(greeting.socket()), std::move(greeting.stream()), round_trip), *this);
+    pending->lane = lane;
+    pending->greeting.reset();
+    lane->start();
+}
+
+/// Every second: closes connections that have not sent a hello in time.
+void LinkTable::sweep() {
+    sweeper_.expires_after(std::chrono::seconds(1));
+    sweeper_.async_wait([this](const asio::error_code &error) {
+        if (shut_ || error) return;
+        const Time now = monotonic_now();
+        while (!pending_.empty() && now - pending_.front().since > wire::kHelloTimeout) {
+            const Pending &oldest = pending_.front();
+            log_refusal(oldest.remote, (oldest.hello  ? "the master has not requested its link within "
+                                        : oldest.lane ? "no hello within "
+                                                      : "no TLS handshake within ") +
+                                           to_string(wire::kHelloTimeout));
+            close(pending_.front());
+            pending_.pop_front();
+        }
+        if (const auto more = refusals_.take_unlogged(now))
+            PCCL_LOG_WARN("%llu more connections were refused in the last minutes", static_cast<unsigned long long>(more));
+        if (!accepting_) accept();
+        local_.resume();
+        sweep();
+    });
+}
+
+/// Warnings are limited, because anyone can open thousands of connections.
+void LinkTable::log_refusal(const std::string &remote, const std::string &why) {
+    if (refusals_.admit(monotonic_now()))
+        PCCL_LOG_WARN("connection from %s refused: %s", remote.c_str(), why.c_str());
+    else
+        PCCL_LOG_DEBUG("connection from %s refused: %s", remote.c_str(), why.c_str());
+}
+
+void LinkTable::set_identity(const Secret &run, PeerId self, Duration dead_after) {
+    if (options_.local_links && (run != run_ || self != self_)) local_.listen(run, self);
+    run_ = run;
+    self_ = self;
+    dead_after_ = dead_after;
+}
+
+void LinkTable::make(const wire::OpenLink &how) {
+    drop(how.other);
+    const PeerId from = how.dial ? self_ : how.other, to = how.dial ? how.other : self_;
+    const wire::LinkHello hello{run_, from, to, how.attempt, how.token};
+    wire::OpenLink local = how;
+    if (local.address.ip.link_local()) local.address.ip.zone = listen_zone_ != 0 ? listen_zone_ : zone_;
+    const auto link = std::make_shared<Link>(io_, static_cast<LinkOwner &>(*this), consumers_, recorder_, local, hello, options_,
+                                             credentials_, dead_after_);
+    links_[how.other] = link;
+    if (how.dial) return link->dial();
+    for (auto it = pending_.begin(); it != pending_.end();) {
+        const auto current = it++;
+        if (current->hello) assign(current);
+    }
+}
+
+void LinkTable::drop(PeerId other) {
+    if (const auto found = links_.find(other); found != links_.end()) {
+        found->second->close();
+        links_.erase(found);
+    }
+    for (FrameConsumer *consumer : consumers_)
+        consumer->link_down(other);
+}
+
+void LinkTable::drop_all() {
+    for (auto &[id, link] : links_)
+        link->close();
+    links_.clear();
+}
+
+Link *LinkTable::up(PeerId other) {
+    const auto found = links_.find(other);
+    return found != links_.end() && found->second->up() ? found->second.get() : nullptr;
+}
+
+void LinkTable::close_pending() {
+    for (auto &pending : pending_)
+        close(pending);
+    pending_.clear();
+}
+
+void LinkTable::start_over() {
+    close_pending();
+    if (!acceptor_.is_open()) return;
+    asio::error_code ignored;
+    acceptor_.cancel(ignored);
+    sweeper_.cancel();
+    accept();
+    sweep();
+}
+
+void LinkTable::clear(const Error &why) {
+    drop_all();
+    for (FrameConsumer *consumer : consumers_)
+        consumer->clear(why);
+}
+
+void LinkTable::tick(Time now, std::optional<Time> master_up_since) {
+    for (auto &[id, link] : links_) {
+        link->tick(now);
+        if (master_up_since) link->check_held(now, *master_up_since);
+    }
+    for (FrameConsumer *consumer : consumers_)
+        consumer->tick(now);
+}
+
+void LinkTable::on_link_up(Link &link) {
+    owner_.on_link_up(link);
+    for (FrameConsumer *consumer : consumers_)
+        consumer->link_up(link);
+}
+
+void LinkTable::on_link_down(Link &link, const std::string &why) {
+    const PeerId other = link.other();
+    if (const auto found = links_.find(other); found != links_.end() && found->second.get() == &link) links_.erase(found);
+    for (FrameConsumer *consumer : consumers_)
+        consumer->link_down(other);
+    owner_.on_link_down(link, why);
+}
+
+std::list<LinkTable::Pending>::iterator LinkTable::find(const Lane &lane) {
+    return std::ranges::find_if(pending_, [&](const Pending &p) { return p.lane.get() == &lane; });
+}
+
+Intake LinkTable::on_header(Lane &lane, const FrameHeader &header) {
+    const auto pending = find(lane);
+    if (pending == pending_.end()) return Intake::reject("a connection that was closed");
+    if (pending->hello) return Intake::hold();
+    if (header.kind != FrameKind::link_hello || header.bytes > wire::kMaxLinkHelloBytes) {
+        return Intake::reject("a first frame that is not a link_hello");
+    }
+    pending->payload = Buffer(new std::byte[header.bytes]);
+    return {Intake::Action::take, pending->payload.get(), pending->payload, nullptr, ""};
+}
+
+bool LinkTable::on_frame(Lane &lane, const FrameHeader &header, std::byte *payload, const Buffer &) {
+    const auto pending = find(lane);
+    if (pending == pending_.end()) return true;
+    wire::LinkHello hello;
+    wire::Reader read(std::span(payload, header.bytes));
+    read(hello);
+    if (!read.finished()) {
+        log_refusal(lane.remote(), "a malformed hello");
+        lane.close();
+        pending_.erase(pending);
+        return true;
+    }
+    pending->hello = hello;
+    assign(pending);
+    return true;
+}
+
+/// Gives a connection whose hello has arrived to its link. False: it waits for the master's OpenLink, or it was refused.
+bool LinkTable::assign(std::list<Pending>::iterator pending) {
+    const auto &hello = *pending->hello;
+    const auto found = links_.find(hello.from);
+    std::optional<protocol::OrderedLink> ordered;
+    if (found != links_.end()) ordered = {found->second->attempt(), found->second->dials(), found->second->hello().token};
+    const auto verdict = protocol::judge_link(hello, pending->proven, run_, self_, ordered ? &*ordered : nullptr);
+    if (verdict.kind == protocol::LinkVerdict::Kind::wait) return false;
+    const Pending taken = std::move(*pending);
+    pending_.erase(pending);
+    if (verdict.kind == protocol::LinkVerdict::Kind::refuse) {
+        log_refusal(taken.remote, verdict.why);
+        taken.lane->close();
+        return false;
+    }
+    const auto link = found->second;
+    link->adopt(taken.lane, taken.secret);
+    return true;
+}
+
+void LinkTable::on_lane_down(Lane &lane, const std::string &why) {
+    const auto pending = find(lane);
+    if (pending == pending_.end()) return;
+    PCCL_LOG_INFO("connection from %s closed: %s", lane.remote().c_str(), why.c_str());
+    pending_.erase(pending);
+}
+
+}  // namespace pccl::peer

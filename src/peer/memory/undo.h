@@ -1,0 +1,56 @@
+// The undo log of an in-place operation: a copy of the input that the result overwrites, so that a failed operation leaves the
+// caller's buffer unchanged.
+#pragma once
+
+#include <cstddef>
+#include <vector>
+
+#include "kernel/copy.h"
+#include "op/span.h"
+#include "peer/memory/buffer_view.h"
+#include "peer/memory/spare_memory.h"
+
+namespace pccl::peer {
+
+/// Offsets and lengths are in bytes.
+class UndoLog {
+public:
+    void begin(BufferView buffer) {
+        buffer_ = buffer;
+        copy_ = SpareMemory(buffer.bytes(), "the copy of the input that an in-place operation overwrites",
+                            "free memory and call again, reduce a smaller buffer at a time, or pass a separate recvbuff");
+    }
+    /// `read_soon`: the operation continues with the copy. Usually nobody reads it.
+    void save(std::size_t offset, std::size_t bytes, bool read_soon = false) {
+        if (!read_soon && kernel::exceeds_cache(buffer_.bytes()))
+            kernel::copy_past_cache(copy_.get() + offset, buffer_.read(offset), bytes);
+        else
+            buffer_.copy_to(copy_.get() + offset, offset, bytes);
+        saved_.push_back({offset, bytes});
+    }
+    const std::byte *at(std::size_t offset) const { return copy_.get() + offset; }
+    void restore() {
+        put_back();
+        discard();
+    }
+    /// Copies all saved ranges back and empties the log.
+    void put_back() {
+        for (const auto &span : saved_)
+            put_back(span.begin, span.count);
+        forget();
+    }
+    void put_back(std::size_t offset, std::size_t bytes) { buffer_.copy_from(offset, at(offset), bytes); }
+    /// Empties the log without copying anything back. It can be used again.
+    void forget() { saved_.clear(); }
+    void discard() {
+        saved_.clear();
+        copy_ = {};
+    }
+
+private:
+    BufferView buffer_;
+    SpareMemory copy_;
+    std::vector<op::Span> saved_;  ///< byte ranges
+};
+
+}  // namespace pccl::peer

@@ -1,0 +1,121 @@
+// See device_queues.h.
+#include "peer/ops/device_queues.h"
+
+#include <algorithm>
+#include <cstring>
+#include <string>
+
+#include "base/arguments.h"
+#include "base/log.h"
+#include "base/time.h"
+#include "kernel/reduce.h"
+
+namespace pccl::peer {
+
+Result<std::shared_ptr<DeviceQueue>> DeviceQueues::take(int device) {
+    if (auto idle = take_idle(device)) return idle;
+    std::string why;
+    device::Driver *const driver = device::driver(&why);
+    if (!driver) return invalid("the memory of device " + std::to_string(device) + " cannot be used: " + why);
+    PCCL_TRY(pinned_.open(*driver));
+    auto made = std::make_shared<DeviceQueue>();
+    made->device = device;
+    auto queue = driver->make_queue(device);
+    if (!queue) return queue.error();
+    made->queue = std::move(*queue);
+    for (device::Memory *memory : {&made->received, &made->sum}) {
+        auto allocated = driver->allocate(device, DeviceQueue::kWorkBytes);
+        if (!allocated) return allocated.error();
+        *memory = std::move(*allocated);
+    }
+    const std::lock_guard lock(mutex_);
+    std::erase_if(all_, [](const auto &known) { return known.expired(); });
+    all_.push_back(made);
+    return made;
+}
+
+/// Returns null if no queue of that device is idle. Frees memory whose work is done, and queues that have failed.
+std::shared_ptr<DeviceQueue> DeviceQueues::take_idle(int device) {
+    std::vector<Idle> freed;  // without the lock, because the driver can take long
+    const std::lock_guard lock(mutex_);
+    std::shared_ptr<DeviceQueue> found;
+    for (std::size_t i = 0; i < idle_.size();) {
+        Idle &idle = idle_[i];
+        const auto passed = idle.queue->queue->passed(idle.end);
+        const bool done = passed && *passed;
+        if (done) freed.push_back({std::move(idle.kept), nullptr, 0});
+        if (done && !found && idle.queue->device == device) found = std::move(idle.queue);
+        if (!passed) freed.push_back(std::move(idle));
+        if (passed && idle.queue)
+            ++i;
+        else
+            idle_.erase(idle_.begin() + static_cast<std::ptrdiff_t>(i));
+    }
+    return found;
+}
+
+void DeviceQueues::give_back(std::shared_ptr<DeviceQueue> queue, Kept kept) {
+    const device::Mark end = queue->queue->mark();
+    const std::lock_guard lock(mutex_);
+    idle_.push_back({std::move(kept), std::move(queue), end});
+}
+
+void DeviceQueues::close() {
+    post_.close();
+    std::vector<std::shared_ptr<DeviceQueue>> open;
+    {
+        const std::lock_guard lock(mutex_);
+        for (const auto &known : all_) {
+            if (auto queue = known.lock()) open.push_back(std::move(queue));
+        }
+    }
+    for (const auto &queue : open)
+        (void)queue->queue->drain();  // a failed queue has no work
+}
+
+// ------------------------------------------------------------------------------------------------------------ the faster one --
+
+namespace {
+
+constexpr std::size_t kMeasured = std::size_t{512} << 10;  ///< bytes of a chunk
+constexpr std::size_t kElements = kMeasured / sizeof(float);
+constexpr int kRounds = 8;
+
+template <class Round> Duration time_of(Round &&round) {
+    round();  // the first one also allocates and loads
+    const Time begin = monotonic_now();
+    for (int i = 0; i < kRounds; ++i)
+        round();
+    return monotonic_now() - begin;
+}
+
+bool measure(DeviceQueue &at, PinnedMemory &pinned) {
+    const Buffer chunk = pinned.get(kMeasured), own = pinned.get(kMeasured);
+    if (!chunk || !own) return false;
+    std::memset(chunk.get(), 0, kMeasured);
+    const kernel::Combine how{op::Type::f32, op::Op::sum, true, true};
+    device::Queue &queue = *at.queue;
+    const Duration host = time_of([&] {
+        queue.copy(own.get(), at.sum.get(), kMeasured);
+        (void)queue.drain();
+        kernel::combine(how, chunk.get(), chunk.get(), own.get(), kElements);
+    });
+    const Duration device = time_of([&] {
+        queue.copy(at.received.get(), chunk.get(), kMeasured);
+        queue.combine(how, at.sum.get(), at.received.get(), at.sum.get(), kElements);
+        queue.copy(chunk.get(), at.sum.get(), kMeasured);
+        (void)queue.drain();
+    });
+    PCCL_LOG_INFO("sums of device memory: the host takes %s for %d chunks, the device %s", to_string(host).c_str(), kRounds,
+                  to_string(device).c_str());
+    return device < host;
+}
+
+}  // namespace
+
+bool device_combines_faster(DeviceQueue &queue, PinnedMemory &pinned) {
+    static const bool faster = measure(queue, pinned);
+    return faster;
+}
+
+}  // namespace pccl::peer

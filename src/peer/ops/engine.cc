@@ -1,0 +1,599 @@
+// See engine.h.
+#include "peer/ops/engine.h"
+
+#include <algorithm>
+#include <set>
+
+#include "base/log.h"
+#include "kernel/hash.h"
+#include "peer/link/tcp_tuning.h"
+#include "peer/memory/careful_copy.h"
+#include "peer/ops/device_steps.h"
+#include "peer/ops/shard.h"
+
+namespace pccl::peer {
+
+using op::OperationSpec;
+using wire::FrameHeader;
+using wire::FrameKind;
+
+namespace {
+
+/// The limit of an encoded OperationSpec.
+constexpr std::size_t kMaxOpeningBytes = 64;
+/// In a larger group, the next frame arrives long after a thread could sleep and wake up. On one host, threads that stay awake
+/// take the cores from the member whose turn it is.
+constexpr std::size_t kMostAwake = 24;
+/// Links that operations lack are requested again at this interval: the master can have been away.
+constexpr Duration kRequestInterval = std::chrono::seconds(1);
+
+wire::Bytes encode(const OperationSpec &spec) {
+    wire::Bytes bytes;
+    wire::Writer write(bytes);
+    write(spec);
+    return bytes;
+}
+
+std::string described(const OpId &id, const OperationSpec &spec) {
+    return std::string(op::name_of(spec.collective)) + " with tag " + std::to_string(id.tag.value);
+}
+
+std::string describe(const OperationSpec &spec) {
+    std::string text = "count " + std::to_string(spec.count) + ", type " + op::name_of(spec.type) + ", operator " +
+                       op::name_of(spec.op) + ", quantization " + op::name_of(spec.quantization.algorithm);
+    if (spec.quantized()) text += std::string(" to ") + op::name_of(spec.quantization.type);
+    if (spec.quantization.algorithm == op::Quant::block_scale) {
+        text += " in blocks of " + std::to_string(spec.quantization.block) + " with " +
+                (spec.quantization.scale == op::Scale::floating ? "float scales" : "powers of two");
+    }
+    if (spec.rooted()) text += ", root " + to_string(spec.root);
+    if (spec.membership != 0) text += ", membership " + std::to_string(spec.membership);
+    if (spec.collective == op::Collective::sparse_all_reduce) {
+        text += std::string(", values as ") + op::kSparseValuesNames[static_cast<int>(spec.sparse.values)] + ", result the " +
+                op::kSparseMergeNames[static_cast<int>(spec.sparse.merge)];
+    }
+    if (spec.on_peer_loss == op::LossPolicy::repair) text += ", repair after a loss";
+    return text + (spec.error_feedback ? ", error feedback on" : ", error feedback off") + ", algorithm " +
+           op::name_of(spec.algorithm);
+}
+
+}  // namespace
+
+void Engine::start_epoch(const protocol::StartEpoch &epoch, PeerId self) {
+    epoch_ = epoch.epoch;
+    self_ = self;
+    ring_ = epoch.ring;
+    rank_ = epoch.rank;
+    full_mesh_ = epoch.full_mesh;
+    path_ = {static_cast<double>(epoch.path.round_trip_us), static_cast<double>(epoch.path.mbit_per_s),
+             static_cast<double>(epoch.path.inside_mbit_per_s)};
+    sites_ = collective::well_formed(epoch.sites, ring_.size()) ? epoch.sites : collective::Sites();
+    hosts_ = collective::well_formed(epoch.hosts, ring_.size()) ? epoch.hosts : collective::Hosts();
+    tree_ = collective::tree_of(epoch.tree, ring_.size(), full_mesh_);
+    begun_.clear();
+    floor_ = 0;
+    early_.clear();
+    credit_lost_ = false;
+    repaired_.clear();
+    for (const auto &op : epoch.repaired)
+        repaired_[op.tag] = op;
+    links_.for_each([](Link &link) { link.eager_credit().reset(); });
+    links_.for_each([](Link &link) { link.resume(); });
+}
+
+std::set<PeerId> Engine::at_other_sites() const {
+    std::set<PeerId> members;
+    for (std::size_t rank = 0; rank < sites_.size(); ++rank) {
+        if (sites_[rank] != sites_[rank_]) members.insert(ring_[rank]);
+    }
+    return members;
+}
+
+std::string Engine::overlap(const ReduceRequest &request) const {
+    if (request.overlaps_itself()) return "sendbuff and recvbuff overlap without being equal; pass equal or separate buffers";
+    for (const auto &[id, op] : ops_) {
+        if (request.overlaps(op->request())) {
+            return "its buffers overlap those of the operation with tag " + std::to_string(id.tag.value) +
+                   ", which is in flight; await that operation first";
+        }
+    }
+    return "";
+}
+
+/// Returns true if the caller counts on other members than the current ones.
+bool Engine::has_other_members(const ReduceRequest &request) const {
+    const OperationSpec &spec = request.spec;
+    if (spec.membership == 0 && !spec.sharded()) return false;
+    const Shard now = shard_of(spec.count, ring_, self_, order_, op::has_equal_shards(spec.membership));
+    return spec.membership != now.membership || (spec.sharded() && request.own_part != now.span);
+}
+
+/// Returns the final elements, at each member, of the operation that this one continues. Null: it is a new operation.
+const wire::RepairedOp *Engine::repaired(const OpId &id, const ReduceRequest &request) const {
+    const auto found = repaired_.find(id.tag);
+    return id.seq == 0 && request.repairs() && found != repaired_.end() ? &found->second : nullptr;
+}
+
+/// Returns why the operation cannot continue from the final elements that the view lists. Empty: it can.
+std::string Engine::repair_mismatch(const OpId &id, const ReduceRequest &request) const {
+    const auto *how = repaired(id, request);
+    op::FinalRanges mine;
+    for (const auto &holding : how ? how->holdings : std::vector<wire::Holding>{}) {
+        if (holding.member == self_) mine = holding.final;
+        if (holding.final.empty() || !wire::well_formed(holding.final))
+            return "the view lists its final elements in an invalid form";
+        const auto &last = holding.final.back();
+        if (last.begin + last.count > request.spec.count) return "another member calls it with a larger count";
+    }
+    return mine == request.finals ? "" : "the view lists other final elements for this member than it has";
+}
+
+template <class F> void Engine::for_each_link(const std::vector<PeerId> &peers, F &&f) {
+    for (const PeerId peer : peers) {
+        if (Link *link = links_.up(peer)) f(*link);
+    }
+}
+
+/// Sends the specification of an operation posted here to its partners.
+void Engine::announce(const Operation &op, const std::vector<PeerId> &to) {
+    FrameHeader header;
+    header.kind = FrameKind::op_open;
+    header.epoch = op.id().epoch.value;
+    header.tag = op.id().tag.value;
+    header.seq = op.id().seq;
+    for_each_link(to, [&](Link &link) { link.send_urgent(small_frame(header, encode(op.told_to(link.other())))); });
+}
+
+/// True if the other members have eager credit for their contributions to it.
+bool Engine::is_only_operation(const Operation &op) const {
+    const bool others_are_early = std::ranges::any_of(early_, [&](const auto &entry) { return entry.first != op.id(); });
+    return ops_.size() == 1 && !others_are_early && !credit_lost_;
+}
+
+/// Another operation has appeared, or the contributions take long: a member may lack the credit to send its own.
+void Engine::announce_kept() {
+    const auto kept = std::exchange(kept_opening_, {});
+    if (!kept) return;
+    if (const Operation *op = find(kept->first)) announce(*op, kept->second);
+}
+
+/// Returns why an exchange cannot start. Empty: it can.
+std::string Engine::exchange_conflict(const ReduceRequest &request, pcclResult_t &code) const {
+    if (!request.spec.exchanges()) return "";
+    const auto &spec = request.spec;
+    const bool is_root = spec.root == self_, all = spec.collective == op::Collective::all_to_all;
+    const bool sends = all || (spec.collective == op::Collective::scatter) == is_root;
+    const bool receives = all || (spec.collective == op::Collective::gather) == is_root;
+    std::vector<PeerId> partners;
+    exchange_partners(request, partners);
+    const auto fits = [&](const Parts &parts, bool complete) {
+        return std::ranges::all_of(parts, [&](const Part &part) { return std::ranges::find(ring_, part.peer) != ring_.end(); }) &&
+               (!complete || std::ranges::all_of(partners, [&](PeerId partner) {
+                   return std::ranges::find(parts, partner, &Part::peer) != parts.end();
+               }));
+    };
+    if (fits(request.sends, sends) && fits(request.receives, receives)) return "";
+    code = pcclRankConnectionLost;
+    return "the members have changed since the parts were computed: call pcclGetParts again";
+}
+
+void Engine::start(const OpId &id, ReduceRequest &request) {
+    begun_[id.tag] = id.seq + 1;
+    std::string conflict = repair_mismatch(id, request);
+    if (conflict.empty()) {
+        conflict = overlap(request);
+    } else {
+        request.finals.clear();
+        repaired_.erase(id.tag);
+    }
+    const std::uint64_t spec_hash = hash_of(request.spec);
+    pcclResult_t failure = pcclInvalidUsage;
+    if (conflict.empty() && has_other_members(request)) {
+        failure = pcclRankConnectionLost;
+        conflict = "the members have changed since pcclGetShard: call it again";
+    }
+    if (conflict.empty() && request.spec.rooted() && std::ranges::find(ring_, request.spec.root) == ring_.end())
+        conflict = "its root, " + to_string(request.spec.root) + ", is not a member of the group. Choose another root";
+    if (conflict.empty()) conflict = exchange_conflict(request, failure);
+    if (conflict.empty() && !request.refusal.empty()) {
+        failure = pcclInvalidArgument;
+        conflict = request.refusal;
+    }
+    if (const Link *link = links_.up(ring_[(rank_ + 1) % ring_.size()])) request.lanes = link->lanes();
+    std::vector<PeerId> partners;
+    auto &op = *(ops_[id] = make_operation(id, request, spec_hash, partners));
+    if (op.device()) op.device()->advanced = [this, id](const Status &status) { device_advanced(id, status); };
+    if (!conflict.empty()) {
+        op.reported = true;
+        return host_.op_broken(id, failure, described(id, request.spec) + " at " + to_string(self_) + ": " + conflict, false);
+    }
+    op.begin();
+    near_ = ring_.size() <= kMostAwake;
+    op.samples = true;
+    for_each_link(partners, [&](Link &link) {
+        op.samples = op.samples && link.local();
+        near_ = near_ && link.round_trip() < kLongPath;
+        link.add_producer(&op);
+    });
+    // A member that needs no chunk from others would not notice that they pass other arguments. Neither would one that has its
+    // result from a part of a tree, or from its own site, in which all pass the same wrong root.
+    const bool in_parts = request.algorithm == op::Algorithm::tree || request.algorithm == op::Algorithm::hierarchical;
+    if (op.spec().exchanges() || (op.spec().has_own_part() && (op.finished() || in_parts)))
+        op.silent.insert(partners.begin(), partners.end());
+    // The links send the first chunks with it, in one system call. The only owner of a small operation receives all openings and
+    // compares them. The others need its own only if they have no credit left.
+    announce_kept();
+    if (op.owns_all() && is_only_operation(op))
+        kept_opening_ = {id, std::move(partners)};
+    else
+        announce(op, partners);
+    if (op.spec().exchanges() && !full_mesh_) {
+        for (const PeerId partner : op.silent)
+            links_.need(partner);
+    }
+    replay_early_frames(op);
+    report_if_finished(op);
+}
+
+void Engine::link_up(Link &link) {
+    if (full_mesh_) return;
+    for (const auto &[id, op] : ops_) {
+        if (!op->spec().exchanges() || op->reported || !op->silent.contains(link.other())) continue;
+        link.add_producer(op.get());
+        announce(*op, {link.other()});
+    }
+}
+
+void Engine::link_refused(PeerId other, const std::string &why) {
+    for (const auto &[id, op] : ops_) {
+        if (!op->spec().exchanges() || op->reported || !op->silent.contains(other)) continue;
+        op->reported = true;
+        host_.op_broken(id, pcclRankConnectionFailed,
+                        described(id, op->spec()) + " at " + to_string(self_) + ": it needs a link to " + to_string(other) +
+                            ", which cannot be made: " + why,
+                        false);
+    }
+}
+
+void Engine::request_links() {
+    for (const auto &[id, op] : ops_) {
+        if (!op->spec().exchanges() || op->reported) continue;
+        for (const PeerId partner : op->silent) {
+            if (!links_.up(partner)) links_.need(partner);
+        }
+    }
+}
+
+void Engine::report_if_finished(Operation &op) {
+    if (!op.finished() || op.reported || !op.silent.empty()) return;
+    op.reported = true;
+    host_.op_finished(op.id());
+}
+
+/// A device has done steps of this operation, or has failed. Only this member's call names a failure of its device.
+void Engine::device_advanced(const OpId &id, const Status &status) {
+    Operation *const op = find(id);
+    if (!op || (op->reported && !op->finished())) return;
+    if (!status && !op->reported) {
+        op->reported = true;
+        return host_.op_broken(id, status.error().code,
+                               described(id, op->spec()) + " at " + to_string(self_) + ": " + status.error().what, true);
+    }
+    links_.for_each([](Link &link) { link.kick(); });
+    report_if_finished(*op);
+}
+
+void Engine::tick(Time now) {
+    announce_kept();
+    if (!full_mesh_ && now >= next_request_) {
+        next_request_ = now + kRequestInterval;
+        request_links();
+    }
+    std::vector<std::shared_ptr<DeviceSteps>> devices;  // an operation can end while its steps continue
+    for (const auto &[id, op] : ops_) {
+        if (op->device()) devices.push_back(op->device());
+    }
+    for (const auto &device : devices)
+        device->look();
+}
+
+/// Gives a newly posted operation the frames that arrived before.
+void Engine::replay_early_frames(Operation &op) {
+    const auto found = early_.find(op.id());
+    if (found == early_.end()) return;
+    const Early early = std::move(found->second);
+    early_.erase(found);
+    release_early(early, links_);
+    for (const auto &[other, theirs] : early.openings)
+        compare(op, other, theirs);
+    for (const auto &chunk : early.chunks) {
+        (void)receive_chunk(*chunk.link, chunk.header, chunk.payload.get(), chunk.payload, chunk.saved,
+                            nullptr);  // its checksum was verified on arrival
+    }
+    for (const auto &[other, all] : early.done)
+        host_.done_received(other, op.id(), all);
+}
+
+void Engine::send_done(const protocol::SendDone &done) {
+    FrameHeader header;
+    header.kind = FrameKind::op_done;
+    header.epoch = done.op.epoch.value;
+    header.tag = done.op.tag.value;
+    header.seq = done.op.seq;
+    header.aux = done.all;
+    for_each_link(done.to, [&](Link &link) { link.send_urgent(small_frame(header, {})); });
+}
+
+void Engine::end(const protocol::EndOp &end) {
+    const auto found = ops_.find(end.op);
+    if (found == ops_.end()) return;
+    Operation *op = found->second.get();
+    const bool committed = end.committed;
+    credit_lost_ |= !committed;
+    if (end.continues) note_repair(op->request());
+    if (committed) links_.for_each([&](Link &link) { op->posted_at(link); });  // a committed operation was posted by every member
+    detach(*op);
+    if (committed) op->finish_local();
+    if (committed && op->request().repairs() && !op->finals_recorded) op->record_finals();
+    if (const auto &residual = op->request().residual; residual && committed)
+        residual->replace(std::move(op->request().next_residual));
+    ops_.erase(found);
+}
+
+void Engine::detach(Operation &op) {
+    links_.for_each([&](Link &link) {
+        link.remove_producer(&op);
+        link.detach(&op);
+        link.forget_damaged(op.id());
+    });
+}
+
+void Engine::note_repair(ReduceRequest &request) {
+    if (request.repairs_made++ == 0) request.tx_before_loss = request.tx_bytes;
+}
+
+std::vector<wire::CarriedOp> Engine::carry(const protocol::CarryOps &carry) {
+    std::vector<wire::CarriedOp> carried;
+    for (const OpId &id : carry.finished) {
+        const auto found = ops_.find(id);
+        if (found == ops_.end()) continue;
+        Operation &op = *found->second;
+        if (!std::exchange(op.finals_recorded, true)) op.record_finals();
+        carried.push_back({id.tag, id.seq, op.request().finals});
+    }
+    for (const OpId &id : carry.ops) {
+        const auto found = ops_.find(id);
+        if (found == ops_.end()) {
+            carried.push_back({id.tag, id.seq, {}});
+            continue;
+        }
+        Operation &op = *found->second;
+        detach(op);
+        op.suspend_for_repair();
+        note_repair(op.request());
+        carried.push_back({id.tag, id.seq, op.request().finals});
+        ops_.erase(found);
+    }
+    return carried;
+}
+
+void Engine::clear(const Error &) {
+    ops_.clear();
+    early_.clear();
+    begun_.clear();
+    floor_ = 0;
+    ring_.clear();
+    order_.clear();
+    epoch_ = {};
+}
+
+Engine::Known Engine::known(const OpId &id) const {
+    if (ops_.contains(id)) return Known::running;
+    const auto begun = begun_.find(id.tag);
+    return id.seq < (begun != begun_.end() ? begun->second : floor_) ? Known::ended : Known::early;
+}
+
+void Engine::drop_tags(const protocol::DropTags &drop) {
+    if (drop.floor <= floor_) return;
+    const std::set<Tag> keep(drop.keep.begin(), drop.keep.end());
+    for (const Tag tag : keep)
+        begun_.try_emplace(tag, floor_);
+    std::erase_if(begun_, [&](const auto &entry) { return !keep.contains(entry.first); });
+    floor_ = drop.floor;
+    // An operation that failed before it was called here was never started, and now never will be.
+    std::erase_if(early_, [&](const auto &entry) {
+        const bool ended = known(entry.first) == Known::ended;
+        if (ended) release_early(entry.second, links_);
+        credit_lost_ |= ended;
+        return ended;
+    });
+}
+
+/// Returns the credit of stored frames.
+void Engine::release_early(const Early &early, LinkTable &links) {
+    const auto release = [&](const auto &frames) {
+        for (const auto &[other, content] : frames) {
+            if (Link *link = links.up(other)) link->eager_credit().release(0);
+        }
+    };
+    release(early.openings);
+    release(early.done);
+    for (const auto &chunk : early.chunks)
+        chunk.link->eager_credit().release(chunk.header.bytes);
+}
+
+Intake Engine::intake_early(Link &link, const FrameHeader &header) {
+    if (!link.eager_credit().can_hold(header.bytes))
+        return Intake::reject("too many frames of operations that are not posted here");
+    // The pool keeps its memory between operations. The heap would return large blocks to the system each time.
+    const bool large = header.bytes >= BufferPool::kGranularity;
+    return Intake::take(large ? pool_.get(header.bytes) : Buffer(new std::byte[header.bytes]));
+}
+
+std::vector<FrameKind> Engine::kinds() const {
+    return {FrameKind::op_open,      FrameKind::reduce_chunk,  FrameKind::gather_chunk,
+            FrameKind::direct_chunk, FrameKind::reduce_credit, FrameKind::op_done};
+}
+
+Intake Engine::prepare_receive(Link &link, const FrameHeader &header) {
+    if (header.epoch < epoch_.value || header.epoch == 0) return {};
+    if (header.epoch > epoch_.value) return Intake::hold();
+    if (std::ranges::find(ring_, link.other()) == ring_.end())
+        return Intake::reject("a frame of an operation, and it is not a member of it");
+    if (header.kind == FrameKind::op_open) {
+        if (header.bytes > kMaxOpeningBytes) return Intake::reject("an operation spec that is too long");
+        return intake_early(link, header);
+    }
+    const OpId id = header.op();
+    if (header.kind == FrameKind::op_done && header.bytes != 0) return Intake::reject("a Done with a payload");
+    switch (known(id)) {
+    case Known::ended: return {};
+    case Known::early: return intake_early(link, header);
+    case Known::running: break;
+    }
+    if (header.kind == FrameKind::op_done) return {Intake::Action::take, nullptr, nullptr, nullptr, ""};
+    Operation &op = *ops_.at(id);
+    if (op.reported && !op.finished()) return {};
+    if (header.spec_hash() != op.spec_hash_from(link.other())) return {};  // its op_open reports the difference
+    if (const char *why = op.reject_reason(link.other(), header)) return Intake::reject(why);
+    return op.prepare_receive(header);
+}
+
+bool Engine::receive(Link &link, const FrameHeader &header, std::byte *payload, const Buffer &keep) {
+    if (header.epoch != epoch_.value) return true;
+    const PackedPtr &packed = link.arrived_packed();
+    const std::size_t saved = packed ? header.bytes - packed->length : 0;
+    if (header.kind == FrameKind::op_open) {
+        receive_opening(link, header, payload);
+        return true;
+    }
+    if (header.kind == FrameKind::op_done) {
+        receive_done(link, header);
+        return true;
+    }
+    switch (known(header.op())) {
+    case Known::ended: return true;
+    case Known::running: return receive_chunk(link, header, payload, keep, saved, packed);
+    case Known::early: break;
+    }
+    link.eager_credit().hold(header.bytes);
+    early_[header.op()].chunks.push_back({link.shared_from_this(), header, keep, saved});
+    announce_kept();
+    return true;
+}
+
+bool Engine::receive_chunk(Link &link, const FrameHeader &header, std::byte *payload, const Buffer &keep, std::size_t saved,
+                           const PackedPtr &packed) {
+    Operation &op = *ops_.at(header.op());
+    if ((op.reported && !op.finished()) || header.spec_hash() != op.spec_hash_from(link.other())) return true;
+    if (const char *why = op.reject_reason(link.other(), header)) {  // only early frames and duplicates get here
+        PCCL_LOG_WARN("%s sent %s", to_string(link.other()).c_str(), why);
+        return true;
+    }
+    op.posted_at(link);  // its chunks show that it has posted the operation, even if its op_open has not arrived
+    op.silent.erase(link.other());
+    op.arrived_packed = packed;
+    const bool damaged = op.receive(header, payload, keep) == Received::damaged;
+    op.arrived_packed.reset();
+    op.request().rx_bytes -= saved;
+    if (damaged) return false;
+    if (!op.broken.empty() && !std::exchange(op.reported, true))
+        host_.op_broken(op.id(), pcclInvalidUsage, described(op.id(), op.spec()) + ": " + op.broken, false);
+    if (!op.wake_senders(link)) {
+        if (Link *successor = links_.up(ring_[(rank_ + 1) % ring_.size()])) successor->kick();
+    }
+    report_if_finished(op);
+    return true;
+}
+
+void Engine::send_again(Link &link, const FrameHeader &sent) {
+    const auto found = ops_.find(sent.op());
+    if (found == ops_.end() || found->second->spoiled) return;  // the operation has failed or ended
+    Operation &op = *found->second;
+    Source source = sent.spec_hash() == op.spec_hash_to(link.other()) ? op.source(link.other(), sent) : Source{};
+    const bool callers = source.memory == Source::Memory::sendbuff || source.memory == Source::Memory::recvbuff;
+    if (callers && op.device()) source.memory = Source::Memory::gone;  // it was sent from a copy
+    if (source.memory == Source::Memory::none) return link.give_up("it requested a frame again that was not sent to it");
+    if (source.memory == Source::Memory::gone) return link.give_up("the path damages frames: one arrived with a wrong checksum");
+    const char *const buffer = source.memory == Source::Memory::recvbuff ? "recvbuff" : "sendbuff";
+    const Buffer copy = pool_.get(sent.bytes);
+    if (!copy_carefully(copy.get(), source.bytes, sent.bytes)) return spoil(op, buffer, "was freed");
+    if (callers && !kernel::has_checksum(copy.get(), sent.bytes, sent.checksum)) return spoil(op, buffer, "was modified");
+    op.request().tx_bytes += wire::kFrameHeaderBytes + sent.bytes;
+    link.send_again(sent, copy);
+}
+
+void Engine::unwritable(const FrameHeader &header) {
+    const auto found = ops_.find(header.op());
+    if (found != ops_.end() && !found->second->spoiled) spoil(*found->second, "recvbuff", "was freed");
+}
+
+void Engine::spoil(Operation &op, const char *buffer, const char *what) {
+    op.spoiled = op.reported = true;
+    host_.op_broken(op.id(), pcclInvalidUsage,
+                    std::string(buffer) + " of the " + described(op.id(), op.spec()) + " " + what +
+                        " while it ran, by the program of " + to_string(self_) +
+                        ". Do not change or free the buffers of an operation before its call or await has returned",
+                    true);
+}
+
+/// The other member has its result. So it has posted the operation, too.
+void Engine::receive_done(Link &link, const FrameHeader &header) {
+    const OpId id = header.op();
+    const bool all = header.aux != 0;
+    switch (known(id)) {
+    case Known::ended: return;
+    case Known::running: return host_.done_received(link.other(), id, all);
+    case Known::early: break;
+    }
+    if (early_[id].done.insert_or_assign(link.other(), all).second) link.eager_credit().hold(0);
+}
+
+void Engine::receive_opening(Link &link, const FrameHeader &header, const std::byte *payload) {
+    OperationSpec theirs;
+    wire::Reader read(std::span(payload, header.bytes));
+    read(theirs);
+    if (!read.finished()) {
+        PCCL_LOG_WARN("%s sent a malformed operation spec", to_string(link.other()).c_str());
+        return;
+    }
+    const OpId id = header.op();
+    switch (known(id)) {
+    case Known::ended: return;
+    case Known::running: return compare(*ops_.at(id), link.other(), theirs);
+    case Known::early: break;
+    }
+    const bool first = early_[id].openings.insert_or_assign(link.other(), theirs).second;
+    if (first) link.eager_credit().hold(0);
+    announce_kept();
+}
+
+/// The other member has posted the operation. With an equal spec, chunks to it need no credit from now on.
+void Engine::compare(Operation &op, PeerId other, const OperationSpec &theirs) {
+    const OperationSpec expected = op.expected_of(other);
+    if (theirs == expected) {
+        Link *link = links_.up(other);
+        if (!link) return;
+        op.posted_at(*link);
+        op.silent.erase(other);
+        link->kick();
+        return report_if_finished(op);
+    }
+    if (op.reported) return;
+    op.reported = true;
+    if (OperationSpec same = theirs; op.spec().exchanges() && (same.count = expected.count, same == expected)) {
+        return host_.op_broken(op.id(), pcclInvalidUsage,
+                               described(op.id(), op.spec()) + ": " + to_string(other) + " sends " +
+                                   std::to_string(theirs.count) + " elements to " + to_string(self_) + ", which expects " +
+                                   std::to_string(expected.count),
+                               false);
+    }
+    host_.op_broken(op.id(), pcclInvalidUsage,
+                    described(op.id(), op.spec()) + ": " + to_string(self_) + " calls it with " + describe(op.spec()) + "; " +
+                        to_string(other) + " calls " +
+                        (theirs.collective == op.spec().collective ? "it" : name_of(theirs.collective)) + " with " +
+                        describe(theirs),
+                    false);
+}
+
+}  // namespace pccl::peer
