@@ -18,9 +18,6 @@ namespace {
 
 constexpr Duration kLeaveFilePeriod = std::chrono::milliseconds(500);
 
-/// Shortest time without an acknowledgement after which a path is given up. Applies if the heartbeat timeout is shorter.
-constexpr Duration kLeastDeadAfter = std::chrono::seconds(1);
-
 CallPtr named(const char *name) {
     auto call = std::make_shared<PendingCall>();
     call->name = name;
@@ -68,8 +65,17 @@ Runtime::Runtime(const Options &options)
       device_queues_(std::make_shared<DeviceQueues>(pinned_, IoPost(thread_->loop()))), engine_(*this, links_),
       progress_reporter_(engine_, links_), self_report_(options.name, options.version),
       tracer_(options.trace_folder, [this](const std::string &path) { self_report_.set_trace(path); }),
-      transfer_(*this, links_, pinned_), prober_(*this, links_), messages_(links_, office_), generation_(fork_generation()),
-      process_(::getpid()), instance_(next_instance()) {
+      transfer_(*this, links_, pinned_), prober_(*this, links_), messages_(links_, office_),
+      advertised_(
+          thread_->loop(), options.advertise.host, options.connect_timeout,
+          [this](std::function<void()> task) { run_on_io_thread(std::move(task)); },
+          [this](CallId id, const Result<IpAddress> &ip) { advertise(id, ip); }),
+      master_(thread_->loop(), options_, links_,
+              [this](PeerInput input) {
+                  if (const auto *received = std::get_if<FromMaster>(&input)) read_along(received->message);
+                  feed(std::move(input));
+              }),
+      generation_(fork_generation()), process_(::getpid()), instance_(next_instance()) {
     for (FrameConsumer *consumer : std::initializer_list<FrameConsumer *>{&engine_, &transfer_, &prober_, &messages_}) {
         links_.add_consumer(*consumer);
     }
@@ -160,7 +166,7 @@ void Runtime::abort() {
     ++aborts_;
     office_.abort();
     run_on_io_thread([this] {
-        fail_resolving({pcclRankConnectionLost, "pcclAbort was called"});
+        advertised_.fail_all({pcclRankConnectionLost, "pcclAbort was called"});
         withdraw_waiting_inputs({pcclRankConnectionLost, "pcclAbort was called"});
         feed(AbortCalls{});
     });
@@ -207,22 +213,13 @@ void Runtime::set_mailbox(const PostOffice::Limits &limits) {
     room_made();
 }
 
+/// Posts while the group is locked, so that the engine gets the orders of several threads in the sequence in which they are
+/// shown.
 void Runtime::set_order(std::vector<PeerId> order) {
-    const std::lock_guard lock(world_mutex_);
-    group_.order = order;
-    run_on_io_thread([this, order = std::move(order)]() mutable { engine_.set_order(std::move(order)); });
-}
-
-bool Runtime::alone() {
-    if (!alone_) return false;
-    const std::lock_guard lock(world_mutex_);
-    world_ = newest_world_;
-    return true;
-}
-
-Runtime::GroupSnapshot Runtime::group() const {
-    const std::lock_guard lock(world_mutex_);
-    return group_;
+    published_.change_group([&](GroupSnapshot &group) {
+        group.order = order;
+        run_on_io_thread([this, order = std::move(order)]() mutable { engine_.set_order(std::move(order)); });
+    });
 }
 
 bool Runtime::forked() const { return generation_ != fork_generation(); }
@@ -235,15 +232,7 @@ Status Runtime::check_process() const {
 
 Status Runtime::check_connected() const {
     if (const auto status = check_process(); !status) return status;
-    if (connected_) return {};
-    const std::lock_guard lock(world_mutex_);
-    if (ended_) return *ended_;
-    return Error{pcclInvalidUsage, "not connected: call pcclConnect first"};
-}
-
-World Runtime::world() const {
-    const std::lock_guard lock(world_mutex_);
-    return world_;
+    return published_.check_connected();
 }
 
 // --------------------------------------------------------------------------------------------------------------- I/O thread --
@@ -251,13 +240,10 @@ World Runtime::world() const {
 /// Ends the membership, and calls `then` when the master has received Leave.
 void Runtime::leave(std::function<void()> then) {
     leaving_ = true;
-    fail_resolving({pcclRankConnectionLost, "this peer left the run"});
+    advertised_.fail_all({pcclRankConnectionLost, "this peer left the run"});
     withdraw_waiting_inputs({pcclRankConnectionLost, "this peer left the run"});
     feed(LeaveRun{});
-    if (control_)
-        control_->hang_up(std::move(then));
-    else
-        then();
+    master_.leave(std::move(then));
 }
 
 void Runtime::disconnected() {
@@ -265,10 +251,7 @@ void Runtime::disconnected() {
     if (!call) return;  // an exception has ended it
     links_.drop_all();
     leaving_ = false;
-    {
-        const std::lock_guard lock(world_mutex_);
-        ended_.reset();
-    }
+    published_.forget_end();
     call->end();
 }
 
@@ -309,16 +292,16 @@ void Runtime::tick() {
     feed(PeerTick{blocked()});
     post_ready_inputs();
     const Time now = monotonic_now();
-    links_.tick(now, master_up_since_);
+    links_.tick(now, master_.up_since());
     look_for_leave_file(now);
     report_self(now);
     update_progress(now);
     save_trace(now);
-    if (master_up_since_ && links_.credentials().renewal_due(now)) request_certificate(true);
+    master_.renew_certificate(now);
 }
 
 void Runtime::report_self(Time now) {
-    if (!reporting_ || !self_report_.due(now)) return;
+    if (!master_.welcomed() || !self_report_.due(now)) return;
     MovedBytes moving;
     for (const auto &[id, call] : calls_) {
         moving.sent += call->reduce.tx_bytes;
@@ -330,8 +313,8 @@ void Runtime::report_self(Time now) {
             const wire::LinkProgress path = link.progress();
             report->paths.push_back({path.other, path.round_trip_us, path.retransmitted, path.bytes_per_s});
         });
-        control_->send(*report);
-        control_->flush();
+        master_.send(*report);
+        master_.flush();
     }
 }
 
@@ -341,33 +324,12 @@ void Runtime::prepare_to_connect(const CallPtr &call, CallId id) {
         if (const auto status = links_.listen(); !status) return fail_call(id, status.error());
         listening_ = true;
     }
-    if (options_.advertise.host.empty()) return advertise(id, {});
-    if (const auto ip = parse_ip(options_.advertise.host)) return advertise(id, *ip);
-    resolve_advertised(id);
+    advertised_.resolve(id);
 }
 
-/// Another thread resolves the name and posts the result to this one.
-void Runtime::resolve_advertised(CallId id) {
-    Resolving &resolving = resolving_.try_emplace(id, thread_->loop()).first->second;
-    const std::string failed = "cannot resolve advertise_address '" + options_.advertise.host + "': ";
-    resolving.timeout.expires_after(options_.connect_timeout);
-    resolving.timeout.async_wait([this, id, failed](const asio::error_code &error) {
-        if (error || resolving_.erase(id) == 0) return;
-        fail_call(id, {pcclMasterConnectionFailed, failed + "no answer from the name server within " +
-                                                       to_string(options_.connect_timeout) +
-                                                       ". Give an IP address, or check the name server"});
-    });
-    resolving.lookup.emplace(options_.advertise.host, [this, id, failed](const Result<Lookup::Addresses> &result) {
-        run_on_io_thread([this, id, failed, result] {
-            if (resolving_.erase(id) == 0) return;
-            if (!result) return fail_call(id, {pcclInvalidArgument, failed + result.error().what});
-            advertise(id, result->front());
-        });
-    });
-}
-
-void Runtime::advertise(CallId id, const IpAddress &ip) {
-    SocketAddress advertised{ip, options_.advertise.port != 0 ? options_.advertise.port : links_.port()};
+void Runtime::advertise(CallId id, const Result<IpAddress> &ip) {
+    if (!ip) return fail_call(id, ip.error());
+    SocketAddress advertised{*ip, options_.advertise.port != 0 ? options_.advertise.port : links_.port()};
     advertised.ip.zone = 0;  // a zone is valid on its own host only
     peer_.set_advertised(advertised);
     feed(Connect{id});
@@ -376,14 +338,6 @@ void Runtime::advertise(CallId id, const IpAddress &ip) {
 void Runtime::fail_call(CallId id, const Error &error) {
     Complete complete{id, error.code, error.what, {}};
     finish(id, complete);
-}
-
-void Runtime::fail_resolving(const Error &error) {
-    while (!resolving_.empty()) {
-        const CallId id = resolving_.begin()->first;
-        resolving_.erase(resolving_.begin());
-        fail_call(id, error);
-    }
 }
 
 /// Effects can cause further inputs, for example a link that fails at once. These wait until the effects of the first are
@@ -404,26 +358,15 @@ void Runtime::feed(PeerInput input) {
         effects.swap(effects_);  // reuses its memory
     }
     feeding_ = false;
-    if (control_) control_->flush();
+    master_.flush();
 }
 
 void Runtime::execute(PeerEffect &effect) {
     struct Do {
         Runtime &self;
-        void operator()(DialMaster &) {
-            self.masters_to_try_ = self.options_.masters.size();
-            self.dial_master();
-        }
-        void operator()(HangUp &e) {
-            self.reporting_ = false;
-            ++self.master_;  // a silent master may still accept connections: the next attempt dials another
-            if (!self.control_) return;
-            if (e.silent) self.control_->replace_connection();
-            self.control_->hang_up();
-        }
-        void operator()(SendToMaster &e) {
-            if (self.control_) self.control_->send(e.message);
-        }
+        void operator()(DialMaster &) { self.master_.dial(); }
+        void operator()(HangUp &e) { self.master_.hang_up(e.silent); }
+        void operator()(SendToMaster &e) { self.master_.send(e.message); }
         void operator()(Complete &e) { self.finish(e.call, e); }
         void operator()(MakeLink &e) { self.links_.make(e.link); }
         void operator()(DropLink &e) {
@@ -432,7 +375,7 @@ void Runtime::execute(PeerEffect &effect) {
         }
         void operator()(LinkRefused &e) { self.engine_.link_refused(e.other, e.why); }
         void operator()(DropAllLinks &e) {
-            self.end_membership(e.code, e.why);
+            self.published_.end_membership({e.code, e.why});
             // When leaving, links stay open until the master has received Leave. Otherwise it would take their end for a loss.
             if (!self.leaving_) self.links_.drop_all();
             self.messages_.end(e.code, e.why);
@@ -466,12 +409,7 @@ void Runtime::record_members(const StartEpoch &epoch) {
     auto members = epoch.ring;
     std::ranges::sort(members);
     messages_.set_members(members);
-    const std::lock_guard lock(world_mutex_);
-    group_.self = peer_.id();
-    group_.epoch = epoch.epoch;
-    newest_world_ = peer_.world();
-    alone_ = members.size() == 1;
-    group_.members = std::move(members);
+    published_.begin_epoch(peer_.id(), epoch.epoch, std::move(members), peer_.world());
 }
 
 /// If a call cannot be recorded for want of memory, it ends at once, so that its caller does not wait forever.
@@ -507,14 +445,7 @@ void Runtime::finish(CallId id, const Complete &complete) {
     record_end(*call, now);
     if (call->operates && !call->reduce.device && call->awaited.load(std::memory_order_relaxed) && engine_.near())
         thread_->rest();
-    {
-        const std::lock_guard lock(world_mutex_);
-        world_ = complete.world;
-        if (complete.world.global > 0 && !connected_) {
-            connected_ = true;
-            ended_.reset();
-        }
-    }
+    published_.end_call(complete.world);
     call->end();
 }
 
@@ -541,81 +472,21 @@ void Runtime::offer_spoiled(std::uint64_t sync, const std::string &tensor, const
 }
 void Runtime::probe_finished(std::uint64_t round, PeerId to, double mbit) { feed(ProbeFinished{round, to, mbit}); }
 
-void Runtime::dial_master() {
-    --masters_to_try_;
-    control_ = std::make_shared<Control>(thread_->loop(), static_cast<ControlHost &>(*this));
-    control_->dial(options_.masters[master_ % options_.masters.size()], options_.security, options_.connect_timeout);
-}
-
-Result<std::unique_ptr<tls::Session>> Runtime::control_session(const HostPort &master, const SocketAddress &target) {
-    return links_.credentials().call_master(master, target);
-}
-
-Status Runtime::control_shared(const HostPort &master, const SocketAddress &target) {
-    return links_.credentials().share_master(master, target);
-}
-
-void Runtime::control_up() {
-    masters_to_try_ = 0;
-    if (links_.credentials().plain() && !master_up_since_) {
-        PCCL_LOG_WARN("this peer uses plain TCP (PCCL_INSECURE=1): everybody on the network can read and change its data");
-    }
-    master_up_since_ = monotonic_now();
-    links_.set_zone(control_->zone());
-    request_certificate(false);
-    feed(MasterUp{});
-}
-
-/// A renewal does not disturb links that are up.
-void Runtime::request_certificate(bool renewal) {
-    if (links_.credentials().plain()) return;
-    const auto request = links_.credentials().request(renewal);
-    if (!request) return PCCL_LOG_ERROR("cannot request a certificate: %s", request.error().what.c_str());
-    control_->send(*request);
-    if (renewal) control_->flush();
-}
-
-void Runtime::control_certificates(const wire::Certificates &certificates) {
-    const Status adopted = links_.credentials().adopt(certificates, links_.run(), links_.self());
-    if (!adopted) return PCCL_LOG_ERROR("the certificate from the master cannot be used: %s", adopted.error().what.c_str());
-    links_.identity_ready();
-}
-
-void Runtime::control_message(wire::ToPeer message) {
+/// Takes the facts of a message of the master that protocol::Peer does not keep.
+void Runtime::read_along(const wire::ToPeer &message) {
     if (const auto *welcome = std::get_if<wire::Welcome>(&message)) {
-        links_.set_identity(welcome->run, welcome->you, std::max(kLeastDeadAfter, heartbeat_timeout(*welcome)));
-        const std::lock_guard lock(world_mutex_);
-        group_.run = kernel::checksum(welcome->run.data(), welcome->run.size());
-        reporting_ = true;
+        const std::uint64_t run = kernel::checksum(welcome->run.data(), welcome->run.size());
+        published_.change_group([&](GroupSnapshot &group) { group.run = run; });
         self_report_.send_again();
     }
     if (std::holds_alternative<wire::LeaveRequest>(message)) ask_to_leave();
     if (std::holds_alternative<wire::TraceRequest>(message)) trace_wanted_ = "an operator has requested it";
-    if (const auto *told = std::get_if<wire::Neighbours>(&message); told && told->code == pcclSuccess) {
-        const std::lock_guard lock(world_mutex_);
-        group_.graph_epoch = told->epoch;
-        group_.neighbours = told->neighbours;
+    if (const auto *graph = std::get_if<wire::Neighbours>(&message); graph && graph->code == pcclSuccess) {
+        published_.change_group([&](GroupSnapshot &group) {
+            group.graph_epoch = graph->epoch;
+            group.neighbours = graph->neighbours;
+        });
     }
-    feed(FromMaster{std::move(message)});
-}
-
-void Runtime::control_heard() { feed(MasterBytesReceived{}); }
-
-void Runtime::control_down(const std::string &why) {
-    master_up_since_.reset();
-    reporting_ = false;
-    ++master_;  // the next attempt dials the next address
-    if (masters_to_try_ > 0) return dial_master();
-    feed(MasterDown{why});
-}
-
-/// Called before the calls in progress end, so that calls made after them fail, too.
-void Runtime::end_membership(pcclResult_t code, const std::string &why) {
-    const std::lock_guard lock(world_mutex_);
-    if (connected_) ended_ = Error{code, why};
-    connected_ = false;
-    alone_ = false;
-    group_ = {};
 }
 
 }  // namespace pccl::peer

@@ -17,10 +17,8 @@
 #include <string>
 #include <thread>
 
-#include <asio/steady_timer.hpp>
-
-#include "net/lookup.h"
-#include "peer/control/control.h"
+#include "peer/control/advertised_host.h"
+#include "peer/control/master_contact.h"
 #include "peer/control/self_report.h"
 #include "peer/io_thread.h"
 #include "peer/link/link_table.h"
@@ -28,6 +26,7 @@
 #include "peer/ops/device_work.h"
 #include "peer/ops/engine.h"
 #include "peer/ops/progress_reporter.h"
+#include "peer/published_state.h"
 #include "peer/tag_claims.h"
 #include "peer/trace/tracer.h"
 #include "peer/transfer/message_transfer.h"
@@ -94,7 +93,7 @@ using CallPtr = std::shared_ptr<PendingCall>;
 
 inline constexpr const char kConnect[] = "pcclConnect";
 
-class Runtime final : IoThread::User, LinkOwner, EngineHost, StateTransferHost, ProberHost, ControlHost {
+class Runtime final : IoThread::User, LinkOwner, EngineHost, StateTransferHost, ProberHost {
 public:
     explicit Runtime(const Options &options);
     /// Leaves the run. No other thread may be in a call.
@@ -121,14 +120,7 @@ public:
     /// Writes the last events of this peer to a file. Any thread; the calling thread writes.
     Status write_trace(const std::string &path, const std::string &reason);
 
-    /// The progress of a call that can take long.
-    struct Progress {
-        const char *phase = "";             ///< constant text; "": there is no such call
-        std::uint64_t done = 0, total = 0;  ///< total 0: not known
-        bool in_bytes = false;              ///< otherwise connections
-        Time since{};                       ///< the beginning of the phase
-    };
-    Progress progress() const;
+    CallProgress progress() const { return published_.progress(); }
 
     /// Shows a value in the status of the run.
     Status publish(const std::string &name, double value) { return self_report_.publish(name, value); }
@@ -136,17 +128,7 @@ public:
     /// The number of calls of abort(). A caller that retries after losses stops when it changes.
     std::uint64_t aborts() const { return aborts_; }
 
-    /// The state of the group at one moment.
-    struct GroupSnapshot {
-        std::uint64_t run = 0;  ///< a checksum of the run's id
-        PeerId self;
-        ViewNumber epoch;               ///< 0: not connected
-        std::vector<PeerId> members;    ///< in the order in which they joined
-        std::vector<PeerId> order;      ///< of their shards; see collective::places_in()
-        std::uint64_t graph_epoch = 0;  ///< of the graph; 0: none is set
-        std::vector<PeerId> neighbours;
-    };
-    GroupSnapshot group() const;
+    GroupSnapshot group() const { return published_.group(); }
     /// Operations that are posted after this have their shards in this order.
     void set_order(std::vector<PeerId> order);
     /// PostOffice::await() waits for its outcome. At `deadline` the message is withdrawn. `copy` keeps `data` alive if set.
@@ -167,11 +149,9 @@ public:
     bool forked() const;
     /// An Error if this peer is not connected: it never was, or the connection ended, or this is a fork.
     Status check_connected() const;
-    /// True if this peer is connected and is the only peer of its group at present. Then world() has that, too, because a call
-    /// that is refused for this reason has returned.
-    bool alone();
-    /// The world as of the last call that returned.
-    protocol::World world() const;
+    /// See PublishedState.
+    bool alone() { return published_.alone(); }
+    protocol::World world() const { return published_.world(); }
 
 private:
     void room_made();
@@ -186,7 +166,7 @@ private:
     void record_end(const PendingCall &call, Time now);
     void save_trace(Time now);
     void update_progress(Time now);
-    Progress connecting();
+    CallProgress connecting();
     void examine(const std::vector<OpId> &ops);
     static protocol::PeerOptions peer_options(const Options &options);
     CallPtr submit(CallPtr call, std::function<protocol::PeerInput(protocol::CallId)> make);
@@ -195,20 +175,17 @@ private:
     void post_ready_inputs();
     void withdraw_waiting_inputs(const Error &why);
     void prepare_to_connect(const CallPtr &call, protocol::CallId id);
-    void resolve_advertised(protocol::CallId id);
-    void advertise(protocol::CallId id, const IpAddress &ip);
+    void advertise(protocol::CallId id, const Result<IpAddress> &ip);
     void fail_call(protocol::CallId id, const Error &error);
-    void fail_resolving(const Error &error);
     void feed(protocol::PeerInput input);
     void execute(protocol::PeerEffect &effect);
     void finish(protocol::CallId id, const protocol::Complete &complete);
-    void dial_master();
+    void read_along(const wire::ToPeer &message);
     void ask_to_leave();
     void look_for_leave_file(Time now);
     void enter(protocol::CallId id, const CallPtr &call);
     void end();
     void shut();
-    void end_membership(pcclResult_t code, const std::string &why);
     void record_members(const protocol::StartEpoch &epoch);
 
     void tick() override;
@@ -225,14 +202,6 @@ private:
     void offer_spoiled(std::uint64_t sync, const std::string &tensor, const char *what) override;
     void run_on_io_thread(std::function<void()> task) override;
     void probe_finished(std::uint64_t round, PeerId to, double mbit_per_s) override;
-    Result<std::unique_ptr<tls::Session>> control_session(const HostPort &master, const SocketAddress &target) override;
-    Status control_shared(const HostPort &master, const SocketAddress &target) override;
-    void control_up() override;
-    void control_certificates(const wire::Certificates &certificates) override;
-    void request_certificate(bool renewal);
-    void control_message(wire::ToPeer message) override;
-    void control_heard() override;
-    void control_down(const std::string &why) override;
 
     const std::shared_ptr<IoThread> thread_;  ///< the first member, because the others use its event loop
     Options options_;
@@ -249,18 +218,8 @@ private:
     Prober prober_;
     PostOffice office_;
     MessageTransfer messages_;
-    /// A call to connect whose advertised host name is being resolved.
-    struct Resolving {
-        explicit Resolving(asio::io_context &io) : timeout(io) {}
-        asio::steady_timer timeout;
-        std::optional<Lookup> lookup;
-    };
-    std::map<protocol::CallId, Resolving> resolving_;
-    std::shared_ptr<Control> control_;
-    std::size_t master_ = 0;               ///< index of the address that is dialled, or was dialled last
-    std::size_t masters_to_try_ = 0;       ///< addresses after the one that is being dialled
-    bool reporting_ = false;               ///< the master has sent Welcome on the present connection
-    std::optional<Time> master_up_since_;  ///< when the control connection came up; empty: it is down
+    AdvertisedHost advertised_;
+    MasterContact master_;
     bool listening_ = false;
     bool leaving_ = false;
     CallPtr disconnecting_;          ///< `leaving_` because of this call, and not because this object ends
@@ -291,14 +250,7 @@ private:
     std::atomic<std::uint64_t> aborts_{0};
 
     std::shared_ptr<TagClaims> tags_in_flight_ = std::make_shared<TagClaims>();
-    std::atomic<bool> connected_{false};
-    std::atomic<bool> alone_{false};
-    mutable std::mutex world_mutex_;
-    protocol::World world_;
-    protocol::World newest_world_;  ///< as of the group's last change
-    GroupSnapshot group_;
-    Progress progress_;
-    std::optional<Error> ended_;  ///< why the last connection ended; empty if this peer ended it
+    PublishedState published_;
 };
 
 }  // namespace pccl::peer

@@ -13,8 +13,8 @@ void Runtime::end() {
 /// The other peers know that this one has left. After this, no handler of the event loop uses this object for long.
 void Runtime::shut() {
     if (std::exchange(shut_, true)) return;
-    if (control_) control_->drop();
-    resolving_.clear();
+    master_.drop();
+    advertised_.forget_all();
     links_.shut();
     has_shut_.set_value();
 }
@@ -26,14 +26,11 @@ void Runtime::start_over(const char *what) {
     effects_.clear();
     feeding_ = false;
     links_.clear({pcclInternalError, what});
-    resolving_.clear();
-    if (control_) control_->drop();
-    control_.reset();
-    master_up_since_.reset();
-    reporting_ = false;
+    advertised_.forget_all();
+    master_.drop();
     peer_ = Peer(peer_options(options_));
     const Error error{pcclInternalError, std::string(what) + ": this peer has left the run. Call pcclConnect to join again"};
-    end_membership(error.code, error.what);
+    published_.end_membership(error);
     withdraw_waiting_inputs(error);
     while (!calls_.empty()) {
         Complete complete{calls_.begin()->first, error.code, error.what, {}};

@@ -1,5 +1,4 @@
 // The traces of a Runtime, and the progress of its calls that take long, for people. See runtime.h.
-#include <cstring>
 #include <future>
 
 #include <asio/post.hpp>
@@ -43,10 +42,7 @@ Trace Runtime::take_trace() {
 
 TraceOrigin Runtime::trace_origin(const std::string &reason) const {
     const wire::PeerReport &self = self_report_.latest();
-    TraceOrigin origin{0, peer_.id(), self.name, self.host, self.version, reason, peer_.clock_offset(monotonic_now())};
-    const std::lock_guard lock(world_mutex_);
-    origin.run = group_.run;
-    return origin;
+    return {published_.group().run, peer_.id(), self.name, self.host, self.version, reason, peer_.clock_offset(monotonic_now())};
 }
 
 /// Writes the trace that something has requested, if one may be written now.
@@ -72,8 +68,8 @@ Status Runtime::write_trace(const std::string &path, const std::string &reason) 
 
 // ----------------------------------------------------------------------------------------------------------------- progress --
 
-Runtime::Progress Runtime::connecting() {
-    if (!reporting_) return {"connecting to the master"};
+CallProgress Runtime::connecting() {
+    if (!master_.welcomed()) return {"connecting to the master"};
     std::uint64_t up = 0, all = 0;
     links_.for_each([&](Link &link) {
         ++all;
@@ -84,24 +80,17 @@ Runtime::Progress Runtime::connecting() {
 }
 
 void Runtime::update_progress(Time now) {
-    Progress progress;
+    CallProgress progress;
     for (const auto &[id, call] : calls_) {
         if (call->sync) {
             const std::uint64_t missing = transfer_.missing_bytes(), received = call->sync->rx_bytes;
-            progress = missing + received > 0 ? Progress{"receiving the shared state", received, received + missing, true}
-                                              : Progress{"comparing the shared state"};
+            progress = missing + received > 0 ? CallProgress{"receiving the shared state", received, received + missing, true}
+                                              : CallProgress{"comparing the shared state"};
         } else if (call->name == kConnect) {
             progress = connecting();
         }
     }
-    const std::lock_guard lock(world_mutex_);
-    progress.since = std::strcmp(progress.phase, progress_.phase) == 0 ? progress_.since : now;
-    progress_ = progress;
-}
-
-Runtime::Progress Runtime::progress() const {
-    const std::lock_guard lock(world_mutex_);
-    return progress_;
+    published_.set_progress(progress, now);
 }
 
 }  // namespace pccl::peer

@@ -41,11 +41,6 @@ private:
 
 asio::execution_context::id MasterConnections::id;
 
-std::string text_of(const HostPort &master) {
-    return (master.host.find(':') == std::string::npos ? master.host : '[' + master.host + ']') + ":" +
-           std::to_string(master.port);
-}
-
 /// For a connection that ends before the master has sent anything, so that its version is not known.
 std::string version_advice() {
     return "This peer uses protocol version " + std::to_string(wire::kVersion) +
@@ -77,7 +72,7 @@ bool MasterConnection::can_be_shared(Time now, Duration timeout) const {
 }
 
 MasterConnection::MasterConnection(asio::io_context &io, const HostPort &master, const Security &security)
-    : master_(master), security_(security), where_(text_of(master)), socket_(io), timer_(io), turn_(io) {}
+    : master_(master), security_(security), where_(to_string(master)), socket_(io), timer_(io), turn_(io) {}
 
 // ------------------------------------------------------------------------------------------------------------------ channels --
 
