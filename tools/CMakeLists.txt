@@ -11,6 +11,7 @@ endif()
 find_package(nlohmann_json REQUIRED)
 
 add_subdirectory(common)
+add_subdirectory(ha)
 
 # The page is compiled into the program.
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/status/page.html)
@@ -19,9 +20,9 @@ file(CONFIGURE OUTPUT ${CMAKE_CURRENT_BINARY_DIR}/status/page.h @ONLY
      CONTENT "// Made from tools/status/page.html.\nconst char *const kPage = R\"page(@PAGE@)page\";\n")
 
 # The library exports only pccl*. The other objects that the program needs are linked in again.
-add_executable(pccl-master master.cc master_tokens.cc ha/etcd.cc ha/lead.cc ha/sealed.cc ha/store.cc status/service.cc ${PROJECT_SOURCE_DIR}/src/api/listen_address.cc
-               ${PROJECT_SOURCE_DIR}/src/master/key_folder.cc ${PROJECT_SOURCE_DIR}/src/master/tokens.cc)
-target_link_libraries(pccl-master PRIVATE pccl_options pccl_common pccl_base pccl_net pccl_tls pccl::pccl PkgConfig::SQLITE3 CLI11::CLI11 PkgConfig::HTTPLIB OpenSSL::SSL nlohmann_json::nlohmann_json)
+add_executable(pccl-master master.cc master_tokens.cc status/service.cc ${PROJECT_SOURCE_DIR}/src/api/listen_address.cc
+               ${PROJECT_SOURCE_DIR}/src/master/tokens.cc)
+target_link_libraries(pccl-master PRIVATE pccl_ha PkgConfig::SQLITE3 CLI11::CLI11)
 target_include_directories(pccl-master PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR})
 install(TARGETS pccl-master RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 # One program with four names: three views, and changes to the run.

@@ -4,7 +4,6 @@
 #include <cstring>
 #include <memory>
 #include <mutex>
-#include <sstream>
 #include <thread>
 
 #include <pccl/pccl.h>
@@ -123,11 +122,11 @@ pcclResult_t pcclCreateMasterWithConfig(const pcclMasterConfig_t *config, pcclMa
         if (!security) return fail(security.error());
         options.security = std::move(*security);
         if (read->advertise_address) {
-            std::istringstream list(read->advertise_address);
-            for (std::string one; std::getline(list, one, ',');) {
-                auto advertise = parse_host_port(one);
-                if (!advertise) return fail(advertise.error());
-                options.advertise.push_back(std::move(*advertise));
+            auto entries = parse_host_ports(read->advertise_address, 0);
+            if (entries.back().text.empty()) entries.pop_back();
+            for (auto &entry : entries) {
+                if (!entry.address) return fail(entry.address.error());
+                options.advertise.push_back(std::move(*entry.address));
             }
         }
         auto &protocol = options.protocol;

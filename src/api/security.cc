@@ -20,15 +20,11 @@ std::string variable(const char *name) {
 /// "host:port,host:port,...".
 Result<std::vector<HostPort>> to_masters(const std::string &text) {
     std::vector<HostPort> masters;
-    for (std::size_t begin = 0; begin <= text.size();) {
-        const std::size_t end = std::min(text.find(',', begin), text.size());
-        auto master = parse_host_port(text.substr(begin, end - begin));
+    for (auto &[entry, master] : parse_host_ports(text, CCOIP_PROTOCOL_PORT_MASTER)) {
         if (!master) return master.error();
         if (master->host.empty())
             return invalid("config->master_address is '" + text + "', which has an entry without a host. Write host:port");
-        if (master->port == 0) master->port = CCOIP_PROTOCOL_PORT_MASTER;
         masters.push_back(std::move(*master));
-        begin = end + 1;
     }
     return masters;
 }

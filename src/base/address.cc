@@ -129,6 +129,18 @@ Result<HostPort> parse_host_port(std::string_view text) {
     return out;
 }
 
+std::vector<ListedAddress> parse_host_ports(std::string_view list, std::uint16_t default_port) {
+    std::vector<ListedAddress> entries;
+    for (std::size_t begin = 0; begin <= list.size();) {
+        const std::string_view text = list.substr(begin, list.find(',', begin) - begin);
+        auto address = parse_host_port(text);
+        if (address && address->port == 0) address->port = default_port;
+        entries.push_back({text, std::move(address)});
+        begin += text.size() + 1;
+    }
+    return entries;
+}
+
 Result<IpAddress> parse_ip(std::string_view text) {
     auto ip = parse_octets(without_zone(text));
     if (!ip) return invalid(text, "not an IPv4 or IPv6 address");

@@ -6,6 +6,7 @@
 #include <cstdint>
 #include <string>
 #include <string_view>
+#include <vector>
 
 #include <pccl/address.h>
 
@@ -42,6 +43,15 @@ struct HostPort {
 /// Splits "host:port", "host", ":port", "[v6]:port", "v6"; "v6" may end in a zone, which stays part of the host. Error:
 /// pcclInvalidArgument with the text quoted.
 Result<HostPort> parse_host_port(std::string_view text);
+
+/// An entry of a list of addresses. `text` is a part of the list.
+struct ListedAddress {
+    std::string_view text;
+    Result<HostPort> address;
+};
+/// Splits "host:port,host,..." and parses each entry. An entry without a port gets `default_port`. An empty list has one empty
+/// entry. The caller words the errors, because some lists must not be quoted.
+std::vector<ListedAddress> parse_host_ports(std::string_view list, std::uint16_t default_port);
 
 /// Parses a literal address and looks up no name. Error: pcclInvalidArgument if `text` is not an address, or its zone (a name or
 /// a number) is not an interface of this host. A v4-mapped v6 address becomes the v4 address.

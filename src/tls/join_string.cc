@@ -34,20 +34,15 @@ bool may_hold_a_secret(std::string_view text) {
 
 Result<std::vector<HostPort>> parse_addresses(std::string_view text, bool quotable) {
     std::vector<HostPort> addresses;
-    for (std::size_t begin = 0; begin <= text.size();) {
-        const std::size_t end = std::min(text.find(',', begin), text.size());
-        const std::string_view part = text.substr(begin, end - begin);
+    for (auto &[part, address] : parse_host_ports(text, CCOIP_PROTOCOL_PORT_MASTER)) {
         const std::string which = "address " + std::to_string(addresses.size() + 1);
-        auto address = parse_host_port(part);
         if (!address || address->host.empty()) {
             if (!quotable || may_hold_a_secret(part)) return invalid(which + " is not valid. Write pccl://host:port/...");
             return invalid(address ? which + " has no host. Write pccl://host:port/..." : address.error().what);
         }
-        if (address->port == 0) address->port = CCOIP_PROTOCOL_PORT_MASTER;
         addresses.push_back(std::move(*address));
         if (addresses.size() > kMaxJoinAddresses)
             return invalid("it has more than " + std::to_string(kMaxJoinAddresses) + " addresses");
-        begin = end + 1;
     }
     return addresses;
 }

@@ -182,6 +182,7 @@ TEST(EtcdAddress, HasEndpointsUserAndRun) {
     EXPECT_EQ(address->password, "p@ss");
     EXPECT_EQ(address->run, "pccl/run7/");
     EXPECT_EQ(parse_etcd_address("etcd://one/run")->endpoints.front(), "http://one:2379");
+    EXPECT_EQ(parse_etcd_address("etcd://[::1]/run")->endpoints.front(), "http://[::1]:2379");
 }
 
 TEST(EtcdAddress, MistakesAreExplained) {

@@ -125,5 +125,13 @@ TEST(SocketAddress, ZeroedCFormIsAnyIPv4AndMappedIsIPv4) {
     EXPECT_EQ(to_string(from_c(c)), "0.0.0.9:80");
 }
 
+TEST(Address, ListHasAResultForEachEntry) {
+    std::vector<std::string> found;
+    for (const auto &[text, address] : parse_host_ports("one:1,[::1],,two:x,:3,", 7))
+        found.push_back(address ? to_string(*address) : "invalid " + std::string(text));
+    EXPECT_EQ(found, (std::vector<std::string>{"one:1", "[::1]:7", "invalid ", "invalid two:x", ":3", "invalid "}));
+    EXPECT_EQ(parse_host_ports("", 7).size(), 1U);
+}
+
 }  // namespace
 }  // namespace pccl

@@ -4,12 +4,15 @@
 #include <httplib.h>
 #include <openssl/evp.h>
 
+#include "base/address.h"
+
 namespace pccl::tools {
 namespace {
 
 using nlohmann::json;
 
 constexpr time_t kLongest_s = 1;  ///< to connect, and to answer
+constexpr std::uint16_t kEtcdPort = 2379;
 constexpr int kOk = 200, kUnauthorized = 401, kBadRequest = 400;
 
 std::string to_base64(const std::string &text) {
@@ -56,13 +59,9 @@ Result<EtcdAddress> parse_etcd_address(const std::string &text) {
     if (slash == std::string::npos || slash + 1 == rest.size()) return wrong;
     address.run = "pccl/" + rest.substr(slash + 1) + "/";
     rest.resize(slash);
-    for (std::size_t begin = 0; begin <= rest.size();) {
-        const std::size_t end = std::min(rest.find(',', begin), rest.size());
-        std::string host = rest.substr(begin, end - begin);
-        if (host.empty()) return wrong;
-        if (host.find(':') == std::string::npos) host += ":2379";
-        address.endpoints.push_back((tls ? "https://" : "http://") + host);
-        begin = end + 1;
+    for (const auto &[entry, endpoint] : parse_host_ports(rest, kEtcdPort)) {
+        if (!endpoint || endpoint->host.empty()) return wrong;
+        address.endpoints.push_back((tls ? "https://" : "http://") + to_string(*endpoint));
     }
     return address;
 }
