@@ -1,4 +1,5 @@
-"""The status page of pccl-master as HTTP clients see it, including hostile ones."""
+"""The status page as HTTP clients see it, including hostile ones. `Status` has the cases for both servers: that of pccl-master
+(--master), and that of a MasterNode (--python)."""
 
 import argparse
 import http.client
@@ -13,15 +14,22 @@ import tempfile
 import time
 import unittest
 
-MASTER = None
+MASTER = PYTHON = None
+IN_PYTHON = """
+import pccl, signal
+with pccl.MasterNode("127.0.0.1:0", http="127.0.0.1:0", daemon=True) as node:
+    node.run()
+    print("shown at", node.url, flush=True)
+    signal.pause()
+"""
 
 
 class Master:
     def __init__(self, *arguments, port=0):
         if "--http" not in arguments:  # the master of another test can have the default port
             arguments = ("--http", "127.0.0.1:0", *arguments)
-        self.process = subprocess.Popen(
-            [MASTER, "--listen", f"127.0.0.1:{port}", "--no-journal", *arguments], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+        command = [PYTHON, "-c", IN_PYTHON] if PYTHON else [MASTER, "--listen", f"127.0.0.1:{port}", "--no-journal", *arguments]
+        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         self.url = None
         for line in self.process.stdout:
             if match := re.search(r"shown at https?://(.+):(\d+)/", line):
@@ -37,9 +45,9 @@ class Master:
         self.process.wait(10)
         self.process.stdout.close()
 
-    def ask(self, path, method="GET", **headers):
+    def ask(self, path, method="GET", body=None, **headers):
         connection = http.client.HTTPConnection(self.host, self.port, timeout=10)
-        connection.request(method, path, headers={name.replace("_", "-"): value for name, value in headers.items()})
+        connection.request(method, path, body, headers={name.replace("_", "-"): value for name, value in headers.items()})
         answer = connection.getresponse()
         body = answer.read().decode()
         connection.close()
@@ -72,21 +80,22 @@ class Status(unittest.TestCase):
         with Master() as master:
             self.assertEqual(master.ask("/api/v1/status", method="POST")[0].status, 405)
 
-    def test_token_is_required_if_one_is_set(self):
-        with tempfile.TemporaryDirectory() as folder:
-            file = pathlib.Path(folder, "token")
-            with Master("--http", "127.0.0.1:0", "--http-token-file", str(file)) as master:
-                token = file.read_text().strip()
-                self.assertEqual(os.stat(file).st_mode & 0o777, 0o600)
-                self.assertEqual(master.ask("/api/v1/status")[0].status, 403)
-                self.assertEqual(master.ask("/api/v1/status?token=" + token)[0].status, 200)
-                self.assertEqual(master.ask("/metrics", Authorization="Bearer " + token)[0].status, 200)
-                self.assertEqual(master.ask("/metrics", Authorization="Bearer " + token[:-1])[0].status, 403)
+    def test_answers_are_not_cached_and_head_has_no_body(self):
+        with Master() as master:
+            answer, body = master.ask("/healthz", method="HEAD")
+            self.assertEqual((answer.status, body), (200, ""))
+            wanted = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer"}
+            self.assertEqual({name: answer.headers[name] for name in wanted}, wanted)
 
-    def test_address_of_the_network_needs_token_and_certificate(self):
-        done = subprocess.run([MASTER, "--listen", "127.0.0.1:0", "--no-journal", "--http", "0.0.0.0:0"], capture_output=True, text=True, timeout=20)
-        self.assertEqual(done.returncode, 1)
-        self.assertIn("--http-token-file", done.stderr)
+    def test_command_needs_json_and_a_token(self):
+        with Master() as master:
+            def status(body, kind="application/json", **headers):
+                return master.ask("/api/v1/command", "POST", body, Content_Type=kind, **headers)[0].status
+
+            drain = '{"action": "drain", "value": 3, "token": "wrong"}'
+            self.assertEqual([status(drain), status(drain, Host="evil.example"), status(drain, "text/plain")], [403, 403, 400])
+            for invalid in ("", "[]", "{", '{"action": "sing"}', '{"action": "drain", "value": -1}', '{"action": "drain", "value": []}'):
+                self.assertEqual(status(invalid), 400, invalid)
 
     def test_slow_and_endless_clients_do_not_delay_the_master(self):
         with Master() as master:
@@ -116,16 +125,6 @@ class Status(unittest.TestCase):
             start = time.monotonic()
         self.assertLess(time.monotonic() - start, 5, "the master ends at once")
 
-    def test_log_can_be_json(self):
-        with subprocess.Popen([MASTER, "--listen", "127.0.0.1:0", "--no-http", "--no-journal"], stdout=subprocess.PIPE,
-                              stderr=subprocess.PIPE, text=True, env={**os.environ, "PCCL_LOG_FORMAT": "json", "PCCL_INSECURE": "1"}) as process:
-            process.stdout.readline()
-            process.send_signal(signal.SIGTERM)
-            lines = [line for line in process.communicate(timeout=20)[1].splitlines() if line.startswith("{")]
-        self.assertTrue(lines, "a master without TLS logs a warning")
-        for line in lines:
-            self.assertEqual(set(json.loads(line)), {"time", "process", "level", "text"})
-
     def test_malformed_requests_are_survived(self):
         with Master() as master:
             for request in (b"\x00" * 5000, b"GET " + b"/" * 20000 + b" HTTP/1.1\r\n\r\n", b"GET / HTTP/1.1\r\n" + b"A: b\r\n" * 5000 + b"\r\n",
@@ -141,9 +140,41 @@ class Status(unittest.TestCase):
             self.assertEqual(master.ask("/healthz")[0].status, 200)
 
 
+class Options(unittest.TestCase):
+    """Only pccl-master has these."""
+
+    def test_token_is_required_if_one_is_set(self):
+        with tempfile.TemporaryDirectory() as folder:
+            file = pathlib.Path(folder, "token")
+            with Master("--http", "127.0.0.1:0", "--http-token-file", str(file)) as master:
+                token = file.read_text().strip()
+                self.assertEqual(os.stat(file).st_mode & 0o777, 0o600)
+                self.assertEqual(master.ask("/api/v1/status")[0].status, 403)
+                self.assertEqual(master.ask("/api/v1/status?token=" + token)[0].status, 200)
+                self.assertEqual(master.ask("/metrics", Authorization="Bearer " + token)[0].status, 200)
+                self.assertEqual(master.ask("/metrics", Authorization="Bearer " + token[:-1])[0].status, 403)
+
+    def test_address_of_the_network_needs_token_and_certificate(self):
+        done = subprocess.run([MASTER, "--listen", "127.0.0.1:0", "--no-journal", "--http", "0.0.0.0:0"], capture_output=True, text=True, timeout=20)
+        self.assertEqual(done.returncode, 1)
+        self.assertIn("--http-token-file", done.stderr)
+
+    def test_log_can_be_json(self):
+        with subprocess.Popen([MASTER, "--listen", "127.0.0.1:0", "--no-http", "--no-journal"], stdout=subprocess.PIPE,
+                              stderr=subprocess.PIPE, text=True, env={**os.environ, "PCCL_LOG_FORMAT": "json", "PCCL_INSECURE": "1"}) as process:
+            process.stdout.readline()
+            process.send_signal(signal.SIGTERM)
+            lines = [line for line in process.communicate(timeout=20)[1].splitlines() if line.startswith("{")]
+        self.assertTrue(lines, "a master without TLS logs a warning")
+        for line in lines:
+            self.assertEqual(set(json.loads(line)), {"time", "process", "level", "text"})
+
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--master", required=True)
+    server = parser.add_mutually_exclusive_group(required=True)
+    server.add_argument("--master")
+    server.add_argument("--python", help="an interpreter that has the package")
     options, rest = parser.parse_known_args()
-    MASTER = options.master
-    unittest.main(argv=["status_test.py", *rest])
+    MASTER, PYTHON = options.master, options.python
+    unittest.main(argv=["status_test.py", *rest], defaultTest="Status" if PYTHON else None)

@@ -92,9 +92,11 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         """Changes the run. A browser sends JSON to another site only after that site agrees, which keeps out forms of other web pages."""
         if self._refuses_host():
             return
+        if urllib.parse.urlsplit(self.path).path != "/api/v1/command":
+            return self._send(405, "text/plain", "Use GET.\n")
         length = self.headers.get("Content-Length", "")
         try:
-            if self.path != "/api/v1/command" or not self.headers.get("Content-Type", "").startswith("application/json") or not 0 < int(length) <= _MOST_BODY:
+            if not self.headers.get("Content-Type", "").startswith("application/json") or not 0 < int(length) <= _MOST_BODY:
                 raise ValueError("send JSON to /api/v1/command")
             body = json.loads(self.rfile.read(int(length)))
             action, value, token = parse_enum(RunAction, body["action"], "action"), int(body.get("value", 0)), str(body.get("token", ""))
@@ -123,14 +125,17 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         stalled = url.path == "/healthz" and '"health":"stalled"' in text
         self._send(503 if stalled else 200, kind, text)
 
+    do_HEAD = do_GET
+
     def _send(self, code: int, kind: str, text: str) -> None:
         body = text.encode()
         self.send_response(code)
         for name, value in {"Content-Type": kind, "Content-Length": str(len(body)), "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff",
-                            "Content-Security-Policy": _POLICY}.items():
+                            "Referrer-Policy": "no-referrer", "Content-Security-Policy": _POLICY}.items():
             self.send_header(name, value)
         self.end_headers()
-        self.wfile.write(body)
+        if self.command != "HEAD":
+            self.wfile.write(body)
 
     def log_message(self, format: str, *args: object) -> None:
         """The program's standard error is not an access log."""
