@@ -1,4 +1,4 @@
-# bare_ring measures the limit of TCP on this machine. bench.py compares it with pccl-perf and others.
+# bare_ring is a plain ring over TCP. bench.py compares it with pccl-perf and others.
 add_executable(bare_ring bare_ring.cc)
 target_link_libraries(bare_ring PRIVATE pccl_options)
 target_compile_options(bare_ring PRIVATE -O3)

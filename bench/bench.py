@@ -1,6 +1,5 @@
 #!/usr/bin/env python3
-"""Compares PCCL's all-reduce with the limit of the machine and with other libraries, on this machine and over an emulated wide area, and
-reports which bars are met.
+"""Compares PCCL's all-reduce with a bare ring and with other libraries, on this machine and over an emulated wide area.
 
   bench.py                      quick: every regime with fewer and smaller cases; about four minutes
   bench.py --full --gloo        every case, and Gloo (installs torch into build/gloo-venv); about 45 minutes
@@ -11,8 +10,8 @@ reports which bars are met.
   bench.py --from build/bench.json --write-docs  as above, with results saved by one or several runs
 
 The contestants take turns (A B C, C B A, ...), so that other load on the machine affects all of them equally. The result is the median of
-the rounds. Prints tables and writes JSON (build/bench.json). A missed bar is reported and is not a failure. Installs the packages that it
-needs and prints the commands. The wide area needs root.
+the rounds. Prints tables and writes JSON (build/bench.json). Installs the packages that it
+needs and prints the commands. The wide area needs root, and --write-docs needs matplotlib.
 """
 
 import argparse
@@ -126,6 +125,8 @@ def main():
         for regime in regimes.ALL:
             print(f"{regime.name:12} {regime.title}. {regime.words}")
         return
+    if args.write_docs:
+        import charts  # noqa: F401  # without matplotlib this ends the program, before it has measured for an hour
     if args.saved:
         result = merged([json.loads(path.read_text()) for path in args.saved])
         for regime in result["regimes"]:
@@ -135,8 +136,6 @@ def main():
             result = measure(args)
         except ValueError as error:
             raise SystemExit(f"bench.py: {error}") from error
-    met, missed = tables.tally(result)
-    print(f"\n{met} bars met, {missed} missed")
     if args.write_docs:
         tables.write_document(DOCUMENT, result)
 

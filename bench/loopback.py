@@ -7,22 +7,10 @@ OURS, TCP, MPI, GLOO = "PCCL", "bare_ring", "Open MPI", "Gloo"
 LARGE_ITERATIONS = {64 * MIB: 5, 256 * MIB: 3}
 
 
-def better_of_both(us):
-    """The better of Open MPI and Gloo; None unless both were measured."""
-    return min(us[MPI], us[GLOO]) if us.get(MPI) and us.get(GLOO) else None
-
-
 def compared(context, ranks, size, rounds):
     us = rounds.medians()
-    checks = []
-    if size >= 64 * MIB:
-        checks.append(check("of bare_ring's bandwidth", ratio(us[TCP], us[OURS]), at_least=0.90))
-        checks.append(check("times the better of Open MPI and Gloo", ratio(better_of_both(us), us[OURS]), at_least=1.2))
-    else:
-        checks.append(check("of bare_ring's bandwidth", ratio(us[TCP], us[OURS])))
-        checks.append(check("times the better of Open MPI and Gloo", ratio(better_of_both(us), us[OURS]),
-                            at_least=0.95 if size >= MIB else None))
-    checks.append(check("times Gloo", ratio(us.get(GLOO), us[OURS]), at_least=1.0))
+    checks = [check("speed over Open MPI's", ratio(us.get(MPI), us[OURS])), check("speed over Gloo's", ratio(us.get(GLOO), us[OURS]))]
+    checks += [check(f"speed over {name}", ratio(us[name], us[OURS])) for name in us if name.startswith("PCCL of ")]
     names = [contestant.name for contestant in context.contestants]
     return row([str(ranks), size_name(size), *(time_name(us.get(name)) for name in names)], checks, ranks=ranks, size=size, us=us,
                rounds=rounds.samples)
@@ -69,25 +57,22 @@ def concurrent(context):
         rounds = variants(context, ranks, "concurrent", choices, 3)
         us = rounds.medians()
         rows.append(row([str(ranks), *(time_name(us[name]) for name in choices)],
-                        [check("of the bandwidth of one", ratio(us["1 x 256 MiB"], us["16 x 16 MiB at once"]), at_least=0.95)],
+                        [check("of the bandwidth of one", ratio(us["1 x 256 MiB"], us["16 x 16 MiB at once"]))],
                         ranks=ranks, rounds=rounds.samples))
     return ["ranks", *choices], rows
 
 
 def latency(context):
-    bars_ms = {2: 0.25, 4: 0.5, 8: 1.0}
     rows = []
     for ranks in context.chosen_ranks((2, 4, 8), (2, 4, 8)):
         rounds = context.loopback(ranks, [4 * KIB], 400, (TCP, OURS))[4 * KIB]
         us = rounds.medians()
-        rows.append(row([str(ranks), time_name(us[TCP]), time_name(us[OURS])],
-                        [check("ms", us[OURS] and us[OURS] / 1e3, at_most=bars_ms.get(ranks))], ranks=ranks, rounds=rounds.samples))
+        rows.append(row([str(ranks), time_name(us[TCP]), time_name(us[OURS])], [], ranks=ranks, rounds=rounds.samples))
     return ["ranks", TCP, OURS], rows
 
 
 def same_host(context):
     """Each library with the transport that it chooses between processes of one host."""
-    bars_us = {(2, 4 * KIB): 10, (4, 4 * KIB): 40, (2, MIB): 150, (4, MIB): 1200}
     ours, mpi = contestants.same_host(context.build)
     rows = []
     for ranks in context.chosen_ranks((2, 4), (2, 4)):
@@ -97,9 +82,7 @@ def same_host(context):
             for size, rounds in taken.items():
                 us = rounds.medians()
                 context.say(f"{ranks} ranks, {size_name(size)}, one host", us)
-                checks = [check("of Open MPI's time", ratio(us[ours.name], us[mpi.name]), at_most=0.8 if size >= 64 * MIB else 1.0)]
-                if bar := bars_us.get((ranks, size)):
-                    checks.append(check("µs", us[ours.name], at_most=bar))
+                checks = [check("speed over Open MPI's", ratio(us[mpi.name], us[ours.name]))]
                 rows.append(row([str(ranks), size_name(size), *map(time_name, us.values())], checks, ranks=ranks, size=size,
                                 rounds=rounds.samples))
     return ["ranks", "size", ours.name, mpi.name], rows
@@ -112,9 +95,24 @@ def quantized(context):
         rounds = variants(context, ranks, "quantized", choices, 3)
         us = rounds.medians()
         rows.append(row([str(ranks), *(time_name(us[name]) for name in choices)],
-                        [check("times float32", ratio(us["float32"], us["8 bits on the wire"]), at_least=1.5)],
+                        [check("times float32", ratio(us["float32"], us["8 bits on the wire"]))],
                         ranks=ranks, rounds=rounds.samples))
     return ["ranks", *choices], rows
+
+
+def encryption(context):
+    """TLS between processes of one host, as those of different users or containers have it."""
+    path = context.contestant(OURS).path
+    plain, tls = (contestants.Program(name, path, PCCL_INSECURE=insecure) for name, insecure in (("plain TCP", "1"), ("TLS", "0")))
+    rows = []
+    for ranks in context.chosen_ranks((2,), (2, 4)):
+        for size, iterations in ((4 * KIB, 400), (256 * MIB, 3)):
+            rounds = take_turns_over_sizes((plain, tls), ranks, [size], iterations, context.rounds, "encryption")[size]
+            us = rounds.medians()
+            context.say(f"{ranks} ranks, {size_name(size)}", us)
+            rows.append(row([str(ranks), size_name(size), *map(time_name, us.values())],
+                            [check("speed with TLS", ratio(us[plain.name], us[tls.name]))], ranks=ranks, size=size, rounds=rounds.samples))
+    return ["ranks", "size", plain.name, tls.name], rows
 
 
 def halves(context):
@@ -125,7 +123,7 @@ def halves(context):
         rounds = variants(context, ranks, "halves", choices, LARGE_ITERATIONS[size])
         us = rounds.medians()
         rows.append(row([str(ranks), size_name(size), *(time_name(us[name]) for name in choices)],
-                        [check("both, times the all-reduce's time", ratio(us["both"], us["all-reduce"]), at_most=1.15)],
+                        [check("both, times the all-reduce's time", ratio(us["both"], us["all-reduce"]))],
                         ranks=ranks, size=size, rounds=rounds.samples))
     return ["ranks", "size", *choices], rows
 
@@ -149,9 +147,8 @@ def collectives(context):
                     us = rounds.medians()
                     context.say(f"{ranks} ranks, {name}, {size_name(size)}", us)
                     better = min(filter(None, (us.get(MPI), us.get(GLOO))), default=None)
-                    bar = 1.1 if size >= 16 * MIB else None
-                    checks = [check("times Gloo", ratio(us.get(GLOO), us[default]), at_least=1.0),
-                              check("times the better of Open MPI and Gloo", ratio(better, us[default]), at_least=bar),
+                    checks = [check("times Gloo", ratio(us.get(GLOO), us[default])),
+                              check("times the better of Open MPI and Gloo", ratio(better, us[default])),
                               check("the same over TCP", ratio(better, us[OURS]))]
                     rows.append(row([name, str(ranks), size_name(size), *map(time_name, us.values())], checks, collective=name, ranks=ranks,
                                     size=size, us=us, rounds=rounds.samples))
@@ -165,7 +162,7 @@ def memory(context):
         sample = context.contestant(OURS).measure(ranks, [size], 2, ("-c", 0), warm_up=1)[size]
         mib = sample["memory"] / MIB if "memory" in sample else None
         context.say(f"{ranks} ranks, memory, {size_name(size)}", {"time": sample["us"]})
-        rows.append(row([str(ranks), size_name(size)], [check("MiB beyond the buffers", mib, at_most=64)], ranks=ranks, sample=sample))
+        rows.append(row([str(ranks), size_name(size)], [check("MiB beyond the buffers", mib)], ranks=ranks, sample=sample))
     return ["ranks", "size"], rows
 
 
@@ -175,5 +172,5 @@ def cpu(context):
     for ranks, size, rounds in large_rounds(context):
         per_gb = {name: cpu_s and cpu_s / (size / 1e9) for name, cpu_s in rounds.medians("cpu_s").items() if name in (OURS, MPI, GLOO)}
         rows.append(row([str(ranks), size_name(size), *(f"{value:.2f} s" if value else "" for value in per_gb.values())],
-                        [check("of Gloo's", ratio(per_gb[OURS], per_gb.get(GLOO)), at_most=1.0)], ranks=ranks, size=size, per_gb=per_gb))
+                        [check("of Gloo's", ratio(per_gb[OURS], per_gb.get(GLOO)))], ranks=ranks, size=size, per_gb=per_gb))
     return ["ranks", "size", *(c.name for c in context.contestants if c.name in (OURS, MPI, GLOO))], rows

@@ -1,4 +1,4 @@
-"""Takes and judges measurements: turns, medians, bars. A function of a Context measures a regime (see regimes.py). It returns plain data,
+"""Takes measurements: turns, medians, ratios. A function of a Context measures a regime (see regimes.py). It returns plain data,
 which is written to the JSON file and shown in tables and plots."""
 
 import statistics
@@ -25,11 +25,9 @@ def time_name(us):
     return f"{us / scale:.3g} {unit}" if us < 999.5 * scale else f"{us / scale:.0f} {unit}"
 
 
-def check(what, value, at_least=None, at_most=None, unit=""):
-    """A value and its bar. A check without a value was not measured; a check without a bar is only reported."""
-    bar = at_least if at_most is None else at_most
-    met = None if value is None or bar is None else value >= at_least if at_most is None else value <= at_most
-    return {"what": what, "value": value, "bar": bar, "sign": "≥" if at_most is None else "≤", "unit": unit, "met": met}
+def check(what, value):
+    """A column that is computed from the measurements of a row. None: they are missing."""
+    return {"what": what, "value": value}
 
 
 def ratio(a, b):

@@ -1,4 +1,4 @@
-"""The regimes in the order of their measurement. Each has a name that selects it, and bars that state the targets."""
+"""The regimes in the order of their measurement. Each has a name that selects it."""
 
 from dataclasses import dataclass
 from typing import Callable
@@ -19,7 +19,7 @@ class Regime:
 ALL = [
     Regime("latency", "Latency on one machine", "Median time of an all-reduce of 4 KiB.", loopback.latency),
     Regime("sizes", "Small and middle sizes on one machine",
-           "Median times over loopback. `bare_ring` is the limit of TCP on this machine: a ring without membership, checksums, agreement or "
+           "Median times over loopback. `bare_ring` is a plain ring over TCP, without membership, checksums, agreement or "
            "fault tolerance. Gloo works in place, and the others write to another buffer. Factors compare bandwidth: above 1, PCCL is faster.",
            loopback.sizes),
     Regime("large", "Large sizes on one machine", "These are the same measurements from 64 MiB up.", loopback.large),
@@ -36,6 +36,7 @@ ALL = [
            "Median times. PCCL's default between processes of one host is shared memory; the others, and PCCL in the next column, use TCP. The "
            "size is that of a whole buffer; where each rank has a part, that is a fraction of it. Above 1, PCCL is faster.", loopback.collectives),
     Regime("quantized", "Quantization on one machine", "256 MiB of float32, unquantized and with 8 bits on the wire.", loopback.quantized),
+    Regime("encryption", "TLS on one machine", "Median times over loopback, with and without TLS.", loopback.encryption),
     Regime("memory", "Memory", "The peak memory of the rank that used most, without its send and receive buffers and without the memory that its "
            "program had before it called the library.", loopback.memory),
     Regime("wan", "Bandwidth over a wide area", "`tests/netlab/netlab` connects the hosts, and the connections are warmed up. The bus bandwidth "

@@ -1,21 +1,15 @@
 """Writes results as text, as Markdown, and between the markers of docs/internals/performance.md. bench.py collects a result."""
 
+import json
 import re
 
-import charts
-
-BEGIN, END = "<!-- bench.py: begin -->", "<!-- bench.py: end -->"
-MET = {True: "met", False: "missed"}
+BLOCK = re.compile(r"(<!-- bench\.py: ([\w, -]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
 def check_cell(one):
-    """0.93 (≥ 0.9: met)"""
     if one["value"] is None:
         return ""
-    value = f"{one['value']:.2f}" if one["value"] < 100 else f"{one['value']:.0f}"
-    if one["met"] is None:
-        return value
-    return f"{value} ({one['sign']} {one['bar']:g}: {MET[one['met']]})"
+    return f"{one['value']:.2f}" if one["value"] < 100 else f"{one['value']:.0f}"
 
 
 def table(regime):
@@ -26,12 +20,6 @@ def table(regime):
         of = {one["what"]: one for one in row["checks"]}
         rows.append([*row["cells"], *(check_cell(of[what]) if what in of else "" for what in whats)])
     return [*regime["head"], *whats], rows
-
-
-def tally(result):
-    """(met, missed) over all bars."""
-    met = [one["met"] for regime in result["regimes"] for row in regime["rows"] for one in row["checks"]]
-    return met.count(True), met.count(False)
 
 
 def as_text(head, rows):
@@ -50,25 +38,27 @@ def origin(result):
             f"TCP congestion control {machine['congestion']}, load {machine['load']} before. {result['versions']}").strip()
 
 
-def as_document(result, plots):
-    """`plots`: [(file name in the folder of the document, regime that it follows, alternative text)]."""
-    lines = [origin(result), ""]
-    for regime in result["regimes"]:
-        lines += [f"## {regime['title']}", "", regime["words"], "", as_markdown(*table(regime)), ""]
-        for name, after, words in plots:
-            if after == regime["name"]:
-                lines += [f"![{words}]({name})", ""]
-    return "\n".join(lines)
+def without_samples(result):
+    """The medians remain."""
+    regimes = [{**regime, "rows": [{**row, "data": {k: v for k, v in row["data"].items() if k != "rounds"}} for row in regime["rows"]]}
+               for regime in result["regimes"]]
+    return {**result, "regimes": regimes}
 
 
 def write_document(path, result):
-    """Replaces the text between the markers, and draws the plots into the folder of the document."""
-    plots = []
-    for name, after, words, svg in charts.of(result):
+    """Replaces each block of the page by the table of the regimes that its marker names, or by the `origin`. Writes the plots and a
+    file with all tables into the folder of the page."""
+    import charts  # needs matplotlib
+
+    def block(match):
+        if match[2] == "origin":
+            return f"{match[1]}{origin(result)}\n{match[3]}"
+        tables = [table(regime) for regime in result["regimes"] if regime["name"] in match[2].split(", ")]
+        if not tables:
+            raise SystemExit(f"cannot write {path}: it has a table of {match[2]}, which was not measured. Measure it, or merge results with --from")
+        return f"{match[1]}{as_markdown(tables[0][0], [row for _, rows in tables for row in rows])}\n{match[3]}"
+
+    path.write_text(BLOCK.sub(block, path.read_text()))
+    path.with_suffix(".json").write_text(json.dumps(without_samples(result), ensure_ascii=False).replace('{"cells"', '\n{"cells"') + "\n")
+    for name, svg in charts.of(result).items():
         (path.parent / name).write_text(svg)
-        plots.append((name, after, words))
-    fresh, found = re.subn(re.escape(BEGIN) + ".*?" + re.escape(END), lambda _: f"{BEGIN}\n{as_document(result, plots)}{END}",
-                           path.read_text(), flags=re.DOTALL)
-    if found != 1:
-        raise SystemExit(f"cannot write {path}: it must contain the markers {BEGIN} and {END} exactly once")
-    path.write_text(fresh)

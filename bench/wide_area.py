@@ -82,16 +82,16 @@ def path_words(one_way_ms, rate):
     return [f"{2 * one_way_ms} ms", rate or "any"]
 
 
-def of_iperf3(gbits, iperf3, ranks, us, one_way_us, bar):
+def of_iperf3(gbits, iperf3, ranks, us, one_way_us):
     """Two hosts wait for the bytes only. With more hosts, a block also crosses 2(N-1) hops in sequence."""
     of_bytes = ratio(gbits, iperf3)
     if ranks == 2:
-        return [check("of iperf3 -P 16", of_bytes, at_least=bar)]
+        return [check("of iperf3 -P 16", of_bytes)]
     of_all = of_bytes and of_bytes + 2 * (ranks - 1) * one_way_us / us
-    return [check("of iperf3 -P 16", of_bytes), check("of iperf3 -P 16 and the delays of all hops", of_all, at_least=bar)]
+    return [check("of iperf3 -P 16", of_bytes), check("of iperf3 -P 16 and the delays of all hops", of_all)]
 
 
-def bandwidth_rows(context, ranks, one_way_ms, rate, sizes, bar, with_quantized):
+def bandwidth_rows(context, ranks, one_way_ms, rate, sizes, with_quantized):
     install({"iperf3": "iperf3"})
     iterations = context.chosen(5, 3)
     with netlab.Lab(ranks, delay=f"{one_way_ms}ms", rate=rate) as network:
@@ -111,11 +111,11 @@ def bandwidth_rows(context, ranks, one_way_ms, rate, sizes, bar, with_quantized)
         us = rounds.medians()
         context.say(f"{ranks} hosts, {2 * one_way_ms} ms, {rate}, {size_name(size)}", us)
         gbits = bus_gbits(ranks, size, us["float32"])
-        checks = of_iperf3(gbits, iperf3, ranks, us["float32"], 1e3 * one_way_ms, bar)
+        checks = of_iperf3(gbits, iperf3, ranks, us["float32"], 1e3 * one_way_ms)
         cells = [str(ranks), *path_words(one_way_ms, rate), size_name(size), time_name(us["float32"])]
         if with_quantized:
             cells.append(time_name(us["8 bits"]))
-            checks.append(check("times float32, with 8 bits", ratio(us["float32"], us["8 bits"]), at_least=3.5))
+            checks.append(check("times float32, with 8 bits", ratio(us["float32"], us["8 bits"])))
         checks += [check(f"times {name}", ratio(us[name], us["float32"])) for name in context.older]
         cells += [f"{gbits:.3f} Gbit/s" if gbits else "", f"{iperf3:.3f} Gbit/s" if iperf3 else ""]
         yield row(cells, checks, ranks=ranks, round_trip_ms=2 * one_way_ms, rate=rate, size=size, gbits=gbits, iperf3_gbits=iperf3,
@@ -126,12 +126,12 @@ def wan(context):
     head = ["hosts", "round trip", "rate", "size", "time", "time, 8 bits", "bus bandwidth", "iperf3 -P 16"]
     sizes = context.chosen([64 * MIB], [64 * MIB, 256 * MIB])
     return head, [one for ranks in context.chosen_ranks((2,), (2, 4))
-                  for one in bandwidth_rows(context, ranks, 25, "1gbit", sizes, 0.92, True)]
+                  for one in bandwidth_rows(context, ranks, 25, "1gbit", sizes, True)]
 
 
 def wan_fast(context):
     head = ["hosts", "round trip", "rate", "size", "time", "bus bandwidth", "iperf3 -P 16"]
-    return head, list(bandwidth_rows(context, 2, 50, "5gbit", context.chosen([256 * MIB], [GIB]), 0.85, False))
+    return head, list(bandwidth_rows(context, 2, 50, "5gbit", context.chosen([256 * MIB], [GIB]), False))
 
 
 def wan_latency(context):
@@ -144,7 +144,7 @@ def wan_latency(context):
             us = rounds.median("PCCL")
             context.say(f"{ranks} hosts, {2 * one_way_ms} ms, 4 KiB", rounds.medians())
             rows.append(row([str(ranks), f"{2 * one_way_ms} ms", time_name(us)],
-                            [check("round trips", ratio(us, 2e3 * one_way_ms), at_most=1.7)],
+                            [check("round trips", ratio(us, 2e3 * one_way_ms))],
                             ranks=ranks, round_trip_ms=2 * one_way_ms, rounds=rounds.samples))
     return ["hosts", "round trip", "time"], rows
 
@@ -171,8 +171,8 @@ def sites(context, layout=SITES, large=(64 * MIB, 256 * MIB)):
         context.say(f"2 sites of 4 peers, {size_name(size)}", us)
         plain, packed = us["hierarchical"], us["hierarchical, 8 bits"]
         rows.append(row([rate, size_name(size), *(time_name(us[name]) for name in ways)],
-                        [check("times the ring", ratio(us["ring"], plain), at_least=1.8),
-                         check("times float32, with 8 bits", ratio(plain, packed), at_least=3.5)], size=size, rounds=rounds.samples))
+                        [check("times the ring", ratio(us["ring"], plain)),
+                         check("times float32, with 8 bits", ratio(plain, packed))], size=size, rounds=rounds.samples))
     return ["uplink", "size", *ways], rows
 
 
@@ -202,4 +202,4 @@ def slow_lane(context):
     context.say(f"2 hosts, {SLOW_LANES} lanes, {size_name(size)}", us)
     return (["lanes", "rate of the slow lane", "size", "all equal", "one slow"],
             [row([str(SLOW_LANES), slow, size_name(size), time_name(us["all equal"]), time_name(us["one slow"])],
-                 [check("times the time without", ratio(us["one slow"], us["all equal"]), at_most=1.15)], rounds=rounds.samples)])
+                 [check("times the time without", ratio(us["one slow"], us["all equal"]))], rounds=rounds.samples)])

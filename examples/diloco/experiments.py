@@ -379,6 +379,9 @@ def main():
         failures = carry_out([s for s in specs if not s["path"]], results, arguments)
         failures += carry_out(timed, results, arguments)
     figures.write(list(results.runs.values()), results.graphs, arguments.docs)
+    import charts  # needs matplotlib; the results are saved, so a second call only draws
+
+    charts.write(list(results.runs.values()), arguments.docs)
     return 1 if failures else 0
 
 

@@ -1,16 +1,14 @@
-"""Tables and plots of the measurements of experiments.py. Tables are written between the marks of docs/training/experiments.md, plots as SVG files next to it."""
+"""Tables and mean curves of the measurements of experiments.py. Tables are written between the marks of docs/training/experiments.md."""
 
 import itertools
-import math
 import re
 import statistics
 
-import plot
 from language import FEWEST, FEWEST_MUON
 
 NAMES = {"ddp": "data-parallel", "diloco": "DiLoCo", "async": "async", "eager": "eager", "streaming": "streaming", "co2": "CO2",
          "one": "one process, all data", "alone": "one process, its shard alone"}  # fmt: skip
-COLOURS = {"ddp": "#52606d", "diloco": "#0b6e4f", "async": "#1d4ed8", "eager": "#6d28d9", "streaming": "#c2410c", "co2": "#b91c1c"}
+METHODS = ("ddp", "diloco", "async", "eager", "streaming", "co2")
 
 
 def mean(values):
@@ -383,146 +381,13 @@ def language_time(runs):
     return table([f"to a loss of {target:.2f}", "steps", "10 Mbit/s", "50 Mbit/s", "100 Mbit/s", "1 Gbit/s"], rows)
 
 
-# ------------------------------------------------------------------------------------------------------------- plots --
-
-
-class Chart:
-    """Panels in a row, each with curves of accuracy over a logarithmic axis."""
-
-    NAMES, COLOURS, WORDS = NAMES, COLOURS, "test accuracy in %"
-    WIDTH, HEIGHT, TOP, LEFT, BOTTOM, GAP = 960, 400, 66, 60, 66, 40
-
-    def __init__(self, title, across, panels):
-        self.title = title
-        self.across = across
-        self.panels = panels  # (words, {method: [(x, accuracy)]})
-
-    def render(self):
-        width = (self.WIDTH - self.LEFT - 20 - self.GAP * (len(self.panels) - 1)) / len(self.panels)
-        points = [p for _, curves in self.panels for curve in curves.values() for p in curve if p[0] > 0]
-        parts = [f'<svg xmlns="http://www.w3.org/2000/svg" width="{self.WIDTH}" height="{self.HEIGHT}" '
-                 f'viewBox="0 0 {self.WIDTH} {self.HEIGHT}" {plot.FONT}>', f"<title>{self.title}</title>",
-                 f'<rect width="{self.WIDTH}" height="{self.HEIGHT}" fill="#ffffff"/>',
-                 plot.text(self.LEFT, 28, self.title, 16, weight="600")]  # fmt: skip
-        if points:
-            low, high = math.log10(min(p[0] for p in points)), math.log10(max(p[0] for p in points))
-            for i, (words, curves) in enumerate(self.panels):
-                parts += self.panel(self.LEFT + i * (width + self.GAP), width, words, curves, low, max(high, low + 0.1))
-        parts += self.legend()
-        return "\n".join([*parts, "</svg>"]) + "\n"
-
-    def ticks(self):
-        """The ticks of the vertical axis: values and their positions, from 0 at the bottom to 1 at the top."""
-        return [(f"{tick}", self.up(tick / 100)) for tick in range(20, 91, 10)]
-
-    def up(self, accuracy):
-        return (max(100 * accuracy, 20) - 20) / 70
-
-    def panel(self, left, width, words, curves, low, high):
-        bottom = self.HEIGHT - self.BOTTOM
-
-        def x(value):
-            return left + width * (math.log10(max(value, 10**low)) - low) / (high - low)
-
-        def y(part):
-            return bottom - (bottom - self.TOP) * part
-
-        parts = [f'<rect x="{left:.1f}" y="{self.TOP}" width="{width:.1f}" height="{bottom - self.TOP}" fill="#fafbfc"/>',
-                 plot.text(left, self.TOP - 10, words, 13, weight="600")]  # fmt: skip
-        for tick, part in self.ticks():
-            parts += [plot.line(left, y(part), left + width, y(part), plot.GRID), plot.text(left - 7, y(part) + 4, tick, 11, plot.SOFT, "end")]
-        for power in range(math.floor(low), math.ceil(high) + 1):
-            for step in (1, 2, 5) if width > 100 * (high - low) else (1,):
-                value = step * 10**power
-                if 0.999 * 10**low <= value <= 1.001 * 10**high:
-                    parts += [plot.line(x(value), bottom, x(value), bottom + 4, plot.SOFT),
-                              plot.text(x(value), bottom + 18, f"{value:g}", 11, plot.SOFT, "middle")]  # fmt: skip
-        for method, curve in curves.items():
-            path = " ".join(f"{x(at):.1f},{y(self.up(value)):.1f}" for at, value in curve)
-            parts.append(f'<polyline points="{path}" fill="none" stroke="{self.COLOURS[method]}" stroke-width="2" stroke-linejoin="round"/>')
-        return parts
-
-    def legend(self):
-        parts = [plot.text(self.LEFT, self.HEIGHT - 14, f"{self.WORDS}, by {self.across}", 12.5, plot.SOFT)]
-        at = self.WIDTH - 20.0
-        for method in reversed(self.COLOURS):
-            at -= 7.2 * len(self.NAMES[method])
-            parts += [plot.text(at, self.HEIGHT - 14, self.NAMES[method], 12.5),
-                      plot.line(at - 24, self.HEIGHT - 18, at - 6, self.HEIGHT - 18, self.COLOURS[method], 2.4)]  # fmt: skip
-            at -= 36
-        return parts
-
-
-class GossipChart(Chart):
-    NAMES = {"averaging": "federated averaging", "restored": "variance restored", "plain": "plain average", "pushsum": "push-sum"}
-    COLOURS = {"averaging": "#52606d", "restored": "#0b6e4f", "plain": "#c2410c", "pushsum": "#1d4ed8"}
-
-
-class DistanceChart(GossipChart):
-    """A chart of distances instead of accuracies, over four decades."""
-
-    WORDS = "distance of models from their mean"
-    COLOURS = {way: colour for way, colour in GossipChart.COLOURS.items() if way != "averaging"}
-
-    def ticks(self):
-        return [(f"{10.0 ** power:g}", self.up(10.0**power)) for power in range(-3, 2)]
-
-    def up(self, distance):
-        return (math.log10(max(distance, 1e-3)) + 3) / 4
-
-
-class LossChart(Chart):
-    """A chart of losses."""
-
-    WORDS = "held-out loss in nats"
-    LOW, HIGH, STEP = 3.6, 6.0, 0.4
-    NAMES = {"ddp": "data-parallel", "diloco": "DiLoCo", "4bit": "4 bits", "2bit": "2 bits", "256": "sparse 256", "64": "sparse 64"}
-    COLOURS = {"ddp": "#52606d", "diloco": "#0b6e4f", "4bit": "#1d4ed8", "2bit": "#6d28d9", "256": "#c2410c", "64": "#b91c1c"}
-
-    def ticks(self):
-        count = round((self.HIGH - self.LOW) / self.STEP)
-        return [(f"{self.LOW + i * self.STEP:.1f}", i / count) for i in range(count + 1)]
-
-    def up(self, loss):
-        return (min(max(loss, self.LOW), self.HIGH) - self.LOW) / (self.HIGH - self.LOW)
-
-
-class SparseChart(Chart):
-    NAMES = {way: name for way, name in LossChart.NAMES.items() if way != "ddp"}
-    COLOURS = {way: LossChart.COLOURS[way] for way in NAMES}
-
-
-class RateChart(Chart):
-    NAMES = {**NAMES, "sparse": "sparse"}
-    COLOURS = {**{method: COLOURS[method] for method in ("ddp", "diloco", "streaming")}, "sparse": "#1d4ed8"}
-
-
-class GoodputChart(Chart):
-    """A group of bars for each fault. `rows` are those of the table that bench/goodput.py prints, with its head."""
-
-    WORDS = "goodput"
-    FAULTS = ("no fault", "one slow program", "a hang every minute", "a kill every minute", "all three")
-
-    def __init__(self, rows):
-        names = rows[0][2:]
-        self.NAMES, self.COLOURS = dict(enumerate(names)), dict(enumerate(("#7fb7a4", "#0b6e4f", "#1d4ed8", "#c2410c", "#52606d")))
-        panels = [(words, {i: [(1, float(cell))] for i, cell in enumerate(row[2:])}) for words, row in zip(self.FAULTS, rows[1:])]
-        super().__init__("Goodput of 8 peers: the part of all possible steps that reaches the model", "fault", panels)
-
-    def panel(self, left, width, words, curves, low, high):
-        bottom, step = self.HEIGHT - self.BOTTOM, width / len(curves)
-        parts = [plot.text(left + width / 2, bottom + 20, words, 13, plot.SOFT, "middle")]
-        for i, [(_, value)] in curves.items():
-            x, height = left + i * step, value * (bottom - self.TOP)
-            parts += [f'<rect x="{x + 1:.1f}" y="{bottom - height:.1f}" width="{step - 2:.1f}" height="{height:.1f}" fill="{self.COLOURS[i]}"/>',
-                      plot.text(x + step / 2, bottom - height - 5, f"{value:.2f}", 11, plot.SOFT, "middle")]  # fmt: skip
-        return parts
+# ------------------------------------------------------------------------------------------------------------ curves --
 
 
 def language_curves(runs, optimizer):
-    """The loss by megabytes sent, for each way of LossChart: the means over the seeds."""
+    """The loss by megabytes sent, for each way: the means over the seeds."""
     dense, out = dense_mb_of_round(runs), {}
-    for way in LossChart.NAMES:
+    for way in ("ddp", "diloco", "4bit", "2bit", "256", "64"):
         found = [sent_by(way, r, dense) for r in runs.of("language", optimizer=optimizer, **LANGUAGE[way][1])]
         if found:
             out[way] = [(mean(p[1] for p in points), mean(p[2] for p in points)) for points in zip(*found)]
@@ -548,7 +413,7 @@ def mean_curve(found, column):
 
 def curves(runs, group, column, **conditions):
     """The mean curve of each method."""
-    return {method: mean_curve(found, column) for method in COLOURS if (found := runs.of(group, method=method, **conditions))}
+    return {method: mean_curve(found, column) for method in METHODS if (found := runs.of(group, method=method, **conditions))}
 
 
 def sparse_curves(runs, **conditions):
@@ -556,41 +421,6 @@ def sparse_curves(runs, **conditions):
     ways |= {f"{keep}": {"keep": keep, "mean": "senders", "decay": None} for keep in (256, 64)}
     dense = mean_curve(runs.of("methods", method="diloco", **conditions), 1)
     return {"diloco": dense} | {way: mean_curve(runs.of("sparse", **same, **conditions), 1) for way, same in ways.items()}
-
-
-def charts(runs):
-    yield "training-volume.svg", Chart("Accuracy by megabytes sent, 4 peers", "megabytes sent by each peer", [
-        (f"shards {words}", curves(runs, "methods", 1, split=split, peers=4)) for split, words in (("random", "at random"), ("sorted", "sorted by label"))
-    ])  # fmt: skip
-    yield "training-time.svg", Chart("Accuracy by time: steps of 10 ms, 100 Mbit/s and 50 ms between peers", "seconds", [
-        (f"{peers} peers", curves(runs, "time", 2, peers=peers)) for peers in (4, 8)
-    ])  # fmt: skip
-
-    if runs.of("sparse"):
-        yield "training-sparse.svg", SparseChart("Accuracy by megabytes sent, 8 peers; sparse with the mean of the senders", "megabytes sent", [
-            (f"shards {words}", sparse_curves(runs, split=split, peers=8)) for split, words in (("random", "at random"), ("sorted", "sorted by label"))
-        ])  # fmt: skip
-    if timed := runs.of("rates"):
-        yield "training-rates.svg", RateChart("Accuracy by time at four rates, 4 peers", "seconds", [
-            (f"{rate} Mbit/s", {r["run"]["options"]["method"]: mean_curve([r], 2) for r in timed if r["run"]["path"]["rate"] == f"{rate}mbit"})
-            for rate in RATES
-        ])  # fmt: skip
-    if runs.of("language"):
-        yield "training-language.svg", LossChart("A language model: loss on held-out text by megabytes sent, 4 peers", "megabytes sent", [
-            (f"inner optimizer {words}", language_curves(runs, optimizer)) for optimizer, words in (("adamw", "AdamW"), ("muon", "Muon"))
-        ])  # fmt: skip
-
-    def tests(result):
-        return result.get("tests") or [[point[0], point[3]] for point in result["curve"]]
-
-    own = {"own-start": True}
-    yield "training-gossip.svg", GossipChart("Accuracy by rounds, 8 peers with their own initial models", "rounds of 10 steps", [
-        ("one hidden layer", gossip_curves(runs, tests, layers=None, **own)), ("four", gossip_curves(runs, tests, layers=4, **own))
-    ])  # fmt: skip
-    yield "training-distance.svg", DistanceChart("Distance between models, 8 peers", "rounds of 10 steps", [
-        (words, gossip_curves(runs, lambda r: [point for point in r.get("distances", []) if point[0]], layers=None, **{"own-start": start}))
-        for words, start in (("own initial models", True), ("one initial model", None))
-    ])  # fmt: skip
 
 
 TABLES = {"methods": (methods,), "rounds": (rounds,), "stability": (stability,), "co2": (co2,), "compression": (compression,), "sparse": (sparse,), "churn": (churn,), "time": (time,),
@@ -601,12 +431,6 @@ TABLES = {"methods": (methods,), "rounds": (rounds,), "stability": (stability,),
 def write(runs, graphs, docs):
     """`runs` and `graphs` have the form of docs/training/training.json."""
     known = Runs(runs)
-    for name, chart in charts(known):
-        (docs / name).write_text(chart.render())
-    methods_page = docs / "methods.md"
-    if methods_page.exists() and (goodput := re.search(r"^\| fault \| most possible.*?\n\n", methods_page.read_text(), re.DOTALL | re.MULTILINE)):
-        rows = [line.strip("| ").split(" | ") for line in goodput[0].splitlines() if line.startswith("| ")]
-        (docs / "training-goodput.svg").write_text(GoodputChart(rows).render())
     page = docs / "experiments.md"
     if not page.exists():
         return

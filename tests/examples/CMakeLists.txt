@@ -15,5 +15,5 @@ set_tests_properties(${names} diloco.errors_are_reported diloco.an_ended_run_is_
 
 # A language model in PyTorch. The test is skipped if the build folder has no Python environment.
 add_test(NAME diloco.language_model_is_compared
-         COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/language_test.py --build ${CMAKE_BINARY_DIR})
+         COMMAND ${python_that_draws} ${CMAKE_CURRENT_SOURCE_DIR}/language_test.py --build ${CMAKE_BINARY_DIR})
 set_tests_properties(diloco.language_model_is_compared PROPERTIES LABELS integration TIMEOUT 240 SKIP_RETURN_CODE 77)

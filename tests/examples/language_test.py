@@ -8,7 +8,6 @@ import tempfile
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "examples" / "diloco"))
-import figures  # noqa: E402
 import language  # noqa: E402
 
 SKIPPED = 77
@@ -34,6 +33,9 @@ def main():
     if not language.has_torch(build):
         print(f"skipped: {build}/venv/bin/python cannot import pccl.torch")
         return SKIPPED
+    import charts  # needs matplotlib, which the same environment has
+    import figures
+
     runs = []
     with tempfile.TemporaryDirectory(prefix="pccl-language-") as scratch:
         folder = pathlib.Path(scratch)
@@ -43,6 +45,7 @@ def main():
             runs.append({"run": spec, "result": language.one_run(spec, build, folder / "text", folder / "logs")})
         (folder / "experiments.md").write_text("<!-- measured: language -->\n<!-- end -->\n")
         figures.write(runs, [], folder)
+        charts.write(runs, folder)
         page, chart = (folder / "experiments.md").read_text(), (folder / "training-language.svg").read_text()
     by_method = {run["run"]["options"]["method"]: run["result"] for run in runs}
     for method, result in by_method.items():
@@ -51,7 +54,7 @@ def main():
     expect(0 < by_method["sparse"]["sent_mb"] < by_method["diloco"]["sent_mb"] / 5, f"sparse sends too much: {by_method}")
     for words in ("data-parallel", "DiLoCo", "sparse, 64 of 4096, mean of senders"):
         expect(f"| {words} |" in page, f"the table lacks {words}:\n{page}")
-    expect(chart.count("<polyline") == 3, "the plot does not have three curves")
+    expect(chart.count('id="curve ') == 3, "the plot does not have three curves")
     return 0
 
 

@@ -3,11 +3,10 @@ if(NOT TARGET pccl-perf)
   return()
 endif()
 pccl_test(tools_tests warm_up_test.cc doctor_test.cc ha_test.cc ${PROJECT_SOURCE_DIR}/tools/perf/warm_up.cc
-          ${PROJECT_SOURCE_DIR}/tools/doctor/checks.cc ${PROJECT_SOURCE_DIR}/tools/ha/etcd.cc ${PROJECT_SOURCE_DIR}/tools/ha/lead.cc ${PROJECT_SOURCE_DIR}/tools/ha/sealed.cc
-          ${PROJECT_SOURCE_DIR}/tools/ha/store.cc ${PROJECT_SOURCE_DIR}/src/master/key_folder.cc)
+          ${PROJECT_SOURCE_DIR}/tools/doctor/checks.cc)
 target_include_directories(tools_tests PRIVATE ${PROJECT_SOURCE_DIR}/tools)
 target_compile_definitions(tools_tests PRIVATE PCCL_RELEASED="${PROJECT_SOURCE_DIR}/tests/released")
-target_link_libraries(tools_tests PRIVATE pccl_common pccl_net pccl_tls pccl_base pccl::pccl PkgConfig::HTTPLIB OpenSSL::SSL nlohmann_json::nlohmann_json)
+target_link_libraries(tools_tests PRIVATE pccl_ha)
 gtest_discover_tests(tools_tests DISCOVERY_TIMEOUT 60 PROPERTIES LABELS unit TIMEOUT 60)
 
 set(cases warm_up_is_automatic_and_counted warm_up_can_be_forced processor_time_of_each_peer_is_reported algorithm_and_lanes_are_reported
@@ -23,8 +22,8 @@ foreach(case ${cases})
   set_tests_properties(perf.${case} PROPERTIES LABELS integration TIMEOUT 90 PROCESSORS 2)
 endforeach()
 
-# The bars and tables of the benchmark.
-add_test(NAME bench COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/bench_test.py)
+# The tables and plots of the benchmark.
+add_test(NAME bench COMMAND ${python_that_draws} ${CMAKE_CURRENT_SOURCE_DIR}/bench_test.py)
 set_tests_properties(bench PROPERTIES LABELS unit TIMEOUT 60)
 
 add_test(NAME tools.status_page COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/status_test.py --master $<TARGET_FILE:pccl-master>)

@@ -1,5 +1,6 @@
-"""Tests of bench/bench.py: turns, bars and tables, with contestants that return fixed times."""
+"""Tests of bench/bench.py: turns, ratios and tables, with contestants that return fixed times."""
 
+import json
 import pathlib
 import subprocess
 import sys
@@ -61,31 +62,21 @@ class Bench(unittest.TestCase):
         rounds = measuring.Rounds({"A": [{"us": 1.0}, {"us": 9.0, "cpu_s": 2.0}, {"us": 3.0}]})
         self.assertEqual((rounds.median("A"), rounds.median("A", "cpu_s"), rounds.median("B")), (3.0, 2.0, None))
 
-    def test_bars_are_met_at_their_limit(self):
-        cases = [({"at_least": 0.9}, 0.9, True), ({"at_least": 0.9}, 0.89, False), ({"at_most": 64}, 64, True), ({"at_most": 64}, 65, False),
-                 ({}, 1.0, None), ({"at_least": 0.9}, None, None)]
-        for bar, value, met in cases:
-            self.assertEqual(measuring.check("", value, **bar)["met"], met, (bar, value))
-
     def test_times_have_three_digits_and_a_unit(self):
         times = {0.5: "0.5 µs", 999.4: "999 µs", 999.7: "1 ms", 52718.9: "52.7 ms", 999.9e3: "1 s", 1.36e6: "1.36 s", 1234e6: "1234 s"}
         self.assertEqual({us: measuring.time_name(us) for us in times}, times)
         self.assertEqual(measuring.time_name(None), "failed")
 
-    def test_comparison_with_the_better_of_two_needs_gloo(self):
-        checks = checks_of(loopback.large(context({"bare_ring": 1, "PCCL": 1.1, "Open MPI": 2})))
-        self.assertTrue(checks["of bare_ring's bandwidth"]["met"])
-        self.assertEqual({checks[what]["met"] for what in ("times the better of Open MPI and Gloo", "times Gloo")}, {None})
-
-    def test_faster_contestant_misses_the_bar(self):
-        checks = checks_of(loopback.large(context({"bare_ring": 1, "PCCL": 2, "Open MPI": 3, "Gloo": 1.9})))
-        self.assertEqual([one["met"] for one in checks.values()], [False, False, False])
+    def test_speed_is_compared_with_each_measured_library(self):
+        checks = checks_of(loopback.large(context({"bare_ring": 1, "PCCL": 4, "Open MPI": 2, "PCCL of old": 5})))
+        self.assertEqual({what: one["value"] for what, one in checks.items()},
+                         {"speed over Open MPI's": 0.5, "speed over Gloo's": None, "speed over PCCL of old": 1.25})
 
     def test_regimes_share_measurements(self):
         shared = context({"bare_ring": 1, "PCCL": 1, "Open MPI": 1, "Gloo": 1})
         loopback.large(shared)
         known = len(shared.known)
-        self.assertTrue(checks_of(loopback.cpu(shared))["of Gloo's"]["met"])
+        self.assertEqual(checks_of(loopback.cpu(shared))["of Gloo's"]["value"], 1)
         self.assertEqual(len(shared.known), known)
 
     def test_sizes_with_one_factor_are_one_call(self):
@@ -105,18 +96,21 @@ class Bench(unittest.TestCase):
         self.assertEqual([(regime["name"], regime["rows"]) for regime in merged["regimes"]],
                          [("latency", [rows[2, "old"], rows[4, "new"]]), ("wan", [rows[4, "new"]])])
 
-    def test_document_has_tables_and_plots_between_its_markers(self):
-        measured = result(large=loopback.large(context({"bare_ring": 1, "PCCL": 2})))
+    def test_document_has_tables_between_its_markers(self):
+        measured = result(large=loopback.large(context({"bare_ring": 1, "PCCL": 2, "Open MPI": 1})))
         with tempfile.TemporaryDirectory() as folder:
             page = pathlib.Path(folder) / "performance.md"
-            page.write_text(f"before\n{tables.BEGIN}\nold\n{tables.END}\nafter\n")
+            page.write_text("before\n<!-- bench.py: sizes, large -->\nold\n<!-- end -->\nafter\n")
             tables.write_document(page, measured)
             text = page.read_text()
-            self.assertTrue(text.startswith(f"before\n{tables.BEGIN}\n") and text.endswith(f"{tables.END}\nafter\n"), text)
+            self.assertTrue(text.startswith("before\n<!-- bench.py: sizes, large -->\n|") and text.endswith("| 0.50 |\n<!-- end -->\nafter\n"), text)
             self.assertNotIn("old\n", text)
-            self.assertIn("| 0.50 (≥ 0.9: missed) |", text)
-            self.assertIn("](performance-loopback.svg)", text)
             xml.parse(page.parent / "performance-loopback.svg")
+            saved = json.loads(page.with_suffix(".json").read_text())
+            self.assertEqual(tables.table(saved["regimes"][0]), tables.table(measured["regimes"][0]))
+            with self.assertRaisesRegex(SystemExit, "sizes, large, which was not measured"):
+                tables.write_document(page, result())
+            self.assertEqual(page.read_text(), text)
 
     def test_other_collectives_have_a_table_and_a_heat_map(self):
         with mock.patch.object(contestants, "by_default", lambda build: Fixed(contestants.BY_DEFAULT, 1)):
@@ -124,11 +118,8 @@ class Bench(unittest.TestCase):
         self.assertEqual({row["cells"][0] for row in measured[1]}, set(loopback.COLLECTIVES))
         one = checks_of(measured)
         self.assertEqual((one["times Gloo"]["value"], one["times the better of Open MPI and Gloo"]["value"]), (0.5, 0.5))
-        (name, after, _, svg), = charts.of(result(collectives=measured))
-        self.assertEqual((name, after), ("performance-collectives.svg", "collectives"))
-        self.assertEqual(len(xml.fromstring(svg).findall(".//{*}rect")) - 1, len(measured[1]))  # and the ground
-        self.assertNotEqual(charts.factor_colour(4), charts.factor_colour(0.25))
-        self.assertEqual(charts.factor_colour(1), "#ffffff")
+        words = [text.text for text in xml.fromstring(charts.of(result(collectives=measured))["performance-collectives.svg"]).findall(".//{*}text")]
+        self.assertEqual((words.count("0.50"), words.count("0.12")), (len(measured[1]),) * 2)  # by default, and over TCP
 
     def test_list_prints_every_regime(self):
         text = subprocess.run([sys.executable, ROOT / "bench" / "bench.py", "--list"], capture_output=True, text=True, check=True).stdout

@@ -31,16 +31,19 @@ LEGEND_LETTER = 7.2  # approximate width of a letter
 class Series:
     label: str
     points: list  # (x, y), x ascending
+    colour: str = ""  # of a series without a label, which the legend does not list
 
 
 @dataclass
 class Panel:
-    """Curves over sizes in bytes. The y axis begins at 0, or is logarithmic."""
+    """Curves over sizes in bytes or, with `span`, over a linear axis from 0 to that value."""
 
     title: str
     series: list
     logarithmic: bool = False
     height: int = 250
+    span: float = 0
+    from_zero: bool = True  # the y axis, if it is linear
     left: float = field(default=0, init=False)
     top: float = field(default=0, init=False)
     width: float = field(default=0, init=False)
@@ -85,12 +88,16 @@ def y_axis(panel):
         low, high = math.floor(math.log10(min(values))), math.ceil(math.log10(max(values)) + 1e-9)
         high = max(high, low + 1)
         return (lambda y: (math.log10(max(y, 10.0 ** low)) - low) / (high - low)), [10.0 ** e for e in range(low, high + 1)]
-    step = nice_step(max(values), 5)
-    count = math.ceil(max(values) * 1.02 / step)
-    return (lambda y: y / (count * step)), [i * step for i in range(count + 1)]
+    least = 0 if panel.from_zero else min(values)
+    step = nice_step(max(values) - least or least, 5)
+    first, last = math.floor(least / step), math.ceil(max(values) * 1.02 / step)
+    return (lambda y: (y / step - first) / (last - first)), [i * step for i in range(first, last + 1)]
 
 
 def x_axis(panel):
+    if panel.span:
+        step = nice_step(panel.span, 10)
+        return (lambda x: min(x / panel.span, 1)), [i * step for i in range(int(panel.span / step) + 1)]
     sizes = sorted({x for series in panel.series for x, _ in series.points}) or [1]
     low, high = math.log2(sizes[0]), math.log2(sizes[-1])
     if high - low < 1:
@@ -103,12 +110,15 @@ def x_axis(panel):
     return (lambda x: (math.log2(x) - low) / (high - low)), ticks
 
 
-def draw_panel(panel, style):
-    at_x, x_ticks = x_axis(panel)
-    at_y, y_ticks = y_axis(panel)
+def x_positions(panel):
+    """(position of a value in the document, ticks)"""
+    at_x, ticks = x_axis(panel)
+    return (lambda value: panel.left + panel.width * (0.02 + 0.96 * at_x(value))), ticks
 
-    def x(value):
-        return panel.left + panel.width * (0.02 + 0.96 * at_x(value))
+
+def draw_panel(panel, style):
+    x, x_ticks = x_positions(panel)
+    at_y, y_ticks = y_axis(panel)
 
     def y(value):
         return panel.top + panel.height * (1 - at_y(value))
@@ -119,14 +129,14 @@ def draw_panel(panel, style):
     for tick in y_ticks:
         parts += [line(panel.left, y(tick), end, y(tick), GRID), text(panel.left - 8, y(tick) + 4.5, number_label(tick), 12, SOFT, "end")]
     for tick in x_ticks:
-        parts += [line(x(tick), bottom, x(tick), bottom + 5, SOFT), text(x(tick), bottom + 19, size_label(tick), 12, SOFT, "middle")]
+        parts += [line(x(tick), bottom, x(tick), bottom + 5, SOFT), text(x(tick), bottom + 19, f"{tick:g}" if panel.span else size_label(tick), 12, SOFT, "middle")]
     for series in panel.series:
-        colour, dash = style[series.label]
+        colour, dash = style.get(series.label, (series.colour, ""))
         places = [(x(a), y(b)) for a, b in series.points if b > 0]
         path = " ".join(f"{a:.1f},{b:.1f}" for a, b in places)
         dashes = f' stroke-dasharray="{dash}"' if dash else ""
         parts.append(f'<polyline points="{path}" fill="none" stroke="{colour}" stroke-width="2.2" stroke-linejoin="round"{dashes}/>')
-        parts += [f'<circle cx="{a:.1f}" cy="{b:.1f}" r="3.2" fill="{colour}"/>' for a, b in places]
+        parts += [f'<circle cx="{a:.1f}" cy="{b:.1f}" r="3.2" fill="{colour}"/>' for a, b in places if not panel.span]
     return parts
 
 
@@ -142,6 +152,16 @@ def draw_legend(style, top):
     return parts, y
 
 
+def draw_events(events, panels):
+    """A dashed line through all panels for each (x, text, colour), with the text above them in one of two rows."""
+    parts, (x, _) = [], x_positions(panels[0])
+    for i, (at, words, colour) in enumerate(sorted(events)):
+        y, half = panels[0].top - 28 - 17 * (i % 2), LEGEND_LETTER * len(words) / 2
+        parts += [line(x(at), y + 4, x(at), panels[-1].top + panels[-1].height, colour, 1.6, "5 4"),
+                  text(min(max(x(at), LEFT + half), WIDTH - RIGHT - half), y, words, 12.5, colour, "middle", "600")]
+    return parts
+
+
 def document(title, height, parts):
     head = [f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height:.0f}" viewBox="0 0 {WIDTH} {height:.0f}" {FONT}>',
             f"<title>{escape(title)}</title>", f'<rect width="{WIDTH}" height="{height:.0f}" fill="#ffffff"/>',
@@ -149,9 +169,9 @@ def document(title, height, parts):
     return "\n".join(head + parts + ["</svg>"]) + "\n"
 
 
-def render(title, panels, columns=1, x_title="size of one buffer, bytes"):
+def render(title, panels, columns=1, x_title="size of one buffer, bytes", events=()):
     """The SVG document: panels row by row, one legend for all. Series with the same label have the same style in every panel."""
-    labels = list(dict.fromkeys(series.label for panel in panels for series in panel.series))
+    labels = list(dict.fromkeys(series.label for panel in panels for series in panel.series if not series.colour))
     style = {label: (COLOURS[i % len(COLOURS)], DASHES[i // len(COLOURS) % len(DASHES)]) for i, label in enumerate(labels)}
     parts, legend_end = draw_legend(style, TOP - 6)
     top, width = legend_end + 46, (WIDTH - LEFT - RIGHT - GAP * (columns - 1)) / columns
@@ -162,7 +182,7 @@ def render(title, panels, columns=1, x_title="size of one buffer, bytes"):
             parts += draw_panel(panel, style)
         top += max(panel.height for panel in row) + ROW_GAP
     height = top - ROW_GAP + BOTTOM
-    parts.append(text(LEFT, height - 14, x_title, 13, SOFT))
+    parts += [*draw_events(events, panels), text(LEFT, height - 14, x_title, 13, SOFT)]
     return document(title, height, parts)
 
 

@@ -30,7 +30,6 @@ import time
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE.parent.parent / "netlab"), str(HERE)]
 import lab as netlab  # noqa: E402
-import timeline  # noqa: E402
 
 HEARTBEAT = 3.0  # seconds of silence after which the master removes a peer
 WINDOW = 5.0  # seconds for members to resume at a restarted master
@@ -354,6 +353,8 @@ def options():
 
 def main():
     args = options()
+    if args.svg:
+        import timeline  # needs matplotlib, so it fails before the run
     if problem := netlab.why_not():
         print(f"chaos: {problem}", file=sys.stderr)
         return 77
