@@ -8,7 +8,7 @@ CLANG_FORMAT ?= $(or $(shell command -v clang-format-14),clang-format)
 
 .DEFAULT_GOAL := help
 SUITE = python3 tests/suite/run.py --build $(BUILD) --jobs $(TEST_JOBS) $(CTEST)
-.PHONY: help deps python build ready lint test test-slow test-bare check-release netlab demo demo-torch demo-finetune experiments test-torch test-page test-ha test-aarch64 test-clusters test-packages test-wheels wheel package stress chaos asan tsan fuzz mutations docs bench format tidy commits install clean
+.PHONY: help deps python build ready lint test test-slow test-bare check-release netlab demo demo-torch demo-finetune experiments test-torch test-page test-ha test-aarch64 test-clusters test-packages test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench format tidy commits install clean
 
 help: ## show this list
 	@echo "make <target>, where the targets are:"
@@ -119,15 +119,15 @@ demo-finetune: deps python ## fine-tune SmolLM2 with Transformers at three peers
 experiments: deps python ## train with every method under many conditions, and write tables and plots to docs/training; about two hours, as root; EXPERIMENTS="--only language" for a part
 	@cmake/install-debian-packages.sh cmake/debian-packages-experiments.txt
 	@$(MAKE) --no-print-directory build
-	python3 examples/diloco/experiments.py --build $(BUILD) --again $(EXPERIMENTS)
+	$(BUILD)/venv/bin/python examples/diloco/experiments.py --build $(BUILD) --again $(EXPERIMENTS)
 
 stress: build ## run 30 000 simulations, restart the master 100 times, then kill, stop and replace peers for MINUTES (5)
 	$(BUILD)/bin/pccl-sim --seeds 10001..12000
 	PCCL_RESTARTS=100 $(BUILD)/bin/integration_restart_test --gtest_filter='*AtAnyTime*'
 	$(BUILD)/bin/pccl-churn --minutes $(MINUTES)
 
-chaos: build ## inject random faults of processes, master and network for MINUTES (5) on emulated hosts, as root; plots build/chaos.svg
-	python3 tests/stress/chaos/chaos.py --build $(BUILD) --minutes $(MINUTES) --svg $(BUILD)/chaos.svg
+chaos: ready ## inject random faults of processes, master and network for MINUTES (5) on emulated hosts, as root; plots build/chaos.svg
+	$(BUILD)/venv/bin/python tests/stress/chaos/chaos.py --build $(BUILD) --minutes $(MINUTES) --svg $(BUILD)/chaos.svg
 
 asan: ## build and test with the address and undefined-behaviour sanitizers; 50 simulations of each profile, a minute of churn
 	cmake --preset asan
@@ -138,6 +138,17 @@ tsan: ## build and test with the thread sanitizer; 10 simulations of each profil
 	cmake --preset tsan
 	cmake --build --preset tsan --parallel $(JOBS)
 	ctest --preset tsan --parallel $(JOBS)
+
+# A failed test does not end it: the counters slow the library down, and other parts of check-release judge the tests.
+coverage: deps python ## report the lines of src/ that the tests of C and C++ run, in build-coverage/report; TARGETS and CTEST select some
+	$(BUILD)/venv/bin/pip install --quiet gcovr
+	cmake --preset coverage
+	cmake --build build-coverage --parallel $(JOBS) --target $(or $(TARGETS),all)
+	find build-coverage -name '*.gcda' -delete
+	-PCCL_TEST_BRIEF=1 ctest --test-dir build-coverage --parallel $(JOBS) --timeout 300 -L 'unit|sim|integration|security|fuzz' $(CTEST)
+	mkdir -p build-coverage/report
+	$(BUILD)/venv/bin/gcovr build-coverage/src --filter src/ --gcov-ignore-parse-errors all --merge-mode-functions merge-use-line-min \
+	    --sort uncovered-percent --txt - --html-details build-coverage/report/index.html --fail-under-line 1
 
 fuzz: deps ## build the fuzzers with clang and run each for MINUTES (5) from its corpus; failing inputs are in build-fuzz/found
 	@cmake/install-debian-packages.sh cmake/debian-packages-fuzz.txt
@@ -155,11 +166,11 @@ docs: deps python ## build the documentation in build/docs/site; fails on a warn
 	@docs/venv.sh $(BUILD)/docs-venv
 	$(BUILD)/docs-venv/bin/python docs/build.py --build $(BUILD)
 
-bench: ## run the micro-benchmarks, and compare all-reduce with the limit of TCP and other libraries; BENCH="--full --gloo" for all
+bench: deps python ## run the micro-benchmarks, and compare all-reduce with a bare ring and other libraries; BENCH="--full --gloo" for all
 	cmake --preset release -DPCCL_BUILD_BENCH=ON
 	cmake --build --preset release --parallel $(JOBS)
 	@set -e; for bench in $(BUILD)/bin/*_bench; do echo "== $$bench"; $$bench; done
-	python3 bench/bench.py --build $(BUILD) $(BENCH)
+	$(BUILD)/venv/bin/python bench/bench.py --build $(BUILD) $(BENCH)
 	python3 bench/python_overhead.py --build $(BUILD)
 
 format: ## format all C and C++ files
@@ -175,4 +186,4 @@ install: build ## install into PREFIX (/usr/local)
 	cmake --install $(BUILD) --prefix $(PREFIX)
 
 clean: ## remove all build folders
-	rm -rf build build-wheel build-dev build-asan build-tsan build-fuzz build-aarch64 build-mutations
+	rm -rf build build-wheel build-dev build-asan build-tsan build-coverage build-fuzz build-aarch64 build-mutations

@@ -2,6 +2,11 @@
 find_package(GTest REQUIRED)
 find_package(Python3 REQUIRED COMPONENTS Interpreter)
 include(GoogleTest)
+# `make python` installs matplotlib into the environment of the build folder.
+set(python_that_draws ${PROJECT_SOURCE_DIR}/build/venv/bin/python)
+if(NOT EXISTS ${python_that_draws})
+  set(python_that_draws ${Python3_EXECUTABLE})
+endif()
 
 # Test code takes longer to compile than to run, and the optimizer takes half of that time. The code under test stays optimized.
 function(pccl_optimize_less target)
@@ -101,9 +106,7 @@ endforeach()
 
 add_test(NAME layers COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/layers.py ${PROJECT_SOURCE_DIR})
 add_test(NAME layers.self_test COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/layers.py --self-test)
-add_test(NAME coverage_map COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/coverage_map.py ${PROJECT_SOURCE_DIR})
-add_test(NAME coverage_map.self_test COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/coverage_map.py --self-test)
-set_tests_properties(layers layers.self_test coverage_map coverage_map.self_test PROPERTIES LABELS unit TIMEOUT 60)
+set_tests_properties(layers layers.self_test PROPERTIES LABELS unit TIMEOUT 60)
 
 # Skipped without clang-format 14.
 add_test(NAME format.clang COMMAND Python3::Interpreter ${PROJECT_SOURCE_DIR}/tools/dev/format.py)

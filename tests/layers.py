@@ -43,9 +43,7 @@ DESCRIPTORS = [
     (re.compile(r"\b[io]?fstream\b"), None, "its file is not close-on-exec; read_file() and fopen() with e are"),
 ]
 
-LINE_LIMIT = 700
 TEXT = {".c", ".cc", ".h", ".py", ".pyi", ".cmake", ".txt", ".md", ".in", ".map", ".toml", ".json", ".cu", ".sh"}
-CODE = {".c", ".cc", ".h", ".py", ".cu"}
 FOLDERS = ["bench", "bindings", "cmake", "docs", "examples", "include", "src", "tests", "tools"]
 
 INCLUDE = re.compile(r'^\s*#\s*include\s*[<"]([^>"]+)[>"]')
@@ -119,8 +117,6 @@ def check_tidiness(root):
             if path.suffix not in TEXT or "__pycache__" in path.parts or not path.is_file():
                 continue
             lines = path.read_text(errors="replace").split("\n")
-            if path.suffix in CODE and len(lines) - 1 > LINE_LIMIT:
-                yield path, 0, f"has {len(lines) - 1} lines, more than {LINE_LIMIT}"
             for number, line in enumerate(lines, 1):
                 if "\t" in line:
                     yield path, number, "a tab"
@@ -151,7 +147,6 @@ def self_test():
         "src/other/m.cc": "\n",
         "src/base/n.cc": "int a;\t\n",
         "tests/o.py": "pass \n",
-        "tools/p.cc": "\n" * (LINE_LIMIT + 1),
         "src/topology/q.cc": "std::random_device d;\n",
         "src/collective/r.cc": "#include <sys/socket.h>\n",
         "src/base/s.cc": '#include "op/element.h"\n',

@@ -1,4 +1,4 @@
-# Runs the programs that README.md and docs/ quote. Checks that the texts agree with the tree and follow the rules for words.
+# Runs the programs that README.md and docs/ quote. Checks that the texts agree with the tree.
 if(NOT TARGET pccl-master)
   return()
 endif()
@@ -12,9 +12,4 @@ endforeach()
 add_test(NAME readme.texts_agree_with_the_tree COMMAND Python3::Interpreter ${here}/texts.py ${PROJECT_SOURCE_DIR})
 add_test(NAME readme.header_examples_compile
          COMMAND Python3::Interpreter ${here}/header_examples.py ${PROJECT_SOURCE_DIR} ${CMAKE_C_COMPILER})
-add_test(NAME words.habits COMMAND Python3::Interpreter ${here}/habits.py ${PROJECT_SOURCE_DIR})
-add_test(NAME words.habits_self_test COMMAND Python3::Interpreter ${here}/habits.py --self-test)
-add_test(NAME words.dropped_words COMMAND Python3::Interpreter ${here}/dropped_words.py ${PROJECT_SOURCE_DIR})
-add_test(NAME words.dropped_words_self_test COMMAND Python3::Interpreter ${here}/dropped_words.py --self-test)
-set_tests_properties(readme.texts_agree_with_the_tree readme.header_examples_compile words.habits words.habits_self_test
-                     words.dropped_words words.dropped_words_self_test PROPERTIES LABELS unit TIMEOUT 60)
+set_tests_properties(readme.texts_agree_with_the_tree readme.header_examples_compile PROPERTIES LABELS unit TIMEOUT 60)

@@ -93,7 +93,7 @@ def functions(root):
     """Every `pcclName` that a page names is declared in a header."""
     known = "\n".join(path.read_text() for path in sorted((root / "include").rglob("*.h")))
     for page in pages_of(root):
-        text = page.read_text().split("\n## Dropped words\n", 1)[0]
+        text = page.read_text()
         for name in sorted(set(re.findall(r"`(pccl[A-Z]\w+)`", text)) - {"pcclVerbNoun", "pcclNoun_t"}):
             if not re.search(rf"\b{name}\b", known):
                 yield f"{page.name}: names {name}, which is not in include/"

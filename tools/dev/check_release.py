@@ -22,6 +22,7 @@ PARTS = {
     "bare": Part("test-bare", "the tests as an ordinary user, with loopback only", needs_root=True),
     "asan": Part("deps asan", "address and undefined-behaviour sanitizers"),
     "tsan": Part("deps tsan", "thread sanitizer"),
+    "coverage": Part("coverage", "a report of the lines that the tests run"),
     "mutants": Part("mutations", "the simulator detects every mutant"),
     "fuzz": Part("fuzz MINUTES=1", "a minute of each fuzzer"),
     "netlab": Part("netlab", "faults of an emulated wide area", needs_root=True),

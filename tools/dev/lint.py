@@ -78,8 +78,13 @@ def checks(root: pathlib.Path, build: pathlib.Path, names: list[str]) -> Iterato
         yield ["shellcheck", *by_language["shell"]]
     commands = compile_commands(build) if by_language["c"] else {}
     for name in by_language["c"]:
-        # Each new header is checked by itself. The analyzer needs minutes for the paths through GoogleTest's macros.
-        tidy = [os.environ.get("CLANG_TIDY", "clang-tidy-14"), "--quiet", "--warnings-as-errors=*", "--header-filter=^$"]
+        # A new header is checked with the source of its name if that is new too, and otherwise by itself.
+        stem = name.rpartition(".")[0]
+        if name.endswith(".h") and f"{stem}.cc" in names:
+            continue
+        header = f"--header-filter={stem}[.]h$" if f"{stem}.h" in names else "--header-filter=^$"
+        tidy = [os.environ.get("CLANG_TIDY", "clang-tidy-14"), "--quiet", "--warnings-as-errors=*", header]
+        # The analyzer needs minutes for the paths through GoogleTest's macros.
         without = ["--checks=-clang-analyzer-*,-cert-err58-cpp"] if is_test(name) else []
         yield [*tidy, *without, name, "--", *flags_for(root / name, commands)]
 
