@@ -22,7 +22,7 @@ import time
 NEW_NAMESPACES = 0x40000000 | 0x00020000 | 0x04000000  # CLONE_NEWNET, CLONE_NEWNS, CLONE_NEWUTS
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 TCP, UDP = 6, 17
-HOST, NOBODY = "isolated", 65534
+HOST, USER = "isolated", 1000
 # From the ranges that RFC 5737 and RFC 3849 reserve for examples.
 ADDRESSES, NAME_SERVER = ("198.51.100.2/24", "2001:db8:100::2/64"), "198.51.100.53"
 REPLACEMENTS = tempfile.TemporaryDirectory(prefix="pccl-isolate-")
@@ -114,7 +114,7 @@ def as_ordinary_user():
         subprocess.run(["mount", "--rbind", folder, folder], check=True)
     shell("mount -o remount,bind,ro /")
     os.chdir(os.getcwd())
-    return ["unshare", "--user", f"--map-user={NOBODY}", f"--map-group={NOBODY}", "--"]
+    return ["unshare", "--user", f"--map-user={USER}", f"--map-group={USER}", "--"]
 
 
 def main():

@@ -131,9 +131,9 @@ class Status(unittest.TestCase):
                             b"POST / HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nffffffff\r\n" + b"x" * 10000,
                             b"GET /api/v1/events?after=-99999999999999999999999 HTTP/1.1\r\nHost: localhost\r\n\r\n", b"\r\n\r\n"):
                 with socket.create_connection((master.host, master.port), 5) as client:
-                    client.sendall(request)
-                    client.shutdown(socket.SHUT_WR)
-                    try:
+                    try:  # the server can close the connection before it has read everything
+                        client.sendall(request)
+                        client.shutdown(socket.SHUT_WR)
                         client.recv(100)
                     except OSError:
                         pass

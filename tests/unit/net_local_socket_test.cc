@@ -18,6 +18,7 @@ namespace {
 std::string name(const char *test) { return "pccl-test-" + std::to_string(::getpid()) + "-" + test; }
 
 TEST(LocalSocket, ConnectsTwoEndsOfOneUser) {
+    if (::geteuid() == 65534) GTEST_SKIP() << "the user nobody has no local connections";
     const Fd server = listen_locally(name("pair"));
     ASSERT_TRUE(server);
     const Fd client = connect_locally(name("pair"));

@@ -18,6 +18,9 @@ protected:
     LocalListener listener{io, [this](Fd socket) { taken.push_back(std::move(socket)); }};
     const Secret run{1, 2, 3}, other_run{1, 2, 4};
 
+    void SetUp() override {
+        if (::geteuid() == 65534) GTEST_SKIP() << "the user nobody has no local connections";
+    }
     void poll() {
         io.restart();
         io.poll();

@@ -245,7 +245,8 @@ def test_processes_become_an_island_and_resume(tmp_path, framework, sharded):
     assert all(result["weights"] == results[0]["weights"] and result["steps"] == 7 for result in results)
     first, second = ({row for result in island for row in result["seen"][0]} for island in (results[:2], results[2:4]))
     assert len(first) == len(second) == 8 and first != second
-    assert framework == "accelerate" or not first & second  # that loop shuffles with random numbers of the peer's own
+    # The peers begin at least an eighth of an epoch apart. The loop shuffles with random numbers of the peer's own instead.
+    assert framework == "accelerate" or len(first & second) <= 4
 
 
 @pytest.mark.slow
