@@ -423,6 +423,21 @@ def sparse_curves(runs, **conditions):
     return {"diloco": dense} | {way: mean_curve(runs.of("sparse", **same, **conditions), 1) for way, same in ways.items()}
 
 
+LEGEND = """All tables of experiments.md, which describes the model and the data. `make experiments` writes this file.
+Numbers without a unit are test accuracies in percent. Unless a table says otherwise, it has four peers.
+
+stability      the bound is that of a quadratic of which a round removes everything
+churn          steps of 8 ms; a peer is killed in rounds 10, 20 and 30, and another one is started
+rates          seconds until 80 %; steps of 10 ms, round trips of 50 ms, 20 rounds, one seed; sparse: 64 values, mean of the senders
+overlap        203 530 parameters, rounds of 10 steps, 100 Mbit/s and 50 ms; streaming: two fragments, overlap_steps 5
+               hidden: the share of the time in which averages were in flight and the caller did not wait
+gossip         eight peers, 50 rounds of 10 steps; own initial models: each peer has its own random initialization
+distances      from the peers' own initial models
+losses         eight peers in a Barabási–Albert graph with two neighbours; two are killed at the same time
+language_time  seconds, computed from the curves with AdamW: steps of 40 ms, plus the time of the bytes
+graph_losses   percent of the survivors or of all links, in 100 Barabási–Albert graphs of 50 peers with two neighbours
+               lack messages: have lost a neighbour; cut off: are outside the largest connected part
+"""
 TABLES = {"methods": (methods,), "rounds": (rounds,), "stability": (stability,), "co2": (co2,), "compression": (compression,), "sparse": (sparse,), "churn": (churn,), "time": (time,),
           "rates": (rates,), "overlap": (overlap,), "gossip": (gossip, gossip_sorted, distances), "losses": (losses,),
           "language": (language, language_hundredth, language_time)}  # fmt: skip
@@ -440,6 +455,8 @@ def write(runs, graphs, docs):
         tables |= {make.__name__: make(known) for make in makes if known.of(group)}
     if graphs:
         tables["graph_losses"] = graph_losses(graphs)
+    full = "".join(f"\n{name}\n{made}\n" for name, made in tables.items())
+    (docs / "training-tables.txt").write_text(f"{LEGEND}{full}")
     for name, made in tables.items():
         mark = re.compile(rf"(<!-- measured: {name} -->\n).*?(<!-- end -->)", re.DOTALL)
         text = mark.sub(lambda m, made=made: m[1] + made + "\n" + m[2], text)

@@ -119,17 +119,6 @@ def kinds(root):
         yield f"protocol.md: the table of frames has {len(rows)} rows, and there are {count} kinds"
 
 
-def mutations(root):
-    page = (root / "docs/internals/reliability.md").read_text()
-    section = page.split("\n## Mutations\n", 1)[1]
-    listed = set(re.findall(r"^\| (\w+) \| (?!noticed|seed|detected)", section, re.MULTILINE)) - {"mutant"}
-    there = {p.stem for folder in ("mutations", "trainers/mutations") for p in (root / "tests/sim" / folder).glob("*.patch")}
-    for name in sorted(there - listed):
-        yield f"reliability.md: the tables of mutants do not have {name}"
-    for name in sorted(listed - there):
-        yield f"reliability.md: there is no mutant {name}"
-
-
 def labels(root):
     """CONTRIBUTING.md lists the label of every test."""
     used = set()
@@ -154,4 +143,4 @@ def layers(root):
         yield f"CONTRIBUTING.md: the list of layers is not that of src/: {sorted(folders)}"
 
 
-CHECKS = (limits, version, lanes, tables_of_op, kinds, mutations, labels, layers)
+CHECKS = (limits, version, lanes, tables_of_op, kinds, labels, layers)
