@@ -59,6 +59,6 @@ def write_document(path, result):
         return f"{match[1]}{as_markdown(tables[0][0], [row for _, rows in tables for row in rows])}\n{match[3]}"
 
     path.write_text(BLOCK.sub(block, path.read_text()))
-    path.with_suffix(".json").write_text(json.dumps(without_samples(result), ensure_ascii=False).replace('{"cells"', '\n{"cells"') + "\n")
+    path.with_suffix(".json").write_text(json.dumps(without_samples(result), ensure_ascii=False, separators=(",", ":")).replace('{"cells"', '\n{"cells"') + "\n")
     for name, svg in charts.of(result).items():
         (path.parent / name).write_text(svg)
