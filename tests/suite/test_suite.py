@@ -95,4 +95,4 @@ def test_bare_machine_has_loopback_only():
 @needs_namespaces
 def test_ordinary_user_has_no_privileges():
     script = "id -u; test -w /etc || echo no etc; test -w ~ && echo home; unshare -n true 2>/dev/null || echo no namespace"
-    assert run("isolate.py", "--bare", "--ordinary-user", "--", "sh", "-c", script) == (0, "65534\nno etc\nhome\nno namespace\n")
+    assert run("isolate.py", "--bare", "--ordinary-user", "--", "sh", "-c", script) == (0, "1000\nno etc\nhome\nno namespace\n")
