@@ -12,7 +12,7 @@ try:
 except ImportError as error:
     raise SystemExit(f"cannot draw: {error}. Run `make python` and use build/venv/bin/python, or install matplotlib") from error
 
-GREY, GREEN, BLUE, VIOLET, ORANGE, RED = COLOURS = ("#52606d", "#0b6e4f", "#1d4ed8", "#6d28d9", "#c2410c", "#b91c1c")
+GREY, GREEN, BLUE, VIOLET, ORANGE, RED = COLOURS = ("#52606d", "#0b6e4f", "#1d4ed8", "#6d28d9", "#e08a00", "#b91c1c")
 
 matplotlib.rcParams.update({
     "svg.fonttype": "none",  # text stays text

@@ -1,4 +1,4 @@
-// All links of a peer, and its one listening port. I/O thread only.
+// All links of a peer, and its one listening port. I/O thread only. A connection begins here, or in Link::dial() (link.h).
 //
 // An accepted connection is unauthenticated until its first frame, a LinkHello with the token that the master issued for this
 // link. Until then it may send 192 bytes, within a limited time, and the number of such connections is limited. A hello that
