@@ -2,7 +2,7 @@
 
 The layers have an order, and each includes only those before it. Neither of master and peer includes the other. The folders of peer have an
 order of their own. Further rules:
-protocol does not use kernel; train uses base, device and the public C interface only; each library that we depend on belongs to one layer;
+protocol does not use kernel; train reaches a communicator only through the C interface and FOR_TRAINERS; each library that we depend on belongs to one layer;
 and the layers that decide contain no clock, socket, thread, random source or logging, so that a whole run can be simulated.
 
 Usage: layers.py [root of the repository]; layers.py --self-test
@@ -18,9 +18,10 @@ LAYERS = ["base", "op", "wire", "topology", "collective", "protocol", "kernel", 
 PARTS = [{"memory"}, {"trace"}, {"link"}, {"control", "transfer", "ops"}, {""}]
 PURE = {"op", "wire", "topology", "collective", "protocol"}
 PUBLIC_EVERYWHERE = {"pccl/address.h", "pccl/status.h", "pccl/ports.h"}
+FOR_TRAINERS = ("api/trainer_calls.h", "wire/fetch_calls.h")
 USES_THE_C_INTERFACE = {"api", "train"}
 
-# Start of an included path -> the layer that may include it. ALSO has exceptions: train knows only the C interface, so it computes by itself,
+# Start of an included path -> the layer that may include it. ALSO has exceptions: train has vector loops of its own,
 # device needs the constants of the hash, and peer writes traces as JSON.
 OWNERS = {
     "uv.h": "master", "uv/": "master", "asio": "peer", "boost/": "peer", "spdlog/": "base", "fmt/": "base", "xxhash.h": "kernel",
@@ -73,8 +74,8 @@ def include_breach(layer, path):
         return None if path in PUBLIC_EVERYWHERE or layer in USES_THE_C_INTERFACE else f"{path} is for {' and '.join(sorted(USES_THE_C_INTERFACE))}"
     if top not in LAYERS or "/" not in path or top == layer or path == "net/if.h":  # that is a header of the system
         return None
-    if layer == "train" and top not in ("base", "device"):
-        return f"train uses base, device and <pccl/...> only, not {path}"
+    if layer == "train" and top not in ("base", "op", "kernel", "device") and path not in FOR_TRAINERS:
+        return f"train uses base, op, kernel, device, {', '.join(FOR_TRAINERS)} and <pccl/...> only, not {path}"
     if LAYERS.index(top) > LAYERS.index(layer) or {top, layer} == {"master", "peer"}:
         return f"{layer} may not use {top}"
     if top == "kernel" and layer == "protocol":

@@ -366,7 +366,9 @@ PCCL_EXPORT pcclResult_t pcclTrainerStateBytes(const pcclTrainerConfig_t *config
  * memory or on a device. They must not overlap; pass a tied weight once. The descriptions are copied. The caller owns the data
  * and must not move it (except with pcclTrainerRelocate). The trainer reads and writes the data only during its calls.
  * @param[out] trainer_out  Owned by the caller, who passes it to pcclDestroyTrainer.
- * @retval pcclInvalidArgument  A setting or a tensor is invalid; pcclGetLastError names it. */
+ * @retval pcclInvalidArgument  A setting or a tensor is invalid; pcclGetLastError names it.
+ * @retval pcclInternalError    The outer state does not fit into the available memory. pcclGetLastError has the bytes, and the
+ * settings that reduce them. */
 PCCL_EXPORT pcclResult_t pcclCreateTrainer(const pcclTrainerConfig_t *config, pcclComm_t *comm,
                                            const pcclTensorInfo_t *parameters, size_t count, pcclTrainer_t **trainer_out);
 
@@ -381,7 +383,7 @@ PCCL_EXPORT pcclResult_t pcclTrainerClose(pcclTrainer_t *trainer);
 
 /** Adds tensors that newcomers receive and that are compared when peers join: counters, buffers of normalization layers, a
  * position in the data. Any type. The trainer changes them only to give a newcomer the content of the run. Only before
- * pcclTrainerJoin.
+ * pcclTrainerJoin. A thread of the trainer can read them between its calls, for newcomers; the program may change them meanwhile.
  *
  * Without `allow_content_inequality` the content is compared, by hash, whenever a peer joins. With it, members may differ after
  * they have joined. A newcomer then receives the content of one member, and the first peers of a run begin with the content of
@@ -411,6 +413,9 @@ PCCL_EXPORT pcclResult_t pcclTrainerStartAt(pcclTrainer_t *trainer, uint64_t inn
  * `min_peers` peers, and receives the outer state of the run. The members admit a newcomer at one of their next outer steps, at
  * the latest at the third. On return the parameters are the outer parameters. Blocks.
  *
+ * If the communicator is not connected and the method averages, a state of 4 MiB or more is first fetched in the background,
+ * which can take many rounds. pcclGetProgress shows how far that is.
+ *
  * The first peers of a run bring their own parameters and shared tensors. If these differ, the version held by the most peers
  * wins. A run ends when its last member leaves. A peer that is still waiting then begins a new run, with `inner_steps` 0 in its
  * status. A peer that was started to replace a lost one should check `inner_steps`, or load the run's last checkpoint first. With
@@ -422,6 +427,7 @@ PCCL_EXPORT pcclResult_t pcclTrainerStartAt(pcclTrainer_t *trainer, uint64_t inn
  * names the first difference, with both values.
  * @retval pcclInvalidArgument         No member has finite parameters. pcclGetLastError names the first tensor of this peer that
  * is not finite.
+ * @retval pcclNoSharedStateAvailable  The run ended while a shared tensor was being fetched. Initialize it, and call again.
  * @retval pcclRankConnectionLost      pcclTrainerInterrupt was called. */
 PCCL_EXPORT pcclResult_t pcclTrainerJoin(pcclTrainer_t *trainer);
 
@@ -505,7 +511,8 @@ PCCL_EXPORT pcclResult_t pcclTrainerSave(const pcclTrainer_t *trainer, const cha
 PCCL_EXPORT pcclResult_t pcclTrainerSaveExact(pcclTrainer_t *trainer, const char *path);
 /** Reads a file that pcclTrainerSave or pcclTrainerSaveExact wrote for the same tensors, with any method and settings. Sets the
  * parameters as well. Only before pcclTrainerJoin. If the run already has members, pcclTrainerJoin then replaces the loaded state
- * by that of the run.
+ * by that of the run. An exact checkpoint of more than 4 MiB is read again by pcclTrainerJoin: until then the file may be
+ * renamed, replaced or removed, but not written to.
  * @retval pcclInvalidArgument  The file does not exist, is damaged, or belongs to other tensors. Nothing was changed. */
 PCCL_EXPORT pcclResult_t pcclTrainerLoad(pcclTrainer_t *trainer, const char *path);
 

@@ -7,6 +7,7 @@
 #include "api/arguments.h"
 #include "api/comm.h"
 #include "api/state.h"
+#include "api/trainer_calls.h"
 #include "device/device.h"
 #include "op/quantization.h"
 
@@ -66,7 +67,8 @@ Status check(const pcclSharedState_t &state) {
     return {};
 }
 
-pcclResult_t synchronize(pcclComm_t &comm, pcclSharedState_t &state, wire::Strategy strategy, pcclSharedStateSyncInfo_t *info) {
+pcclResult_t synchronize(pcclComm_t &comm, pcclSharedState_t &state, wire::Strategy strategy, pcclSharedStateSyncInfo_t *info,
+                         const KnownChecksums &known) {
     auto session = std::make_shared<peer::SyncSession>();
     for (std::size_t i = 0; i < state.count; ++i) {
         const auto &t = state.infos[i];
@@ -76,6 +78,7 @@ pcclResult_t synchronize(pcclComm_t &comm, pcclSharedState_t &state, wire::Strat
         tensor.element_bytes = static_cast<std::uint8_t>(element_bytes);
         tensor.name = t.name;
         tensor.place = device::place_of(t.data);
+        if (const auto list = known.find(t.data); list != known.end()) tensor.checksums = *list->second;
         session->tensors.push_back(std::move(tensor));
     }
     // In the caller's thread, so that the I/O thread stays free.
@@ -91,6 +94,11 @@ pcclResult_t synchronize(pcclComm_t &comm, pcclSharedState_t &state, wire::Strat
     const peer::CallPtr call = comm.runtime.synchronize(session, std::move(offer));
     const pcclResult_t result = await(call);
     if (info) *info = {session->tx_bytes, session->rx_bytes};
+    for (std::uint32_t i = 0; i < state.count; ++i) {
+        const auto list = known.find(state.infos[i].data);
+        if (list != known.end() && (session->staged.contains(i) || *list->second != session->tensors[i].checksums))
+            list->second->clear();
+    }
     const Status settled = result == pcclSuccess ? session->apply() : session->devices.drain();
     if (result != pcclSuccess) return result;
     if (!settled) return fail(settled.error());
@@ -99,6 +107,32 @@ pcclResult_t synchronize(pcclComm_t &comm, pcclSharedState_t &state, wire::Strat
 }
 
 }  // namespace
+
+pcclResult_t check_shared_state(const pcclComm_t *comm, const pcclSharedState_t *state) {
+    return guarded_initialized([&] {
+        if (!comm) return fail(invalid("communicator is NULL"));
+        Status status = comm->runtime.check_process();
+        if (status && state) status = check(*state);
+        return status ? pcclSuccess : fail(status.error());
+    });
+}
+
+pcclResult_t synchronize_known(const pcclComm_t *communicator, pcclSharedState_t *shared_state,
+                               pcclSharedStateSyncStrategy_t strategy, pcclSharedStateSyncInfo_t *sync_info_out,
+                               const KnownChecksums &known) {
+    if (communicator && shared_state && initialized()) {
+        const auto status = check(*shared_state);
+        if (!status) return fail(status.error());
+    }
+    return exclusive(communicator, "pcclSynchronizeSharedState", [&](pcclComm_t &comm) {
+        if (!shared_state) return fail(invalid("shared_state is NULL"));
+        if (!within(strategy, 3))
+            return fail(invalid("strategy is " + std::to_string(number(strategy)) +
+                                ", which is unknown. Use a value of pcclSharedStateSyncStrategy_t"));
+        return synchronize(comm, *shared_state, static_cast<wire::Strategy>(strategy), sync_info_out, known);
+    });
+}
+
 }  // namespace pccl::api
 
 using namespace pccl;
@@ -238,17 +272,7 @@ pcclResult_t pcclSetWaitHook(void (*hook)(void *context), void *context) {
 
 pcclResult_t pcclSynchronizeSharedState(const pcclComm_t *communicator, pcclSharedState_t *shared_state,
                                         pcclSharedStateSyncStrategy_t strategy, pcclSharedStateSyncInfo_t *sync_info_out) {
-    if (communicator && shared_state && initialized()) {
-        const auto status = check(*shared_state);
-        if (!status) return fail(status.error());
-    }
-    return exclusive(communicator, "pcclSynchronizeSharedState", [&](pcclComm_t &comm) {
-        if (!shared_state) return fail(invalid("shared_state is NULL"));
-        if (!within(strategy, 3))
-            return fail(invalid("strategy is " + std::to_string(number(strategy)) +
-                                ", which is unknown. Use a value of pcclSharedStateSyncStrategy_t"));
-        return synchronize(comm, *shared_state, static_cast<wire::Strategy>(strategy), sync_info_out);
-    });
+    return synchronize_known(communicator, shared_state, strategy, sync_info_out, {});
 }
 
 }  // extern "C"

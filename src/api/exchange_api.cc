@@ -9,6 +9,7 @@
 #include "api/comm.h"
 #include "api/peer_ids.h"
 #include "api/state.h"
+#include "api/trainer_calls.h"
 #include "device/copy.h"
 
 namespace pccl::api {
@@ -108,6 +109,20 @@ Status finish_receive(pcclComm_t &comm, const peer::ReceivePtr &receive, void *b
 }
 
 }  // namespace
+
+pcclResult_t take_message(const pcclComm_t *communicator, std::uint64_t tag, std::uint32_t timeout_ms,
+                          std::shared_ptr<std::byte[]> &data, pcclMessageInfo_t &info) {
+    return connected(communicator, [&](pcclComm_t &comm) {
+        const std::uint64_t run = comm.runtime.group().run;
+        peer::Message message;
+        const auto taken = comm.runtime.take_message(Tag{tag}, SIZE_MAX, deadline(timeout_ms), message);
+        if (!taken) return fail(taken.error());
+        info = info_of(message, run);
+        data = std::move(message.data);
+        return pcclSuccess;
+    });
+}
+
 }  // namespace pccl::api
 
 using namespace pccl;

@@ -8,6 +8,7 @@
 #include "api/arguments.h"
 #include "api/reduce_call.h"
 #include "api/state.h"
+#include "api/trainer_calls.h"
 #include "device/device.h"
 #include "op/sparse.h"
 #include "peer/ops/sparse_device.h"
@@ -79,6 +80,16 @@ Status take_options(const pcclReduceOptions_t *options, op::OperationSpec &spec)
     return {};
 }
 
+ParsedReduce without_buffers(const pcclSparseDescriptor_t &descriptor) {
+    ParsedReduce parsed{{descriptor.tag}, {}};
+    op::OperationSpec &spec = parsed.request.spec;
+    spec.count = descriptor.count;
+    spec.type = op::Type::f32;
+    spec.collective = op::Collective::sparse_all_reduce;
+    spec.sparse = {static_cast<op::SparseValues>(descriptor.values), static_cast<op::SparseMerge>(descriptor.merge)};
+    return parsed;
+}
+
 Result<ParsedReduce> sparse(const pcclSparseInput_t *input, float *recv, const pcclSparseDescriptor_t *descriptor,
                             const pcclReduceOptions_t *options, const pcclComm_t *communicator) {
     if (!descriptor) return invalid("descriptor is NULL");
@@ -91,12 +102,8 @@ Result<ParsedReduce> sparse(const pcclSparseInput_t *input, float *recv, const p
     if (input->positions) PCCL_TRY(check_positions(*input, descriptor->count));
     PCCL_TRY(api::check(communicator));
 
-    ParsedReduce parsed{{descriptor->tag}, {}};
+    ParsedReduce parsed = without_buffers(*descriptor);
     auto &request = parsed.request;
-    request.spec.count = descriptor->count;
-    request.spec.type = op::Type::f32;
-    request.spec.collective = op::Collective::sparse_all_reduce;
-    request.spec.sparse = {static_cast<op::SparseValues>(descriptor->values), static_cast<op::SparseMerge>(descriptor->merge)};
     PCCL_TRY(take_options(options, request.spec));
     request.send = {input->values, size * sizeof(float)};
     request.recv = {recv, descriptor->count * sizeof(float)};
@@ -116,6 +123,22 @@ Result<ParsedReduce> sparse(const pcclSparseInput_t *input, float *recv, const p
 }
 
 }  // namespace
+
+pcclResult_t launch_sparse_average(const pcclSparseDescriptor_t &descriptor, op::Streams &streams, const pcclComm_t *comm) {
+    return guarded_initialized([&] {
+        ParsedReduce parsed = without_buffers(descriptor);
+        peer::ReduceRequest &request = parsed.request;
+        const op::SparseValues format = request.spec.sparse.values;
+        const peer::SparseBuffers buffers{.streams = streams.makes_input() ? &streams : nullptr};
+        request.sparse = std::make_shared<peer::SparseInput>(format, buffers, descriptor.count, descriptor.keep);
+        request.refusal = request.sparse->refusal();
+        request.streams = &streams;
+        streams.sends_sparse(format, request.sparse->packed(0, request.sparse->chunks()));
+        pcclAsyncReduceOp_t handle;
+        return launch(std::move(parsed), comm, &handle);
+    });
+}
+
 }  // namespace pccl::api
 
 using namespace pccl;

@@ -13,13 +13,16 @@ inline std::string short_number(double value) {
     return text;
 }
 
-/// "117 MB/s".
-inline std::string rate_text(double bytes_per_s) {
-    for (const char *unit : {"B/s", "kB/s", "MB/s"}) {
-        if (bytes_per_s < 999.5) return short_number(bytes_per_s) + " " + unit;
-        bytes_per_s /= 1000;
+/// "117 MB".
+inline std::string bytes_text(double bytes) {
+    for (const char *unit : {"B", "kB", "MB"}) {
+        if (bytes < 999.5) return short_number(bytes) + " " + unit;
+        bytes /= 1000;
     }
-    return short_number(bytes_per_s) + " GB/s";
+    return short_number(bytes) + " GB";
 }
+
+/// "117 MB/s".
+inline std::string rate_text(double bytes_per_s) { return bytes_text(bytes_per_s) + "/s"; }
 
 }  // namespace pccl

@@ -65,7 +65,7 @@ Runtime::Runtime(const Options &options)
       device_queues_(std::make_shared<DeviceQueues>(pinned_, IoPost(thread_->loop()))), engine_(*this, links_),
       progress_reporter_(engine_, links_), self_report_(options.name, options.version),
       tracer_(options.trace_folder, [this](const std::string &path) { self_report_.set_trace(path); }),
-      transfer_(*this, links_, pinned_), prober_(*this, links_), messages_(links_, office_),
+      transfer_(*this, links_, pinned_), prober_(*this, links_), messages_(links_, office_), fetch_(*this, links_),
       advertised_(
           thread_->loop(), options.advertise.host, options.connect_timeout,
           [this](std::function<void()> task) { run_on_io_thread(std::move(task)); },
@@ -76,7 +76,7 @@ Runtime::Runtime(const Options &options)
                   feed(std::move(input));
               }),
       generation_(fork_generation()), process_(::getpid()), instance_(next_instance()) {
-    for (FrameConsumer *consumer : std::initializer_list<FrameConsumer *>{&engine_, &transfer_, &prober_, &messages_}) {
+    for (FrameConsumer *consumer : std::initializer_list<FrameConsumer *>{&engine_, &transfer_, &prober_, &messages_, &fetch_}) {
         links_.add_consumer(*consumer);
     }
     thread_->add(*this);
@@ -250,6 +250,7 @@ void Runtime::disconnected() {
     const CallPtr call = std::exchange(disconnecting_, nullptr);
     if (!call) return;  // an exception has ended it
     links_.drop_all();
+    fetch_.clear({});
     leaving_ = false;
     published_.forget_end();
     call->end();
@@ -379,6 +380,7 @@ void Runtime::execute(PeerEffect &effect) {
             // When leaving, links stay open until the master has received Leave. Otherwise it would take their end for a loss.
             if (!self.leaving_) self.links_.drop_all();
             self.messages_.end(e.code, e.why);
+            if (!self.leaving_) self.fetch_.clear({e.code, e.why});
         }
         void operator()(StartEpoch &e) {
             self.record_members(e);

@@ -29,6 +29,7 @@
 #include "peer/published_state.h"
 #include "peer/tag_claims.h"
 #include "peer/trace/tracer.h"
+#include "peer/transfer/fetch_transfer.h"
 #include "peer/transfer/message_transfer.h"
 #include "peer/transfer/post_office.h"
 #include "peer/transfer/prober.h"
@@ -93,7 +94,7 @@ using CallPtr = std::shared_ptr<PendingCall>;
 
 inline constexpr const char kConnect[] = "pcclConnect";
 
-class Runtime final : IoThread::User, LinkOwner, EngineHost, StateTransferHost, ProberHost {
+class Runtime final : IoThread::User, LinkOwner, EngineHost, StateTransferHost, ProberHost, FetchHost {
 public:
     explicit Runtime(const Options &options);
     /// Leaves the run. No other thread may be in a call.
@@ -143,6 +144,7 @@ public:
     /// For data of devices.
     PinnedMemory &pinned() { return pinned_; }
     PostOffice &office() { return office_; }
+    wire::FetchCalls &fetch_calls() { return fetch_; }
 
     /// An Error in a fork of the process that made the communicator: its threads and connections do not exist in the fork.
     Status check_process() const;
@@ -202,6 +204,9 @@ private:
     void offer_spoiled(std::uint64_t sync, const std::string &tensor, const char *what) override;
     void run_on_io_thread(std::function<void()> task) override;
     void probe_finished(std::uint64_t round, PeerId to, double mbit_per_s) override;
+    bool is_member() const override { return peer_.view() != ViewNumber{}; }
+    bool has_operations() const override { return engine_.has_operations(); }
+    void hold_changed(const wire::CatchUp &state) override { feed(protocol::HoldAdmission{state}); }
 
     const std::shared_ptr<IoThread> thread_;  ///< the first member, because the others use its event loop
     Options options_;
@@ -218,6 +223,7 @@ private:
     Prober prober_;
     PostOffice office_;
     MessageTransfer messages_;
+    FetchTransfer fetch_;
     AdvertisedHost advertised_;
     MasterContact master_;
     bool listening_ = false;

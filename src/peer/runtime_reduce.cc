@@ -85,6 +85,8 @@ CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits) {
         own.residual = std::make_shared<Residual>(own.spec.count, own.spec.type, request.callers_residual.read(0));
         own.next_residual = ResidualMemory(request.callers_next_residual.write(0));
     }
+    own.streams = request.streams;
+    own.expendable = request.expendable;
     own.sparse = request.sparse;
     own.sparse_on_device = request.sparse_on_device;
     own.refusal = request.refusal;
@@ -97,7 +99,7 @@ CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits) {
             return call;
         }
     }
-    if (!own.device && (waits || own.send.bytes() + own.recv.bytes() <= 2 * kSentAtOnce)) {
+    if (!own.device && !(own.streams && own.sparse) && (waits || own.send.bytes() + own.recv.bytes() <= 2 * kSentAtOnce)) {
         record_caller();
         const CallId id{next_call_++};
         const auto start = [&] {

@@ -70,6 +70,8 @@ Status Runtime::write_trace(const std::string &path, const std::string &reason) 
 
 CallProgress Runtime::connecting() {
     if (!master_.welcomed()) return {"connecting to the master"};
+    if (const wire::CatchUp &fetched = peer_.catch_up(); fetched.holds && fetched.done != 0)
+        return {"catching up with the members", fetched.done, fetched.total, true};
     std::uint64_t up = 0, all = 0;
     links_.for_each([&](Link &link) {
         ++all;

@@ -107,8 +107,9 @@ namespace {
 
 /// Messages that a newcomer may send, too. A newcomer that sends any other breaks the protocol.
 template <class M>
-constexpr bool kMemberOnly = !(std::is_same_v<M, wire::Heartbeat> || std::is_same_v<M, wire::LinkReport> ||
-                               std::is_same_v<M, wire::Leave> || std::is_same_v<M, wire::Abort>);
+constexpr bool kMemberOnly =
+    !(std::is_same_v<M, wire::Heartbeat> || std::is_same_v<M, wire::LinkReport> || std::is_same_v<M, wire::Leave> ||
+      std::is_same_v<M, wire::Abort> || std::is_same_v<M, wire::CatchUp>);
 
 }  // namespace
 

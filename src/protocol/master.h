@@ -154,6 +154,7 @@ private:
         bool member = false;
         bool fits = false;         ///< newcomers: some ring includes it
         bool ready = false;        ///< newcomers: it can be admitted now, with its island
+        wire::CatchUp catch_up;    ///< newcomers
         std::uint64_t island = 0;  ///< as in wire::Hello
         std::uint32_t island_peers = 0;
         std::uint64_t site = 0;      ///< as in wire::Hello
@@ -264,6 +265,7 @@ private:
     bool link_more(const std::vector<PeerId> &ids);
     void on(Peer &peer, const wire::LinkReport &report);
     void on(Peer &peer, const wire::RequestLink &request);
+    void on(Peer &peer, const wire::CatchUp &state);
     std::set<LinkBook::Pair> links_in_use(const Group &group) const;
     void close_idle_links(const std::set<GroupId> &quiet);
     LinkPlan &plan_of(GroupId id) { return plans_.try_emplace(id, options_.links).first->second; }

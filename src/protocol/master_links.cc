@@ -207,6 +207,10 @@ void Master::newcomers_changed() {
     if (!ready_due_) ready_due_ = now_ + ready_interval(peers_.size());
 }
 
+void Master::on(Peer &peer, const wire::CatchUp &state) {
+    if (!peer.member && std::exchange(peer.catch_up, state).holds != state.holds) newcomers_changed();
+}
+
 void Master::refresh_ready() {
     ready_due_.reset();
     fit_newcomers({});
@@ -215,6 +219,10 @@ void Master::refresh_ready() {
     // An island is admitted whole. If one of its peers is missing or fits into no ring, the others also count as absent. That can
     // in turn leave other newcomers without a ring, so this repeats until no more are absent.
     std::set<PeerId> absent;
+    for (const auto &[id, peer] : peers_) {
+        if (!peer.member && peer.catch_up.holds && groups_.contains(peer.group)) absent.insert(id);
+    }
+    if (!absent.empty()) fit_newcomers(absent);
     for (;;) {
         std::set<PeerId> ready;
         for (const auto &[id, peer] : peers_) {

@@ -166,7 +166,7 @@ void Master::on_resume(ConnId conn, const wire::Resume &resume) {
 }
 
 void Master::during_recovery(Peer &peer, const wire::ToMaster &message) {
-    if (std::holds_alternative<wire::Heartbeat>(message)) return;
+    if (std::holds_alternative<wire::Heartbeat>(message) || std::holds_alternative<wire::CatchUp>(message)) return;
     if (std::holds_alternative<wire::Leave>(message)) return recovery_->leave(peer.id);
     const auto *report = std::get_if<RecoveryReport>(&message);
     if (report && well_formed(*report, view_, groups_.at(peer.group).epoch)) return recovery_->report(peer.id, *report);

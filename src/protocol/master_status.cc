@@ -97,6 +97,10 @@ PeerStatus Master::status_of(const Peer &peer, Time now) const {
 /// The reason why a newcomer is not a member yet.
 std::string Master::awaited_by(const Peer &newcomer) const {
     if (newcomer.ready) return "the members admit it with pcclUpdateTopology";
+    if (const wire::CatchUp &fetched = newcomer.catch_up; newcomer.fits && fetched.holds && fetched.done <= fetched.total) {
+        return "it catches up with the members: it has " + bytes_text(static_cast<double>(fetched.done)) + " of " +
+               bytes_text(static_cast<double>(fetched.total));
+    }
     std::vector<PeerId> dialing, down;
     std::string why;
     for (const auto &[other, link] : links_.of(newcomer.id)) {

@@ -395,6 +395,10 @@ void Peer::on(const wire::NoLink &m) {
     effects_->push_back(LinkRefused{m.other, m.why});
 }
 
+void Peer::on(const HoldAdmission &in) {
+    if (std::exchange(catch_up_, in.state) != in.state && state_ == State::newcomer && !away()) send(catch_up_);
+}
+
 /// A request is sent again at intervals while the link is used, because the master closes links that nobody requests. Links that
 /// came up without a request need none.
 void Peer::on(const NeedLink &in) {

@@ -147,6 +147,10 @@ struct ProgressReported {
 struct NeedLink {
     PeerId other;
 };
+/// The program fetches state before its admission, or has ended that. It applies to later connections too.
+struct HoldAdmission {
+    wire::CatchUp state;
+};
 struct PeerTick {
     wire::Blocked blocked = wire::Blocked::none;  ///< whether the caller's threads only wait for operations
 };
@@ -154,7 +158,7 @@ struct PeerTick {
 using PeerInput =
     std::variant<Connect, UpdateTopology, ArePending, OptimizeTopology, PostReduce, Synchronize, AbortCalls, LeaveRun, MasterUp,
                  MasterDown, FromMaster, LinkEvent, OpFinished, DoneReceived, OpBroken, OpsCarried, ProbeFinished, SyncPulled,
-                 ProgressReported, PeerTick, MasterBytesReceived, SetGraph, OfferSpoiled, NeedLink>;
+                 ProgressReported, PeerTick, MasterBytesReceived, SetGraph, OfferSpoiled, NeedLink, HoldAdmission>;
 
 // Effects. The shell carries them out in order.
 struct DialMaster {};
@@ -267,6 +271,7 @@ public:
 
     PeerId id() const { return id_; }
     ViewNumber view() const { return view_.number; }
+    const wire::CatchUp &catch_up() const { return catch_up_; }
     const wire::View &current_view() const { return view_; }
     World world() const;
     /// The master's clock. Empty until heartbeats have measured it.
@@ -370,6 +375,7 @@ private:
     void on(const PeerTick &in);
     void on(const MasterBytesReceived &) { master_heard_ = now_; }
     void on(const NeedLink &in);
+    void on(const HoldAdmission &in);
 
     void on(const wire::Welcome &m);
     void on(const wire::Removed &m);
@@ -455,6 +461,7 @@ private:
     bool in_flight(Tag tag) const;
 
     PeerOptions options_;
+    wire::CatchUp catch_up_;
     State state_ = State::idle;
     Time now_;
     PeerEffects *effects_ = nullptr;  ///< of the step in progress

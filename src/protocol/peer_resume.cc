@@ -99,6 +99,7 @@ void Peer::take_identity(const wire::Welcome &m) {
     secret_ = m.secret;
     term_ = m.term;
     resumable_ = m.resumable;
+    if (catch_up_.holds) send_now(catch_up_);
 }
 
 wire::RecoveryReport Peer::recovery_report() const {

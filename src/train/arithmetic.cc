@@ -74,8 +74,9 @@ private:
 std::size_t HostArithmetic::subtract(const Fragment &fragment, const float *start, float *out) {
     std::size_t found = fragment.count;
     each_block(fragment, Access::read, [&](pcclDataType_t type, const void *elements, std::size_t flat, std::size_t n) {
-        difference(type, start + flat, elements, out + flat, n);
-        const std::size_t first = train::first_not_finite(out + flat, n);
+        float *const to = out + (flat - fragment.first);
+        difference(type, start + flat, elements, to, n);
+        const std::size_t first = train::first_not_finite(to, n);
         if (first != n) found = flat + first - fragment.first;
         return first == n;
     });

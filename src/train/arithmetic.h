@@ -28,8 +28,8 @@ public:
     virtual void load(const Fragment &fragment, float *state) = 0;
     /// parameters = state
     virtual void store(const Fragment &fragment, const float *state) = 0;
-    /// out = start - parameters. Returns the first element of the fragment for which this is not finite, and leaves the elements
-    /// after it undefined; `fragment.count` if all are finite.
+    /// out = start - parameters, where `out` is the fragment's first element. Returns the first element of the fragment for which
+    /// this is not finite, and leaves the elements after it undefined; `fragment.count` if all are finite.
     virtual std::size_t subtract(const Fragment &fragment, const float *start, float *out) = 0;
     /// The first parameter that is not finite, as an element of the fragment; `fragment.count` if all are finite.
     virtual std::size_t first_not_finite(const Fragment &fragment) = 0;

@@ -8,6 +8,8 @@
 #include <utility>
 #include <vector>
 
+#include "train/average_streams.h"
+
 namespace pccl::train {
 namespace {
 
@@ -89,6 +91,7 @@ void Averager::launch(const Contribution &contribution) {
         const auto start = collectives_.clock().now();
         out = carry_out(contribution);
         out.seconds = std::chrono::duration<double>(collectives_.clock().now() - start).count();
+        if (contribution.arrived) contribution.arrived(out);
     });
 }
 
@@ -105,36 +108,69 @@ Average Averager::wait() {
     return result;
 }
 
-/// Applies the weight, and replaces a contribution that is late or not finite by zeros.
-Status Averager::prepare(Contribution &c) {
-    const bool in_one = c.weighted && c.quantization.algorithm == pcclQuantNone;
-    if (c.late) {
-        arithmetic_.zero(c.send, c.count + (c.weighted ? 1 : 0));
-        return arithmetic_.wait();
-    }
-    if (c.weighted && c.not_finite == kAllFinite) {
+/// Applies the weight to `send`, and replaces a contribution that is late or not finite by zeros.
+void Averager::weigh(Contribution &c) {
+    if (c.difference) return;
+    if (c.weighted && !c.missing()) {
         const auto weight = static_cast<float>(c.weight);
         arithmetic_.multiply(c.send, weight, c.count);
-        arithmetic_.set_value(c.send + c.count, in_one ? weight : 0.0F);
+        arithmetic_.set_value(c.send + c.count, c.quantization.algorithm == pcclQuantNone ? weight : 0.0F);
         c.not_finite = std::isfinite(weight) ? first_of(arithmetic_, c.send, c.count) : c.count;
     }
-    if (c.not_finite != kAllFinite) arithmetic_.zero(c.send, c.count + (c.weighted ? 1 : 0));
-    streak_ = c.not_finite == kAllFinite ? 0 : streak_ + 1;
-    c.stale = streak_ >= stale_after_;
-    return arithmetic_.wait();
+    if (c.missing()) arithmetic_.zero(c.send, c.count + (c.weighted ? 1 : 0));
+}
+
+/// Finds an element of a computed contribution that is not finite, and whether this peer then needs the run's state.
+void Averager::check(Contribution &c) const {
+    if (c.difference && !c.missing()) {
+        const auto weight = static_cast<float>(c.weighted ? c.weight : 1.0);
+        const bool reads = !c.optimistic || !std::isfinite(weight);
+        std::size_t first = reads ? c.difference->first_not_finite(1.0F) : c.count;
+        if (reads && first == c.count && std::isfinite(weight) && weight > 1.0F) first = c.difference->first_not_finite(weight);
+        if (first != c.count || !std::isfinite(weight)) c.not_finite = first;
+    }
+    c.stale = c.not_finite != kAllFinite && streak_ + 1 >= stale_after_;
+}
+
+Status Averager::attempt_until_done(const Contribution &c, Average &out) {
+    for (;;) {
+        PCCL_TRY(arithmetic_.wait());
+        Status outcome = reducer_.attempt(c, out);
+        if (outcome.code() != pcclRankConnectionLost || stop_ || interrupted_) return outcome;
+        if (c.refill) c.refill();
+    }
 }
 
 Average Averager::carry_out(Contribution c) {
-    Average out;
-    out.outcome = prepare(c);
-    if (!out.outcome) return out;
-    for (;;) {
-        out.outcome = reducer_.attempt(c, out);
-        const bool again = out.outcome.code() == pcclRankConnectionLost && !stop_ && !interrupted_;
-        if (!again) break;
+    if (c.refill) {
+        c.refill = [this, &c, write = std::move(c.refill)] {
+            if (!c.missing()) write();
+            weigh(c);
+        };
     }
+    Average out;
+    weigh(c);
+    check(c);
+    out.outcome = attempt_until_done(c, out);
+    if (out.outcome && out.overflow != kAllFinite && std::exchange(c.optimistic, false)) {
+        if (c.refill) c.refill();
+        check(c);
+        out.outcome = attempt_until_done(c, out);
+    }
+    if (!c.late) streak_ = c.not_finite == kAllFinite ? 0 : streak_ + 1;
     if (out.outcome) out.outcome = arithmetic_.wait();
     return out;
+}
+
+void keep_own_contribution(const Contribution &c, std::size_t count, bool was_alone, Arithmetic &arithmetic,
+                           const AverageStreams *streams) {
+    c.result->reset(c.recv, c.count);
+    if (c.difference && streams)
+        streams->read_contribution({0, count}, c.recv);
+    else if (c.send != c.recv)
+        arithmetic.copy(c.send, c.recv, count);
+    else if (!was_alone)
+        c.refill();
 }
 
 Status WholeAverage::attempt(const Contribution &c, Average &out) {
@@ -144,16 +180,21 @@ Status WholeAverage::attempt(const Contribution &c, Average &out) {
     OperationBatch ops(collectives_);
     auto what = describe_reduce(c.count + (weight_inside ? 1 : 0), c.weighted ? pcclSum : pcclAvg, c.tag, pcclFloat);
     what.quantization_options = c.quantization;
+    const bool was_alone = collectives_.world() == 1;
+    c.result->reset(c.recv, c.count);
+    if (streams_) streams_->prepare(c);
     ops.add({.send = c.send,
              .recv = c.recv,
              .descriptor = what,
              .with_options = true,
              .residual = c.residual,
-             .next_residual = c.next_residual});
+             .next_residual = c.next_residual,
+             .streams = streams_,
+             .expendable = c.send == c.recv});
     summary.add_to(ops, c.tag + 1);
     const auto members = summary.run(ops, out);
     if (!members) return members.error();
-    if (*members == 1) arithmetic_.copy(c.send, c.recv, what.count);
+    if (*members == 1) keep_own_contribution(c, what.count, was_alone, arithmetic_, streams_);
     // A repaired average divides some elements by fewer members than others, and no member knows which elements lack the
     // contribution that is missing.
     if (out.missing() != 0 && out.world != *members)
@@ -162,11 +203,12 @@ Status WholeAverage::attempt(const Contribution &c, Average &out) {
         const float sum = quantized ? static_cast<float>(summary.weights()) : arithmetic_.value(c.recv + c.count);
         if (!std::isfinite(sum)) out.overflow = c.count;
         out.nothing |= !(sum > 0.0F) || out.overflow != kAllFinite;
-        if (!out.nothing) arithmetic_.divide(c.recv, sum, c.count);
+        if (!out.nothing) c.result->divide(arithmetic_, sum);
     } else if (out.missing() != 0 && !out.nothing) {
-        arithmetic_.multiply(c.recv, static_cast<float>(*members) / static_cast<float>(out.counted), c.count);
+        c.result->multiply(arithmetic_, static_cast<float>(*members) / static_cast<float>(out.counted));
     }
-    if (!out.nothing) out.overflow = first_of(arithmetic_, c.recv, c.count);
+    const std::size_t overflow = out.nothing ? c.count : c.result->first_not_finite(arithmetic_);
+    if (overflow != c.count) out.overflow = overflow;
     out.nothing |= out.overflow != kAllFinite;
     return {};
 }

@@ -2,8 +2,8 @@
 // repeated among the survivors until it succeeds.
 //
 // Guarantee: an average ends the same way at all members that do not leave. All of its reductions are done by the same members,
-// or all are repeated, so a weight always belongs to the contribution that it was sent with. The contributed buffers are
-// unchanged until the end. A contribution that is not finite is left out: its peer contributes zeros, all members learn this with
+// or all are repeated, so a weight always belongs to the contribution that it was sent with. Each attempt has the same
+// contribution. A contribution that is not finite is left out: its peer contributes zeros, all members learn this with
 // the average (train/contribution_summary.h), and the average is that of the others. The same holds for a peer whose program is
 // late (train/attendance.h). Where all contributions are finite, no bit
 // of the average depends on this. A worker carries out the launched averages in the order of the launch() calls. One thread owns
@@ -22,9 +22,13 @@
 #include "train/arithmetic.h"
 #include "train/collectives.h"
 #include "train/contribution_summary.h"
+#include "train/difference.h"
+#include "train/stored_average.h"
 #include "train/worker.h"
 
 namespace pccl::train {
+
+class AverageStreams;
 
 /// One average of float32 elements.
 struct Contribution {
@@ -42,6 +46,15 @@ struct Contribution {
     bool verify = false;                  ///< compare `digest` with the others'
     std::uint64_t digest = 0;
     double average_s = 0.0, step_s = 0.0;  ///< time of this peer's last average, and of its inner steps; 0: not known
+    bool entering = false;                 ///< with `late`: this peer was admitted after the round's inner steps
+
+    StoredAverage *result = nullptr;         ///< describes `recv` afterwards
+    const Difference *difference = nullptr;  ///< in place of `send`; or NULL
+    /// If `send` is `recv`: writes the pseudo-gradient again. For a Reducer, it also applies the weight.
+    std::function<void()> refill;
+    /// A `difference` is checked only if the average is not finite, which all members then repeat. Equal at all members.
+    bool optimistic = false;
+    std::function<void(const Average &)> arrived;  ///< called on the worker; or empty
 
     bool missing() const { return late || not_finite != kAllFinite; }
 };
@@ -55,6 +68,7 @@ struct Average {
     bool diverged = false;                    ///< the digests differ; equal at all members
     std::uint32_t counted = 0, left_out = 0;  ///< contributions in the average; contributions that were not finite
     std::uint32_t late = 0;                   ///< members without a contribution, because their programs were late
+    std::uint32_t entering = 0;               ///< members without a contribution, because they have just been admitted
     NonFiniteElement non_finite;              ///< one of the contributions that were left out
     std::size_t overflow = kAllFinite;  ///< the first element of the average that is not finite although all contributions are
     std::size_t step_overflow =
@@ -67,7 +81,7 @@ struct Average {
     /// The shortest `average_s` and the longest `step_s` of all contributions: waiting for others lengthens both. 0: not known.
     double average_s = 0.0, step_s = 0.0;
 
-    std::uint32_t missing() const { return left_out + late; }
+    std::uint32_t missing() const { return left_out + late + entering; }
 };
 
 /// Operations that are launched at the same time and have one outcome.
@@ -101,13 +115,20 @@ public:
 /// An average as one all-reduce, with the summary of the contributions (train/contribution_summary.h).
 class WholeAverage final : public Reducer {
 public:
-    WholeAverage(Collectives &collectives, Arithmetic &arithmetic) : collectives_(collectives), arithmetic_(arithmetic) {}
+    /// `streams` NULL: the operation reads and writes whole buffers.
+    WholeAverage(Collectives &collectives, Arithmetic &arithmetic, AverageStreams *streams)
+        : collectives_(collectives), arithmetic_(arithmetic), streams_(streams) {}
     Status attempt(const Contribution &c, Average &out) override;
 
 private:
     Collectives &collectives_;
     Arithmetic &arithmetic_;
+    AverageStreams *const streams_;
 };
+
+/// Makes the contribution the average of a peer that is alone. `was_alone`: no operation can have overwritten it.
+void keep_own_contribution(const Contribution &c, std::size_t count, bool was_alone, Arithmetic &arithmetic,
+                           const AverageStreams *streams);
 
 class Averager {
 public:
@@ -133,7 +154,9 @@ public:
 
 private:
     Average carry_out(Contribution c);
-    Status prepare(Contribution &c);
+    void weigh(Contribution &c);
+    void check(Contribution &c) const;
+    Status attempt_until_done(const Contribution &c, Average &out);
 
     Collectives &collectives_;
     Reducer &reducer_;

@@ -95,6 +95,7 @@ public:
         }
         return true;
     }
+    std::size_t position() const { return static_cast<std::size_t>(ftello(file_)); }
     /// True if the file has this many bytes after the present position.
     bool has_left(std::uint64_t n) const {
         struct stat file;
@@ -178,8 +179,44 @@ struct CheckpointHeader {
     bool has_momentum = false, has_residual = false, weighted = false, exact = false;
 };
 
+/// A checkpoint that has been checked, for reading parts of it later. A large one stays open, and must not be overwritten.
+class KeptFile {
+public:
+    KeptFile(std::string path, File file) : path_(std::move(path)), file_(std::move(file)) {
+        if (::fstat(fileno(file_.get()), &opened_) != 0) opened_ = {};
+    }
+    std::FILE *rewound() const {
+        std::rewind(file_.get());
+        return file_.get();
+    }
+    /// Afterwards a small file can change.
+    Status keep_if_small() {
+        if (static_cast<std::size_t>(opened_.st_size) > 4 * OwnState::kPieceBytes) return {};
+        std::vector<std::byte> content(static_cast<std::size_t>(opened_.st_size));
+        PCCL_TRY(read(0, content.data(), content.size()));
+        content_ = std::move(content);
+        file_.reset();
+        return {};
+    }
+    Status read(std::size_t offset, void *out, std::size_t bytes) const {
+        if (!file_) return device::copy_now(out, content_.data() + offset, bytes);
+        struct stat now;
+        const int fd = fileno(file_.get());
+        if (::pread(fd, out, bytes, static_cast<off_t>(offset)) == static_cast<ssize_t>(bytes) && ::fstat(fd, &now) == 0 &&
+            now.st_mtim.tv_sec == opened_.st_mtim.tv_sec && now.st_mtim.tv_nsec == opened_.st_mtim.tv_nsec)
+            return {};
+        return invalid("checkpoint " + path_ + " was overwritten or became unreadable after it was loaded. Load it again");
+    }
+
+private:
+    std::string path_;
+    File file_;
+    struct stat opened_ {};
+    std::vector<std::byte> content_;
+};
+
 /// Reads the parts of an exact checkpoint into `own`, or skips them if it is NULL. False: the file is damaged.
-bool read_parts(Reader &in, OwnState *own) {
+bool read_parts(Reader &in, const std::shared_ptr<KeptFile> &file, OwnState *own) {
     std::uint64_t count = 0;
     if (!in.value(count) || count > kMostParts) return false;
     for (; count != 0; --count) {
@@ -187,30 +224,37 @@ bool read_parts(Reader &in, OwnState *own) {
         if (!in.value(length) || length == 0 || length > kLongestPartName) return false;
         std::string name(length, '\0');
         if (!in.bytes(name.data(), length) || !in.value(bytes) || !in.has_left(bytes)) return false;
-        if (own) own->parts[name].resize(bytes);
-        if (!(own && bytes != 0 ? in.bytes(own->parts[name].data(), bytes) : in.skip(bytes))) return false;
+        const auto read = [file, begin = in.position()](std::size_t at, void *out, std::size_t n) {
+            return file->read(begin + at, out, n);
+        };
+        if (own) own->parts[name] = {bytes, read};
+        if (!in.skip(bytes)) return false;
     }
     return true;
 }
 
-void write_parts(Writer &out, const OwnState &own) {
+Status write_parts(Writer &out, const OwnState &own) {
     out.value(std::uint64_t{own.parts.size()});
-    for (const auto &[name, content] : own.parts) {
+    std::vector<std::byte> piece(OwnState::kPieceBytes);
+    for (const auto &[name, part] : own.parts) {
         out.value(std::uint64_t{name.size()});
         out.bytes(name.data(), name.size());
-        out.value(std::uint64_t{content.size()});
-        if (!content.empty()) out.bytes(content.data(), content.size());
+        out.value(std::uint64_t{part.bytes});
+        for (std::size_t at = 0; at < part.bytes; at += piece.size()) {
+            const std::size_t n = std::min(piece.size(), part.bytes - at);
+            PCCL_TRY(part.read(at, piece.data(), n));
+            out.bytes(piece.data(), n);
+        }
     }
+    return {};
 }
 
 /// Reads a file completely. With `state`, stores its values there; otherwise only checks that it can be loaded.
-/// `own` gets the parts of an exact checkpoint in a check, and its parameters otherwise.
-Status read_through(const std::string &path, OuterState *state, const SegmentsOf &segments,
+/// `own` gets the rest of an exact checkpoint in a check.
+Status read_through(const std::string &path, const std::shared_ptr<KeptFile> &file, OuterState *state, const SegmentsOf &segments,
                     const std::vector<Parameter> &parameters, CheckpointHeader &header, OwnState &own) {
     const auto refuse = [&](const std::string &what) { return invalid("checkpoint " + path + ": " + what); };
-    const File file(std::fopen(path.c_str(), "rbe"));
-    if (!file) return refuse(std::strerror(errno));
-    Reader in(file.get());
+    Reader in(file->rewound());
     const auto damaged = [&] {
         return refuse("the file is damaged: it ends too early or its checksum is wrong. Load an older checkpoint");
     };
@@ -231,11 +275,11 @@ Status read_through(const std::string &path, OuterState *state, const SegmentsOf
     std::vector<float *> buffers{state ? state->parameters : nullptr};
     if (header.has_momentum) buffers.push_back(state ? state->momentum : nullptr);
     if (header.has_residual) buffers.push_back(state ? state->residual : nullptr);
-    if (header.exact) buffers.push_back(own.parameters.empty() ? nullptr : own.parameters.data());
     if (count != parameters.size()) {
         return refuse("the file has " + std::to_string(count) + " tensors, the trainer has " + std::to_string(parameters.size()));
     }
     ByName by_name(parameters);
+    std::vector<std::size_t> own_begins(parameters.size());
     for (std::uint64_t t = 0; t < count; ++t) {
         std::uint64_t length = 0, elements = 0;
         if (!in.value(length)) return damaged();
@@ -255,8 +299,15 @@ Status read_through(const std::string &path, OuterState *state, const SegmentsOf
                 if (!(to ? in.bytes(to + segment->flat, n) : in.skip(n))) return damaged();
             }
         }
+        own_begins[i] = in.position();
+        if (header.exact && !in.skip(elements * sizeof(float))) return damaged();
     }
-    if (header.exact && !read_parts(in, state ? nullptr : &own)) return damaged();
+    if (header.exact && !read_parts(in, file, state ? nullptr : &own)) return damaged();
+    if (header.exact && !state) {
+        own.parameters = [file, own_begins](const Segment &piece, float *out) {
+            return file->read(own_begins[piece.parameter] + piece.first * sizeof(float), out, piece.count * sizeof(float));
+        };
+    }
     if (!in.finished()) return damaged();
     return {};
 }
@@ -311,8 +362,9 @@ Status save_state(const std::string &path, const OuterState &state, const Layout
     out.value(counters);
     out.value(std::uint64_t{parameters.size()});
     const auto segments = segments_of(layout, parameters.size());
-    const std::array<const float *, 4> buffers{state.parameters, state.momentum, state.residual,
-                                               own ? own->parameters.data() : nullptr};
+    const std::array<const float *, 3> buffers{state.parameters, state.momentum, state.residual};
+    const auto write_own = [&](const Segment &piece, const float *values) { out.bytes(values, piece.count * sizeof(float)); };
+    Status read;
     for (std::size_t i = 0; i < parameters.size(); ++i) {
         out.value(std::uint64_t{parameters[i].name.size()});
         out.bytes(parameters[i].name.data(), parameters[i].name.size());
@@ -321,8 +373,14 @@ Status save_state(const std::string &path, const OuterState &state, const Layout
             for (const Segment *segment : segments[i])
                 if (from) out.bytes(from + segment->flat, segment->count * sizeof(float));
         }
+        for (const Segment *segment : segments[i])
+            if (own && read) read = own->for_each_piece(*segment, write_own);
     }
-    if (own) write_parts(out, *own);
+    if (own && read) read = write_parts(out, *own);
+    if (!read) {
+        std::remove(made.path.c_str());
+        return read;
+    }
     out.finish();
     if (!out.good() || std::fflush(file) != 0 || fsync(fileno(file)) != 0) return failed("the write failed");
     // Before it is closed, because the lock ends then.
@@ -335,13 +393,14 @@ Status load_state(const std::string &path, OuterState &state, const Layout &layo
     const auto segments = segments_of(layout, parameters.size());
     CheckpointHeader header;
     OwnState read;
-    PCCL_TRY(read_through(path, nullptr, segments, parameters, header, read));
-    if (header.exact && own) {
-        if (accept && !accept(read))
-            return invalid("checkpoint " + path + ": the file is damaged: a part has a wrong size. Load an older checkpoint");
-        read.parameters.resize(layout.size);
-    }
-    PCCL_TRY(read_through(path, &state, segments, parameters, header, read));
+    File opened(std::fopen(path.c_str(), "rbe"));
+    if (!opened) return invalid("checkpoint " + path + ": " + std::strerror(errno));
+    const auto file = std::make_shared<KeptFile>(path, std::move(opened));
+    PCCL_TRY(read_through(path, file, nullptr, segments, parameters, header, read));
+    if (header.exact && own && accept && !accept(read))
+        return invalid("checkpoint " + path + ": the file is damaged: a part has a wrong size. Load an older checkpoint");
+    PCCL_TRY(read_through(path, file, &state, segments, parameters, header, read));
+    if (header.exact && own) PCCL_TRY(file->keep_if_small());
     if (own) *own = std::move(read);
     if (state.momentum && !header.has_momentum) std::fill_n(state.momentum, state.size, 0.0F);
     if (state.residual && (!header.has_residual || header.weighted != state.weighted))

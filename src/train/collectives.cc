@@ -3,6 +3,8 @@
 
 #include <cstring>
 
+#include "api/trainer_calls.h"
+
 namespace pccl::train {
 
 Status status_of(pcclResult_t code, const char *call) {
@@ -52,8 +54,12 @@ public:
 
     Status synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy,
                        pcclSharedStateSyncInfo_t &info) override {
-        return status_of(pcclSynchronizeSharedState(comm_, &state, strategy, &info), "pcclSynchronizeSharedState");
+        return status_of(api::synchronize_known(comm_, &state, strategy, &info, std::exchange(known_, {})),
+                         "pcclSynchronizeSharedState");
     }
+
+    void lend_checksums(const void *data, std::vector<std::uint64_t> &list) override { known_[data] = &list; }
+    wire::FetchCalls *fetch_calls() override { return comm_ ? &api::fetch_calls_of(comm_) : nullptr; }
 
     Status shard(std::size_t count, pcclShard_t &out) override {
         return status_of(pcclGetShard(comm_, count, &out), "pcclGetShard");
@@ -73,12 +79,15 @@ public:
             return status_of(pcclAllGatherAsync(r.send, r.recv, &r.descriptor, r.shard, options, comm_, &handle),
                              "pcclAllGatherAsync");
         case CollectiveOp::Kind::sparse_all_reduce: {
+            if (r.streams) return status_of(api::launch_sparse_average(*r.sparse, *r.streams, comm_), "pcclSparseAllReduceAsync");
             const pcclSparseInput_t input{static_cast<const float *>(r.send), nullptr, 0, r.residual};
             return status_of(pcclSparseAllReduceAsync(&input, static_cast<float *>(r.recv), r.sparse, comm_, &handle),
                              "pcclSparseAllReduceAsync");
         }
         case CollectiveOp::Kind::all_reduce: break;
         }
+        if (r.streams || r.expendable)
+            return status_of(api::launch_average(r.send, r.recv, r.descriptor, options, r.streams, comm_), "pcclAllReduceAsync");
         return status_of(pcclAllReduceAsyncWithOptions(r.send, r.recv, &r.descriptor, options, comm_, &handle),
                          "pcclAllReduceAsync");
     }
@@ -105,6 +114,7 @@ private:
     pcclComm_t *comm_;
     std::unique_ptr<PointToPoint> point_to_point_;
     pcclReduceOptions_t options_{};
+    api::KnownChecksums known_;
 };
 
 }  // namespace

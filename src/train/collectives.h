@@ -11,9 +11,11 @@
 #include <pccl/sparse.h>
 
 #include "base/result.h"
+#include "op/streams.h"
 #include "train/clock.h"
 #include "train/point_to_point.h"
 #include "train/worker.h"
+#include "wire/fetch_calls.h"
 
 namespace pccl::train {
 
@@ -33,6 +35,9 @@ struct CollectiveOp {
     const pcclSparseDescriptor_t *sparse = nullptr;
     float *residual = nullptr;       ///< for sparse_all_reduce, as in pcclSparseInput_t; otherwise as in pcclReduceOptions_t
     float *next_residual = nullptr;  ///< as in pcclReduceOptions_t
+    /// For an average. Collectives that do not use it read its input at the launch, and write all buffers as usual.
+    op::Streams *streams = nullptr;
+    bool expendable = false;  ///< `send` is `recv`, and the trainer does not need the input after a failure
 };
 
 struct ReduceReport {
@@ -67,6 +72,14 @@ public:
     virtual Status disconnect() { return {}; }
     /// Shows a number in the status of the run.
     virtual void show(const char * /*name*/, double /*value*/) {}
+    /// The next synchronization may use these checksums of the tensor at `data` (kernel::chunk_checksums) unless they are empty.
+    /// They are emptied if the tensor may change.
+    virtual void lend_checksums(const void * /*data*/, std::vector<std::uint64_t> &list) { list.clear(); }
+    /// NULL: newcomers cannot fetch state before their admission.
+    virtual wire::FetchCalls *fetch_calls() { return nullptr; }
+    /// The size from which a state is large: its transfer would stall the members, and passes over it are avoided.
+    virtual std::size_t large_state_bytes() const { return std::size_t{4} << 20U; }
+
     /// The point-to-point calls on the same communicator. This object owns the result.
     virtual PointToPoint *point_to_point() = 0;
     /// The clock that measures the duration of calls.

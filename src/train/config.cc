@@ -51,12 +51,11 @@ Status not_available(const pcclTrainerConfig_t &c, const std::string &setting) {
 
 /// Settings of averages that cannot be combined.
 Status check_combinations(const pcclTrainerConfig_t &c) {
-    const bool repairs = c.reduce && c.reduce->on_peer_loss == pcclLossPolicyRepair;
     if (c.round_ms != 0 && !c.weighted) {
         return wrong("`round_ms` is set, so peers make different numbers of steps, which needs `weighted`; set `weighted` or "
                      "clear `round_ms`");
     }
-    if (c.weighted && repairs) {
+    if (c.weighted && repairs(c)) {
         return wrong("`weighted` averages are sums, and pcclLossPolicyRepair is not available for sums; leave "
                      "`reduce->on_peer_loss` at its default");
     }
@@ -65,7 +64,7 @@ Status check_combinations(const pcclTrainerConfig_t &c) {
             "`sharded` needs pcclMethodDiLoCo, pcclMethodAsyncDiLoCo or pcclMethodCO2; clear it or use one of these methods");
     }
     if (c.sharded && c.weighted) return wrong("`sharded` and `weighted` cannot be combined; clear one of them");
-    if (c.sharded && repairs)
+    if (c.sharded && repairs(c))
         return wrong("`sharded` and pcclLossPolicyRepair cannot be combined; leave `reduce->on_peer_loss` at its default");
     if (c.island_consensus && c.round_ms != 0) {
         return wrong("`island_consensus` and `round_ms` cannot be combined, because the processes of an island would end rounds "

@@ -22,7 +22,7 @@ ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t se
     given_[kCounts] = c.missing() ? 0.0 : 1.0;
     given_[kWeight] = c.missing() ? 0.0 : static_cast<double>(static_cast<float>(c.weight));
     given_[kStale] = own_stale_ ? 1.0 : 0.0;
-    given_[kLate] = c.late ? 1.0 : 0.0;
+    given_[c.entering ? kEntering : kLate] = c.late ? 1.0 : 0.0;
 }
 
 void ContributionSummary::add_to(OperationBatch &ops, std::uint64_t tag) {
@@ -47,7 +47,8 @@ Result<std::uint32_t> ContributionSummary::run(OperationBatch &ops, Average &out
 void ContributionSummary::count(std::uint32_t members, Average &out) const {
     out.counted = static_cast<std::uint32_t>(sums_[kCounts]);
     out.late = static_cast<std::uint32_t>(sums_[kLate]);
-    out.left_out = members - out.counted - out.late;
+    out.entering = static_cast<std::uint32_t>(sums_[kEntering]);
+    out.left_out = members - out.counted - out.late - out.entering;
     out.non_finite = NonFiniteElement(highest_[kNonFinite]);
     out.own_left_out = own_left_out_;
     const auto stale = static_cast<std::uint32_t>(sums_[kStale]);

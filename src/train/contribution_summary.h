@@ -9,6 +9,8 @@
 #include <cstdint>
 #include <vector>
 
+#include "base/result.h"
+
 namespace pccl::train {
 
 class OperationBatch;
@@ -54,7 +56,7 @@ private:
     void count(std::uint32_t members, Average &out) const;
 
     enum Word { kDigest, kComplement, kNonFinite, kAverageTime, kStepTime, kWords };
-    enum Sum { kCounts, kWeight, kStale, kLate, kSums };
+    enum Sum { kCounts, kWeight, kStale, kLate, kEntering, kSums };
 
     bool verify_, own_left_out_, own_stale_;
     std::vector<std::uint64_t> words_, highest_;

@@ -34,9 +34,9 @@ public:
     std::size_t subtract(const Fragment &fragment, const float *start, float *out) override {
         each_segment(fragment, OuterCall::Op::subtract, [&](OuterCall &call, const Segment &segment) {
             call.start = start + segment.flat;
-            call.state = out + segment.flat;
+            call.state = out + (segment.flat - fragment.first);
         });
-        return first_not_finite(out + fragment.first, fragment.count);
+        return first_not_finite(out, fragment.count);
     }
     std::size_t first_not_finite(const Fragment &fragment) override;
     void mix(const Fragment &fragment, const float *state, float own) override {

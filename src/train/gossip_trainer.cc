@@ -38,6 +38,19 @@ struct GossipRecord {
     double weights = 0.0, push_weight = 1.0;
 };
 
+constexpr std::size_t kScratch = 4096;
+
+/// Reads the parameters in ranges of at most kScratch elements, until `visitor` returns false.
+template <class Visitor> void visit_blocks(ParameterAccess &access, const Fragment &fragment, Visitor visitor) {
+    access.visit(fragment, Access::read, [&](const Range &range) {
+        for (std::size_t i = 0; i < range.count; i += kScratch) {
+            void *const elements = static_cast<std::byte *>(range.elements) + i * parameter_bytes(range.parameter.type);
+            if (!visitor(Range{range.parameter, range.flat + i, std::min(kScratch, range.count - i), elements})) return false;
+        }
+        return true;
+    });
+}
+
 bool matches(const std::string &name, std::string pattern) {
     const bool any_before = pattern.starts_with('*');
     if (any_before) pattern.erase(0, 1);
@@ -92,7 +105,7 @@ Status GossipTrainer::open() {
     for (const Parameter &p : parameters_)
         corrected_.push_back(config_.variance != pcclVarianceNone && p.count > 1 && !is_named(p.name, uncorrected_));
     variances_.assign(parameters_.size(), 0.0);
-    std::fill_n(state_.sum, state_.size, 0.0);
+    received_.use(state_.sum, state_.size);
     return {};
 }
 
@@ -131,9 +144,10 @@ Status GossipTrainer::round() {
 /// True if inner steps have made a parameter that is not finite. Stores it in `not_finite_`.
 bool GossipTrainer::find_not_finite() {
     not_finite_ = 0;
-    float *scratch = state_.incoming + kHeaderFloats;
+    std::array<float, kScratch> block;
+    float *const scratch = block.data();
     const Fragment &whole = layout_.fragments.front();
-    access_.visit(whole, Access::read, [&](const Range &range) {
+    visit_blocks(access_, whole, [&](const Range &range) {
         if (pushes_sums())
             difference(range.parameter.type, state_.parameters + range.flat, range.elements, scratch, range.count);
         else
@@ -162,11 +176,12 @@ Status GossipTrainer::capture() {
         return {};
     }
     streak_ = 0;
-    access_.visit(layout_.fragments.front(), Access::read, [&](const Range &range) {
+    std::array<float, kScratch> block;
+    visit_blocks(access_, layout_.fragments.front(), [&](const Range &range) {
         const pcclDataType_t type = range.parameter.type;
         float *own = state_.parameters + range.flat;
         if (pushes_sums()) {  // x += change: the steps of every peer count equally in the sum of all x, whatever its weight
-            float *change = state_.incoming + kHeaderFloats;
+            float *change = block.data();
             difference(type, own, range.elements, change, range.count);
             add(state_.sum + range.flat, change, -1.0, range.count);
         }
@@ -304,16 +319,11 @@ bool GossipTrainer::neighbour_is_ahead() {
 GossipTrainer::Got GossipTrainer::receive(std::uint64_t tag, std::uint32_t timeout_ms, MessageHeader &header) {
     PointToPoint &p2p = *collectives_->point_to_point();
     pcclMessageInfo_t info{};
-    const auto outcome = p2p.receive(tag, state_.incoming, message_bytes(), timeout_ms, info);
-    if (outcome.code() == pcclInvalidArgument && info.bytes > message_bytes()) {  // too large: discard it
-        std::vector<std::byte> other(info.bytes);
-        if (p2p.receive(tag, other.data(), other.size(), 0, info)) refuse("it has " + std::to_string(info.bytes) + " bytes");
-        return Got::message;
-    }
+    const auto outcome = p2p.take(tag, timeout_ms, message_, info);
     if (!outcome) return outcome.code() == pcclTimeout || outcome.code() == pcclRankConnectionLost ? Got::nothing : Got::no_more;
     status_.rx_bytes += info.bytes;
     from_ = info.from;
-    if (info.bytes >= sizeof header) std::memcpy(static_cast<void *>(&header), state_.incoming, sizeof header);
+    if (info.bytes >= sizeof header) std::memcpy(static_cast<void *>(&header), message_.get(), sizeof header);
     const bool marked = header.magic == kFirstTag && header.elements == 0 && header.not_finite != 0;
     const bool is_notice = info.bytes == sizeof header && marked && !pushes_sums();
     if (info.bytes != message_bytes() && !is_notice) {
@@ -343,12 +353,13 @@ bool GossipTrainer::count_notice(const MessageHeader &header) {
 
 /// Adds the received model to the sum. False if the message is neither a model nor a notice.
 bool GossipTrainer::absorb(const MessageHeader &header) {
+    const std::shared_ptr<std::byte[]> message = std::move(message_);
     if (header.magic == 0) return false;  // refused already
     if (header.magic == kFirstTag && count_notice(header)) return true;
     const bool weight_is_sound = !pushes_sums() || (std::isfinite(header.weight) && header.weight > 0.0);
     if (header.magic != kFirstTag || header.elements != state_.size || !weight_is_sound)
         return refuse("its header does not match this method and model");
-    const float *model = state_.incoming + kHeaderFloats;
+    const float *model = reinterpret_cast<const float *>(message.get()) + kHeaderFloats;
     std::vector<double> variances(parameters_.size());
     for (const Segment &segment : layout_.fragments.front().segments) {
         const Moments m = moments(model + segment.flat, segment.count);
@@ -368,8 +379,7 @@ bool GossipTrainer::absorb(const MessageHeader &header) {
         return true;
     }
     const double weight = config_.weigh_by_age ? static_cast<double>(std::max<std::uint64_t>(header.age, 1)) : 1.0;
-    for (const Segment &segment : layout_.fragments.front().segments)
-        add(state_.sum + segment.flat, model + segment.flat, weight, segment.count);
+    received_.add({message, model}, weight);
     for (std::size_t i = 0; i < variances.size(); ++i)
         variances_[i] += weight * variances[i];
     weights_ += weight;
@@ -377,7 +387,32 @@ bool GossipTrainer::absorb(const MessageHeader &header) {
     return true;
 }
 
-/// Makes the new model from the received ones. The variance to restore is computed before the models are mixed.
+/// `own` is the weight of this peer's model. The variance to restore is computed before the models are mixed.
+void GossipTrainer::mix_tensor(const Segment &segment, double own) {
+    const std::size_t i = segment.parameter;
+    float *model = state_.parameters + segment.flat;
+    if (not_finite_ != 0) std::fill_n(model, segment.count, 0.0F);
+    const bool needs_own = corrected_[i] && config_.variance != pcclVarianceOfReceived;
+    const double before = needs_own ? moments(model, segment.count).variance : 0.0;
+    const double others = variances_[i] / weights_;
+    double target = others;
+    if (config_.variance == pcclVarianceOfOwn && not_finite_ == 0) target = before;
+    if (config_.variance == pcclVarianceWeighted) target = own * before + (1.0 - own) * others;
+    const ComputeBlock mix = [&](std::size_t first, std::size_t count, double *out) {
+        received_.compute(segment.flat + first, count, out);
+        average(out, model + first, own, (1.0 - own) / weights_, count);
+    };
+    const Moments now = corrected_[i] ? moments(mix, segment.count) : Moments{};
+    std::array<double, kComputedBlock> block;
+    for (std::size_t first = 0; first < segment.count; first += block.size()) {
+        const std::size_t count = std::min(block.size(), segment.count - first);
+        mix(first, count, block.data());
+        if (corrected_[i]) rescale(block.data(), now, target, count);
+        narrow(block.data(), 1.0, model + first, count);
+    }
+}
+
+/// Makes the new model from the received ones.
 void GossipTrainer::merge() {
     const bool enough = config_.merge != pcclMergeAfterAll || merged_now_ >= std::max<std::size_t>(expected(), 1);
     const Fragment &fragment = layout_.fragments.front();
@@ -395,22 +430,10 @@ void GossipTrainer::merge() {
         const auto age = static_cast<double>(std::max<std::uint64_t>(state_.counters.age, 1));
         double own = config_.weigh_by_age ? age / (age + weights_) : static_cast<double>(config_.own_weight);
         if (not_finite_ != 0) own = 0.0;
-        for (const Segment &segment : fragment.segments) {
-            const std::size_t i = segment.parameter;
-            float *model = state_.parameters + segment.flat;
-            double *mix = state_.sum + segment.flat;
-            if (not_finite_ != 0) std::fill_n(model, segment.count, 0.0F);
-            const double before = corrected_[i] ? moments(model, segment.count).variance : 0.0;
-            average(mix, model, own, (1.0 - own) / weights_, segment.count);
-            const double others = variances_[i] / weights_;
-            double target = others;
-            if (config_.variance == pcclVarianceOfOwn && not_finite_ == 0) target = before;
-            if (config_.variance == pcclVarianceWeighted) target = own * before + (1.0 - own) * others;
-            if (corrected_[i]) rescale(mix, target, segment.count);
-            narrow(mix, 1.0, model, segment.count);
-        }
+        for (const Segment &segment : fragment.segments)
+            mix_tensor(segment, own);
         state_.counters.age = std::max(state_.counters.age, oldest_age_);
-        std::fill_n(state_.sum, state_.size, 0.0);
+        received_.clear();
         std::ranges::fill(variances_, 0.0);
         weights_ = 0.0;
         oldest_age_ = 0;
@@ -444,15 +467,18 @@ Status GossipTrainer::on_synchronized(const SyncResult &result) {
     if (result.newcomer) {
         publish_all();
         // The newcomer adds a copy with weight 1, which increases the sum of all models and the sum of all weights.
-        std::fill_n(state_.sum, state_.size, 0.0);
-        if (pushes_sums()) add(state_.sum, state_.parameters, 1.0, state_.size);
+        received_.clear();
+        if (pushes_sums()) {
+            std::fill_n(state_.sum, state_.size, 0.0);
+            add(state_.sum, state_.parameters, 1.0, state_.size);
+        }
         push_weight_ = 1.0;
         status_.push_weight = pushes_sums() ? 1.0 : 0.0;
         PCCL_TRY(p2p.limit_mailbox(std::max(kSmallestMailbox, kMailboxModels * message_bytes()), 4096));
     }
     concluded_ = false;
     final_.begin(generation_);
-    if (state_.counters.held == kResumed) resume(result.own);
+    if (state_.counters.held == kResumed) PCCL_TRY(resume(result.own));
     pcclGraphOptions_t graph{};
     graph.kind = config_.graph;
     if (config_.graph == pcclGraphRandomRegular || config_.graph == pcclGraphBarabasiAlbert) graph.degree = config_.graph_degree;
@@ -463,7 +489,8 @@ Status GossipTrainer::on_synchronized(const SyncResult &result) {
 void GossipTrainer::abandon() {
     stop();
     membership_->outdated();
-    std::fill_n(state_.sum, state_.size, 0.0);
+    received_.clear();
+    if (pushes_sums()) std::fill_n(state_.sum, state_.size, 0.0);
     std::ranges::fill(variances_, 0.0);
     weights_ = 0.0;
     merged_now_ = 0;
@@ -529,7 +556,13 @@ Status GossipTrainer::keep(OwnState &own) {
     const GossipRecord record{since_, round_, merged_now_, oldest_age_, weights_, push_weight_};
     own.put("gossip", &record);
     if (!pushes_sums() && merged_now_ == 0) return {};
-    own.put("sum", state_.sum, state_.size);
+    own.refer_to("sum", state_.sum, state_.size * sizeof(double));
+    if (!pushes_sums()) {
+        own.parts["sum"].read = [this](std::size_t offset, void *out, std::size_t bytes) {
+            received_.compute(offset / sizeof(double), bytes / sizeof(double), static_cast<double *>(out));
+            return Status{};
+        };
+    }
     own.put("variances", variances_.data(), variances_.size());
     return {};
 }
@@ -549,20 +582,22 @@ void GossipTrainer::offer(const OwnState &own) {
 }
 
 /// `own` is NULL if this peer has received the state.
-void GossipTrainer::resume(const OwnState *own) {
+Status GossipTrainer::resume(const OwnState *own) {
     state_.counters.held = 0;
     round_ = std::exchange(state_.counters.round_end, 0U);
     since_ = std::exchange(state_.counters.round_length, 0U);
-    if (!own || !own->has("sum")) return;
+    if (!own || !own->has("sum")) return {};
     GossipRecord record;
     own->get("gossip", &record);
-    own->get("sum", state_.sum);
+    PCCL_TRY(own->get_buffer("sum", state_.sum));
+    received_.take_buffer();
     own->get("variances", variances_.data());
     merged_now_ = record.merged;
     oldest_age_ = record.oldest_age;
     weights_ = record.weights;
     push_weight_ = record.push_weight;
     status_.push_weight = pushes_sums() ? push_weight_ : 0.0;
+    return {};
 }
 
 /// Push-sum: a peer that ends sends its share of the sum to a neighbour. Otherwise the others would lose the steps in that share.

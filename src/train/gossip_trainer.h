@@ -21,6 +21,7 @@
 #include <vector>
 
 #include "train/final_average.h"
+#include "train/model_sum.h"
 #include "train/parameter_access.h"
 #include "train/point_to_point.h"
 #include "train/trainer.h"
@@ -81,7 +82,8 @@ private:
     void hand_over();
     void drain_mailbox();
     Status average_with_finishing_peers();
-    void resume(const OwnState *own);
+    Status resume(const OwnState *own);
+    void mix_tensor(const Segment &segment, double own);
     std::uint64_t tag_of(std::uint64_t round) const;
 
     ParameterAccess access_;
@@ -89,17 +91,19 @@ private:
     std::vector<bool> corrected_;  ///< by parameter
     std::vector<pcclPeerId_t> neighbours_;
     std::uint64_t neighbours_epoch_ = 0;
-    std::vector<std::uint64_t> posts_;  ///< posts without an outcome yet; all of them send the model in state_.outgoing
-    double shared_weight_ = 0.0;        ///< push-sum's weight in each post
-    std::uint64_t since_ = 0;           ///< inner steps since the last round
-    std::uint64_t round_ = 0;           ///< rounds since the last admission; equal at all peers in step
-    std::uint64_t generation_ = 0;      ///< number of the admission
-    std::size_t merged_now_ = 0;        ///< models received since the last merge
-    std::size_t in_step_ = 0;           ///< models of this round among them
-    bool unsettled_ = false;            ///< no complete round since the neighbours changed: new ones may be in another round
-    double weights_ = 0.0;              ///< sum of the weights in state_.sum (gossip)
+    std::vector<std::uint64_t> posts_;      ///< posts without an outcome yet; all of them send the model in state_.outgoing
+    double shared_weight_ = 0.0;            ///< push-sum's weight in each post
+    std::uint64_t since_ = 0;               ///< inner steps since the last round
+    std::uint64_t round_ = 0;               ///< rounds since the last admission; equal at all peers in step
+    std::uint64_t generation_ = 0;          ///< number of the admission
+    std::size_t merged_now_ = 0;            ///< models received since the last merge
+    std::size_t in_step_ = 0;               ///< models of this round among them
+    bool unsettled_ = false;                ///< no complete round since the neighbours changed: new ones may be in another round
+    std::shared_ptr<std::byte[]> message_;  ///< the last one that was received, until it is absorbed
+    ModelSum received_;                     ///< gossip
+    double weights_ = 0.0;                  ///< sum of the weights in `received_`
     std::uint64_t oldest_age_ = 0;
-    std::vector<double> variances_;  ///< weighted sums of the variances of the models in state_.sum, by parameter
+    std::vector<double> variances_;  ///< weighted sums of the variances of the models in `received_`, by parameter
     double push_weight_ = 1.0;
     pcclPeerId_t from_{};         ///< sender of the last message
     std::size_t not_finite_ = 0;  ///< 1 + this peer's first parameter that was not finite in this round; 0: none

@@ -16,7 +16,17 @@ namespace pccl::train {
 
 class IslandConsensus {
 public:
-    enum class Topic : std::uint32_t { newcomers = 1, world, repair, outcome, attendance, lateness, continuation };
+    enum class Topic : std::uint32_t {
+        newcomers = 1,
+        world,
+        repair,
+        outcome,
+        attendance,
+        lateness,
+        continuation,
+        size,
+        catching_up
+    };
 
     IslandConsensus(pcclIslandConsensus_t agree, void *context) : agree_(agree), context_(context) {}
 

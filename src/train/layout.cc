@@ -13,8 +13,6 @@
 namespace pccl::train {
 namespace {
 
-constexpr std::size_t kAlignment = 16;  // elements: 64 bytes
-
 std::size_t total(const std::vector<Parameter> &parameters) {
     return std::accumulate(parameters.begin(), parameters.end(), std::size_t{0},
                            [](std::size_t n, const Parameter &p) { return n + p.count; });
@@ -78,6 +76,10 @@ void add_even(const std::vector<Parameter> &parameters, Layout &out) {
 
 void *Parameter::at(std::size_t i) const { return static_cast<std::byte *>(data) + i * parameter_bytes(type); }
 
+bool are_on_host(const std::vector<Parameter> &parameters) {
+    return std::ranges::all_of(parameters, [](const Parameter &p) { return p.place.host(); });
+}
+
 Place place_in(const Fragment &fragment, std::size_t element) {
     const std::size_t flat = fragment.first + element;
     const auto next = std::ranges::upper_bound(fragment.segments, flat, {}, &Segment::flat);
@@ -133,7 +135,7 @@ Status make_layout(const std::vector<Parameter> &parameters, pcclFragments_t pat
             segment.flat = f.first + f.count;
             f.count += segment.count;
         }
-        out.size += (f.count + 1 + kAlignment - 1) / kAlignment * kAlignment;
+        out.size += padded(f.count);
     }
     return {};
 }

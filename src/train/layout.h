@@ -4,6 +4,7 @@
 // element follows it (for a weight that is sent with it). Spare elements are zero in all shared data. Pure.
 #pragma once
 
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <string>
@@ -41,6 +42,21 @@ struct Fragment {
     std::size_t count = 0;  ///< without the spare elements
     std::vector<Segment> segments;
 };
+
+/// The elements that a fragment of `count` elements takes in the flat state, with its spare ones.
+constexpr std::size_t padded(std::size_t count) { return (count / 16 + 1) * 16; }
+
+/// Calls `body` with the parts of the fragment's segments that hold `count` elements of the flat state from `flat` on.
+template <class Body> void for_each_segment(const Fragment &fragment, std::size_t flat, std::size_t count, Body body) {
+    auto segment = std::prev(std::ranges::upper_bound(fragment.segments, flat, {}, &Segment::flat));
+    for (const std::size_t end = flat + count; flat < end; ++segment) {
+        const std::size_t skipped = flat - segment->flat, n = std::min(segment->count - skipped, end - flat);
+        body(Segment{segment->parameter, segment->first + skipped, n, flat});
+        flat += n;
+    }
+}
+
+bool are_on_host(const std::vector<Parameter> &parameters);
 
 /// An element of a parameter.
 struct Place {

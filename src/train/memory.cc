@@ -36,21 +36,26 @@ void unlink_if_mapped(const std::string &path) {
 }  // namespace
 
 Memory::~Memory() {
-    if (mapped_bytes_ != 0)
-        munmap(data_, mapped_bytes_);
-    else if (owned_)
-        std::free(data_);
+    if (mapped_bytes_ != 0) munmap(data_, mapped_bytes_);
 }
 
 Status Memory::allocate(std::size_t bytes) {
-    const std::size_t whole = (bytes + kAlignment - 1) / kAlignment * kAlignment;
-    data_ = static_cast<std::byte *>(std::aligned_alloc(kAlignment, whole));
-    if (!data_)
+    void *const address = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (address == MAP_FAILED)
         return Error{pcclInternalError, "the outer state of " + megabytes(bytes) +
                                             " could not be allocated: out of memory. Set `state_file` to keep it in a file"};
-    owned_ = true;
-    std::memset(data_, 0, whole);
+    madvise(address, bytes, MADV_HUGEPAGE);
+    data_ = static_cast<std::byte *>(address);
+    mapped_bytes_ = bytes;
+    anonymous_ = true;
     return {};
+}
+
+void Memory::release(float *first, std::size_t count) {
+    const auto page = static_cast<std::size_t>(sysconf(_SC_PAGESIZE));
+    const auto offset = static_cast<std::size_t>(reinterpret_cast<std::byte *>(first) - data_);
+    const std::size_t begin = (offset + page - 1) / page * page, end = (offset + count * sizeof(float)) / page * page;
+    if (anonymous_ && begin < end) madvise(data_ + begin, end - begin, MADV_DONTNEED);
 }
 
 Status Memory::allocate_on(device::Place device, std::size_t bytes) {

@@ -1,5 +1,5 @@
 // The block of memory for the outer state: allocated in host memory or on a device, provided by the caller, or a file mapped into
-// memory. Aligned to 64 bytes. Zeroed, except on a device.
+// memory. Aligned to 64 bytes. Zeroed, except on a device. Allocated pages take no memory until they are written.
 #pragma once
 
 #include <cstddef>
@@ -27,13 +27,15 @@ public:
 
     /// The next `count` unused floats. `count` must be a multiple of 16.
     float *take(std::size_t count);
+    /// Gives the whole pages of these floats back to the system, if this object has allocated them in host memory.
+    void release(float *first, std::size_t count);
 
 private:
     std::byte *data_ = nullptr;
     device::Memory on_device_;  ///< holds `data_` if it is on a device
     std::size_t taken_ = 0;
     std::size_t mapped_bytes_ = 0;
-    bool owned_ = false;
+    bool anonymous_ = false;
 };
 
 }  // namespace pccl::train

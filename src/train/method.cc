@@ -201,6 +201,8 @@ const MethodTraits *find_method(const pcclMethod_t &method) {
 
 const MethodTraits &traits_of(const pcclTrainerConfig_t &config) { return kMethods[static_cast<std::size_t>(config.method)]; }
 
+bool repairs(const pcclTrainerConfig_t &config) { return config.reduce && config.reduce->on_peer_loss == pcclLossPolicyRepair; }
+
 Buffers buffers_of(const pcclTrainerConfig_t &config) {
     const MethodTraits &method = traits_of(config);
     Buffers out;
@@ -208,7 +210,11 @@ Buffers buffers_of(const pcclTrainerConfig_t &config) {
     if (method.exchange != ModelExchange::averages) return out;
     out.average = true;
     out.momentum = config.outer_optimizer != pcclOuterSgd && !config.sharded;
+    // The parameters do not change during a synchronous average, so its input can be computed again after a failure.
+    out.in_place = method.schedule == Schedule::synchronous && !config.sharded && (method.is_sparse() || !repairs(config));
+    out.one_fragment = method.is_overlapped() && config.overlap_steps <= config.sync_every / config.fragments;
     out.overlay = method.merge == Merge::overlay;
+    out.overlay_momentum = out.overlay && config.outer_optimizer != pcclOuterSgd;
     out.residual = out.next_residual = method.is_sparse() || (config.reduce && config.reduce->error_feedback);
     out.left = config.quorum != 0;
     return out;

@@ -86,6 +86,8 @@ const MethodTraits *find_method(const pcclMethod_t &method);
 /// The row of a method that read_config() has accepted.
 const MethodTraits &traits_of(const pcclTrainerConfig_t &config);
 
+/// Whether averages continue without a lost member.
+bool repairs(const pcclTrainerConfig_t &config);
 /// The buffers that a trainer keeps.
 Buffers buffers_of(const pcclTrainerConfig_t &config);
 

@@ -38,8 +38,23 @@ std::vector<FragmentRecord> fragments_of(const OwnState &own, const Layout &layo
     return records;
 }
 
-Status copy_fragment(std::vector<std::byte> &to, const float *from, const Fragment &fragment) {
-    return device::copy_now(to.data() + fragment.first * sizeof(float), from + fragment.first, fragment.count * sizeof(float));
+/// Copies elements of a fragment to host memory.
+using ReadFragment = std::function<Status(std::size_t first, std::size_t count, float *out)>;
+
+/// A flat buffer that holds `base`, or zeros if that is NULL, except in some fragments.
+OwnState::Part overlaid(const float *base, std::size_t size, std::vector<std::pair<const Fragment *, ReadFragment>> fragments) {
+    return {
+        size * sizeof(float), [base, fragments = std::move(fragments)](std::size_t offset, void *bytes, std::size_t n) -> Status {
+            const std::size_t begin = offset / sizeof(float), end = begin + n / sizeof(float);
+            auto *const out = static_cast<float *>(bytes);
+            std::fill_n(out, end - begin, 0.0F);
+            if (base) PCCL_TRY(device::copy_now(out, base + begin, n));
+            for (const auto &[fragment, read] : fragments) {
+                const std::size_t from = std::max(begin, fragment->first), to = std::min(end, fragment->first + fragment->count);
+                if (from < to) PCCL_TRY(read(from - fragment->first, to - from, out + (from - begin)));
+            }
+            return {};
+        }};
 }
 
 }  // namespace
@@ -60,11 +75,9 @@ Status OuterTrainer::keep(OwnState &own) {
         records[flight.fragment].uncontributed = flight.contributed ? 0 : 1;
     own.put("fragments", records.data(), records.size());
     const std::size_t bytes = state_.size * sizeof(float);
-    if (state_.start) {
-        PCCL_TRY(own.put_buffer("start", state_.start, bytes));
-        PCCL_TRY(own.put_buffer("overlay momentum", state_.overlay_momentum, bytes));
-    }
-    if (away_) PCCL_TRY(own.put_buffer("left", state_.left, bytes));
+    if (state_.start) own.refer_to("start", state_.start, bytes);
+    if (state_.overlay_momentum) own.refer_to("overlay momentum", state_.overlay_momentum, bytes);
+    if (away_) own.refer_to("left", state_.left, bytes);
     if (sharded_) sharded_->keep(own);
     return {};
 }
@@ -78,7 +91,7 @@ Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
     std::vector<FlightRecord> records(layout_.fragments.size());
     if (state_.counters.held != 0) records.front().kind = kWithAverage;
     complete = !resyncing_;
-    const std::size_t bytes = state_.size * sizeof(float);
+    std::vector<std::pair<const Fragment *, ReadFragment>> residuals, arrived;
     for (std::size_t i = 0; i < flights_.size(); ++i) {
         const Average &average = averages[i];
         complete &= average.outcome.code() == pcclSuccess;
@@ -87,15 +100,19 @@ Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
         records[index] = {average.nothing ? kWithoutAverage : kWithAverage, flights_[i].apply_at, average.average_s,
                           average.step_s};
         if (!replaces_residual(average)) continue;
-        if (!own.has("residual")) PCCL_TRY(own.put_buffer("residual", state_.residual, bytes));
-        PCCL_TRY(copy_fragment(own.parts["residual"], state_.next_residual, layout_.fragments[index]));
+        const Fragment &fragment = layout_.fragments[index];
+        residuals.emplace_back(&fragment,
+                               [next = state_.next_residual + fragment.first](std::size_t first, std::size_t n, float *out) {
+                                   return device::copy_now(out, next + first, n * sizeof(float));
+                               });
     }
     own.put("flights", records.data(), records.size());
     for (std::size_t i = 0; i < records.size() && complete; ++i) {
-        if (records[i].kind != kWithAverage) continue;
-        own.parts["average"].resize(bytes);
-        PCCL_TRY(copy_fragment(own.parts["average"], state_.average, layout_.fragments[i]));
+        if (records[i].kind == kWithAverage)
+            arrived.emplace_back(&layout_.fragments[i], std::bind_front(&StoredAverage::copy, &averages_[i]));
     }
+    if (!residuals.empty()) own.parts["residual"] = overlaid(state_.residual, state_.size, std::move(residuals));
+    if (!arrived.empty()) own.parts["average"] = overlaid(nullptr, state_.size, std::move(arrived));
     return {};
 }
 
@@ -107,7 +124,7 @@ bool OuterTrainer::fits(const OwnState &own) const {
     const bool sizes = own.has_size("round", sizeof(RoundRecord)) &&
                        own.has_size("fragments", fragments * sizeof(FragmentRecord)) &&
                        own.has_size("flights", fragments * sizeof(FlightRecord)) && fills("start", state_.start) &&
-                       fills("overlay momentum", state_.overlay_momentum) && fills("left", state_.left) &&
+                       fills("overlay momentum", state_.start) && fills("left", state_.left) &&
                        fills("residual", state_.residual) && fills("average", state_.average);
     if (!sizes || (sharded_ && !sharded_->fits(own, layout_.fragments.front().count))) return false;
     const auto records = fragments_of(own, layout_);
@@ -134,10 +151,10 @@ Status OuterTrainer::resume(const OwnState &own) {
         replaced(layout_.fragments[i]) = records[i].replaced;
         if (records[i].unmerged != 0) unmerged_.push_back(i);
     }
-    if (sharded_) sharded_->resume(own);
+    if (sharded_) PCCL_TRY(sharded_->resume(own));
     PCCL_TRY(arithmetic_->wait());
     PCCL_TRY(own.get_buffer("start", state_.start));
-    PCCL_TRY(own.get_buffer("overlay momentum", state_.overlay_momentum));
+    if (state_.overlay_momentum) PCCL_TRY(own.get_buffer("overlay momentum", state_.overlay_momentum));
     PCCL_TRY(own.get_buffer("left", state_.left));
     return own.get_buffer("residual", state_.residual);
 }
@@ -146,11 +163,17 @@ Status OuterTrainer::resume(const OwnState &own) {
 Status OuterTrainer::resume_flights(const OwnState *own) {
     const bool sends = own && round_of(*own).lacks_average == 0;
     shared_flights_.assign(layout_.fragments.size(), {});
-    arithmetic_->zero(state_.average, state_.size);
+    arithmetic_->zero(state_.average, state_.average_size);
     if (state_.residual) arithmetic_->copy(state_.residual, state_.next_residual, state_.size);  // for collect()
     Status outcome = arithmetic_->wait();
     if (sends) own->get("flights", shared_flights_.data());
-    if (sends && outcome) outcome = own->get_buffer("average", state_.average);
+    for (std::size_t i = 0; i < layout_.fragments.size(); ++i) {
+        const Fragment &fragment = layout_.fragments[i];
+        float *const average = state_.average + state_.place_of(fragment);
+        averages_[i].reset(average, fragment.count);
+        if (sends && outcome && shared_flights_[i].kind == kWithAverage)
+            outcome = own->get_buffer("average", average, fragment.first * sizeof(float), fragment.count * sizeof(float));
+    }
     SyncResult result;
     if (outcome) outcome = membership_->synchronize_again(sends, result);
     const auto records = std::exchange(shared_flights_, {});

@@ -5,30 +5,39 @@
 #include <array>
 #include <cmath>
 
+#include "base/float_mode.h"
 #include "train/vector.h"
 
 namespace pccl::train {
 
 double OuterRule::step(float *p, float *v, const float *g, double penalty, std::size_t count) const {
+    const FloatMode mode;
+    SumOfSquares moved;
+    step(p, v, g, penalty, count, moved);
+    return moved.total();
+}
+
+void OuterRule::step(float *p, float *v, const float *g, double penalty, std::size_t count, SumOfSquares &moved) const {
     const float rate = config_.outer_learning_rate, momentum = config_.outer_momentum;
-    if (penalized_) {
-        return clipped_heavy_ball(p, v, g, rate, momentum, static_cast<float>(penalty), config_.clip_momentum, count);
-    }
-    if (config_.outer_optimizer == pcclOuterSgd)
+    if (penalized_)
+        clipped_heavy_ball(p, v, g, rate, momentum, static_cast<float>(penalty), config_.clip_momentum, count, moved);
+    else if (config_.outer_optimizer == pcclOuterSgd)
         sgd(p, g, rate, count);
     else if (config_.outer_optimizer == pcclOuterHeavyBall)
         heavy_ball(p, v, g, rate, momentum, count);
     else
         nesterov(p, v, g, rate, momentum, count);
-    return 0.0;
 }
 
 /// With magnitudes below 2^96, a step cannot overflow: the new momentum is below 2^96 + 2^96 = 2^97, and a parameter changes by
 /// at most 2^20 (2^96 + 2^97) < 2^118.
+bool OuterRule::is_tame(double penalty) const {
+    return std::abs(config_.outer_learning_rate) <= 0x1p20F && std::abs(config_.outer_momentum) <= 1.0F && penalty >= 1.0;
+}
+
 bool OuterRule::is_safe(const float *p, const float *v, const float *g, double penalty, std::size_t count) const {
-    constexpr float kLimit = 0x1p96F;
-    return std::abs(config_.outer_learning_rate) <= 0x1p20F && std::abs(config_.outer_momentum) <= 1.0F && penalty >= 1.0 &&
-           all_below(g, kLimit, count) && all_below(p, kLimit, count) && (!v || all_below(v, kLimit, count));
+    return is_tame(penalty) && all_below(g, kSmallMagnitude, count) && all_below(p, kSmallMagnitude, count) &&
+           (!v || all_below(v, kSmallMagnitude, count));
 }
 
 std::size_t OuterRule::first_overflow(const float *p, const float *v, const float *g, double penalty, std::size_t count) const {

@@ -10,6 +10,7 @@
 
 #include "train/method.h"
 #include "train/outer_state.h"
+#include "train/vector.h"
 
 namespace pccl::train {
 
@@ -25,6 +26,11 @@ public:
     /// returns the sum of the squares of p's changes.
     double step(float *p, float *v, const float *g, double penalty, std::size_t count) const;
 
+    /// As step(), for a part of a fragment. If measures_moves(), the squares are added to `moved`.
+    void step(float *p, float *v, const float *g, double penalty, std::size_t count, SumOfSquares &moved) const;
+    bool measures_moves() const { return penalized_; }
+    /// True if no step overflows whose operands are all below kSmallMagnitude.
+    bool is_tame(double penalty) const;
     /// The first element whose new parameter or momentum would not be finite; `count` if all would be finite. Changes nothing.
     std::size_t first_overflow(const float *p, const float *v, const float *g, double penalty, std::size_t count) const;
 

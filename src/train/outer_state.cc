@@ -1,6 +1,12 @@
 // See train/outer_state.h.
 #include "train/outer_state.h"
 
+#include <atomic>
+
+#include "base/resources.h"
+#include "kernel/hash.h"
+#include "train/vector.h"
+
 #include <algorithm>
 
 #include <xxhash.h>
@@ -9,28 +15,26 @@ namespace pccl::train {
 namespace {
 
 std::size_t buffers(const Buffers &which) {
-    return std::size_t{1} + (which.momentum ? 1 : 0) + (which.average ? 2 : 0) + (which.overlay ? 2 : 0) +
+    return std::size_t{1} + (which.momentum ? 1 : 0) + (which.overlay ? 1 : 0) + (which.overlay_momentum ? 1 : 0) +
            (which.residual ? 1 : 0) + (which.next_residual ? 1 : 0) + (which.left ? 1 : 0) + (which.exchange ? 4 : 0);
 }
 
-constexpr std::size_t kDigestChunk = std::size_t{1} << 20U;
+static_assert(kSurveyChunk * sizeof(float) == kernel::kHashChunkBytes);
 
 std::vector<std::uint64_t> checksums(const float *buffer, std::size_t count) {
-    std::vector<std::uint64_t> out;
-    const auto *at = reinterpret_cast<const std::byte *>(buffer);
-    for (std::size_t left = buffer ? count * sizeof(float) : 0; left != 0;) {
-        const std::size_t now = std::min(left, kDigestChunk);
-        out.push_back(XXH3_64bits(at, now));
-        at += now;
-        left -= now;
-    }
-    return out;
+    return kernel::chunk_checksums(buffer, buffer ? count * sizeof(float) : 0);
 }
 
 }  // namespace
 
 std::size_t OuterState::bytes(const Layout &layout, const Buffers &which) {
-    return (layout.size * buffers(which) + (which.exchange ? 2 * kHeaderFloats : 0)) * sizeof(float);
+    const std::size_t averages = average_floats(layout, which) * (which.in_place ? 1 : 2);
+    return (layout.size * buffers(which) + averages + (which.exchange ? 2 * kHeaderFloats : 0)) * sizeof(float);
+}
+
+std::size_t OuterState::average_floats(const Layout &layout, const Buffers &which) {
+    if (!which.average) return 0;
+    return which.one_fragment ? padded(std::ranges::max(layout.fragments, {}, &Fragment::count).count) : layout.size;
 }
 
 Status OuterState::open(const pcclTrainerConfig_t &config, std::string state_file, const Layout &layout, const Buffers &which,
@@ -49,13 +53,13 @@ Status OuterState::open(const pcclTrainerConfig_t &config, std::string state_fil
     parameters = memory_.take(size);
     if (which.momentum) momentum = memory_.take(size);
     if (which.average) {
-        pseudo_gradient = memory_.take(size);
-        average = memory_.take(size);
+        one_fragment = which.one_fragment;
+        average_size = average_floats(layout, which);
+        pseudo_gradient = memory_.take(average_size);
+        average = which.in_place ? pseudo_gradient : memory_.take(average_size);
     }
-    if (which.overlay) {
-        start = memory_.take(size);
-        overlay_momentum = memory_.take(size);
-    }
+    if (which.overlay) start = memory_.take(size);
+    if (which.overlay_momentum) overlay_momentum = memory_.take(size);
     if (which.residual) residual = memory_.take(size);
     if (which.next_residual) next_residual = memory_.take(size);
     if (which.left) left = memory_.take(size);
@@ -67,7 +71,33 @@ Status OuterState::open(const pcclTrainerConfig_t &config, std::string state_fil
     return {};
 }
 
-std::uint64_t OuterState::digest() const { return digest_of(counters, checksums(parameters, size), checksums(momentum, size)); }
+std::uint64_t OuterState::digest() const {
+    if (!keeps_survey) return digest_of(counters, checksums(parameters, size), checksums(momentum, size));
+    take_survey();
+    return digest_of(counters, survey.parameters, survey.momentum);
+}
+
+void OuterState::hash_chunk(std::size_t chunk) const {
+    const std::size_t first = chunk * kSurveyChunk, bytes = std::min(kSurveyChunk, size - first) * sizeof(float);
+    survey.parameters[chunk] = kernel::checksum(parameters + first, bytes);
+    if (momentum) survey.momentum[chunk] = kernel::checksum(momentum + first, bytes);
+}
+
+void OuterState::take_survey() const {
+    if (!keeps_survey || (!survey.parameters.empty() && (!momentum || !survey.momentum.empty()))) return;
+    const std::size_t chunks = (size + kSurveyChunk - 1) / kSurveyChunk;
+    survey.parameters.resize(chunks);
+    survey.momentum.resize(momentum ? chunks : 0);
+    std::atomic<bool> small{true};
+    for_each_in_parallel(chunks, kChunksPerThread, [&](std::size_t chunk) {
+        hash_chunk(chunk);
+        const std::size_t first = chunk * kSurveyChunk, count = std::min(kSurveyChunk, size - first);
+        for (const float *buffer : {parameters, momentum}) {
+            if (buffer && !all_below(buffer + first, kSmallMagnitude, count)) small = false;
+        }
+    });
+    survey.small = small;
+}
 
 std::uint64_t digest_of(const Counters &counters, std::span<const std::uint64_t> parameters,
                         std::span<const std::uint64_t> momentum) {

@@ -34,11 +34,14 @@ struct Counters {
 };
 constexpr std::size_t kCounterWords = sizeof(Counters) / sizeof(std::uint64_t);
 
-/// Which buffers a method needs. Each is `layout.size` floats.
+/// Which buffers a method needs. Each is `layout.size` floats, unless stated.
 struct Buffers {
     bool momentum = false;
-    bool average = false;        ///< pseudo-gradient and average
-    bool overlay = false;        ///< start points and the overlay's momentum
+    bool average = false;       ///< pseudo-gradient and average
+    bool in_place = false;      ///< with `average`: both have one buffer
+    bool one_fragment = false;  ///< with `average`: they have room for one fragment, because no two are in flight together
+    bool overlay = false;       ///< start points
+    bool overlay_momentum = false;
     bool residual = false;       ///< parts of pseudo-gradients that were not sent
     bool next_residual = false;  ///< with `residual`, except in the copy for a checkpoint
     bool left = false;           ///< the start points when rounds were first made without the program
@@ -47,9 +50,23 @@ struct Buffers {
 
 constexpr std::size_t kHeaderFloats = 16;  ///< size of the header that precedes a model in a message
 
+/// The value of Counters::held in a synchronization that the members make just before they launch an average.
+constexpr std::uint64_t kBeforeLaunch = 3;
+constexpr float kSmallMagnitude = 0x1p96F;
+constexpr std::size_t kSurveyChunk = (std::size_t{1} << 20U) / sizeof(float);  ///< elements that share a checksum
+constexpr std::size_t kChunksPerThread = 16;
+
+/// Facts about a large state that would take a pass over its memory. The outer step keeps them up to date.
+struct Survey {
+    std::vector<std::uint64_t> parameters, momentum;  ///< checksums; empty: the survey is not valid
+    bool small = false;                               ///< all magnitudes are below kSmallMagnitude
+};
+
 class OuterState {
 public:
     static std::size_t bytes(const Layout &layout, const Buffers &which);
+    /// The floats of `pseudo_gradient`, and of `average`.
+    static std::size_t average_floats(const Layout &layout, const Buffers &which);
     /// Takes its buffers from the memory that the configuration selects, or from a device, where they are not zeroed.
     Status open(const pcclTrainerConfig_t &config, std::string state_file, const Layout &layout, const Buffers &which,
                 device::Place device = {});
@@ -57,21 +74,36 @@ public:
     /// A hash of the parameters, the momentum and the counters: digest_of() their checksums.
     std::uint64_t digest() const;
 
+    /// Makes the survey valid, if one is kept.
+    void take_survey() const;
+    /// Must follow each change of the parameters or the momentum, except an outer step.
+    void forget_survey() const { survey = {}; }
+    /// Updates the checksums of one chunk in the survey.
+    void hash_chunk(std::size_t chunk) const;
+    /// The position of a fragment in `pseudo_gradient` and in `average`.
+    std::size_t place_of(const Fragment &fragment) const { return one_fragment ? 0 : fragment.first; }
+    /// The content of a buffer of `size` floats is no longer needed. It takes no memory until it is written again.
+    void release(float *buffer) { memory_.release(buffer, size); }
+
     float *parameters = nullptr;
-    float *momentum = nullptr;         ///< or NULL
-    float *pseudo_gradient = nullptr;  ///< this peer's
-    float *average = nullptr;          ///< the average over all peers
-    float *start = nullptr;            ///< the pseudo-gradient is measured from here, if not from `parameters`
-    float *overlay_momentum = nullptr;
-    float *residual = nullptr;       ///< this peer's: what it has not sent yet; not shared
-    float *next_residual = nullptr;  ///< written by an average in flight; replaces `residual` when the average is applied
-    float *left = nullptr;           ///< the pseudo-gradient of a program that was late is measured from here
-    float *outgoing = nullptr;       ///< a header of kHeaderFloats and a model
-    float *incoming = nullptr;       ///< a header of kHeaderFloats and a model
+    float *momentum = nullptr;          ///< or NULL
+    float *pseudo_gradient = nullptr;   ///< this peer's
+    float *average = nullptr;           ///< the average over all peers
+    float *start = nullptr;             ///< the pseudo-gradient is measured from here, if not from `parameters`
+    float *overlay_momentum = nullptr;  ///< or NULL
+    float *residual = nullptr;          ///< this peer's: what it has not sent yet; not shared
+    float *next_residual = nullptr;     ///< written by an average in flight; replaces `residual` when the average is applied
+    float *left = nullptr;              ///< the pseudo-gradient of a program that was late is measured from here
+    float *outgoing = nullptr;          ///< a header of kHeaderFloats and a model
+    float *incoming = nullptr;          ///< a header of kHeaderFloats and a model
     double *sum = nullptr;
     bool weighted = false;  ///< `residual` belongs to contributions that were multiplied by their weights
     Counters counters;
     std::size_t size = 0;
+    std::size_t average_size = 0;  ///< floats of `pseudo_gradient`, and of `average`
+    bool one_fragment = false;
+    bool keeps_survey = false;  ///< only in host memory
+    mutable Survey survey;
 
 private:
     Memory memory_;

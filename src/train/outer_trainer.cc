@@ -10,6 +10,7 @@
 
 #include "base/arguments.h"
 #include "train/config.h"
+#include "train/host_step.h"
 #include "train/sparse_average.h"
 #include "train/vector.h"
 
@@ -32,11 +33,13 @@ OuterTrainer::~OuterTrainer() {
     interrupted_ = true;
     attendance_.reset();
     averager_.reset();  // before the buffers that it uses
+    source_.reset();
 }
 
 void OuterTrainer::stop() {
     if (attendance_) attendance_->end();
     averager_->close();
+    source_.reset();
 }
 
 bool OuterTrainer::delayed() const { return method_.is_delayed(); }
@@ -47,15 +50,18 @@ Status OuterTrainer::open() {
     auto averaging = make_arithmetic(place_, parameters_, nullptr);
     if (!averaging) return averaging.error();
     averaging_ = std::move(*averaging);
+    averages_.resize(layout_.fragments.size());
+    if (place_.host() && !config_.sharded && (method_.is_sparse() || !collectives_->repairs()))
+        streams_ = std::make_unique<AverageStreams>();
     Reducer *reducer = nullptr;
     if (config_.sharded) {
         sharded_ = std::make_unique<ShardedStep>(*collectives_, rule_, state_.parameters);
         reducer = sharded_.get();
     } else {
         if (method_.is_sparse())
-            whole_ = std::make_unique<SparseAverage>(*collectives_, *averaging_, config_);
+            whole_ = std::make_unique<SparseAverage>(*collectives_, *averaging_, config_, streams_.get());
         else
-            whole_ = std::make_unique<WholeAverage>(*collectives_, *averaging_);
+            whole_ = std::make_unique<WholeAverage>(*collectives_, *averaging_, streams_.get());
         reducer = whole_.get();
     }
     const auto rounds = static_cast<std::uint32_t>(layout_.fragments.size());  // each fragment has one average per round
@@ -73,7 +79,12 @@ void OuterTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
     pcclTensorInfo_t info{};
     if (shared_flights_.empty()) {
         if (!delayed() || config_.newcomers != pcclNewcomersSharePending) return;
-        if (state_.counters.held != 1) arithmetic_->zero(state_.average, state_.size);
+        if (source_) source_->dropped(0);
+        if (state_.counters.held != 1) {
+            arithmetic_->zero(state_.average, state_.size);
+            averages_.front().reset(state_.average, layout_.fragments.front().count);
+        }
+        averages_.front().expand();
     } else {
         info.name = "pccl.flights";
         info.data = shared_flights_.data();
@@ -83,7 +94,7 @@ void OuterTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
     }
     info.name = "pccl.pending_average";
     info.data = state_.average;
-    info.count = state_.size;
+    info.count = state_.average_size;
     info.datatype = pcclFloat;
     tensors.push_back(info);
 }
@@ -130,7 +141,8 @@ Status OuterTrainer::count_step(bool end_round) {
         step = rounds_->end(step);
     }
     PCCL_TRY(land_due());
-    if (asks_ahead(step)) membership_->ask_ahead();
+    // A newcomer that catches up can become ready at any moment, and an earlier answer would cost it a round.
+    if (asks_ahead(step) && !(source_ && source_->has_followers())) membership_->ask_ahead();
     return begin_due();
 }
 
@@ -151,7 +163,10 @@ Status OuterTrainer::land() {
     bool has_average = false;
     PCCL_TRY(collect(has_average));
     if (!absent_ && !flight.contributed) remember();
-    if (has_average) PCCL_TRY(apply(fragment));
+    const bool replaces = flight.contributed && method_.merge == Merge::replace;
+    bool published = false;
+    if (has_average) PCCL_TRY(apply(fragment, replaces ? &published : nullptr));
+    if (published) return {};
     if (!absent_) {
         flight.contributed ? merge(fragment) : follow(fragment);
     } else if (flight.contributed) {
@@ -176,6 +191,10 @@ Status OuterTrainer::begin_due() {
 
 Status OuterTrainer::begin(std::size_t index) {
     const Fragment &fragment = layout_.fragments[index];
+    while (state_.one_fragment && !flights_.empty())  // only after a checkpoint with a longer overlap
+        PCCL_TRY(land());
+    PCCL_TRY(admit_before_launch());
+    claim_average(index);
     take_pseudo_gradient(fragment);
     PCCL_TRY(launch(index));
     return land_due();
@@ -188,14 +207,27 @@ Status OuterTrainer::begin_delayed(std::size_t index) {
     state_.counters.held = 0;
     if (!flights_.empty()) PCCL_TRY(collect(has_average));
     take_pseudo_gradient(fragment);
-    if (has_average) PCCL_TRY(apply(fragment));
-    if (second_sync_) PCCL_TRY(catch_up());
-    restart(fragment);
+    bool published = false;
+    if (has_average) PCCL_TRY(apply(fragment, state_.start || second_sync_ ? nullptr : &published));
+    if (second_sync_) PCCL_TRY(resynchronize());
+    if (!published) restart(fragment);
+    PCCL_TRY(admit_before_launch());
+    claim_average(index);
     return launch(index);
 }
 
+/// The memory of the fragment's last average will be overwritten. A launch must follow.
+void OuterTrainer::claim_average(std::size_t index) {
+    if (source_) source_->launching(index, state_.one_fragment);
+    // Which pages an average writes depends on the members.
+    if (std::exchange(launched_world_, membership_->world()) == membership_->world() || !computes_difference()) return;
+    if (config_.quantization.algorithm != pcclQuantNone || method_.is_sparse()) state_.release(state_.average);
+    if (state_.next_residual) state_.release(state_.next_residual);
+}
+
 /// A newcomer that resynchronizes receives the state after the members' outer step.
-Status OuterTrainer::catch_up() {
+Status OuterTrainer::resynchronize() {
+    const StateSource::Pause pause(source_.get());
     PCCL_TRY(arithmetic_->wait());
     const Stopwatch blocked(status_.blocked_s);
     if (resyncing_) membership_->changed();  // the members' revision increased as well
@@ -204,6 +236,7 @@ Status OuterTrainer::catch_up() {
         resyncing_ ? PCCL_SHARED_STATE_SYNC_STRATEGY_RECEIVE_ONLY : PCCL_SHARED_STATE_SYNC_STRATEGY_SEND_ONLY, result);
     const bool members_gone = resyncing_ && outcome.code() == pcclNoSharedStateAvailable;
     second_sync_ = resyncing_ = false;
+    if (source_) source_->synchronized(state_.counters.outer_steps, result.received);
     status_.tx_bytes += result.tx_bytes;
     status_.rx_bytes += result.rx_bytes;
     if (result.received) status_.events |= PCCL_TRAINER_STATE_RECEIVED;
@@ -213,38 +246,61 @@ Status OuterTrainer::catch_up() {
 /// A pseudo-gradient that is not finite is replaced by zeros. It then affects neither the other peers nor the start of this
 /// peer's next round.
 void OuterTrainer::take_pseudo_gradient(const Fragment &fragment) {
-    if (absent_) return arithmetic_->zero(state_.pseudo_gradient + fragment.first, fragment.count);
+    float *const out = pseudo_gradient_of(fragment);
+    const bool computes = computes_difference();
+    if (absent_) return computes ? void() : arithmetic_->zero(out, fragment.count);
     const float *start = state_.start ? state_.start : state_.parameters;
     // After a replacement of parameters the steps since then are not a whole round.
     not_finite_ = std::exchange(replaced(fragment), kAllFinite);
+    if (computes) return;
     if (not_finite_ == kAllFinite) {
-        const std::size_t first = arithmetic_->subtract(fragment, start, state_.pseudo_gradient);
+        const std::size_t first = arithmetic_->subtract(fragment, start, out);
         if (first != fragment.count) not_finite_ = first;
     }
-    if (not_finite_ != kAllFinite) arithmetic_->zero(state_.pseudo_gradient + fragment.first, fragment.count);
+    if (not_finite_ != kAllFinite) arithmetic_->zero(out, fragment.count);
 }
 
-Status OuterTrainer::launch(std::size_t index) {
+/// A contribution with its memory, and with the calls that the averager makes.
+Contribution OuterTrainer::buffers_for(std::size_t index) {
     const Fragment &fragment = layout_.fragments[index];
     Contribution c;
-    c.send = state_.pseudo_gradient + fragment.first;
-    c.recv = state_.average + fragment.first;
+    c.send = pseudo_gradient_of(fragment);
+    c.recv = state_.average + state_.place_of(fragment);
+    c.result = &averages_[index];
     if (state_.next_residual) {
         c.residual = state_.residual + fragment.first;
         c.next_residual = state_.next_residual + fragment.first;
     }
+    if (computes_difference())
+        c.difference = &difference_.emplace(Difference{parameters_, fragment, state_.parameters});
+    else if (c.send == c.recv)
+        c.refill = [this, &fragment, out = c.send] { static_cast<void>(averaging_->subtract(fragment, state_.parameters, out)); };
+    c.optimistic = c.send == c.recv && !method_.is_sparse() && state_.size * sizeof(float) >= collectives_->large_state_bytes();
+    if (source_) {
+        c.arrived = [source = source_.get(), index, result = c.result,
+                     penalty = rule_.penalty(state_.counters)](const Average &average) {
+            source->arrived(index, average.outcome && !average.nothing ? result : nullptr, penalty);
+        };
+    }
+    return c;
+}
+
+Status OuterTrainer::launch(std::size_t index, bool entering) {
+    const Fragment &fragment = layout_.fragments[index];
+    Contribution c = buffers_for(index);
     c.count = fragment.count;
     c.tag = kFirstTag + kTagsPerAverage * index;
     c.quantization = config_.quantization;
     c.weighted = config_.weighted;
     c.weight = weight_given_ ? weight_ : static_cast<double>(round_steps_);
     if (ending_ && round_steps_ == 0 && !weight_given_) c.weight = last_weight_;  // a further fragment with the same steps
-    c.late = absent_;
+    c.late = absent_ || entering;
+    c.entering = entering;
     c.average_s = average_s_;
     // Streaming has no use for this time. Its average reports 0 only if all members are in their last rounds.
     if (method_.is_overlapped()) c.average_s = ending_ ? 0.0 : std::max(average_s_, kShortestAverageS);
     c.step_s = absent_ ? 0.0 : steps_s_ / static_cast<double>(std::max<std::uint64_t>(round_steps_, 1));
-    c.not_finite = absent_ ? kAllFinite : not_finite_;
+    c.not_finite = c.late ? kAllFinite : not_finite_;
     c.verify = config_.verify_every != 0 && state_.counters.outer_steps % config_.verify_every == 0;
     if (c.verify) status_.digest = c.digest = arithmetic_->digest(state_);
     PCCL_TRY(arithmetic_->wait());  // the averager's thread uses the pseudo-gradient from here on
@@ -276,7 +332,7 @@ Status OuterTrainer::collect(bool &has_average) {
     status_.communicating_s += average.seconds;
     if (!average.outcome) return average.outcome;
     set_world_size(average.world);
-    status_.contributors = average.world;
+    status_.contributors = average.world - std::min(average.entering, average.world);
     status_.late = average.late;
     average_s_ = average.seconds;
     rounds_->adapt(average.average_s, average.step_s);
@@ -285,7 +341,9 @@ Status OuterTrainer::collect(bool &has_average) {
     own_stale_ |= average.own_stale;
     has_average = !average.nothing;
     others_continue_ = average.average_s > 0.0;
-    if (replaces_residual(average))
+    if (replaces_residual(average) && streams_ && state_.pseudo_gradient == state_.average)
+        streams_->commit_residual(average.world);
+    else if (replaces_residual(average))
         arithmetic_->copy(state_.next_residual + fragment.first, state_.residual + fragment.first, fragment.count);
     return note_contributions(fragment, average);
 }
@@ -337,19 +395,28 @@ Status OuterTrainer::note_step_overflow(const Fragment &fragment, std::size_t el
     return config_.non_finite == pcclNonFiniteFail ? invalid(words) : Status{};
 }
 
-Status OuterTrainer::apply(const Fragment &fragment) {
+Status OuterTrainer::apply(const Fragment &fragment, bool *published) {
+    const StateSource::Pause pause(source_.get());
+    StoredAverage &average = averages_[index_of(fragment)];
     float *p = state_.parameters + fragment.first;
-    const float *average = state_.average + fragment.first;
     double squares = 0.0;
+    std::size_t overflow = fragment.count;
+    if (!sharded_) status_.penalty = rule_.penalty(state_.counters);
     if (sharded_) {  // the gathered values are the parameters after the step
-        squares = squared_distance(average, p, fragment.count);
-        std::copy_n(average, fragment.count, p);
+        squares = squared_distance(average.expand(), p, fragment.count);
+        std::copy_n(average.expand(), fragment.count, p);
+    } else if (place_.host()) {
+        const bool publishes = published && !absent_ && are_on_host(parameters_);
+        overflow = HostStep{rule_, state_, fragment, average, status_.penalty, publishes ? &parameters_ : nullptr}.make(squares);
+        if (publishes) *published = overflow == fragment.count;
     } else {
         float *momentum = state_.momentum ? state_.momentum + fragment.first : nullptr;
-        status_.penalty = rule_.penalty(state_.counters);
-        const std::size_t overflow = arithmetic_->step(rule_, p, momentum, average, status_.penalty, fragment.count, squares);
-        if (overflow != fragment.count) return note_step_overflow(fragment, overflow);
+        overflow = arithmetic_->step(rule_, p, momentum, average.expand(), status_.penalty, fragment.count, squares);
+        if (source_) PCCL_TRY(arithmetic_->wait());
     }
+    if (source_ && overflow != fragment.count) source_->dropped(index_of(fragment));
+    if (overflow != fragment.count) return note_step_overflow(fragment, overflow);
+    if (source_) source_->applied(index_of(fragment), average, status_.penalty);
     if (method_.outer_step == OuterStep::penalized) rule_.moved(state_.counters, squares);
     ++state_.counters.outer_steps;
     membership_->changed();
@@ -359,7 +426,7 @@ Status OuterTrainer::apply(const Fragment &fragment) {
 
 std::size_t &OuterTrainer::replaced(const Fragment &fragment) {
     replaced_.resize(layout_.fragments.size(), kAllFinite);
-    return replaced_[static_cast<std::size_t>(&fragment - layout_.fragments.data())];
+    return replaced_[index_of(fragment)];
 }
 
 /// Called when parameters of the fragment to merge are not finite. The next inner step would spread that to all fragments, so all
@@ -396,29 +463,34 @@ void OuterTrainer::restart(const Fragment &fragment) {
     if (!state_.start) return publish(fragment);
     const auto peers = static_cast<float>(std::max<std::uint32_t>(membership_->world(), 1));
     const float momentum = config_.outer_optimizer == pcclOuterSgd ? 0.0F : config_.outer_momentum;
-    arithmetic_->overlay(state_.start + fragment.first, state_.overlay_momentum + fragment.first,
-                         state_.parameters + fragment.first, state_.pseudo_gradient + fragment.first,
-                         config_.outer_learning_rate / peers, momentum, fragment.count);
+    float *const own = pseudo_gradient_of(fragment);  // without momentum it is its own momentum, and does not change
+    arithmetic_->overlay(state_.start + fragment.first, state_.overlay_momentum ? state_.overlay_momentum + fragment.first : own,
+                         state_.parameters + fragment.first, own, config_.outer_learning_rate / peers, momentum, fragment.count);
     publish(fragment, state_.start);
+}
+
+bool OuterTrainer::skips_admission(bool late) {
+    skipped_ = late && skipped_ < kMostSkipped ? skipped_ + 1 : 0;
+    return skipped_ != 0;
 }
 
 /// Admits newcomers and repairs states. All members do this at the same point of the run.
 Status OuterTrainer::boundary() {
     const Stopwatch blocked(status_.blocked_s);
     bool wait = false;
-    PCCL_TRY(membership_->newcomers_wait(wait));
+    if (!admits_early_) PCCL_TRY(membership_->newcomers_wait(wait));
     bool too_few = membership_->world() < config_.min_peers, diverged = diverged_ || stale_;
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::world, too_few));
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::repair, diverged));
     if (!wait && !too_few && !diverged) {
-        skipped_ = 0;
+        if (!admits_early_) skipped_ = 0;
         return {};
     }
     // A late program may be changing the shared tensors, so a later round admits newcomers.
     bool late = status_.late != 0 && shares_tensors();
     if (attendance_) PCCL_TRY(consensus_.any(IslandConsensus::Topic::lateness, late));
-    skipped_ = late && skipped_ < kMostSkipped ? skipped_ + 1 : 0;
-    if (skipped_ != 0) return {};
+    if (skips_admission(late)) return {};
+    const StateSource::Pause pause(source_.get());
     PCCL_TRY(drain());
     PCCL_TRY(arithmetic_->wait());
     diverged |= consensus_.is_single_process() && (diverged_ || stale_);
@@ -427,6 +499,7 @@ Status OuterTrainer::boundary() {
         if (own_stale_)
             pcclLogWarning(
                 "this peer has made no finite contribution for three rounds. It receives the run's state from the others");
+        state_.forget_survey();
         membership_->request_sync(own_stale_);
         diverged_ = stale_ = own_stale_ = false;
     }
@@ -448,7 +521,7 @@ Status OuterTrainer::drain() {
         PCCL_TRY(collect(has_average));
         if (config_.newcomers == pcclNewcomersDrain || diverged_ || stale_) {
             if (has_average) PCCL_TRY(apply(fragment));
-            if (state_.start) arithmetic_->zero(state_.pseudo_gradient + fragment.first, fragment.count);
+            if (state_.start) arithmetic_->zero(pseudo_gradient_of(fragment), fragment.count);
             restart(fragment);
         } else {
             state_.counters.held = has_average ? 1 : 0;
@@ -459,7 +532,9 @@ Status OuterTrainer::drain() {
 
 Status OuterTrainer::on_synchronized(const SyncResult &result) {
     const bool resumes = state_.counters.held == kResumed;
-    if (resumes) state_.counters.held = 0;
+    entering_ = state_.counters.held == kBeforeLaunch;
+    if (resumes || entering_) state_.counters.held = 0;
+    if (source_) source_->synchronized(state_.counters.outer_steps, result.received || state_.counters.held != 0);
     if (result.founded && !resumes) quiet_at_ = state_.counters.inner_steps;
     if (result.newcomer || result.received) {
         averager_->renew();
@@ -467,16 +542,16 @@ Status OuterTrainer::on_synchronized(const SyncResult &result) {
         if (state_.residual && !result.resumed) arithmetic_->zero(state_.residual, state_.size);
         if (state_.start) {
             arithmetic_->copy(state_.parameters, state_.start, state_.size);
-            arithmetic_->zero(state_.overlay_momentum, state_.size);
+            if (state_.overlay_momentum) arithmetic_->zero(state_.overlay_momentum, state_.size);
         }
         publish_all();
     }
     second_sync_ = delayed() && config_.newcomers == pcclNewcomersResync && state_.counters.held != 0;
     resyncing_ = second_sync_ && result.newcomer;
     round_start_ = collectives_->clock().now();
-    if (!absent_) round_steps_ = 0;
+    if (!absent_ && (!entering_ || result.newcomer)) round_steps_ = 0;
     if (result.own) PCCL_TRY(resume(*result.own));
-    if (resumes) PCCL_TRY(resume_flights(result.own));
+    if (resumes && method_.schedule != Schedule::synchronous) PCCL_TRY(resume_flights(result.own));
     if (!absent_ && attendance_) attendance_->begin();
     return {};
 }
@@ -489,6 +564,7 @@ void OuterTrainer::abandon() {
     missed_outcome_ = {};
     for (; !flights_.empty(); flights_.pop_front())
         static_cast<void>(averager_->wait());
+    source_.reset();
     state_.counters.held = 0;
     if (sharded_) sharded_->forget();
     second_sync_ = resyncing_ = diverged_ = stale_ = own_stale_ = false;
@@ -502,12 +578,13 @@ Status OuterTrainer::conclude() {
     if (method_.is_local()) return {};
     const Stopwatch blocked(status_.blocked_s);
     if (attendance_) attendance_->end();
+    on_quorum(false);
     away_ = false;  // the program's parameters are replaced
     missed_outcome_ = {};
     if (state_.counters.held != 0) {
         state_.counters.held = 0;
         if (!resyncing_) PCCL_TRY(apply(layout_.fragments.front()));
-        if (second_sync_) PCCL_TRY(catch_up());
+        if (second_sync_) PCCL_TRY(resynchronize());
     }
     while (!flights_.empty()) {
         const Fragment &fragment = layout_.fragments[flights_.front().fragment];
@@ -525,7 +602,7 @@ Status OuterTrainer::conclude() {
     replaced_.clear();
     if (state_.start) {
         arithmetic_->copy(state_.parameters, state_.start, state_.size);
-        arithmetic_->zero(state_.overlay_momentum, state_.size);
+        if (state_.overlay_momentum) arithmetic_->zero(state_.overlay_momentum, state_.size);
     }
     return {};
 }
@@ -610,7 +687,7 @@ Status OuterTrainer::return_to_run() {
 /// Moves the program's parameters as far as the start point has moved from `left`, so that its own steps stay in them.
 void OuterTrainer::follow(const Fragment &fragment) {
     const float *start = state_.start ? state_.start : state_.parameters;
-    const std::size_t first = arithmetic_->subtract(fragment, state_.left, state_.left);
+    const std::size_t first = arithmetic_->subtract(fragment, state_.left, state_.left + fragment.first);
     if (first != fragment.count) {
         replaced(fragment) = first;
         return arithmetic_->store(fragment, start);

@@ -4,7 +4,8 @@
 // One state machine serves all these methods. A *fragment* (the whole model, except for streaming) begins an outer step every
 // sync_every inner steps: its pseudo-gradient is computed and its average launched. The average is applied immediately (DiLoCo),
 // some inner steps later (streaming), or when the next average is launched (async, eager, CO2). After a fragment has begun, the
-// trainer asks for newcomers. A round can be made without a program that is late (attendance.h): its peer then contributes
+// trainer asks for newcomers; with a large state it asks before (outer_admission.cc).
+// A round can be made without a program that is late (attendance.h): its peer then contributes
 // nothing, and does not touch the parameters until the program's next step.
 //
 // Invariant: the shared state (outer parameters, momentum, counters) is a function of the previous shared state and of averages
@@ -19,10 +20,13 @@
 #include <vector>
 
 #include "train/attendance.h"
+#include "train/average_streams.h"
 #include "train/averager.h"
 #include "train/outer_rule.h"
 #include "train/rounds.h"
 #include "train/sharded_step.h"
+#include "train/state_follower.h"
+#include "train/state_source.h"
 #include "train/trainer.h"
 
 namespace pccl::train {
@@ -74,14 +78,23 @@ private:
     Status boundary();
     Status drain();
     Status collect(bool &has_average);
-    Status catch_up();
+    Status resynchronize();
+    bool skips_admission(bool late);
+    void claim_average(std::size_t fragment);
+    bool computes_difference() const { return streams_ && state_.pseudo_gradient == state_.average && are_on_host(parameters_); }
+    float *pseudo_gradient_of(const Fragment &fragment) const { return state_.pseudo_gradient + state_.place_of(fragment); }
+    std::size_t index_of(const Fragment &fragment) const {
+        return static_cast<std::size_t>(&fragment - layout_.fragments.data());
+    }
     void take_pseudo_gradient(const Fragment &fragment);
     Status note_contributions(const Fragment &fragment, const Average &average);
     std::size_t not_finite_in(const Fragment &fragment) const;
     std::size_t &replaced(const Fragment &fragment);
     void heal(const Fragment &merged);
-    Status launch(std::size_t fragment);
-    Status apply(const Fragment &fragment);
+    Contribution buffers_for(std::size_t fragment);
+    Status launch(std::size_t fragment, bool entering = false);
+    /// `published`: if it is not NULL, the step may write the new outer parameters to the program's, and then sets it.
+    Status apply(const Fragment &fragment, bool *published = nullptr);
     Status note_step_overflow(const Fragment &fragment, std::size_t element);
     void merge(const Fragment &fragment);
     void restart(const Fragment &fragment);
@@ -95,6 +108,19 @@ private:
     Status return_to_run();
     void follow(const Fragment &fragment);
     bool replaces_residual(const Average &average) const;
+
+    // In outer_admission.cc.
+    Status enter() override;
+    Status connect() override;
+    bool has_fetched() const override;
+    Status restore_own_state() override;
+    void on_quorum(bool enough) override;
+    void on_relocated(const std::string &name, void *data) override;
+    StatePieces pieces() const;
+    Status receive_run();
+    Status join_launch();
+    Status agree_to_admit(bool &admits);
+    Status admit_before_launch();
 
     // In last_round.cc.
     Status conclude_with_last_round() override;
@@ -111,13 +137,16 @@ private:
     Status resume_flights(const OwnState *own);
 
     const OuterRule rule_;
-    std::optional<Rounds> rounds_;           ///< has a value after open()
-    std::unique_ptr<Arithmetic> averaging_;  ///< of the averager's thread
-    std::unique_ptr<ShardedStep> sharded_;   ///< or NULL
-    std::unique_ptr<Reducer> whole_;         ///< or NULL
-    std::unique_ptr<Averager> averager_;     ///< uses sharded_ or whole_
-    std::deque<Flight> flights_;             ///< in order of launch
-    std::uint64_t round_steps_ = 0;          ///< inner steps made here since the last contribution
+    std::optional<Rounds> rounds_;             ///< has a value after open()
+    std::unique_ptr<Arithmetic> averaging_;    ///< of the averager's thread
+    std::vector<StoredAverage> averages_;      ///< by fragment
+    std::optional<Difference> difference_;     ///< of the average in flight
+    std::unique_ptr<AverageStreams> streams_;  ///< or NULL
+    std::unique_ptr<ShardedStep> sharded_;     ///< or NULL
+    std::unique_ptr<Reducer> whole_;           ///< or NULL
+    std::unique_ptr<Averager> averager_;       ///< uses sharded_ or whole_
+    std::deque<Flight> flights_;               ///< in order of launch
+    std::uint64_t round_steps_ = 0;            ///< inner steps made here since the last contribution
     Clock::Time round_start_;
     Clock::Time left_at_;                  ///< the end of the program's last call
     double steps_s_ = 0.0;                 ///< time of the inner steps since the last contribution
@@ -131,6 +160,13 @@ private:
     bool resyncing_ = false;               ///< this peer is such a newcomer
 
     std::vector<FlightRecord> shared_flights_;  ///< by fragment, during resume_flights()
+
+    // For a large state.
+    std::unique_ptr<StateSource> source_;      ///< or NULL
+    std::unique_ptr<StateFollower> follower_;  ///< while this peer joins; or NULL
+    bool admits_early_ = false;                ///< newcomers are admitted before a launch; equal at all members
+    bool entering_ = false;                    ///< the last synchronization was before a launch
+    std::uint32_t launched_world_ = 0;         ///< of the last average
 
     // For the last round.
     std::uint64_t quiet_at_ = 0;    ///< the inner step at which the run began or ended, with no steps to average

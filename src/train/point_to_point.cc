@@ -1,6 +1,7 @@
 // See train/point_to_point.h.
 #include "train/point_to_point.h"
 
+#include "api/trainer_calls.h"
 #include "train/collectives.h"
 
 namespace pccl::train {
@@ -41,6 +42,11 @@ public:
         return status_of(pcclReceive(comm_, tag, buffer, capacity, timeout_ms, &info), "pcclReceive");
     }
 
+    Status take(std::uint64_t tag, std::uint32_t timeout_ms, std::shared_ptr<std::byte[]> &data,
+                pcclMessageInfo_t &info) override {
+        return status_of(api::take_message(comm_, tag, timeout_ms, data, info), "pcclReceive");
+    }
+
     Status limit_mailbox(std::uint64_t bytes, std::uint32_t messages) override {
         return status_of(pcclSetMailbox(comm_, bytes, messages), "pcclSetMailbox");
     }
@@ -63,6 +69,14 @@ private:
 };
 
 }  // namespace
+
+Status PointToPoint::take(std::uint64_t tag, std::uint32_t timeout_ms, std::shared_ptr<std::byte[]> &data,
+                          pcclMessageInfo_t &info) {
+    Status outcome = receive(tag, nullptr, 0, timeout_ms, info);
+    if (outcome.code() != pcclInvalidArgument) return outcome;
+    data.reset(new std::byte[info.bytes]);
+    return receive(tag, data.get(), info.bytes, 0, info);
+}
 
 std::uint64_t number_of(const pcclPeerId_t &rank) {
     std::uint64_t number = 0;

@@ -26,6 +26,8 @@ public:
     virtual Status await_post(std::uint64_t number, std::uint32_t timeout_ms) = 0;
     virtual Status receive(std::uint64_t tag, void *buffer, std::size_t capacity, std::uint32_t timeout_ms,
                            pcclMessageInfo_t &info) = 0;
+    /// As receive(), for a message of any size, which the caller then owns.
+    virtual Status take(std::uint64_t tag, std::uint32_t timeout_ms, std::shared_ptr<std::byte[]> &data, pcclMessageInfo_t &info);
     virtual Status limit_mailbox(std::uint64_t bytes, std::uint32_t messages) = 0;
 };
 

@@ -9,23 +9,24 @@ namespace {
 
 constexpr auto kPoll = std::chrono::milliseconds(20);    // while waiting for peers
 constexpr auto kRetry = std::chrono::milliseconds(250);  // while the master cannot be reached
+constexpr auto kIslandConnects = std::chrono::seconds(4);
 
 }  // namespace
 
 RunMembership::RunMembership(Collectives &collectives, IslandConsensus &consensus, const std::atomic<bool> &interrupted,
-                             RunMembershipOptions options, State state)
+                             RunMembershipOptions options, State state, JoinHooks &hooks)
     : collectives_(collectives), consensus_(consensus), interrupted_(interrupted), options_(options), state_(std::move(state)),
-      question_(
-          collectives.worker(), [this](bool &wait) { return ask(wait); },
-          [this] {
-              dropped_ = true;
-              collectives_.abort();
-          }) {}
+      hooks_(hooks), question_(
+                         collectives.worker(), [this](bool &wait) { return ask(wait); },
+                         [this] {
+                             dropped_ = true;
+                             collectives_.abort();
+                         }) {}
 
 Status RunMembership::connect(Clock::Time deadline) {
     for (;;) {
         if (interrupted_) return interruption();
-        auto outcome = collectives_.connect();
+        auto outcome = hooks_.connect();
         if (outcome) return outcome;
         if (interrupted_) return interruption();
         const bool may_pass = outcome.code() == pcclMasterConnectionFailed || outcome.code() == pcclRankConnectionFailed ||
@@ -37,14 +38,16 @@ Status RunMembership::connect(Clock::Time deadline) {
 
 Status RunMembership::join(SyncResult &result, bool usable) {
     const auto deadline = collectives_.clock().now() + options_.rejoin;
+    // An island does not join again, but its master may be starting at this moment.
+    const auto first_deadline = consensus_.is_single_process() ? deadline : deadline + kIslandConnects;
     drop_question();
     for (;;) {
-        if (!collectives_.connected()) PCCL_TRY(connect(deadline));
+        if (!collectives_.connected()) PCCL_TRY(connect(std::max(deadline, first_deadline)));
         if (options_.founder_leads && collectives_.world() == 1) revision_ = std::max<std::uint64_t>(revision_, 1);
         if (!consensus_.is_single_process()) prefer_state_of_run();
         newcomer_ = unsynchronized_ = true;
         usable_ = usable;
-        receives_ = !usable;
+        receives_ = !usable || hooks_.has_fetched();
         auto outcome = await_quorum(result);
         if (outcome) return outcome;
         // Among members of other revisions, a loaded state breaks the rule of revisions. As the state of a newcomer it does not.
@@ -100,18 +103,34 @@ Status RunMembership::admit(bool &grown) {
     }
 }
 
+/// The words are unchanged after a failure.
+Status RunMembership::reduce(std::span<std::uint64_t> words, pcclRedOp_t op) {
+    std::vector<std::uint64_t> result(words.size());
+    CollectiveOp reduce{words.data(), result.data(), {}, false};
+    reduce.descriptor.count = words.size();
+    reduce.descriptor.op = op;
+    reduce.descriptor.tag = options_.barrier_tag;
+    reduce.descriptor.src_descriptor.datatype = pcclUint64;
+    PCCL_TRY(collectives_.launch(reduce));
+    ReduceReport report;
+    PCCL_TRY(collectives_.await(reduce.descriptor.tag, report));
+    std::ranges::copy(result, words.begin());
+    return {};
+}
+
+Status RunMembership::highest(std::span<std::uint64_t> words) {
+    for (;;) {
+        if (interrupted_) return interruption();
+        auto outcome = reduce(words, pcclMax);
+        if (!lost(outcome)) return outcome.code() == pcclTooFewPeers ? Status{} : outcome;
+    }
+}
+
 /// Counts members and newcomers with an operation of all members, so that each gets the same numbers.
 Status RunMembership::count_members() {
     constexpr std::uint64_t kNewcomer = std::uint64_t{1} << 32U;
-    std::uint64_t one = newcomer_ ? kNewcomer + 1 : 1, sum = 0;
-    CollectiveOp reduce{&one, &sum, {}, false};
-    reduce.descriptor.count = 1;
-    reduce.descriptor.op = pcclSum;
-    reduce.descriptor.tag = options_.barrier_tag;
-    reduce.descriptor.src_descriptor.datatype = pcclUint64;
-    auto outcome = collectives_.launch(reduce);
-    ReduceReport report;
-    if (outcome) outcome = collectives_.await(reduce.descriptor.tag, report);
+    std::uint64_t sum = newcomer_ ? kNewcomer + 1 : 1;
+    auto outcome = reduce({&sum, 1}, pcclSum);
     if (outcome.code() == pcclTooFewPeers) {
         world_ = 1;
         founding_ = false;
@@ -132,6 +151,7 @@ Status RunMembership::await_quorum(SyncResult &result) {
         if (!outcome) return outcome;
         std::uint64_t islands = world_;
         PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::world, islands));
+        hooks_.on_quorum(islands >= options_.min_peers);
         if (islands < options_.min_peers) {
             // The pause gives the others time to see the newcomers, and avoids a busy loop.
             if (!first) collectives_.clock().pause(kPoll);
@@ -147,12 +167,18 @@ Status RunMembership::await_quorum(SyncResult &result) {
             const bool old_ring_stays = outcome.code() == pcclTooFewPeers || outcome.code() == pcclTopologyOptimizationFailed;
             if (!outcome && !old_ring_stays) return outcome;
         }
+        if (hooks_.has_fetched() && (founding_ || world_ == 1)) PCCL_TRY(use_own_state());
         if (!receives_) return synchronize(PCCL_SHARED_STATE_SYNC_STRATEGY_ENFORCE_POPULAR, result);
         outcome = receive_state(result);
         const bool no_sender = outcome.code() == pcclNoSharedStateAvailable;
         if (!no_sender || !usable_) return outcome;
-        receives_ = false;  // all members that could send their state were lost
+        PCCL_TRY(use_own_state());  // all members that could send their state were lost
     }
+}
+
+Status RunMembership::use_own_state() {
+    receives_ = !usable_;
+    return hooks_.has_fetched() ? hooks_.restore_own_state() : Status{};
 }
 
 /// Receives the state as a peer that is behind, including the tensors in which members may differ.

@@ -42,13 +42,27 @@ struct SyncResult {
     std::uint64_t rx_bytes = 0;
 };
 
+/// The parts of joining that depend on the trainer.
+class JoinHooks {
+public:
+    virtual ~JoinHooks() = default;
+    /// As Collectives::connect(). It may fetch the run's state meanwhile.
+    virtual Status connect() = 0;
+    /// True if the state is no longer this peer's own, and not yet the run's.
+    virtual bool has_fetched() const { return false; }
+    /// After has_fetched(): no member is left that could complete the state.
+    virtual Status restore_own_state() { return {}; }
+    /// The members have counted themselves. Unless they are `enough`, they now wait for newcomers.
+    virtual void on_quorum(bool /*enough*/) {}
+};
+
 class RunMembership {
 public:
     /// Describes the present shared state, which is offered and can be overwritten.
     using State = std::function<std::vector<pcclTensorInfo_t>()>;
 
     RunMembership(Collectives &collectives, IslandConsensus &consensus, const std::atomic<bool> &interrupted,
-                  RunMembershipOptions options, State state);
+                  RunMembershipOptions options, State state, JoinHooks &hooks);
 
     /// Connects if necessary, and awaits a quorum. Retries for RunMembershipOptions::rejoin. A state that is not `usable` is
     /// never sent to others. If no member has a usable state, this fails with pcclNoSharedStateAvailable.
@@ -62,6 +76,8 @@ public:
     /// Asks the next question of newcomers_wait() now, in the background, so that newcomers_wait() need not wait for the master.
     /// A member that asks ahead and a member that does not get the same answer.
     void ask_ahead() { question_.begin(); }
+    /// Replaces each word by the largest that any member has.
+    Status highest(std::span<std::uint64_t> words);
     /// Admits newcomers if some wait. `grown`: some were admitted, and the caller must call await_quorum() next.
     Status admit(bool &grown);
     /// Blocks until the group has `min_peers` members and all agree on the state.
@@ -102,7 +118,9 @@ private:
     Status connect(Clock::Time deadline);
     Status ask(bool &wait);
     void prefer_state_of_run();
+    Status reduce(std::span<std::uint64_t> words, pcclRedOp_t op);
     Status count_members();
+    Status use_own_state();
     void drop_question();
     Status receive_state(SyncResult &result);
     bool lost(const Status &outcome) const { return outcome.code() == pcclRankConnectionLost && !interrupted_; }
@@ -112,6 +130,7 @@ private:
     const std::atomic<bool> &interrupted_;
     const RunMembershipOptions options_;
     const State state_;
+    JoinHooks &hooks_;
     std::uint64_t revision_ = 0;
     std::uint32_t world_ = 0;
     bool newcomer_ = false;

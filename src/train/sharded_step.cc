@@ -56,7 +56,7 @@ Status ShardedStep::divide_by_holders(const Contribution &c, Average &out) {
 void ShardedStep::keep(OwnState &own) const {
     if (!divided_ || !rule_.has_momentum()) return;
     own.put("shard", &shard_.first);
-    own.put("shard momentum", momentum_.data(), momentum_.size());
+    own.refer_to("shard momentum", momentum_.data(), momentum_.size() * sizeof(float));
 }
 
 bool ShardedStep::fits(const OwnState &own, std::size_t count) const {
@@ -64,17 +64,17 @@ bool ShardedStep::fits(const OwnState &own, std::size_t count) const {
     std::uint64_t first = 0;
     if (!own.has_size("shard", sizeof first)) return false;
     own.get("shard", &first);
-    const std::size_t bytes = own.parts.at("shard momentum").size();
+    const std::size_t bytes = own.parts.at("shard momentum").bytes;
     return bytes % sizeof(float) == 0 && first <= count && bytes / sizeof(float) <= count - first;
 }
 
-void ShardedStep::resume(const OwnState &own) {
-    if (!own.has("shard momentum") || !rule_.has_momentum()) return;
+Status ShardedStep::resume(const OwnState &own) {
+    if (!own.has("shard momentum") || !rule_.has_momentum()) return {};
     shard_ = {};
     own.get("shard", &shard_.first);
-    momentum_.resize(own.parts.at("shard momentum").size() / sizeof(float));
-    own.get("shard momentum", momentum_.data());
+    momentum_.resize(own.parts.at("shard momentum").bytes / sizeof(float));
     divided_ = resumed_ = true;
+    return own.get_buffer("shard momentum", momentum_.data());
 }
 
 /// Names the first element of this shard that is not finite, in the average or, if that is finite, in the new state. 0: all are
@@ -89,6 +89,7 @@ std::uint64_t ShardedStep::overflow_word(const pcclShard_t &shard) const {
 }
 
 Status ShardedStep::attempt(const Contribution &c, Average &out) {
+    c.result->reset(c.recv, c.count);
     pcclShard_t shard{};
     PCCL_TRY(collectives_.shard(c.count, shard));
     bool divide = false;

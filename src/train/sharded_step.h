@@ -33,7 +33,7 @@ public:
     /// This peer's shard of the momentum in an exact checkpoint. None of these may be called during a step.
     void keep(OwnState &own) const;
     bool fits(const OwnState &own, std::size_t count) const;
-    void resume(const OwnState &own);
+    Status resume(const OwnState &own);
 
     /// Sets the divisor of the average in the next step. Must not be called during a step.
     void set_penalty(double penalty) { penalty_ = penalty; }

@@ -1,6 +1,8 @@
 // See train/sparse_average.h.
 #include "train/sparse_average.h"
 
+#include "train/average_streams.h"
+
 namespace pccl::train {
 namespace {
 
@@ -11,8 +13,9 @@ pcclSparseValues_t values_of(std::uint32_t bits) {
 }  // namespace
 
 /// The mean of all is over the peers that contribute, whose number the summary of the contributions gives.
-SparseAverage::SparseAverage(Collectives &collectives, Arithmetic &arithmetic, const pcclTrainerConfig_t &config)
-    : collectives_(collectives), arithmetic_(arithmetic), decay_(config.error_decay) {
+SparseAverage::SparseAverage(Collectives &collectives, Arithmetic &arithmetic, const pcclTrainerConfig_t &config,
+                             AverageStreams *streams)
+    : collectives_(collectives), arithmetic_(arithmetic), decay_(config.error_decay), streams_(streams) {
     descriptor_.keep = config.sparse_keep;
     descriptor_.values = values_of(config.sparse_bits);
     descriptor_.merge = config.sparse_mean == pcclMeanOfSenders ? pcclSparseMeanOfSenders : pcclSparseSum;
@@ -21,6 +24,11 @@ SparseAverage::SparseAverage(Collectives &collectives, Arithmetic &arithmetic, c
 /// Computes the same values in each attempt, because the residual and the contribution are unchanged. With a sum that is not
 /// finite, this peer is left out as if its contribution was not finite.
 void SparseAverage::add_residual(Contribution &c) {
+    if (streams_) {
+        streams_->prepare(c, decay_);
+        if (!c.missing()) c.not_finite = streams_->first_not_finite();
+        return streams_->prepare(c, decay_);
+    }
     if (c.missing()) return;
     arithmetic_.copy(c.residual, c.next_residual, c.count);
     arithmetic_.multiply(c.next_residual, decay_, c.count);
@@ -31,6 +39,8 @@ void SparseAverage::add_residual(Contribution &c) {
 
 Status SparseAverage::attempt(const Contribution &given, Average &out) {
     Contribution c = given;
+    const bool was_alone = collectives_.world() == 1;
+    c.result->reset(c.recv, c.count);
     add_residual(c);
     PCCL_TRY(arithmetic_.wait());
     descriptor_.count = c.count;
@@ -39,18 +49,18 @@ Status SparseAverage::attempt(const Contribution &given, Average &out) {
     OperationBatch ops(collectives_);
     float *const values = c.missing() ? nullptr : c.next_residual;
     ops.add({values, c.recv, describe_reduce(c.count, pcclSum, c.tag, pcclFloat), false, CollectiveOp::Kind::sparse_all_reduce,
-             nullptr, &descriptor_, values});
+             nullptr, &descriptor_, values, nullptr, streams_});
     summary.add_to(ops, c.tag + 1);
     const auto members = summary.run(ops, out);
     if (!members) return members.error();
     if (out.nothing) return {};
-    if (*members == 1 || c.missing()) arithmetic_.copy(c.residual, c.next_residual, c.count);
+    if (!streams_ && (*members == 1 || c.missing())) arithmetic_.copy(c.residual, c.next_residual, c.count);
     if (*members == 1) {
-        arithmetic_.copy(c.send, c.recv, c.count);
+        keep_own_contribution(c, c.count, was_alone, arithmetic_, streams_);
         return {};
     }
-    if (descriptor_.merge == pcclSparseSum) arithmetic_.divide(c.recv, static_cast<float>(out.counted), c.count);
-    const std::size_t overflow = arithmetic_.first_not_finite(c.recv, c.count);
+    if (descriptor_.merge == pcclSparseSum) c.result->divide(arithmetic_, static_cast<float>(out.counted));
+    const std::size_t overflow = c.result->first_not_finite(arithmetic_);
     if (overflow != c.count) {
         out.overflow = overflow;
         out.nothing = true;

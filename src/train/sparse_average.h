@@ -7,7 +7,7 @@
 // After a loss, the average is repeated with either loss policy, because a sparse repair would also merge everything again.
 //
 // Guarantee: all members get the same bits. The contribution's `residual` is only read; after an average that has succeeded,
-// `next_residual` is the one for the next round.
+// `next_residual` is the one for the next round, or AverageStreams::commit_residual() computes it.
 #pragma once
 
 #include "train/averager.h"
@@ -16,7 +16,8 @@ namespace pccl::train {
 
 class SparseAverage final : public Reducer {
 public:
-    SparseAverage(Collectives &collectives, Arithmetic &arithmetic, const pcclTrainerConfig_t &config);
+    SparseAverage(Collectives &collectives, Arithmetic &arithmetic, const pcclTrainerConfig_t &config,
+                  AverageStreams *streams = nullptr);
     Status attempt(const Contribution &c, Average &out) override;
 
 private:
@@ -26,6 +27,7 @@ private:
     Arithmetic &arithmetic_;
     pcclSparseDescriptor_t descriptor_{};
     const float decay_;
+    AverageStreams *const streams_;  ///< NULL: the operation reads and writes whole buffers
 };
 
 }  // namespace pccl::train

@@ -16,11 +16,13 @@
 
 #include "base/arguments.h"
 #include "base/float_mode.h"
+#include "base/resources.h"
 #include "device/copy.h"
 #include "train/averager.h"
 #include "train/config.h"
 #include "train/definition.h"
 #include "train/gossip_trainer.h"
+#include "train/memory_need.h"
 #include "train/outer_trainer.h"
 #include "train/vector.h"
 
@@ -108,8 +110,8 @@ Trainer::Trainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives>
     options.optimize_topology = config_.optimize_topology;
     options.barrier_tag = kFirstTag;
     options.founder_leads = method_.is_gossip();
-    membership_ =
-        std::make_unique<RunMembership>(*collectives_, consensus_, interrupted_, options, [this] { return shared_state(); });
+    membership_ = std::make_unique<RunMembership>(
+        *collectives_, consensus_, interrupted_, options, [this] { return shared_state(); }, static_cast<JoinHooks &>(*this));
 }
 
 Status Trainer::open() {
@@ -124,8 +126,13 @@ Status Trainer::open() {
     for (const Parameter &parameter : parameters_)
         PCCL_TRY(check_place(parameter));
     const Buffers buffers = buffers_of(config_);
+    const bool allocates = place_.host() && state_file_.empty() && !config_.state_buffer;
+    if (const auto available = allocates ? available_memory() : std::nullopt)
+        PCCL_TRY(check_fit(config_, layout_, are_on_host(parameters_), *available));
     config_.reduce = nullptr;  // the collectives have a copy
     PCCL_TRY(state_.open(config_, state_file_, layout_, buffers, place_));
+    state_.keeps_survey =
+        place_.host() && buffers.average && !config_.sharded && state_.size * sizeof(float) >= collectives_->large_state_bytes();
     auto arithmetic = make_arithmetic(place_, parameters_, config_.stream);
     if (!arithmetic) return arithmetic.error();
     arithmetic_ = std::move(*arithmetic);
@@ -143,6 +150,7 @@ Status Trainer::check_place(const Parameter &parameter) const {
 }
 
 void Trainer::take_parameters() const {
+    state_.forget_survey();
     for (const Fragment &fragment : layout_.fragments)
         arithmetic_->load(fragment, state_.parameters);
 }
@@ -159,6 +167,8 @@ std::vector<pcclTensorInfo_t> Trainer::shared_state() {
     out.push_back(describe_tensor("pccl.counters", &state_.counters, kCounterWords, pcclUint64));
     for (std::size_t i = first; i < out.size() && !members_agree(); ++i)
         out[i].allow_content_inequality = true;
+    collectives_->lend_checksums(state_.parameters, state_.survey.parameters);
+    if (state_.momentum) collectives_->lend_checksums(state_.momentum, state_.survey.momentum);
     add_shared(out);
     for (const pcclTensorInfo_t &shared : shared_) {
         out.push_back(shared);
@@ -219,6 +229,7 @@ Status Trainer::relocate(const std::string &name, void *data, std::optional<pccl
     for (pcclTensorInfo_t &shared : shared_) {
         if (name != shared.name) continue;
         shared.data = data;
+        on_relocated(name, data);
         return {};
     }
     return invalid("no parameter and no shared tensor has the name '" + name + "'");
@@ -257,7 +268,6 @@ std::string Trainer::not_finite_in_state() const {
     return "";
 }
 
-/// Joins the run, for the first time or again.
 Status Trainer::enter() {
     const Stopwatch blocked(status_.blocked_s);
     const std::string unusable = not_finite_in_state();
@@ -314,8 +324,11 @@ Status Trainer::publish_own(const OwnState &own) {
     PCCL_TRY(arithmetic_->wait());
     auto host = make_arithmetic({}, parameters_, config_.stream);
     if (!host) return host.error();
-    for (const Fragment &fragment : layout_.fragments)
-        (*host)->store(fragment, own.parameters.data());
+    const auto store = [&](const Segment &piece, const float *values) { (*host)->store({0, piece.count, {piece}}, values); };
+    for (const Fragment &fragment : layout_.fragments) {
+        for (const Segment &segment : fragment.segments)
+            PCCL_TRY(own.for_each_piece(segment, store));
+    }
     return (*host)->wait();
 }
 
@@ -469,12 +482,12 @@ Status Trainer::save_exact(const std::string &path) {
     own.put("settings", settings.data(), settings.size());
     const WeightRecord weight{weight_, weight_given_ ? 1U : 0U};
     own.put("weight", &weight);
-    own.parameters.resize(state_.size);
     auto host = make_arithmetic({}, parameters_, config_.stream);
     if (!host) return host.error();
-    for (const Fragment &fragment : layout_.fragments)
-        (*host)->load(fragment, own.parameters.data());
-    PCCL_TRY((*host)->wait());
+    own.parameters = [&](const Segment &piece, float *out) {
+        (*host)->load({0, piece.count, {piece}}, out);
+        return (*host)->wait();
+    };
     PCCL_TRY(arithmetic_->wait());
     return write(path, &own);
 }
@@ -488,14 +501,18 @@ std::string Trainer::signature() const {
     }
     return std::string(method_.name) + " every " + std::to_string(config_.sync_every) + (config_.weighted ? ", weighted" : "") +
            (config_.sharded ? ", sharded" : "") + (state_.residual ? ", residual" : "") + (state_.left ? ", quorum" : "") +
-           (config_.communication_share != 0.0F ? ", adaptive" : "") + ", " + std::to_string(layout_.fragments.size()) +
-           " fragments, layout " + std::to_string(XXH3_64bits(places.data(), places.size()));
+           (config_.communication_share != 0.0F ? ", adaptive" : "") +
+           (method_.is_overlapped() && !state_.one_fragment ? ", long overlap" : "") + ", " +
+           std::to_string(layout_.fragments.size()) + " fragments, layout " +
+           std::to_string(XXH3_64bits(places.data(), places.size()));
 }
 
 /// Checks the parts of an exact checkpoint, and drops them if they belong to other settings.
 bool Trainer::accept(OwnState &own) const {
     const std::string settings = signature();
-    if (!std::ranges::equal(own.parts["settings"], std::as_bytes(std::span(settings)))) {
+    std::string saved(settings.size(), '\0');
+    if (own.has_size("settings", saved.size())) own.get("settings", saved.data());
+    if (saved != settings) {
         own.parts.clear();
         if (!method_.is_local()) {
             pcclLogWarning(
@@ -518,6 +535,31 @@ Status Trainer::write(const std::string &path, const OwnState *own) const {
     return save_state(path, host, layout_, parameters_, membership_->revision(), own);
 }
 
+Status Trainer::read(const std::string &path, std::uint64_t &revision, OwnState *own) {
+    const auto check = [this](OwnState &read) { return accept(read); };
+    state_.forget_survey();
+    if (place_.host()) return load_state(path, state_, layout_, parameters_, revision, own, check);
+    OuterState host;
+    PCCL_TRY(open_on_host(host));
+    PCCL_TRY(load_state(path, host, layout_, parameters_, revision, own, check));
+    return copy_saved(state_, host);
+}
+
+Status Trainer::rebuild_outer_state() {
+    const Counters counters = state_.counters;
+    std::uint64_t revision = 0;
+    const bool reloaded = loaded_ && read(loaded_file_, revision, nullptr) && state_.counters.outer_steps == counters.outer_steps;
+    state_.counters = counters;
+    if (reloaded) return {};
+    if (counters.outer_steps != 0) {
+        pcclLogWarning("the run was lost while this peer caught up with it. Its outer state is now its program's parameters, "
+                       "without momentum");
+    }
+    take_parameters();
+    if (state_.momentum) arithmetic_->zero(state_.momentum, state_.size);
+    return arithmetic_->wait();
+}
+
 Status Trainer::load(const std::string &path) {
     if (ever_joined_)
         return Error{
@@ -525,20 +567,13 @@ Status Trainer::load(const std::string &path) {
             "the trainer has joined already, and all peers share the run's state. Load checkpoints before pcclTrainerJoin"};
     std::uint64_t revision = 0;
     OwnState own;
-    const auto check = [this](OwnState &read) { return accept(read); };
-    if (place_.host()) {
-        PCCL_TRY(load_state(path, state_, layout_, parameters_, revision, &own, check));
-    } else {
-        OuterState host;
-        PCCL_TRY(open_on_host(host));
-        PCCL_TRY(load_state(path, host, layout_, parameters_, revision, &own, check));
-        PCCL_TRY(copy_saved(state_, host));
-    }
+    PCCL_TRY(read(path, revision, &own));
+    loaded_file_ = path;
     membership_->set_revision(revision);
     loaded_ = true;
     loaded_until_ = (state_.counters.inner_steps / config_.sync_every + 1) * config_.sync_every;
     resumable_.reset();
-    if (!own.parameters.empty()) {
+    if (own.parameters) {
         membership_->offer_to_founders_only();
         return publish_own(resumable_.emplace(std::move(own)));
     }

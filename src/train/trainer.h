@@ -39,12 +39,12 @@ private:
     std::chrono::steady_clock::time_point start_ = std::chrono::steady_clock::now();
 };
 
-class Trainer {
+class Trainer : JoinHooks {
 public:
     /// `config` is the result of read_config. Allocates the outer state and fills it from the parameters.
     static Status make(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives,
                        std::vector<Parameter> parameters, std::unique_ptr<Trainer> &out);
-    virtual ~Trainer() = default;
+    ~Trainer() override = default;
     Trainer(const Trainer &) = delete;
     Trainer &operator=(const Trainer &) = delete;
 
@@ -89,6 +89,11 @@ public:
 protected:
     Trainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives, std::vector<Parameter> parameters);
     virtual Status open();
+    /// Joins the run, for the first time or again.
+    virtual Status enter();
+    Status connect() override { return collectives_->connect(); }
+    /// A shared tensor has a new address.
+    virtual void on_relocated(const std::string & /*name*/, void * /*data*/) {}
 
     /// Called after each inner step. pcclMasterConnectionFailed: this peer is out of the run.
     virtual Status advance(bool end_round) = 0;
@@ -124,6 +129,11 @@ protected:
     /// Makes a round on another thread than the program's. Its events are reported by the program's next step.
     Status without_program(const std::function<Status()> &round);
     bool shares_tensors() const { return !shared_.empty(); }
+    std::span<const pcclTensorInfo_t> shared_tensors() const { return shared_; }
+    /// The settings and the model, as peers compare them.
+    std::string definition() const { return description_ + definition_.back(); }
+    /// Replaces parameters and momentum of the outer state by those of the loaded checkpoint, or else by the program's.
+    Status rebuild_outer_state();
 
     /// The text that names an element of a fragment that is not finite, for logs.
     std::string words_of(const Fragment &fragment, std::size_t element) const;
@@ -162,7 +172,6 @@ private:
     bool trains_locally() const { return method_.is_local() && joined_; }
     Status check_place(const Parameter &parameter) const;
     Status open_on_host(OuterState &host) const;
-    Status enter();
     std::string not_finite_in_state() const;
     Status leave(Status outcome);
     Status advance_or_rejoin(bool end_round);
@@ -173,9 +182,10 @@ private:
     Status prepare_resumption(OwnState &unequal, std::uint64_t &digest);
     Status complete_resumption(const OwnState &own, const OwnState &unequal);
     Status publish_own(const OwnState &own);
+    Status read(const std::string &path, std::uint64_t &revision, OwnState *own);
     Status depart();
 
-    std::string description_, state_file_;
+    std::string description_, state_file_, loaded_file_;
     std::vector<std::string> definition_;  ///< names of the shared state
     pcclReduceOptions_t reduce_{};
     std::vector<pcclTensorInfo_t> shared_;  ///< the caller's tensors; shared_names_ owns their names

@@ -1,6 +1,7 @@
 // See train/variance.h.
 #include "train/variance.h"
 
+#include <algorithm>
 #include <array>
 #include <cmath>
 
@@ -9,15 +10,23 @@
 namespace pccl::train {
 namespace {
 
-/// The sum of f(element) over all elements, in a fixed order.
-template <class T, class F> double sum_of(const T *x, std::size_t count, F f) {
-    std::array<double, 8> sums{};
+/// Adds f(element) to eight sums in turn.
+template <class T, class F> void add_to_lanes(std::array<double, 8> &sums, const T *x, std::size_t count, F f) {
     std::size_t i = 0;
     for (; i + sums.size() <= count; i += sums.size())
         for (std::size_t lane = 0; lane < sums.size(); ++lane)
             sums[lane] += f(static_cast<double>(x[i + lane]));
     for (std::size_t lane = 0; i < count; ++i, ++lane)
         sums[lane] += f(static_cast<double>(x[i]));
+}
+
+/// The sum of f(element) over all elements, in a fixed order. `block(first, count)` returns elements.
+template <class Block, class F> double sum_of(Block block, std::size_t count, F f) {
+    std::array<double, 8> sums{};
+    for (std::size_t i = 0; i < count; i += kComputedBlock) {
+        const std::size_t n = std::min(kComputedBlock, count - i);
+        add_to_lanes(sums, block(i, n), n, f);
+    }
     double sum = 0.0;
     for (const double s : sums)
         sum += s;
@@ -25,16 +34,26 @@ template <class T, class F> double sum_of(const T *x, std::size_t count, F f) {
 }
 
 /// Uses two passes, because a single pass would subtract large squares of nearly equal size.
-template <class T> [[gnu::noinline]] Moments moments_of(const T *x, std::size_t count) {
+template <class Block> [[gnu::noinline]] Moments moments_in(Block block, std::size_t count) {
     if (count == 0) return {};
     const auto n = static_cast<double>(count);
     Moments out;
-    out.mean = sum_of(x, count, [](double v) { return v; }) / n;
-    out.variance = sum_of(x, count, [mean = out.mean](double v) { return (v - mean) * (v - mean); }) / n;
+    out.mean = sum_of(block, count, [](double v) { return v; }) / n;
+    out.variance = sum_of(block, count, [mean = out.mean](double v) { return (v - mean) * (v - mean); }) / n;
     return out;
 }
 
+template <class T> Moments moments_of(const T *x, std::size_t count) {
+    return moments_in([x](std::size_t first, std::size_t) { return x + first; }, count);
+}
+
 }  // namespace
+
+Moments moments(const ComputeBlock &compute, std::size_t count) {
+    const FloatMode mode;
+    std::array<double, kComputedBlock> block;
+    return moments_in([&](std::size_t first, std::size_t n) { return compute(first, n, block.data()), block.data(); }, count);
+}
 
 Moments moments(const float *x, std::size_t count) {
     const FloatMode mode;
@@ -57,9 +76,10 @@ void average(double *x, const float *own, double own_weight, double others, std:
         x[i] = own_weight * static_cast<double>(own[i]) + others * x[i];
 }
 
-void rescale(double *x, double target, std::size_t count) {
+void rescale(double *x, double target, std::size_t count) { rescale(x, moments(x, count), target, count); }
+
+void rescale(double *x, const Moments &now, double target, std::size_t count) {
     const FloatMode mode;
-    const Moments now = moments(x, count);
     const bool constant = now.variance <= 1e-12 * (now.mean * now.mean + 1e-30);
     if (constant || !(target > 0.0) || !std::isfinite(target) || target == now.variance) return;
     const double more = std::sqrt(target / now.variance) - 1.0;

@@ -6,6 +6,7 @@
 #pragma once
 
 #include <cstddef>
+#include <functional>
 
 namespace pccl::train {
 
@@ -18,6 +19,11 @@ struct Moments {
 Moments moments(const float *x, std::size_t count);
 Moments moments(const double *x, std::size_t count);
 
+/// Writes `count` elements of a tensor that is not stored, from `first` on.
+using ComputeBlock = std::function<void(std::size_t first, std::size_t count, double *out)>;
+inline constexpr std::size_t kComputedBlock = 2048;  ///< the most elements at a time
+Moments moments(const ComputeBlock &compute, std::size_t count);
+
 /// sum += weight x.
 void add(double *sum, const float *x, double weight, std::size_t count);
 /// x = own_weight own + others x: the average of the model `own` and of other models. `x` is the weighted sum of the other
@@ -27,6 +33,8 @@ void average(double *x, const float *own, double own_weight, double others, std:
 /// undefined.
 void rescale(double *x, double target, std::size_t count);
 
+/// As above, for a part of a tensor whose moments are `now`.
+void rescale(double *x, const Moments &now, double target, std::size_t count);
 /// out = x * by, rounded to nearest.
 void narrow(const double *x, double by, float *out, std::size_t count);
 /// out = x / by, rounded to nearest.

@@ -129,6 +129,39 @@ std::size_t first_of_exponent_here(const float *x, std::int32_t least, std::size
     return count;
 }
 
+/// The compiler vectorizes these loops for each instruction set.
+template <float (*Widen)(std::uint16_t)> HWY_INLINE void widen_all(const std::byte *from, float *out, std::size_t count) {
+    for (std::size_t i = 0; i < count; ++i) {
+        std::uint16_t word = 0;
+        std::memcpy(&word, from + 2 * i, 2);
+        out[i] = Widen(word);
+    }
+}
+
+template <std::uint16_t (*Narrow)(float)> HWY_INLINE void narrow_all(const float *from, std::byte *to, std::size_t count) {
+    for (std::size_t i = 0; i < count; ++i) {
+        const std::uint16_t word = Narrow(from[i]);
+        std::memcpy(to + 2 * i, &word, 2);
+    }
+}
+
+void widen_here(bool half, const std::byte *from, float *out, std::size_t count) {
+    half ? widen_all<device::widen_half>(from, out, count) : widen_all<device::widen_bfloat>(from, out, count);
+}
+
+void narrow_here(bool half, const float *from, std::byte *to, std::size_t count) {
+    half ? narrow_all<device::narrow_half>(from, to, count) : narrow_all<device::narrow_bfloat>(from, to, count);
+}
+
+/// out = start - end for bfloat16, where `start` is first rounded to that type.
+void subtract_bfloat_here(const float *start, const std::byte *end, float *out, std::size_t count) {
+    for (std::size_t i = 0; i < count; ++i) {
+        std::uint16_t word = 0;
+        std::memcpy(&word, end + 2 * i, 2);
+        out[i] = device::widen_bfloat(device::narrow_bfloat(start[i])) - device::widen_bfloat(word);
+    }
+}
+
 const char *target_here() { return hwy::TargetName(HWY_TARGET); }
 
 }  // namespace pccl::train::HWY_NAMESPACE
@@ -147,50 +180,34 @@ HWY_EXPORT(clipped_heavy_ball_here);
 HWY_EXPORT(mix_here);
 HWY_EXPORT(overlay_here);
 HWY_EXPORT(first_of_exponent_here);
+HWY_EXPORT(widen_here);
+HWY_EXPORT(narrow_here);
+HWY_EXPORT(subtract_bfloat_here);
 HWY_EXPORT(target_here);
 
 namespace {
 
 constexpr std::size_t kBlock = 1024;  // elements that are converted or summed at a time
 
-using device::narrow_bfloat, device::narrow_half, device::widen_bfloat, device::widen_half;
-
-template <float (*Widen)(std::uint16_t)> void widen_all(const void *from, float *out, std::size_t count) {
-    const auto *bytes = static_cast<const std::byte *>(from);
-    for (std::size_t i = 0; i < count; ++i) {
-        std::uint16_t word = 0;
-        std::memcpy(&word, bytes + 2 * i, 2);
-        out[i] = Widen(word);
-    }
-}
-
-template <std::uint16_t (*Narrow)(float)> void narrow_all(const float *from, void *to, std::size_t count) {
-    auto *bytes = static_cast<std::byte *>(to);
-    for (std::size_t i = 0; i < count; ++i) {
-        const std::uint16_t word = Narrow(from[i]);
-        std::memcpy(bytes + 2 * i, &word, 2);
-    }
-}
-
-/// Eight parallel sums, independent of the processor's vector width, which are then added in order.
-class SumOfSquares {
-public:
-    void add(const float *x, std::size_t count) {
-        for (std::size_t i = 0; i < count; ++i)
-            sums_[i % sums_.size()] += static_cast<double>(x[i]) * static_cast<double>(x[i]);
-    }
-    [[gnu::noinline]] double total() const {  // not inlined, so that it is not moved past the restoration of the caller's mode
-        double sum = 0.0;
-        for (const double s : sums_)
-            sum += s;
-        return sum;
-    }
-
-private:
-    std::array<double, 8> sums_{};
-};
-
 }  // namespace
+
+void SumOfSquares::add(const float *x, std::size_t count) {
+    std::size_t i = 0;
+    for (; i + sums_.size() <= count; i += sums_.size()) {
+        for (std::size_t lane = 0; lane < sums_.size(); ++lane)
+            sums_[lane] += static_cast<double>(x[i + lane]) * static_cast<double>(x[i + lane]);
+    }
+    for (; i < count; ++i)
+        sums_[i % sums_.size()] += static_cast<double>(x[i]) * static_cast<double>(x[i]);
+}
+
+/// Not inlined, so that it is not moved past the restoration of the caller's mode.
+[[gnu::noinline]] double SumOfSquares::total() const {
+    double sum = 0.0;
+    for (const double s : sums_)
+        sum += s;
+    return sum;
+}
 
 std::size_t parameter_bytes(pcclDataType_t type) {
     switch (type) {
@@ -203,21 +220,23 @@ std::size_t parameter_bytes(pcclDataType_t type) {
 
 void load(pcclDataType_t type, const void *from, float *out, std::size_t count) {
     const FloatMode mode;
-    if (type == pcclFloat16) return widen_all<widen_half>(from, out, count);
-    if (type == pcclBFloat16) return widen_all<widen_bfloat>(from, out, count);
+    if (type != pcclFloat)
+        return HWY_DYNAMIC_DISPATCH(widen_here)(type == pcclFloat16, static_cast<const std::byte *>(from), out, count);
     if (count != 0) std::memcpy(out, from, count * sizeof(float));
 }
 
 void store(pcclDataType_t type, const float *from, void *to, std::size_t count) {
     const FloatMode mode;
-    if (type == pcclFloat16) return narrow_all<narrow_half>(from, to, count);
-    if (type == pcclBFloat16) return narrow_all<narrow_bfloat>(from, to, count);
+    if (type != pcclFloat)
+        return HWY_DYNAMIC_DISPATCH(narrow_here)(type == pcclFloat16, from, static_cast<std::byte *>(to), count);
     if (count != 0) std::memcpy(to, from, count * sizeof(float));
 }
 
 void difference(pcclDataType_t type, const float *start, const void *end, float *out, std::size_t count) {
     const FloatMode mode;
     if (type == pcclFloat) return HWY_DYNAMIC_DISPATCH(subtract_here)(start, static_cast<const float *>(end), out, count);
+    if (type == pcclBFloat16)
+        return HWY_DYNAMIC_DISPATCH(subtract_bfloat_here)(start, static_cast<const std::byte *>(end), out, count);
     std::array<float, kBlock> held, now;
     std::array<std::uint16_t, kBlock> narrowed;
     for (std::size_t i = 0; i < count; i += kBlock) {
@@ -256,15 +275,21 @@ void nesterov(float *p, float *v, const float *g, float rate, float momentum, st
 double clipped_heavy_ball(float *p, float *v, const float *g, float rate, float momentum, float divisor, float bound,
                           std::size_t count) {
     const FloatMode mode;
-    if (bound == 0.0F) bound = std::bit_cast<float>(0x7F800000U);  // infinity
     SumOfSquares moved;
+    clipped_heavy_ball(p, v, g, rate, momentum, divisor, bound, count, moved);
+    return moved.total();
+}
+
+void clipped_heavy_ball(float *p, float *v, const float *g, float rate, float momentum, float divisor, float bound,
+                        std::size_t count, SumOfSquares &moved) {
+    const FloatMode mode;
+    if (bound == 0.0F) bound = std::bit_cast<float>(0x7F800000U);  // infinity
     std::array<float, kBlock> by;
     for (std::size_t i = 0; i < count; i += kBlock) {
         const std::size_t n = std::min(kBlock, count - i);
         HWY_DYNAMIC_DISPATCH(clipped_heavy_ball_here)(p + i, v + i, g + i, by.data(), rate, momentum, divisor, bound, n);
         moved.add(by.data(), n);
     }
-    return moved.total();
 }
 
 double squared_distance(const float *a, const float *b, std::size_t count) {

@@ -7,6 +7,7 @@
 // thread.
 #pragma once
 
+#include <array>
 #include <cstddef>
 
 #include <pccl/pccl.h>
@@ -35,6 +36,19 @@ void nesterov(float *p, float *v, const float *g, float rate, float momentum, st
 double clipped_heavy_ball(float *p, float *v, const float *g, float rate, float momentum, float divisor, float bound,
                           std::size_t count);
 
+/// Eight parallel sums, independent of the processor's vector width, which are then added in order. Callers set a FloatMode.
+class SumOfSquares {
+public:
+    /// All calls except the last have a multiple of eight elements.
+    void add(const float *x, std::size_t count);
+    double total() const;
+
+private:
+    std::array<double, 8> sums_{};
+};
+/// As above, for a part of a buffer. The squares are added to `moved`.
+void clipped_heavy_ball(float *p, float *v, const float *g, float rate, float momentum, float divisor, float bound,
+                        std::size_t count, SumOfSquares &moved);
 /// The sum of the squares of a - b.
 double squared_distance(const float *a, const float *b, std::size_t count);
 

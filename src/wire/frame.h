@@ -47,14 +47,16 @@ enum class FrameKind : std::uint8_t {
     ask_again,      ///< requests a frame whose payload had a wrong checksum; payload: its header, 64 bytes
     op_done,        ///< the sender has its result of the operation. `aux`: 1 if every member has, 0 if only the sender and the
                     ///< members below it in the tree of the view have
+    fetch_ask,      ///< a newcomer requests state before its admission (fetch_calls.h)
+    fetch_answer,   ///< no payload: the sender serves no state
 };
-inline constexpr int kFrameKinds = 22;
+inline constexpr int kFrameKinds = 24;
 constexpr const char *name_of(FrameKind kind) {
     constexpr const char *kNames[] = {"link_hello",      "link_accept", "op_open",      "reduce_chunk",   "gather_chunk",
                                       "probe_data",      "probe_end",   "probe_result", "state_ask_list", "state_list",
                                       "state_ask_chunk", "state_chunk", "state_refuse", "direct_chunk",   "reduce_credit",
                                       "post_offer",      "post_grant",  "post_chunk",   "post_end",       "post_withdraw",
-                                      "ask_again",       "op_done"};
+                                      "ask_again",       "op_done",     "fetch_ask",    "fetch_answer"};
     static_assert(std::size(kNames) == kFrameKinds);
     return kNames[static_cast<std::size_t>(kind)];
 }
@@ -99,7 +101,7 @@ inline constexpr std::size_t kPlainLengthBytes = 4;
 /// Chunks can be compressed; small frames and frames with a meaning of their own cannot.
 constexpr bool may_be_compressed(FrameKind kind) {
     return kind == FrameKind::reduce_chunk || kind == FrameKind::gather_chunk || kind == FrameKind::direct_chunk ||
-           kind == FrameKind::state_chunk || kind == FrameKind::post_chunk;
+           kind == FrameKind::state_chunk || kind == FrameKind::post_chunk || kind == FrameKind::fetch_answer;
 }
 
 /// The receiver requests such a frame again if its payload has a wrong checksum. The sender can check whether its source changed.

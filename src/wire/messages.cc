@@ -39,11 +39,11 @@ bool decode(std::span<const std::byte> frame, ToMaster &out) { return decode_fra
 bool decode(std::span<const std::byte> frame, ToPeer &out) { return decode_frame(frame, out); }
 
 const char *name_of(const ToMaster &message) {
-    static constexpr const char *kNames[] = {"Hello",          "Heartbeat",      "LinkReport", "VoteUpdate", "AskPending",
-                                             "VoteOptimize",   "ProbeReport",    "OpFault",    "Frozen",     "OfferState",
-                                             "SyncDone",       "Abort",          "Waiting",    "Leave",      "Resume",
-                                             "RecoveryReport", "ProgressReport", "SetGraph",   "TagsInUse",  "StateFault",
-                                             "PeerReport",     "StatusRequest",  "RunCommand", "Remark",     "RequestLink"};
+    static constexpr const char *kNames[] = {
+        "Hello",         "Heartbeat",      "LinkReport",     "VoteUpdate",  "AskPending", "VoteOptimize", "ProbeReport",
+        "OpFault",       "Frozen",         "OfferState",     "SyncDone",    "Abort",      "Waiting",      "Leave",
+        "Resume",        "RecoveryReport", "ProgressReport", "SetGraph",    "TagsInUse",  "StateFault",   "PeerReport",
+        "StatusRequest", "RunCommand",     "Remark",         "RequestLink", "CatchUp"};
     static_assert(std::size(kNames) == std::variant_size_v<ToMaster>);
     return kNames[message.index()];
 }

@@ -25,7 +25,7 @@
 namespace pccl::wire {
 
 inline constexpr std::uint32_t kMagic = 0x4c434350;  // "PCCL"
-inline constexpr std::uint16_t kVersion = 18;
+inline constexpr std::uint16_t kVersion = 19;
 
 /// The calls that need every member of the run or the group, one at a time per peer.
 enum class Call : std::uint8_t { none = 0, connect, update_topology, optimize_topology, sync_shared_state, all_reduce };
@@ -413,9 +413,18 @@ struct RequestLink {
 };
 template <class V> void visit(V &v, RequestLink &m) { v(m.other); }
 
+/// A newcomer fetches the shared state from the members. The first one follows Welcome, before any LinkReport.
+struct CatchUp {
+    bool holds = false;                 ///< it must not be admitted yet
+    std::uint64_t done = 0, total = 0;  ///< bytes of the state; `total` is 0 if it does not fetch
+
+    friend bool operator==(const CatchUp &, const CatchUp &) = default;
+};
+template <class V> void visit(V &v, CatchUp &m) { v(m.holds, m.done, m.total); }
+
 using ToMaster = std::variant<Hello, Heartbeat, LinkReport, VoteUpdate, AskPending, VoteOptimize, ProbeReport, OpFault, Frozen,
                               OfferState, SyncDone, Abort, Waiting, Leave, Resume, RecoveryReport, ProgressReport, SetGraph,
-                              TagsInUse, StateFault, PeerReport, StatusRequest, RunCommand, Remark, RequestLink>;
+                              TagsInUse, StateFault, PeerReport, StatusRequest, RunCommand, Remark, RequestLink, CatchUp>;
 
 // ------------------------------------------------------------------------------------------------------------ master to peer --
 

@@ -166,7 +166,8 @@ private:
 
     wire::ToMaster arbitrary(Conn &conn) {
         Knowledge &k = conn.knows;
-        switch (input_.below(19)) {
+        switch (input_.below(20)) {
+        case 19: return wire::CatchUp{input_.one_in(2), input_.take<std::uint64_t>(), input_.take<std::uint64_t>()};
         case 18: return wire::RequestLink{PeerId{input_.take<std::uint8_t>()}};
         case 17: return wire::StateFault{input_.mostly(k.sync), input_.text(5)};
         case 16:

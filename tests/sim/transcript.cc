@@ -96,6 +96,7 @@ struct Describe {
     std::string operator()(const wire::StatusRequest &) { return ""; }
     std::string operator()(const wire::RunCommand &m) { return " value=" + text(m.value); }
     std::string operator()(const wire::Remark &m) { return " " + text(m.text); }
+    std::string operator()(const wire::CatchUp &m) { return m.holds ? " holds" : " is ready"; }
     std::string operator()(const wire::RequestLink &m) { return " " + text(m.other); }
     std::string operator()(const wire::PeerReport &m) { return " " + m.name; }
     std::string operator()(const wire::StateFault &m) { return " sync=" + text(m.sync) + because(m.why); }

@@ -20,6 +20,7 @@
 #include "train/collectives.h"
 #include "unit/train_arithmetic.h"
 #include "unit/train_sparse_merge.h"
+#include "unit/train_streamed.h"
 
 namespace pccl::train {
 
@@ -90,6 +91,7 @@ private:
         pcclResult_t code = pcclSuccess;
         std::uint32_t world = 0;
         bool done = false;
+        std::vector<float> streamed = {};  ///< holds `send` if the input is streamed
     };
     using CallPtr = std::shared_ptr<Call>;
     struct TagState {
@@ -382,6 +384,7 @@ public:
             std::make_shared<FakeRun::Call>(FakeRun::Call{id_, reduce.send, reduce.recv, reduce.descriptor, reduce.kind});
         if (reduce.shard) call->shard = *reduce.shard;
         if (reduce.sparse) call->sparse = *reduce.sparse;
+        call->send = with_whole_input(reduce, call->streamed).send;
         call->residual = reduce.residual;
         run_.launched_[id_][reduce.descriptor.tag].push_back(call);
         auto &tag = run_.tags_[id_][reduce.descriptor.tag];

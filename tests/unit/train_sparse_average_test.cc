@@ -49,6 +49,8 @@ protected:
         c.send = contributions[id].data();
         c.recv = average.data();
         c.count = kCount;
+        StoredAverage result;
+        c.result = &result;
         Values next(kCount);
         c.residual = residuals[id].data();
         c.next_residual = next.data();

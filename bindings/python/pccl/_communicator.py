@@ -117,18 +117,27 @@ class Communicator(Closing, OperatorCalls, SparseCalls, OfThisProcess):
 
     # ------------------------------------------------------------------------------------------------------------- membership
 
-    def connect(self, n_attempts: int = 5, *, timeout: float | None = None) -> None:
+    def connect(self, n_attempts: int = 5, *, timeout: float | None = None, fetch: SharedState | None = None) -> None:
         """Joins the run, in at most `n_attempts` attempts a second apart.
 
         The first peer of a run is admitted at once; a later one waits until every member has called `update_topology`. Raises PCCLError:
         MASTER_CONNECTION_FAILED if the master cannot be reached, RANK_CONNECTION_FAILED if not enough members can (or can reach this peer).
+
+        With `fetch`, this peer first overwrites these tensors with those of the members' `offer_shared_state`, while the members continue.
+        `sync_shared_state` must follow, and receives only what has changed. Raises PCCLError: NO_SHARED_STATE_AVAILABLE if all members left
+        during the transfer. This peer is then connected, and must initialize the tensors.
         """
+        fetched = None if fetch is None else [info._resolve() for info in instance(fetch, SharedState, "fetch")._infos]
         attempts = integer(n_attempts, "n_attempts", 1)
         allowed = seconds(timeout)
         limit = None if allowed is None else time.monotonic() + allowed
         for attempt in range(1, attempts + 1):
             try:
-                return self._communicator.connect(None if limit is None else max(0.0, limit - time.monotonic()))
+                left = None if limit is None else max(0.0, limit - time.monotonic())
+                if fetched is None:
+                    return self._communicator.connect(left)
+                self._communicator.connect_and_fetch(fetched, left)
+                return settle(*[tensor for _, tensor, _ in fetched])
             except PCCLTimeoutError:
                 raise
             except PCCLError as error:
@@ -597,6 +606,14 @@ class Communicator(Closing, OperatorCalls, SparseCalls, OfThisProcess):
         settle(*[tensor for _, tensor, _ in tensors])
         shared_state.revision = revision
         return SharedStateSyncInfo(tx_bytes, rx_bytes)
+
+    def offer_shared_state(self, shared_state: SharedState | None) -> None:
+        """Lets newcomers fetch these tensors in the background with `connect(fetch=...)`, until the next call. None withdraws the offer.
+
+        The program may change the tensors at any time, and this peer's operations have priority on the wire. Does not communicate.
+        """
+        infos = None if shared_state is None else instance(shared_state, SharedState, "shared_state")._infos
+        self._communicator.offer(None if infos is None else [info._resolve() for info in infos])
 
     # --------------------------------------------------------------------------------------------------- messages and graphs
 

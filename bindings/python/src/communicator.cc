@@ -1,5 +1,7 @@
 #include "communicator.h"
 
+#include <pccl/fetch.h>
+
 #include <nanobind/stl/optional.h>
 #include <nanobind/stl/shared_ptr.h>
 #include <nanobind/stl/string.h>
@@ -95,6 +97,7 @@ void Communicator::release() { (void)pcclDestroyCommunicator(comm_); }
 /// The library does not use any buffer from here on.
 void Communicator::released() {
     display_.reset();
+    offered_.reset();
     const auto inflight = std::move(inflight_);
     inflight_.clear();
     for (const auto &[tag, operations] : inflight) {
@@ -537,23 +540,53 @@ nb::tuple Communicator::all_reduce_multiple_with_retry(const nb::list &operation
     return nb::make_tuple(info.local_world_size, info.tx_bytes, info.rx_bytes);
 }
 
-nb::tuple Communicator::synchronize(std::uint64_t revision, const nb::list &tensors, int strategy,
-                                    std::optional<double> timeout) {
+namespace {
+
+/// The descriptions of a list of (name, View, may differ).
+struct Described {
+    explicit Described(const nb::list &tensors) {
+        for (const nb::handle each : tensors) {
+            const auto tensor = nb::cast<nb::tuple>(each);
+            const auto &view = nb::cast<const View &>(tensor[1]);
+            names.push_back(nb::cast<std::string>(tensor[0]));
+            infos.push_back({names.back().c_str(), view.data(), view.count(), view.datatype(), view.device_type(),
+                             nb::cast<bool>(tensor[2])});
+            views.push_back(&view);
+        }
+    }
+    pcclSharedState_t state(std::uint64_t revision = 0) { return {revision, infos.size(), infos.data()}; }
+
     std::deque<std::string> names;
     std::vector<pcclTensorInfo_t> infos;
     std::vector<const View *> views;
-    for (const nb::handle each : tensors) {
-        const auto tensor = nb::cast<nb::tuple>(each);
-        const auto &view = nb::cast<const View &>(tensor[1]);
-        names.push_back(nb::cast<std::string>(tensor[0]));
-        infos.push_back(
-            {names.back().c_str(), view.data(), view.count(), view.datatype(), view.device_type(), nb::cast<bool>(tensor[2])});
-        views.push_back(&view);
-    }
-    pcclSharedState_t state{revision, infos.size(), infos.data()};
+};
+
+}  // namespace
+
+void Communicator::connect_and_fetch(const nb::list &tensors, std::optional<double> timeout) {
+    Described described(tensors);
+    const pcclSharedState_t state = described.state();
+    blocking(*this, "pcclConnectAndFetch", deadline_after(timeout), [&] {
+        const auto result = await_producers(described.views);
+        return result != pcclSuccess ? result : pcclConnectAndFetch(comm_, &state, nullptr);
+    }).check("pcclConnectAndFetch");
+}
+
+void Communicator::offer(const nb::object &tensors) {
+    check_usable("pcclOfferSharedState");
+    Described described(tensors.is_none() ? nb::list() : nb::cast<nb::list>(tensors));
+    const pcclSharedState_t state = described.state();
+    check(pcclOfferSharedState(comm_, tensors.is_none() ? nullptr : &state), "pcclOfferSharedState");
+    offered_ = tensors;
+}
+
+nb::tuple Communicator::synchronize(std::uint64_t revision, const nb::list &tensors, int strategy,
+                                    std::optional<double> timeout) {
+    Described described(tensors);
+    pcclSharedState_t state = described.state(revision);
     pcclSharedStateSyncInfo_t info{};
     exclusive("pcclSynchronizeSharedState", timeout, [&] {
-        if (const auto result = await_producers(views); result != pcclSuccess) return result;
+        if (const auto result = await_producers(described.views); result != pcclSuccess) return result;
         return pcclSynchronizeSharedState(comm_, &state, enumerator<pcclSharedStateSyncStrategy_t>(strategy), &info);
     });
     return nb::make_tuple(state.revision, info.tx_bytes, info.rx_bytes);
@@ -685,6 +718,8 @@ void bind_communicator(nb::module_ &module) {
         .def("wait", &Communicator::wait, nb::arg("operation"), timeout)
         .def("all_reduce_multiple_with_retry", &Communicator::all_reduce_multiple_with_retry, nb::arg("operations"),
              nb::arg("max_in_flight"), timeout)
+        .def("connect_and_fetch", &Communicator::connect_and_fetch, nb::arg("tensors"), timeout)
+        .def("offer", &Communicator::offer, nb::arg("tensors").none())
         .def("synchronize", &Communicator::synchronize, nb::arg("revision"), nb::arg("tensors"), nb::arg("strategy"), timeout);
     bind_exchange(module, communicator);
     bind_process_group(communicator);

@@ -155,6 +155,9 @@ public:
     nb::tuple all_reduce_multiple_with_retry(const nb::list &operations, int max_in_flight, std::optional<double> timeout);
     /// `tensors`: (name, View, allow_content_inequality). Returns (revision, tx_bytes, rx_bytes).
     nb::tuple synchronize(std::uint64_t revision, const nb::list &tensors, int strategy, std::optional<double> timeout);
+    void connect_and_fetch(const nb::list &tensors, std::optional<double> timeout);
+    /// `tensors`: as for synchronize(), or None.
+    void offer(const nb::object &tensors);
 
     // Messages and graphs. A peer id is 16 bytes.
     nb::bytes peer_id() const;
@@ -174,6 +177,7 @@ public:
 
 private:
     nb::object display_;
+    nb::object offered_;  ///< the tensors that the library reads for newcomers
     const char *kind() const override { return "communicator"; }
     nb::object self() override { return nb::find(*this); }
     void interrupt_calls() override;

@@ -149,8 +149,9 @@ const std::byte *DeviceSteps::input_apart(Span span) {
     const std::byte *input = request_.input(span.begin);
     if (!request_.in_place()) return input;
     if (saves_) return work_->saved(request_.in_bytes(span.begin - request_.overwritten().begin));
-    queue_.copy(work_->sum(), input, request_.in_bytes(span.count));
-    return work_->sum();
+    std::byte *const copy = request_.expendable ? const_cast<std::byte *>(work_->saved(0)) : work_->sum();
+    queue_.copy(copy, input, request_.in_bytes(span.count));
+    return copy;
 }
 
 // --------------------------------------------------------------------------------------------------------------------- steps --

@@ -23,7 +23,8 @@ public:
     /// Continues when elements of the receive buffer are final.
     using Done = std::function<void()>;
 
-    /// `saves`: input that the result overwrites is copied first, so that it can be restored. Only a ring can do without.
+    /// `saves`: input that the result overwrites is copied first, so that it can be restored. One-hop needs that unless the
+    /// request is expendable.
     DeviceSteps(ReduceRequest &request, BufferPool &pool, bool saves);
 
     /// Called after steps were done, or if the device has failed. The operation may end in it.

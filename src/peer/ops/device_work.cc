@@ -31,7 +31,9 @@ Result<device::Memory> DeviceWork::allocate(std::size_t bytes, const char *what_
 }
 
 Status DeviceWork::begin_undo(const ReduceRequest &request) {
-    const op::Span span = request.overwritten();
+    op::Span span = request.overwritten();
+    // An expendable input is copied one chunk at a time, and only for the kernels that quantize.
+    if (request.expendable) span.count = request.spec.quantized() ? std::min<std::size_t>(span.count, wire::kMaxChunkBytes) : 0;
     if (span.count == 0) return {};
     auto memory =
         allocate(request.in_bytes(span.count), "the copy of the input that an in-place operation overwrites. A separate "

@@ -60,6 +60,7 @@ public:
     /// True if an operation is in flight and its partners are near, so that its next frame arrives before a thread could sleep
     /// and wake up.
     bool should_spin() const { return near_ && !ops_.empty(); }
+    bool has_operations() const { return !ops_.empty(); }
     /// True if the partners of the last operation are near.
     bool near() const { return near_; }
 

@@ -418,7 +418,7 @@ Source HierarchicalOp::source(PeerId to, const FrameHeader &sent) const {
     }
     if (sent.kind != FrameKind::reduce_chunk || !(marks_[index] & kSent) || other != receiver(index)) return {};
     if (sent.bytes != contribution_bytes(index, rank_, other)) return {};
-    if (plan_.combines(index, rank_)) return {Source::Memory::gone};
+    if (plan_.combines(index, rank_) || request_.makes_input()) return {Source::Memory::gone};
     // The final chunk shows that the parent has received this member's input.
     return marks_[index] & kFinalIn ? Source{} : Source{Source::Memory::sendbuff, request_.input(span.begin)};
 }
@@ -443,7 +443,9 @@ bool HierarchicalOp::produce(Link &link, OutFrame &frame) {
         member.sums.erase(sum);
     } else {
         const std::size_t next = next_input(member);
-        frame = input_frame(next, request_.input(plan_.chunk(next).begin), nullptr);
+        Buffer made;
+        const std::byte *const input = input_of(plan_.chunk(next), made, pool_);
+        frame = input_frame(next, input, made);
     }
     request_.tx_bytes += wire::kFrameHeaderBytes + bytes;
     const std::size_t index = frame.header.chunk();

@@ -93,6 +93,7 @@ void HierarchicalOp::add_inputs(std::size_t index, std::size_t from, std::size_t
 void HierarchicalOp::sum_up(std::size_t index) {
     OpenChunk &chunk = open_.at(index);
     const Span span = plan_.chunk(index);
+    if (request_.makes_input()) input_of(span, chunk.inputs[operand_of(index, rank_)], pool_);
     const bool sends = sends_sum(index), packs = quantized() && sends && heads(index);
     const op::Type type = heads(index) ? wide_ : accumulator_;
     const std::size_t wide_bytes = op::size_of(type);

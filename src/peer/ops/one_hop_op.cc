@@ -58,8 +58,8 @@ std::size_t OneHopOp::payload_bytes(std::size_t elements) const {
 }
 
 /// Returns this member's input to a chunk of its own block. In place, save() has copied it to the undo log.
-const std::byte *OneHopOp::own(Span span) const {
-    return request_.overwrites(span) ? request_.saved(span.begin) : request_.input(span.begin);
+const std::byte *OneHopOp::own(Span span, Buffer &made) const {
+    return request_.overwrites(span) ? request_.saved(span.begin) : input_of(span, made, pool_);
 }
 
 void OneHopOp::save(std::size_t block, std::size_t chunk) {
@@ -159,9 +159,10 @@ void OneHopOp::take_final(const FrameHeader &header, std::byte *payload) {
     std::byte *final = output(span);
     save(header.block(), header.chunk());
     if (quantized()) {
-        kernel::dequantize_output(spec().quantization, spec().type, final, payload, span.count);
-    } else if (payload != final) {
-        request_.store(span, payload);
+        store_packed(span, payload);
+    } else {
+        if (payload != final) request_.store(span, payload);
+        note_result(span);
     }
     members_[header.block()].marks[header.chunk()] |= kFinalIn;
     ++finals_;
@@ -224,19 +225,22 @@ void OneHopOp::publish(std::size_t index, Buffer held) {
 Buffer OneHopOp::combine(const OwnChunk &chunk, Span span) {
     const bool same = accumulator_ == spec().type;
     const std::size_t others = ring_.size() - 1;
+    Buffer made;
+    const std::byte *const mine = own(span, made);
     alignas(64) std::byte wide[kPiece * sizeof(double)];
     for (std::size_t i = 0; i < span.count; i += kPiece) {
         const std::size_t n = std::min(kPiece, span.count - i), offset = i * element_bytes_;
         std::byte *final = output(span) + offset;
         std::byte *sum = same ? final : wide;
         const auto contribution = [&](std::size_t k) {
-            return k == others ? own(span) + offset : chunk.contributions[plan_.contributor(rank_, k)].get() + offset;
+            return k == others ? mine + offset : chunk.contributions[plan_.contributor(rank_, k)].get() + offset;
         };
         kernel::combine({spec().type, spec().op, true, true}, sum, contribution(0), contribution(1), n);
         for (std::size_t k = 2; k <= others; ++k)
             kernel::combine({spec().type, spec().op, false, true}, sum, sum, contribution(k), n);
         kernel::finish(spec().type, spec().op, final, sum, n, static_cast<std::uint32_t>(ring_.size()));
     }
+    note_result(span);
     return nullptr;
 }
 
@@ -247,6 +251,10 @@ Buffer OneHopOp::combine_quantized(const OwnChunk &chunk, Span span) {
     const std::size_t others = ring_.size() - 1;
     const std::size_t piece_bytes = payload_bytes(kPiece);
     const Buffer packed = pool_.get(payload_bytes(span.count));
+    Buffer made, unpacked;
+    const std::byte *const mine = own(span, made);
+    if (request_.streams) unpacked = pool_.get(request_.in_bytes(span.count));
+    std::byte *const final = unpacked ? unpacked.get() : output(span);
     alignas(64) std::byte sum[kPiece * sizeof(double)];
     for (std::size_t i = 0; i < span.count; i += kPiece) {
         const std::size_t n = std::min(kPiece, span.count - i), at = i / kPiece * piece_bytes;
@@ -257,10 +265,10 @@ Buffer OneHopOp::combine_quantized(const OwnChunk &chunk, Span span) {
                                        sum, n);
         }
         // The owner's input is rounded once, as the others' are. So the error does not depend on which member owns an element.
-        kernel::finish_one_hop(how, spec().type, spec().op, out, sum, own(span) + i * element_bytes_,
-                               output(span) + i * element_bytes_, n, static_cast<std::uint32_t>(ring_.size()),
-                               request_.feedback(span.begin + i));
+        kernel::finish_one_hop(how, spec().type, spec().op, out, sum, mine + i * element_bytes_, final + i * element_bytes_, n,
+                               static_cast<std::uint32_t>(ring_.size()), request_.feedback(span.begin + i));
     }
+    if (unpacked) store_packed(span, packed.get());
     return packed;
 }
 
@@ -361,7 +369,7 @@ Source OneHopOp::source(PeerId to, const FrameHeader &sent) const {
     if (!was_sent || sent.bytes != payload_bytes(span.count)) return {};
     if (!final && members_[other].marks[sent.chunk()] & kFinalIn)
         return {};  // the final chunk shows that the owner has received this one
-    if (quantized()) return {Source::Memory::gone};
+    if (quantized() || (!combined && request_.makes_input())) return {Source::Memory::gone};
     return combined ? Source{Source::Memory::recvbuff, request_.result(span.begin)}
                     : Source{Source::Memory::sendbuff, request_.input(span.begin)};
 }

@@ -63,7 +63,7 @@ private:
 
     std::size_t payload_bytes(std::size_t elements) const;
     std::byte *output(op::Span span) const { return request_.output(span.begin); }
-    const std::byte *own(op::Span span) const;
+    const std::byte *own(op::Span span, Buffer &made) const;
     void save(std::size_t block, std::size_t chunk);
     const char *contribution_reject_reason(const wire::FrameHeader &header) const;
     const char *final_reject_reason(const wire::FrameHeader &header) const;

@@ -4,6 +4,7 @@
 #include "kernel/hash.h"
 #include "kernel/quantize.h"
 #include "kernel/reduce.h"
+#include "kernel/rounding.h"
 #include "peer/ops/device_steps.h"
 
 namespace pccl::peer {
@@ -29,7 +30,7 @@ Operation::~Operation() {
 }
 
 void Operation::use_device(BufferPool &pool, bool saves) {
-    if (request_.device) device_ = std::make_shared<DeviceSteps>(request_, pool, saves);
+    if (request_.device) device_ = std::make_shared<DeviceSteps>(request_, pool, saves && !request_.expendable);
 }
 
 void Operation::suspend_for_repair() {
@@ -40,25 +41,62 @@ void Operation::suspend_for_repair() {
     request_.finals.clear();
 }
 
+const std::byte *Operation::input_of(op::Span span, Buffer &held, BufferPool &pool) const {
+    if (!request_.makes_input()) return request_.input(span.begin);
+    held = pool.get(request_.in_bytes(span.count));
+    request_.streams->read(span, reinterpret_cast<float *>(held.get()));
+    return held.get();
+}
+
+void Operation::round_streamed(op::Rounding step, op::Span span, std::byte *packed) const {
+    alignas(64) float made[kernel::kRoundedPiece], lost[kernel::kRoundedPiece];
+    for (std::size_t i = 0; i < span.count; i += kernel::kRoundedPiece) {
+        const op::Span piece{span.begin + i, std::min(kernel::kRoundedPiece, span.count - i)};
+        std::byte *const at = packed + kernel::packed_bytes(spec().quantization, spec().type, i);
+        if (request_.makes_input()) request_.streams->read(piece, made);
+        const void *const own = request_.makes_input() ? static_cast<const void *>(made) : request_.input(piece.begin);
+        kernel::Feedback feedback = request_.feedback(piece.begin);
+        if (feedback && request_.streams->will_round_again(step, piece, step == op::Rounding::start ? nullptr : at))
+            feedback.lost = lost;
+        kernel::round_piece(step, spec().quantization, spec().op, at, own, piece.count, request_.world, feedback);
+    }
+    if (step == op::Rounding::owner) store_packed(span, packed);
+}
+
+void Operation::store_packed(op::Span span, const std::byte *packed) const {
+    if (request_.streams) return request_.streams->arrived_packed(span, packed);
+    kernel::dequantize_output(spec().quantization, spec().type, request_.output(span.begin), packed, span.count);
+}
+
 void Operation::copy_input(BufferPool &pool, const std::function<void(const Buffer &)> &ready) {
     if (device_) return device_->read_input({0, spec().count}, ready);
-    const Buffer input = pool.get(request_.bytes());
-    request_.send.copy_to(input.get(), 0, request_.bytes());
+    Buffer input;
+    if (request_.makes_input()) {
+        input_of({0, spec().count}, input, pool);
+    } else {
+        input = pool.get(request_.bytes());
+        request_.send.copy_to(input.get(), 0, request_.bytes());
+    }
     ready(input);
 }
 
 void Operation::fill_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const {
     frame.header.bytes = static_cast<std::uint32_t>(bytes);
     frame.planes = planes(spec().type);
-    const std::byte *mine = request_.input(span.begin);
     if (quantized()) {
         frame.keep = pool.get(bytes);
-        kernel::quantize_input(spec().quantization, spec().type, frame.keep.get(), mine, span.count,
-                               request_.feedback(span.begin));
         frame.payload = frame.keep.get();
+        if (request_.streams) {
+            round_streamed(op::Rounding::start, span, frame.keep.get());
+        } else {
+            kernel::quantize_input(spec().quantization, spec().type, frame.keep.get(), request_.input(span.begin), span.count,
+                                   request_.feedback(span.begin));
+        }
     } else {
-        frame.payload = mine;
-        frame.owner = this;
+        Buffer made;
+        frame.payload = input_of(span, made, pool);
+        frame.owner = made ? nullptr : this;
+        frame.keep = std::move(made);
     }
     frame.header.checksum = checksum(frame.payload, bytes);
 }

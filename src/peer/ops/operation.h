@@ -166,6 +166,16 @@ protected:
 
     bool quantized() const { return spec().quantized(); }
 
+    /// Returns this member's input of a span in host memory. `held` gets the memory if the input is not in the send buffer.
+    const std::byte *input_of(op::Span span, Buffer &held, BufferPool &pool) const;
+    /// With streams: makes one step of a ring on a quantized chunk, in pieces, so that no plain form of the chunk exists.
+    void round_streamed(op::Rounding step, op::Span span, std::byte *packed) const;
+    /// The receive buffer has the plain result of a span.
+    void note_result(op::Span span) const {
+        if (request_.streams) request_.streams->arrived(span);
+    }
+    /// Takes a quantized final chunk.
+    void store_packed(op::Span span, const std::byte *packed) const;
     /// Gives `ready` a copy of the whole input in host memory: at once, or when a device has read it.
     void copy_input(BufferPool &pool, const std::function<void(const Buffer &)> &ready);
     /// Sets the payload of a frame to this member's input of the span, plain or quantized. It has `bytes` bytes.

@@ -11,6 +11,7 @@
 #include <vector>
 
 #include "kernel/copy.h"
+#include "op/streams.h"
 #include "peer/memory/mapped_buffer.h"
 #include "peer/memory/residual.h"
 #include "peer/memory/undo.h"
@@ -70,6 +71,11 @@ struct ReduceRequest {
     MappedBuffer scaled;                               ///< the product, if `factor` is not 1: `send` then refers to it
     MappedBuffer original;                             ///< the input before that, if the result overwrites it
 
+    op::Streams *streams = nullptr;  ///< takes results and can make the input, in place of `send`; or null
+    bool expendable = false;         ///< in place on a device: the caller does not need its input after a failure
+
+    bool makes_input() const { return streams && streams->makes_input(); }
+
     /// The elements of the whole buffer that `send` and `recv` hold.
     op::Span inputs() const { return spec.exchanges() ? up_to_end_of(sends) : covered(spec.input()); }
     op::Span outputs() const { return spec.exchanges() ? up_to_end_of(receives) : covered(spec.output()); }
@@ -108,7 +114,8 @@ struct ReduceRequest {
     std::size_t bytes() const { return in_bytes(spec.count); }
     /// True if the input and the result of each element have the same address.
     bool in_place() const {
-        return !spec.exchanges() && send.address() - in_bytes(inputs().begin) == recv.address() - in_bytes(outputs().begin);
+        return !spec.exchanges() && !streams &&
+               send.address() - in_bytes(inputs().begin) == recv.address() - in_bytes(outputs().begin);
     }
     bool repairs() const { return spec.on_peer_loss == op::LossPolicy::repair; }
     /// True if a chunk replaces its input as a whole when it becomes final, and no copy of the input is saved: final chunks stay.

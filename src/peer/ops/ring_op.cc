@@ -175,13 +175,14 @@ Intake RingOp::prepare_receive(const FrameHeader &header) {
     const bool fits = as_stored && !(final && request_.keeps_finals_in_place());
     // A partial result is stored in the receive buffer only if scratch memory is crowded and the receive buffer has room for it.
     // At the owner it needs no storage, because it is combined at once.
-    if (fits && (final || (pool_.crowded() && plan_.has(Phase::gather_from_owner) && header.block() != plan_.own_block()))) {
+    const bool has_room = plan_.has(Phase::gather_from_owner) && !(request_.streams && request_.streams->overwrites_input());
+    if (fits && (final || (pool_.crowded() && has_room && header.block() != plan_.own_block()))) {
         save(chunk, span);
         if (!final) marks_[chunk] |= kPlaced;
         Intake take{Intake::Action::take, request_.output(span.begin), nullptr, this, ""};
         take.taker_checks = !final;
         const bool last = final && !is_missing(header) && !plan_.forwards_gather(header.block());
-        take.past_cache = last && request_.past_cache();
+        take.past_cache = last && request_.past_cache() && !request_.streams;
         return take;
     }
     Intake take = Intake::take(pool_.get(header.bytes));
@@ -241,14 +242,20 @@ std::byte *RingOp::temporary() {
 
 /// Returns false if the received chunk is damaged.
 bool RingOp::combine_and_forward(const FrameHeader &header, Span span, std::byte *payload, const Buffer &keep) {
-    const std::byte *mine = own(chunk_index(header), span.begin);
     FrameHeader out = header;
     if (quantized()) {
-        kernel::requantize(spec().quantization, spec().type, spec().op, payload, mine, span.count, request_.feedback(span.begin));
+        if (request_.streams) {
+            round_streamed(op::Rounding::hop, span, payload);
+        } else {
+            kernel::requantize(spec().quantization, spec().type, spec().op, payload, own(chunk_index(header), span.begin),
+                               span.count, request_.feedback(span.begin));
+        }
         out.checksum = checksum(payload, header.bytes);
         forward(out, header.hop + 1u, payload, header.bytes, keep);
         return true;
     }
+    Buffer made;
+    const std::byte *mine = request_.makes_input() ? input_of(span, made, pool_) : own(chunk_index(header), span.begin);
     const bool input = header.hop == 0;
     const std::size_t bytes = span.count * accumulator_bytes_;
     std::byte *result = payload;
@@ -278,15 +285,18 @@ const std::byte *RingOp::own_contribution_copy(std::size_t chunk, Span span) {
 
 /// Returns false if the received chunk is damaged.
 bool RingOp::complete_block_chunk(const FrameHeader &header, Span span, std::byte *payload) {
-    const std::byte *mine = own_contribution_copy(chunk_index(header), span);
+    Buffer made;
+    const std::byte *mine =
+        request_.makes_input() ? input_of(span, made, pool_) : own_contribution_copy(chunk_index(header), span);
     std::byte *final = request_.output(span.begin);
     const kernel::Combine how{spec().type, spec().op, header.hop == 0, true};
     const kernel::Wanted wanted{!kernel::looks_sampled(header.checksum), !samples && plan_.has(Phase::gather_from_owner)};
     const auto seals = kernel::combine_and_finish_checked(how, final, payload, mine, span.count, request_.world, wanted);
     if (wanted.in && seals.in != header.checksum) {
-        if (mine == temporary_.get()) request_.store(span, mine);
+        if (made || mine == temporary_.get()) request_.store(span, mine);
         return false;
     }
+    note_result(span);
     if (!plan_.has(Phase::gather_from_owner)) return true;
     FrameHeader out = header;
     out.kind = FrameKind::gather_chunk;
@@ -296,10 +306,14 @@ bool RingOp::complete_block_chunk(const FrameHeader &header, Span span, std::byt
 }
 
 void RingOp::complete_quantized(const FrameHeader &header, Span span, std::byte *payload, const Buffer &keep) {
-    const std::byte *mine = own_contribution_copy(chunk_index(header), span);
     // The owner stores the values that the others will unpack, not its more precise ones, so all members hold the same bits.
-    kernel::requantize_final(spec().quantization, spec().type, spec().op, payload, mine, request_.output(span.begin), span.count,
-                             static_cast<std::uint32_t>(plan_.members()), request_.feedback(span.begin));
+    if (request_.streams) {
+        round_streamed(op::Rounding::owner, span, payload);
+    } else {
+        const std::byte *mine = own_contribution_copy(chunk_index(header), span);
+        kernel::requantize_final(spec().quantization, spec().type, spec().op, payload, mine, request_.output(span.begin),
+                                 span.count, static_cast<std::uint32_t>(plan_.members()), request_.feedback(span.begin));
+    }
     if (!plan_.has(Phase::gather_from_owner)) return;
     FrameHeader out = header;
     out.kind = FrameKind::gather_chunk;
@@ -313,10 +327,11 @@ void RingOp::take_final(const FrameHeader &header, Span span, std::byte *payload
     if (payload != final) {  // it is packed, or arrived early, or repair requires all of it before any is written
         if (!request_.keeps_finals_in_place()) save(chunk_index(header), span);
         if (packed)
-            kernel::dequantize_output(spec().quantization, spec().type, final, payload, span.count);
+            store_packed(span, payload);
         else
             request_.store(span, payload);
     }
+    if (!packed) note_result(span);
     if (is_missing(header)) {
         if (!missing_[header.chunk()].held[plan_.successor()]) forward(header, 0, final, header.bytes, nullptr, arrived_packed);
     } else if (plan_.forwards_gather(header.block())) {
@@ -375,7 +390,8 @@ Source RingOp::source_of_partial(const FrameHeader &sent) const {
     if (marks_[chunk] & kFinalIn) return {};  // the final chunk shows that the successor has received this one
     if (sent.hop == 0) {
         if (sent.block() != plan_.first_block() || sent.chunk() >= started_) return {};
-        return quantized() ? Source{Source::Memory::gone} : Source{Source::Memory::sendbuff, own(chunk, span.begin)};
+        if (quantized() || request_.makes_input()) return {Source::Memory::gone};
+        return {Source::Memory::sendbuff, own(chunk, span.begin)};
     }
     if (sent.hop != plan_.reduce_arrival(sent.block()) || sent.block() == plan_.own_block() || !(marks_[chunk] & kPartialIn))
         return {};

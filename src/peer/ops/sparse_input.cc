@@ -25,7 +25,7 @@ SparseInput::SparseInput(op::SparseValues format, const SparseBuffers &buffers, 
     : format_(format), buffers_(buffers), count_(count) {
     begins_.reserve(count / kSparseChunk + 2);
     begins_.push_back(0);
-    buffers.positions || !buffers.values ? pack_entries() : pack_largest(keep);
+    buffers.positions || (!buffers.values && !buffers.streams) ? pack_entries() : pack_largest(keep);
 }
 
 void SparseInput::append(const SparseEntries &entries, std::size_t length) {
@@ -38,10 +38,12 @@ void SparseInput::append(const SparseEntries &entries, std::size_t length) {
 /// The largest elements of a chunk include those that are not finite.
 void SparseInput::pack_largest(std::size_t keep) {
     kernel::Largest largest;
-    SparseEntries entries;  // NOLINT(*-member-init)
+    std::array<float, kSparseChunk> made;  // NOLINT(*-member-init)
+    SparseEntries entries;                 // NOLINT(*-member-init)
     for (std::size_t first = 0; first < count_; first += kSparseChunk) {
         const std::size_t length = std::min(kSparseChunk, count_ - first);
-        const float *const chunk = buffers_.values + first;
+        if (buffers_.streams) buffers_.streams->read({first, length}, made.data());
+        const float *const chunk = buffers_.streams ? made.data() : buffers_.values + first;
         entries.count = largest.select(chunk, length, keep, entries.positions.data());
         for (std::size_t i = 0; i < entries.count; ++i) {
             entries.values[i] = chunk[entries.positions[i]];

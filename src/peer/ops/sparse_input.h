@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "kernel/sparse.h"
+#include "op/streams.h"
 
 namespace pccl::peer {
 
@@ -18,7 +19,8 @@ struct SparseBuffers {
     const std::uint64_t *positions = nullptr;  ///< of `values`, ascending. Null: `values` has all elements
     std::size_t entries = 0;                   ///< of `positions` and `values`
     float *residual = nullptr;                 ///< as large as `values`, and can be the same buffer; null if not wanted
-    bool selected = false;  ///< a device has chosen the entries, so the caller knows them only by their positions
+    bool selected = false;           ///< a device has chosen the entries, so the caller knows them only by their positions
+    op::Streams *streams = nullptr;  ///< makes all elements, in place of `values`
 };
 
 class SparseInput {

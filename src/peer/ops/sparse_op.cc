@@ -106,10 +106,13 @@ void SparseOp::merge(std::size_t piece) {
 
 void SparseOp::take_result(std::size_t piece, std::span<const std::byte> packed, PeerId from) {
     const Span span = plan_.elements(piece);
-    auto *const out = reinterpret_cast<float *>(request_.output(span.begin));
     const op::SparseValues format = op::result_format(spec().sparse.values);
-    const auto &device = request_.sparse_on_device;
-    if (!(device ? device->take_result(format, packed, span) : kernel::expand_sparse(format, packed, span.count, out))) {
+    const auto expand = [&] {
+        if (request_.streams) return request_.streams->arrived_sparse(format, span, packed);
+        if (request_.sparse_on_device) return request_.sparse_on_device->take_result(format, packed, span);
+        return kernel::expand_sparse(format, packed, span.count, reinterpret_cast<float *>(request_.output(span.begin)));
+    };
+    if (!expand()) {
         broken = to_string(from) + " sent a result that is not well-formed";
         return;
     }

@@ -6,6 +6,7 @@
 
 #include "base/log.h"
 #include "base/no_memory.h"
+#include "base/resources.h"
 
 namespace pccl::peer {
 
@@ -18,12 +19,18 @@ namespace {
 constexpr Duration kSilenceTimeout = std::chrono::seconds(2);
 /// A longer time between two ticks means that this process was stopped, and the silence of the holders means nothing.
 constexpr Duration kSchedulingGap = std::chrono::seconds(1);
+constexpr std::size_t kChunksPerHasher = 16;
 
 }  // namespace
 
 Status SyncSession::hash(PinnedMemory &pinned) {
     for (SharedTensor &tensor : tensors) {
-        if (tensor.place.host()) tensor.checksums = kernel::chunk_checksums(tensor.data.read(0), tensor.data.bytes());
+        if (!tensor.place.host() || !tensor.checksums.empty()) continue;
+        tensor.checksums.resize((tensor.data.bytes() + kernel::kHashChunkBytes - 1) / kernel::kHashChunkBytes);
+        for_each_in_parallel(tensor.checksums.size(), kChunksPerHasher, [&](std::size_t chunk) {
+            tensor.checksums[chunk] =
+                kernel::checksum(tensor.data.read(chunk * kernel::kHashChunkBytes), tensor.chunk_bytes(chunk));
+        });
     }
     PCCL_TRY(devices.hash(tensors, pinned));
     for (SharedTensor &tensor : tensors)
@@ -41,6 +48,7 @@ Status SyncSession::apply() {
             else
                 devices.write(tensor, offset, pulled.memory.get() + offset, tensor.chunk_bytes(chunk));
         }
+        if (tensor.place.host()) pulled.memory.reset();  // before the next tensor's pages are written for the first time
     }
     Status written = devices.drain();
     staged.clear();

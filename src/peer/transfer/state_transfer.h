@@ -58,7 +58,7 @@ struct SyncSession {
     DeviceTensors devices;
 
     // On the caller's thread, before StateTransfer::offer() and after StateTransfer::end():
-    /// Computes the checksums and hashes of the tensors. Devices use `pinned`.
+    /// Computes the hashes of the tensors, and the checksums that are not given. Devices use `pinned`.
     Status hash(PinnedMemory &pinned);
     /// Copies the staged chunks to the tensors.
     Status apply();

@@ -1,5 +1,8 @@
 #include "sim/trainers/collectives.h"
 
+#include "sim/trainers/fetch.h"
+#include "unit/train_streamed.h"
+
 #include <algorithm>
 #include <cstring>
 #include <span>
@@ -77,6 +80,7 @@ Status SimulatedCollectives::synchronize(pcclSharedState_t &state, pcclSharedSta
         const auto &content = simulation_.contents_.at(modelled.tensors[i]);
         std::memcpy(state.infos[i].data, content.data(), content.size());
         info.rx_bytes += content.size();
+        process_.synchronized_bytes += content.size();
     }
     return {};
 }
@@ -87,12 +91,12 @@ Status SimulatedCollectives::shard(std::size_t count, pcclShard_t &shard) {
     return {};
 }
 
-Status SimulatedCollectives::launch(const CollectiveOp &reduce) {
+Status SimulatedCollectives::launch(const CollectiveOp &launched) {
     process_.spend(simulation_.cluster_.rng().between(Duration(0), simulation_.stop_));
     if (process_.dead()) return TrainerSimulation::gone();
-    check_repeated(reduce);
     auto pending = std::make_shared<Pending>();
-    pending->reduce = reduce;
+    const CollectiveOp &reduce = pending->reduce = train::with_whole_input(launched, pending->streamed);
+    check_repeated(reduce);
     launched_[reduce.descriptor.tag].push_back(pending);
     simulation_.giving_ = {bytes_of(reduce.send, bytes_given(reduce)), reduce.kind, reduce.shard ? *reduce.shard : pcclShard_t{},
                            reduce.descriptor.count, reduce.sparse ? *reduce.sparse : pcclSparseDescriptor_t{}};
@@ -123,6 +127,12 @@ Status SimulatedCollectives::await(std::uint64_t tag, train::ReduceReport &repor
         train::sparse_input(*reduce.sparse, static_cast<const float *>(reduce.send), reduce.residual).write_residual();
     report = {simulation_.took_part(done.call), result.size(), result.size()};
     return {};
+}
+
+wire::FetchCalls *SimulatedCollectives::fetch_calls() { return process_.fetch.get(); }
+
+std::size_t SimulatedCollectives::large_state_bytes() const {
+    return process_.fetch ? process_.fetch->large_bytes : Collectives::large_state_bytes();
 }
 
 void SimulatedCollectives::abort() {

@@ -47,12 +47,15 @@ public:
     Status await(std::uint64_t tag, train::ReduceReport &report) override;
     void abort() override;
     train::PointToPoint *point_to_point() override { return &point_to_point_; }
+    wire::FetchCalls *fetch_calls() override;
+    std::size_t large_state_bytes() const override;
     train::Clock &clock() override { return clock_; }
     std::unique_ptr<train::Worker> worker() override;
 
 private:
     struct Pending : TrainerSimulation::Call {
         train::CollectiveOp reduce;
+        std::vector<float> streamed;  ///< holds the input if it is streamed
     };
 
     void check_kept(const Pending &pending);

@@ -5,6 +5,7 @@
 #include "peer/ops/shard.h"
 #include "sim/data_plane.h"
 #include "sim/trainers/collectives.h"
+#include "sim/trainers/fetch.h"
 
 namespace pccl::sim {
 
@@ -140,7 +141,11 @@ void TrainerSimulation::on_peer_receives(const Node &node, const wire::ToPeer &m
     processes_.at(node.index)->mail_.on_message(message);
 }
 
-void TrainerSimulation::on_link(const Node &node, PeerId other, bool up) { processes_.at(node.index)->mail_.on_link(other, up); }
+void TrainerSimulation::on_link(const Node &node, PeerId other, bool up) {
+    Process &process = *processes_.at(node.index);
+    process.mail_.on_link(other, up);
+    if (up && process.fetch) process.fetch->on_link_up(other);
+}
 
 void TrainerSimulation::on_news(const Node &node) {
     Process &process = *processes_.at(node.index);

@@ -36,6 +36,8 @@ struct PostRecord {
 };
 enum class PostEvent { posted, delivered, failed, received };
 
+class SimulatedFetch;
+
 class TrainerSimulation : public Observer, public Mail::Witness {
 public:
     /// A thread may be stopped for up to `stop` before it begins a reduction.
@@ -73,6 +75,7 @@ private:
     friend class SimulatedWorker;
     friend class SimulatedPointToPoint;
     friend class SimulatedClock;
+    friend class SimulatedFetch;
 
     /// A thread that runs only while it has the turn.
     struct Thread {
@@ -172,12 +175,16 @@ public:
     /// Messages larger than this are sent after a grant of room.
     void set_inline_bytes(std::size_t bytes) { mail_.inline_bytes = bytes; }
 
+    std::shared_ptr<SimulatedFetch> fetch;  ///< null, or set at all peers before they start
+    std::size_t synchronized_bytes = 0;     ///< received in synchronizations
+
 private:
     friend class TrainerSimulation;
     friend class SimulatedCollectives;
     friend class SimulatedWorker;
     friend class SimulatedPointToPoint;
     friend class SimulatedClock;
+    friend class SimulatedFetch;
 
     void begin(CallKind kind, const std::shared_ptr<TrainerSimulation::Call> &call, wire::Strategy strategy, Tag tag = {},
                std::uint64_t spec_hash = 0);

@@ -204,10 +204,10 @@ class Island(OfThisProcess):
         except PCCLError as error:
             raise IslandError("this island is out of the run: the master removed it because a process was lost or hung. End its processes and start them again") from error
 
-    def connect(self, timeout: float | None) -> None:
-        """Joins the run together with all other processes of the island."""
+    def connect(self, timeout: float | None, *, by_trainer: bool = False) -> None:
+        """Joins the run together with all other processes of the island. `by_trainer`: the trainer's join, which follows, connects."""
         assert self.communicator is not None
-        if not self._joined:  # an earlier trainer with leave=False has connected it
+        if not self._joined and not by_trainer:  # an earlier trainer with leave=False has connected it
             self.communicator.connect(timeout=timeout)
         self._joined = True
 

@@ -215,7 +215,8 @@ class Watch:
         for mirror in self._mirrors:
             with torch.device("cpu"):
                 at = torch.linspace(0, mirror.local.numel() - 1, min(self._ELEMENTS, mirror.local.numel()), dtype=torch.float64).long()
-                self._coordinates.append(torch.unravel_index(at, mirror.local.shape) if mirror.local.ndim else ())
+            shape = mirror.local.shape  # torch.unravel_index would import SymPy, which takes 25 MB and half a second
+            self._coordinates.append(tuple(at // max(shape[axis + 1 :].numel(), 1) % max(size, 1) for axis, size in enumerate(shape)))
         self._last: tuple[torch.Tensor, torch.Tensor] | None = None  # before and after the trainer's call in the last step
         # The elements that the trainer has changed, and the expected values after the next step, with masters and without.
         self._armed: tuple[torch.Tensor, torch.Tensor, torch.Tensor] | None = None

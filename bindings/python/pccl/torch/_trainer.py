@@ -111,6 +111,9 @@ class _HookHandle:
             self._hooks.remove(self._hook)
 
 
+_MAY_CATCH_UP = 1 << 19  # elements from which a state with momentum is large, and is fetched while its trainer connects
+
+
 def _is_connected(communicator: Communicator) -> bool:
     try:
         communicator.get_attribute(Attribute.GLOBAL_WORLD_SIZE)
@@ -257,7 +260,8 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
 
         def join() -> tuple[Any, ...]:
             if self._island is not None:
-                self._island.connect(limit)
+                elements = sum(mirror.memory.numel() for mirror in (*self._model.trained, *self._model.given))
+                self._island.connect(limit, by_trainer=self._leads and elements >= _MAY_CATCH_UP)
             frozen = self._model.frozen_samples()
             try:
                 self._trainer.join(limit)

@@ -1,0 +1,48 @@
+// See trainer_calls.h. The calls that extend one function of the C interface are in the file of that function.
+#include "api/trainer_calls.h"
+
+#include "api/arguments.h"
+#include "api/reduce_call.h"
+#include "device/copy.h"
+#include "peer/memory/careful_copy.h"
+
+namespace pccl::api {
+namespace {
+
+Result<ParsedReduce> parse_average(const void *send, void *recv, const pcclReduceDescriptor_t &descriptor,
+                                   const pcclReduceOptions_t *options, op::Streams *streams) {
+    auto parsed = parse_reduce(&descriptor, options);
+    if (!parsed) return parsed;
+    peer::ReduceRequest &request = parsed->request;
+    PCCL_TRY(set_collective(request, op::Collective::all_reduce));
+    const bool made = streams && streams->makes_input();
+    PCCL_TRY(set_buffers(request, made ? recv : send, recv));
+    if (made) request.send = {};
+    request.streams = streams;
+    request.expendable = !request.use.place.host() && send == recv;
+    if (streams) streams->begin(request.spec.quantization, request.error_decay);
+    return parsed;
+}
+
+}  // namespace
+
+pcclResult_t launch_average(const void *send, void *recv, const pcclReduceDescriptor_t &descriptor,
+                            const pcclReduceOptions_t *options, op::Streams *streams, const pcclComm_t *comm) {
+    pcclAsyncReduceOp_t handle;
+    return guarded_initialized([&] { return launch(parse_average(send, recv, descriptor, options, streams), comm, &handle); });
+}
+
+wire::FetchCalls &fetch_calls_of(const pcclComm_t *comm) { return mutable_of(comm)->runtime.fetch_calls(); }
+
+std::shared_ptr<void> &offer_of(const pcclComm_t *comm) { return mutable_of(comm)->offer; }
+
+bool copy_if_readable(void *to, const void *from, std::size_t bytes) {
+    if (!device::place_of(from).host()) return static_cast<bool>(device::copy_now(to, from, bytes));
+    return peer::copy_carefully(static_cast<std::byte *>(to), static_cast<const std::byte *>(from), bytes);
+}
+
+std::size_t bytes_of(const pcclTensorInfo_t &tensor) {
+    return tensor.count * op::size_of(static_cast<op::Type>(tensor.datatype));
+}
+
+}  // namespace pccl::api

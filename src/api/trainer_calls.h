@@ -1,0 +1,45 @@
+// Calls on a communicator that trainers use in addition to the C interface. They report errors as that interface does.
+#pragma once
+
+#include <pccl/exchange.h>
+#include <pccl/sparse.h>
+
+#include <map>
+#include <memory>
+#include <vector>
+
+#include "op/streams.h"
+#include "wire/fetch_calls.h"
+
+namespace pccl::api {
+
+/// As pcclAllReduceAsyncWithOptions. `send` is ignored if `streams` makes the input. Without `streams` and with equal buffers, no
+/// copy of the input is kept on a device: after a failure the buffer holds any values.
+pcclResult_t launch_average(const void *send, void *recv, const pcclReduceDescriptor_t &descriptor,
+                            const pcclReduceOptions_t *options, op::Streams *streams, const pcclComm_t *comm);
+/// As pcclSparseAllReduceAsync. This peer sends nothing unless `streams` makes the input.
+pcclResult_t launch_sparse_average(const pcclSparseDescriptor_t &descriptor, op::Streams &streams, const pcclComm_t *comm);
+
+/// By the address of a tensor: its kernel::chunk_checksums, or an empty list.
+using KnownChecksums = std::map<const void *, std::vector<std::uint64_t> *>;
+/// As pcclSynchronizeSharedState, without reading the tensors whose checksums are known. It empties the list of each tensor that
+/// it may have changed.
+pcclResult_t synchronize_known(const pcclComm_t *comm, pcclSharedState_t *state, pcclSharedStateSyncStrategy_t strategy,
+                               pcclSharedStateSyncInfo_t *info, const KnownChecksums &known);
+
+/// As pcclReceive for a message of any size, without a copy.
+pcclResult_t take_message(const pcclComm_t *comm, std::uint64_t tag, std::uint32_t timeout_ms, std::shared_ptr<std::byte[]> &data,
+                          pcclMessageInfo_t &info);
+
+/// Valid as long as the communicator.
+wire::FetchCalls &fetch_calls_of(const pcclComm_t *comm);
+/// An object that the communicator owns, and destroys before it leaves the run.
+std::shared_ptr<void> &offer_of(const pcclComm_t *comm);
+/// Copies memory of the host or of a device that the program may have freed. False: it is not readable.
+bool copy_if_readable(void *to, const void *from, std::size_t bytes);
+/// Checks a shared state as pcclSynchronizeSharedState does, and that the communicator belongs to this process.
+pcclResult_t check_shared_state(const pcclComm_t *comm, const pcclSharedState_t *state);
+/// The bytes of a tensor that check_shared_state() has accepted.
+std::size_t bytes_of(const pcclTensorInfo_t &tensor);
+
+}  // namespace pccl::api

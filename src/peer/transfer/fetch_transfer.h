@@ -1,0 +1,80 @@
+// The frames of wire/fetch_calls.h: queues the notes that arrive, and sends those of callers.
+//
+// The queues of arrived notes and the list of links are shared with callers, under one mutex. All else belongs to the I/O thread.
+// Operations have priority: while one is in flight, each peer gets one large answer per second.
+#pragma once
+
+#include <condition_variable>
+#include <deque>
+#include <functional>
+#include <map>
+#include <mutex>
+
+#include "peer/link/link_table.h"
+#include "wire/fetch_calls.h"
+
+namespace pccl::peer {
+
+class FetchHost {
+public:
+    virtual ~FetchHost() = default;
+    virtual bool is_member() const = 0;
+    virtual bool has_operations() const = 0;
+    virtual void hold_changed(const wire::CatchUp &state) = 0;
+    /// Any thread.
+    virtual void run_on_io_thread(std::function<void()> task) = 0;
+};
+
+class FetchTransfer final : public FrameConsumer, public wire::FetchCalls {
+public:
+    FetchTransfer(FetchHost &host, LinkTable &links) : host_(host), links_(links) {}
+
+    void hold_admission(bool holds, std::uint64_t done, std::uint64_t total) override;
+    std::map<PeerId, std::uint32_t> linked() override;
+    void ask(PeerId to, std::vector<std::byte> content) override;
+    bool next_answer(std::uint32_t timeout_ms, wire::FetchNote &out) override { return take(answers_, timeout_ms, out); }
+    void serve(bool serves) override { open(asks_, serves); }
+    bool next_ask(std::uint32_t timeout_ms, wire::FetchNote &out) override { return take(asks_, timeout_ms, out); }
+    void answer(PeerId to, std::vector<std::byte> content) override;
+
+    std::vector<wire::FrameKind> kinds() const override { return {wire::FrameKind::fetch_ask, wire::FrameKind::fetch_answer}; }
+    Intake prepare_receive(Link &link, const wire::FrameHeader &header) override;
+    bool receive(Link &link, const wire::FrameHeader &header, std::byte *payload, const Buffer &keep) override;
+    void link_up(Link &link) override;
+    void link_down(PeerId other) override;
+    void tick(Time now) override;
+    void clear(const Error &why) override;
+
+private:
+    struct Inbox {
+        bool open = false;
+        std::deque<wire::FetchNote> notes;
+        std::size_t bytes = 0;
+    };
+    /// The answers for one peer.
+    struct Outbox final : Producer {
+        explicit Outbox(FetchHost &of) : host(of) {}
+        bool produce(Link &link, OutFrame &frame) override;
+
+        FetchHost &host;
+        std::deque<OutFrame> frames;  ///< small ones first
+        std::size_t bytes = 0;
+        Time sent;  ///< of the last large frame
+    };
+
+    void open(Inbox &inbox, bool opens);
+    bool take(Inbox &inbox, std::uint32_t timeout_ms, wire::FetchNote &out);
+    void send(PeerId to, OutFrame frame);
+
+    FetchHost &host_;
+    LinkTable &links_;
+    std::map<PeerId, Outbox> outboxes_;
+
+    std::mutex mutex_;
+    std::condition_variable changed_;
+    Inbox asks_, answers_;
+    std::map<PeerId, std::uint32_t> linked_;
+    std::uint32_t links_made_ = 0;
+};
+
+}  // namespace pccl::peer

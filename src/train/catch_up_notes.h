@@ -1,0 +1,48 @@
+// Catching up: a newcomer fetches the state from members that continue to train. This file has the terms and the notes.
+//
+// The state is divided into *pieces*. The outer step works element by element, so a piece and the average of its elements give
+// the next version of that piece. The *mark* counts the averages that a member's state contains, including those that have
+// arrived and will be applied later. A newcomer (state_follower.h) asks several members (state_source.h) for pieces, and for the
+// averages of the pieces that it holds. It is *current* when all its pieces have the members' mark.
+//
+// No result depends on this. After its admission the newcomer takes part in an ordinary synchronization, which compares hashes
+// and sends whatever differs.
+#pragma once
+
+#include <cstdint>
+
+namespace pccl::train {
+
+constexpr std::uint64_t kNoMark = UINT64_MAX, kNoPiece = UINT64_MAX, kNoFragment = UINT64_MAX;
+
+struct CatchUpAsk {
+    enum Phase : std::uint64_t {
+        fetching,  ///< it has never been current
+        ready,     ///< the members may admit it whenever it is current
+        stopped    ///< it fetches no more, and the members must not wait for it
+    };
+    std::uint64_t schema = 0;        ///< a hash of the names and sizes of the state; a member with another one does not serve
+    std::uint64_t piece = kNoPiece;  ///< kNoPiece asks for the member's mark only
+    std::uint64_t checksum = 0;      ///< of the newcomer's content of the piece
+    std::uint64_t mark = kNoMark;    ///< of that content, if it is known
+    std::uint64_t current_at = kNoMark;
+    std::uint64_t phase = fetching;
+};
+
+struct CatchUpAnswer {
+    enum Kind : std::uint64_t {
+        busy,   ///< an average is in flight, or the state is changing: ask again later
+        same,   ///< the newcomer has the content of the piece
+        whole,  ///< the piece follows: its parameters, then its momentum
+        step    ///< the piece's part of an average follows (StoredAverage::encode)
+    };
+    std::uint64_t piece = kNoPiece;
+    std::uint64_t kind = busy;
+    std::uint64_t mark = 0;
+    std::uint64_t changed = kNoFragment;  ///< the only fragment in which this mark differs from the one before
+    std::uint64_t average_bytes = 0;      ///< the size of that fragment's average
+    std::uint64_t checksum = 0;           ///< step: of the piece afterwards
+    double penalty = 1.0;                 ///< step: as in OuterRule::step()
+};
+
+}  // namespace pccl::train

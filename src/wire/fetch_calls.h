@@ -1,0 +1,52 @@
+// Requests and answers between a newcomer and the members, with which it fetches state before its admission.
+//
+// A note is one frame. It can be lost, and notes can overtake each other. train/catch_up_notes.h describes their content. All
+// functions are thread-safe, and only the two with a timeout block.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <span>
+#include <vector>
+
+#include "base/ids.h"
+
+namespace pccl::wire {
+
+inline constexpr std::size_t kMaxFetchAskBytes = 256;
+
+struct FetchNote {
+    PeerId from;
+    std::shared_ptr<std::byte[]> data;
+    std::size_t size = 0;
+
+    std::span<const std::byte> bytes() const { return {data.get(), size}; }
+};
+
+class FetchCalls {
+public:
+    virtual ~FetchCalls() = default;
+
+    // For a newcomer.
+
+    /// While `holds` is set, the master does not admit this peer to a group that has members. `done` and `total` are bytes, for
+    /// displays; `total` is 0 when the peer no longer fetches. Answers are accepted only while it does.
+    virtual void hold_admission(bool holds, std::uint64_t done, std::uint64_t total) = 0;
+    /// The peers to which a link is up. The number changes when the link is replaced.
+    virtual std::map<PeerId, std::uint32_t> linked() = 0;
+    virtual void ask(PeerId to, std::vector<std::byte> content) = 0;
+    /// False: no answer arrived in time. An empty answer comes from a member that does not serve.
+    virtual bool next_answer(std::uint32_t timeout_ms, FetchNote &out) = 0;
+
+    // For a member.
+
+    /// Starts or ends accepting requests. The end also ends the wait of next_ask().
+    virtual void serve(bool serves) = 0;
+    virtual bool next_ask(std::uint32_t timeout_ms, FetchNote &out) = 0;
+    /// Large answers wait while this peer's operations are in flight.
+    virtual void answer(PeerId to, std::vector<std::byte> content) = 0;
+};
+
+}  // namespace pccl::wire
