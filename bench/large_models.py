@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Measures trainers with a model of real size: the memory and the time of an outer step, and what a join costs the members.
 
-  build/venv/bin/python bench/large_models.py step 125 DiLoCo reduce gloo     the contestants take turns; two peers on this machine
+  build/venv/bin/python bench/large_models.py step 125 DiLoCo reduce gloo     they take turns, with two peers on this machine
   build/venv/bin/python bench/large_models.py join 25 AsyncDiLoCo:int8        three hosts with 100 Mbit/s each; needs root
 
-A contestant is a class of pccl.torch, optionally with ":int8" or ":int8+feedback". "reduce" is PCCL's all-reduce of as many float32
+A contestant is a class of pccl.torch, optionally with ":int8" or ":int8+feedback". "reduce" is an all-reduce of as many float32
 alone, and "gloo" is DiLoCo's outer step in plain PyTorch over Gloo. Inner steps are synthetic. PYTHONPATH must have build/python.
 """
 
@@ -154,7 +154,7 @@ def joiner(rank: int, space: str, address: str, options: argparse.Namespace) -> 
 
 
 def measure_join(options: argparse.Namespace) -> None:
-    from switched import SwitchedLab
+    from switched import SwitchedLab  # type: ignore[import-not-found]
 
     with SwitchedLab(hosts=3, networks=["10.77.0.{}/24"]) as lab:
         spaces = [f"/proc/{os.getpid()}/fd/{space}" for space in lab.spaces]

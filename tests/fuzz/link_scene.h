@@ -22,6 +22,7 @@
 #include "kernel/hash.h"
 #include "peer/link/link_table.h"
 #include "peer/ops/engine.h"
+#include "peer/transfer/fetch_transfer.h"
 #include "peer/transfer/message_transfer.h"
 #include "peer/transfer/prober.h"
 #include "peer/transfer/state_transfer.h"
@@ -43,17 +44,18 @@ struct Remote {
     std::string inbox;
 };
 
-class LinkScene : LinkOwner, EngineHost, StateTransferHost, ProberHost {
+class LinkScene : LinkOwner, EngineHost, StateTransferHost, ProberHost, FetchHost {
 public:
     LinkScene()
         : links(io, *this, options), engine(*this, links), transfer(*this, links, pinned), prober(*this, links),
-          messages(links, office) {
+          messages(links, office), fetch(*this, links) {
         options.security.insecure = true;  // the input is what a lane carries, without encryption
-        for (FrameConsumer *consumer : std::initializer_list<FrameConsumer *>{&engine, &transfer, &prober, &messages}) {
+        for (FrameConsumer *consumer : std::initializer_list<FrameConsumer *>{&engine, &transfer, &prober, &messages, &fetch}) {
             links.add_consumer(*consumer);
         }
         links.set_identity(kRun, kSelf, std::chrono::seconds(10));
         office.open();
+        fetch.serve(true);
     }
     ~LinkScene() override {
         for (Remote &remote : remotes)
@@ -158,6 +160,7 @@ public:
     Prober prober;
     PostOffice office;
     MessageTransfer messages;
+    FetchTransfer fetch;
     std::map<PeerId, std::uint32_t> attempts;
     std::deque<Remote> remotes;
 
@@ -183,6 +186,9 @@ private:
     void offer_spoiled(std::uint64_t, const std::string &tensor, const char *) override { spoiled.push_back(tensor); }
     void run_on_io_thread(std::function<void()> task) override { asio::post(io, std::move(task)); }
     void probe_finished(std::uint64_t, PeerId, double) override {}
+    bool is_member() const override { return true; }
+    bool has_operations() const override { return engine.has_operations(); }
+    void hold_changed(const wire::CatchUp &) override {}
 
     std::size_t stuck_ = 0;
 };

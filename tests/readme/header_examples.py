@@ -8,6 +8,7 @@ import textwrap
 
 # The declarations around an example: names that it uses and does not declare.
 AROUND = {
+    "fetch.h": "static void example(pcclComm_t *communicator, pcclSharedState_t state) {",
     "train.h": """
         void inner_step(const pcclTensorInfo_t *parameters);
         static void example(pcclComm_t *communicator, pcclTensorInfo_t *parameters, size_t parameter_count, int steps) {""",

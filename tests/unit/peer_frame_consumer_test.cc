@@ -38,7 +38,8 @@ TEST(FrameConsumers, FindTheConsumerOfAKind) {
 /// The link itself handles link_hello, link_accept and ask_again.
 TEST(FrameConsumers, EveryKindHasExactlyOneReceiver) {
     const fuzz::LinkScene scene;
-    const std::array<const FrameConsumer *, 4> consumers{&scene.engine, &scene.transfer, &scene.prober, &scene.messages};
+    const std::array<const FrameConsumer *, 5> consumers{&scene.engine, &scene.transfer, &scene.prober, &scene.messages,
+                                                         &scene.fetch};
     for (int i = 0; i < wire::kFrameKinds; ++i) {
         const auto kind = static_cast<FrameKind>(i);
         const auto receives = [&](const FrameConsumer *consumer) { return fuzz::LinkScene::receives(*consumer, kind); };

@@ -54,7 +54,7 @@ Floats fill_sparse(StoredAverage &average) {
 TEST(StoredAverage, EveryRangeOfEveryFormHasThePlainBits) {
     const std::vector<Parameter> none;
     const auto arithmetic = make_arithmetic({}, none, nullptr);
-    std::mt19937 random(2);
+    std::mt19937 random(2);  // NOLINT(cert-msc*)
     for (int form = 0; form < 5; ++form) {
         Floats memory = noise(padded(kStored), 3), expected(memory.begin(), memory.begin() + kStored);
         StoredAverage average;

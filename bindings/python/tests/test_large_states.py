@@ -4,11 +4,10 @@ import contextlib
 import threading
 import time
 
-import pytest
-from world import all_at_once, until, world
-
 import pccl
+import pytest
 from pccl import Attribute, Communicator, DataType, QuantizationAlgorithm, QuantizationOptions, SharedState, TensorInfo
+from world import all_at_once, until, world
 
 torch = pytest.importorskip("torch")
 import pccl.torch  # noqa: E402
@@ -18,8 +17,8 @@ INT8 = QuantizationOptions(DataType.INT8, QuantizationAlgorithm.BLOCK_SCALE)
 UINT8 = QuantizationOptions(DataType.UINT8, QuantizationAlgorithm.MIN_MAX)
 
 
-def noise(seed, count=sum(SIZES)):
-    return torch.randn(count, generator=torch.Generator().manual_seed(seed))
+def noise(seed):
+    return torch.randn(sum(SIZES), generator=torch.Generator().manual_seed(seed))
 
 
 def model_of(dtype=torch.float32, seed=0):
@@ -42,7 +41,9 @@ def by_hand(communicator, rank, dtype, quantization, error_feedback=False, algor
     for step in range(3):
         move(model, 10 * step + rank + 1)
         own, average = outer.to(dtype).float() - flat(model).float(), torch.empty_like(outer)
-        communicator.all_reduce(own, average, op="AVG", quantization_options=quantization, error_feedback=error_feedback, algorithm=algorithm)
+        communicator.all_reduce(
+            own, average, op="AVG", quantization_options=quantization, error_feedback=error_feedback, algorithm=algorithm
+        )
         momentum = momentum * 0.9 + average
         outer = outer - (average + momentum * 0.9) * 0.7
         for p, part in zip(model, outer.split(SIZES), strict=True):
@@ -130,7 +131,9 @@ def test_contribution_that_is_not_finite_is_left_out(master, quantization):
 def test_exact_checkpoint_continues_with_the_same_bits(master, tmp_path, method):
     def train(communicator, rank, resumes):
         model, path = model_of(seed=5 if resumes else 0), tmp_path / str(rank)
-        trainer = getattr(pccl.torch, method)(model, communicator=communicator, sync_every=2, quantization=INT8, error_feedback=True)
+        trainer = getattr(pccl.torch, method)(
+            model, communicator=communicator, sync_every=2, quantization=INT8, error_feedback=True
+        )
         if resumes:
             trainer.load(path)
         with trainer:
@@ -163,7 +166,9 @@ def test_newcomer_catches_up_and_no_state_is_sent_at_its_admission(master, metho
     models = [model_of(seed=seed) for seed in (0, 0, 9)]
     for seed, model in zip((7, 7, 8), models, strict=True):
         model.frozen = torch.nn.Parameter(noise(seed), requires_grad=False)
-    trainers = [getattr(pccl.torch, method)(m, communicator=Communicator(master), sync_every=1, min_peers=2, **wire) for m in models]
+    trainers = [
+        getattr(pccl.torch, method)(m, communicator=Communicator(master), sync_every=1, min_peers=2, **wire) for m in models
+    ]
 
     def step(rank):
         move(models[rank], 10 * trainers[rank].status.inner_steps + rank)
@@ -201,7 +206,7 @@ def state_of(tensor):
 
 
 def test_own_loop_receives_only_what_has_changed(master):
-    theirs, mine = noise(1, 3 << 20), torch.zeros(3 << 20)
+    theirs, mine = torch.randn(3 << 20), torch.zeros(3 << 20)
     with world(master, 1) as (member,), Communicator(master) as newcomer:
         offered, fetched = state_of(theirs), state_of(mine)
         member.sync_shared_state(offered)
@@ -228,5 +233,7 @@ def test_nothing_is_fetched_without_a_matching_offer(master, offered):
     mine = torch.zeros(2000)
     with world(master, 1) as (member,), Communicator(master) as newcomer:
         member.offer_shared_state(offered and state_of(torch.ones(offered)))
-        all_at_once(lambda: newcomer.connect(fetch=state_of(mine)), lambda: until(member.are_peers_pending) and member.update_topology())
+        all_at_once(
+            lambda: newcomer.connect(fetch=state_of(mine)), lambda: until(member.are_peers_pending) and member.update_topology()
+        )
         assert newcomer.get_attribute(Attribute.GLOBAL_WORLD_SIZE) == 2 and not mine.any()
