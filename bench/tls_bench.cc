@@ -1,17 +1,16 @@
-// Measures encryption on one core: PCCL's records, those of OpenSSL, and the cipher alone. Speeds count plain bytes. The records
-// have 64 bytes, as control messages, 4 KiB, or 16 KiB, as bulk data.
+// Measures encryption on one core: TLS records, and the cipher alone. Speeds count plain bytes. The records have 64 bytes, as
+// control messages, 4 KiB, or 16 KiB, as bulk data.
 #include <benchmark/benchmark.h>
 
 #include <array>
 #include <stdexcept>
+#include <utility>
 #include <vector>
 
 #include <openssl/evp.h>
-#include <openssl/ssl.h>
 
 #include "tls/authority.h"
 #include "tls/context.h"
-#include "tls/sealed_records.h"
 #include "tls/session.h"
 
 namespace pccl::tls {
@@ -25,52 +24,28 @@ template <class T> T must(Result<T> result) {
 void count_bytes(benchmark::State &state) { state.SetBytesProcessed(state.iterations() * state.range(0)); }
 
 /// Encrypts and decrypts a record.
-void pccl_records(benchmark::State &state) {
-    const RecordSecret there{1}, back{2};
-    SealedRecords sender(there, back), receiver(back, there);
-    std::vector<std::byte> plain(static_cast<std::size_t>(state.range(0))), out(plain.size());
-    std::vector<std::byte> record(StreamSecurity::kMaxRecord);
-    const iovec from{plain.data(), plain.size()}, to{out.data(), out.size()};
-    for (auto _ : state) {
-        const auto sealed = sender.seal({&from, 1}, record);
-        const auto opened = receiver.open(std::span(record).first(sealed.made), {&to, 1});
-        if (opened.made != plain.size()) state.SkipWithError("a record does not authenticate");
-    }
-    count_bytes(state);
-}
-
-/// The same work by SSL_write and SSL_read, over buffers in memory.
-void openssl_records(benchmark::State &state) {
+void records(benchmark::State &state) {
     const Authority authority = must(Authority::create());
     PrivateKey key = must(PrivateKey::generate());
     const Identity identity{
         key,
         {must(authority.issue_master(key.public_key(), std::chrono::system_clock::now(), std::chrono::hours(1))),
          authority.certificate()}};
-    const auto context = must(Context::create(Kind::control, &identity, {}));
-    SSL_CTX *const plain_context = SSL_CTX_new(TLS_method());  // verifies nothing, which does not matter for the speed
-    SSL *const dialler = SSL_new(plain_context), *const acceptor = SSL_new(context->native());
-    BIO *one = nullptr, *other = nullptr;
-    BIO_new_bio_pair(&one, 64 << 10, &other, 64 << 10);
-    SSL_set_bio(dialler, one, one);
-    SSL_set_bio(acceptor, other, other);
-    static constexpr unsigned char kName[] = "\x0cpccl-control";
-    SSL_set_alpn_protos(dialler, kName, sizeof kName - 1);
-    SSL_set_connect_state(dialler);
-    SSL_set_accept_state(acceptor);
-    for (int i = 0; i < 4; ++i) {
-        SSL_do_handshake(dialler);
-        SSL_do_handshake(acceptor);
+    const auto sender = Session::connect(must(Context::create(Kind::control, nullptr, {{}, authority.key_hash()})), {});
+    const auto receiver = Session::accept(must(Context::create(Kind::control, &identity, {})));
+    std::vector<std::byte> there, back;
+    for (int i = 0; i < 2; ++i) {
+        (void)sender->handshake(std::exchange(back, {}), there);
+        (void)receiver->handshake(std::exchange(there, {}), back);
     }
     std::vector<std::byte> plain(static_cast<std::size_t>(state.range(0))), out(plain.size());
+    std::vector<std::byte> record(StreamSecurity::kMaxRecord);
+    const iovec from{plain.data(), plain.size()}, to{out.data(), out.size()};
     for (auto _ : state) {
-        SSL_write(dialler, plain.data(), static_cast<int>(plain.size()));
-        if (SSL_read(acceptor, out.data(), static_cast<int>(out.size())) != static_cast<int>(out.size()))
-            state.SkipWithError("SSL_read returned another number of bytes");
+        const auto sealed = sender->seal({&from, 1}, record);
+        const auto opened = receiver->open(std::span(record).first(sealed.made), {&to, 1});
+        if (opened.made != plain.size()) state.SkipWithError("a record does not authenticate");
     }
-    SSL_free(dialler);
-    SSL_free(acceptor);
-    SSL_CTX_free(plain_context);
     count_bytes(state);
 }
 
@@ -133,8 +108,7 @@ void lane_handshake(benchmark::State &state) {
 void sizes(benchmark::internal::Benchmark *bench) { bench->Arg(64)->Arg(4 << 10)->Arg(16 << 10); }
 
 BENCHMARK(lane_handshake)->Arg(0)->Arg(1);
-BENCHMARK(pccl_records)->Apply(sizes);
-BENCHMARK(openssl_records)->Apply(sizes);
+BENCHMARK(records)->Apply(sizes);
 BENCHMARK_CAPTURE(cipher, aes_128_gcm, "AES-128-GCM")->Apply(sizes);
 BENCHMARK_CAPTURE(cipher, aes_128_ocb, "AES-128-OCB")->Apply(sizes);
 

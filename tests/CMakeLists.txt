@@ -86,7 +86,7 @@ if(TARGET protocol_tests AND TARGET peer_tests AND TARGET train_tests)
   pccl_compile_together(base_tests)
   pccl_compile_together(net_tests unit/net_stream_test.cc)
   pccl_compile_together(protocol_tests unit/protocol_link_claim_test.cc unit/protocol_questions_test.cc)
-  pccl_compile_together(tls_tests unit/tls_private_file_test.cc unit/tls_sealed_records_test.cc)
+  pccl_compile_together(tls_tests unit/tls_private_file_test.cc)
   pccl_compile_together(peer_tests unit/peer_invalid_frames_test.cc unit/peer_spoiled_buffer_test.cc unit/peer_state_transfer_test.cc)
   pccl_compile_together(train_tests unit/train_fault_test.cc unit/train_finite_test.cc unit/train_gossip_test.cc
                         unit/train_outer_rule_test.cc unit/train_outer_test.cc)

@@ -12,9 +12,8 @@ namespace {
 
 using State = StreamResult::State;
 
-/// Bytes of one system call. A record of 16 KiB is short enough to stay in the first-level cache between its two copies, and two
-/// of them share the cost of a call.
-constexpr std::size_t kSendBytes = 2 * StreamSecurity::kMaxRecord;
+/// Bytes of one system call. Several records share its cost, and stay in the second-level cache until they are copied.
+constexpr std::size_t kSendBytes = 8 * StreamSecurity::kMaxRecord;
 constexpr std::size_t kReceiveBytes = std::size_t{256} << 10;
 
 std::span<std::byte> receive_scratch() {
@@ -78,7 +77,7 @@ StreamResult SecureStream::writev(std::span<const iovec> from, Memory memory) {
     if (failed_) return broken();
     if (const StreamResult earlier = flush(); !earlier.done()) return earlier;
     IoParts parts(from);
-    if (memory == Memory::program && !can_read(parts.left(), kSendBytes)) return {State::failed, 0, EFAULT};
+    if (memory == Memory::program && !can_read_ends(parts.left(), kSendBytes)) return {State::failed, 0, EFAULT};
     const std::span<std::byte> out = send_scratch();
     std::size_t taken = 0, made = 0;
     while (parts.room() > 0 && made + StreamSecurity::kMaxRecord <= out.size()) {
@@ -98,6 +97,14 @@ StreamResult SecureStream::writev(std::span<const iovec> from, Memory memory) {
     return moved(taken);
 }
 
+/// Frames have lengths, so PCCL needs no such record. It is left out if the socket is full.
+void SecureStream::end_writing() {
+    if (failed_ || unsent()) return;
+    std::array<std::byte, 128> record;
+    const iovec part{record.data(), security_->seal_end(record)};
+    if (part.iov_len > 0) (void)Stream::send(socket_, {&part, 1});
+}
+
 // ------------------------------------------------------------------------------------------------------------------ reading --
 
 StreamResult SecureStream::readv(std::span<const iovec> into, Memory memory) {
@@ -105,31 +112,35 @@ StreamResult SecureStream::readv(std::span<const iovec> into, Memory memory) {
     const std::span<std::byte> scratch = receive_scratch();
     for (;;) {
         if (failed_) return broken();
+        if (ended_) return {State::closed, 0, 0};
         std::size_t held = in_.size();
         std::copy(in_.begin(), in_.end(), scratch.begin());
         StreamResult got;
         if (!buffered()) {
-            // All complete records among these bytes fit into the parts, or there is at most one record.
-            const std::size_t most = std::clamp(parts.room(), StreamSecurity::kMaxRecord, kReceiveBytes);
+            // Enough records to fill the parts, with their headers and tags. Little is left over, which has to be copied.
+            const std::size_t most =
+                std::clamp(parts.room() + parts.room() / 512 + 64, StreamSecurity::kMaxRecord, kReceiveBytes);
             const iovec part{scratch.data() + held, most - held};
             got = Stream(socket_).readv({&part, 1});
             if (!got.done()) return got;
             held += got.bytes;
             incomplete_ = false;
+            emptied_ = got.bytes < part.iov_len;
         }
         std::span<std::byte> in = scratch.first(held);
-        if (memory == Memory::program && !can_write(parts.left(), held + security_->buffered())) {
+        if (memory == Memory::program && !can_write_ends(parts.left(), held + security_->buffered())) {
             in_.assign(in.begin(), in.end());
             return {State::failed, 0, EFAULT};
         }
         std::size_t made = 0;
-        while (parts.room() > 0 && !incomplete_ && !failed_) {
+        while (parts.room() > 0 && !incomplete_ && !failed_ && !ended_) {
             const auto opened = security_->open(in, parts.left());
             in = in.subspan(opened.consumed);
             parts.advance(opened.made);
             made += opened.made;
             incomplete_ = opened.state == StreamSecurity::Opened::State::needs_input;
             failed_ = opened.state == StreamSecurity::Opened::State::failed;
+            ended_ = opened.state == StreamSecurity::Opened::State::ended;
         }
         in_.assign(in.begin(), in.end());
         if (in_.empty()) in_.shrink_to_fit();

@@ -1,6 +1,6 @@
 // The encrypted half of a Stream: carries bytes between a socket and a StreamSecurity.
 //
-// Memory: a partly received record and the encrypted bytes that the socket did not take, at most 17 and 34 KiB, allocated only
+// Memory: a partly received record and the encrypted bytes that the socket did not take, at most 17 and 130 KiB, allocated only
 // while they exist. Long reads go through a buffer that the streams of a thread share.
 #pragma once
 
@@ -21,8 +21,10 @@ public:
     StreamResult readv(std::span<const iovec> parts, Memory memory) override;
     StreamResult writev(std::span<const iovec> parts, Memory memory) override;
     StreamResult flush() override;
+    void end_writing() override;
     bool unsent() const override { return out_begin_ < out_.size(); }
     bool buffered() const override { return !incomplete_ && (security_->buffered() > 0 || !in_.empty()); }
+    bool drained() const override { return emptied_ && !buffered() && !failed_ && !ended_; }
     StreamSecurity *security() const override { return security_.get(); }
 
 private:
@@ -34,8 +36,10 @@ private:
     std::vector<std::byte> out_;  ///< encrypted, not sent from out_begin_ on
     std::size_t out_begin_ = 0;
     bool incomplete_ = false;  ///< no whole record is held
+    bool emptied_ = false;     ///< the last read of the socket got less than it asked for
     bool shaken_ = false;
     bool failed_ = false;
+    bool ended_ = false;  ///< the other end has sent its last record
 };
 
 }  // namespace pccl

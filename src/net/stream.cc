@@ -24,7 +24,10 @@ int Stream::check_dialled() {
 
 StreamResult Stream::handshake() { return layer_ ? layer_->handshake() : StreamResult{StreamResult::State::done, 0, 0}; }
 
-void Stream::end_writing() { ::shutdown(socket_, SHUT_WR); }
+void Stream::end_writing() {
+    if (layer_) layer_->end_writing();
+    ::shutdown(socket_, SHUT_WR);
+}
 
 std::string Stream::reason(const StreamResult &result) const {
     if (const StreamSecurity *const encryption = security(); encryption && result.error == EPROTO) {

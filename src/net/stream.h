@@ -69,6 +69,8 @@ public:
     /// True if read() returns bytes without waiting for the socket: a reader that stops before would_block must read again by
     /// itself. Never over plain TCP.
     bool buffered() const { return layer_ && layer_->buffered(); }
+    /// With encryption: the last read() has returned all that had arrived, so the next one can wait for the socket.
+    bool drained() const { return layer_ && layer_->drained(); }
     /// No more bytes will be written, and none are unsent(). The other end reads what was written, then `closed`.
     void end_writing();
 

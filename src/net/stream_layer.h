@@ -38,6 +38,8 @@ public:
     virtual StreamResult writev(std::span<const iovec> parts, Memory memory) = 0;
     virtual bool unsent() const { return false; }
     virtual StreamResult flush() { return {StreamResult::State::done, 0, 0}; }
+    virtual void end_writing() {}
+    virtual bool drained() const { return false; }
     virtual bool buffered() const { return false; }
     virtual StreamSecurity *security() const { return nullptr; }
 };

@@ -28,15 +28,17 @@ public:
     /// Encrypts bytes from the front of the parts into `out`, which has room for kMaxRecord bytes at least. Takes one byte at
     /// least.
     virtual Sealed seal(std::span<const iovec> parts, std::span<std::byte> out) = 0;
+    /// Makes the record that says that no more follow, and returns its length.
+    virtual std::size_t seal_end(std::span<std::byte> /*out*/) { return 0; }
 
     struct Opened {
-        enum class State { done, needs_input, failed } state = State::needs_input;
+        enum class State { done, needs_input, failed, ended } state = State::needs_input;
         std::size_t consumed = 0;  ///< bytes of `in`
         std::size_t made = 0;      ///< bytes of the parts. done: at least one
     };
-    /// Decrypts one record from the front of `in`, whose bytes it may change, into the parts. A record that does not fit is kept
-    /// inside, and later calls return the rest of it first. needs_input: `in` holds less than a record. Parts that are filled and
-    /// then fail to authenticate hold bytes without meaning.
+    /// Decrypts one record from the front of `in` into the first part that has room. A record that does not fit is kept inside,
+    /// and later calls return the rest of it first. needs_input: all of `in` was consumed, and did not complete a record. No byte
+    /// reaches a part before its record has been authenticated.
     virtual Opened open(std::span<std::byte> in, std::span<const iovec> parts) = 0;
     /// Decrypted bytes that are kept inside.
     virtual std::size_t buffered() const = 0;

@@ -52,7 +52,9 @@ Result<std::shared_ptr<const Context>> Context::create(Kind kind, const Identity
                      SSL_CTX_set1_groups_list(native, "X25519:P-256") == 1 && SSL_CTX_set_num_tickets(native, 0) == 1;
     if (!set) return failed("TLS 1.3 is not available");
     SSL_CTX_set_session_cache_mode(native, SSL_SESS_CACHE_OFF);
-    SSL_CTX_set_mode(native, SSL_MODE_RELEASE_BUFFERS | SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER);
+    SSL_CTX_set_mode(native, SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER);
+    // A master has thousands of idle connections. A lane keeps its 34 KiB, or it would allocate them for each record.
+    if (kind == Kind::control) SSL_CTX_set_mode(native, SSL_MODE_RELEASE_BUFFERS);
     SSL_CTX_set_max_cert_list(native, kMaxChainBytes);
     SSL_CTX_set_session_id_context(native, session_context(), kSessionContext.size());
     const auto name = alpn_of(kind);

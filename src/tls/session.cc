@@ -2,19 +2,23 @@
 #include "tls/session.h"
 
 #include <algorithm>
-#include <cstring>
+#include <utility>
 
 #include <openssl/err.h>
 #include <openssl/x509_vfy.h>
 #include <openssl/x509v3.h>
 
+#include "net/io_parts.h"
 #include "tls/session_callbacks.h"
 
 namespace pccl::tls {
 namespace {
 
-constexpr std::string_view kRecordsLabel = "EXPORTER-pccl-records", kLinkLabel = "EXPORTER-pccl-link";
+constexpr std::string_view kLinkLabel = "EXPORTER-pccl-link";
 constexpr std::size_t kMaxLinkName = 128;
+constexpr std::size_t kMaxPlain = SSL3_RT_MAX_PLAIN_LENGTH;
+/// A part from this size on begins a record of its own. Smaller ones are copied together.
+constexpr std::size_t kOwnRecord = std::size_t{8} << 10;
 
 bool export_secret(SSL *ssl, std::string_view label, std::span<std::uint8_t> out) {
     return SSL_export_keying_material(ssl, out.data(), out.size(), label.data(), label.size(), nullptr, 0, 0) == 1;
@@ -90,11 +94,9 @@ void install_session_callbacks(SSL_CTX *context) {
 
 Session::Session(std::shared_ptr<const Context> context, bool dials) : context_(std::move(context)), dials_(dials) {
     ssl_.reset(SSL_new(context_->native()));
-    in_ = BIO_new(BIO_s_mem());
-    out_ = BIO_new(BIO_s_mem());
-    if (!ssl_ || !in_ || !out_) throw std::bad_alloc();
-    BIO_set_mem_eof_return(in_, -1);
-    SSL_set_bio(ssl_.get(), in_, out_);
+    BIO *const bio = ssl_ ? wire_.make_bio() : nullptr;
+    if (!bio) throw std::bad_alloc();
+    SSL_set_bio(ssl_.get(), bio, bio);
     SSL_set_app_data(ssl_.get(), this);
 }
 
@@ -123,25 +125,16 @@ StreamSecurity::Handshake Session::handshake(std::span<const std::byte> arrived,
             return Handshake::failed;
         }
         heard_ = true;
-        if (BIO_write(in_, arrived.data(), static_cast<int>(arrived.size())) != static_cast<int>(arrived.size()))
-            return fail("out of memory");
     }
+    wire_ = {.in = arrived, .out = {}, .more = &to_send};
     ERR_clear_error();
     const int result = SSL_do_handshake(ssl_.get());
-    const int error = result == 1 ? SSL_ERROR_NONE : SSL_get_error(ssl_.get(), result);
-    if (error == SSL_ERROR_WANT_READ) {
-        move_output(to_send);
-        return Handshake::needs_input;
-    }
-    const bool done = result == 1 && finish();
-    if (!done && why_.empty()) why_ = queued_error("the handshake failed");
-    move_output(to_send);
-    return done ? Handshake::done : Handshake::failed;
-}
-
-StreamSecurity::Handshake Session::fail(const std::string &fallback) {
-    if (why_.empty()) why_ = fallback;
-    return Handshake::failed;
+    const auto rest = std::exchange(wire_, {}).in;
+    if (result != 1 && SSL_get_error(ssl_.get(), result) == SSL_ERROR_WANT_READ) return Handshake::needs_input;
+    shaken_ = result == 1 && finish();
+    if (shaken_) rest_.assign(rest.begin(), rest.end());
+    if (!shaken_ && why_.empty()) why_ = queued_error("the handshake failed");
+    return shaken_ ? Handshake::done : Handshake::failed;
 }
 
 std::string Session::queued_error(const std::string &fallback) const {
@@ -155,7 +148,7 @@ std::string Session::queued_error(const std::string &fallback) const {
     return fallback + ": " + std::string(reason);
 }
 
-/// Reads the identity of the other end, and derives the keys of the records.
+/// Reads the identity of the other end, and derives the secret of the link.
 bool Session::finish() {
     resumed_ = SSL_session_reused(ssl_.get()) == 1;
     if (resumed_) {
@@ -167,37 +160,10 @@ bool Session::finish() {
     } else {
         peer_.reset();
     }
-    std::array<std::uint8_t, 64> secrets{};
-    if (!export_secret(ssl_.get(), kRecordsLabel, secrets) || !export_secret(ssl_.get(), kLinkLabel, link_secret_)) return false;
-    RecordSecret to_acceptor, to_dialler;
-    std::memcpy(to_acceptor.data(), secrets.data(), to_acceptor.size());
-    std::memcpy(to_dialler.data(), secrets.data() + to_acceptor.size(), to_dialler.size());
-    OPENSSL_cleanse(secrets.data(), secrets.size());
-    if (dials_)
-        records_.emplace(to_acceptor, to_dialler);
-    else
-        records_.emplace(to_dialler, to_acceptor);
-    OPENSSL_cleanse(to_acceptor.data(), to_acceptor.size());
-    OPENSSL_cleanse(to_dialler.data(), to_dialler.size());
-    return true;
+    return export_secret(ssl_.get(), kLinkLabel, link_secret_);
 }
 
-void Session::move_output(std::vector<std::byte> &to) {
-    const std::size_t pending = BIO_ctrl_pending(out_);
-    const std::size_t begin = to.size();
-    to.resize(begin + pending);
-    if (pending > 0) BIO_read(out_, to.data() + begin, static_cast<int>(pending));
-}
-
-std::vector<std::byte> Session::take_rest() {
-    std::vector<std::byte> rest;
-    if (!records_) return rest;
-    rest.resize(BIO_ctrl_pending(in_));
-    if (!rest.empty()) BIO_read(in_, rest.data(), static_cast<int>(rest.size()));
-    // The dialling end may still receive an alert: the other end verifies last.
-    if (!dials_) ssl_.reset();
-    return rest;
-}
+std::vector<std::byte> Session::take_rest() { return std::exchange(rest_, {}); }
 
 // ------------------------------------------------------------------------------------------------------------- verification --
 
@@ -258,30 +224,69 @@ bool Session::check_names(X509 *leaf) {
 
 // ------------------------------------------------------------------------------------------------------------------ records --
 
-StreamSecurity::Sealed Session::seal(std::span<const iovec> parts, std::span<std::byte> out) {
-    if (!records_) return {};  // a connection that ends within its handshake
-    const Sealed sealed = records_->seal(parts, out);
-    if (sealed.made == 0) why_ = "the encryption failed: " + openssl_error();
-    return sealed;
+StreamSecurity::Sealed Session::seal(std::span<const iovec> from, std::span<std::byte> out) {
+    IoParts parts(from);
+    if (!shaken_ || parts.room() == 0) return {};  // a connection that ends within its handshake
+    const iovec first = parts.left().front();
+    const void *plain = first.iov_base;
+    std::size_t bytes = std::min(first.iov_len, kMaxPlain);
+    std::array<std::byte, kMaxPlain> joined;
+    if (bytes < kOwnRecord) {
+        for (const iovec &part : parts.left().subspan(1)) {
+            if (part.iov_len >= kOwnRecord) break;
+            bytes = std::min(bytes + part.iov_len, kMaxPlain);
+        }
+        if (bytes > first.iov_len) {
+            parts.copy_to(std::span(joined).first(bytes));
+            plain = joined.data();
+        }
+    }
+    const bool keyed = records_ < kRecordsPerKey || SSL_key_update(ssl_.get(), SSL_KEY_UPDATE_NOT_REQUESTED) == 1;
+    records_ = records_ % kRecordsPerKey + 1;
+    wire_ = {.in = {}, .out = out};
+    std::size_t taken = 0;
+    const bool written = keyed && SSL_write_ex(ssl_.get(), plain, bytes, &taken) == 1;
+    const std::size_t made = out.size() - std::exchange(wire_, {}).out.size();
+    if (written) return {taken, made};
+    why_ = "the encryption failed: " + openssl_error();
+    return {};
+}
+
+std::size_t Session::seal_end(std::span<std::byte> out) {
+    wire_ = {.in = {}, .out = out};
+    if (shaken_ && why_.empty() && SSL_shutdown(ssl_.get()) < 0) ERR_clear_error();
+    return out.size() - std::exchange(wire_, {}).out.size();
 }
 
 StreamSecurity::Opened Session::open(std::span<std::byte> in, std::span<const iovec> parts) {
-    if (!records_) return {Opened::State::failed, 0, 0};
-    const Opened opened = records_->open(in, parts);
-    if (opened.state == Opened::State::done) {
-        ssl_.reset();
-    } else if (opened.state == Opened::State::failed) {
-        why_ = "a record does not authenticate: it was changed, lost, repeated or moved on its way";
-        if (ssl_ && BIO_write(in_, in.data(), static_cast<int>(in.size())) > 0) {
-            std::array<std::byte, 1> nothing;
-            ERR_clear_error();
-            SSL_read(ssl_.get(), nothing.data(), 1);
-            why_ = queued_error(why_);
-        }
-    }
-    return opened;
+    const auto part = std::ranges::find_if(parts, [](const iovec &each) { return each.iov_len > 0; });
+    if (!shaken_ || part == parts.end()) return {Opened::State::failed, 0, 0};
+    if (in.empty() && buffered() == 0) return {Opened::State::needs_input, 0, 0};
+    wire_ = {.in = in, .out = {}};
+    std::size_t made = 0;
+    const bool read = SSL_read_ex(ssl_.get(), part->iov_base, part->iov_len, &made) == 1;
+    const std::size_t consumed = in.size() - std::exchange(wire_.in, {}).size();
+    if (!read) return not_opened(consumed);
+    opened_any_ = true;
+    return {Opened::State::done, consumed, made};
 }
 
-std::size_t Session::buffered() const { return records_ ? records_->buffered() : 0; }
+/// Does without SSL_get_error(), which would need the thread's queue of errors to be cleared before each record.
+StreamSecurity::Opened Session::not_opened(std::size_t consumed) {
+    if (wire_.starved) return {Opened::State::needs_input, consumed, 0};
+    const int reason = ERR_GET_REASON(ERR_peek_last_error());
+    const bool alerted = (SSL_get_shutdown(ssl_.get()) & SSL_RECEIVED_SHUTDOWN) != 0;
+    if (alerted && reason < SSL_AD_REASON_OFFSET) return {Opened::State::ended, consumed, 0};
+    if (alerted) {
+        why_ = queued_error("the other end refused the connection");
+    } else {
+        why_ = "a record does not authenticate: it was changed, lost, repeated or moved on its way";
+        if (!opened_any_) why_ += ", or the other end runs PCCL 2.0, which needs an upgrade";
+    }
+    ERR_clear_error();
+    return {Opened::State::failed, consumed, 0};
+}
+
+std::size_t Session::buffered() const { return shaken_ ? static_cast<std::size_t>(SSL_pending(ssl_.get())) : 0; }
 
 }  // namespace pccl::tls

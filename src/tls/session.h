@@ -1,5 +1,4 @@
-// One connection's TLS 1.3: OpenSSL makes the handshake. The records after it are SealedRecords with keys from the handshake. Not
-// thread-safe.
+// One connection's TLS 1.3. OpenSSL makes the handshake and the records. One thread at a time uses a session.
 #pragma once
 
 #include <array>
@@ -13,7 +12,7 @@
 
 #include "net/stream_security.h"
 #include "tls/context.h"
-#include "tls/sealed_records.h"
+#include "tls/memory_wire.h"
 
 namespace pccl::tls {
 
@@ -50,6 +49,7 @@ public:
     Sealed seal(std::span<const iovec> parts, std::span<std::byte> out) override;
     Opened open(std::span<std::byte> in, std::span<const iovec> parts) override;
     std::size_t buffered() const override;
+    std::size_t seal_end(std::span<std::byte> out) override;
     std::string why() const override { return why_; }
 
     // After the handshake.
@@ -63,6 +63,11 @@ public:
     /// The handshake failed because the other end's first bytes were not TLS.
     bool not_tls() const { return not_tls_; }
 
+    /// A key serves this many records, 64 GiB at most: far below the limit of 2^24.5 full records (RFC 8446, section 5.5).
+    static constexpr std::uint64_t kRecordsPerKey = std::uint64_t{1} << 22;
+    /// For tests: continues as if this many records had been sealed with the present key.
+    void skip_records(std::uint64_t records) { records_ = records; }
+
 private:
     struct FreeSsl {
         void operator()(SSL *ssl) const { SSL_free(ssl); }
@@ -74,17 +79,18 @@ private:
     bool verify(X509_STORE_CTX *store);
     bool check_names(X509 *leaf);
     bool finish();
-    Handshake fail(const std::string &fallback);
-    void move_output(std::vector<std::byte> &to);
+    Opened not_opened(std::size_t consumed);
     std::string queued_error(const std::string &fallback) const;
 
     std::shared_ptr<const Context> context_;
     const bool dials_;
     Expectation expect_;
     FindLink find_link_;
-    std::unique_ptr<SSL, FreeSsl> ssl_;     ///< null once the other end has accepted the handshake
-    BIO *in_ = nullptr, *out_ = nullptr;    ///< of `ssl_`
-    std::optional<SealedRecords> records_;  ///< after the handshake
+    MemoryWire wire_;
+    std::unique_ptr<SSL, FreeSsl> ssl_;
+    std::vector<std::byte> rest_;  ///< arrived behind the handshake
+    std::uint64_t records_ = 0;    ///< sealed with the present key
+    bool shaken_ = false, opened_any_ = false;
     std::optional<PeerName> peer_;
     LinkSecret link_secret_{};
     bool showed_certificate_ = false, resumed_ = false, not_tls_ = false, heard_ = false;

@@ -42,38 +42,6 @@ void join_string(std::string_view text) {
     FUZZ_CHECK(second && to_string(*second) == again);
 }
 
-/// Genuine records, into which the input is written. Their reader returns the bytes that were sent, or fails.
-void records(fuzz::Input &input) {
-    const tls::RecordSecret secret{1}, other{2};
-    tls::SealedRecords sender(secret, other), receiver(other, secret);
-    std::array<std::byte, 400> sent;
-    for (std::size_t i = 0; i < sent.size(); ++i)
-        sent[i] = static_cast<std::byte>(i);
-    std::vector<std::byte> stream, record(StreamSecurity::kMaxRecord);
-    for (std::size_t at = 0; at < sent.size();) {
-        const iovec part{sent.data() + at, std::min(sent.size() - at, 1 + input.below(200))};
-        const auto sealed = sender.seal({&part, 1}, record);
-        FUZZ_CHECK(sealed.taken == part.iov_len);
-        stream.insert(stream.end(), record.begin(), record.begin() + static_cast<std::ptrdiff_t>(sealed.made));
-        at += sealed.taken;
-    }
-    const std::size_t room = 1 + input.below(500), at = input.below(stream.size());
-    const auto damage = std::as_bytes(input.all());
-    stream.resize(std::max(stream.size(), at + damage.size()));
-    std::copy(damage.begin(), damage.end(), stream.begin() + static_cast<std::ptrdiff_t>(at));
-    std::vector<std::byte> into(room), got;
-    std::span<std::byte> in = stream;
-    const iovec parts[] = {{into.data(), room / 2}, {into.data() + room / 2, room - room / 2}};
-    for (;;) {
-        const auto opened = receiver.open(in, parts);
-        if (opened.state != StreamSecurity::Opened::State::done) break;
-        FUZZ_CHECK(opened.made > 0 && opened.made <= room && opened.consumed <= in.size());
-        in = in.subspan(opened.consumed);
-        got.insert(got.end(), into.begin(), into.begin() + static_cast<std::ptrdiff_t>(opened.made));
-    }
-    FUZZ_CHECK(got.size() <= sent.size() && std::equal(got.begin(), got.end(), sent.begin()));
-}
-
 /// Contexts of a lane with fixed identities, and of a control connection.
 struct Contexts {
     static std::shared_ptr<const tls::Context> make(tls::Kind kind) {
@@ -87,6 +55,43 @@ struct Contexts {
     }
     std::shared_ptr<const tls::Context> lane = make(tls::Kind::lane), control = make(tls::Kind::control);
 };
+
+/// Genuine records, into which the input is written. Their reader returns the bytes that were sent, or fails.
+void records(fuzz::Input &input) {
+    static const Contexts contexts;
+    const auto sender = tls::Session::connect(contexts.lane, {}), receiver = tls::Session::accept(contexts.lane);
+    std::vector<std::byte> there, back;
+    for (int i = 0; i < 2; ++i) {
+        (void)sender->handshake(std::exchange(back, {}), there);
+        FUZZ_CHECK(receiver->handshake(std::exchange(there, {}), back) != StreamSecurity::Handshake::failed);
+    }
+    std::array<std::byte, 400> sent;
+    for (std::size_t i = 0; i < sent.size(); ++i)
+        sent[i] = static_cast<std::byte>(i);
+    std::vector<std::byte> stream, record(StreamSecurity::kMaxRecord);
+    for (std::size_t at = 0; at < sent.size();) {
+        const iovec part{sent.data() + at, std::min(sent.size() - at, 1 + input.below(200))};
+        const auto sealed = sender->seal({&part, 1}, record);
+        FUZZ_CHECK(sealed.taken == part.iov_len);
+        stream.insert(stream.end(), record.begin(), record.begin() + static_cast<std::ptrdiff_t>(sealed.made));
+        at += sealed.taken;
+    }
+    const std::size_t room = 1 + input.below(500), at = input.below(stream.size());
+    const auto damage = std::as_bytes(input.all());
+    stream.resize(std::max(stream.size(), at + damage.size()));
+    std::copy(damage.begin(), damage.end(), stream.begin() + static_cast<std::ptrdiff_t>(at));
+    std::vector<std::byte> into(room), got;
+    std::span<std::byte> in = stream;
+    const iovec parts[] = {{into.data(), room / 2}, {into.data() + room / 2, room - room / 2}};
+    for (;;) {
+        const auto opened = receiver->open(in, parts);
+        if (opened.state != StreamSecurity::Opened::State::done) break;
+        FUZZ_CHECK(opened.made > 0 && opened.made <= room && opened.consumed <= in.size());
+        in = in.subspan(opened.consumed);
+        got.insert(got.end(), into.begin(), into.begin() + static_cast<std::ptrdiff_t>(opened.made));
+    }
+    FUZZ_CHECK(got.size() <= sent.size() && std::equal(got.begin(), got.end(), sent.begin()));
+}
 
 /// The other end sends the input instead of its part of the handshake. It has no key, so the handshake is never done.
 void handshake(fuzz::Input &input) {

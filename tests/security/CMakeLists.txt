@@ -5,7 +5,7 @@ endif()
 
 # The library exports only pccl*. The tests make their own keys, certificates and messages.
 file(GLOB tools CONFIGURE_DEPENDS *.cc)
-list(FILTER tools EXCLUDE REGEX "_test\\.cc$")
+list(FILTER tools EXCLUDE REGEX "(_test|key_log)\\.cc$")
 add_library(pccl_attacks STATIC ${tools} ${PROJECT_SOURCE_DIR}/src/master/key_folder.cc)
 pccl_optimize_less(pccl_attacks)
 target_include_directories(pccl_attacks PUBLIC ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR}/tests)

@@ -175,7 +175,7 @@ inline std::vector<std::byte> pattern(std::size_t bytes) {
 
 inline iovec part_of(std::span<const std::byte> bytes) { return {const_cast<std::byte *>(bytes.data()), bytes.size()}; }
 
-/// One record with bytes from the front of `plain`, which loses them. Works with a Session and with SealedRecords.
+/// One record with bytes from the front of `plain`, which loses them.
 template <class Sealer> std::vector<std::byte> sealed_record(Sealer &sealer, std::span<const std::byte> &plain) {
     std::vector<std::byte> record(StreamSecurity::kMaxRecord);
     const iovec part = part_of(plain);

@@ -265,6 +265,45 @@ TEST_P(TlsRecords, CarryBytesInBothDirections) {
     EXPECT_EQ(there->buffered(), 0u);
 }
 
+TEST_P(TlsRecords, JoinSmallPartsAndBeginAtALargeOne) {
+    const auto plain = pattern(9100);
+    const auto all = std::span(plain);
+    const iovec parts[] = {part_of(all.first(40)), {nullptr, 0}, part_of(all.subspan(40, 60)), part_of(all.subspan(100))};
+    std::vector<std::byte> record(StreamSecurity::kMaxRecord);
+    const auto first = here->seal(parts, record);
+    EXPECT_EQ(first.taken, 100u);
+    EXPECT_TRUE(std::ranges::equal(read_all(*there, std::span(record).first(first.made), SIZE_MAX, 7).plain, all.first(100)));
+    EXPECT_EQ(here->seal(std::span(parts).subspan(3), record).taken, 9000u);
+}
+
+TEST_P(TlsRecords, UpdateTheirKeyInTime) {
+    const std::size_t usual = sealed(*there, data).size();
+    here->skip_records(Session::kRecordsPerKey - 2);
+    for (int i = 0; i < 4; ++i) {
+        const auto records = sealed(*here, data);
+        EXPECT_EQ(records.size() > usual, i == 2) << "a KeyUpdate precedes the first record of the next key";
+        EXPECT_EQ(read_all(*there, records, 5, 100).plain, data);
+    }
+}
+
+TEST_P(TlsRecords, WriteNothingBeforeTheTagIsChecked) {
+    auto record = sealed(*here, pattern(5000));
+    record.back() ^= std::byte{1};
+    std::vector<std::byte> into(5000);
+    const iovec part = part_of(into);
+    EXPECT_EQ(there->open(record, {&part, 1}).state, State::failed);
+    EXPECT_EQ(into, std::vector<std::byte>(5000));
+}
+
+TEST_P(TlsRecords, EndWithAnAlertThatIsNoFailure) {
+    auto records = sealed(*here, data);
+    std::array<std::byte, 128> last;
+    records.insert(records.end(), last.begin(), last.begin() + static_cast<std::ptrdiff_t>(here->seal_end(last)));
+    const Read read = read_all(*there, records, SIZE_MAX, 100);
+    EXPECT_EQ(read.plain, data);
+    EXPECT_EQ(read.end, State::ended);
+}
+
 TEST_P(TlsRecords, DoNotContainTheirText) {
     const std::string text = "a text that nobody else may read";
     const auto records = sealed(*here, std::as_bytes(std::span(text)));

@@ -64,3 +64,12 @@ endif()
 if(COMMAND pccl_released_test)  # tests/released
   pccl_released_test(python ${Python_EXECUTABLE})
 endif()
+
+# Outside tools read the library's TLS.
+set(security ${PROJECT_SOURCE_DIR}/tests/security)
+add_library(pccl_key_log MODULE ${security}/key_log.cc)
+target_link_libraries(pccl_key_log PRIVATE OpenSSL::SSL ${CMAKE_DL_LIBS})
+foreach(tool s_client tshark)
+  add_test(NAME security.${tool} COMMAND ${Python_EXECUTABLE} ${security}/outside_tools_test.py ${tool} $<TARGET_FILE:pccl_key_log>)
+  set_tests_properties(security.${tool} PROPERTIES LABELS "python;security" TIMEOUT 120 ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
+endforeach()
