@@ -447,6 +447,9 @@ typedef struct pcclCommConfig_t {
      * sites. Large all-reduces then send less between sites (pcclAlgorithmHierarchical). NULL: PCCL_SITE in the environment or,
      * without it, the master finds the sites by the measured round trips. At most 128 bytes. */
     const char *site;
+    /** Number of worker threads for the bytes of large calls over TCP, at most 64. 1: the I/O thread does that work. 0:
+     * PCCL_IO_THREADS in the environment or, without it, workers start when one core does not suffice and more are there. */
+    uint64_t io_threads;
 } pcclCommConfig_t;
 
 /** Sets every field to its default.

@@ -13,6 +13,7 @@
 #include "api/security.h"
 #include "api/state.h"
 #include "api/structures.h"
+#include "base/resources.h"
 #include "kernel/hash.h"
 #include "peer/trace/trace_signal.h"
 
@@ -31,10 +32,14 @@ Result<bool> local_links(const pcclCommConfig_t &config) {
     return config.local_links == pcclLocalLinksAuto && text != "tcp";
 }
 
-/// How many I/O threads the communicators of this process may have.
-Result<std::size_t> io_threads() {
+/// The number of I/O threads and workers that the user has set, or 0.
+Result<std::size_t> io_threads(const pcclCommConfig_t &config) {
+    if (config.io_threads > peer::WorkerLimit::kMost)
+        return invalid("io_threads is " + std::to_string(config.io_threads) + ". Set at most " +
+                       std::to_string(peer::WorkerLimit::kMost) + "; 0 lets the library choose");
+    if (config.io_threads != 0) return static_cast<std::size_t>(config.io_threads);
     const char *const text = std::getenv("PCCL_IO_THREADS");
-    if (!text || !*text) return std::size_t{1};
+    if (!text || !*text) return std::size_t{0};
     std::size_t threads = 0;
     const char *const end = text + std::strlen(text);
     const auto [stop, failed] = std::from_chars(text, end, threads);
@@ -68,9 +73,10 @@ Result<peer::Options> to_options(const pcclCommConfig_t &config) {
         options.site = std::max<std::uint64_t>(1, kernel::checksum(site.data(), site.size()));
     }
     options.version = version_text();
-    const auto threads = io_threads();
+    const auto threads = io_threads(config);
     if (!threads) return threads.error();
-    options.io_threads = *threads;
+    options.io_threads = std::max<std::size_t>(*threads, 1);
+    options.workers = peer::WorkerLimit::of(*threads, usable_cores());
     const char *const traces = std::getenv("PCCL_TRACE_DIR");
     options.trace_folder = traces ? traces : "";
     const char *const leave = std::getenv("PCCL_LEAVE_FILE");

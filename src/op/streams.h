@@ -1,8 +1,8 @@
 // An all-reduce of float32 in host memory whose input, result and rounding errors need not exist as whole buffers.
 //
 // The operation asks for each chunk of the input when it needs it, and hands over results in the form in which they arrive. Its
-// frames and bits are those of the same operation on buffers. It cannot be repaired. The I/O thread calls these functions, except
-// for begin() and the input of a sparse all-reduce.
+// frames and bits are those of the same operation on buffers. It cannot be repaired. Several threads can call read(), arrived(),
+// arrived_packed() and will_round_again() at once, for different spans.
 #pragma once
 
 #include <cstddef>
@@ -32,8 +32,8 @@ public:
 
     /// The receive buffer has the result of the span, which is still in the cache. Not all algorithms call this.
     virtual void arrived(Span span) = 0;
-    /// The result of the span, which is not written to the receive buffer.
-    virtual void arrived_packed(Span span, const std::byte *packed) = 0;
+    /// The result of the span, which is not written to the receive buffer. Returns a copy that lasts until the operation ends.
+    virtual const std::byte *arrived_packed(Span span, const std::byte *packed) = 0;
     /// As arrived_packed(). False: the bytes are not well-formed.
     virtual bool arrived_sparse(SparseValues format, Span span, std::span<const std::byte> packed) = 0;
 

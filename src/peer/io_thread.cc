@@ -131,7 +131,7 @@ void IoThread::serve_some(std::optional<Time> &idle_since) {
     memory_lanes_.wake();
     const bool moved = memory_lanes_.poll();  // busy lanes must not keep timers and sockets waiting
     if (io_.poll() > 0 || moved) return idle_since.reset();
-    if (std::ranges::any_of(users_, [](User *user) { return user->expects_frame(); })) {
+    if (!workers_.active() && std::ranges::any_of(users_, [](User *user) { return user->expects_frame(); })) {
         const Time now = monotonic_now();
         if (!idle_since) idle_since = now;
         if (now - *idle_since < kSpinTime) return std::this_thread::yield();
@@ -152,6 +152,7 @@ void IoThread::tick() {
     ticker_.async_wait([this](const asio::error_code &error) {
         if (!error) tick();
     });
+    workers_.deliver();
     for (User *const user : users_)
         user->tick();
 }

@@ -19,6 +19,7 @@
 #include "base/no_memory.h"
 #include "base/time.h"
 #include "peer/link/memory_lanes.h"
+#include "peer/link/workers.h"
 #include "peer/loop_turn.h"
 
 namespace pccl::peer {
@@ -98,6 +99,7 @@ private:
 
     asio::io_context io_{1};
     MemoryLanes &memory_lanes_ = MemoryLanes::of(io_);
+    Workers &workers_ = Workers::of(io_);
     asio::executor_work_guard<asio::io_context::executor_type> work_{io_.get_executor()};
     asio::steady_timer ticker_{io_};
     LoopTurn turn_;

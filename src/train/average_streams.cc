@@ -59,8 +59,8 @@ std::size_t AverageStreams::first_not_finite() {
     return kAllFinite;
 }
 
-void AverageStreams::arrived_packed(op::Span span, const std::byte *packed) {
-    c_.result->add_packed(how_, span, packed, overwrites_input());
+const std::byte *AverageStreams::arrived_packed(op::Span span, const std::byte *packed) {
+    return c_.result->add_packed(how_, span, packed, overwrites_input());
 }
 
 bool AverageStreams::arrived_sparse(op::SparseValues format, op::Span span, std::span<const std::byte> packed) {
@@ -70,13 +70,13 @@ bool AverageStreams::arrived_sparse(op::SparseValues format, op::Span span, std:
 /// Only a ring has partial results, and it writes no errors then. So their copies can use the memory of the next residual.
 bool AverageStreams::will_round_again(op::Rounding step, op::Span span, const std::byte *partial) {
     if (!c_.difference) return false;
-    std::byte *const copy = reinterpret_cast<std::byte *>(c_.next_residual) + partial_bytes_;
-    if (partial) {
-        const std::size_t bytes = kernel::packed_bytes(how_, op::Type::f32, span.count);
-        std::memcpy(copy, partial, bytes);
-        partial_bytes_ += bytes;
-    }
+    const std::size_t bytes = partial ? kernel::packed_bytes(how_, op::Type::f32, span.count) : 0;
+    std::unique_lock lock(mutex_);
+    std::byte *const copy =
+        reinterpret_cast<std::byte *>(c_.next_residual) + std::exchange(partial_bytes_, partial_bytes_ + bytes);
     rounded_.push_back({step, span, copy});
+    lock.unlock();
+    if (partial) std::memcpy(copy, partial, bytes);
     return true;
 }
 

@@ -4,6 +4,7 @@
 // second time when the round is applied, so that it needs no buffer while the round can still fail. One attempt at a time.
 #pragma once
 
+#include <mutex>
 #include <vector>
 
 #include "op/streams.h"
@@ -28,7 +29,7 @@ public:
     void begin(op::Quantization how, double decay) override;
     void read(op::Span span, float *out) override;
     void arrived(op::Span span) override { c_.result->scan(span); }
-    void arrived_packed(op::Span span, const std::byte *packed) override;
+    const std::byte *arrived_packed(op::Span span, const std::byte *packed) override;
     bool arrived_sparse(op::SparseValues format, op::Span span, std::span<const std::byte> packed) override;
     bool will_round_again(op::Rounding step, op::Span span, const std::byte *partial) override;
     void sends_sparse(op::SparseValues format, std::span<const std::byte> packed) override;
@@ -45,6 +46,7 @@ private:
     Contribution c_;
     op::Quantization how_;
     double decay_ = 1.0;
+    std::mutex mutex_;  ///< guards `rounded_` and `partial_bytes_` during an attempt
     std::vector<Rounded> rounded_;
     std::size_t partial_bytes_ = 0;  ///< of all in `rounded_`
 

@@ -6,6 +6,7 @@
 
 #include <algorithm>
 #include <array>
+#include <atomic>
 #include <cstring>
 
 #include "device/copy.h"
@@ -75,26 +76,31 @@ void StoredAverage::reset(float *memory, std::size_t count) {
 }
 
 void StoredAverage::note(const float *values, std::size_t count) {
-    if (all_below(values, kScanLimit, count)) scanned_ += count;
+    if (all_below(values, kScanLimit, count)) std::atomic_ref(scanned_) += count;
 }
 
 void StoredAverage::scan(op::Span span) {
     if (span.begin < count_) note(memory_ + span.begin, std::min(span.count, count_ - span.begin));
 }
 
-void StoredAverage::add_packed(op::Quantization how, op::Span span, const std::byte *packed, bool at_own_place) {
+const std::byte *StoredAverage::add_packed(op::Quantization how, op::Span span, const std::byte *packed, bool at_own_place) {
+    std::unique_lock lock(*adding_);
     format_.form = Form::packed;
     format_.how = how;
     const std::size_t bytes = format_.packed_bytes(span.count);
     std::byte *const to = reinterpret_cast<std::byte *>(memory_) + (at_own_place ? span.begin * sizeof(float) : chunk_bytes_);
-    std::memcpy(to, packed, bytes);
     chunks_[span.begin] = {span.count, {to, bytes}};
     chunk_bytes_ += bytes;
+    const Format format = format_;
+    lock.unlock();
+    std::memcpy(to, packed, bytes);
     std::array<float, kUnpackedAtOnce> values;  // NOLINT(*-member-init)
     for (std::size_t i = 0; i < span.count; i += values.size()) {
         const std::size_t n = std::min(values.size(), span.count - i);
-        note(read(span.begin + i, n, values.data()), n);
+        format.unpack({to + format.packed_bytes(i), format.packed_bytes(n)}, n, values.data());
+        note(values.data(), n);
     }
+    return to;
 }
 
 bool StoredAverage::add_sparse(op::SparseValues format, op::Span span, std::span<const std::byte> packed) {

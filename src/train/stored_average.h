@@ -1,12 +1,14 @@
 // The average of one fragment in the form in which it arrived: as float32, quantized, or as sparse entries.
 //
 // Guarantee: read() gives the bits that the operation would have written to its receive buffer, scaled. Only the plain form can
-// be in the memory of a device. One thread at a time changes it; any number read it.
+// be in the memory of a device. Several threads can call scan() and add_packed() at once. Otherwise one thread at a time changes
+// it, or any number read it.
 #pragma once
 
 #include <cstddef>
 #include <map>
 #include <memory>
+#include <mutex>
 #include <span>
 #include <vector>
 
@@ -24,7 +26,8 @@ public:
     /// Notes the magnitude of plain elements that have arrived.
     void scan(op::Span span);
     /// `at_own_place`: the chunk replaces its own plain elements and no others. Otherwise chunks fill the memory from its start.
-    void add_packed(op::Quantization how, op::Span span, const std::byte *packed, bool at_own_place);
+    /// Returns where the chunk is kept.
+    const std::byte *add_packed(op::Quantization how, op::Span span, const std::byte *packed, bool at_own_place);
     /// False: the bytes are not well-formed.
     bool add_sparse(op::SparseValues format, op::Span span, std::span<const std::byte> packed);
 
@@ -70,6 +73,7 @@ private:
     std::pair<op::Span, std::span<const std::byte>> run_at(std::size_t first, std::size_t most) const;
     void note(const float *values, std::size_t count);
 
+    std::unique_ptr<std::mutex> adding_ = std::make_unique<std::mutex>();
     float *memory_ = nullptr;
     std::size_t count_ = 0;
     Format format_;

@@ -65,6 +65,15 @@ foreach(source ${integration_tests})
   endif()
 endforeach()
 
+# Losses and repairs while workers have the chunks.
+function(pccl_workers_test name filter)
+  add_test(NAME workers.${name} COMMAND integration_${name}_test --gtest_filter=${filter})
+  set_tests_properties(workers.${name} PROPERTIES LABELS integration TIMEOUT ${integration_timeout} PROCESSORS 2
+                       ENVIRONMENT "PCCL_LOCAL_LINKS=tcp;PCCL_IO_THREADS=4")
+endfunction()
+pccl_workers_test(repair *)
+pccl_workers_test(kill Kill.LargeReduce*)
+
 foreach(test device_reduce device_state)
   target_link_libraries(integration_${test}_test PRIVATE pccl_simulated_device)
 endforeach()

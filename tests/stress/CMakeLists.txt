@@ -11,6 +11,7 @@ target_link_libraries(pccl-churn PRIVATE pccl_common CLI11::CLI11 Threads::Threa
 add_test(NAME stress.churn COMMAND pccl-churn --minutes 1 --peers 5)
 add_test(NAME stress.churn_master_process COMMAND pccl-churn --minutes 0.25 --peers 3 --master-process)
 set_tests_properties(stress.churn stress.churn_master_process PROPERTIES LABELS stress TIMEOUT 150 PROCESSORS 2)
+set_tests_properties(stress.churn_master_process PROPERTIES ENVIRONMENT "PCCL_LOCAL_LINKS=tcp;PCCL_IO_THREADS=4")
 
 # Many processes on this host that join at once.
 add_executable(pccl-crowd crowd/main.cc)

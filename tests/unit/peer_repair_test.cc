@@ -74,7 +74,8 @@ public:
         const collective::RingPlan plan(what.open, op::size_of(kind_.type), ring.size(), rank, collective::RingPlan::kMinChunk);
         op = std::make_unique<RingOp>(OpId{}, request, 7, ring, plan, pool_, 0, what.missing);
         successor.emplace(io_, owner_, consumers_, recorder_, wire::OpenLink{PeerId{}, 0, true, {}, 0, {}},
-                          wire::LinkHello{{}, id, ring[(rank + 1) % ring.size()], 0, {}}, options_, credentials_, Duration{});
+                          wire::LinkHello{{}, id, ring[(rank + 1) % ring.size()], 0, {}}, options_, credentials_, choice_,
+                          Duration{});
         op->posted_at(*successor);
     }
 
@@ -91,6 +92,7 @@ private:  // the members below use these, so they must outlive them
     FlightRecorder recorder_;
     Options options_;
     Credentials credentials_{options_.security};
+    WorkerChoice choice_{options_.workers};
 
 public:
     PeerId id;

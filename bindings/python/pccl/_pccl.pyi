@@ -77,6 +77,7 @@ class Communicator:
         pinned_bytes: int,
         name: str | None,
         site: str | None,
+        io_threads: int,
     ) -> None: ...
     @property
     def closed(self) -> bool: ...

@@ -28,6 +28,7 @@ std::size_t Compressor::pack(OutFrame &frame) {
     if (made ? !gate_.open(kind) : !gate_.wants(kind, monotonic_now())) return 0;
     if (!frame.packed) frame.packed = std::make_shared<Packed>();
     Packed &packed = *frame.packed;
+    frame.make_now();
     if (!made) {
         const Duration took = peer::pack(packed, frame.payload, plain, frame.planes);
         // The frame then has the checksum of the packed bytes. If the program has changed its buffer since the frame was made,

@@ -60,6 +60,7 @@ void Lane::close() {
 }
 
 void Lane::shut() {
+    await_jobs();
     if (memory_ && !closed_) local_lanes_->remove(*this);
     closed_ = true;
     asio::error_code ignored;
@@ -75,6 +76,11 @@ void Lane::fail(const std::string &why) {
     asio::post(socket_.get_executor(), [self = shared_from_this(), why] {
         if (self->handler_) self->handler_->on_lane_down(*self, why);
     });
+}
+
+void Lane::fail(const StreamResult &result) {
+    await_jobs();
+    fail(stream_.reason(result));
 }
 
 // ------------------------------------------------------------------------------------------------------------------ reading --
@@ -146,7 +152,7 @@ void Lane::read_some() {
     const auto keep = shared_from_this();  // a callback may release the last other reference
     std::size_t budget = kReadBudget;
     bool drained = false;  // the last read took all that the socket had
-    while (!closed_) {
+    while (!closed_ && !read_job_) {
         if (!consume_staging()) return;                                             // held, closed or failed
         const bool copies = past_cache_ && intake_.action == Intake::Action::take;  // detach() can have ended that
         if (in_payload_ && (in_place_ || copies)) {
@@ -157,46 +163,56 @@ void Lane::read_some() {
         }
         if (drained) return wait_readable();
         if (budget == 0) return restart_reading();
-        iovec parts[2];
-        std::size_t used = 0;
-        std::size_t payload_room = 0;
-        if (in_payload_) {
-            payload_room = header_.bytes - received_;
-            if (intake_.action == Intake::Action::take) {
-                parts[used++] = {reads_into() + received_, payload_room};
-            } else {
-                payload_room = std::min(payload_room, kDrain);
-                parts[used++] = {drain_buffer(kDrain), payload_room};
-            }
-        }
-        // Staging is empty, or holds less than a header at its front. A bulk frame is most likely followed by another one. Only
-        // the header of that one is staged, so that its payload is not copied. Reads of shared memory cost no system call, so
-        // they never stage more than a header.
-        const bool drains_part = in_payload_ && received_ + payload_room < header_.bytes;
-        const std::size_t next_head = kFrameHeaderBytes + (header_.planes != 0 ? wire::kPlainLengthBytes : 0);
-        std::size_t stage = in_payload_ && header_.bytes >= kBulk ? next_head : kStaging;
-        if (memory_) stage = kFrameHeaderBytes + (staged_end_ < kFrameHeaderBytes ? 0 : wire::kPlainLengthBytes);
-        if (!drains_part) parts[used++] = {staging_.get() + staged_end_, stage - staged_end_};
-        const StreamResult result =
-            stream_.readv({parts, used}, in_payload_ && intake_.owner && !packed_ ? Memory::program : Memory::library);
-        switch (result.state) {
-        case StreamResult::State::done: break;
-        case StreamResult::State::would_block: return wait_readable();
-        case StreamResult::State::closed: return fail("the other end closed the connection");
-        case StreamResult::State::failed:
-            if (result.error == EFAULT && drop_unwritable()) continue;
-            return fail(stream_.reason(result));
-        }
-        const std::size_t bytes = result.bytes;
-        drained = !stream_.security() && bytes < parts[0].iov_len + (used > 1 ? parts[1].iov_len : 0);
-        read_ += bytes;
-        budget -= std::min(budget, bytes);
-        const std::size_t to_payload = std::min(bytes, payload_room);
-        received_ += to_payload;
-        staged_end_ += bytes - to_payload;
-        if (in_payload_) sum_payload();
-        if (in_payload_ && received_ == header_.bytes && !finish_payload()) return;
+        if (write_job_ || hands_over(reads_bulk_)) return give(read_job_, &Lane::read_frame, &Lane::frame_read);
+        Read read;
+        work_here(reads_bulk_, [&] { read = read_once(); });
+        if (!continues_reading(read.result)) return;
+        drained = read.drained;
+        budget -= std::min(budget, read.result.bytes);
     }
+}
+
+/// Makes one call to the stream. Can run in a job.
+Lane::Read Lane::read_once() {
+    iovec parts[2] = {};
+    std::size_t used = 0;
+    std::size_t payload_room = in_payload_ ? header_.bytes - received_ : 0;
+    if (payload_room > 0 && intake_.action == Intake::Action::take) {
+        parts[used++] = {reads_into() + received_, payload_room};
+    } else if (payload_room > 0) {
+        payload_room = std::min(payload_room, kDrain);
+        parts[used++] = {drain_buffer(kDrain), payload_room};
+    }
+    // Staging is empty, or holds less than a header at its front. A bulk frame is most likely followed by another one. Only the
+    // header of that one is staged, so that its payload is not copied. Reads of shared memory cost no system call, so they never
+    // stage more than a header.
+    const bool drains_part = in_payload_ && received_ + payload_room < header_.bytes;
+    const std::size_t next_head = kFrameHeaderBytes + (header_.planes != 0 ? wire::kPlainLengthBytes : 0);
+    std::size_t stage = in_payload_ && header_.bytes >= kBulk ? next_head : kStaging;
+    if (memory_) stage = kFrameHeaderBytes + (staged_end_ < kFrameHeaderBytes ? 0 : wire::kPlainLengthBytes);
+    if (!drains_part) parts[used++] = {staging_.get() + staged_end_, stage - staged_end_};
+    const StreamResult result =
+        stream_.readv({parts, used}, payload_room > 0 && intake_.owner && !packed_ ? Memory::program : Memory::library);
+    if (!result.done()) return {result};
+    read_.fetch_add(result.bytes, std::memory_order_relaxed);
+    const std::size_t to_payload = std::min(result.bytes, payload_room);
+    received_ += to_payload;
+    staged_end_ += result.bytes - to_payload;
+    if (in_payload_) sum_payload();
+    return {result, encrypted() ? stream_.drained() : result.bytes < parts[0].iov_len + parts[1].iov_len};
+}
+
+/// False: the lane waits for its socket, or has failed.
+bool Lane::continues_reading(const StreamResult &result) {
+    switch (result.state) {
+    case StreamResult::State::done: return true;
+    case StreamResult::State::would_block: wait_readable(); break;
+    case StreamResult::State::closed: fail("the other end closed the connection"); break;
+    case StreamResult::State::failed:
+        if (result.error == EFAULT && drop_unwritable()) return true;
+        fail(result);
+    }
+    return false;
 }
 
 /// Takes frames out of the staging buffer until it holds less than a header. False: stop reading.
@@ -279,6 +295,7 @@ bool Lane::accept_header() {
     }
     held_since_.reset();
     in_payload_ = true;
+    reads_bulk_ = header_.bytes >= kBulk && !intake_.brief;
     began_ = header_.bytes >= kBulk ? monotonic_now() : Time{};
     packed_ = header_.planes != 0 && intake_.action == Intake::Action::take ? packed_memory(header_.bytes) : nullptr;
     const bool in_memory = memory_ && !packed_ && header_.bytes > 0 && staged_end_ == staged_begin_ + kFrameHeaderBytes;
@@ -425,67 +442,87 @@ bool Lane::kick_once() {
 /// Makes one system call and returns the bytes written; 0: the socket is full, or there is no frame. Frames are gathered up to
 /// `gather_bytes`. A large frame has a system call of its own, while its payload is still in cache.
 std::size_t Lane::write_some(std::size_t gather_bytes) {
-    if (!flush_stream()) return 0;
-    std::size_t queued = 0;
-    for (const auto &frame : sending_)
-        queued += kFrameHeaderBytes + frame.header.bytes;
-    while (sending_.size() < kGather && queued < gather_bytes) {
-        OutFrame frame;
-        if (!handler_->next_frame(*this, frame)) break;
-        if (frame.header.bytes >= kBulk) frame.taken = monotonic_now();
-        frame.header.header_checksum = kernel::checksum(&frame.header, wire::kHeaderChecked);
-        queued += kFrameHeaderBytes + frame.header.bytes;
-        sending_.push_back(std::move(frame));
-    }
-    if (closed_ || sending_.empty()) return 0;
-
-    std::array<iovec, 2 * kGather> parts;
-    std::size_t used = 0;
-    std::size_t skip = sent_of_first_;
-    Memory memory = Memory::library;
-    for (auto &frame : sending_) {
-        if (frame.owner) memory = Memory::program;
-        if (skip < kFrameHeaderBytes) {
-            parts[used++] = {reinterpret_cast<std::byte *>(&frame.header) + skip, kFrameHeaderBytes - skip};
-            skip = 0;
-        } else {
-            skip -= kFrameHeaderBytes;
-        }
-        if (frame.header.bytes > skip) {
-            parts[used++] = {const_cast<std::byte *>(frame.payload) + skip, frame.header.bytes - skip};
-        }
-        skip = 0;
-    }
-    const StreamResult result = stream_.writev({parts.data(), used}, memory);
-    if (!result.done()) {
-        if (result.state == StreamResult::State::would_block)
-            wait_writable();
-        else if (result.error == EFAULT && replace_unreadable())
-            return write_some(gather_bytes);
-        else
-            fail(stream_.reason(result));
+    if (write_job_) return 0;
+    const auto needs_job = [this] { return read_job_ || hands_over(writes_bulk_); };
+    if (!needs_job() && !flush_stream()) return 0;
+    gather(gather_bytes);
+    if (closed_ || (sending_.empty() && !stream_.unsent())) return 0;
+    if (needs_job()) {
+        detached_ = false;
+        give(write_job_, &Lane::write_frames, &Lane::frames_written);
         return 0;
     }
-    written_ += result.bytes;
-    std::size_t left = result.bytes + sent_of_first_;
-    std::size_t done = 0;
-    while (done < sending_.size() && left >= kFrameHeaderBytes + sending_[done].header.bytes) {
-        left -= kFrameHeaderBytes + sending_[done].header.bytes;
-        handler_->on_sent(*this, sending_[done]);
-        ++done;
-    }
-    sending_.erase(sending_.begin(), sending_.begin() + static_cast<std::ptrdiff_t>(done));
-    sent_of_first_ = sending_.empty() ? 0 : left;
+    StreamResult result;
+    work_here(writes_bulk_, [&] {
+        for (OutFrame &frame : sending_) {
+            if (frame.make) seal(frame);
+        }
+        result = write_once();
+    });
+    if (!result.done()) return continues_writing(result) ? write_some(gather_bytes) : 0;
+    retire_sent();
     return flush_stream() ? result.bytes : 0;
 }
 
-/// Sends the bytes that the stream has encrypted and the socket did not take before. False: some are left, and the lane waits.
-bool Lane::flush_stream() {
-    if (!stream_.unsent()) return true;
-    const StreamResult result = stream_.flush();
-    if (result.state == StreamResult::State::would_block) wait_writable();
-    if (result.state == StreamResult::State::failed) fail(stream_.reason(result));
-    return result.done();
+void Lane::gather(std::size_t bytes) {
+    std::size_t queued = 0;
+    for (const auto &frame : sending_)
+        queued += kFrameHeaderBytes + frame.header.bytes;
+    while (sending_.size() < kGather && queued < bytes) {
+        OutFrame frame;
+        if (!handler_->next_frame(*this, frame)) break;
+        if (frame.header.bytes >= kBulk) frame.taken = monotonic_now();
+        writes_bulk_ = frame.header.bytes >= kBulk && !frame.brief;
+        if (!frame.make) seal(frame);
+        queued += kFrameHeaderBytes + frame.header.bytes;
+        sending_.push_back(std::move(frame));
+    }
+}
+
+void Lane::seal(OutFrame &frame) {
+    frame.make_now();
+    frame.header.header_checksum = kernel::checksum(&frame.header, wire::kHeaderChecked);
+}
+
+/// Makes one call to the stream. Can run in a job.
+StreamResult Lane::write_once() {
+    std::array<iovec, 2 * kGather> parts;
+    std::size_t used = 0, skip = sent_;
+    const auto add = [&](const void *begin, std::size_t bytes) {
+        const std::size_t skipped = std::min(skip, bytes);
+        skip -= skipped;
+        if (skipped == bytes || used == parts.size()) return false;
+        parts[used++] = {static_cast<std::byte *>(const_cast<void *>(begin)) + skipped, bytes - skipped};
+        return true;
+    };
+    Memory memory = Memory::library;
+    for (const OutFrame &frame : sending_) {
+        add(&frame.header, kFrameHeaderBytes);
+        if (add(frame.payload, frame.header.bytes) && frame.owner) memory = Memory::program;
+    }
+    const StreamResult result = stream_.writev({parts.data(), used}, memory);
+    sent_ += result.bytes;
+    written_.fetch_add(result.bytes, std::memory_order_relaxed);
+    return result;
+}
+
+void Lane::retire_sent() {
+    std::size_t done = 0;
+    for (; done < sending_.size() && sent_ >= kFrameHeaderBytes + sending_[done].header.bytes; ++done) {
+        sent_ -= kFrameHeaderBytes + sending_[done].header.bytes;
+        handler_->on_sent(*this, sending_[done]);
+    }
+    sending_.erase(sending_.begin(), sending_.begin() + static_cast<std::ptrdiff_t>(done));
+}
+
+/// False: the lane waits for its socket, or has failed.
+bool Lane::continues_writing(const StreamResult &result) {
+    if (result.done() || (result.error == EFAULT && replace_unreadable())) return true;
+    if (result.state == StreamResult::State::would_block)
+        wait_writable();
+    else
+        fail(result);
+    return false;
 }
 
 /// The program has freed memory that is being sent. Zeros are sent instead, so that the frames keep their lengths. The receiver
@@ -517,18 +554,19 @@ bool Lane::drop_unwritable() {
 std::optional<TcpHealth> Lane::health() {
     if (closed_) return std::nullopt;
     if (!local_health_) return tcp_health(socket_.native_handle());
-    return local_health_->health(monotonic_now(), round_trip_, written_ - std::min(written_, outstanding_bytes()));
+    return local_health_->health(monotonic_now(), round_trip_, acknowledged_bytes(outstanding_bytes()));
 }
 
 void Lane::close_off(Time now) {
-    if (std::exchange(last_written_, written_) != written_) wrote_at_ = now;
+    if (write_job_) return;
+    if (std::exchange(last_written_, written_bytes()) != written_) wrote_at_ = now;
     if (!stream_.security() || written_ == closed_off_ || waiting_to_write_ || now - wrote_at_ < kCloseOffAfter) return;
     OutFrame empty;
     empty.header.kind = wire::FrameKind::op_open;  // of epoch 0, which every receiver ignores
     empty.header.header_checksum = kernel::checksum(&empty.header, wire::kHeaderChecked);
     sending_.push_back(std::move(empty));
+    closed_off_ = written_ + kFrameHeaderBytes;
     kick();
-    closed_off_ = written_;
 }
 
 void Lane::watch(Time now, Duration limit) {
@@ -536,7 +574,7 @@ void Lane::watch(Time now, Duration limit) {
     if (closed_ || written_ == at_rest_) return;
     if (local_health_) local_health_->observe(now, written_);
     const std::uint64_t outstanding = outstanding_bytes();
-    stall_.observe(now, written_ - std::min(written_, outstanding), outstanding);
+    stall_.observe(now, acknowledged_bytes(outstanding), outstanding);
     if (outstanding == 0) at_rest_ = written_;
     if (stall_.stalled() < limit) return;
     const auto state = health();
@@ -547,16 +585,22 @@ void Lane::watch(Time now, Duration limit) {
 }
 
 std::uint64_t Lane::delivered_bytes(const std::optional<TcpHealth> &health) {
-    const std::uint64_t now = health ? health->delivered : written_ - std::min(written_, outstanding_bytes());
+    const std::uint64_t now = health ? health->delivered : acknowledged_bytes(outstanding_bytes());
     return delivered_ = std::max(delivered_, now);  // the other end may discard bytes that it has out of order
 }
 
 void Lane::detach(const void *owner) {
-    for (std::size_t i = 0; i < sending_.size();) {
+    const bool sends = std::ranges::any_of(sending_, [&](const OutFrame &frame) { return frame.owner == owner; });
+    if (sends && write_job_) {
+        workers_->await(*write_job_);
+        retire_sent();
+        detached_ = true;
+    }
+    for (std::size_t i = 0; sends && i < sending_.size();) {
         OutFrame &frame = sending_[i];
         if (frame.owner != owner) {
             ++i;
-        } else if (i == 0 && sent_of_first_ > 0) {
+        } else if (i == 0 && sent_ > 0) {
             // Its header is sent, so the receiver expects the rest.
             Buffer copy(new std::byte[frame.header.bytes]);
             std::memcpy(copy.get(), frame.payload, frame.header.bytes);
@@ -568,7 +612,9 @@ void Lane::detach(const void *owner) {
             sending_.erase(sending_.begin() + static_cast<std::ptrdiff_t>(i));
         }
     }
-    if (in_payload_ && intake_.owner == owner && intake_.action == Intake::Action::take) intake_ = {};
+    if (!in_payload_ || intake_.owner != owner || intake_.action != Intake::Action::take) return;
+    if (read_job_) workers_->await(*read_job_);
+    intake_ = {};
 }
 
 }  // namespace pccl::peer

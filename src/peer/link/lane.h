@@ -3,10 +3,11 @@
 // A lane reads until the stream would block, and only then waits for the socket. While a payload is read, the bytes behind it go
 // to a small staging buffer in the same system call, so that the next header needs no system call of its own. A lane pulls the
 // next frame to send from its handler when the socket has room: a slow lane takes fewer frames, and does not delay the other
-// lanes.
+// lanes. Workers can do the reading and writing of bulk frames (lane_jobs.cc).
 #pragma once
 
 #include <array>
+#include <atomic>
 #include <functional>
 #include <memory>
 #include <optional>
@@ -21,6 +22,8 @@
 #include "peer/link/stall_watch.h"
 #include "peer/link/tcp_health.h"
 #include "peer/link/tcp_tuning.h"
+#include "peer/link/worker_choice.h"
+#include "peer/link/workers.h"
 #include "peer/memory/packed.h"
 #include "wire/frame.h"
 
@@ -35,6 +38,13 @@ struct OutFrame {
     std::uint8_t planes = 0;      ///< element size of the payload, if the link may compress it; 0: it may not
     PackedPtr packed;             ///< compressed form, shared by all frames with the same payload; null: not shared
     Time taken;                   ///< bulk frames: when the lane took it
+    bool brief = false;           ///< belongs to a call that is too short for workers
+    /// Writes the payload and returns its checksum, on any thread. It holds no buffer, and needs `owner`. Empty: that is done.
+    std::function<std::uint64_t()> make;
+
+    void make_now() {
+        if (make) header.checksum = std::exchange(make, {})();
+    }
 };
 
 class Lane;
@@ -51,6 +61,7 @@ struct Intake {
     bool in_place = false;    ///< take, with taker_checks: on_frame() only reads the payload, which may then be in the memory of
                               ///< the lane instead of `into`. `keep` is null in this case
     bool past_cache = false;  ///< take: this process does not read the payload soon
+    bool brief = false;       ///< as in OutFrame
 
     /// Receives the payload into a buffer of the library.
     static Intake take(Buffer buffer) {
@@ -90,6 +101,11 @@ public:
 
     /// Starts reading. Call once.
     void start();
+    /// Both must exist until close().
+    void use_workers(Workers &workers, WorkerChoice &choice);
+    /// True if a worker has moved bytes of this lane.
+    bool has_worker() const { return worker_ != Workers::kNone; }
+    bool encrypted() const { return stream_.security() != nullptr; }
     /// Sends frames until the socket is full or there are no more.
     void kick();
     /// Sends one frame of at most 64 KiB, or a few tiny ones. After a larger frame, it continues as kick() does. True: more can
@@ -164,6 +180,12 @@ private:
     void ask_for_signal();
     void wait_for_signal();
     void read_some();
+    struct Read {
+        StreamResult result;
+        bool drained = false;  ///< it took all that the socket had
+    };
+    Read read_once();
+    bool continues_reading(const StreamResult &result);
     bool consume_staging();
     bool check_header();
     bool accept_header();
@@ -177,11 +199,30 @@ private:
     bool replace_unreadable();
     std::byte *reads_into() const { return packed_ ? packed_.get() : intake_.into; }
     std::size_t write_some(std::size_t gather_bytes);
-    bool flush_stream();
+    void gather(std::size_t bytes);
+    static void seal(OutFrame &frame);
+    StreamResult write_once();
+    void retire_sent();
+    bool continues_writing(const StreamResult &result);
+    bool flush_stream() { return !stream_.unsent() || continues_writing(stream_.flush()); }
+    std::uint64_t acknowledged_bytes(std::uint64_t outstanding) const {
+        const std::uint64_t written = written_;
+        return written - std::min(written, outstanding);
+    }
     void close_off(Time now);
     void shut();
     void fail(const std::string &why);
+    void fail(const StreamResult &result);
     void restart_reading();
+
+    bool hands_over(bool bulk) const { return bulk && choice_ && choice_->hands_over(); }
+    template <class Work> void work_here(bool bulk, Work &&work) { bulk &&choice_ ? choice_->work_here(work) : work(); }
+    void give(Workers::JobPtr &slot, void (Lane::*work)(), void (Lane::*then)());
+    void await_jobs();
+    void read_frame();
+    void frame_read();
+    void write_frames();
+    void frames_written();
 
     Connection::Socket socket_;
     Stream stream_;         ///< over `socket_`
@@ -194,6 +235,14 @@ private:
     std::optional<LocalHealth> local_health_;  ///< set for a local lane
     bool follows_rate_ = false;
     bool closed_ = false;
+
+    Workers *workers_ = nullptr;
+    WorkerChoice *choice_ = nullptr;  ///< null: the lane uses no worker
+    std::size_t worker_ = Workers::kNone;
+    Workers::JobPtr read_job_, write_job_;  ///< until the loop has continued after them
+    StreamResult read_result_, write_result_;
+    bool reads_bulk_ = false, writes_bulk_ = false;  ///< the last frame was worth a job
+    bool detached_ = false;                          ///< frames were detached since the last writing job was given
 
     // The frame that is being received.
     std::unique_ptr<std::byte[]> staging_;
@@ -215,8 +264,9 @@ private:
 
     // Frames that were taken from the handler and are not completely written.
     std::vector<OutFrame> sending_;
-    std::size_t sent_of_first_ = 0;
-    std::uint64_t written_ = 0, read_ = 0, delivered_ = 0;
+    std::size_t sent_ = 0;                               ///< bytes of them; less than the first has, except after a write
+    std::atomic<std::uint64_t> written_ = 0, read_ = 0;  ///< the loop reads them while a job counts
+    std::uint64_t delivered_ = 0;
     StallWatch stall_;
     std::uint64_t at_rest_ = 0;                        ///< `written_` when no bytes were outstanding
     std::uint64_t last_written_ = 0, closed_off_ = 0;  ///< `written_` at the last look, and after the last empty frame

@@ -47,7 +47,7 @@ constexpr Duration kLocalRetry = std::chrono::milliseconds(2);
 
 std::uint64_t us(Duration d) { return static_cast<std::uint64_t>(d.count()); }
 
-/// Gives a frame that leaves the host a checksum of all its bytes. A payload that has changed keeps its wrong checksum.
+/// Gives a frame that goes over plain TCP a checksum of all its bytes. A payload that has changed keeps its wrong checksum.
 void complete_checksum(OutFrame &frame) {
     if (!kernel::looks_sampled(frame.header.checksum)) return;
     const iovec payload{const_cast<std::byte *>(frame.payload), frame.header.bytes};
@@ -73,10 +73,11 @@ OutFrame small_frame(FrameHeader header, const wire::Bytes &payload) {
 
 Link::Link(asio::io_context &io, LinkOwner &owner, const FrameConsumers &consumers, FlightRecorder &recorder,
            const wire::OpenLink &how, const wire::LinkHello &hello, const Options &options, const Credentials &credentials,
-           Duration dead_after)
+           WorkerChoice &choice, Duration dead_after)
     : io_(io), owner_(owner), consumers_(consumers), recorder_(recorder), self_(how.dial ? hello.from : hello.to), hello_(hello),
       address_(how.address), lanes_asked_(how.lanes), dials_(how.dial), tries_locally_(options.local_links), options_(options),
-      credentials_(credentials), dead_after_(dead_after), timer_(io), local_retry_(io), compressor_(options.compression) {}
+      credentials_(credentials), choice_(choice), dead_after_(dead_after), timer_(io), local_retry_(io),
+      compressor_(options.compression) {}
 
 void Link::dial() {
     timer_.expires_after(options_.connect_timeout);
@@ -170,6 +171,7 @@ void Link::dialled(std::shared_ptr<Lane> lane) {
     greeting_.push_back(lane);
     greeting_due_.push_back(lane.get());
     lane->give_up_after(2 * dead_after_);
+    lane->use_workers(Workers::of(io_), choice_);
     lane->start();
     lane->kick();  // sends the hello
 }
@@ -178,6 +180,7 @@ void Link::adopt(std::shared_ptr<Lane> lane, const std::optional<tls::LinkSecret
     if (lanes_.size() >= wire::kMaxLanes) return lane->close();
     lane->set_handler(*this);
     lane->give_up_after(2 * dead_after_);
+    lane->use_workers(Workers::of(io_), choice_);
     lanes_.push_back(lane);
     greeting_due_.push_back(lane.get());
     if (!up_) {
@@ -197,7 +200,7 @@ void Link::on_accept(Lane &lane) {
     if (!up_) {
         came_up(lane);
         timer_.cancel();
-        for (std::size_t i = 1; i < wanted_lanes(); ++i)
+        for (lanes_dialled_ = 1; lanes_dialled_ < wanted_lanes(); ++lanes_dialled_)
             dial_lane();
         owner_.on_link_up(*this);
     }
@@ -227,8 +230,17 @@ std::size_t Link::wanted_lanes() const {
     return 16;
 }
 
+/// A lane has one worker, so a link that the processor limits needs more lanes than its path does.
+void Link::add_lanes_for_workers() {
+    if (!dials_ || lanes_asked_ > 0 || lanes_dialled_ >= choice_.workers()) return;
+    if (std::ranges::none_of(lanes_, [](const auto &lane) { return lane->has_worker(); })) return;
+    for (; lanes_dialled_ < choice_.workers(); ++lanes_dialled_)
+        dial_lane();
+}
+
 void Link::tick(Time now) {
     if (!up_ || closed_) return;
+    add_lanes_for_workers();
     if (!producers_.empty()) {
         ++looks_;
         backlogged_ += std::ranges::any_of(lanes_, [](const auto &lane) { return lane->backlogged(); });
@@ -576,7 +588,7 @@ void Link::send_again(const FrameHeader &header, Buffer payload) {
     frame.header = header;
     frame.payload = payload.get();
     frame.keep = std::move(payload);
-    complete_checksum(frame);
+    if (!guarded()) complete_checksum(frame);
     send_urgent(std::move(frame));
 }
 
@@ -602,7 +614,8 @@ bool Link::next_frame(Lane &lane, OutFrame &frame) {
     for (std::size_t i = 0; i < producers_.size(); ++i) {
         Producer *producer = producers_[next_producer_++ % producers_.size()];
         if (!producer->produce(*this, frame)) continue;
-        if (!lane.local()) complete_checksum(frame);
+        frame.brief = producer->brief();
+        if (!guarded()) complete_checksum(frame);
         if (const std::size_t saved = compressor_.pack(frame)) producer->sent_smaller(saved);
         return true;
     }

@@ -47,6 +47,8 @@ public:
     virtual void sent_smaller(std::size_t /*bytes*/) {}
     /// The number of links, of any members, over which the operation sends through the uplink of this site at the same time.
     virtual std::size_t links_on_uplink() const { return 1; }
+    /// True if its call is too short for workers.
+    virtual bool brief() const { return false; }
 };
 
 /// Learns when links come up and go down.
@@ -64,7 +66,7 @@ public:
     /// `consumers`: receive the frames that arrive. `dead_after`: the link breaks when nothing is acknowledged for that long.
     Link(asio::io_context &io, LinkOwner &owner, const FrameConsumers &consumers, FlightRecorder &recorder,
          const wire::OpenLink &how, const wire::LinkHello &hello, const Options &options, const Credentials &credentials,
-         Duration dead_after);
+         WorkerChoice &choice, Duration dead_after);
 
     /// On the dialling side: connects the first lane, and the others after the first was accepted.
     void dial();
@@ -84,6 +86,8 @@ public:
     Duration round_trip() const { return round_trip_; }
     /// True if it goes through shared memory.
     bool local() const { return !lanes_.empty() && lanes_.front()->local(); }
+    /// True if its bytes cannot be damaged unnoticed: they go through shared memory, or have the tags of TLS.
+    bool guarded() const { return local() || (!lanes_.empty() && lanes_.front()->encrypted()); }
     std::uint64_t read_bytes() const;
     /// During FrameConsumer::receive(): the compressed form in which the frame arrived. Null if it arrived plain, and at any
     /// other time.
@@ -145,6 +149,7 @@ private:
     void fail(const std::string &why);
     void fail_soon(std::string why);
     std::size_t wanted_lanes() const;
+    void add_lanes_for_workers();
     void watch(Time now);
     void tune(Time now);
     void judge_compression(Time now);
@@ -162,6 +167,8 @@ private:
     bool tries_locally_;  ///< the other peer may be a process of this user on this host
     const Options &options_;
     const Credentials &credentials_;
+    WorkerChoice &choice_;
+    std::size_t lanes_dialled_ = 0;
     std::optional<tls::LinkSecret> secret_;
     Duration dead_after_;
     Time watched_{};

@@ -286,7 +286,7 @@ void LinkTable::make(const wire::OpenLink &how) {
     wire::OpenLink local = how;
     if (local.address.ip.link_local()) local.address.ip.zone = listen_zone_ != 0 ? listen_zone_ : zone_;
     const auto link = std::make_shared<Link>(io_, static_cast<LinkOwner &>(*this), consumers_, recorder_, local, hello, options_,
-                                             credentials_, dead_after_);
+                                             credentials_, worker_choice_, dead_after_);
     links_[how.other] = link;
     if (how.dial) return link->dial();
     for (auto it = pending_.begin(); it != pending_.end();) {
@@ -338,6 +338,7 @@ void LinkTable::clear(const Error &why) {
 }
 
 void LinkTable::tick(Time now, std::optional<Time> master_up_since) {
+    worker_choice_.tick(now);
     for (auto &[id, link] : links_) {
         link->tick(now);
         if (master_up_since) link->check_held(now, *master_up_since);

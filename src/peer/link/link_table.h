@@ -52,6 +52,8 @@ public:
     /// Adds an accepted, unauthenticated connection.
     void take(asio::ip::tcp::socket socket);
     Credentials &credentials() { return credentials_; }
+    Workers &workers() { return workers_; }
+    WorkerChoice &worker_choice() { return worker_choice_; }
     FlightRecorder &recorder() { return recorder_; }
     /// Replaces the link to that peer, if there is one.
     void make(const wire::OpenLink &how);
@@ -118,6 +120,8 @@ private:
     asio::io_context &io_;
     LinkOwner &owner_;
     const Options &options_;
+    Workers &workers_ = Workers::of(io_);
+    WorkerChoice worker_choice_{options_.workers};
     Credentials credentials_;
     FrameConsumers consumers_;
     FlightRecorder recorder_;

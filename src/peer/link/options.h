@@ -10,6 +10,7 @@
 #include "base/ids.h"
 #include "base/time.h"
 #include "peer/link/compression_gate.h"
+#include "peer/link/worker_choice.h"
 #include "peer/memory/pinned_memory.h"
 #include "tls/join_string.h"
 
@@ -44,6 +45,7 @@ struct Options {
     std::string leave_file;      ///< while this file exists, this peer is asked to leave; "": there is none
     std::string trace_folder;    ///< where traces are written when a call has failed; "": they are not
     std::size_t io_threads = 1;  ///< at most, for all communicators of the process
+    WorkerLimit workers;
     Security security;
     Duration connect_timeout = std::chrono::seconds(5);
     Duration master_limit = std::chrono::minutes(10);  ///< how long to wait for an absent master that may come back

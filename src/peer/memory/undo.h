@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstddef>
+#include <cstring>
 #include <vector>
 
 #include "kernel/copy.h"
@@ -20,14 +21,25 @@ public:
         copy_ = SpareMemory(buffer.bytes(), "the copy of the input that an in-place operation overwrites",
                             "free memory and call again, reduce a smaller buffer at a time, or pass a separate recvbuff");
     }
-    /// `read_soon`: the operation continues with the copy. Usually nobody reads it.
-    void save(std::size_t offset, std::size_t bytes, bool read_soon = false) {
-        if (!read_soon && kernel::exceeds_cache(buffer_.bytes()))
-            kernel::copy_past_cache(copy_.get() + offset, buffer_.read(offset), bytes);
-        else
-            buffer_.copy_to(copy_.get() + offset, offset, bytes);
+    /// A copy that any thread can make.
+    struct Copy {
+        std::byte *to = nullptr;
+        const std::byte *from = nullptr;
+        std::size_t bytes = 0;
+        bool past_cache = false;
+
+        void operator()() const {
+            if (bytes == 0) return;
+            past_cache ? kernel::copy_past_cache(to, from, bytes) : void(std::memcpy(to, from, bytes));
+        }
+    };
+    /// The range counts as saved, so the caller must make the copy. `read_soon`: the operation continues with it. Usually nobody
+    /// reads it.
+    [[nodiscard]] Copy save_later(std::size_t offset, std::size_t bytes, bool read_soon) {
         saved_.push_back({offset, bytes});
+        return {copy_.get() + offset, buffer_.read(offset), bytes, !read_soon && kernel::exceeds_cache(buffer_.bytes())};
     }
+    void save(std::size_t offset, std::size_t bytes, bool read_soon = false) { save_later(offset, bytes, read_soon)(); }
     const std::byte *at(std::size_t offset) const { return copy_.get() + offset; }
     void restore() {
         put_back();

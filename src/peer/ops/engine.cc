@@ -209,12 +209,17 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
     }
     op.begin();
     near_ = ring_.size() <= kMostAwake;
-    op.samples = true;
+    op.samples = op.samples_partials = true;
+    bool uses_workers = links_.worker_choice().workers() > 0 && !op.brief() && !op.device();
     for_each_link(partners, [&](Link &link) {
-        op.samples = op.samples && link.local();
+        // A final chunk is passed on from the program's buffer. A write to it that goes unnoticed makes two other members differ.
+        op.samples = op.samples && (link.local() || (link.guarded() && (ring_.size() == 2 || op.spec().quantized())));
+        op.samples_partials = op.samples_partials && link.guarded();
+        uses_workers = uses_workers && !link.local();
         near_ = near_ && link.round_trip() < kLongPath;
         link.add_producer(&op);
     });
+    if (uses_workers) op.work.use(links_.workers(), links_.worker_choice(), [this, &op] { worker_advanced(op); });
     // A member that needs no chunk from others would not notice that they pass other arguments. Neither would one that has its
     // result from a part of a tree, or from its own site, in which all pass the same wrong root.
     const bool in_parts = request.algorithm == op::Algorithm::tree || request.algorithm == op::Algorithm::hierarchical;
@@ -268,6 +273,11 @@ void Engine::report_if_finished(Operation &op) {
     if (!op.finished() || op.reported || !op.silent.empty()) return;
     op.reported = true;
     host_.op_finished(op.id());
+}
+
+void Engine::worker_advanced(Operation &op) {
+    if (Link *successor = links_.up(ring_[(rank_ + 1) % ring_.size()])) successor->kick();
+    report_if_finished(op);
 }
 
 /// A device has done steps of this operation, or has failed. Only this member's call names a failure of its device.
@@ -346,6 +356,7 @@ void Engine::detach(Operation &op) {
         link.detach(&op);
         link.forget_damaged(op.id());
     });
+    op.work.finish();
 }
 
 void Engine::note_repair(ReduceRequest &request) {
@@ -427,7 +438,9 @@ Intake Engine::intake_early(Link &link, const FrameHeader &header) {
         return Intake::reject("too many frames of operations that are not posted here");
     // The pool keeps its memory between operations. The heap would return large blocks to the system each time.
     const bool large = header.bytes >= BufferPool::kGranularity;
-    return Intake::take(large ? pool_.get(header.bytes) : Buffer(new std::byte[header.bytes]));
+    Intake intake = Intake::take(large ? pool_.get(header.bytes) : Buffer(new std::byte[header.bytes]));
+    intake.brief = true;
+    return intake;
 }
 
 std::vector<FrameKind> Engine::kinds() const {
@@ -456,7 +469,9 @@ Intake Engine::prepare_receive(Link &link, const FrameHeader &header) {
     if (op.reported && !op.finished()) return {};
     if (header.spec_hash() != op.spec_hash_from(link.other())) return {};  // its op_open reports the difference
     if (const char *why = op.reject_reason(link.other(), header)) return Intake::reject(why);
-    return op.prepare_receive(header);
+    Intake intake = op.prepare_receive(header);
+    intake.brief = op.brief();
+    return intake;
 }
 
 bool Engine::receive(Link &link, const FrameHeader &header, std::byte *payload, const Buffer &keep) {

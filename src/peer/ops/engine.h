@@ -127,6 +127,7 @@ private:
     void spoil(Operation &op, const char *buffer, const char *what);
     void detach(Operation &op);
     void report_if_finished(Operation &op);
+    void worker_advanced(Operation &op);
     void device_advanced(const OpId &id, const Status &status);
     template <class F> void for_each_link(const std::vector<PeerId> &peers, F &&f);
 

@@ -72,8 +72,15 @@ std::vector<PeerId> HierarchicalGatherOp::waits_for() const {
 /// Queues a chunk for the members that receive it from this one. `keep` is null if the payload is in a buffer of the caller.
 void HierarchicalGatherOp::pass_on(std::size_t chunk, const std::byte *payload, const Buffer &keep, std::uint64_t checksum) {
     held_[chunk] = true;
-    OutFrame frame{header(FrameKind::gather_chunk), payload, keep, keep ? nullptr : this, planes(spec().type),
-                   std::make_shared<Packed>(),      {}};
+    OutFrame frame{header(FrameKind::gather_chunk),
+                   payload,
+                   keep,
+                   keep ? nullptr : this,
+                   planes(spec().type),
+                   std::make_shared<Packed>(),
+                   {},
+                   false,
+                   {}};
     frame.header.hop = static_cast<std::uint16_t>(rank_);
     frame.header.aux = static_cast<std::uint32_t>(chunk);
     frame.header.bytes = static_cast<std::uint32_t>(payload_bytes(chunk));

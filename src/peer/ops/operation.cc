@@ -60,12 +60,12 @@ void Operation::round_streamed(op::Rounding step, op::Span span, std::byte *pack
             feedback.lost = lost;
         kernel::round_piece(step, spec().quantization, spec().op, at, own, piece.count, request_.world, feedback);
     }
-    if (step == op::Rounding::owner) store_packed(span, packed);
 }
 
-void Operation::store_packed(op::Span span, const std::byte *packed) const {
+const std::byte *Operation::store_packed(op::Span span, const std::byte *packed) const {
     if (request_.streams) return request_.streams->arrived_packed(span, packed);
     kernel::dequantize_output(spec().quantization, spec().type, request_.output(span.begin), packed, span.count);
+    return nullptr;
 }
 
 void Operation::copy_input(BufferPool &pool, const std::function<void(const Buffer &)> &ready) {
@@ -80,25 +80,38 @@ void Operation::copy_input(BufferPool &pool, const std::function<void(const Buff
     ready(input);
 }
 
-void Operation::fill_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const {
+void Operation::place_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const {
     frame.header.bytes = static_cast<std::uint32_t>(bytes);
     frame.planes = planes(spec().type);
-    if (quantized()) {
-        frame.keep = pool.get(bytes);
-        frame.payload = frame.keep.get();
-        if (request_.streams) {
-            round_streamed(op::Rounding::start, span, frame.keep.get());
-        } else {
-            kernel::quantize_input(spec().quantization, spec().type, frame.keep.get(), request_.input(span.begin), span.count,
-                                   request_.feedback(span.begin));
-        }
-    } else {
-        Buffer made;
-        frame.payload = input_of(span, made, pool);
-        frame.owner = made ? nullptr : this;
-        frame.keep = std::move(made);
-    }
-    frame.header.checksum = checksum(frame.payload, bytes);
+    frame.keep = quantized() || request_.makes_input() ? pool.get(bytes) : nullptr;
+    frame.payload = frame.keep ? frame.keep.get() : request_.input(span.begin);
+    frame.owner = frame.keep ? nullptr : this;
+}
+
+/// Returns the checksum of the payload. `room` is null if that is the input itself. Any thread.
+std::uint64_t Operation::make_own(op::Span span, std::byte *room, std::size_t bytes, wire::FrameKind kind) const {
+    if (!room) return checksum(request_.input(span.begin), bytes, kind);
+    if (!quantized())
+        request_.streams->read(span, reinterpret_cast<float *>(room));
+    else if (request_.streams)
+        round_streamed(op::Rounding::start, span, room);
+    else
+        kernel::quantize_input(spec().quantization, spec().type, room, request_.input(span.begin), span.count,
+                               request_.feedback(span.begin));
+    return checksum(room, bytes, kind);
+}
+
+void Operation::fill_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const {
+    place_own(frame, span, bytes, pool);
+    work.here([&] { frame.header.checksum = make_own(span, frame.keep.get(), bytes, frame.header.kind); });
+}
+
+void Operation::plan_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const {
+    place_own(frame, span, bytes, pool);
+    frame.owner = this;
+    frame.make = [this, span, room = frame.keep.get(), bytes, kind = frame.header.kind] {
+        return make_own(span, room, bytes, kind);
+    };
 }
 
 void Operation::store_own_chunk(const OutFrame &frame, op::Span span) {

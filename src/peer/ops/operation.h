@@ -15,6 +15,7 @@
 
 #include "peer/link/link.h"
 #include "peer/memory/buffer_pool.h"
+#include "peer/ops/chunk_work.h"
 #include "peer/ops/request.h"
 
 namespace pccl::peer {
@@ -135,13 +136,19 @@ public:
         request_.tx_saved += bytes;
     }
 
-    bool samples = false;          ///< its chunks go through shared memory, and get sampled checksums
-    bool reported = false;         ///< the host knows that it has finished or failed
-    std::set<PeerId> silent;       ///< members whose call must be known before this member may report that it has finished
-    bool finals_recorded = false;  ///< record_finals() has run
-    std::string broken;            ///< why it must fail: a member has sent content that is invalid. Empty: none has
-    bool spoiled = false;          ///< it failed because the program changed or freed one of its buffers
-    PackedPtr arrived_packed;      ///< the compressed form of the chunk given to receive(); null if it was sent plain
+    bool brief() const override {
+        return std::max({request_.bytes(), request_.send.bytes(), request_.recv.bytes()}) < WorkerChoice::kLargeCall;
+    }
+
+    ChunkWork work;
+    bool samples = false;           ///< all its chunks get sampled checksums
+    bool samples_partials = false;  ///< its contributions and partial results do
+    bool reported = false;          ///< the host knows that it has finished or failed
+    std::set<PeerId> silent;        ///< members whose call must be known before this member may report that it has finished
+    bool finals_recorded = false;   ///< record_finals() has run
+    std::string broken;             ///< why it must fail: a member has sent content that is invalid. Empty: none has
+    bool spoiled = false;           ///< it failed because the program changed or freed one of its buffers
+    PackedPtr arrived_packed;       ///< the compressed form of the chunk given to receive(); null if it was sent plain
 
 protected:
     wire::FrameHeader header(wire::FrameKind kind) const {
@@ -164,6 +171,11 @@ protected:
         return samples ? kernel::sampled_checksum(payload, bytes) : kernel::checksum(payload, bytes);
     }
 
+    std::uint64_t checksum(const std::byte *payload, std::size_t bytes, wire::FrameKind kind) const {
+        const bool sampled = samples_partials && kind == wire::FrameKind::reduce_chunk;
+        return sampled ? kernel::sampled_checksum(payload, bytes) : checksum(payload, bytes);
+    }
+
     bool quantized() const { return spec().quantized(); }
 
     /// Returns this member's input of a span in host memory. `held` gets the memory if the input is not in the send buffer.
@@ -174,12 +186,14 @@ protected:
     void note_result(op::Span span) const {
         if (request_.streams) request_.streams->arrived(span);
     }
-    /// Takes a quantized final chunk.
-    void store_packed(op::Span span, const std::byte *packed) const;
+    /// Takes a quantized final chunk. Returns a copy that lasts as long as the operation; null if none is kept.
+    const std::byte *store_packed(op::Span span, const std::byte *packed) const;
     /// Gives `ready` a copy of the whole input in host memory: at once, or when a device has read it.
     void copy_input(BufferPool &pool, const std::function<void(const Buffer &)> &ready);
     /// Sets the payload of a frame to this member's input of the span, plain or quantized. It has `bytes` bytes.
     void fill_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const;
+    /// The same, but the payload is written when the frame's `make` is called.
+    void plan_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const;
     /// In a collective that only gathers: writes this member's own chunk to the receive buffer, with the values that the others
     /// receive. `frame` comes from fill_from_own().
     void store_own_chunk(const OutFrame &frame, op::Span span);
@@ -188,6 +202,9 @@ protected:
 
     /// The buffers are in the memory of a device if the request has one. `saves`: see DeviceSteps.
     void use_device(BufferPool &pool, bool saves);
+
+    void place_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const;
+    std::uint64_t make_own(op::Span span, std::byte *room, std::size_t bytes, wire::FrameKind kind) const;
 
     OpId id_;
     ReduceRequest &request_;

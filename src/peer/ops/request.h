@@ -132,8 +132,9 @@ struct ReduceRequest {
         return span.begin >= all.begin && span.begin - all.begin < all.count;
     }
     /// Copies the input of a span that is about to be overwritten.
-    void save(op::Span span, bool read_soon = false) {
-        undo.save(in_bytes(span.begin - overwritten().begin), in_bytes(span.count), read_soon);
+    void save(op::Span span, bool read_soon = false) { save_later(span, read_soon)(); }
+    [[nodiscard]] UndoLog::Copy save_later(op::Span span, bool read_soon = false) {
+        return undo.save_later(in_bytes(span.begin - overwritten().begin), in_bytes(span.count), read_soon);
     }
     const std::byte *saved(std::size_t element) const { return undo.at(in_bytes(element - overwritten().begin)); }
     void begin_undo() {

@@ -136,10 +136,11 @@ const std::byte *RingOp::own(std::size_t chunk, std::size_t element) const {
     return marks_[chunk] & kSaved ? request_.saved(element) : request_.input(element);
 }
 
-void RingOp::save(std::size_t chunk, Span span, bool read_soon) {
-    if (!request_.overwrites(span) || marks_[chunk] & kSaved) return;
-    request_.save(span, read_soon);
+UndoLog::Copy RingOp::save_later(std::size_t chunk, Span span, bool read_soon) {
+    if (!request_.overwrites(span) || marks_[chunk] & kSaved) return {};
+    const UndoLog::Copy copy = request_.save_later(span, read_soon);
     marks_[chunk] |= kSaved;
+    return copy;
 }
 
 const char *RingOp::reject_reason(PeerId from, const FrameHeader &header) const {
@@ -177,16 +178,16 @@ Intake RingOp::prepare_receive(const FrameHeader &header) {
     // At the owner it needs no storage, because it is combined at once.
     const bool has_room = plan_.has(Phase::gather_from_owner) && !(request_.streams && request_.streams->overwrites_input());
     if (fits && (final || (pool_.crowded() && has_room && header.block() != plan_.own_block()))) {
-        save(chunk, span);
+        save_later(chunk, span)();
         if (!final) marks_[chunk] |= kPlaced;
         Intake take{Intake::Action::take, request_.output(span.begin), nullptr, this, ""};
-        take.taker_checks = !final;
+        take.taker_checks = !final && !work.may_defer();
         const bool last = final && !is_missing(header) && !plan_.forwards_gather(header.block());
         take.past_cache = last && request_.past_cache() && !request_.streams;
         return take;
     }
     Intake take = Intake::take(pool_.get(header.bytes));
-    take.taker_checks = take.in_place = !final && !quantized();
+    take.taker_checks = take.in_place = !final && !quantized() && !work.may_defer();
     return take;
 }
 
@@ -195,28 +196,30 @@ Received RingOp::receive(const FrameHeader &header, std::byte *payload, const Bu
     const Span span = span_of(header);
     request_.rx_bytes += wire::kFrameHeaderBytes + header.bytes;
     if (device_) return receive_on_device(header, span, keep);
-    const auto damaged = [&] {  // the link requests it again
-        marks_[chunk] &= static_cast<std::uint8_t>(~(kPartialIn | kPlaced));
-        return Received::damaged;
-    };
     if (header.kind == FrameKind::gather_chunk) {
-        if (marks_[chunk] & kFinalIn) return Received::part;
+        if (marks_[chunk] & (kFinalIn | kStoring)) return Received::part;
         take_final(header, span, payload, keep);
     } else {
         if (marks_[chunk] & kPartialIn) return Received::part;
         if (marks_[chunk] & kPlaced && payload != request_.output(span.begin))
             marks_[chunk] &= static_cast<std::uint8_t>(~kPlaced);
         marks_[chunk] |= kPartialIn;
-        if (header.block() != plan_.own_block())
-            return combine_and_forward(header, span, payload, keep) ? Received::part : damaged();
-        if (quantized())
-            complete_quantized(header, span, payload, keep);
-        else if (!complete_block_chunk(header, span, payload))
-            return damaged();
+        if (header.block() == plan_.own_block())
+            quantized() ? complete_quantized(header, span, payload, keep) : complete_block_chunk(header, span, payload, keep);
+        else
+            quantized() ? requantize_and_forward(header, span, payload, keep) : combine_and_forward(header, span, payload, keep);
     }
-    marks_[chunk] |= kFinalIn;
+    if (!std::exchange(damaged_, false)) return finished() ? Received::last : Received::part;
+    marks_[chunk] &= static_cast<std::uint8_t>(~(kPartialIn | kPlaced));  // the link requests it again
+    return Received::damaged;
+}
+
+/// True if the checksum of a plain partial result is verified while it is combined. That is never deferred.
+bool RingOp::checks(const FrameHeader &header) const { return !work.may_defer() && !kernel::looks_sampled(header.checksum); }
+
+void RingOp::note_final(const FrameHeader &header) {
+    marks_[chunk_index(header)] |= kFinalIn;
     ++finals_;
-    return finished() ? Received::last : Received::part;
 }
 
 void RingOp::forward(const FrameHeader &header, std::size_t hop, const std::byte *payload, std::size_t bytes, Buffer keep,
@@ -234,109 +237,146 @@ void RingOp::forward(const FrameHeader &header, std::size_t hop, const std::byte
     outbox_.emplace(plan_.send_priority(phase_of(header.kind), hop, header.chunk(), pipeline_depth_), std::move(frame));
 }
 
-/// Returns memory for one chunk of the accumulator type or compute type.
-std::byte *RingOp::temporary() {
-    if (!temporary_) temporary_ = pool_.get(plan_.max_chunk_elements() * std::max<std::size_t>(accumulator_bytes_, 4));
-    return temporary_.get();
+/// `made_whole`: input that the request makes is needed in one piece.
+RingOp::OwnInput RingOp::own_input(std::size_t chunk, Span span, bool made_whole) {
+    if (!request_.makes_input()) return {own(chunk, span.begin)};
+    Buffer made = made_whole ? pool_.get(span.count * element_bytes_) : nullptr;
+    return {made.get(), made};
 }
 
-/// Returns false if the received chunk is damaged.
-bool RingOp::combine_and_forward(const FrameHeader &header, Span span, std::byte *payload, const Buffer &keep) {
-    FrameHeader out = header;
-    if (quantized()) {
-        if (request_.streams) {
+/// For a chunk that is about to become final here: in memory that the final values do not overwrite.
+RingOp::OwnInput RingOp::own_input_to_final(std::size_t chunk, Span span, bool made_whole) {
+    if (!request_.in_place()) return own_input(chunk, span, made_whole);
+    const UndoLog::Copy saving = request_.keeps_finals_in_place() ? UndoLog::Copy{} : save_later(chunk, span, true);
+    if (marks_[chunk] & kSaved) return {own(chunk, span.begin), nullptr, saving};
+    Buffer copy = pool_.get(span.count * element_bytes_);
+    return {copy.get(), copy, {copy.get(), own(chunk, span.begin), span.count * element_bytes_}};
+}
+
+/// Any thread.
+const std::byte *RingOp::fetch(const OwnInput &input, Span span) const {
+    if (input.held && request_.makes_input()) request_.streams->read(span, reinterpret_cast<float *>(input.held.get()));
+    input.copy();
+    return input.bytes;
+}
+
+void RingOp::requantize_and_forward(const FrameHeader &header, Span span, std::byte *payload, const Buffer &keep) {
+    const auto round = [=, this, mine = own_input(chunk_index(header), span, false).bytes] {
+        if (request_.streams)
             round_streamed(op::Rounding::hop, span, payload);
-        } else {
-            kernel::requantize(spec().quantization, spec().type, spec().op, payload, own(chunk_index(header), span.begin),
-                               span.count, request_.feedback(span.begin));
-        }
-        out.checksum = checksum(payload, header.bytes);
+        else
+            kernel::requantize(spec().quantization, spec().type, spec().op, payload, mine, span.count,
+                               request_.feedback(span.begin));
+        return checksum(payload, header.bytes);
+    };
+    work.run(round, [=, this](std::uint64_t sum) {
+        FrameHeader out = header;
+        out.checksum = sum;
         forward(out, header.hop + 1u, payload, header.bytes, keep);
-        return true;
-    }
-    Buffer made;
-    const std::byte *mine = request_.makes_input() ? input_of(span, made, pool_) : own(chunk_index(header), span.begin);
+    });
+}
+
+void RingOp::combine_and_forward(const FrameHeader &header, Span span, std::byte *payload, const Buffer &keep) {
     const bool input = header.hop == 0;
     const std::size_t bytes = span.count * accumulator_bytes_;
-    std::byte *result = payload;
-    Buffer held = keep;
     const bool read_only = !keep && !(marks_[chunk_index(header)] & kPlaced);
     // Widened in place, elements would overwrite others that have not been read.
-    if (read_only || (input && accumulator_ != spec().type)) {
-        held = pool_.get(bytes);
-        result = held.get();
-    }
-    const kernel::Wanted wanted{!kernel::looks_sampled(header.checksum), !samples};
-    const auto seals = kernel::combine_checked({spec().type, spec().op, input, true}, result, payload, mine, span.count, wanted);
-    if (wanted.in && seals.in != header.checksum) return false;
-    out.checksum = wanted.out ? seals.out : checksum(result, bytes);
-    forward(out, header.hop + 1u, result, bytes, std::move(held));
-    return true;
+    const bool apart = read_only || (input && accumulator_ != spec().type);
+    const Buffer held = apart ? pool_.get(bytes) : keep;
+    std::byte *const result = apart ? held.get() : payload;
+    const kernel::Wanted wanted{checks(header), !samples_partials};
+    const auto combine = [=, this, arrived = keep, mine = own_input(chunk_index(header), span, true)] {
+        auto seals = kernel::combine_checked({spec().type, spec().op, input, true}, result, payload, fetch(mine, span),
+                                             span.count, wanted);
+        if (!wanted.out) seals.out = checksum(result, bytes, header.kind);
+        return seals;
+    };
+    work.run(combine, [=, this](kernel::Seals seals) {
+        damaged_ = wanted.in && seals.in != header.checksum;
+        if (damaged_) return;
+        FrameHeader out = header;
+        out.checksum = seals.out;
+        forward(out, header.hop + 1u, result, bytes, held);
+    });
 }
 
-/// Returns this member's input to a chunk that is about to become final here, in memory that the final values do not overwrite.
-const std::byte *RingOp::own_contribution_copy(std::size_t chunk, Span span) {
-    if (!request_.keeps_finals_in_place()) save(chunk, span, true);
-    const std::byte *mine = own(chunk, span.begin);
-    if (!request_.in_place() || marks_[chunk] & kSaved) return mine;
-    std::memcpy(temporary(), mine, span.count * element_bytes_);
-    return temporary();
+void RingOp::complete_block_chunk(const FrameHeader &header, Span span, std::byte *payload, const Buffer &keep) {
+    std::byte *const final = request_.output(span.begin);
+    const std::size_t bytes = span.count * element_bytes_;
+    const bool gathers = plan_.has(Phase::gather_from_owner);
+    const kernel::Wanted wanted{checks(header), !samples && gathers};
+    const auto combine = [=, this, arrived = keep, mine = own_input_to_final(chunk_index(header), span, true)] {
+        const kernel::Combine how{spec().type, spec().op, header.hop == 0, true};
+        auto seals =
+            kernel::combine_and_finish_checked(how, final, payload, fetch(mine, span), span.count, request_.world, wanted);
+        if (wanted.in && seals.in != header.checksum) {
+            if (mine.held) request_.store(span, mine.bytes);
+            return seals;
+        }
+        note_result(span);
+        if (gathers && !wanted.out) seals.out = checksum(final, bytes);
+        return seals;
+    };
+    work.run(combine, [=, this](kernel::Seals seals) {
+        damaged_ = wanted.in && seals.in != header.checksum;
+        if (damaged_) return;
+        note_final(header);
+        FrameHeader out = header;
+        out.kind = FrameKind::gather_chunk;
+        out.checksum = seals.out;
+        if (gathers) forward(out, 0, final, bytes, nullptr);
+    });
 }
 
-/// Returns false if the received chunk is damaged.
-bool RingOp::complete_block_chunk(const FrameHeader &header, Span span, std::byte *payload) {
-    Buffer made;
-    const std::byte *mine =
-        request_.makes_input() ? input_of(span, made, pool_) : own_contribution_copy(chunk_index(header), span);
-    std::byte *final = request_.output(span.begin);
-    const kernel::Combine how{spec().type, spec().op, header.hop == 0, true};
-    const kernel::Wanted wanted{!kernel::looks_sampled(header.checksum), !samples && plan_.has(Phase::gather_from_owner)};
-    const auto seals = kernel::combine_and_finish_checked(how, final, payload, mine, span.count, request_.world, wanted);
-    if (wanted.in && seals.in != header.checksum) {
-        if (made || mine == temporary_.get()) request_.store(span, mine);
-        return false;
-    }
-    note_result(span);
-    if (!plan_.has(Phase::gather_from_owner)) return true;
-    FrameHeader out = header;
-    out.kind = FrameKind::gather_chunk;
-    out.checksum = wanted.out ? seals.out : checksum(final, span.count * element_bytes_);
-    forward(out, 0, final, span.count * element_bytes_, nullptr);
-    return true;
-}
-
+/// The owner stores the values that the others will unpack, not its more precise ones, so all members hold the same bits.
 void RingOp::complete_quantized(const FrameHeader &header, Span span, std::byte *payload, const Buffer &keep) {
-    // The owner stores the values that the others will unpack, not its more precise ones, so all members hold the same bits.
-    if (request_.streams) {
-        round_streamed(op::Rounding::owner, span, payload);
-    } else {
-        const std::byte *mine = own_contribution_copy(chunk_index(header), span);
-        kernel::requantize_final(spec().quantization, spec().type, spec().op, payload, mine, request_.output(span.begin),
-                                 span.count, static_cast<std::uint32_t>(plan_.members()), request_.feedback(span.begin));
-    }
-    if (!plan_.has(Phase::gather_from_owner)) return;
-    FrameHeader out = header;
-    out.kind = FrameKind::gather_chunk;
-    out.checksum = checksum(payload, header.bytes);
-    forward(out, 0, payload, header.bytes, keep);
+    const bool gathers = plan_.has(Phase::gather_from_owner);
+    const auto round = [=, this, mine = own_input_to_final(chunk_index(header), span, false)] {
+        const std::byte *kept = nullptr;
+        if (request_.streams) {
+            round_streamed(op::Rounding::owner, span, payload);
+            kept = store_packed(span, payload);
+        } else {
+            kernel::requantize_final(spec().quantization, spec().type, spec().op, payload, fetch(mine, span),
+                                     request_.output(span.begin), span.count, request_.world, request_.feedback(span.begin));
+        }
+        return std::pair(kept, gathers ? checksum(payload, header.bytes) : 0);
+    };
+    work.run(round, [=, this](std::pair<const std::byte *, std::uint64_t> rounded) {
+        const auto [kept, sum] = rounded;
+        note_final(header);
+        FrameHeader out = header;
+        out.kind = FrameKind::gather_chunk;
+        out.checksum = sum;
+        if (gathers) forward(out, 0, kept ? kept : payload, header.bytes, kept ? nullptr : keep);
+    });
 }
 
 void RingOp::take_final(const FrameHeader &header, Span span, std::byte *payload, const Buffer &keep) {
-    std::byte *final = request_.output(span.begin);
+    std::byte *const final = request_.output(span.begin);
     const bool packed = quantized() && !is_missing(header);
-    if (payload != final) {  // it is packed, or arrived early, or repair requires all of it before any is written
-        if (!request_.keeps_finals_in_place()) save(chunk_index(header), span);
-        if (packed)
-            store_packed(span, payload);
-        else
-            request_.store(span, payload);
-    }
-    if (!packed) note_result(span);
-    if (is_missing(header)) {
-        if (!missing_[header.chunk()].held[plan_.successor()]) forward(header, 0, final, header.bytes, nullptr, arrived_packed);
-    } else if (plan_.forwards_gather(header.block())) {
-        forward(header, header.hop + 1u, packed ? payload : final, header.bytes, packed ? keep : nullptr, arrived_packed);
-    }
+    const auto pass_on = [=, this, compressed = arrived_packed](const std::byte *kept) {
+        note_final(header);
+        if (is_missing(header)) {
+            if (!missing_[header.chunk()].held[plan_.successor()]) forward(header, 0, final, header.bytes, nullptr, compressed);
+        } else if (plan_.forwards_gather(header.block())) {
+            const std::byte *const bytes = !packed ? final : kept ? kept : payload;
+            forward(header, header.hop + 1u, bytes, header.bytes, packed && !kept ? keep : nullptr, compressed);
+        }
+    };
+    const bool stored = payload == final;  // not if it is packed, arrived early, or repair requires all of it first
+    if (stored && !request_.streams) return pass_on(nullptr);
+    marks_[chunk_index(header)] |= kStoring;
+    const UndoLog::Copy save =
+        stored || request_.keeps_finals_in_place() ? UndoLog::Copy{} : save_later(chunk_index(header), span);
+    const auto store = [=, this]() -> const std::byte * {
+        save();
+        if (packed) return store_packed(span, payload);
+        if (!stored) request_.store(span, payload);
+        note_result(span);
+        return nullptr;
+    };
+    work.run(store, pass_on);
 }
 
 // -------------------------------------------------------------------------------------------------------------------- sending --
@@ -359,8 +399,12 @@ FrameHeader RingOp::relay_header() const {
 void RingOp::start_chunk(OutFrame &frame) {
     const Span span = plan_.chunk(plan_.first_block(), started_);
     frame.header = start_header();
-    fill_from_own(frame, span, partial_bytes(0, span.count), pool_);
-    if (!plan_.has(Phase::reduce_to_owner)) store_own_chunk(frame, span);
+    const bool reduces = plan_.has(Phase::reduce_to_owner);
+    if (reduces && work.defers())
+        plan_from_own(frame, span, partial_bytes(0, span.count), pool_);
+    else
+        fill_from_own(frame, span, partial_bytes(0, span.count), pool_);
+    if (!reduces) store_own_chunk(frame, span);
     ++started_;
 }
 

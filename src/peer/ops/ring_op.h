@@ -11,6 +11,8 @@
 // Own chunks of an all-gather are written to the receive buffer when they are sent. They count as received from the beginning,
 // because every other member depends on their being sent.
 //
+// The arithmetic on a chunk goes through `work` (chunk_work.h), so a chunk can become final after receive() has returned.
+//
 // On a device (ring_device.cc), all chunks travel through memory of the library, and those that begin here are read ahead.
 //
 // Repair. With LossPolicy::repair, a chunk becomes final in one step or not at all. In place, it is received into scratch memory
@@ -35,6 +37,7 @@ public:
     RingOp(OpId id, ReduceRequest &request, std::uint64_t spec_hash, const std::vector<PeerId> &ring,
            const collective::RingPlan &plan, BufferPool &pool, std::size_t bytes_in_flight = 0,
            std::vector<collective::MissingChunk> missing = {});
+    ~RingOp() override { work.drop(); }
 
     const char *reject_reason(PeerId from, const wire::FrameHeader &header) const override;
     Intake prepare_receive(const wire::FrameHeader &header) override;
@@ -49,7 +52,8 @@ public:
     void finish_local() override;
 
 private:
-    /// The state of a chunk. kPlaced: its partial result is in the receive buffer. kStoring: a device writes its final values.
+    /// The state of a chunk. kPlaced: its partial result is in the receive buffer. kStoring: a device or a worker writes its
+    /// final values.
     enum Mark : std::uint8_t { kPartialIn = 1, kFinalIn = 2, kSaved = 4, kPlaced = 8, kStoring = 16 };
 
     std::size_t chunk_index(const wire::FrameHeader &header) const { return first_chunk_[header.block()] + header.chunk(); }
@@ -61,19 +65,29 @@ private:
     std::size_t payload_bytes(const wire::FrameHeader &header, std::size_t elements) const;
     std::size_t partial_bytes(std::size_t hop, std::size_t elements) const;
     const std::byte *own(std::size_t chunk, std::size_t element) const;
-    const std::byte *own_contribution_copy(std::size_t chunk, op::Span span);
-    void save(std::size_t chunk, op::Span span, bool read_soon = false);
+    /// This member's input to a chunk. It is at `bytes` after fetch().
+    struct OwnInput {
+        const std::byte *bytes = nullptr;
+        Buffer held = {};
+        UndoLog::Copy copy = {};
+    };
+    OwnInput own_input(std::size_t chunk, op::Span span, bool made_whole);
+    OwnInput own_input_to_final(std::size_t chunk, op::Span span, bool made_whole);
+    const std::byte *fetch(const OwnInput &input, op::Span span) const;
+    [[nodiscard]] UndoLog::Copy save_later(std::size_t chunk, op::Span span, bool read_soon = false);
+    bool checks(const wire::FrameHeader &header) const;
+    void note_final(const wire::FrameHeader &header);
     void forward(const wire::FrameHeader &header, std::size_t hop, const std::byte *payload, std::size_t bytes, Buffer keep,
                  PackedPtr packed = nullptr);
-    bool combine_and_forward(const wire::FrameHeader &header, op::Span span, std::byte *payload, const Buffer &keep);
-    bool complete_block_chunk(const wire::FrameHeader &header, op::Span span, std::byte *payload);
+    void combine_and_forward(const wire::FrameHeader &header, op::Span span, std::byte *payload, const Buffer &keep);
+    void requantize_and_forward(const wire::FrameHeader &header, op::Span span, std::byte *payload, const Buffer &keep);
+    void complete_block_chunk(const wire::FrameHeader &header, op::Span span, std::byte *payload, const Buffer &keep);
     void complete_quantized(const wire::FrameHeader &header, op::Span span, std::byte *payload, const Buffer &keep);
     Source source_of_partial(const wire::FrameHeader &sent) const;
     Source source_of_final(const wire::FrameHeader &sent) const;
     void take_final(const wire::FrameHeader &header, op::Span span, std::byte *payload, const Buffer &keep);
     void start_chunk(OutFrame &frame);
     void relay_final(OutFrame &frame);
-    std::byte *temporary();
 
     /// The kind of the next frame that is sent to the successor.
     enum class Next { nothing, forward, start, relay };
@@ -107,7 +121,7 @@ private:
     std::size_t reading_ = 0;         ///< chunks that a device is reading for the successor
     Partner to_successor_;
     std::multimap<std::size_t, OutFrame> outbox_;  ///< frames to pass on, by send_priority
-    Buffer temporary_;
+    bool damaged_ = false;                         ///< the chunk that receive() has just checked
 };
 
 }  // namespace pccl::peer

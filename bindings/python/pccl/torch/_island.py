@@ -77,6 +77,7 @@ class Island(OfThisProcess):
         name: str | None = None,
         site: str | None = None,
         progress: bool = False,
+        io_threads: int = 0,
     ) -> None:
         self._arguments = keywords_of(locals())
         if not dist.is_initialized():
@@ -110,7 +111,7 @@ class Island(OfThisProcess):
                 listen_port_last=listen_port_last, advertise_address=advertise_address, connect_timeout=connect_timeout,
                 congestion_control=congestion_control, master_limit=master_limit, compression=compression, local_links=local_links, island=(int(chosen), self.parts),
                 insecure=insecure, token_file=token_file, certificate_file=certificate_file, key_file=key_file, authority_file=authority_file,
-                pinned_bytes=pinned_bytes, name=name, site=site, progress=progress,
+                pinned_bytes=pinned_bytes, name=name, site=site, progress=progress, io_threads=io_threads,
             )
 
     @staticmethod
