@@ -34,6 +34,7 @@ def paths():
         for status, out in doctors(lab):
             measured = [line for line in out.splitlines() if line.startswith("good     path")]
             expect(status == 0 and len(measured) == 2 and all("round trip 2" in line for line in measured), out)
+            expect("limited by the path" in out, out)
 
 
 def packet_size():

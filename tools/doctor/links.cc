@@ -2,16 +2,20 @@
 #include "doctor/links.h"
 
 #include <algorithm>
+#include <array>
 #include <atomic>
+#include <cmath>
 #include <cstdio>
 #include <future>
 #include <map>
+#include <span>
 #include <thread>
 
 #include <unistd.h>
 
 #include <pccl/master.h>
 
+#include "common/bottleneck.h"
 #include "common/handles.h"
 #include "common/names.h"
 #include "net/interfaces.h"
@@ -63,15 +67,47 @@ std::vector<Finding> missing(const json &status, int machines, std::chrono::seco
     return all;
 }
 
-Status reduce(const pcclComm_t *comm, std::size_t count) {
-    std::vector<float> values(count, 1.0F);
+Status reduce_to_largest(const pcclComm_t *comm, std::span<float> values) {
     pcclReduceDescriptor_t descriptor{};
-    descriptor.count = count;
-    descriptor.op = pcclSum;
+    descriptor.count = values.size();
+    descriptor.op = pcclMax;
     descriptor.tag = kTag;
     descriptor.src_descriptor.datatype = pcclFloat;
     const pcclResult_t result = pcclAllReduce(values.data(), values.data(), &descriptor, comm, nullptr);
     return result == pcclSuccess ? Status() : Error{result, pcclGetLastError()};
+}
+
+Status reduce(const pcclComm_t *comm, std::size_t count) {
+    std::vector<float> values(count, 1.0F);
+    return reduce_to_largest(comm, values);
+}
+
+/// Repeats an all-reduce, twice as large each time, until one takes long enough to show what limits it.
+Finding speed_limit(const pcclComm_t *comm, int machines) {
+    constexpr std::size_t kMost = 32 * kMany;
+    constexpr float kLongEnough_s = 0.5F;
+    for (std::size_t count = kMany;; count *= 2) {
+        std::vector<float> values(count, 1.0F);
+        std::uint32_t bits = 1;
+        for (float &value : values)  // hard to compress
+            value = static_cast<float>(bits = bits * 1664525U + 1013904223U);
+        std::array<float, 2> found{};
+        Status outcome = reduce_to_largest(comm, found);  // all begin together
+        const tools::LoadMeter meter;
+        const auto began = std::chrono::steady_clock::now();
+        if (outcome) outcome = reduce_to_largest(comm, values);
+        found = {std::chrono::duration<float>(std::chrono::steady_clock::now() - began).count(),
+                 static_cast<float>(meter.read().limit())};
+        if (outcome) outcome = reduce_to_largest(comm, found);
+        if (!outcome) return {Grade::bad, "speed", outcome.what(), "see the page 'A run hangs'"};
+        if (found[0] < kLongEnough_s && count < kMost) continue;
+        const auto limit = static_cast<tools::Limit>(found[1]);
+        const double mbit = 64.0 * static_cast<double>(count) * (machines - 1) / machines / static_cast<double>(found[0]) / 1e6;
+        const bool mendable = limit == tools::Limit::buffers;
+        return {mendable ? Grade::warning : Grade::good, "speed",
+                "an all-reduce sends " + std::to_string(std::lround(mbit)) + " Mbit/s, limited by " + tools::name_of(limit),
+                mendable ? tools::remedy_for(limit) : ""};
+    }
 }
 
 /// Joins the run and waits until all machines have. Nullptr: not all came within the limit; `then` is the status at its end.
@@ -162,7 +198,7 @@ std::vector<Finding> check_links(pcclCommConfig_t config, json status, int machi
                  "with `ip link set dev INTERFACE mtu 1280`"}};
     tools::require("pcclOptimizeTopology", pcclOptimizeTopology(comm.get()));
     std::vector<Finding> all = measured(status_of(config), name);
-    static_cast<void>(reduce(comm.get(), kFew));  // nobody leaves before all have read the status
+    all.push_back(speed_limit(comm.get(), machines));  // so nobody leaves before all have read the status
     return all;
 }
 

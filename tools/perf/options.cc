@@ -39,6 +39,8 @@ mem (--memory) is the peak memory of the peer that used most, without its buffer
 before it called the library. The JSON file has cpu for one iteration, and mem, for each peer.
 #wrong counts elements whose error is larger than the type and operator allow. "err" is the relative L2 error of a quantized
 result.
+From 4M on, the last lines say whether the processor, the socket buffers or the path limits the largest size. The ceiling is the
+bus bandwidth at which the busiest thread would fill a core.
 Exit status: 0 if all results were right, 1 if some were wrong, 2 if a call or a peer failed, 64 for an error in the command line.
 )";
 constexpr int kExitUsage = 64;

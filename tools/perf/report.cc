@@ -69,6 +69,14 @@ bool Report::end() {
     double best = 0;
     for (const Row &row : rows_)
         best = std::max(best, row.busbw_gbs);
+    // Shorter calls take the time of their round trips.
+    constexpr std::size_t kLeastJudged = std::size_t{4} << 20;
+    const auto largest = std::ranges::max_element(rows_, {}, &Row::bytes);
+    if (largest != rows_.end() && largest->bytes >= kLeastJudged) {
+        std::printf("# limit at %zu bytes: %s (%s)\n", largest->bytes, tools::name_of(largest->limit),
+                    tools::remedy_for(largest->limit));
+        std::printf("# ceiling: the busiest thread would fill a core at %.1f Gbit/s\n", 8 * largest->ceiling_gbs);
+    }
     std::printf("# best bus bandwidth %.3f GB/s; wrong elements: %s\n", best,
                 options_.check ? std::to_string(wrong()).c_str() : "not checked");
     std::fflush(stdout);
@@ -104,7 +112,9 @@ bool Report::write_json(const std::string &path) const {
                                         {"warm_up", row.warm_up},
                                         {"cpu_s", row.cpu_s},
                                         {"cpu_s_per_gb", row.cpu_s_per_gb},
-                                        {"memory_bytes", row.memory_bytes}};
+                                        {"memory_bytes", row.memory_bytes},
+                                        {"limit", tools::name_of(row.limit)},
+                                        {"ceiling_gbs", row.ceiling_gbs}};
         if (row.checked) {
             entry["wrong"] = row.wrong;
             entry["relative_error"] = row.relative_error;

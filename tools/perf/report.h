@@ -1,6 +1,7 @@
 // Prints the table on standard output, each row as soon as it is measured, and writes the JSON file.
 #pragma once
 
+#include "common/bottleneck.h"
 #include "perf/measurement.h"
 #include "perf/options.h"
 
@@ -25,6 +26,8 @@ struct Row {
     std::uint64_t wrong = 0;           ///< wrong elements at all peers together
     double relative_error = 0;         ///< the largest of all peers
     bool checked = false;
+    tools::Limit limit{};    ///< the highest of all peers
+    double ceiling_gbs = 0;  ///< the bus bandwidth at which the busiest thread of any peer would fill a core
 };
 
 class Report {
