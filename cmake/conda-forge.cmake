@@ -19,3 +19,6 @@ foreach(kind SHARED MODULE EXE)
   set(CMAKE_${kind}_LINKER_FLAGS_INIT "-static-libgcc -L$ENV{CONDA_LIBRARIES}/static -L$ENV{CONDA_LIBRARIES}/lib -Wl,-rpath-link,$ENV{CONDA_LIBRARIES}/lib,--allow-shlib-undefined")
 endforeach()
 set(MOLD "" CACHE FILEPATH "" FORCE) # it is not found by this compiler
+set(CMAKE_CUDA_COMPILER $ENV{CONDA_TOOLS}/bin/nvcc)
+set(CMAKE_CUDA_HOST_COMPILER ${CMAKE_CXX_COMPILER})
+set(CUDAToolkit_ROOT $ENV{CONDA_TOOLS}/targets/x86_64-linux)

@@ -49,9 +49,9 @@ target_link_libraries(pccl-run PRIVATE pccl_common pccl_base CLI11::CLI11)
 install(TARGETS pccl-run RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 install(PROGRAMS notices/aws notices/azure notices/gcp DESTINATION ${CMAKE_INSTALL_DATADIR}/pccl/notices)
 
-add_executable(pccl-doctor doctor/main.cc doctor/checks.cc doctor/links.cc)
+add_executable(pccl-doctor doctor/main.cc doctor/checks.cc doctor/gpu.cc doctor/links.cc)
 target_include_directories(pccl-doctor PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR}/src)
-target_link_libraries(pccl-doctor PRIVATE pccl_common pccl_base pccl_net CLI11::CLI11 nlohmann_json::nlohmann_json)
+target_link_libraries(pccl-doctor PRIVATE pccl_common pccl_base pccl_device pccl_net CLI11::CLI11 nlohmann_json::nlohmann_json)
 install(TARGETS pccl-doctor RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 
 pccl_optimize_for_size(pccl-master pccl-status pccl-trace pccl-run pccl-doctor)

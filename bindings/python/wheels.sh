@@ -4,7 +4,7 @@
 #
 # With micromamba, the compiler, the libraries and Python come from conda-forge. The wheels then work on x86-64 and on 64-bit ARM with glibc
 # 2.28 or newer, such as Debian 10, RHEL 8 and Ubuntu 20.04. VERSION defaults to 3.10, 3.11 and 3.12, and PCCL_WHEEL_PROCESSORS to
-# "x86_64 aarch64".
+# "x86_64 aarch64". Those for x86-64 have the library for GPUs, built with CUDA 12.8: it works with the drivers of a PyTorch for CUDA 12.
 #
 # Without it, they come from this machine. The wheels work on machines of its kind with its glibc or a newer one. VERSION defaults to that
 # of BUILD/venv.
@@ -63,10 +63,10 @@ else
     [[ $# -gt 0 ]] || set -- 3.10 3.11 3.12
     export CONDA_TOOLS="$build/conda/tools" CONDA_TARGET CONDA_LIBRARIES CONDA_PYTHON AUDITWHEEL_LD_LIBRARY_PATH
     environment tools 64 'gxx_linux-64=14' 'gxx_linux-aarch64=14' 'sysroot_linux-64=2.28' \
-        'sysroot_linux-aarch64=2.28' asio cli11 cpp-httplib nlohmann_json spdlog xxhash
+        'sysroot_linux-aarch64=2.28' 'cuda-nvcc_linux-64=12.8' asio cli11 cpp-httplib nlohmann_json spdlog xxhash
     for CONDA_TARGET in ${PCCL_WHEEL_PROCESSORS:-x86_64 aarch64}; do
         platform="${CONDA_TARGET/x86_64/64}"
-        environment "$CONDA_TARGET" "$platform" 'openssl=3' 'libsqlite!=3.53.4' libuv zstd ncurses zlib  # 3.53.4 for ARM needs ICU
+        environment "$CONDA_TARGET" "$platform" 'openssl>=3.1,<4' 'libsqlite!=3.53.4' libuv zstd ncurses zlib  # 3.1 uses VAES; 3.53.4 for ARM needs ICU
         highway "$CONDA_TARGET"
         CONDA_LIBRARIES="$build/conda/$CONDA_TARGET"
         mkdir -p "$CONDA_LIBRARIES/static"
@@ -74,7 +74,9 @@ else
         AUDITWHEEL_LD_LIBRARY_PATH="$CONDA_LIBRARIES/lib"
         plat="manylinux_2_28_$CONDA_TARGET"
         options=(--config-settings=cmake.define.CMAKE_TOOLCHAIN_FILE="$root/cmake/conda-forge.cmake")
-        [[ $CONDA_TARGET == "$(uname -m)" ]] || options+=(--config-settings=cmake.define.PCCL_BUILD_CUDA=OFF)
+        cuda=OFF  # this nvcc has the runtime of x86-64 only
+        [[ $CONDA_TARGET != x86_64 ]] || cuda=ON
+        options+=(--config-settings=cmake.define.PCCL_BUILD_CUDA="$cuda")
         for version in "$@"; do
             environment "python$version" 64 "python=$version" pip
             CONDA_PYTHON="$build/conda/python$version"
@@ -83,6 +85,7 @@ else
             _PYTHON_HOST_PLATFORM="linux-$CONDA_TARGET" \
                 SETUPTOOLS_EXT_SUFFIX=".cpython-${version/./}-$CONDA_TARGET-linux-gnu.so" \
                 make "$CONDA_PYTHON/bin/python" "${options[@]}"
+            [[ $cuda == OFF ]] || "$build/venv/bin/python" -m zipfile --list "$raw"/*.whl | grep pccl/libpccl_cuda.so
         done
     done
 fi

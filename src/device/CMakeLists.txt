@@ -14,23 +14,31 @@ target_compile_definitions(pccl_device PRIVATE PCCL_DEVICE_BUILD="${PCCL_DEVICE_
 
 # NVIDIA GPUs. The CUDA runtime is linked statically, so the library needs nothing but NVIDIA's driver, which it loads itself. It
 # exports one function: the program can use another CUDA runtime.
-if(PCCL_HAS_CUDA)
-  file(GLOB cuda_kernels CONFIGURE_DEPENDS cuda/*.cu)
-  file(GLOB cuda_sources CONFIGURE_DEPENDS cuda/*.cc)
-  add_library(pccl_cuda_kernels OBJECT ${cuda_kernels})
-  set_target_properties(pccl_cuda_kernels PROPERTIES CUDA_ARCHITECTURES OFF CUDA_VISIBILITY_PRESET hidden CUDA_STANDARD_REQUIRED OFF)
+#
+# pccl_cuda_library(NAME RUNTIME OPTION_OF_NVCC ...). The tests make one more, on their emulator.
+set_property(GLOBAL PROPERTY PCCL_DEVICE_BUILD ${PCCL_DEVICE_BUILD})
+function(pccl_cuda_library name runtime)
+  set(device ${PROJECT_SOURCE_DIR}/src/device)
+  get_property(build GLOBAL PROPERTY PCCL_DEVICE_BUILD)
+  file(GLOB kernels CONFIGURE_DEPENDS ${device}/cuda/*.cu)
+  file(GLOB sources CONFIGURE_DEPENDS ${device}/cuda/*.cc)
+  add_library(${name}_kernels OBJECT ${kernels})
+  set_target_properties(${name}_kernels PROPERTIES CUDA_ARCHITECTURES OFF CUDA_VISIBILITY_PRESET hidden CUDA_STANDARD_REQUIRED OFF)
   # With contraction, a GPU would round differently from the host (PcclOptions.cmake).
-  target_compile_options(pccl_cuda_kernels PRIVATE -std=c++20 --expt-relaxed-constexpr --fmad=false
-                         "--generate-code=arch=compute_80,code=[${PCCL_CUDA_CODE}]")
-  add_library(pccl_cuda SHARED ${cuda_sources} cuda_place.cc arithmetic/hash_keys.cc $<TARGET_OBJECTS:pccl_cuda_kernels>)
-  target_compile_definitions(pccl_cuda PRIVATE PCCL_DEVICE_BUILD="${PCCL_DEVICE_BUILD}")
-  set_target_properties(pccl_cuda PROPERTIES INSTALL_RPATH "" LINKER_LANGUAGE CXX CUDA_STANDARD_REQUIRED OFF)
-  foreach(target pccl_cuda_kernels pccl_cuda)
+  target_compile_options(${name}_kernels PRIVATE -std=c++20 --expt-relaxed-constexpr --fmad=false ${ARGN})
+  add_library(${name} SHARED ${sources} ${device}/cuda_place.cc ${device}/arithmetic/hash_keys.cc $<TARGET_OBJECTS:${name}_kernels>)
+  target_compile_definitions(${name} PRIVATE PCCL_DEVICE_BUILD="${build}")
+  set_target_properties(${name} PROPERTIES INSTALL_RPATH "" LINKER_LANGUAGE CXX CUDA_STANDARD_REQUIRED OFF)
+  foreach(target ${name}_kernels ${name})
     target_include_directories(${target} PRIVATE ${PROJECT_SOURCE_DIR}/src)
     target_include_directories(${target} SYSTEM PRIVATE ${PROJECT_SOURCE_DIR}/include ${XXHASH_INCLUDE} ${CUDAToolkit_INCLUDE_DIRS})
   endforeach()
-  target_link_libraries(pccl_cuda PRIVATE pccl_options CUDA::cudart_static Threads::Threads)
-  target_link_options(pccl_cuda PRIVATE -Wl,--exclude-libs,ALL -Wl,-z,nodelete)
+  target_link_libraries(${name} PRIVATE pccl_options ${runtime} Threads::Threads ${CMAKE_DL_LIBS})
+  target_link_options(${name} PRIVATE -Wl,--exclude-libs,ALL -Wl,-z,nodelete)
+endfunction()
+
+if(PCCL_HAS_CUDA)
+  pccl_cuda_library(pccl_cuda CUDA::cudart_static "--generate-code=arch=compute_80,code=[${PCCL_CUDA_CODE}]")
   install(TARGETS pccl_cuda LIBRARY DESTINATION ${CMAKE_INSTALL_LIBDIR} COMPONENT pccl)
 endif()
 

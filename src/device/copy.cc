@@ -5,6 +5,7 @@
 #include <string>
 
 #include "base/arguments.h"
+#include "device/cuda_place.h"
 
 namespace pccl::device {
 
@@ -19,6 +20,7 @@ Status copy_now(void *to, const void *from, std::size_t bytes, void *stream) {
     if (bytes == 0) return {};
     const Place source = place_of(from), target = place_of(to);
     if (source.host() && target.host()) {
+        PCCL_TRY(await_by_cuda(from, stream));
         std::memcpy(to, from, bytes);
         return {};
     }
@@ -31,7 +33,7 @@ Status copy_now(void *to, const void *from, std::size_t bytes, void *stream) {
 
 Status wait_for(const void *address, void *stream) {
     const Place place = stream ? place_of(address) : Place{};
-    if (place.host()) return {};
+    if (place.host()) return await_by_cuda(address, stream);
     const auto queue = make_queue(place);
     if (!queue) return queue.error();
     (*queue)->wait_for(stream);

@@ -17,7 +17,7 @@ Result<std::unique_ptr<Queue>> make_queue(Place place);
 Status copy_now(void *to, const void *from, std::size_t bytes, void *stream = nullptr);
 
 /// Waits until the device that holds `address` has done the work that `stream` holds now. Returns at once if `stream` is null or
-/// the address is in host memory.
+/// the address is in host memory that CUDA does not know.
 Status wait_for(const void *address, void *stream);
 
 }  // namespace pccl::device

@@ -39,7 +39,42 @@ GetAttribute *get_attribute() {
     return known.load(std::memory_order_relaxed);
 }
 
+/// Only after get_attribute() has found the driver.
+template <class Function> Function *driver_function(const char *name) {
+    static void *const cuda = dlopen("libcuda.so.1", RTLD_LAZY | RTLD_NOLOAD);
+    return reinterpret_cast<Function *>(dlsym(cuda, name));
+}
+
+void set_context(void *context) {
+    static auto *const set = driver_function<int(void *)>("cuCtxSetCurrent");
+    set(context);
+}
+
 }  // namespace
+
+KeptContext::KeptContext() {
+    if (!get_attribute()) return;
+    static auto *const get = driver_function<int(void **)>("cuCtxGetCurrent");
+    get(&context_);
+}
+
+KeptContext::~KeptContext() {
+    if (get_attribute()) set_context(context_);
+}
+
+Status await_by_cuda(const void *address, void *stream) {
+    constexpr int kContext = 1;  // of CUpointer_attribute
+    GetAttribute *const get = stream ? get_attribute() : nullptr;
+    void *owner = nullptr;
+    if (get == nullptr || get(&owner, kContext, reinterpret_cast<std::uintptr_t>(address)) != 0) return {};
+    const KeptContext context;
+    if (!context.exists()) set_context(owner);  // the default streams are those of the current context
+    static auto *const synchronize = driver_function<int(void *)>("cuStreamSynchronize");
+    const int error = synchronize(stream);
+    if (error == 0) return {};
+    return Error{pcclInternalError, "the stream of the input cannot be awaited: CUDA's error " + std::to_string(error) +
+                                        ". Pass a valid stream that captures no graph"};
+}
 
 Place place_by_cuda(const void *address) {
     constexpr int kMemoryType = 2, kIsManaged = 8, kOrdinal = 9;  // of CUpointer_attribute

@@ -8,6 +8,7 @@
 
 #include <asio/post.hpp>
 
+#include "device/copy.h"
 #include "kernel/finite.h"
 #include "kernel/reduce.h"
 #include "peer/runtime.h"
@@ -126,6 +127,10 @@ Status Runtime::prepare(Tag tag, ReduceRequest &request) {
         const auto *driver = device::driver();
         if (driver && !device_reported_.exchange(true)) self_report_.set_device(driver->describe(request.use.place.device));
         return DeviceWork::begin(device_queues_, residuals_, tag, request);
+    }
+    if (request.use.stream) {  // managed and pinned memory
+        if (request.send.bytes() > 0) PCCL_TRY(device::wait_for(request.send.read(0), request.use.stream));
+        if (request.recv.bytes() > 0) PCCL_TRY(device::wait_for(request.recv.read(0), request.use.stream));
     }
     if (request.check_finite) request.refusal = not_finite(request);
     if (request.factor != 1) scale_input(request);

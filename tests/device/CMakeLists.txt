@@ -1,4 +1,4 @@
-# Programs that gpu_check.sh runs on a machine with a GPU, and its dry run on the simulated device.
+# Programs that gpu_check.sh runs on a machine with a GPU, and its runs on the emulator and on the simulated device.
 if(NOT TARGET pccl_common OR NOT TARGET pccl_simulated_device)
   return()
 endif()
@@ -14,6 +14,7 @@ if(PCCL_HAS_CUDA)
   target_link_libraries(pccl_cuda_memory PRIVATE pccl_options CUDA::cudart_static)
   target_compile_definitions(device_tests PRIVATE PCCL_CUDA_FILE="$<TARGET_FILE:pccl_cuda>")
   add_dependencies(device_tests pccl_cuda)
+  add_subdirectory(emulator)
 endif()
 
 # tests/unit/device_loader_test.cc plays a program that uses a GPU.
@@ -26,4 +27,6 @@ add_dependencies(device_tests pccl_fake_cuda)
 if(NOT PCCL_SANITIZE)
   add_test(NAME device.gpu_check_dry_run COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/gpu_check.sh --dry-run ${CMAKE_BINARY_DIR})
   set_tests_properties(device.gpu_check_dry_run PROPERTIES LABELS integration TIMEOUT 120 PROCESSORS 2)
+  add_test(NAME device.gpu_check_on_the_emulator COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/gpu_check.sh --emulator ${CMAKE_BINARY_DIR})
+  set_tests_properties(device.gpu_check_on_the_emulator PROPERTIES LABELS integration TIMEOUT 900 PROCESSORS 2 SKIP_RETURN_CODE 77)
 endif()

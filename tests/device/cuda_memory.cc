@@ -1,5 +1,6 @@
 // The C functions of simulated_device.h on a real GPU. With this library preloaded, the tests that were written for the simulated
-// device run on a GPU: gpu_check.sh does this. pccl_sim_fail_next() has no effect here.
+// device run on a GPU: gpu_check.sh does this. Their device 0 is the GPU that PCCL_TEST_GPU names. No fault can be
+// injected here.
 //
 // All functions: any thread.
 #include "device/simulated/simulated_device.h"
@@ -12,6 +13,7 @@
 #include <cstring>
 #include <map>
 #include <mutex>
+#include <string>
 #include <thread>
 #include <vector>
 
@@ -34,18 +36,24 @@ Underway &underway() {
     return *underway;
 }
 
-cudaStream_t own_stream() {
-    thread_local const cudaStream_t stream = [] {
-        cudaStream_t made = nullptr;
-        must(cudaStreamCreateWithFlags(&made, cudaStreamNonBlocking), "cudaStreamCreate");
-        return made;
-    }();
-    return stream;
+/// Tests use two devices; one GPU can be both.
+void select(int device) {
+    const char *const first = std::getenv("PCCL_TEST_GPU");
+    int devices = 0;
+    must(cudaGetDeviceCount(&devices), "cudaGetDeviceCount");
+    must(cudaSetDevice((device + (first ? std::stoi(first) : 0)) % devices), "cudaSetDevice");
 }
 
-int copy_now(void *to, const void *from, std::size_t bytes) {
-    if (cudaMemcpyAsync(to, from, bytes, cudaMemcpyDefault, own_stream()) != cudaSuccess) return -1;
-    return cudaStreamSynchronize(own_stream()) == cudaSuccess ? 0 : -1;
+int copy_now(void *to, const void *from, std::size_t bytes, const void *on_device) {
+    cudaPointerAttributes attributes{};
+    must(cudaPointerGetAttributes(&attributes, on_device), "cudaPointerGetAttributes");
+    if (attributes.type == cudaMemoryTypeUnregistered) return bytes == 0 ? 0 : -1;
+    must(cudaSetDevice(attributes.device), "cudaSetDevice");
+    thread_local std::map<int, cudaStream_t> streams;
+    cudaStream_t &stream = streams[attributes.device];
+    if (!stream) must(cudaStreamCreateWithFlags(&stream, cudaStreamNonBlocking), "cudaStreamCreate");
+    if (cudaMemcpyAsync(to, from, bytes, cudaMemcpyDefault, stream) != cudaSuccess) return -1;
+    return cudaStreamSynchronize(stream) == cudaSuccess ? 0 : -1;
 }
 
 }  // namespace
@@ -53,23 +61,23 @@ int copy_now(void *to, const void *from, std::size_t bytes) {
 void *pccl_sim_allocate(int device, size_t bytes) {
     void *address = nullptr;
     const std::size_t some = bytes == 0 ? 1 : bytes;
+    select(device < 0 ? 0 : device);
     if (device < 0) return cudaHostAlloc(&address, some, cudaHostAllocPortable) == cudaSuccess ? address : nullptr;
-    int devices = 0;
-    must(cudaGetDeviceCount(&devices), "cudaGetDeviceCount");
-    must(cudaSetDevice(device % devices), "cudaSetDevice");  // tests use two devices; one GPU can be both
     return cudaMalloc(&address, some) == cudaSuccess ? address : nullptr;
 }
 
 void pccl_sim_free(void *address) {
     cudaPointerAttributes attributes{};
     if (address == nullptr || cudaPointerGetAttributes(&attributes, address) != cudaSuccess) return;
+    must(cudaSetDevice(attributes.device), "cudaSetDevice");
     must(attributes.type == cudaMemoryTypeDevice ? cudaFree(address) : cudaFreeHost(address), "cudaFree");
 }
 
-int pccl_sim_write(void *to_device, const void *from, size_t bytes) { return copy_now(to_device, from, bytes); }
-int pccl_sim_read(void *to, const void *from_device, size_t bytes) { return copy_now(to, from_device, bytes); }
+int pccl_sim_write(void *to_device, const void *from, size_t bytes) { return copy_now(to_device, from, bytes, to_device); }
+int pccl_sim_read(void *to, const void *from_device, size_t bytes) { return copy_now(to, from_device, bytes, from_device); }
 
 void *pccl_sim_stream_create() {
+    select(0);
     cudaStream_t stream = nullptr;
     must(cudaStreamCreateWithFlags(&stream, cudaStreamNonBlocking), "cudaStreamCreate");
     return stream;
@@ -88,6 +96,7 @@ void pccl_sim_stream_destroy(void *stream) {
 void pccl_sim_stream_write(void *stream, void *to_device, const void *from, size_t bytes, unsigned delay_us) {
     const auto target = static_cast<cudaStream_t>(stream);
     void *data = nullptr;
+    select(0);
     must(cudaHostAlloc(&data, bytes + 1, cudaHostAllocPortable), "cudaHostAlloc");
     std::memcpy(data, from, bytes);
     {
@@ -103,12 +112,15 @@ void pccl_sim_stream_write(void *stream, void *to_device, const void *from, size
 }
 
 void pccl_sim_stream_read(void *stream, void *to, const void *from_device, size_t bytes) {
+    select(0);
     must(cudaMemcpyAsync(to, from_device, bytes, cudaMemcpyDefault, static_cast<cudaStream_t>(stream)), "cudaMemcpyAsync");
 }
 
 void pccl_sim_stream_wait(void *stream) {
+    select(0);
     must(cudaStreamSynchronize(static_cast<cudaStream_t>(stream)), "cudaStreamSynchronize");
 }
 
 void pccl_sim_fail_next(pccl_sim_step_t, int) {}
+void pccl_sim_kill_at(const void *) { must(cudaErrorNotSupported, "pccl_sim_kill_at"); }
 uint64_t pccl_sim_figure(pccl_sim_figure_t) { return 0; }

@@ -60,15 +60,15 @@ public:
 private:
     /// Times `call`, which reads and writes `bytes` bytes, and prints it. Returns GB/s.
     double time(const char *kind, const std::string &name, double bytes, const std::function<void()> &call) {
-        constexpr int kTimes = 10;
+        const int times = count_ > (1 << 18) ? 10 : 1;  // the smallest size is for runs without a GPU
         call();
         drain();
         const auto begin = std::chrono::steady_clock::now();
-        for (int i = 0; i < kTimes; ++i)
+        for (int i = 0; i < times; ++i)
             call();
         drain();
         const std::chrono::duration<double> elapsed = std::chrono::steady_clock::now() - begin;
-        const double speed = bytes * kTimes / elapsed.count() / 1e9;
+        const double speed = bytes * times / elapsed.count() / 1e9;
         std::printf("{\"kind\": \"%s\", \"name\": \"%s\", \"gbs\": %.2f, \"of_copy\": %.3f}\n", kind, name.c_str(), speed,
                     copy_ == 0 ? 1 : speed / copy_);
         std::fflush(stdout);

@@ -27,13 +27,20 @@ inline Driver &tested_driver() {
     return *found;
 }
 
+/// PCCL_TEST_GPU, or 0.
+inline int tested_device() {
+    const char *const number = std::getenv("PCCL_TEST_GPU");
+    return number ? std::stoi(number) : 0;
+}
+
 using Bytes = std::vector<std::uint8_t>;
 
 class Arena {
 public:
     explicit Arena(std::size_t bytes)
-        : bytes_(bytes), device_(tested_driver().allocate(0, bytes).value()),
-          host_(tested_driver().allocate_pinned(bytes).value()), queue_(std::move(tested_driver().make_queue(0).value())) {
+        : bytes_(bytes), device_(tested_driver().allocate(tested_device(), bytes).value()),
+          host_(tested_driver().allocate_pinned(bytes).value()),
+          queue_(std::move(tested_driver().make_queue(tested_device()).value())) {
         std::memset(host_.get(), kFill, bytes);
     }
 

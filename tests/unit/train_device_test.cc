@@ -17,7 +17,7 @@ namespace {
 
 using ::testing::HasSubstr;
 
-[[maybe_unused]] const int kSimulated = setenv("PCCL_CUDA_LIBRARY", PCCL_SIMULATED_DEVICE, 1);
+[[maybe_unused]] const int kSimulated = setenv("PCCL_CUDA_LIBRARY", PCCL_SIMULATED_DEVICE, 0);
 
 enum class Where { host, parameters, everything };
 

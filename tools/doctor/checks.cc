@@ -115,16 +115,6 @@ Finding shared_memory() {
             "PCCL needs none, but PyTorch's data loaders do: start the container with --shm-size=8g"};
 }
 
-/// Only on machines with NVIDIA's driver.
-std::vector<Finding> gpu() {
-    if (!std::filesystem::exists("/proc/driver/nvidia/version")) return {};
-    pcclBuildInfo_t info{};
-    if (pcclGetBuildInfo(&info) == pcclSuccess && info.has_cuda_support)
-        return {{Grade::good, "GPU", "PCCL can use the memory of this machine's NVIDIA GPU", ""}};
-    return {{Grade::warning, "GPU", "this machine has an NVIDIA GPU, and this build of PCCL cannot use its memory",
-             "build with PCCL_BUILD_CUDA=ON, or copy tensors to the CPU"}};
-}
-
 }  // namespace
 
 Finding check_version(const std::string &master, const std::string &own) {
@@ -142,10 +132,7 @@ Finding check_clock(double difference) {
 }
 
 std::vector<Finding> check_machine(const pcclCommConfig_t &config) {
-    std::vector<Finding> all{host_name(), port(config), congestion_control(), socket_buffers(), file_limit(), shared_memory()};
-    for (Finding &finding : gpu())
-        all.push_back(std::move(finding));
-    return all;
+    return {host_name(), port(config), congestion_control(), socket_buffers(), file_limit(), shared_memory()};
 }
 
 std::vector<Finding> check_master(const pcclCommConfig_t &config, nlohmann::json &status) {

@@ -19,7 +19,7 @@ struct Finding {
     std::string remedy;  ///< what to do; "" if good
 };
 
-/// Clocks, host name, ports, TCP settings, limits, shared memory and the GPU's driver.
+/// Clocks, host name, ports, TCP settings, limits and shared memory.
 std::vector<Finding> check_machine(const pcclCommConfig_t &config);
 
 /// Asks the master for the status of its run, which then is in `status`. It is null if no master answers.

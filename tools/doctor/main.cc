@@ -8,6 +8,7 @@
 #include <CLI/CLI.hpp>
 
 #include "doctor/checks.h"
+#include "doctor/gpu.h"
 #include "doctor/links.h"
 
 namespace {
@@ -74,6 +75,7 @@ int main(int argc, char **argv) {
         if (!master.empty()) config.master_address = master.c_str();
         if (!token_file.empty()) config.token_file = token_file.c_str();
         bool bad = print_all(check_machine(config));
+        bad = print_all(check_gpus()) || bad;
         nlohmann::json status;
         bad = print_all(check_master(config, status)) || bad;
         if (machines > 0 && !status.is_null())

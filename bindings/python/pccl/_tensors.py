@@ -60,7 +60,7 @@ def view(tensor: Any, what: str, *, writable: bool = False) -> _pccl.View:
         return _of_cuda(tensor, what, writable)
     try:
         memoryview(tensor)
-    except TypeError:
+    except (TypeError, BufferError):  # JAX has no buffer for bfloat16
         if not hasattr(tensor, "__dlpack__"):
             raise PCCLTensorTypeError(f"invalid argument: {what} is a {type(tensor).__name__}, which has neither the buffer protocol nor DLPack. Pass a tensor or an array") from None
         if tensor.__dlpack_device__()[0] not in _DLPACK_CUDA:
@@ -105,12 +105,16 @@ def _of_cuda(array: Any, what: str, writable: bool) -> _pccl.View:
     address, read_only = interface["data"]
     if writable and read_only:
         raise PCCLTensorError(f"invalid argument: {what} cannot be written to: it is read-only. Pass a writable array")
+    # Before version 3 the interface names no stream, and JAX does not wait for its work. DLPack has it ordered on ours.
+    is_old = interface.get("version", 3) < 3
+    if is_old and hasattr(array, "__dlpack__"):
+        return _pccl.View.of_dlpack(array.__dlpack__(stream=_DEFAULT_STREAM), what, writable, _DEFAULT_STREAM)
     count, shape = 1, interface["shape"]
     for size, stride in zip(reversed(shape), reversed(interface.get("strides") or [None] * len(shape))):
         if stride not in (None, count * datatype.itemsize) and size > 1 and 0 not in shape:
             raise _not_contiguous(what)
         count *= size
-    return _pccl.View(array, address, count, datatype, interface.get("stream") or 0, True)
+    return _pccl.View(array, address, count, datatype, _DEFAULT_STREAM if is_old else interface.get("stream") or 0, True)
 
 
 def stream_of(given: int | None, first: _pccl.View, second: _pccl.View | None) -> int | None:

@@ -1,7 +1,11 @@
 // The driver of NVIDIA GPUs: libpccl_cuda.so. See device/body.h.
+#include <algorithm>
+#include <atomic>
+#include <bit>
 #include <cstdio>
 #include <cstring>
-#include <vector>
+#include <deque>
+#include <map>
 
 #include "device/body.h"
 #include "device/cuda/queue.h"
@@ -12,16 +16,21 @@ namespace pccl::device::cuda {
 
 namespace {
 
-std::string size_text(std::size_t bytes) {
-    return bytes >= std::size_t{10} << 20 ? std::to_string(bytes >> 20) + " MiB" : std::to_string(bytes) + " bytes";
-}
-
 class CudaDriver final : public Driver {
 public:
-    explicit CudaDriver(int devices) : streams_(static_cast<std::size_t>(devices)) {}
+    explicit CudaDriver(int devices) {
+        for (int number = 0; number < devices; ++number)
+            gpus_.emplace_back(number);
+    }
+
+    /// The error of the first GPU, if none is usable.
+    Status any_usable() {
+        const bool any = std::ranges::any_of(gpus_, [](Gpu &gpu) { return static_cast<bool>(gpu.usable()); });
+        return any ? Status{} : gpus_.front().usable();
+    }
 
     const char *name() const override { return "cuda"; }
-    int devices() const override { return static_cast<int>(streams_.size()); }
+    int devices() const override { return static_cast<int>(gpus_.size()); }
 
     std::string describe(int device) const override {
         cudaDeviceProp properties{};
@@ -29,59 +38,74 @@ public:
         return std::string(properties.name) + ", " + std::to_string(properties.totalGlobalMem >> 30) + " GiB";
     }
 
-    Place place_of(const void *address) const override { return place_by_cuda(address); }
+    Place place_of(const void *address) const override {
+        const Place place = place_by_cuda(address);
+        if (!place.host()) used_ = place.device;
+        return place;
+    }
 
-    /// Allocates on a stream of its own. cudaMalloc() and cudaFree() would wait for all work of the device.
     Result<Memory> allocate(int device, std::size_t bytes) override {
-        PCCL_TRY(exists(device));
-        const OnDevice on(device);
-        const cudaStream_t stream = stream_of(device);
-        void *address = nullptr;
-        cudaError_t error = cudaMallocAsync(&address, bytes == 0 ? 1 : bytes, stream);
-        if (error == cudaSuccess) error = cudaStreamSynchronize(stream);
-        if (error != cudaSuccess) {
-            return failed("out of memory: no " + size_text(bytes) + " on GPU " + std::to_string(device), error,
-                          "Free memory of the GPU and call again");
+        PCCL_TRY(use(device));
+        return gpus_[static_cast<std::size_t>(device)].allocate(bytes);
+    }
+
+    /// Pinned memory is kept until the process ends, because cudaFreeHost() waits for all work of the device.
+    Result<Memory> allocate_pinned(std::size_t bytes) override {
+        constexpr std::size_t kStep = 1 << 20;
+        const std::size_t size = bytes <= kStep ? std::bit_ceil(bytes) : (bytes + kStep - 1) / kStep * kStep;
+        std::unique_lock lock(mutex_);
+        auto block = pinned_.extract(size);
+        lock.unlock();
+        if (!block) {
+            block = Blocks{{size, nullptr}}.extract(size);
+            const OnDevice on(used_);
+            if (const cudaError_t error = cudaHostAlloc(&block.mapped(), size, cudaHostAllocPortable); error != cudaSuccess) {
+                return failed("out of memory: no " + size_text(bytes) + " of pinned host memory", error,
+                              "Free host memory, or set a smaller pinned_bytes, and call again");
+            }
         }
-        return Memory(static_cast<std::byte *>(address), [device, stream](std::byte *freed) {
-            const OnDevice there(device);
-            cudaFreeAsync(freed, stream);
+        const auto held = std::make_shared<Blocks::node_type>(std::move(block));
+        return Memory(static_cast<std::byte *>(held->mapped()), [this, held](std::byte *) {
+            const std::lock_guard freeing(mutex_);
+            pinned_.insert(std::move(*held));
         });
     }
 
-    Result<Memory> allocate_pinned(std::size_t bytes) override {
-        void *address = nullptr;
-        const cudaError_t error = cudaHostAlloc(&address, bytes == 0 ? 1 : bytes, cudaHostAllocPortable);
-        if (error != cudaSuccess) {
-            return failed("out of memory: no " + size_text(bytes) + " of pinned host memory", error,
-                          "Free host memory, or set a smaller pinned_bytes, and call again");
-        }
-        return Memory(static_cast<std::byte *>(address), [](std::byte *freed) { cudaFreeHost(freed); });
-    }
-
     Result<std::unique_ptr<Queue>> make_queue(int device) override {
-        PCCL_TRY(exists(device));
-        return CudaQueue::make(device);
+        PCCL_TRY(use(device));
+        Gpu &gpu = gpus_[static_cast<std::size_t>(device)];
+        auto parts = gpu.lend();
+        if (!parts) return parts.error();
+        return std::unique_ptr<Queue>(std::make_unique<CudaQueue>(gpu, std::move(*parts)));
     }
 
 private:
-    Status exists(int device) const {
-        if (device >= 0 && device < devices()) return {};
+    using Blocks = std::multimap<std::size_t, void *>;
+
+    Status use(int device) {
+        if (device >= 0 && device < devices()) {
+            used_ = device;
+            return {};
+        }
         return Error{pcclInvalidArgument, "GPU " + std::to_string(device) + " does not exist: this process sees " +
                                               std::to_string(devices()) + ". Use memory of one of these"};
     }
 
-    /// The stream for allocations. Created at the first use, because it needs a context on the device.
-    cudaStream_t stream_of(int device) {
-        const std::lock_guard lock(mutex_);
-        cudaStream_t &stream = streams_[static_cast<std::size_t>(device)];
-        if (stream == nullptr) cudaStreamCreateWithFlags(&stream, cudaStreamNonBlocking);
-        return stream;
-    }
-
+    std::deque<Gpu> gpus_;
+    mutable std::atomic<int> used_{0};  ///< the GPU that was named last. Pinned memory needs a context, and this one has one
     std::mutex mutex_;
-    std::vector<cudaStream_t> streams_;
+    Blocks pinned_;  ///< free ones, by size
 };
+
+/// NVIDIA's "CUDA Compatibility" has the least driver for each major version.
+std::string advice_for(cudaError_t error) {
+    int supported = 0;
+    if (error != cudaErrorInsufficientDriver || cudaDriverGetVersion(&supported) != cudaSuccess || supported == 0)
+        return "Install NVIDIA's driver, and check it with nvidia-smi";
+    return "The driver supports CUDA " + std::to_string(supported / 1000) + "." + std::to_string(supported % 1000 / 10) +
+           ", and this PCCL was built with CUDA " + std::to_string(CUDART_VERSION / 1000) + ". Install driver " +
+           (CUDART_VERSION >= 13000 ? "580 or newer, or PCCL's wheel, which needs 525" : "525 or newer");
+}
 
 }  // namespace
 
@@ -99,10 +123,13 @@ extern "C" __attribute__((visibility("default"))) Driver *pccl_device_driver(con
     int devices = 0;
     const cudaError_t error = cudaGetDeviceCount(&devices);
     if (error != cudaSuccess || devices == 0) {
-        std::snprintf(why, why_bytes, "no GPU can be used: %s. Install NVIDIA's driver, and check it with nvidia-smi",
-                      error != cudaSuccess ? cudaGetErrorString(error) : "this process sees none");
+        std::snprintf(why, why_bytes, "no GPU can be used: %s. %s",
+                      error != cudaSuccess ? cudaGetErrorString(error) : "this process sees none",
+                      cuda::advice_for(error).c_str());
         return nullptr;
     }
     static auto *const driver = new cuda::CudaDriver(devices);  // used by threads until the process ends
-    return driver;
+    const pccl::Status usable = driver->any_usable();
+    if (!usable) std::snprintf(why, why_bytes, "no GPU can be used: %s", usable.error().what.c_str());
+    return usable ? driver : nullptr;
 }

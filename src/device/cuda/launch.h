@@ -18,13 +18,15 @@ __global__ void __launch_bounds__(kThreads) run_teams(const __grid_constant__ Wo
     if (team < teams) work(team);
 }
 
+template <class Work> inline const bool kNoted = note_kernel(reinterpret_cast<const void *>(run_teams<Work>));
+
 struct Launch {
     cudaStream_t stream;
     cudaError_t *error;  ///< of the last launch that failed
 
     template <class Work> void operator()(const Work &work, std::size_t teams) const {
         constexpr std::size_t kTeams = kThreads / kLanes;
-        if (teams == 0) return;
+        if (teams == 0 || !kNoted<Work>) return;
         void *arguments[] = {const_cast<Work *>(&work), &teams};
         const dim3 blocks(static_cast<unsigned>((teams + kTeams - 1) / kTeams));
         const cudaError_t result = cudaLaunchKernel(run_teams<Work>, blocks, dim3(kThreads), arguments, 0, stream);

@@ -1,32 +1,13 @@
 #include "device/cuda/queue.h"
 
+#include "base/threads.h"
 #include "device/cuda/runtime.h"
 
 namespace pccl::device::cuda {
 
-Result<std::unique_ptr<Queue>> CudaQueue::make(int device) {
-    std::unique_ptr<CudaQueue> queue(new CudaQueue(device));
-    PCCL_TRY(queue->prepare());
-    return std::unique_ptr<Queue>(std::move(queue));
-}
-
-Status CudaQueue::prepare() {
-    const OnDevice on(device_);
-    cudaError_t error = cudaStreamCreateWithFlags(&stream_, cudaStreamNonBlocking);
-    if (error == cudaSuccess) error = cudaEventCreateWithFlags(&order_, cudaEventDisableTiming);
-    if (error == cudaSuccess) error = cudaMallocAsync(reinterpret_cast<void **>(&found_), sizeof *found_, stream_);
-    if (error != cudaSuccess) {
-        return failed("no queue on GPU " + std::to_string(device_), error,
-                      "Free memory of the GPU, or check it with nvidia-smi, and call again");
-    }
-    caller_ = std::thread([this] { make_calls(); });
-    return {};
-}
-
 CudaQueue::~CudaQueue() {
-    const OnDevice on(device_);
+    const bool intact = static_cast<bool>(drain());
     if (caller_.joinable()) {
-        static_cast<void>(drain());
         {
             const std::lock_guard lock(mutex_);
             ending_ = true;
@@ -34,13 +15,10 @@ CudaQueue::~CudaQueue() {
         changed_.notify_all();
         caller_.join();
     }
+    const OnDevice on(device_);
     for (const Marked &mark : marks_)
         cudaEventDestroy(mark.event);
-    for (const cudaEvent_t event : events_)
-        cudaEventDestroy(event);
-    if (found_ != nullptr) cudaFreeAsync(found_, stream_);
-    if (order_ != nullptr) cudaEventDestroy(order_);
-    if (stream_ != nullptr) cudaStreamDestroy(stream_);
+    gpu_.take_back({stream_, order_, found_, std::move(events_)}, intact);
 }
 
 bool CudaQueue::check(cudaError_t error, const char *what) {
@@ -57,17 +35,31 @@ Status CudaQueue::failure() {
     return failure_ ? Status(*failure_) : Status();
 }
 
+/// A graph would repeat the wait without the operation.
+bool CudaQueue::is_outside_graphs(void *stream) {
+    cudaStreamCaptureStatus status = cudaStreamCaptureStatusNone;
+    if (!check(cudaStreamIsCapturing(static_cast<cudaStream_t>(stream), &status), "the stream of the call")) return false;
+    if (status == cudaStreamCaptureStatusNone) return true;
+    const std::lock_guard lock(mutex_);
+    failure_ = Error{pcclInvalidUsage, "the stream captures a CUDA graph, which cannot hold a call of PCCL. Call outside of it"};
+    return false;
+}
+
 void CudaQueue::wait_for(void *stream) {
     if (!failure()) return;
     const OnDevice on(device_);
-    if (check(cudaEventRecord(order_, static_cast<cudaStream_t>(stream)), "the stream of the input"))
+    if (is_outside_graphs(stream) && check(cudaEventRecord(order_, static_cast<cudaStream_t>(stream)), "the stream of the input"))
         check(cudaStreamWaitEvent(stream_, order_, 0), "the stream of the input");
 }
 
 void CudaQueue::release_to(void *stream) {
     if (!failure()) return;
     const OnDevice on(device_);
-    if (check(cudaEventRecord(order_, stream_), "the stream of the result"))
+    cudaStreamCaptureStatus status = cudaStreamCaptureStatusNone;
+    if (!check(cudaStreamIsCapturing(static_cast<cudaStream_t>(stream), &status), "the stream of the result")) return;
+    if (status != cudaStreamCaptureStatusNone)  // its capture has begun since the launch
+        check(cudaStreamSynchronize(stream_), "queued work");
+    else if (check(cudaEventRecord(order_, stream_), "the stream of the result"))
         check(cudaStreamWaitEvent(static_cast<cudaStream_t>(stream), order_, 0), "the stream of the result");
 }
 
@@ -107,6 +99,7 @@ Mark CudaQueue::mark() {
 }
 
 Result<bool> CudaQueue::passed(Mark mark) {
+    const OnDevice on(device_);
     while (passed_ < mark && !marks_.empty()) {
         const auto [number, event] = marks_.front();
         const cudaError_t state = cudaEventQuery(event);
@@ -124,6 +117,7 @@ Result<bool> CudaQueue::passed(Mark mark) {
 }
 
 void CudaQueue::call(std::function<void()> then) {
+    if (!caller_.joinable()) caller_ = start_without_signals([this] { make_calls(); });
     const cudaEvent_t event = record();
     {
         const std::lock_guard lock(mutex_);

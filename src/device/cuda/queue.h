@@ -15,12 +15,15 @@
 #include <vector>
 
 #include "device/arithmetic/quantized_queue.h"
+#include "device/cuda/gpu.h"
 
 namespace pccl::device::cuda {
 
 class CudaQueue final : public QuantizedQueue {
 public:
-    static Result<std::unique_ptr<Queue>> make(int device);
+    CudaQueue(Gpu &gpu, QueueParts parts)
+        : gpu_(gpu), device_(gpu.number()), stream_(parts.stream), order_(parts.order), found_(parts.found),
+          events_(std::move(parts.events)) {}
     ~CudaQueue() override;
 
     void wait_for(void *stream) override;
@@ -51,8 +54,6 @@ private:
         std::function<void()> then;
     };
 
-    explicit CudaQueue(int device) : device_(device) {}
-    Status prepare();
     void unpack(const QuantizedCall &call, op::Type to) override;
     void repack(const QuantizedCall &call, bool received) override;
 
@@ -61,15 +62,17 @@ private:
     /// Notes the error of a call of CUDA. Returns true if there is none.
     bool check(cudaError_t error, const char *what);
     Status failure();
+    bool is_outside_graphs(void *stream);
     /// An event at the present end of the work. Null: the queue has failed.
     cudaEvent_t record();
     void recycle(cudaEvent_t event);
     void make_calls();
 
+    Gpu &gpu_;
     const int device_;
-    cudaStream_t stream_ = nullptr;
-    cudaEvent_t order_ = nullptr;          ///< orders this stream and others
-    unsigned long long *found_ = nullptr;  ///< memory of the device for first_not_finite()
+    cudaStream_t stream_;  ///< see QueueParts
+    cudaEvent_t order_;
+    unsigned long long *found_;
 
     Mark marked_ = 0;
     Mark passed_ = 0;
@@ -83,7 +86,7 @@ private:
     std::uint64_t called_ = 0;
     std::uint64_t to_call_ = 0;
     bool ending_ = false;
-    std::thread caller_;
+    std::thread caller_;  ///< from the first call() on
 };
 
 }  // namespace pccl::device::cuda

@@ -6,25 +6,32 @@
 #include <string>
 
 #include "base/result.h"
+#include "device/cuda_place.h"
 
 namespace pccl::device::cuda {
 
-/// Selects a device for the calling thread during its lifetime, and then the device that the program had selected.
+/// Encloses all calls of CUDA that need a device. Afterwards the thread has its earlier context again, or none: selecting its
+/// earlier device would make a context there, and every new thread reports device 0. Meanwhile its calls do not break a graph
+/// that another thread captures.
 class OnDevice {
 public:
     explicit OnDevice(int device) {
-        if (cudaGetDevice(&before_) == cudaSuccess && before_ != device) changed_ = cudaSetDevice(device) == cudaSuccess;
+        int current = 0;
+        if (!context_.exists() || cudaGetDevice(&current) != cudaSuccess || current != device) cudaSetDevice(device);
+        cudaThreadExchangeStreamCaptureMode(&mode_);
     }
-    ~OnDevice() {
-        if (changed_) cudaSetDevice(before_);
-    }
+    ~OnDevice() { cudaThreadExchangeStreamCaptureMode(&mode_); }
     OnDevice(const OnDevice &) = delete;
     OnDevice &operator=(const OnDevice &) = delete;
 
 private:
-    int before_ = 0;
-    bool changed_ = false;
+    const KeptContext context_;
+    cudaStreamCaptureMode mode_ = cudaStreamCaptureModeRelaxed;
 };
+
+inline std::string size_text(std::size_t bytes) {
+    return bytes >= std::size_t{10} << 20 ? std::to_string(bytes >> 20) + " MiB" : std::to_string(bytes) + " bytes";
+}
 
 /// "<what failed>: <CUDA's reason>. <what to do>"
 inline Error failed(const std::string &what, cudaError_t error, const std::string &advice) {

@@ -5,6 +5,8 @@
 namespace pccl::peer {
 
 Status DeviceWork::begin(const std::shared_ptr<DeviceQueues> &queues, Residuals &residuals, Tag tag, ReduceRequest &request) {
+    // Stream 2 is that of the calling thread, and another thread can await the operation.
+    if (reinterpret_cast<std::uintptr_t>(request.use.stream) == 2) request.use.ordered = false;
     auto queue = queues->take(request.use.place.device);
     if (!queue) return queue.error();
     const std::shared_ptr<DeviceWork> work(new DeviceWork(queues, *queue, request.use));

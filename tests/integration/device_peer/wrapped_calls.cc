@@ -18,7 +18,7 @@ namespace pccl::itest {
 namespace {
 
 /// The library loads the simulated device at the first use of such memory.
-[[maybe_unused]] const int named = ::setenv("PCCL_CUDA_LIBRARY", PCCL_SIMULATED_DEVICE, 1);
+[[maybe_unused]] const int named = ::setenv("PCCL_CUDA_LIBRARY", PCCL_SIMULATED_DEVICE, 0);
 
 std::size_t bytes_of(const pcclReduceDescriptor_t &d, std::size_t elements) {
     return elements * tools::size_of(d.src_descriptor.datatype);

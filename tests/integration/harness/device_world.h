@@ -46,7 +46,7 @@ private:
 
 class DeviceWorld : public ThreadWorld {
 protected:
-    DeviceWorld() { ::setenv("PCCL_CUDA_LIBRARY", PCCL_SIMULATED_DEVICE, 1); }
+    DeviceWorld() { ::setenv("PCCL_CUDA_LIBRARY", PCCL_SIMULATED_DEVICE, 0); }
     ~DeviceWorld() override {
         for (const auto step : {pccl_sim_allocation, pccl_sim_pinned_allocation, pccl_sim_work})
             pccl_sim_fail_next(step, -1);

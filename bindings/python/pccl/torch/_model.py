@@ -7,6 +7,7 @@ that cannot be made in a run raises an error that names the tensor.
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import warnings
 from collections.abc import Callable, Iterable, Iterator
@@ -42,9 +43,16 @@ def _type_name(dtype: torch.dtype) -> str:
     return str(dtype).removeprefix("torch.")
 
 
+@functools.cache
+def _can_use_gpus() -> bool:
+    if reason := cuda.unavailable_reason():
+        warnings.warn(f"pccl: the trainer copies the model's tensors through host memory, because {reason}", RuntimeWarning, stacklevel=2)
+    return not reason
+
+
 def _is_plain(tensor: torch.Tensor) -> bool:
     """Whether the elements are contiguous, stored as plain values, and in memory that the library can use, so that no copy is needed."""
-    usable = tensor.device.type == "cpu" or (tensor.is_cuda and cuda.is_available())
+    usable = tensor.device.type == "cpu" or (tensor.is_cuda and _can_use_gpus())
     return usable and tensor.is_contiguous() and not tensor.is_neg() and not tensor.is_conj()
 
 
@@ -345,7 +353,7 @@ class Model:
         full = [mirror for mirror in mirrors if mirror.local.numel() != 0]
         self.trained = [mirror for mirror in full if mirror.kind == "trained"]
         if not self.trained:  # this process holds no part of any tensor, but its island needs it in each average
-            self.trained = [Mirror("nothing", "trained", torch.zeros(1, device="cpu"))]
+            self.trained = [Mirror("nothing", "trained", torch.zeros(1, device=next(m for m in mirrors if m.kind == "trained").memory.device))]
         self.given = [m for m in full if m.kind == "buffer" or (m.kind == "frozen" and share_frozen is True)]
         for mirror in self.given:
             mirror.replace = self._replace_buffer

@@ -32,8 +32,7 @@ struct Backend::Call {
         pcclReduceOptions_t options;
         (void)pcclReduceOptionsInit(&options);
         options.membership = group()->membership();
-        options.stream = stream_of(like);
-        options.stream_ordered = options.stream != nullptr;
+        options.stream = stream_of(like);  // not `stream_ordered`: the program may wait on another stream
         pcclAsyncReduceOp_t handle{};
         group()->check(make(descriptor, options, handle), operation.name);
         operation.waits.push_back([group = group().get(), handle, name = operation.name](const Deadline &deadline) {

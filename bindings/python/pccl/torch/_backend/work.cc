@@ -89,6 +89,8 @@ bool Operation::finish(const Deadline &deadline) {
             const c10::OptionalStreamGuard on_stream(stream_);
             after();
         }
+        // Whoever waits may use the results on any stream, and the sources of the copies are freed next.
+        if (stream_ && (after || !group)) stream_->synchronize();
         end(nullptr);
     } catch (...) {
         const std::exception_ptr failure = std::current_exception();

@@ -91,6 +91,11 @@ class Work(dist.Work):
             record = torch._C._autograd._record_function_with_args_enter(f"pccl:{name}", *inputs)
             torch.ops.profiler._call_end_callbacks_on_jit_fut._RecordFunction(record, self._profiled)
 
+    def _on_stream(self) -> Any:
+        if self._stream and threading.current_thread().name.startswith("pccl-"):
+            torch.cuda.set_device(self._stream.device)  # or leaving the stream would select device 0, and make a context there
+        return self._stream or contextlib.nullcontext()
+
     def start(self) -> None:
         """Runs `launch`. Its exception becomes the failure of the operation."""
         launch, self.launch = self.launch, None
@@ -98,7 +103,7 @@ class Work(dist.Work):
         try:
             if self.group:
                 self.group.check_whole()
-            with torch._C._DisableAutocast(), self._stream or contextlib.nullcontext():
+            with torch._C._DisableAutocast(), self._on_stream():
                 launch()
         except Exception as error:
             self.launch_failure = self.group.failure(error, self.name) if self.group and isinstance(error, PCCLError) else error
@@ -151,11 +156,11 @@ class Work(dist.Work):
                 raise self.launch_failure
             if self.after:
                 inference = any(tensor.is_inference() for tensor in self._results)
-                with torch.inference_mode(inference), torch.no_grad(), self._stream or contextlib.nullcontext():
+                with torch.inference_mode(inference), torch.no_grad(), self._on_stream():
                     for copy in self.after:
                         copy()
-                if self._stream:
-                    self._stream.synchronize()
+            if self._stream and (self.after or not self.group):
+                self._stream.synchronize()
         except Exception as error:
             self._failure = error.with_traceback(None)
             if self.group and not self.is_message:

@@ -1,0 +1,362 @@
+// The functions of CUDA's runtime and driver that PCCL and its tests call, for two emulated GPUs. The library is named
+// libcuda.so.1, and is linked in place of the runtime. A function that is missing here is an error of the linker.
+//
+// EMULATOR_DRIVER is the version of CUDA that the driver supports, and EMULATOR_MAJOR the GPUs' compute capability.
+// emulator_count() returns how often something has happened: "context N", "allocation", "stream", "urgent stream", "kernel
+// load", "launch", "stream wait" and "device-wide wait". "device bytes" are those allocated now.
+#include <cuda.h>
+#include <cuda_runtime_api.h>
+
+#include <algorithm>
+#include <cstring>
+#include <map>
+#include <memory>
+#include <utility>
+
+#include "context.h"
+#include "machine.h"
+#include "memory.h"
+#include "stop.h"
+#include "stream.h"
+
+using namespace emulator;
+
+struct CUevent_st {
+    int device = 0;
+    Stream *stream = nullptr;  ///< null: never recorded
+    std::uint64_t point = 0;
+
+    void await() const {
+        if (stream) stream->await(point);
+    }
+};
+
+struct CUctx_st {
+    int device;
+};
+
+namespace {
+
+constexpr int kMostUrgent = -5;
+constexpr cudaError_t kCaptured = cudaErrorStreamCaptureUnsupported;
+std::array<CUctx_st, kDevices> contexts{{{0}, {1}}};
+
+Stream &stream_of(cudaStream_t handle) {
+    const auto device = static_cast<std::size_t>(current_device());
+    if (handle == cudaStreamPerThread) {
+        thread_local const std::array own{&Stream::make(0), &Stream::make(1)};
+        return *own.at(device);
+    }
+    if (handle != nullptr && handle != cudaStreamLegacy) return *reinterpret_cast<Stream *>(handle);
+    static const std::array legacy{&Stream::make(0), &Stream::make(1)};
+    return *legacy.at(device);
+}
+
+cudaError_t queue(cudaStream_t handle, std::function<void()> work) {
+    Stream &stream = stream_of(handle);
+    if (stream.captures) stop("unknown: work in a graph");
+    stream.add(std::move(work));
+    return cudaSuccess;
+}
+
+cudaError_t provide(void **address, Kind kind, int device, std::size_t bytes) {
+    if (breaks_capture()) return kCaptured;
+    count_slow("allocation");
+    *address = allocate(kind, device, bytes);
+    return *address ? cudaSuccess : cudaErrorMemoryAllocation;
+}
+
+cudaError_t free_now(void *address) {
+    if (breaks_capture()) return kCaptured;
+    count_slow("device-wide wait");
+    Stream::await_device(current_device());
+    release(address);
+    return cudaSuccess;
+}
+
+Allocation allocation_of(const void *address) { return allocation_at(reinterpret_cast<std::uintptr_t>(address)); }
+
+/// A kernel is loaded on a device when it is first used there.
+struct Function {
+    const char *module = nullptr;
+    std::string name;
+    std::array<bool, kDevices> loaded{};
+    std::unique_ptr<Kernel> kernel;  ///< from its first launch on
+};
+
+struct Functions {
+    std::mutex mutex;
+    std::map<const void *, Function> by_stub;
+};
+
+Functions &functions() {
+    static auto *const all = new Functions;
+    return *all;
+}
+
+const Kernel *load(const void *stub, bool launches) {
+    const std::lock_guard lock(functions().mutex);
+    Function &function = functions().by_stub.at(stub);
+    if (!std::exchange(function.loaded.at(static_cast<std::size_t>(current_device())), true)) count_slow("kernel load");
+    if (launches && !function.kernel) function.kernel = std::make_unique<Kernel>(read_kernel(function.module, function.name));
+    return function.kernel.get();
+}
+
+}  // namespace
+
+// NOLINTBEGIN(*-reserved-identifier,cert-dcl*,*-inconsistent-declaration-parameter-name): NVIDIA has chosen the names
+extern "C" {
+
+long emulator_count(const char *what) {
+    return std::strcmp(what, "device bytes") == 0 ? static_cast<long>(allocated_bytes(Kind::device)) : count_of(what);
+}
+
+// ------------------------------------------------------------------------------------------- what the code of nvcc calls --
+
+/// The handle of a module is its text, which is near the beginning of a fat binary that is not compressed.
+void **__cudaRegisterFatBinary(void **wrapper) {
+    void *const text = ::memmem(wrapper[1], 4096, ".version", 8);
+    if (!text) stop("a module without PTX in plain text");
+    return static_cast<void **>(text);
+}
+void __cudaRegisterFatBinaryEnd(void **) {}
+void __cudaUnregisterFatBinary(void **) {}
+void __cudaRegisterFunction(void **module, const void *stub, const char *name) {
+    const std::lock_guard lock(functions().mutex);
+    functions().by_stub[stub] = {reinterpret_cast<const char *>(module), name, {}, {}};
+}
+void __cudaGetKernel() { stop("unknown: a launch with <<<>>>"); }
+void __cudaLaunchKernel() { stop("unknown: a launch with <<<>>>"); }
+void __cudaPopCallConfiguration() { stop("unknown: a launch with <<<>>>"); }
+
+// ---------------------------------------------------------------------------------------------------------------- driver --
+
+CUresult cuPointerGetAttribute(void *data, CUpointer_attribute attribute, CUdeviceptr address) {
+    const Allocation found = allocation_at(address);
+    if (found.kind == Kind::unknown) return CUDA_ERROR_INVALID_VALUE;
+    int &number = *static_cast<int *>(data);
+    switch (attribute) {
+    case CU_POINTER_ATTRIBUTE_MEMORY_TYPE: number = found.kind == Kind::pinned ? CU_MEMORYTYPE_HOST : CU_MEMORYTYPE_DEVICE; break;
+    case CU_POINTER_ATTRIBUTE_IS_MANAGED: number = found.kind == Kind::managed ? 1 : 0; break;
+    case CU_POINTER_ATTRIBUTE_DEVICE_ORDINAL: number = found.device; break;
+    case CU_POINTER_ATTRIBUTE_CONTEXT:
+        *static_cast<CUcontext *>(data) = &contexts.at(static_cast<std::size_t>(found.device));
+        break;
+    default: stop("unknown attribute of a pointer");
+    }
+    return CUDA_SUCCESS;
+}
+
+CUresult cuCtxGetCurrent(CUcontext *context) {
+    *context = this_thread().context == kNoContext ? nullptr : &contexts.at(static_cast<std::size_t>(this_thread().context));
+    return CUDA_SUCCESS;
+}
+
+CUresult cuCtxSetCurrent(CUcontext context) {
+    this_thread().context = context ? context->device : kNoContext;
+    return CUDA_SUCCESS;
+}
+
+CUresult cuStreamSynchronize(CUstream stream) {
+    if (this_thread().context == kNoContext) return CUDA_ERROR_INVALID_CONTEXT;
+    return static_cast<CUresult>(cudaStreamSynchronize(stream));
+}
+
+// --------------------------------------------------------------------------------------------------------------- devices --
+
+cudaError_t cudaDriverGetVersion(int *version) {
+    *version = setting("EMULATOR_DRIVER", CUDART_VERSION);
+    return cudaSuccess;
+}
+
+cudaError_t cudaGetDeviceCount(int *devices) {
+    *devices = kDevices;
+    return setting("EMULATOR_DRIVER", CUDART_VERSION) / 1000 < CUDART_VERSION / 1000 ? cudaErrorInsufficientDriver : cudaSuccess;
+}
+
+cudaError_t cudaGetDevice(int *device) {
+    *device = std::max(this_thread().context, 0);
+    return cudaSuccess;
+}
+
+cudaError_t cudaSetDevice(int device) {
+    select(device);
+    return cudaSuccess;
+}
+
+cudaError_t cudaGetDeviceProperties(cudaDeviceProp *properties, int) {
+    *properties = {};
+    std::ranges::copy(std::string_view("emulator"), properties->name);
+    properties->major = setting("EMULATOR_MAJOR", 8);
+    return cudaSuccess;
+}
+
+cudaError_t cudaGetLastError() { return cudaSuccess; }
+const char *cudaGetErrorString(cudaError_t error) { return cudaGetErrorName(error); }
+const char *cudaGetErrorName(cudaError_t error) {
+    switch (error) {
+    case cudaErrorInvalidResourceHandle: return "cudaErrorInvalidResourceHandle";
+    case cudaErrorMemoryAllocation: return "cudaErrorMemoryAllocation";
+    case cudaErrorInsufficientDriver: return "cudaErrorInsufficientDriver";
+    case kCaptured: return "cudaErrorStreamCaptureUnsupported";
+    default: return "another error";
+    }
+}
+
+// ---------------------------------------------------------------------------------------------------------------- memory --
+
+cudaError_t cudaMalloc(void **address, size_t bytes) { return provide(address, Kind::device, current_device(), bytes); }
+cudaError_t cudaMallocManaged(void **address, size_t bytes, unsigned) {
+    return provide(address, Kind::managed, current_device(), bytes);
+}
+cudaError_t cudaHostAlloc(void **address, size_t bytes, unsigned) {
+    return provide(address, Kind::pinned, current_device(), bytes);
+}
+cudaError_t cudaMallocAsync(void **address, size_t bytes, cudaStream_t stream) {
+    return provide(address, Kind::device, stream_of(stream).device, bytes);
+}
+
+cudaError_t cudaFree(void *address) { return free_now(address); }
+cudaError_t cudaFreeHost(void *address) { return free_now(address); }
+cudaError_t cudaFreeAsync(void *address, cudaStream_t stream) {
+    return breaks_capture() ? kCaptured : queue(stream, [address] { release(address); });
+}
+
+cudaError_t cudaPointerGetAttributes(cudaPointerAttributes *attributes, const void *address) {
+    constexpr std::array kTypes{cudaMemoryTypeUnregistered, cudaMemoryTypeDevice, cudaMemoryTypeHost, cudaMemoryTypeManaged};
+    const Allocation found = allocation_of(address);
+    attributes->type = kTypes.at(static_cast<std::size_t>(found.kind));
+    attributes->device = found.device;
+    return cudaSuccess;
+}
+
+cudaError_t cudaMemsetAsync(void *address, int value, size_t bytes, cudaStream_t stream) {
+    return queue(stream, [=] { std::memset(content_of(address, bytes), value, bytes); });
+}
+
+/// With memory that is not pinned, the call waits.
+cudaError_t cudaMemcpyAsync(void *to, const void *from, size_t bytes, cudaMemcpyKind, cudaStream_t handle) {
+    queue(handle, [=] { std::memmove(content_of(to, bytes), content_of(from, bytes), bytes); });
+    Stream &stream = stream_of(handle);
+    if (allocation_of(to).kind == Kind::unknown || allocation_of(from).kind == Kind::unknown) stream.await(stream.end());
+    return cudaSuccess;
+}
+
+// ---------------------------------------------------------------------------------------------------- streams and events --
+
+cudaError_t cudaDeviceGetStreamPriorityRange(int *least, int *greatest) {
+    current_device();
+    *least = 0;
+    *greatest = kMostUrgent;
+    return cudaSuccess;
+}
+
+cudaError_t cudaStreamCreateWithPriority(cudaStream_t *stream, unsigned flags, int priority) {
+    if (flags != cudaStreamNonBlocking) stop("unknown: a stream that waits for the default one");
+    count("stream");
+    if (priority == kMostUrgent) count("urgent stream");
+    *stream = reinterpret_cast<cudaStream_t>(&Stream::make(current_device()));
+    return cudaSuccess;
+}
+
+cudaError_t cudaStreamCreateWithFlags(cudaStream_t *stream, unsigned flags) {
+    return cudaStreamCreateWithPriority(stream, flags, 0);
+}
+
+cudaError_t cudaStreamDestroy(cudaStream_t stream) {
+    stream_of(stream).destroy();
+    return cudaSuccess;
+}
+
+cudaError_t cudaStreamSynchronize(cudaStream_t handle) {
+    if (breaks_capture()) return kCaptured;
+    Stream &stream = stream_of(handle);
+    stream.await(stream.end());
+    return cudaSuccess;
+}
+
+cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned) {
+    count("stream wait");
+    return queue(stream, [as_now = *event] { as_now.await(); });
+}
+
+cudaError_t cudaLaunchHostFunc(cudaStream_t stream, cudaHostFn_t function, void *data) {
+    return queue(stream, [=] { function(data); });
+}
+
+cudaError_t cudaEventCreateWithFlags(cudaEvent_t *event, unsigned) {
+    *event = new CUevent_st{current_device()};
+    return cudaSuccess;
+}
+
+cudaError_t cudaEventDestroy(cudaEvent_t event) {
+    delete event;
+    return cudaSuccess;
+}
+
+cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t handle) {
+    Stream &stream = stream_of(handle);
+    if (stream.device != event->device) return cudaErrorInvalidResourceHandle;
+    if (stream.captures) stop("unknown: an event in a graph");
+    *event = {event->device, &stream, stream.end()};
+    return cudaSuccess;
+}
+
+cudaError_t cudaEventQuery(cudaEvent_t event) {
+    if (breaks_capture()) return kCaptured;
+    return !event->stream || event->stream->has_passed(event->point) ? cudaSuccess : cudaErrorNotReady;
+}
+
+cudaError_t cudaEventSynchronize(cudaEvent_t event) {
+    if (breaks_capture()) return kCaptured;
+    event->await();
+    return cudaSuccess;
+}
+
+// ---------------------------------------------------------------------------------------------------------------- graphs --
+
+cudaError_t cudaStreamBeginCapture(cudaStream_t stream, cudaStreamCaptureMode mode) {
+    if (mode != cudaStreamCaptureModeGlobal) stop("unknown mode of a capture");
+    stream_of(stream).captures = true;
+    begin_capture();
+    return cudaSuccess;
+}
+
+cudaError_t cudaStreamEndCapture(cudaStream_t stream, cudaGraph_t *graph) {
+    stream_of(stream).captures = false;
+    *graph = nullptr;
+    return end_capture() ? cudaSuccess : cudaErrorStreamCaptureInvalidated;
+}
+
+cudaError_t cudaStreamIsCapturing(cudaStream_t stream, cudaStreamCaptureStatus *status) {
+    *status = stream_of(stream).captures ? cudaStreamCaptureStatusActive : cudaStreamCaptureStatusNone;
+    return cudaSuccess;
+}
+
+cudaError_t cudaThreadExchangeStreamCaptureMode(cudaStreamCaptureMode *mode) {
+    std::swap(*mode, this_thread().capture_mode);
+    return cudaSuccess;
+}
+
+// --------------------------------------------------------------------------------------------------------------- kernels --
+
+cudaError_t cudaFuncGetAttributes(cudaFuncAttributes *attributes, const void *stub) {
+    *attributes = {};
+    load(stub, false);
+    return cudaSuccess;
+}
+
+cudaError_t cudaLaunchKernel(const void *stub, dim3 blocks, dim3 threads, void **arguments, size_t shared, cudaStream_t stream) {
+    if (stream_of(stream).device != current_device()) return cudaErrorInvalidResourceHandle;
+    if (blocks.x == 0 || blocks.x > INT32_MAX) return cudaErrorInvalidConfiguration;
+    if (shared != 0 || threads.x % 32 != 0 || blocks.y * blocks.z * threads.y * threads.z != 1) stop("unknown shape of a launch");
+    count("launch");
+    Launch launch{load(stub, true), {}, blocks.x, threads.x, current_device()};
+    launch.parameters.resize(launch.kernel->number_offset() + sizeof(Word));
+    std::memcpy(launch.parameters.data(), arguments[0], launch.kernel->structure_bytes);
+    std::memcpy(&launch.parameters[launch.kernel->number_offset()], arguments[1], sizeof(Word));
+    return queue(stream, [launch = std::move(launch)] { run(launch); });
+}
+
+}  // extern "C"
+// NOLINTEND(*-reserved-identifier,cert-dcl*,*-inconsistent-declaration-parameter-name)
