@@ -82,7 +82,7 @@ private:
     std::set<std::size_t> written_;     ///< regions
     std::uint64_t received_ = 0;
 
-    // Of one connection.
+    // The following fields describe one attempt to connect.
     std::map<PeerId, Source> sources_;
     std::deque<std::size_t> todo_;  ///< pieces that lack the mark and are not requested; those that need a step first
     std::set<std::size_t> requested_;

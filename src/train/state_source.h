@@ -53,7 +53,7 @@ public:
     void applied(std::size_t fragment, const StoredAverage &average, double penalty);
     /// The fragment's average will never be applied.
     void dropped(std::size_t fragment);
-    /// The members have agreed on a state with this mark. `anew`: forget the averages.
+    /// A synchronization has given all members the state with this mark. With `anew`, the stored averages are dropped.
     void synchronized(std::uint64_t mark, bool anew);
     void relocate(const std::string &name, void *data);
 

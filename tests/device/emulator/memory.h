@@ -27,7 +27,7 @@ void release(void *address);
 Allocation allocation_at(std::uintptr_t address);
 /// Where the content of any memory is. The range must not leave its allocation.
 std::byte *content_of(const void *address, std::size_t bytes);
-/// Of all allocations of this kind together.
+/// Returns the total size of the allocations of this kind.
 std::size_t allocated_bytes(Kind kind);
 
 }  // namespace emulator
