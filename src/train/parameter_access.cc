@@ -15,7 +15,16 @@ constexpr std::size_t kAlignment = 64;
 
 }  // namespace
 
+Status await_host_parameters(const std::vector<Parameter> &parameters, void *stream) {
+    if (!stream) return {};
+    for (const Parameter &p : parameters) {
+        if (p.place.host()) PCCL_TRY(device::wait_for(p.data, stream));
+    }
+    return {};
+}
+
 void ParameterAccess::visit(const Fragment &fragment, Access how, const std::function<bool(const Range &)> &visitor) {
+    if (status_) status_ = await_host_parameters(parameters_, stream_);
     const auto on_device = [&](const Segment &segment) { return !parameters_[segment.parameter].place.host(); };
     if (std::ranges::any_of(fragment.segments, on_device)) return visit_staged(fragment, how, visitor);
     for (const Segment &segment : fragment.segments) {

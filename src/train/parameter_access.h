@@ -70,4 +70,7 @@ private:
     Status status_;
 };
 
+/// Waits for the work on `stream` if a parameter is in managed or pinned memory, which the host reads without a queue.
+Status await_host_parameters(const std::vector<Parameter> &parameters, void *stream);
+
 }  // namespace pccl::train

@@ -24,6 +24,7 @@
 #include "train/gossip_trainer.h"
 #include "train/memory_need.h"
 #include "train/outer_trainer.h"
+#include "train/parameter_access.h"
 #include "train/vector.h"
 
 namespace pccl::train {
@@ -354,6 +355,7 @@ Status Trainer::step(bool end_round) {
                                        "pcclTrainerStep instead, or clear `quorum`"};
     status_.events = 0;
     PCCL_TRY(leave(attend()));
+    PCCL_TRY(leave(await_host_parameters(parameters_, config_.stream)));
     const bool together = end_round || is_known_due();  // otherwise this step contains nothing that an island must agree on
     // The other events of missed rounds belong to the step that changes the parameters.
     status_.events = together ? std::exchange(missed_events_, 0U) : missed_events_ & PCCL_TRAINER_MISSED_ROUND;

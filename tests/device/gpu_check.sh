@@ -83,6 +83,7 @@ else
     pccl-reduce-speed device_tests train_tests integration_{reduce_matrix,quantization,kill,device_state}_test ${python:+pccl-python}
   [ "$failed" = 0 ] || exit 1
   library=$build/lib
+  export PCCL_TEST_GPU=${PCCL_TEST_GPU:-0}
   peers='2 4' quantized='*' losses=LargeReducesInPlace long='' megabytes=1024 calls=5 torch_device=cuda
 fi
 # The programs that were written for the simulated device take their memory from the GPU.

@@ -294,6 +294,26 @@ TEST(TrainerDevice, WaitsForTheStreamThatWritesTheParameters) {
     }
 }
 
+TEST(TrainerDevice, WaitsForTheStreamThatWritesPinnedParameters) {
+    if (!std::getenv("PCCL_TEST_GPU")) GTEST_SKIP() << "gpu_check.sh runs it";
+    Alone alone(Where::host);
+    void *const stream = alone.config.stream = pccl_sim_stream_create(), *const pinned = pccl_sim_allocate(-1, 400);
+    std::memset(pinned, 0, 400);
+    alone.config.outer_learning_rate = 1.0F;
+    alone.config.outer_optimizer = pcclOuterSgd;
+    ASSERT_TRUE(Trainer::make(alone.config, alone.run.peer(1), {{"w", pinned, 100}}, alone.trainer));
+    ASSERT_TRUE(alone.trainer->join());
+    const Values late(100, 7.0F);
+    pccl_sim_stream_write(stream, pinned, late.data(), 400, 50'000);
+    ASSERT_TRUE(alone.trainer->step(false));
+    Values outer(100);
+    ASSERT_TRUE(alone.trainer->outer_parameters(0, outer.data()));
+    EXPECT_EQ(outer, late);
+    alone.trainer.reset();
+    pccl_sim_stream_destroy(stream);
+    pccl_sim_free(pinned);
+}
+
 TEST(TrainerDevice, FailedDeviceFailsTheCallAndNotTheProcess) {
     for (const Where where : {Where::parameters, Where::everything}) {
         for (int more = 0; more < 8; ++more) {
