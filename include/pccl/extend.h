@@ -26,6 +26,14 @@ PCCL_EXPORT void pcclLogWarning(const char *words);
  * @param[in] context  Passed to `receive`. */
 PCCL_EXPORT void pcclSetLogReceiver(void (*receive)(int level, const char *text, void *context), void *context);
 
+/** Sets a function that the library calls when a GPU has no memory for it. The library then tries once more. Does not need
+ * pcclInit. Thread-safe.
+ *
+ * @param[in] hook     Frees what a framework has cached. Called by the thread that launches an operation, which can be that of a
+ *                     trainer. It must not call the library. NULL: none.
+ * @param[in] context  Passed to `hook`; must stay valid while any communicator or trainer exists. */
+PCCL_EXPORT void pcclSetDeviceMemoryHook(void (*hook)(void *context), void *context);
+
 /** Calls the hook that pcclSetWaitHook set for the calling thread. Does nothing if there is none. A layer that blocks in its own
  * code calls this about 20 times a second while it blocks. */
 PCCL_EXPORT void pcclPollWaitHook(void);

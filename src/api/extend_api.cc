@@ -3,6 +3,7 @@
 
 #include "api/state.h"
 #include "base/log_receiver.h"
+#include "device/allocation.h"
 #include "peer/transfer/wait_hook.h"
 
 void pcclSetLastError(const char *words) {
@@ -24,3 +25,5 @@ void pcclLogWarning(const char *words) {
         return pcclSuccess;
     }));
 }
+
+void pcclSetDeviceMemoryHook(void (*hook)(void *context), void *context) { pccl::device::set_memory_hook(hook, context); }

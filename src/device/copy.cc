@@ -16,17 +16,15 @@ Result<std::unique_ptr<Queue>> make_queue(Place place) {
     return known->make_queue(place.device);
 }
 
-Status copy_now(void *to, const void *from, std::size_t bytes, void *stream) {
+Status copy_now(void *to, const void *from, std::size_t bytes) {
     if (bytes == 0) return {};
     const Place source = place_of(from), target = place_of(to);
     if (source.host() && target.host()) {
-        PCCL_TRY(await_by_cuda(from, stream));
         std::memcpy(to, from, bytes);
         return {};
     }
     const auto queue = make_queue(source.host() ? target : source);
     if (!queue) return queue.error();
-    if (stream) (*queue)->wait_for(stream);
     (*queue)->copy(to, from, bytes);
     return (*queue)->drain();
 }

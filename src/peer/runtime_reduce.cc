@@ -129,8 +129,10 @@ Status Runtime::prepare(Tag tag, ReduceRequest &request) {
         return DeviceWork::begin(device_queues_, residuals_, tag, request);
     }
     if (request.use.stream) {  // managed and pinned memory
-        if (request.send.bytes() > 0) PCCL_TRY(device::wait_for(request.send.read(0), request.use.stream));
-        if (request.recv.bytes() > 0) PCCL_TRY(device::wait_for(request.recv.read(0), request.use.stream));
+        const void *const send = request.send.bytes() > 0 ? request.send.read(0) : nullptr;
+        const void *const recv = request.recv.bytes() > 0 ? request.recv.read(0) : send;
+        if (send) PCCL_TRY(device::wait_for(send, request.use.stream));
+        if (recv != send) PCCL_TRY(device::wait_for(recv, request.use.stream));
     }
     if (request.check_finite) request.refusal = not_finite(request);
     if (request.factor != 1) scale_input(request);

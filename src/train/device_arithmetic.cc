@@ -6,6 +6,7 @@
 #include <cstring>
 #include <utility>
 
+#include "device/allocation.h"
 #include "device/copy.h"
 
 namespace pccl::train {
@@ -166,7 +167,7 @@ void DeviceArithmetic::set_value(float *x, float value) {
 
 bool DeviceArithmetic::make_trial() {
     if (trial_) return true;
-    auto memory = device::driver()->allocate(device_, 2 * kTrial * sizeof(float));
+    auto memory = device::allocate(device_, 2 * kTrial * sizeof(float));
     if (memory)
         trial_ = std::move(*memory);
     else if (status_)

@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/arguments.h"
+#include "device/allocation.h"
 
 namespace pccl::train {
 namespace {
@@ -62,7 +63,7 @@ Status Memory::allocate_on(device::Place device, std::size_t bytes) {
     std::string why;
     device::Driver *const driver = device::driver(&why);
     if (!driver) return invalid("`outer_state_device` is pcclDeviceCuda, which cannot be used: " + why);
-    auto memory = driver->allocate(device.device, bytes);
+    auto memory = device::allocate(device.device, bytes);
     if (!memory) {
         return Error{memory.error().code, "the outer state of " + megabytes(bytes) + " could not be allocated on the device: " +
                                               memory.error().what + ". Set `outer_state_device` to pcclDeviceCpu"};

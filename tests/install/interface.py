@@ -18,6 +18,7 @@ HEAD = """#include <ccoip.h>
 #include <ccoip_inet.h>
 #include <pccl.h>
 #include <pccl/exchange.h>
+#include <pccl/extend.h>
 #include <stddef.h>
 #include <stdio.h>
 static int failures;

@@ -1,5 +1,6 @@
 // The extension module pccl._pccl: the library's calls, as the Python part of the package needs them. _pccl.pyi describes it.
 #include <pccl/exchange.h>
+#include <pccl/extend.h>
 #include <pccl/train.h>
 
 #include <nanobind/stl/string.h>
@@ -15,6 +16,17 @@
 namespace pccl_python {
 
 namespace {
+
+/// See pcclSetDeviceMemoryHook.
+void empty_cache_of_pytorch(void *) {
+    const nb::gil_scoped_acquire with_gil;
+    try {
+        const nb::object torch = nb::module_::import_("sys").attr("modules").attr("get")("torch");
+        if (!torch.is_none()) torch.attr("cuda").attr("empty_cache")();
+    } catch (nb::python_error &error) {
+        error.discard_as_unraisable("torch.cuda.empty_cache");
+    }
+}
 
 /// The values of the enumerations in the C headers. Those of the package must be equal.
 nb::dict constants() {
@@ -161,6 +173,7 @@ NB_MODULE(_pccl, module) {
     nb::set_leak_warnings(false);  // objects that exist at the end of the interpreter are freed by end_all()
     check(pcclInit(), "pcclInit");
     watch_process();
+    pcclSetDeviceMemoryHook(&empty_cache_of_pytorch, nullptr);
     bind_view(module);
     bind_communicator(module);
     bind_master(module);

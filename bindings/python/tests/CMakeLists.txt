@@ -19,7 +19,7 @@ foreach(test ${tests})
   set(limit 120)
   if(name STREQUAL "python.wheel")  # it compiles the library if the compiler's cache does not have it
     set(limit 1700)
-  elseif(name MATCHES "^python.(islands|frameworks)$")
+  elseif(name MATCHES "^python.(islands|frameworks|torch_streams)$")
     set(limit 280)
   elseif(name STREQUAL "python.distributed")  # it runs many tests of PyTorch
     set(limit 500)
@@ -51,7 +51,7 @@ import pccl.torch; print(pccl.torch.ProcessGroupPCCL)")
 set_tests_properties(python.backend PROPERTIES LABELS python TIMEOUT 900 PROCESSORS 2 SKIP_RETURN_CODE 5 FIXTURES_SETUP backend COST 1000
                      ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
 set_tests_properties(python.distributed PROPERTIES TIMEOUT 520 FIXTURES_REQUIRED backend)
-set_tests_properties(python.process_groups python.process_groups.slow PROPERTIES FIXTURES_REQUIRED backend)
+set_tests_properties(python.process_groups python.process_groups.slow python.torch_streams PROPERTIES FIXTURES_REQUIRED backend)
 # With the same path of the same compiler, the compiler's cache has the objects of this build.
 set_tests_properties(python.wheel PROPERTIES TIMEOUT 1800
                      ENVIRONMENT "PCCL_SOURCE=${PROJECT_SOURCE_DIR};PYTHONPATH=${PROJECT_BINARY_DIR}/python;CC=${CMAKE_C_COMPILER};CXX=${CMAKE_CXX_COMPILER}")

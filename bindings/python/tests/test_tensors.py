@@ -96,6 +96,14 @@ def test_unsuitable_objects_are_refused_by_name(thing, error, words):
         view(thing, "send")
 
 
+def test_object_whose_buffer_is_refused_is_read_through_dlpack(monkeypatch):
+    def refuse(_):
+        raise BufferError("bfloat16 has no format")  # as JAX does
+
+    monkeypatch.setattr("pccl._tensors.memoryview", refuse, raising=False)
+    assert view(OnlyDLPack(np.zeros(5)), "a").count == 5
+
+
 def test_empty_dlpack_object_is_contiguous():
     assert view(OnlyDLPack(np.zeros((4, 0, 3)).transpose(2, 0, 1)), "a").count == 0
 

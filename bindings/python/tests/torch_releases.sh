@@ -27,5 +27,5 @@ fi
 export PYTHONPATH="$build/python"
 for PCCL_TORCH_BACKEND in c++ python; do
     run_suites "$python"
-    "$python" -m pytest -q -p no:cacheprovider "$here/test_distributed.py" "$here/test_process_groups.py"
+    "$python" -m pytest -q -p no:cacheprovider "$here/test_distributed.py" "$here/test_process_groups.py" "$here/test_torch_streams.py"
 done

@@ -74,7 +74,7 @@ Result<Memory> Gpu::allocate(std::size_t bytes) {
         }
         if (error != cudaSuccess) {
             return failed("out of memory: no " + size_text(bytes) + " on GPU " + std::to_string(number_), error,
-                          "Free memory of the GPU, in PyTorch with torch.cuda.empty_cache(), and call again");
+                          "Free memory of the GPU, and call again");
         }
     }
     return Memory(static_cast<std::byte *>(address), [this, bytes](std::byte *freed) {

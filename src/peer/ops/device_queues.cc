@@ -8,6 +8,7 @@
 #include "base/arguments.h"
 #include "base/log.h"
 #include "base/time.h"
+#include "device/allocation.h"
 #include "kernel/reduce.h"
 
 namespace pccl::peer {
@@ -24,7 +25,7 @@ Result<std::shared_ptr<DeviceQueue>> DeviceQueues::take(int device) {
     if (!queue) return queue.error();
     made->queue = std::move(*queue);
     for (device::Memory *memory : {&made->received, &made->sum}) {
-        auto allocated = driver->allocate(device, DeviceQueue::kWorkBytes);
+        auto allocated = device::allocate(device, DeviceQueue::kWorkBytes);
         if (!allocated) return allocated.error();
         *memory = std::move(*allocated);
     }

@@ -2,6 +2,8 @@
 #include "peer/ops/device_work.h"
 
 #include <algorithm>
+
+#include "device/allocation.h"
 namespace pccl::peer {
 
 Status DeviceWork::begin(const std::shared_ptr<DeviceQueues> &queues, Residuals &residuals, Tag tag, ReduceRequest &request) {
@@ -27,7 +29,7 @@ Status DeviceWork::begin(const std::shared_ptr<DeviceQueues> &queues, Residuals 
 DeviceWork::~DeviceWork() { leave(); }
 
 Result<device::Memory> DeviceWork::allocate(std::size_t bytes, const char *what_for) {
-    auto memory = device::driver()->allocate(queue_->device, bytes);
+    auto memory = device::allocate(queue_->device, bytes);
     if (memory) return memory;
     return Error{memory.error().code, "no memory for " + std::string(what_for) + ": " + memory.error().what};
 }

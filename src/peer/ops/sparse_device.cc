@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <bit>
 
+#include "device/allocation.h"
 #include "device/copy.h"
 
 namespace pccl::peer {
@@ -22,7 +23,7 @@ Result<SparseBuffers> SparseOnDevice::read_input(std::size_t keep) {
     auto queue = device::make_queue(place);
     if (!queue) return queue.error();
     queue_ = std::move(*queue);
-    auto memory = device::driver()->allocate(place.device, room_ * (sizeof(std::uint64_t) + sizeof(float)));
+    auto memory = device::allocate(place.device, room_ * (sizeof(std::uint64_t) + sizeof(float)));
     if (!memory) return memory.error();
     scratch_ = std::move(*memory);
     if (buffers_.positions && buffers_.entries > 0) {

@@ -2,6 +2,7 @@
 // libcuda.so.1, and is linked in place of the runtime. A function that is missing here is an error of the linker.
 //
 // EMULATOR_DRIVER is the version of CUDA that the driver supports, and EMULATOR_MAJOR the GPUs' compute capability.
+// EMULATOR_MEMORY_MIB is the memory of both GPUs together.
 // emulator_count() returns how often something has happened: "context N", "allocation", "stream", "urgent stream", "kernel
 // load", "launch", "stream wait" and "device-wide wait". "device bytes" are those allocated now.
 #include <cuda.h>
@@ -62,7 +63,9 @@ cudaError_t queue(cudaStream_t handle, std::function<void()> work) {
 cudaError_t provide(void **address, Kind kind, int device, std::size_t bytes) {
     if (breaks_capture()) return kCaptured;
     count_slow("allocation");
-    *address = allocate(kind, device, bytes);
+    const bool fits =
+        kind != Kind::device || (allocated_bytes(kind) + bytes) >> 20 < std::size_t(setting("EMULATOR_MEMORY_MIB", 1 << 20));
+    *address = fits ? allocate(kind, device, bytes) : nullptr;
     return *address ? cudaSuccess : cudaErrorMemoryAllocation;
 }
 
@@ -106,6 +109,9 @@ const Kernel *load(const void *stub, bool launches) {
 
 // NOLINTBEGIN(*-reserved-identifier,cert-dcl*,*-inconsistent-declaration-parameter-name): NVIDIA has chosen the names
 extern "C" {
+
+/// The address at which a host function on a stream can act as a kernel.
+void *emulator_content(const void *address) { return content_of(address, 1); }
 
 long emulator_count(const char *what) {
     return std::strcmp(what, "device bytes") == 0 ? static_cast<long>(allocated_bytes(Kind::device)) : count_of(what);
