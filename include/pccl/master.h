@@ -58,6 +58,10 @@ typedef struct pcclMasterConfig_t {
      * continues the run. The master waits until it returns. NULL: none. Needs `journal`. */
     void (*journal_changed)(const void *content, size_t size, void *context);
     void *journal_context; /**< passed to `journal_changed` */
+    /** 1: the master's process also relays the encrypted connections of peers that find no direct path, at the master's port and
+     * on a thread of its own. Default 0. */
+    uint32_t relay;
+    uint32_t relay_mbit_per_s; /**< limit of all relayed bytes together; default 0: none */
 } pcclMasterConfig_t;
 
 /** Sets every field to its default.

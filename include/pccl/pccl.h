@@ -405,7 +405,8 @@ typedef struct pcclCommConfig_t {
     const char *listen_address;
     uint16_t listen_port_first; /**< first port to try; 0: 48149 */
     uint16_t listen_port_last;  /**< last port to try, inclusive; 0: first + 1023 (at most 65535) */
-    /** "host" or "host:port" under which other peers reach this one; NULL: the address that the master sees. */
+    /** "host" or "host:port" at which other peers try this one first; NULL: PCCL_ADVERTISE_ADDRESS in the environment, if it is
+     * set. Peers on other hosts also try the addresses of its interfaces, and the one that the master sees. */
     const char *advertise_address;
     /** Limit of one attempt to reach the master or a peer, including the look-up of its name, and of the look-up of
      * `advertise_address`. 0: 5000. */
@@ -450,6 +451,10 @@ typedef struct pcclCommConfig_t {
     /** Number of worker threads for the bytes of large calls over TCP, at most 64. 1: the I/O thread does that work. 0:
      * PCCL_IO_THREADS in the environment or, without it, workers start when one core does not suffice and more are there. */
     uint64_t io_threads;
+    /** 1: the group never changes its order of summation because of the rates that operations show, so that runs with the same
+     * members in the same order give the same bits. One member suffices. PCCL_FIXED_ORDER=1 in the environment, and
+     * pcclSetMemberOrder, have the same effect. Default 0. */
+    uint64_t fixed_order;
 } pcclCommConfig_t;
 
 /** Sets every field to its default.

@@ -14,6 +14,7 @@
 #include "api/state.h"
 #include "api/structures.h"
 #include "base/resources.h"
+#include "base/variables.h"
 #include "kernel/hash.h"
 #include "peer/trace/trace_signal.h"
 
@@ -102,11 +103,16 @@ Result<peer::Options> to_options(const pcclCommConfig_t &config) {
         return invalid("config->listen_port_first " + std::to_string(options.port_first) + " is above config->listen_port_last " +
                        std::to_string(options.port_last) + ". Set a range that is not empty");
     }
-    if (config.advertise_address) {
-        auto advertise = parse_host_port(config.advertise_address);
-        if (!advertise) return advertise.error();
+    const char *const advertised = config.advertise_address ? config.advertise_address : std::getenv("PCCL_ADVERTISE_ADDRESS");
+    if (advertised && (config.advertise_address || *advertised)) {
+        auto advertise = parse_host_port(advertised);
+        if (!advertise)
+            return config.advertise_address ? advertise.error() : invalid("PCCL_ADVERTISE_ADDRESS: " + advertise.error().what);
         options.advertise = *advertise;
     }
+    const auto fixed = flag_variable("PCCL_FIXED_ORDER");
+    if (!fixed) return fixed.error();
+    options.fixed_order = config.fixed_order != 0 || *fixed;
     if (config.congestion_control) options.congestion_control = config.congestion_control;
     if (!within(config.compression, peer::kCompressions))
         return invalid("config->compression is " + std::to_string(number(config.compression)) +

@@ -16,7 +16,9 @@
 #include "base/float_mode.h"
 #include "base/threads.h"
 #include "master/server.h"
+#include "master/socket.h"
 #include "net/descriptors.h"
+#include "peer/relay/relay_service.h"
 
 using namespace pccl;
 using namespace pccl::api;
@@ -73,6 +75,16 @@ pcclResult_t create(master::ServerOptions options, pcclMasterInstance_t **out) {
     if (!server) return fail(server.error());
     *out = new pcclMasterInstanceState_t(std::move(*server));
     return succeed();
+}
+
+/// The relay gets half of the descriptors at most, so that it cannot keep peers from the master.
+void add_relay(std::uint32_t mbit_per_s, master::ServerOptions &options) {
+    constexpr std::size_t kMostRelayed = 16384, kSpare = 32;
+    const std::size_t half = std::max(master::raise_file_limit() / 2, 2 * kSpare) - kSpare;
+    options.max_connections = std::min(options.max_connections, half);
+    const std::shared_ptr relay = peer::RelayService::of_master({mbit_per_s, std::min(kMostRelayed, half)});
+    options.relay = {[relay](Fd socket) { relay->take(std::move(socket)); },
+                     [relay](const wire::ToPeer &message) { relay->order(message); }};
 }
 
 /// Returns the caller's configuration, or an error if a value is invalid.
@@ -141,6 +153,7 @@ pcclResult_t pcclCreateMasterWithConfig(const pcclMasterConfig_t *config, pcclMa
             protocol.straggler_after = std::min(protocol.straggler_after, protocol.remove_stragglers_after);
         options.max_connections = read->max_connections;
         options.end_when_empty = read->end_when_empty;
+        if (read->relay != 0) add_relay(read->relay_mbit_per_s, options);
         if (read->journal) options.journal = read->journal;
         if (read->journal_changed) {
             if (!read->journal)

@@ -23,6 +23,9 @@ struct IpAddress {
     friend auto operator<=>(const IpAddress &, const IpAddress &) = default;
 
     bool unspecified() const { return octets == std::array<std::uint8_t, 16>{}; }
+    bool loopback() const {
+        return v6 ? octets == std::array<std::uint8_t, 16>{0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1} : octets[0] == 127;
+    }
     /// fe80::/10: valid only with a zone.
     bool link_local() const { return v6 && octets[0] == 0xfe && (octets[1] & 0xc0) == 0x80; }
 };

@@ -121,13 +121,15 @@ struct Crossing {
     double one_way_delays = 0;
     double buffers = 0;  ///< sent over the uplink of the site that sends most, quantized if the operation is
     double inside = 0;   ///< buffers that a member sends inside its site meanwhile, without quantization
+    double share = 0;    ///< of `buffers` that passes the interface of such a member as well
 
     double us(const op::OperationSpec &spec, const Path &path) const {
         const double packed = spec.quantized() ? static_cast<double>(op::bits_of(spec.quantization.type)) /
                                                      static_cast<double>(8 * op::size_of(spec.type))
                                                : 1;
         const double faster = path.inside_mbit_per_s > 0 ? path.inside_mbit_per_s / 8 / bytes_per_us(path) : kInsideFactor;
-        return one_way_delays * path.round_trip_us / 2 + std::max(buffers * packed, inside / faster) * buffer_us(spec, path);
+        return one_way_delays * path.round_trip_us / 2 +
+               std::max(buffers * packed, (inside + share * buffers * packed) / faster) * buffer_us(spec, path);
     }
 };
 
@@ -150,7 +152,7 @@ Crossing crossing_of_direct(std::size_t members, const Sites &sites) {
 Crossing crossing_of_hierarchical(const op::OperationSpec &spec, const Sites &sites) {
     const auto s = static_cast<double>(number_of(sites));
     const double inside = spec.combines() ? 1 - 1 / std::ranges::max(sizes_of(sites)) : 0;  // of one phase
-    if (!spec.has_own_part()) return {s == 2 && sums_cross(spec) ? 1.0 : 2.0, 2 * (s - 1) / s, 2 * inside};
+    if (!spec.has_own_part()) return {s == 2 && sums_cross(spec) ? 1.0 : 2.0, 2 * (s - 1) / s, 2 * inside, 1 - inside};
     if (spec.rooted()) return {1, s - 1};
     double most = 0;  // the shards of a site cross once for each other site, and all other shards cross in the other direction
     for (const double here : sizes_of(sites)) {

@@ -49,6 +49,15 @@ void Connection::watch(int events) {
     });
 }
 
+std::optional<wire::Knock> Connection::knock() {
+    if (has_begun_) return std::nullopt;
+    wire::Knock first{};
+    has_begun_ = ::recv(socket_.get(), first.data(), first.size(), MSG_PEEK | MSG_DONTWAIT) > 0;
+    return first == wire::kAskPort || first == wire::kAskRelay ? std::optional(first) : std::nullopt;
+}
+
+void Connection::tell_port() { (void)stream_.write(std::as_bytes(std::span(&from_.port, 1))); }
+
 StreamResult Connection::handshake(const std::function<std::unique_ptr<tls::Session>()> &accept, std::string &why) {
     if (!session_) {
         // The handshake would consume the preamble of a peer without TLS.
@@ -118,6 +127,7 @@ void Connection::close() {
     output_begin_ = 0;
     output_broken_ = true;  // nothing is queued for its channels, which are closed next
     close_handle(poll_);
+    if (taker_) taker_(std::move(socket_));
     socket_.reset();
 }
 

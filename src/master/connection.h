@@ -20,6 +20,7 @@
 #include "net/stream.h"
 #include "protocol/master.h"
 #include "tls/session.h"
+#include "wire/knock.h"
 #include "wire/messages.h"
 
 namespace pccl::master {
@@ -65,6 +66,13 @@ public:
     State state() const { return state_; }
     /// False: its input is discarded.
     bool receives() const { return state_ == State::before_hello || state_ == State::welcomed || state_ == State::carrying; }
+
+    /// The first bytes, if none has been read and they are a knock (wire/knock.h). They stay in the socket.
+    std::optional<wire::Knock> knock();
+    /// The next close() leaves the socket open, and gives it to `taker`.
+    void hand_over(std::function<void(Fd)> taker) { taker_ = std::move(taker); }
+    /// Answers wire::kAskPort.
+    void tell_port();
 
     /// While handshaking: continues the handshake. `accept` makes the session when the first bytes arrive, so that a silent
     /// connection costs no more than its socket. Done: the state is before_hello. Failed: the stream is plain again, so that a
@@ -150,6 +158,8 @@ private:
         uv_idle_t idle_;  ///< of a channel: only for the end of the object's life
     };
     int watched_ = 0;
+    bool has_begun_ = false;  ///< knock() has seen its first bytes
+    std::function<void(Fd)> taker_;
 
     wire::FrameBuffer frames_{wire::kMaxHelloBytes};
     std::size_t buffered_ = 0;

@@ -90,6 +90,7 @@ private:
     void on_request();
     Status publish(const ServerOptions &options);
 
+    void answer(Connection &connection, const wire::Knock &knock);
     bool shake(Connection &connection, bool broken);
     void take_frames(Connection &connection);
     bool take_channel(Connection &carrier, std::span<const std::byte> frame);
@@ -104,7 +105,7 @@ private:
     Status carry_out(const wire::RunCommand &command, const std::string &author);
     void take_commands();
     void certify(Connection &connection);
-    void disconnect(Connection &connection, const std::string &why);
+    void disconnect(Connection &connection, const std::string &why, bool broken = false);
     bool make_room();
     void log_refusal(const char *what, const SocketAddress &who, const std::string &why);
 
@@ -118,6 +119,7 @@ private:
     const std::string version_;
     const std::size_t max_output_;
     const bool end_when_empty_;
+    std::optional<OwnRelay> relay_;
     bool had_peers_ = false;
     const Time unused_at_ = monotonic_now() + kFirstPeer;  ///< with `end_when_empty`: run() returns then if no peer has come
     std::unique_ptr<Journal> journal_;
@@ -188,6 +190,7 @@ Status Server::Service::publish(const ServerOptions &options) {
 Status Server::Service::start(const ServerOptions &options) {
     address_ = listener_.address();
     journal_changed_ = options.journal_changed;
+    relay_ = options.relay;
     if (const Status published = publish(options); !published) return published;
     if (const int error = uv_loop_init(&loop_); error != 0)
         return Error{pcclInternalError, std::string("cannot create an event loop: ") + uv_strerror(error)};
@@ -203,6 +206,10 @@ Status Server::Service::start(const ServerOptions &options) {
 }
 
 void Server::Service::run() {
+    if (relay_) {
+        feed(protocol::Connected{protocol::kOwnRelay, {}});
+        feed(protocol::Received{protocol::kOwnRelay, wire::OfferRelay{wire::kMagic, wire::kVersion, {}}});
+    }
     wakeup_->arm(monotonic_now(), next_deadline());
     uv_run(&loop_, UV_RUN_DEFAULT);
     flush();
@@ -301,7 +308,19 @@ bool Server::Service::make_room() {
     return true;
 }
 
+void Server::Service::answer(Connection &connection, const wire::Knock &knock) {
+    if (knock == wire::kAskRelay) {
+        if (relay_) connection.hand_over(relay_->take);
+        return disconnect(connection, "it needs a relay");
+    }
+    connection.tell_port();
+    feed(protocol::Disconnected{connection.id(), "it has its answer"});
+    callers_.drain(connection, monotonic_now() + kDrainTime);
+}
+
 void Server::Service::on_ready(Connection &connection, bool broken) {
+    if (const auto knock = connection.knock(); knock && connection.state() != Connection::State::draining)
+        return answer(connection, *knock);
     if (connection.state() == Connection::State::handshaking && !shake(connection, broken)) return;
     connection.flush();
     auto input = Connection::Input::more;
@@ -326,11 +345,12 @@ void Server::Service::on_ready(Connection &connection, bool broken) {
         }
     }
     if (input == Connection::Input::ended)
-        disconnect(connection, connection.partial_bytes() > 0 ? "its connection ended within a message" : "its connection ended");
+        disconnect(connection, connection.partial_bytes() > 0 ? "its connection ended within a message" : "its connection ended",
+                   broken);
     else if (input == Connection::Input::failed)
-        disconnect(connection, "its connection broke: " + why);
+        disconnect(connection, "its connection broke: " + why, true);
     else if (broken)
-        disconnect(connection, "its connection broke");
+        disconnect(connection, "its connection broke", true);
 }
 
 /// True: the handshake is done.
@@ -375,7 +395,7 @@ bool Server::Service::take_credentials(Connection &connection, std::span<const s
     if (!connection.session() || !wire::decode(frame, credentials)) return false;
     connection.proof.public_key = credentials.public_key;
     if (connection.state() == Connection::State::welcomed) {
-        certify(connection);
+        if (connection.proof.peer) certify(connection);  // a relay gets no certificate
         return true;
     }
     const Status admitted = admission_->admit(*connection.session(), credentials);
@@ -475,7 +495,7 @@ void Server::Service::take_frames(Connection &connection) {
     }
 }
 
-void Server::Service::disconnect(Connection &connection, const std::string &why) {
+void Server::Service::disconnect(Connection &connection, const std::string &why, bool broken) {
     if (connection.state() == Connection::State::closed) return;
     // The protocol has closed a draining connection already.
     const bool known = connection.state() != Connection::State::draining;
@@ -483,8 +503,8 @@ void Server::Service::disconnect(Connection &connection, const std::string &why)
     const auto channels = connection.channels();
     callers_.close(connection);
     for (const auto &[number, channel] : channels)
-        disconnect(*channel, why);
-    if (known) feed(protocol::Disconnected{id, why});
+        disconnect(*channel, why, broken);
+    if (known) feed(protocol::Disconnected{id, why, broken});
 }
 
 // ------------------------------------------------------------------------------------------------------------------- output --
@@ -540,10 +560,11 @@ void Server::Service::persist(std::shared_ptr<const protocol::Record> record) {
 }
 
 void Server::Service::send(ConnId to, const wire::ToPeer &message) {
+    if (to == protocol::kOwnRelay) return relay_->order(message);
     Connection *connection = callers_.find(to);
     if (!connection || connection->state() == Connection::State::draining) return;
     const auto *welcome = std::get_if<wire::Welcome>(&message);
-    if (welcome) callers_.welcome(*connection, max_output_);
+    if (welcome || std::holds_alternative<wire::RelayAccepted>(message)) callers_.welcome(*connection, max_output_);
     bool queued = false;
     try {
         queued = connection->queue(connection->encode(message));

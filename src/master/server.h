@@ -8,11 +8,18 @@
 #include <vector>
 
 #include "base/address.h"
+#include "base/fd.h"
 #include "base/result.h"
 #include "master/admission.h"
 #include "protocol/master.h"
 
 namespace pccl::master {
+
+/// A relay in the master's process. Peers reach it at the master's port. Both functions return at once.
+struct OwnRelay {
+    std::function<void(Fd socket)> take;
+    std::function<void(const wire::ToPeer &message)> order;
+};
 
 struct ServerOptions {
     SocketAddress listen;  ///< port 0: any free one. An unspecified IPv6 address accepts IPv4 connections, too
@@ -23,6 +30,7 @@ struct ServerOptions {
     std::string journal;              ///< "PATH" or "new:PATH", see journal.h; "": none, and the run ends with its master
     std::function<void(const std::string &content)> journal_changed;  ///< see pcclMasterConfig_t
     std::size_t max_output_bytes = std::size_t{64} << 20;  ///< output that may wait for one peer; beyond it, the peer is lost
+    std::optional<OwnRelay> relay;
     bool end_when_empty = false;         ///< run() returns when the last peer has left, or if none has come in a minute
     std::size_t max_connections = 8192;  ///< with and without Hello together; fewer if the limit of open files is lower
 };

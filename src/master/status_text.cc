@@ -87,7 +87,8 @@ json to_json(const LinkStatus &link) {
             {"round_trip_s", link.round_trip_us / 1e6},
             {"mbit_forth", link.mbit_forth},
             {"mbit_back", link.mbit_back},
-            {"retransmitted", link.retransmitted}};
+            {"retransmitted", link.retransmitted},
+            {"way", link.up ? wire::name_of(link.way) : ""}};
 }
 
 json to_json(const Finding &finding) {
@@ -181,7 +182,8 @@ std::string status_json(const RunStatus &status, const MasterFacts &facts) {
                  {"newcomers", list_of(status.newcomers)},
                  {"groups", list_of(status.groups)},
                  {"operations", list_of(status.operations)},
-                 {"links", list_of(status.links)}});
+                 {"links", list_of(status.links)},
+                 {"relays", status.relays}});
 }
 
 std::string events_json(const std::vector<TimelineEvent> &events) {

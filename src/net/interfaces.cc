@@ -7,6 +7,9 @@
 #include <ifaddrs.h>
 #include <net/if.h>
 #include <netinet/in.h>
+#include <sys/stat.h>
+
+#include "base/read_file.h"
 
 namespace pccl {
 namespace {
@@ -46,6 +49,32 @@ std::uint32_t interface_of(const IpAddress &ip) {
 bool is_of_this_host(const IpAddress &ip) {
     if (!ip.v6 && ip.octets[0] == 127) return true;
     return interface_of(ip) != 0;
+}
+
+std::vector<IpAddress> own_addresses() {
+    std::vector<IpAddress> found;
+    const Interfaces all = interfaces();
+    for (const ifaddrs *entry = all.get(); entry; entry = entry->ifa_next) {
+        if (!entry->ifa_addr || (entry->ifa_flags & IFF_RUNNING) == 0) continue;
+        IpAddress ip{.v6 = entry->ifa_addr->sa_family == AF_INET6};
+        if (!ip.v6 && entry->ifa_addr->sa_family != AF_INET) continue;
+        const std::size_t at = ip.v6 ? offsetof(sockaddr_in6, sin6_addr) : offsetof(sockaddr_in, sin_addr);
+        std::memcpy(ip.octets.data(), reinterpret_cast<const char *>(entry->ifa_addr) + at, ip.v6 ? 16 : 4);
+        if (!ip.loopback() && !ip.link_local()) found.push_back(ip);
+    }
+    return found;
+}
+
+/// Machines that were restored from one snapshot have the same boot id, so the addresses count as well.
+std::uint64_t host_number() {
+    struct stat network {};
+    (void)::stat("/proc/thread-self/ns/net", &network);
+    std::string facts = read_file("/proc/sys/kernel/random/boot_id") + std::to_string(network.st_ino);
+    if (const auto addresses = own_addresses(); !addresses.empty()) facts += to_string(addresses.front());
+    std::uint64_t hash = 0xcbf29ce484222325U;  // FNV-1a
+    for (const char c : facts)
+        hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3U;
+    return hash | 1U;
 }
 
 IpAddress all_addresses() {

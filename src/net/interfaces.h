@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstdint>
+#include <vector>
 
 #include "base/address.h"
 
@@ -12,6 +13,12 @@ std::uint32_t interface_of(const IpAddress &ip);
 
 /// Returns whether this is a loopback address or the address of an interface.
 bool is_of_this_host(const IpAddress &ip);
+
+/// Returns the addresses of the interfaces that are up, without loopback and link-local ones.
+std::vector<IpAddress> own_addresses();
+
+/// Returns a number that is equal for the processes that share their interfaces, and is not 0.
+std::uint64_t host_number();
 
 /// Returns the interface as a zone for link-local addresses of other hosts: 0 for the loopback interface.
 std::uint32_t zone_of_interface(std::uint32_t index);

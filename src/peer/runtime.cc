@@ -218,7 +218,10 @@ void Runtime::set_mailbox(const PostOffice::Limits &limits) {
 void Runtime::set_order(std::vector<PeerId> order) {
     published_.change_group([&](GroupSnapshot &group) {
         group.order = order;
-        run_on_io_thread([this, order = std::move(order)]() mutable { engine_.set_order(std::move(order)); });
+        run_on_io_thread([this, order = std::move(order)]() mutable {
+            keeps_order_ = true;
+            engine_.set_order(std::move(order));
+        });
     });
 }
 
@@ -296,6 +299,7 @@ void Runtime::tick() {
     links_.tick(now, master_.up_since());
     look_for_leave_file(now);
     report_self(now);
+    report_rates(now);
     update_progress(now);
     save_trace(now);
     master_.renew_certificate(now);
@@ -317,6 +321,20 @@ void Runtime::report_self(Time now) {
         master_.send(*report);
         master_.flush();
     }
+}
+
+void Runtime::report_rates(Time now) {
+    if (keeps_order_ || !master_.welcomed()) return;
+    links_.for_each([&](Link &link) {
+        if (const auto mbit_per_s = link.take_rate(now))
+            send_to_master(wire::LinkRate{link.other(), static_cast<std::uint32_t>(std::min(*mbit_per_s * 1000, 4e9))});
+    });
+}
+
+void Runtime::send_to_master(const wire::ToMaster &message) {
+    if (!master_.welcomed()) return;
+    master_.send(message);
+    master_.flush();
 }
 
 void Runtime::prepare_to_connect(const CallPtr &call, CallId id) {
@@ -454,7 +472,7 @@ void Runtime::finish(CallId id, const Complete &complete) {
 void Runtime::on_link_up(Link &link) {
     links_.recorder().note("connected to " + to_string(link.other()));
     const auto round_trip_us = std::clamp<Duration::rep>(link.round_trip().count(), 0, UINT32_MAX);
-    feed(LinkEvent{link.other(), link.attempt(), true, "", static_cast<std::uint32_t>(round_trip_us)});
+    feed(LinkEvent{link.other(), link.attempt(), true, "", static_cast<std::uint32_t>(round_trip_us), link.way()});
 }
 
 void Runtime::on_link_down(Link &link, const std::string &why) {
@@ -481,6 +499,8 @@ void Runtime::read_along(const wire::ToPeer &message) {
         published_.change_group([&](GroupSnapshot &group) { group.run = run; });
         self_report_.send_again();
     }
+    if (const auto *punch = std::get_if<wire::Punch>(&message)) links_.guide(*punch);
+    if (const auto *relay = std::get_if<wire::UseRelay>(&message)) links_.guide(*relay);
     if (std::holds_alternative<wire::LeaveRequest>(message)) ask_to_leave();
     if (std::holds_alternative<wire::TraceRequest>(message)) trace_wanted_ = "an operator has requested it";
     if (const auto *graph = std::get_if<wire::Neighbours>(&message); graph && graph->code == pcclSuccess) {

@@ -160,6 +160,7 @@ private:
     void record_caller();
     wire::Blocked blocked();
     void report_self(Time now);
+    void report_rates(Time now);
     void leave(std::function<void()> then);
     void disconnected();
     // runtime_trace.cc
@@ -197,6 +198,7 @@ private:
     void on_link_up(Link &link) override;
     void on_link_down(Link &link, const std::string &why) override;
     void on_link_needed(PeerId other) override { feed(protocol::NeedLink{other}); }
+    void send_to_master(const wire::ToMaster &message) override;
     void op_finished(const OpId &op) override;
     void done_received(PeerId from, const OpId &op, bool all) override;
     void op_broken(const OpId &op, pcclResult_t code, const std::string &why, bool own) override;
@@ -228,9 +230,10 @@ private:
     MasterContact master_;
     bool listening_ = false;
     bool leaving_ = false;
-    CallPtr disconnecting_;          ///< `leaving_` because of this call, and not because this object ends
-    std::atomic<bool> ends_{false};  ///< this object is being destroyed
-    bool shut_ = false;              ///< its sockets are closed, and its timers are cancelled
+    bool keeps_order_ = options_.fixed_order;  ///< of summation
+    CallPtr disconnecting_;                    ///< `leaving_` because of this call, and not because this object ends
+    std::atomic<bool> ends_{false};            ///< this object is being destroyed
+    bool shut_ = false;                        ///< its sockets are closed, and its timers are cancelled
     std::promise<void> has_shut_;
     std::string trace_wanted_;  ///< why a trace is written as soon as it may be; "": none is
     std::atomic<bool> leave_requested_{false};

@@ -15,7 +15,9 @@ constexpr int kMaxBreaks = 8;
 /// A link with this many recent breaks is not steady. A path can let connections be made and drop the data sent over them; every
 /// such break costs an operation its timeout.
 constexpr int kUnsteadyBreaks = 2;
-constexpr Duration kRetryAfter = std::chrono::minutes(1);
+constexpr Duration kFirstTrial = std::chrono::seconds(10), kLastTrial = std::chrono::minutes(5);
+/// For the search of a ring. A relay is shared, so a ring should have as few relayed links as it can.
+constexpr double kRelayedMbit = 1e-3;
 /// After this long without a break, earlier breaks no longer count.
 constexpr Duration kForgiveAfter = std::chrono::minutes(10);
 
@@ -36,12 +38,14 @@ LinkBook::Attempt LinkBook::open(PeerId a, PeerId b, PeerId dialler) {
     entry.dialler = dialler;
     entry.first_up = entry.second_up = false;
     entry.round_trip_us = 0;
+    entry.search = {};
+    entry.trial.open = false;
     ++entry.attempt;
     ++entry.tries;
     return {a, b, dialler, entry.attempt};
 }
 
-LinkBook::Change LinkBook::report(Time now, PeerId from, const wire::LinkReport &report) {
+LinkBook::Change LinkBook::report(Time now, PeerId from, const wire::LinkReport &report, bool is_last_try) {
     const auto found = links_.find(std::minmax(from, report.other));
     if (found == links_.end() || found->second.attempt != report.attempt) return {};
     Link &entry = found->second;
@@ -57,6 +61,10 @@ LinkBook::Change LinkBook::report(Time now, PeerId from, const wire::LinkReport 
             entry.state = State::up;
             entry.tries = 0;
             entry.why.clear();
+            const bool was_relayed = std::exchange(entry.way, report.way) == wire::Way::relayed;
+            if (was_relayed != entry.relayed()) entry.mbit_forth = entry.mbit_back = 0;
+            if (!entry.relayed()) entry.search = {};
+            entry.trial.next = now + std::max(entry.trial.interval, kFirstTrial);
         }
         return {Change::Kind::up, was_up, {}};
     }
@@ -67,7 +75,7 @@ LinkBook::Change LinkBook::report(Time now, PeerId from, const wire::LinkReport 
         entry.broke_at = now;
     }
     Change change{Change::Kind::failed, was_up, {}};
-    if (entry.tries < kMaxTries && entry.breaks < kMaxBreaks) {
+    if (entry.tries < kMaxTries && entry.breaks < kMaxBreaks && !(is_last_try && entry.breaks == 0)) {
         // A link that had been up can be dialled from this side. One that never was is dialled from the other side: a firewall
         // may reject only one direction.
         const PeerId other_side = entry.dialler == from ? report.other : from;
@@ -79,10 +87,35 @@ LinkBook::Change LinkBook::report(Time now, PeerId from, const wire::LinkReport 
     return change;
 }
 
-std::vector<LinkBook::Attempt> LinkBook::retry_down(Time now) {
+LinkBook::Search *LinkBook::search(PeerId a, PeerId b, std::uint32_t attempt) {
+    const auto found = links_.find(std::minmax(a, b));
+    if (found == links_.end()) return nullptr;
+    Link &entry = found->second;
+    if (wire::is_trial(attempt)) return entry.trial.open && entry.trial.number == attempt ? &entry.trial.search : nullptr;
+    return entry.state == State::dialing && entry.attempt == attempt ? &entry.search : nullptr;
+}
+
+std::vector<LinkBook::Attempt> LinkBook::begin_trials(Time now) {
+    std::vector<Attempt> trials;
+    for (auto &[ids, entry] : links_) {
+        if (!entry.relayed() || now < entry.trial.next) continue;
+        const Duration interval = std::clamp(2 * entry.trial.interval, 2 * kFirstTrial, kLastTrial);
+        entry.trial = {(entry.trial.number + 1) | wire::kTrial, true, {}, now + interval, interval};
+        trials.push_back({ids.first, ids.second, entry.dialler, entry.trial.number});
+    }
+    return trials;
+}
+
+bool LinkBook::end_trial(PeerId a, PeerId b, std::uint32_t attempt) {
+    if (!search(a, b, attempt)) return false;
+    link(a, b).trial.open = false;
+    return true;
+}
+
+std::vector<LinkBook::Attempt> LinkBook::retry_down(Time now, Duration long_enough) {
     std::vector<Attempt> attempts;
     for (auto &[ids, entry] : links_) {
-        if (entry.state != State::down || now - entry.down_since < kRetryAfter) continue;
+        if (entry.state != State::down || now - entry.down_since < long_enough) continue;
         entry.tries = 0;
         entry.breaks = std::min(entry.breaks, kMaxBreaks - 1);  // allows one more break
         attempts.push_back(open(ids.first, ids.second, entry.dialler));
@@ -145,6 +178,7 @@ void LinkBook::restore(PeerId a, PeerId b, const wire::KnownLink &forth, const w
     if (!forth.up || !back.up || forth.attempt != back.attempt) return;
     entry.state = State::up;
     entry.first_up = entry.second_up = true;
+    entry.way = forth.way;
     entry.round_trip_us = std::max(forth.round_trip_us, back.round_trip_us);
     entry.least_round_trip_us = std::min(forth.round_trip_us, back.round_trip_us);
 }
@@ -225,7 +259,7 @@ bool LinkBook::full_mesh(const std::vector<PeerId> &ids) const {
     if (ids.size() > mesh_) return false;
     for (std::size_t i = 0; i < ids.size(); ++i) {
         for (std::size_t j = i + 1; j < ids.size(); ++j) {
-            if (!is_up(ids[i], ids[j])) return false;
+            if (!is_up(ids[i], ids[j]) || (ids.size() > 3 && find(ids[i], ids[j])->relayed())) return false;
         }
     }
     return true;
@@ -233,14 +267,23 @@ bool LinkBook::full_mesh(const std::vector<PeerId> &ids) const {
 
 topology::Matrix LinkBook::matrix(const std::vector<PeerId> &ids, const Estimate &estimate, Trust trust, Time now) const {
     topology::Matrix matrix(ids.size());
+    std::vector<topology::Path *> relayed;
     for (std::size_t i = 0; i < ids.size(); ++i) {
         for (std::size_t j = 0; j < ids.size(); ++j) {
             if (i == j) continue;
             matrix.at(i, j).reachable = usable(ids[i], ids[j], trust, now);
             const double mbit = bandwidth(ids[i], ids[j]);
             matrix.at(i, j).mbit_per_s = mbit > 0 ? mbit : estimate(i, j);
+            if (matrix.at(i, j).reachable && find(ids[i], ids[j])->relayed()) relayed.push_back(&matrix.at(i, j));
         }
     }
+    if (relayed.empty()) return matrix;
+    for (std::size_t i = 0; i < ids.size() * ids.size(); ++i) {  // or the unknown ones could count as slow as the relayed ones
+        double &mbit = matrix.at(i / ids.size(), i % ids.size()).mbit_per_s;
+        mbit = std::max(mbit, 1.0);
+    }
+    for (topology::Path *const path : relayed)
+        path->mbit_per_s = kRelayedMbit;
     return matrix;
 }
 
@@ -252,7 +295,7 @@ topology::SparseLinks LinkBook::sparse(const std::vector<PeerId> &ids, const Est
             if (at == ids.end() || *at != other || !usable(*link, trust, now)) continue;
             const auto j = static_cast<std::size_t>(at - ids.begin());
             const double mbit = ids[i] < other ? link->mbit_forth : link->mbit_back;
-            all[i].push_back({j, mbit > 0 ? mbit : estimate(i, j)});
+            all[i].push_back({j, link->relayed() ? kRelayedMbit : mbit > 0 ? mbit : estimate(i, j)});
         }
     }
     return all;
@@ -278,7 +321,9 @@ std::optional<std::vector<PeerId>> LinkBook::best_ring(const std::vector<PeerId>
         return all;
     };
     std::vector<std::size_t> left;
-    auto order = ring_of(ids, estimate, Trust::steady, now, left);
+    auto order = ring_of(ids, estimate, Trust::direct, now, left);
+    const auto is_relayed = [](const auto &entry) { return entry.second.relayed(); };
+    if (!order && std::ranges::any_of(links_, is_relayed)) order = ring_of(ids, estimate, Trust::steady, now, left);
     if (!order) order = ring_of(ids, estimate, Trust::any, now, left);
     if (order) return peers(*order);
     if (left_out) *left_out = peers(left);

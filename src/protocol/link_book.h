@@ -3,7 +3,7 @@
 //
 // Guarantee: a pair that could not be linked is dialled from the other side, and then left down, so that a ring around it is
 // found. A link that is down is tried again after a minute. A link that broke repeatedly within ten minutes is part of a ring
-// only if no ring exists without it.
+// only if no ring exists without it. The same holds for a relayed link.
 //
 // Invariants, for every link: `tries` <= kMaxTries and `breaks` <= kMaxBreaks; an `up` link was reported up by both ends, has no
 // failed tries and no reason to be down; a `dialing` link was not reported up by both ends. The attempts of a pair have growing
@@ -36,6 +36,20 @@ public:
     explicit LinkBook(std::size_t mesh = kMostMeshed) : mesh_(mesh) {}
 
     enum class State { dialing, up, down };
+    /// The progress of an attempt, or of a trial, between hosts that may be behind routers.
+    struct Search {
+        std::optional<wire::PunchOffer> offer;  ///< of the end that was ready first
+        bool punched = false;
+        bool needs_relay = false;  ///< and none has been there
+        std::uint64_t relay = 0;   ///< the connection of the relay that was ordered
+    };
+    struct Trial {
+        std::uint32_t number = 0;  ///< of the last one
+        bool open = false;
+        Search search;
+        Time next;
+        Duration interval{};
+    };
     struct Link {
         State state = State::dialing;
         std::uint32_t attempt = 0;
@@ -50,11 +64,17 @@ public:
         std::uint32_t least_round_trip_us = 0;     ///< the shorter one
         double mbit_forth = 0, mbit_back = 0;      ///< first to second, second to first; 0: not measured
         Time wanted;                               ///< when a peer last requested it; 0: never
+        wire::Way way = wire::Way::direct;         ///< while it is up
+        Search search;
+        Trial trial;
+
+        bool relayed() const { return state == State::up && way == wire::Way::relayed; }
     };
     using Pair = std::pair<PeerId, PeerId>;  ///< the smaller id first
 
-    /// `steady`: links that are up and have not broken repeatedly within the last ten minutes. `any`: all links that are up.
-    enum class Trust { steady, any };
+    /// `any`: all links that are up. `steady`: those that have not broken repeatedly within the last ten minutes. `direct`: the
+    /// steady ones that need no relay.
+    enum class Trust { direct, steady, any };
 
     /// An attempt to make a link. The master must send both peers an OpenLink with this number.
     struct Attempt {
@@ -75,10 +95,18 @@ public:
         bool was_up = false;           ///< failed: it had been up
         std::optional<Attempt> retry;  ///< failed: the next attempt. None: the link stays down
     };
-    Change report(Time now, PeerId from, const wire::LinkReport &report);
+    /// `is_last_try`: if a link that has never broken could not be made, it stays down.
+    Change report(Time now, PeerId from, const wire::LinkReport &report, bool is_last_try = false);
+
+    /// Null: the pair is not in this attempt or trial.
+    Search *search(PeerId a, PeerId b, std::uint32_t attempt);
+    /// Starts a trial for the relayed links that have waited for long enough. The interval of a pair doubles each time.
+    std::vector<Attempt> begin_trials(Time now);
+    /// False: the pair is not in this trial.
+    bool end_trial(PeerId a, PeerId b, std::uint32_t attempt);
 
     /// Starts an attempt for every link that has been down for long enough.
-    std::vector<Attempt> retry_down(Time now);
+    std::vector<Attempt> retry_down(Time now, Duration long_enough = std::chrono::minutes(1));
     /// Starts an attempt for a link that went down before `freeze_began`. Each pair gets one per freeze, recorded in `retried`.
     std::optional<Attempt> reopen(PeerId a, PeerId b, Time freeze_began, std::set<Pair> &retried);
     /// Does that for all links between two of `ids`, which are in ascending order.
@@ -121,7 +149,8 @@ public:
     }
     /// The peers to which it has a link that is up.
     std::vector<PeerId> linked_to(PeerId id) const;
-    /// True if every two of `ids` have a link that is up, and the group is small enough to rely on that.
+    /// True if every two of `ids` have a link that is up, and the group is small enough to rely on that. Relayed links count
+    /// only where the ring has all pairs.
     bool full_mesh(const std::vector<PeerId> &ids) const;
     /// The best ring of steady links over `ids`, which are in ascending order; if there is none, the best ring of any links.
     /// None: no ring exists or, in a group that is not meshed, none was found. `left_out` then receives the peers without a
@@ -138,7 +167,8 @@ private:
     Link &link(PeerId a, PeerId b);
     static bool steady(const Link &link, Time now);
     static bool usable(const Link &link, Trust trust, Time now) {
-        return trust == Trust::steady ? steady(link, now) : link.state == State::up;
+        if (trust == Trust::any) return link.state == State::up;
+        return steady(link, now) && (trust == Trust::steady || !link.relayed());
     }
     /// The Mbit/s to assume between two positions of a list of peers, if their link was not measured.
     using Estimate = std::function<double(std::size_t, std::size_t)>;

@@ -18,7 +18,10 @@ constexpr Duration kCheckInterval = std::chrono::seconds(1);
 constexpr std::size_t kLargeRun = 32;  ///< in runs with more peers, the master allows for overload
 constexpr int kAveraged = 64;          ///< heartbeats in the average of their delay
 constexpr int kLatePerAverage = 4;     ///< heartbeats can be this many times later than the average
-constexpr std::size_t kJoinMs = 5;     ///< a master admits a newcomer in less
+/// A peer whose connection a router has reset notices the silence, and comes back, within this many heartbeats.
+constexpr int kReconnectHeartbeats = 6;
+constexpr std::size_t kMaxUnacknowledged = 65536;  ///< messages to a peer behind a router
+constexpr std::size_t kJoinMs = 5;                 ///< a master admits a newcomer in less
 
 }  // namespace
 
@@ -26,7 +29,7 @@ Master::Master(const MasterOptions &options, std::function<Secret()> random, con
     : options_(options), random_(std::move(random)), run_(random_()), links_(options.links.mesh), changed_(true) {
     if (record) restore(*record);
     // Members can have received numbers of the last process: each process has a range of its own.
-    next_freeze_ = next_sync_ = (starts_ << 32) + 1;
+    next_freeze_ = next_sync_ = next_permit_ = (starts_ << 32) + 1;
     ++starts_;
 }
 
@@ -77,6 +80,7 @@ Time Master::next_timeout() const {
     if (!hello_deadlines_.empty()) next = std::min(next, hello_deadlines_.begin()->first);
     if (const auto due = calls_.next_check()) next = std::min(next, *due);
     if (ready_due_) next = std::min(next, *ready_due_);
+    if (changes_due_) next = std::min(next, *changes_due_);
     if (const auto deadline = probing_.deadline()) next = std::min(next, *deadline);
     return next;
 }
@@ -95,11 +99,20 @@ void Master::on_connected(const Connected &input) {
 
 void Master::on_disconnected(const Disconnected &input) {
     new_connections_.erase(input.conn);
+    if (relays_.contains(input.conn)) return lose_relay(input.conn, input.why);
     const auto known = by_conn_.find(input.conn);
     if (known == by_conn_.end()) return;
     const PeerId id = known->second;
     by_conn_.erase(known);
-    if (recovery_) return disconnect_again(peers_.at(id));
+    Peer &peer = peers_.at(id);
+    if (recovery_) return disconnect_again(peer);
+    if (peer.replay && (input.broken || peer.reconnects)) {  // remove_silent() ends the wait
+        peer.conn = {};
+        const Duration grace = kReconnectHeartbeats * options_.heartbeat_interval;
+        if (!peer.reconnects) peer.last_heard = std::min(peer.last_heard, now_ + (grace - silence_limit()));
+        next_silence_ = std::min(next_silence_, peer.last_heard + silence_limit());
+        return log(LogLevel::info, to_string(id) + " is behind a router, and may come back: " + input.why);
+    }
     remove(id, pcclMasterConnectionFailed, to_string(id) + " was lost: " + input.why);
 }
 
@@ -109,7 +122,8 @@ namespace {
 template <class M>
 constexpr bool kMemberOnly =
     !(std::is_same_v<M, wire::Heartbeat> || std::is_same_v<M, wire::LinkReport> || std::is_same_v<M, wire::Leave> ||
-      std::is_same_v<M, wire::Abort> || std::is_same_v<M, wire::CatchUp>);
+      std::is_same_v<M, wire::Abort> || std::is_same_v<M, wire::CatchUp> || std::is_same_v<M, wire::PunchOffer> ||
+      std::is_same_v<M, wire::NeedRelay> || std::is_same_v<M, wire::LinkRate>);
 
 }  // namespace
 
@@ -118,10 +132,13 @@ void Master::on_message(const Received &input) {
     if (known != by_conn_.end()) {
         Peer &peer = peers_.at(known->second);
         peer.last_heard = now_;
+        if (peer.replay) peer.replay->note_received(input.message);
         if (const auto *report = std::get_if<wire::PeerReport>(&input.message)) return reports_.report(now_, peer.id, *report);
         return recovery_ ? during_recovery(peer, input.message) : on_peer_message(peer, input.message);
     }
-    if (!new_connections_.contains(input.conn)) return;  // the connection is being closed
+    if (const auto relay = relays_.find(input.conn); relay != relays_.end()) relay->second.last_heard = now_;
+    if (!new_connections_.contains(input.conn)) return;  // a relay, or the connection is being closed
+    if (const auto *offer = std::get_if<wire::OfferRelay>(&input.message)) return on_relay(input.conn, *offer);
     if (const auto *hello = std::get_if<wire::Hello>(&input.message)) return on_hello(input.conn, *hello);
     if (const auto *resume = std::get_if<wire::Resume>(&input.message)) return on_resume(input.conn, *resume);
     const bool waits = recovery_ && std::ranges::any_of(waiting_hellos_, [&](const auto &n) { return n.first == input.conn; });
@@ -145,6 +162,8 @@ void Master::on_peer_message(Peer &peer, const wire::ToMaster &message) {
                 break_protocol(peer.id, "RunCommand after Hello");
             else if constexpr (std::is_same_v<M, wire::Remark>)
                 break_protocol(peer.id, "Remark after Hello");
+            else if constexpr (std::is_same_v<M, wire::OfferRelay>)
+                break_protocol(peer.id, "OfferRelay after Hello");
             else if constexpr (std::is_same_v<M, wire::PeerReport>)
                 PCCL_ASSERT(false);  // on_message() has taken it
             else if (kMemberOnly<M> && !peer.member)
@@ -171,11 +190,15 @@ bool Master::compatible(ConnId conn, const wire::Hello &hello) {
     return false;
 }
 
-/// The address at which other peers reach the listener of a new connection's peer.
-SocketAddress Master::reachable_at(ConnId conn, const wire::Hello &hello) const {
-    SocketAddress address = hello.advertised;
-    if (address.ip.unspecified()) address.ip = new_connections_.at(conn).from.ip;
-    return address;
+/// Makes a new connection that of the peer.
+void Master::attach(Peer &peer, ConnId conn, const wire::Hello &hello) {
+    peer.conn = conn;
+    peer.location = {hello.advertised, new_connections_.at(conn).from.ip, hello.reach};
+    peer.address = peer.location.address();
+    peer.last_heard = now_;
+    peer.reconnects = false;
+    new_connections_.erase(conn);
+    by_conn_[conn] = peer.id;
 }
 
 void Master::on_hello(ConnId conn, const wire::Hello &hello) {
@@ -196,43 +219,47 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
     }
     Peer peer;
     peer.id = PeerId{next_peer_++};
-    peer.conn = conn;
     peer.group = hello.group;
     peer.secret = random_();
-    peer.address = reachable_at(conn, hello);
     peer.lanes = std::min<std::uint32_t>(hello.lanes, wire::kMaxLanes);
     peer.island = hello.island;
     peer.island_peers = hello.island_peers;
     peer.site = hello.site;
-    peer.joined = peer.last_heard = now_;
-    new_connections_.erase(conn);
-    by_conn_[conn] = peer.id;
+    peer.joined = now_;
+    attach(peer, conn, hello);
     const PeerId id = peer.id;
     calls_.add(id, peer.group, Call::connect, now_);
     islands_.add(id, peer.group, peer.island, peer.island_peers);
     peers_.emplace(id, std::move(peer));
 
-    const Peer &newcomer = peers_.at(id);
+    Peer &newcomer = peers_.at(id);
     welcome(newcomer);
     log(LogLevel::info,
         to_string(id) + " (group " + std::to_string(newcomer.group.value) + ", " + pccl::to_string(newcomer.address) +
             ") wants to join",
         Event::joined, id);
-    for (const PeerId other : plan_of(newcomer.group).add(id, newcomer.address.ip))
+    for (const PeerId other : plan_of(newcomer.group).add(id, newcomer.location.host()))
         open_link(links_.open(other, id, id));
     newcomers_changed();
 }
 
-void Master::welcome(const Peer &peer) {
+void Master::welcome(Peer &peer, bool continued) {
+    if (!continued) peer.replay = peer.location.hidden() ? std::optional(Replay<wire::ToPeer>()) : std::nullopt;
     const auto ms = [](Duration d) { return static_cast<std::uint32_t>(d.count() / 1000); };
     send(peer, wire::Welcome{wire::kVersion, run_, peer.id, peer.secret, ms(options_.heartbeat_interval),
-                             ms(options_.heartbeat_timeout), options_.journal, starts_});
+                             ms(options_.heartbeat_timeout), options_.journal, starts_, peer.replay.has_value(), continued,
+                             continued ? peer.replay->received() : 0});
 }
 
 void Master::on(Peer &peer, const wire::Heartbeat &heartbeat) {
     if (peers_.size() > kLargeRun && peer.clock_arrived != Time{}) {
         const Duration late = now_ - peer.clock_arrived - options_.heartbeat_interval;
         heartbeats_late_ += (std::clamp(late, Duration(0), options_.heartbeat_timeout) - heartbeats_late_) / kAveraged;
+    }
+    peer.reconnects = heartbeat.reconnects;
+    if (peer.replay) {
+        if (!peer.replay->acknowledge(heartbeat.received) || peer.replay->unacknowledged().size() > kMaxUnacknowledged)
+            return break_protocol(peer.id, "a wrong count of messages");
     }
     peer.clock_us = heartbeat.clock_us;
     peer.clock_arrived = now_;
@@ -247,8 +274,10 @@ void Master::send_heartbeats() {
         beat.clock_us = static_cast<std::uint64_t>(now_.since_origin.count());
         beat.echo_us = peer.clock_us;
         beat.echo_age_us = static_cast<std::uint64_t>((now_ - peer.clock_arrived).count());
+        if (peer.replay) beat.received = peer.replay->received();
         send(peer, beat);
     }
+    watch_relays();
     if (!recovery_) return;
     for (const auto &[conn, hello] : waiting_hellos_) {
         if (new_connections_.contains(conn)) effects_->push_back(SendToPeer{conn, wire::Heartbeat{}});
@@ -279,6 +308,7 @@ void Master::on_tick() {
         next_heartbeat_ = now_ + options_.heartbeat_interval;
         send_heartbeats();
         if (!recovery_) diagnose();
+        if (!recovery_) begin_trials();
     }
     if (recovery_) return;
     remove_silent();
@@ -287,6 +317,7 @@ void Master::on_tick() {
     refuse_incomplete_islands();
     for (const auto &attempt : links_.retry_down(now_))
         open_link(attempt);
+    if (changes_due_ && now_ >= *changes_due_) pursue_changes();
     link_queue_.expire(now_);
     begin_attempts();
     if (probing_.expire(now_)) log(LogLevel::warn, "bandwidth probes did not end in time; the ring is chosen without them");
@@ -307,6 +338,7 @@ void Master::remove_silent() {
         if (found == peers_.end()) continue;  // removed with a peer of its island
         std::string why = to_string(id) + " at " + pccl::to_string(found->second.address) + " was removed: silent for " +
                           pccl::to_string(now_ - found->second.last_heard) + " (limit " + pccl::to_string(limit) + ")";
+        if (found->second.conn == ConnId{}) why = to_string(id) + " was lost: its connection broke, and it did not come back";
         if (const auto evidence = diagnosis_.evidence_on(now_, id); !evidence.empty()) why.append("; ").append(evidence);
         remove(id, pcclMasterConnectionFailed, why);
     }
@@ -376,6 +408,9 @@ Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why
     peers_.erase(found);
     diagnosis_.forget(id);
     reports_.forget(id);
+    rates_.forget(id);
+    for (const auto &[conn, relay] : relays_)
+        effects_->push_back(SendToPeer{conn, wire::CloseLink{id}});
     calls_.remove(id);
     islands_.remove(id);
     for (const PeerId other : links_.remove(id)) {
@@ -462,6 +497,7 @@ std::size_t Master::member_count() const {
 }
 
 void Master::send(const Peer &peer, wire::ToPeer message) {
+    if (peer.replay) peers_.at(peer.id).replay->note_sent(message);
     if (peer.conn != ConnId{}) effects_->push_back(SendToPeer{peer.conn, std::move(message)});
 }
 
@@ -485,9 +521,10 @@ void Master::check_invariants() const {
     std::map<GroupId, std::set<PeerId>> members;
     for (const auto &[id, peer] : peers_) {
         PCCL_ASSERT(peer.id == id && id.value < next_peer_);
-        // Only a member of the last process can be without a connection, until the recovery window ends.
+        // A member of the last process can be without a connection until the recovery window ends, and so can a peer behind a
+        // router.
         if (peer.conn == ConnId{})
-            PCCL_ASSERT(peer.member && recovery_);
+            PCCL_ASSERT((peer.member && recovery_) || peer.replay);
         else
             PCCL_ASSERT(by_conn_.contains(peer.conn) && by_conn_.at(peer.conn) == id && !new_connections_.contains(peer.conn));
         PCCL_ASSERT(!(peer.member && peer.ready));

@@ -24,11 +24,13 @@
 #include "base/log_quota.h"
 #include "base/time.h"
 #include "protocol/call_board.h"
+#include "protocol/candidates.h"
 #include "protocol/carry.h"
 #include "protocol/diagnosis.h"
 #include "protocol/effects.h"
 #include "protocol/election.h"
 #include "protocol/islands.h"
+#include "protocol/learned_rates.h"
 #include "protocol/link_book.h"
 #include "protocol/link_plan.h"
 #include "protocol/link_queue.h"
@@ -37,6 +39,7 @@
 #include "protocol/questions.h"
 #include "protocol/record.h"
 #include "protocol/recovery.h"
+#include "protocol/replay.h"
 #include "protocol/run_status.h"
 #include "protocol/tag_round.h"
 #include "topology/neighbours.h"
@@ -46,6 +49,9 @@ namespace pccl::protocol {
 
 /// One control connection. The shell chooses the number and never reuses it.
 using ConnId = Id<struct ConnTag, std::uint64_t>;
+
+/// The relay in the master's own process, which has no socket. The shell passes its messages on.
+inline constexpr ConnId kOwnRelay{UINT64_MAX};
 
 struct MasterOptions {
     Duration heartbeat_interval = std::chrono::seconds(1);
@@ -81,6 +87,7 @@ struct Received {
 struct Disconnected {
     ConnId conn;
     std::string why;
+    bool broken = false;  ///< by an error of the network, which a router can cause
 };
 /// Bytes of an incomplete message arrived, so its sender is alive even if the message takes long.
 struct BytesReceived {
@@ -146,10 +153,13 @@ public:
 private:
     struct Peer {
         PeerId id;
-        ConnId conn;  ///< 0: none; a member that has not come back to the restarted master
+        ConnId conn;  ///< 0: none; a member that has not come back to the restarted master, or a peer with `replay`
         GroupId group;
         Secret secret{};
         SocketAddress address;
+        Location location;
+        std::optional<Replay<wire::ToPeer>> replay;  ///< set if it is behind a router
+        bool reconnects = false;                     ///< it has announced the end of its connection
         std::uint32_t lanes = 0;
         bool member = false;
         bool fits = false;         ///< newcomers: some ring includes it
@@ -175,6 +185,27 @@ private:
         bool aborted = false;           ///< no call is carried over: a member aborted, or the calls do not fit into a View
         std::set<Tag> tags;             ///< of all calls that are not committed; a View can name them all
         std::size_t carried_parts = 0;  ///< operations and ranges that the members carry
+        std::set<LinkBook::Pair> renewed = {};  ///< links that were up, and are made again
+    };
+    struct PauseState {
+        std::uint64_t id = 0;
+        Time answer_by;
+        std::set<PeerId> unanswered, working;
+        std::uint64_t begun = 0;  ///< as in the answers so far
+    };
+    /// The next change of a view that waits for a moment without operations.
+    struct Change {
+        std::set<LinkBook::Pair> links;  ///< to make again
+        bool sites = false;              ///< the learned rates differ from those of the view
+        bool has_new_rates = false;
+        std::optional<PauseState> pause;
+        Time not_before;  ///< of the next pause
+        Time rested_at;   ///< no look at the rates before this time
+        Duration retry{}, rest{};
+    };
+    struct Relay {
+        SocketAddress address;  ///< as in wire::UseRelay
+        Time last_heard;
     };
     struct SyncState {
         bool pulling = false;
@@ -205,6 +236,7 @@ private:
         SyncState sync;
         topology::Graph graph;
         std::uint64_t graph_epoch = 0;
+        Change change;
     };
     /// A connection that has not sent Hello or Resume.
     struct NewConnection {
@@ -220,8 +252,8 @@ private:
     void break_protocol(PeerId id, const char *what);
     void on_hello(ConnId conn, const wire::Hello &hello);
     bool compatible(ConnId conn, const wire::Hello &hello);
-    SocketAddress reachable_at(ConnId conn, const wire::Hello &hello) const;
-    void welcome(const Peer &peer);
+    void attach(Peer &peer, ConnId conn, const wire::Hello &hello);
+    void welcome(Peer &peer, bool continued = false);
     void on(Peer &peer, const wire::Heartbeat &heartbeat);
     void on(Peer &peer, const wire::Leave &leave);
     void send_heartbeats();
@@ -246,6 +278,7 @@ private:
     static GraphRecord graph_record(const Group &group);
     Record record() const;
     void on_resume(ConnId conn, const wire::Resume &resume);
+    bool continue_connection(Peer &peer, ConnId conn, const wire::Resume &resume);
     void during_recovery(Peer &peer, const wire::ToMaster &message);
     void disconnect_again(Peer &peer);
     bool recovered() const;
@@ -277,9 +310,35 @@ private:
     void refuse_unreachable();
     void refuse_incomplete_islands();
     void newcomers_changed();
-    Places places_of(const std::vector<PeerId> &ids) const;
+    Places places_of(const std::vector<PeerId> &ids, bool with_learned = true) const;
     std::optional<std::vector<PeerId>> best_ring(const std::vector<PeerId> &ids, std::vector<PeerId> *left_out = nullptr) const;
     void set_ring(Group &group, const std::vector<PeerId> &ring);
+
+    // master_paths.cc: paths between peers behind routers
+    bool lacks_relay(const Peer &a, const Peer &b) const;
+    void order_link(const LinkBook::Attempt &attempt);
+    void on(Peer &peer, const wire::PunchOffer &offer);
+    void on(Peer &peer, const wire::NeedRelay &need);
+    void on_relay(ConnId conn, const wire::OfferRelay &offer);
+    std::string relay_name(ConnId conn) const;
+    void lose_relay(ConnId conn, const std::string &why);
+    void watch_relays();
+    void order_relay(const LinkBook::Pair &pair);
+    void begin_trials();
+    void on_trial(const Peer &peer, const wire::LinkReport &report);
+    void renew_link(PeerId a, PeerId b);
+
+    // master_changes.cc: a new view between two operations
+    void on(Peer &peer, const wire::LinkRate &rate);
+    void on(Peer &peer, const wire::Paused &answer);
+    bool learns(const std::vector<PeerId> &ids) const;
+    wire::PathFacts path_of(const std::vector<PeerId> &ring, const Places &places) const;
+    bool rates_differ(const Group &group) const;
+    bool is_busy(const Group &group) const { return group.freeze || group.sync.pulling || probing_.running(); }
+    void look_for_changes(Time at);
+    void pursue_changes();
+    void end_pause(GroupId id);
+    bool renew_links(Group &group);
 
     // master_views.cc: the end of a view and the start of the next
     void begin_freeze(GroupId group, const std::string &why);
@@ -388,9 +447,13 @@ private:
     LinkBook links_;                     ///< only of pairs in peers_
     LinkQueue link_queue_;               ///< of attempts in `links_`
     Time next_look_at_links_;            ///< for idle ones
-    Islands islands_;                    ///< of all in peers_ that have an island
-    CallBoard calls_;                    ///< of all in peers_
-    Questions questions_;                ///< of this generation
+    LearnedRates rates_;                 ///< only of members
+    std::map<ConnId, Relay> relays_;
+    std::uint64_t next_permit_ = 1;
+    std::optional<Time> changes_due_;  ///< pursue_changes() must run then
+    Islands islands_;                  ///< of all in peers_ that have an island
+    CallBoard calls_;                  ///< of all in peers_
+    Questions questions_;              ///< of this generation
     Probing probing_;
     std::map<GroupId, Group> groups_;  ///< every group has a member; `epoch` <= view_
     ViewNumber view_{0};

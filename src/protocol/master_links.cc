@@ -38,11 +38,7 @@ void Master::begin_attempts() {
             link_queue_.end(attempt->first, attempt->second, now_);
             continue;
         }
-        const Secret token = random_();
-        const Peer &a = peers_.at(attempt->first), &b = peers_.at(attempt->second);
-        const std::uint32_t lanes = std::max(a.lanes, b.lanes);
-        send(a, wire::OpenLink{b.id, attempt->number, a.id == attempt->dialler, b.address, lanes, token});
-        send(b, wire::OpenLink{a.id, attempt->number, b.id == attempt->dialler, a.address, lanes, token});
+        order_link(*attempt);
     }
 }
 
@@ -51,7 +47,7 @@ void Master::begin_attempts() {
 void Master::open_missing(const std::vector<LinkPlan::Pair> &pairs) {
     const auto present = [&](PeerId id) {
         const auto peer = peers_.find(id);
-        return peer != peers_.end() && peer->second.conn != ConnId{};
+        return peer != peers_.end() && (peer->second.conn != ConnId{} || peer->second.replay);
     };
     for (const auto &[a, b] : pairs) {
         if (present(a) && present(b) && !links_.find(a, b)) open_link(links_.open(a, b, b));
@@ -74,9 +70,15 @@ bool Master::link_more(const std::vector<PeerId> &ids) {
     return any;
 }
 
-void Master::on(Peer &peer, const wire::LinkReport &report) {
+void Master::on(Peer &peer, const wire::LinkReport &reported) {
+    if (wire::is_trial(reported.attempt)) return on_trial(peer, reported);
+    wire::LinkReport report = reported;
+    const bool needs_relay =
+        !report.up && links_.search(peer.id, report.other, report.attempt) && lacks_relay(peer, peers_.at(report.other));
+    if (needs_relay)
+        report.why += ". Both machines are behind NAT. Start the master with --relay, or forward a port to one of them";
     const GroupId group = peer.group;  // newcomers_changed() can remove the peer
-    const auto change = links_.report(now_, peer.id, report);
+    const auto change = links_.report(now_, peer.id, report, needs_relay);
     if (change.kind == LinkBook::Change::Kind::stale) return;
     const LinkBook::Link &link = *links_.find(peer.id, report.other);
     if (change.retry || link.state != LinkBook::State::dialing) link_queue_.end(peer.id, report.other, now_);
@@ -151,11 +153,13 @@ void Master::close_idle_links(const std::set<GroupId> &quiet) {
     }
 }
 
-Places Master::places_of(const std::vector<PeerId> &ids) const {
+Places Master::places_of(const std::vector<PeerId> &ids, bool with_learned) const {
     std::vector<Whereabouts> members;
     for (const PeerId id : ids)
-        members.push_back({peers_.at(id).address.ip, peers_.at(id).site});
-    Places places = find_places(members, links_.measured(ids));
+        members.push_back({peers_.at(id).location.host(), peers_.at(id).site});
+    auto links = links_.measured(ids);
+    if (with_learned && learns(ids)) rates_.fill_in(ids, links);
+    Places places = find_places(members, std::move(links));
     const bool scattered = !places.sites.empty() && places.sites.back() + 1 == ids.size();
     if (scattered && ids.size() > options_.links.mesh) places.sites.clear();  // the list would only make the views longer
     return places;
@@ -174,7 +178,8 @@ void Master::set_ring(Group &group, const std::vector<PeerId> &ring) {
     group.ring = ring;
     group.full_mesh = links_.full_mesh(ring);
     group.places = places_of(ring);
-    group.path = links_.path_facts(ring, group.places);
+    group.path = path_of(ring, group.places);
+    group.change.sites = false;
     RankLinks links;
     if (!group.full_mesh) {
         std::map<PeerId, std::size_t> ranks;
@@ -187,7 +192,8 @@ void Master::set_ring(Group &group, const std::vector<PeerId> &ring) {
         for (const PeerId id : ring) {
             auto &others = links.of.emplace_back();
             for (const PeerId other : links_.linked_to(id)) {
-                if (plan.contains(id, other)) add_rank(other, others);  // others can be closed when they are not used
+                // Links that are not planned can be closed when they are not used.
+                if (plan.contains(id, other) && !links_.find(id, other)->relayed()) add_rank(other, others);
             }
             std::ranges::sort(others);
         }

@@ -64,7 +64,7 @@ void Master::finish_probing() {
         if (!ring) continue;
         // With sites, the choice of an algorithm depends on the measurements even if the ring stays.
         const Places places = places_of(*ring);
-        const bool same_rates = places.sites.empty() || links_.path_facts(*ring, places) == group.path;
+        const bool same_rates = places.sites.empty() || path_of(*ring, places) == group.path;
         if (*ring == group.ring && places.sites == group.places.sites && same_rates) continue;
         set_ring(group, *ring);
         changed.insert(id);

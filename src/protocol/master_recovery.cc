@@ -75,7 +75,7 @@ void Master::restore(const Record &record) {
         peer.id = known.id;
         peer.group = known.group;
         peer.secret = known.secret;
-        peer.address = known.address;
+        peer.address = peer.location.advertised = known.address;
         peer.lanes = std::min<std::uint32_t>(known.lanes, wire::kMaxLanes);
         peer.island = known.island;
         peer.island_peers = known.island_peers;
@@ -133,6 +133,7 @@ void Master::on_resume(ConnId conn, const wire::Resume &resume) {
     const auto found = peers_.find(resume.peer);
     const bool known = knows(resume);
     if (!known && !resume.member) return on_hello(conn, resume.hello);
+    if (known && continue_connection(found->second, conn, resume)) return;
     if (resume.run != run_) {
         return refuse(conn, pcclMasterConnectionFailed,
                       to_string(resume.peer) + " belongs to another run: another master uses this address now" + again);
@@ -157,16 +158,33 @@ void Master::on_resume(ConnId conn, const wire::Resume &resume) {
         by_conn_.erase(peer.conn);
         disconnect_again(peer);
     }
-    peer.conn = conn;
-    peer.joined = peer.last_heard = now_;
-    peer.address = reachable_at(conn, resume.hello);
-    new_connections_.erase(conn);
-    by_conn_[conn] = peer.id;
+    peer.joined = now_;
+    attach(peer, conn, resume.hello);
     welcome(peer);
 }
 
+/// A router has forgotten the peer's connection to this master, and probably those of its links. False: it cannot continue.
+bool Master::continue_connection(Peer &peer, ConnId conn, const wire::Resume &resume) {
+    if (recovery_ || !peer.replay || resume.continues != starts_ || !peer.replay->acknowledge(resume.received)) return false;
+    if (by_conn_.erase(peer.conn) > 0)
+        effects_->push_back(CloseConnection{peer.conn, to_string(peer.id) + " came back on another connection"});
+    attach(peer, conn, resume.hello);
+    welcome(peer, true);
+    for (const wire::ToPeer &message : peer.replay->unacknowledged())
+        effects_->push_back(SendToPeer{conn, message});
+    log(LogLevel::warn, to_string(peer.id) + " has a new connection through its router; its links are made again", Event::remark,
+        peer.id);
+    const PeerId id = peer.id;  // renew_link() can remove a newcomer
+    const std::uint64_t host = peer.location.reach.host;
+    if (peer.member) end_pause(peer.group);
+    for (const PeerId other : links_.linked_to(id)) {
+        if (peers_.contains(other) && peers_.at(other).location.reach.host != host) renew_link(id, other);
+    }
+    return true;
+}
+
 void Master::during_recovery(Peer &peer, const wire::ToMaster &message) {
-    if (std::holds_alternative<wire::Heartbeat>(message) || std::holds_alternative<wire::CatchUp>(message)) return;
+    if (is_one_of<wire::Heartbeat, wire::CatchUp>(message) || is_of_shell(message)) return;
     if (std::holds_alternative<wire::Leave>(message)) return recovery_->leave(peer.id);
     const auto *report = std::get_if<RecoveryReport>(&message);
     if (report && well_formed(*report, view_, groups_.at(peer.group).epoch)) return recovery_->report(peer.id, *report);
@@ -182,6 +200,7 @@ void Master::during_recovery(Peer &peer, const wire::ToMaster &message) {
 /// The peer can come back again while the window is open.
 void Master::disconnect_again(Peer &peer) {
     peer.conn = {};
+    peer.replay.reset();
     recovery_->disconnect(peer.id);
 }
 

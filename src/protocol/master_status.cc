@@ -154,6 +154,7 @@ std::vector<LinkStatus> Master::link_status() const {
     const auto add = [&](const LinkBook::Pair &pair, const LinkBook::Link &link) {
         LinkStatus &status = all.emplace_back(LinkStatus{pair.first, pair.second, link.state == LinkBook::State::up, link.why,
                                                          link.round_trip_us, link.mbit_forth, link.mbit_back});
+        status.way = link.way;
         add_report(status, status.mbit_forth, pair.first, pair.second);
         add_report(status, status.mbit_back, pair.second, pair.first);
     };
@@ -196,6 +197,8 @@ RunStatus Master::status(Time now) const {
         std::ranges::move(open, std::back_inserter(status.operations));
     }
     status.links = link_status();
+    for (const auto &[conn, relay] : relays_)
+        status.relays.push_back(conn == kOwnRelay ? "master" : pccl::to_string(relay.address));
     const Snapshot snapshot = this->snapshot();
     if (!recovery_) status.problems = diagnosis_.early_findings(now, snapshot, kEarly);
     std::tie(status.health, status.summary) = summary_of(status, snapshot);

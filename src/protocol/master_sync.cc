@@ -89,14 +89,15 @@ void Master::pass_on(SyncState &sync, const Peer &peer, const std::vector<std::u
     for (const std::uint32_t index : pulled)
         held[index] = true;
     for (const auto &[other, link] : links_.of(peer.id))
-        plan_pull(sync, other, LinkBook::Trust::steady);
+        plan_pull(sync, other, LinkBook::Trust::direct);
 }
 
 /// Receivers without a steady link to a holder wait for the next wave: a receiver that is done is a holder for them. Links that
-/// are not steady are used only if no receiver has a steady one.
+/// are relayed or not steady are used only if no receiver has a better one.
 void Master::plan_wave(GroupId id, Group &group) {
     SyncState &sync = group.sync;
-    plan_pulls(sync, LinkBook::Trust::steady);
+    plan_pulls(sync, LinkBook::Trust::direct);
+    if (sync.awaiting.empty()) plan_pulls(sync, LinkBook::Trust::steady);
     if (sync.awaiting.empty()) plan_pulls(sync, LinkBook::Trust::any);
     if (!sync.awaiting.empty() || sync.unplanned.empty() || link_to_holders(sync)) return;
     const PeerId unreached = sync.unplanned.begin()->first;

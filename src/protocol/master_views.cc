@@ -42,6 +42,7 @@ void Master::begin_freeze(GroupId group_id, const std::string &why) {
     const auto members = members_of(group_id);
     group.freeze = FreezeState{next_freeze_++, now_, {members.begin(), members.end()}, why, {}, {}, {}, false, {}, 0};
     group.tags.round.reset();
+    if (std::exchange(group.change.pause, std::nullopt)) look_for_changes(now_);
     group.sync.pulling = false;
     group.sync.awaiting.clear();
     for (const PeerId id : members)
@@ -88,7 +89,7 @@ wire::EpochOutcome Master::end_calls_of(const FreezeState &freeze, const std::ve
 }
 
 bool Master::try_install(GroupId id, Group &group) {
-    if (!group.freeze->awaiting.empty()) return false;
+    if (!group.freeze->awaiting.empty() || !renew_links(group)) return false;
     const auto ids = members_of(id);
     std::vector<PeerId> left_out;
     const auto ring = best_ring(ids, &left_out);
@@ -137,6 +138,7 @@ void Master::publish_view(const std::set<GroupId> &changed, const std::map<Group
         group.ended = calls == ended.end() ? wire::EpochOutcome{} : calls->second;
         group.why = why;
         group.tags = {};
+        if (std::exchange(group.change.pause, std::nullopt)) look_for_changes(now_);
         group.failed.clear();
     }
     published_ = {group_sizes(), generation_};

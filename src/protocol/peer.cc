@@ -26,10 +26,11 @@ Duration heartbeat_timeout(const wire::Welcome &welcome) {
 void Peer::step(Time now, const PeerInput &input, PeerEffects &effects) {
     effects_ = &effects;
     // If this process was stopped, it could not receive: the master was not silent.
-    if (now_ != Time{} && now - now_ > master_timeout_ / 2) master_heard_ = master_heard_ + (now - now_);
+    if (now_ != Time{} && now - now_ > silence_limit() / 2) master_heard_ = master_heard_ + (now - now_);
     now_ = now;
     try {
         std::visit([&](const auto &in) { on(in); }, input);
+        follow_pause();
         if (!away() && std::exchange(waiting_stale_, false) && state_ == State::member) send(waiting());
     } catch (const BrokenInvariant &broken) {
         fail(broken.what());
@@ -43,7 +44,7 @@ std::optional<Time> Peer::next_timeout() const {
     if (state_ == State::dialing && dial_at_) return dial_at_;
     if (state_ != State::newcomer && state_ != State::member) return std::nullopt;
     Time next = next_heartbeat_;
-    if (away()) next = std::min(next, down_since_ + options_.master_limit);
+    if (away()) next = std::min(next, down_since_ + away_limit());
     if (master_link_ == MasterLink::down) next = std::min(next, redial_at_);
     for (const auto &[id, op] : ops_) {
         if (!op.reported) next = std::min(next, op.since + options_.report_after);
@@ -216,7 +217,8 @@ void Peer::on(const LeaveRun &) {
 
 // -------------------------------------------------------------------------------------------------------------------- shell --
 
-void Peer::on(const MasterUp &) {
+void Peer::on(const MasterUp &in) {
+    reach_ = in.reach;
     if (master_link_ == MasterLink::dialing) return send_resume();
     if (state_ != State::dialing) return;
     state_ = State::greeting;
@@ -238,6 +240,7 @@ void Peer::on(const FromMaster &in) {
     if (master_link_ == MasterLink::down || master_link_ == MasterLink::dialing ||
         (master_link_ == MasterLink::resuming && !greeting))
         return;
+    if (replay_) replay_->note_received(in.message);
     std::visit([&](const auto &m) { on(m); }, in.message);
 }
 
@@ -289,7 +292,8 @@ void Peer::on(const PeerTick &in) {
     }
     if (state_ == State::dialing && dial_at_) dial_when_due();
     if (state_ != State::newcomer && state_ != State::member) return;
-    if (connected() && now_ - master_heard_ > master_timeout_) {
+    if (connected() && now_ - master_heard_ > silence_limit()) {
+        if (replay_) send_heartbeat(true);
         effects_->push_back(HangUp{true});
         return on_master_lost("the master has been silent for " + to_string(now_ - master_heard_));
     }
@@ -304,10 +308,13 @@ void Peer::on(const PeerTick &in) {
 }
 
 /// During a tag round no tag counts as new, so that the master holds no second round for the same tags.
-void Peer::send_heartbeat() {
+void Peer::send_heartbeat(bool reconnects) {
     new_tags_reported_ = new_tags_;
     if (!connected()) return;
-    send_now(wire::Heartbeat{view_.epoch, tag_round_ ? 0 : new_tags_, static_cast<std::uint64_t>(now_.since_origin.count())});
+    wire::Heartbeat beat{view_.epoch, tag_round_ ? 0 : new_tags_, static_cast<std::uint64_t>(now_.since_origin.count())};
+    beat.received = replay_ ? replay_->received() : 0;
+    beat.reconnects = reconnects;
+    send_now(beat);
 }
 
 /// Requests a progress report about operations that have been open for long. The master uses it to find the member that delays
@@ -366,6 +373,7 @@ void Peer::on(const wire::Welcome &m) {
     take_identity(m);
     heartbeat_interval_ = std::chrono::milliseconds(std::clamp<std::uint32_t>(m.heartbeat_interval_ms, 10, 60'000));
     master_timeout_ = options_.several_masters ? heartbeat_timeout(m) / 2 : 3 * heartbeat_timeout(m);
+    router_timeout_ = std::min(master_timeout_, 3 * heartbeat_interval_);
     next_heartbeat_ = now_ + heartbeat_interval_;
     effects_->push_back(Log{LogLevel::info, "welcomed as peer " + std::to_string(id_.value)});
 }
@@ -380,7 +388,7 @@ void Peer::on(const wire::Removed &m) {
 }
 
 void Peer::on(const wire::OpenLink &m) {
-    links_[m.other] = {m.other, m.attempt, view_.epoch, false, 0};
+    if (!wire::is_trial(m.attempt)) links_[m.other] = {m.other, m.attempt, view_.epoch, false, 0};
     effects_->push_back(MakeLink{m});
 }
 
@@ -508,6 +516,7 @@ void Peer::end_everything(pcclResult_t code, const std::string &why) {
     const auto calls = take_calls();
     state_ = State::idle;
     master_link_ = MasterLink::up;
+    replay_.reset();
     tags_.clear();
     forget_epoch();
     view_ = {};
@@ -555,6 +564,7 @@ std::vector<CallId> Peer::take_calls() {
 /// Resets the state that belongs to one epoch.
 void Peer::forget_epoch() {
     freeze_.reset();
+    pause_.reset();
     frozen_.reset();
     new_tags_ = new_tags_reported_ = 0;
     floor_ = 0;
@@ -574,6 +584,7 @@ void Peer::complete(CallId call, pcclResult_t code, const std::string &why) {
 }
 
 void Peer::send(wire::ToMaster message) {
+    if (replay_ && master_link_ != MasterLink::recovering) replay_->note_sent(message);
     if (!away()) send_now(std::move(message));
 }
 

@@ -23,6 +23,7 @@
 #include "protocol/clock_offset.h"
 #include "protocol/done_tree.h"
 #include "protocol/effects.h"
+#include "protocol/replay.h"
 #include "wire/frame.h"
 #include "wire/messages.h"
 
@@ -87,7 +88,9 @@ struct AbortCalls {};
 struct LeaveRun {};
 
 // Inputs: events that the shell reports.
-struct MasterUp {};
+struct MasterUp {
+    wire::Reach reach = {};
+};
 struct MasterDown {
     std::string why;
 };
@@ -102,6 +105,7 @@ struct LinkEvent {
     bool up = false;
     std::string why;
     std::uint32_t round_trip_us = 0;
+    wire::Way way = wire::Way::direct;
 };
 /// This peer holds the whole result of the operation.
 struct OpFinished {
@@ -345,6 +349,10 @@ private:
         std::uint32_t seq;
         std::optional<op::FinalRanges> final = {};  ///< set by OpsCarried
     };
+    struct PauseState {
+        wire::Paused answer;
+        Time none_held_at;
+    };
     struct HeldCall {
         CallId call;
         Tag tag;
@@ -412,6 +420,19 @@ private:
     void on(const wire::TraceRequest &) {}  // the shell writes the trace
     void on(const wire::StatusText &) {}    // only clients that do not join request it
     void on(const wire::Neighbours &m);
+    void on(const wire::Punch &) {}  // the shell makes the connections of a link
+    void on(const wire::UseRelay &) {}
+    void on(const wire::RelayAccepted &) {}  // only relays receive these two
+    void on(const wire::Permit &) {}
+    void continue_connection(const wire::Welcome &m);
+    Duration away_limit() const { return resumable_ ? options_.master_limit : std::min(options_.master_limit, master_timeout_); }
+    Duration silence_limit() const { return replay_ ? router_timeout_ : master_timeout_; }
+
+    // peer_pause.cc: a new view between two operations
+    void on(const wire::Pause &m);
+    void follow_pause();
+    void leave_pause();
+    void end_pause();
 
     // peer_tags.cc: tags that no operation uses
     void on(const wire::AskTags &m);
@@ -437,12 +458,12 @@ private:
     std::vector<CallId> settle_finished(const wire::View &view, const std::map<Tag, Reached> &reached);
     void share(const OpId &op, OpState &state, const DoneTree::Notice &notice);
     void commit(const OpId &op);
-    bool calls_wait() const { return freeze_ || tag_round_ || aborted_ || tags_.size() >= wire::kMaxTags; }
+    bool calls_wait() const { return freeze_ || tag_round_ || pause_ || aborted_ || tags_.size() >= wire::kMaxTags; }
     void answer_freeze();
     static void add_pending_failures(TagState &state, std::uint32_t next_seq, const std::string &why);
     void report_waiting();
     void request_progress();
-    void send_heartbeat();
+    void send_heartbeat(bool reconnects = false);
     bool reports_progress(const OpState &op) const { return !op.finished() && now_ - op.since >= options_.progress_after; }
     wire::Waiting waiting() const;
     void end_op(const OpId &op, const OpState &state, bool committed);
@@ -475,6 +496,10 @@ private:
     Duration redial_after_{};
     Duration heartbeat_interval_ = std::chrono::seconds(1);
     Duration master_timeout_ = std::chrono::seconds(30);
+    /// Set if this peer is behind a router. It then takes a shorter silence for a lost mapping, and connects again.
+    std::optional<Replay<wire::ToMaster>> replay_;
+    Duration router_timeout_{};
+    wire::Reach reach_;
     Time next_heartbeat_;
     Time next_progress_;
     Time master_heard_;
@@ -482,6 +507,7 @@ private:
 
     wire::View view_;
     std::optional<std::uint64_t> freeze_;  ///< the freeze in effect: new operations wait for the next view
+    std::optional<PauseState> pause_;
     std::uint64_t generation_ = 0;
     std::uint64_t asked_ = 0;
     std::uint64_t answered_ = 0;                             ///< questions answered in this generation; <= asked_

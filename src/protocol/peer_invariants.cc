@@ -25,8 +25,8 @@ void Peer::check_invariants() const {
     if (state_ == State::idle) PCCL_ASSERT(!exclusive_ && tags_.empty() && links_.empty() && view_.number == ViewNumber{});
     // A call of all members excludes operations.
     if (exclusive_) PCCL_ASSERT(idle);
-    // A peer waits only for a master that keeps a journal.
-    if (away()) PCCL_ASSERT(resumable_ && (state_ == State::newcomer || state_ == State::member));
+    // A peer waits only for a master that keeps a journal, or with which it can continue.
+    if (away()) PCCL_ASSERT((resumable_ || replay_) && (state_ == State::newcomer || state_ == State::member));
     // A freeze ends or carries all operations without a result here; their calls and new ones wait for its view.
     if (!freeze_) PCCL_ASSERT(carried_.empty() && lost_.empty() && !frozen_ && (calls_wait() || held_.empty()));
     for (const auto &[op, state] : ops_)

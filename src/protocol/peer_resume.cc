@@ -21,21 +21,23 @@ constexpr Duration kLastRedial = std::chrono::milliseconds(250);
 }  // namespace
 
 void Peer::on_master_lost(const std::string &why) {
-    if (!resumable_)
+    if (master_link_ == MasterLink::recovering) replay_.reset();  // it has not kept what it dropped meanwhile
+    if (!resumable_ && !replay_)
         return end_everything(pcclMasterConnectionFailed, why + "; it keeps no journal: call pcclConnect to join its next run");
     if (master_link_ == MasterLink::up) {
         down_since_ = now_;
         redial_after_ = kFirstRedial;
-        effects_->push_back(Log{LogLevel::warn, why + "; waiting for it to come back, for " + to_string(options_.master_limit)});
+        effects_->push_back(Log{LogLevel::warn, why + "; waiting for it to come back, for " + to_string(away_limit())});
     }
     master_link_ = MasterLink::down;
+    leave_pause();
     redial_at_ = now_ + redial_after_;
     redial_after_ = std::min(2 * redial_after_, kLastRedial);
 }
 
 /// A tick while the master is away.
 void Peer::wait_for_master() {
-    if (now_ - down_since_ >= options_.master_limit) {
+    if (now_ - down_since_ >= away_limit()) {
         effects_->push_back(HangUp{});
         return end_everything(pcclMasterConnectionFailed, "the master has been away for " + to_string(now_ - down_since_) +
                                                               ", the limit of this peer; call pcclConnect to join again");
@@ -56,6 +58,8 @@ void Peer::send_resume() {
     resume.member = state_ == State::member;
     resume.view = view_.number;
     resume.term = options_.several_masters ? term_ : 0;
+    resume.continues = replay_ ? term_ : 0;
+    resume.received = replay_ ? replay_->received() : 0;
     send_now(std::move(resume));
 }
 
@@ -68,7 +72,10 @@ void Peer::on_welcome_back(const wire::Welcome &m) {
         return on_master_lost("");
     }
     if (m.you == id_ && m.run == run_) {
+        if (m.continued) return continue_connection(m);
         term_ = m.term;
+        resumable_ = true;
+        replay_ = m.keeps ? std::optional(Replay<wire::ToMaster>()) : std::nullopt;
         master_link_ = MasterLink::recovering;
         lost_links_.clear();  // the report contains the current state of the links
         return send_now(recovery_report());
@@ -77,6 +84,22 @@ void Peer::on_welcome_back(const wire::Welcome &m) {
     effects_->push_back(HangUp{});
     end_everything(pcclMasterConnectionFailed,
                    "another master uses the address of this peer's master; call pcclConnect to join its run");
+}
+
+/// The master has not ended: a router had forgotten the connection (replay.h).
+void Peer::continue_connection(const wire::Welcome &m) {
+    if (!replay_ || !replay_->acknowledge(m.received)) {
+        effects_->push_back(HangUp{});
+        return end_everything(pcclMasterConnectionFailed,
+                              "the master has a wrong count of messages; call pcclConnect to join again");
+    }
+    master_link_ = MasterLink::up;
+    effects_->push_back(Log{LogLevel::warn, "connected to the master again after " + to_string(now_ - down_since_)});
+    for (const wire::ToMaster &message : replay_->unacknowledged())
+        send_now(message);
+    for (auto &report : std::exchange(lost_links_, {}))
+        send(std::move(report));
+    if (state_ == State::newcomer) send(catch_up_);
 }
 
 /// A newcomer that the last master had not admitted and the new one does not know.
@@ -88,8 +111,8 @@ void Peer::rejoin(const wire::Welcome &m) {
 }
 
 wire::Hello Peer::hello() const {
-    return {wire::kMagic,   wire::kVersion,  options_.group,        options_.advertised,
-            options_.lanes, options_.island, options_.island_peers, options_.site};
+    return {wire::kMagic,          wire::kVersion, options_.group, options_.advertised, options_.lanes, options_.island,
+            options_.island_peers, options_.site,  reach_};
 }
 
 void Peer::take_identity(const wire::Welcome &m) {
@@ -99,7 +122,8 @@ void Peer::take_identity(const wire::Welcome &m) {
     secret_ = m.secret;
     term_ = m.term;
     resumable_ = m.resumable;
-    if (catch_up_.holds) send_now(catch_up_);
+    replay_ = m.keeps ? std::optional(Replay<wire::ToMaster>()) : std::nullopt;
+    if (catch_up_.holds) send(catch_up_);
 }
 
 wire::RecoveryReport Peer::recovery_report() const {
@@ -158,10 +182,11 @@ void Peer::resend() {
 }
 
 void Peer::on_link_event(const LinkEvent &in) {
-    const wire::LinkReport report{in.other, in.attempt, in.up, in.round_trip_us, in.why};
+    const wire::LinkReport report{in.other, in.attempt, in.up, in.round_trip_us, in.why, in.way};
     const auto link = links_.find(in.other);
     if (link != links_.end() && link->second.attempt == in.attempt) {
         link->second.up = in.up;
+        link->second.way = in.way;
         if (in.up) link->second.round_trip_us = std::max(1u, in.round_trip_us);
     }
     if (away())
@@ -170,7 +195,10 @@ void Peer::on_link_event(const LinkEvent &in) {
         send(report);
 }
 
-void Peer::on(const wire::Heartbeat &m) { clock_offset_.observe(now_, m); }
+void Peer::on(const wire::Heartbeat &m) {
+    clock_offset_.observe(now_, m);
+    if (replay_ && !away()) (void)replay_->acknowledge(m.received);
+}
 
 void Peer::new_generation(std::uint64_t generation) {
     if (generation == generation_) return;

@@ -52,6 +52,7 @@ struct LinkStatus {
     std::uint32_t round_trip_us = 0;       ///< 0: not measured
     double mbit_forth = 0, mbit_back = 0;  ///< first to second, second to first; 0: not measured
     std::uint64_t retransmitted = 0;       ///< segments, in both directions
+    wire::Way way = wire::Way::direct;     ///< while it is up
 };
 
 struct GroupStatus {
@@ -72,8 +73,9 @@ struct RunStatus {
     std::vector<GroupStatus> groups;
     std::vector<OperationStatus> operations;
     std::vector<LinkStatus> links;  ///< of all pairs in small runs, otherwise of neighbours in the ring
-    std::string closed;             ///< why newcomers are refused; "": they are not
-    Duration straggler_limit{};     ///< stragglers are removed after this time; 0: never
+    std::vector<std::string> relays;
+    std::string closed;          ///< why newcomers are refused; "": they are not
+    Duration straggler_limit{};  ///< stragglers are removed after this time; 0: never
     PeerReports::Totals totals;
     Rates rates;  ///< operations: of the busiest member; bytes: of all; communicating: the mean
 };

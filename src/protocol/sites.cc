@@ -84,7 +84,10 @@ Places find_places(const std::vector<Whereabouts> &members, std::vector<Measured
     const std::size_t n = members.size();
     std::ranges::stable_sort(links, {}, &MeasuredLink::round_trip_us);
     auto clusters = by_round_trip(n, links);
-    if (!clusters) clusters = by_bandwidth(members, links);
+    const bool scattered = clusters && std::ranges::all_of(links, [&](const auto &link) { return clusters->separates(link); });
+    if (!clusters || scattered) {
+        if (auto by_rates = by_bandwidth(members, links)) clusters = std::move(by_rates);
+    }
     const auto measured = [&](std::size_t member) { return clusters ? clusters->of(member) : 0; };
 
     // A name spreads over the shortest links of its measured site to the members without one.

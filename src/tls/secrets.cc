@@ -5,6 +5,7 @@
 
 #include <openssl/crypto.h>
 #include <openssl/err.h>
+#include <openssl/hmac.h>
 #include <openssl/rand.h>
 #include <openssl/sha.h>
 
@@ -114,5 +115,13 @@ Result<std::string> new_token_secret() {
 }
 
 bool is_token_secret(std::string_view text) { return text.size() == kTokenSecretLength && from_base64url(text).has_value(); }
+
+Sha256 hmac_sha256(std::span<const std::uint8_t> key, std::span<const std::byte> data) {
+    Sha256 digest{};
+    const auto *const bytes = reinterpret_cast<const unsigned char *>(data.data());
+    if (!HMAC(EVP_sha256(), key.data(), static_cast<int>(key.size()), bytes, data.size(), digest.data(), nullptr))
+        throw std::bad_alloc();
+    return digest;
+}
 
 }  // namespace pccl::tls

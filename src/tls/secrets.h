@@ -24,6 +24,7 @@ Status secure_random(std::span<std::byte> out);
 using Sha256 = std::array<std::uint8_t, 32>;
 Sha256 sha256(std::span<const std::byte> data);
 Sha256 sha256(std::string_view text);
+Sha256 hmac_sha256(std::span<const std::uint8_t> key, std::span<const std::byte> data);
 
 /// Takes the same time for all contents. Different sizes are unequal.
 bool equal_in_constant_time(std::span<const std::byte> a, std::span<const std::byte> b);

@@ -26,6 +26,11 @@ inline constexpr std::size_t kMaxOpenOps = 65536;      ///< operations a member 
 inline constexpr std::size_t kMaxFinalRanges = 65536;  ///< ranges of final elements in one Frozen, of all its operations
 inline constexpr std::size_t kMaxViewRanges = 262144;  ///< ranges of final elements in one View, of all members
 
+/// Paths between peers.
+inline constexpr std::size_t kMaxInterfaces = 8;                   ///< addresses of a peer's own
+inline constexpr std::size_t kMaxCandidates = kMaxInterfaces + 4;  ///< addresses at which a peer is tried
+inline constexpr std::size_t kPunchPorts = 4;                      ///< of each end; any two give a lane
+
 /// Data lanes.
 inline constexpr std::size_t kMaxLanes = 64;
 inline constexpr std::size_t kMaxChunkBytes = std::size_t{4} << 20;  ///< payload of one data frame

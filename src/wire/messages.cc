@@ -43,16 +43,18 @@ const char *name_of(const ToMaster &message) {
         "Hello",         "Heartbeat",      "LinkReport",     "VoteUpdate",  "AskPending", "VoteOptimize", "ProbeReport",
         "OpFault",       "Frozen",         "OfferState",     "SyncDone",    "Abort",      "Waiting",      "Leave",
         "Resume",        "RecoveryReport", "ProgressReport", "SetGraph",    "TagsInUse",  "StateFault",   "PeerReport",
-        "StatusRequest", "RunCommand",     "Remark",         "RequestLink", "CatchUp"};
+        "StatusRequest", "RunCommand",     "Remark",         "RequestLink", "CatchUp",    "PunchOffer",   "NeedRelay",
+        "OfferRelay",    "LinkRate",       "Paused"};
     static_assert(std::size(kNames) == std::variant_size_v<ToMaster>);
     return kNames[message.index()];
 }
 
 const char *name_of(const ToPeer &message) {
     static constexpr const char *kNames[] = {
-        "Welcome",  "Removed",    "Heartbeat",  "OpenLink",     "CloseLink",    "Freeze",  "View",   "PendingAnswer",
-        "OpFailed", "Probe",      "CallDone",   "SyncPlan",     "SyncCommit",   "Resumed", "Notice", "Neighbours",
-        "AskTags",  "ForgetTags", "StatusText", "LeaveRequest", "TraceRequest", "NoLink"};
+        "Welcome",       "Removed",    "Heartbeat", "OpenLink",      "CloseLink",  "Freeze",       "View",
+        "PendingAnswer", "OpFailed",   "Probe",     "CallDone",      "SyncPlan",   "SyncCommit",   "Resumed",
+        "Notice",        "Neighbours", "AskTags",   "ForgetTags",    "StatusText", "LeaveRequest", "TraceRequest",
+        "NoLink",        "Punch",      "UseRelay",  "RelayAccepted", "Permit",     "Pause"};
     static_assert(std::size(kNames) == std::variant_size_v<ToPeer>);
     return kNames[message.index()];
 }

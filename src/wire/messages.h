@@ -19,6 +19,7 @@
 #include "wire/graph.h"
 #include "wire/limits.h"
 #include "wire/op_limits.h"
+#include "wire/paths.h"
 #include "wire/repair.h"
 #include "wire/tags.h"
 
@@ -53,9 +54,10 @@ struct Hello {
     std::uint64_t island = 0;        ///< peers with the same number join and leave together; 0: none
     std::uint32_t island_peers = 0;  ///< number of peers of the island
     std::uint64_t site = 0;          ///< hash of the name of the peer's site; 0: the master finds the site
+    Reach reach = {};
 };
 template <class V> void visit(V &v, Hello &m) {
-    v(m.magic, m.version, m.group, m.advertised, m.lanes, m.island, m.island_peers, m.site);
+    v(m.magic, m.version, m.group, m.advertised, m.lanes, m.island, m.island_peers, m.site, m.reach);
 }
 
 /// Proves that the sender is alive, in both directions. A peer sends an additional one when it has used many new tags.
@@ -66,8 +68,12 @@ struct Heartbeat {
     std::uint64_t clock_us = 0;     ///< the sender's clock
     std::uint64_t echo_us = 0;      ///< to a peer: the last `clock_us` that came from it
     std::uint64_t echo_age_us = 0;  ///< the time since that arrived
+    std::uint64_t received = 0;     ///< messages, if Welcome::keeps (protocol/replay.h)
+    bool reconnects = false;        ///< from a peer: it closes this connection, and continues on another one
 };
-template <class V> void visit(V &v, Heartbeat &m) { v(m.epoch, m.new_tags, m.clock_us, m.echo_us, m.echo_age_us); }
+template <class V> void visit(V &v, Heartbeat &m) {
+    v(m.epoch, m.new_tags, m.clock_us, m.echo_us, m.echo_age_us, m.received, m.reconnects);
+}
 
 /// The link to `other` is up, could not be made, or broke.
 struct LinkReport {
@@ -76,8 +82,11 @@ struct LinkReport {
     bool up = false;
     std::uint32_t round_trip_us = 0;  ///< measured by the first connection's handshake; 0: not known
     std::string why;
+    Way way = Way::direct;
 };
-template <class V> void visit(V &v, LinkReport &m) { v(m.other, m.attempt, m.up, m.round_trip_us, bounded(m.why, kMaxText)); }
+template <class V> void visit(V &v, LinkReport &m) {
+    v(m.other, m.attempt, m.up, m.round_trip_us, bounded(m.why, kMaxText), m.way);
+}
 
 /// The vote to admit newcomers. `call` numbers this peer's calls, so that a late answer is not taken for that of the next call.
 struct VoteUpdate {
@@ -231,8 +240,9 @@ struct KnownLink {
     ViewNumber epoch;  ///< the epoch in which the attempt began
     bool up = false;
     std::uint32_t round_trip_us = 0;
+    Way way = Way::direct;
 };
-template <class V> void visit(V &v, KnownLink &m) { v(m.other, m.attempt, m.epoch, m.up, m.round_trip_us); }
+template <class V> void visit(V &v, KnownLink &m) { v(m.other, m.attempt, m.epoch, m.up, m.round_trip_us, m.way); }
 
 /// The first message to a master that has restarted: the identity of this peer. The master answers Welcome with the same id, or
 /// Removed. A newcomer that the journal does not know gets a Welcome with a new id.
@@ -243,9 +253,13 @@ struct Resume {
     Secret secret{};
     bool member = false;
     ViewNumber view;
-    std::uint64_t term = 0;  ///< of the last master; 0: the peer knows one address only, so no other master can lead the run
+    std::uint64_t term = 0;       ///< of the last master; 0: the peer knows one address only, so no other master can lead the run
+    std::uint64_t continues = 0;  ///< the term of the master with which the peer can continue its last connection; 0: none
+    std::uint64_t received = 0;   ///< messages on that connection
 };
-template <class V> void visit(V &v, Resume &m) { v(m.hello, m.run, m.peer, m.secret, m.member, m.view, m.term); }
+template <class V> void visit(V &v, Resume &m) {
+    v(m.hello, m.run, m.peer, m.secret, m.member, m.view, m.term, m.continues, m.received);
+}
 
 /// The answer to the Welcome of a master that has restarted: every decision that this member has received.
 struct RecoveryReport {
@@ -424,7 +438,8 @@ template <class V> void visit(V &v, CatchUp &m) { v(m.holds, m.done, m.total); }
 
 using ToMaster = std::variant<Hello, Heartbeat, LinkReport, VoteUpdate, AskPending, VoteOptimize, ProbeReport, OpFault, Frozen,
                               OfferState, SyncDone, Abort, Waiting, Leave, Resume, RecoveryReport, ProgressReport, SetGraph,
-                              TagsInUse, StateFault, PeerReport, StatusRequest, RunCommand, Remark, RequestLink, CatchUp>;
+                              TagsInUse, StateFault, PeerReport, StatusRequest, RunCommand, Remark, RequestLink, CatchUp,
+                              PunchOffer, NeedRelay, OfferRelay, LinkRate, Paused>;
 
 // ------------------------------------------------------------------------------------------------------------ master to peer --
 
@@ -438,9 +453,13 @@ struct Welcome {
     std::uint32_t heartbeat_timeout_ms = 10000;
     bool resumable = false;  ///< the master keeps a journal: if it ends, it can come back
     std::uint64_t term = 0;  ///< number of the master's process in this run
+    bool keeps = false;      ///< the peer is behind a router: both ends keep their messages, to continue on another connection
+    bool continued = false;  ///< this connection continues the last one
+    std::uint64_t received = 0;  ///< messages on the last one
 };
 template <class V> void visit(V &v, Welcome &m) {
-    v(m.version, m.run, m.you, m.secret, m.heartbeat_interval_ms, m.heartbeat_timeout_ms, m.resumable, m.term);
+    v(m.version, m.run, m.you, m.secret, m.heartbeat_interval_ms, m.heartbeat_timeout_ms, m.resumable, m.term, m.keeps,
+      m.continued, m.received);
 }
 
 /// Not admitted, or no longer a member. The connection closes after it.
@@ -459,8 +478,9 @@ struct OpenLink {
     SocketAddress address;    ///< where to dial
     std::uint32_t lanes = 0;  ///< connections of the link; 0: the dialler chooses
     Secret token{};           ///< proves to each end that the master meant the other
+    Search search = {};
 };
-template <class V> void visit(V &v, OpenLink &m) { v(m.other, m.attempt, m.dial, m.address, m.lanes, m.token); }
+template <class V> void visit(V &v, OpenLink &m) { v(m.other, m.attempt, m.dial, m.address, m.lanes, m.token, m.search); }
 
 /// The link to `other` ends.
 struct CloseLink {
@@ -631,7 +651,7 @@ template <class V> void visit(V &v, NoLink &m) { v(m.other, bounded(m.why, kMaxT
 
 using ToPeer = std::variant<Welcome, Removed, Heartbeat, OpenLink, CloseLink, Freeze, View, PendingAnswer, OpFailed, Probe,
                             CallDone, SyncPlan, SyncCommit, Resumed, Notice, Neighbours, AskTags, ForgetTags, StatusText,
-                            LeaveRequest, TraceRequest, NoLink>;
+                            LeaveRequest, TraceRequest, NoLink, Punch, UseRelay, RelayAccepted, Permit, Pause>;
 
 // ------------------------------------------------------------------------------------------------------------------- framing --
 

@@ -37,8 +37,7 @@ public:
 
     /// Connects within `timeout`, or uses a connection to the same master with the same `security`.
     void dial(const HostPort &master, const Security &security, Duration timeout);
-    /// See MasterConnection.
-    std::uint32_t zone() const { return connection_->zone(); }
+    const MasterConnection &connection() const { return *connection_; }
     /// Queues a message. flush() sends the queue.
     void send(const wire::ToMaster &message) { queue(wire::encode(message)); }
     void send(const wire::Credentials &message) { queue(wire::encode(message)); }

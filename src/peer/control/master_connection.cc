@@ -228,6 +228,11 @@ void MasterConnection::opened() {
     if (!closed_) read_some();  // bytes may have arrived behind the handshake
 }
 
+IpAddress MasterConnection::local() const {
+    asio::error_code ignored;
+    return to_ip(socket_.local_endpoint(ignored).address());
+}
+
 std::uint32_t MasterConnection::zone() const {
     asio::error_code error;
     const auto local = socket_.local_endpoint(error);

@@ -59,6 +59,8 @@ public:
     const std::string &where() const { return where_; }
     /// While open: the address that was dialled.
     const SocketAddress &target() const { return target_; }
+    /// While open: the address of this end.
+    IpAddress local() const;
     /// While open: the interface through which the master is reached. It serves as the zone of other hosts' link-local addresses.
     /// 0: unknown.
     std::uint32_t zone() const;

@@ -79,9 +79,10 @@ void MasterContact::control_up() {
         PCCL_LOG_WARN("this peer uses plain TCP (PCCL_INSECURE=1): everybody on the network can read and change its data");
     }
     up_since_ = monotonic_now();
-    links_.set_zone(control_->zone());
+    const MasterConnection &connection = control_->connection();
+    protocol::MasterUp up{links_.locate(connection.local(), connection.target(), connection.zone())};
     request_certificate(false);
-    feed_(protocol::MasterUp{});
+    feed_(std::move(up));
 }
 
 void MasterContact::control_certificates(const wire::Certificates &certificates) {

@@ -4,19 +4,11 @@
 #include <algorithm>
 #include <cerrno>
 
-#include <asio/connect.hpp>
 #include <asio/post.hpp>
 
 #include "base/log.h"
 #include "base/mapped.h"
 #include "kernel/hash.h"
-#include "net/descriptors.h"
-#include "net/interfaces.h"
-#include "net/outgoing.h"
-#include "peer/link/credentials.h"
-#include "peer/link/endpoint.h"
-#include "peer/link/greeting.h"
-#include "peer/link/local_listener.h"
 #include "peer/link/tcp_tuning.h"
 
 namespace pccl::peer {
@@ -28,6 +20,8 @@ namespace {
 
 /// Lanes are compared over one round trip, or over this time if it is longer.
 constexpr Duration kLeastMeasured = std::chrono::milliseconds(50);
+/// The kernel is asked for the rate of a link after this many bytes.
+constexpr std::uint64_t kMeasuredBytes = 128 << 10;
 /// Damaged frames that are remembered.
 constexpr std::size_t kMaxDamaged = 4096;
 /// Bytes of urgent frames (openings and replies) that may wait. Beyond it, the link to a peer that does not read replies fails.
@@ -40,10 +34,6 @@ constexpr double kLaggingShare = 0.25;
 constexpr Duration kWatchInterval = std::chrono::milliseconds(250);
 /// Between two ticks, microseconds per lane in which the receiver's window may be full before the receiver counts as not reading.
 constexpr std::uint64_t kReceiverStall_us = 5000;
-/// If a peer on this host does not listen for local connections yet: the number of times that it is dialled again, and the
-/// interval.
-constexpr int kLocalDials = 10;
-constexpr Duration kLocalRetry = std::chrono::milliseconds(2);
 
 std::uint64_t us(Duration d) { return static_cast<std::uint64_t>(d.count()); }
 
@@ -71,147 +61,13 @@ OutFrame small_frame(FrameHeader header, const wire::Bytes &payload) {
     return frame;
 }
 
-Link::Link(asio::io_context &io, LinkOwner &owner, const FrameConsumers &consumers, FlightRecorder &recorder,
-           const wire::OpenLink &how, const wire::LinkHello &hello, const Options &options, const Credentials &credentials,
-           WorkerChoice &choice, Duration dead_after)
-    : io_(io), owner_(owner), consumers_(consumers), recorder_(recorder), self_(how.dial ? hello.from : hello.to), hello_(hello),
-      address_(how.address), lanes_asked_(how.lanes), dials_(how.dial), tries_locally_(options.local_links), options_(options),
-      credentials_(credentials), choice_(choice), dead_after_(dead_after), timer_(io), local_retry_(io),
-      compressor_(options.compression) {}
-
-void Link::dial() {
-    timer_.expires_after(options_.connect_timeout);
-    timer_.async_wait([self = shared_from_this()](const asio::error_code &error) {
-        if (!error && !self->up_)
-            self->fail("no answer from " + to_string(self->address_) + " within " + to_string(self->options_.connect_timeout));
-    });
-    dial_lane();
-}
-
-/// False: the other peer must be dialled over TCP.
-bool Link::dial_locally() {
-    Fd socket = tries_locally_ ? LocalListener::dial(hello_.run, hello_.to) : Fd();
-    if (tries_locally_ && !socket && errno == ECONNREFUSED && dialled_locally_ < kLocalDials && is_of_this_host(address_.ip)) {
-        ++dialled_locally_;  // it may listen in a moment: the master has only just welcomed it
-        local_retry_.expires_after(kLocalRetry);
-        local_retry_.async_wait([self = shared_from_this()](const asio::error_code &error) {
-            if (!error && !self->closed_) self->dial_lane();
-        });
-        return true;
-    }
-    auto connection = socket ? Connection::through_memory(io_, std::move(socket), true) : std::nullopt;
-    tries_locally_ = connection.has_value();
-    if (connection) dialled(std::make_shared<Lane>(std::move(*connection), *this));
-    return tries_locally_;
-}
-
-void Link::dial_lane() {
-    if (dial_locally()) return;
-    const auto socket = std::make_shared<asio::ip::tcp::socket>(io_);
-    const auto endpoint = to_endpoint(address_);
-    Fd fd = open_stream(address_.ip.v6);
-    if (fd) {  // otherwise async_connect reports the error
-        keep_off_target_port(fd, address_);
-        tune_before_connecting(fd.get(), options_.congestion_control);
-        asio::error_code failed;
-        socket->assign(endpoint.protocol(), fd.get(), failed);
-        if (!failed) fd.release();
-    }
-    socket->async_connect(endpoint, [self = shared_from_this(), socket](asio::error_code error) {
-        if (self->closed_) return;
-        if (!error) error = asio::error_code(Stream(socket->native_handle()).check_dialled(), asio::error::get_system_category());
-        if (error) {
-            // Without a further lane the link is only slower. Without the first one there is no link.
-            if (!self->up_)
-                self->fail("cannot connect to " + to_string(self->address_) + ": " + error.message() + self->advice());
-            return;
-        }
-        self->greet(std::move(*socket));
-    });
-}
-
-std::string Link::name() const {
-    return std::to_string(hello_.from.value) + "-" + std::to_string(hello_.to.value) + "-" + std::to_string(hello_.attempt);
-}
-
-/// The first lane proves identities with certificates. The others resume its handshake.
-void Link::greet(asio::ip::tcp::socket socket) {
-    const Duration round_trip = tune_connected(socket.native_handle(), options_.congestion_control);
-    auto session = credentials_.dial(other(), name(), secret_);
-    if (!session) {
-        if (!up_) fail("cannot connect to " + to_string(address_) + ": " + session.error().what);
-        return;
-    }
-    const auto greeting = std::make_shared<Greeting>(
-        std::move(socket), std::move(*session),
-        [self = shared_from_this(), round_trip](Greeting &g, const std::string &why) { self->greeted(g, round_trip, why); });
-    shaking_.push_back(greeting);
-    greeting->start();
-}
-
-void Link::greeted(Greeting &greeting, Duration round_trip, const std::string &why) {
-    std::erase_if(shaking_, [&](const auto &g) { return g.get() == &greeting; });
-    if (closed_) return;
-    if (!why.empty()) {
-        if (!up_) fail("the handshake with " + to_string(address_) + " failed: " + why);
-        return;
-    }
-    if (!secret_ && greeting.session()) secret_ = greeting.session()->link_secret();
-    dialled(std::make_shared<Lane>(Connection::over_tcp(std::move(greeting.socket()), std::move(greeting.stream()), round_trip),
-                                   *this));
-}
-
-std::string Link::advice() const {
-    if (!address_.ip.link_local() || address_.ip.zone != 0) return "";
-    return ". A link-local address needs an interface: give this peer a listen_address with a zone, for example "
-           "fe80::1%eth0";
-}
-
-void Link::dialled(std::shared_ptr<Lane> lane) {
-    greeting_.push_back(lane);
-    greeting_due_.push_back(lane.get());
-    lane->give_up_after(2 * dead_after_);
-    lane->use_workers(Workers::of(io_), choice_);
-    lane->start();
-    lane->kick();  // sends the hello
-}
-
-void Link::adopt(std::shared_ptr<Lane> lane, const std::optional<tls::LinkSecret> &secret) {
-    if (lanes_.size() >= wire::kMaxLanes) return lane->close();
-    lane->set_handler(*this);
-    lane->give_up_after(2 * dead_after_);
-    lane->use_workers(Workers::of(io_), choice_);
-    lanes_.push_back(lane);
-    greeting_due_.push_back(lane.get());
-    if (!up_) {
-        secret_ = secret;
-        came_up(*lane);
-        owner_.on_link_up(*this);
-    }
-    lane->kick();
-    lane->resume();
-}
-
-void Link::on_accept(Lane &lane) {
-    const auto found = std::ranges::find_if(greeting_, [&](const auto &l) { return l.get() == &lane; });
-    if (found == greeting_.end()) return;
-    lanes_.push_back(*found);
-    greeting_.erase(found);
-    if (!up_) {
-        came_up(lane);
-        timer_.cancel();
-        for (lanes_dialled_ = 1; lanes_dialled_ < wanted_lanes(); ++lanes_dialled_)
-            dial_lane();
-        owner_.on_link_up(*this);
-    }
-    kick();
-}
-
-void Link::came_up(const Lane &lane) {
-    up_ = true;
-    round_trip_ = lane.round_trip();
-    compressor_.begin(options_.compression, round_trip_, lane.inside_machine());
-}
+Link::Link(asio::io_context &io, LinkOwner &owner, PathServices &services, const FrameConsumers &consumers,
+           FlightRecorder &recorder, const wire::OpenLink &how, const wire::LinkHello &hello, const Options &options,
+           const Credentials &credentials, WorkerChoice &choice, Duration dead_after)
+    : io_(io), owner_(owner), consumers_(consumers), recorder_(recorder), services_(services), how_(how),
+      hello_(hello), route_{wire::Way::direct, services.completed(how.address)}, lanes_asked_(how.lanes), leads_(how.dial),
+      dials_(how.dial), tries_locally_(options.local_links), options_(options), credentials_(credentials), choice_(choice),
+      dead_after_(dead_after), timer_(io), local_retry_(io), compressor_(options.compression) {}
 
 std::uint64_t Link::read_bytes() const {
     std::uint64_t bytes = 0;
@@ -220,19 +76,9 @@ std::uint64_t Link::read_bytes() const {
     return bytes;
 }
 
-/// One connection fills a short path. Over a long path, several connections reach full speed sooner, and a loss slows down only
-/// one.
-std::size_t Link::wanted_lanes() const {
-    if (lanes_asked_ > 0) return std::min<std::size_t>(lanes_asked_, wire::kMaxLanes);
-    if (round_trip_ < std::chrono::milliseconds(1)) return 1;
-    if (round_trip_ < std::chrono::milliseconds(10)) return 4;
-    if (round_trip_ < std::chrono::milliseconds(75)) return 8;
-    return 16;
-}
-
 /// A lane has one worker, so a link that the processor limits needs more lanes than its path does.
 void Link::add_lanes_for_workers() {
-    if (!dials_ || lanes_asked_ > 0 || lanes_dialled_ >= choice_.workers()) return;
+    if (!dials_ || route_.way != wire::Way::direct || lanes_asked_ > 0 || lanes_dialled_ >= choice_.workers()) return;
     if (std::ranges::none_of(lanes_, [](const auto &lane) { return lane->has_worker(); })) return;
     for (; lanes_dialled_ < choice_.workers(); ++lanes_dialled_)
         dial_lane();
@@ -241,6 +87,7 @@ void Link::add_lanes_for_workers() {
 void Link::tick(Time now) {
     if (!up_ || closed_) return;
     add_lanes_for_workers();
+    measure_rate();
     if (!producers_.empty()) {
         ++looks_;
         backlogged_ += std::ranges::any_of(lanes_, [](const auto &lane) { return lane->backlogged(); });
@@ -248,6 +95,24 @@ void Link::tick(Time now) {
     if (now - watched_ >= kWatchInterval) watch(now);
     if (round_trip_ >= kLongPath && !lanes_.empty()) tune(now);
     if (compressor_.measures() && !lanes_.empty()) judge_compression(now);
+}
+
+/// Inside a machine, a rate shows only how busy that is.
+void Link::measure_rate() {
+    if (lanes_.empty() || lanes_.front()->inside_machine()) return;
+    std::uint64_t written = 0, delivered = 0;
+    for (const auto &lane : lanes_)
+        written += lane->written_bytes();
+    if (written - written_when_measured_ < kMeasuredBytes) return;
+    written_when_measured_ = written;
+    Duration busy{};
+    for (const auto &lane : lanes_) {
+        const auto health = lane->health();
+        if (!health) return;
+        delivered += health->delivered;
+        busy = std::max(busy, health->busy - health->receiver_limited);
+    }
+    rate_meter_.observe(delivered, busy, round_trip_);
 }
 
 /// Reports to the compressor what the path delivers, and whether the path limits the link: over a long path, bytes are
@@ -430,7 +295,7 @@ void Link::check_held(Time now, Time master_up_since) {
 /// Fails from the event loop, because the caller may still use this link.
 void Link::fail_soon(std::string why) {
     asio::post(io_, [self = shared_from_this(), why = std::move(why)] {
-        self->fail("the connection with " + to_string(self->address_) + " was closed: " + why);
+        self->fail("the connection with " + to_string(self->route_.address) + " was closed: " + why);
     });
 }
 
@@ -488,9 +353,8 @@ void Link::close() {
         lane->close();
     for (const auto &lane : greeting_)
         lane->close();
-    for (const auto &greeting : shaking_)
-        greeting->close();
-    shaking_.clear();
+    if (finder_) finder_->close();
+    found_.clear();
     urgent_.clear();
     urgent_bytes_ = 0;
     damaged_.clear();
@@ -506,7 +370,7 @@ void Link::fail(const std::string &why) {
 
 Intake Link::on_header(Lane &lane, const FrameHeader &header) {
     if (header.kind == FrameKind::link_accept) {
-        if (header.bytes != 0 || !dials_) return Intake::reject("an unexpected link_accept");
+        if (header.bytes != 0 || (up_ && !dials_)) return Intake::reject("an unexpected link_accept");
         on_accept(lane);
         return {};
     }
@@ -514,6 +378,7 @@ Intake Link::on_header(Lane &lane, const FrameHeader &header) {
     if (!in_use || header.kind == FrameKind::link_hello) {
         return Intake::reject("a frame before the link was accepted");
     }
+    if (wire::is_trial(attempt())) return {};  // carries nothing
     if (header.kind == FrameKind::ask_again) {
         if (header.bytes != wire::kFrameHeaderBytes) return Intake::reject("an ask_again with a payload of the wrong length");
         return Intake::take(Buffer(new std::byte[wire::kFrameHeaderBytes]));
@@ -620,18 +485,6 @@ bool Link::next_frame(Lane &lane, OutFrame &frame) {
         return true;
     }
     return false;
-}
-
-void Link::on_lane_down(Lane &lane, const std::string &why) {
-    const auto greeting = std::ranges::find_if(greeting_, [&](const auto &l) { return l.get() == &lane; });
-    if (greeting != greeting_.end() && (up_ || lane.local())) {
-        std::erase(greeting_due_, &lane);
-        greeting_.erase(greeting);
-        if (up_) return;
-        tries_locally_ = false;
-        return dial_lane();
-    }
-    fail("the connection with " + to_string(address_) + " failed: " + why);
 }
 
 }  // namespace pccl::peer

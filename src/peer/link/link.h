@@ -3,6 +3,10 @@
 // A lane that can send pulls the next frame: first the few urgent ones (openings, replies), then one frame of each producer
 // (operation, probe, state transfer) in turn, so that they share the link fairly. Any frame may take any lane. When one lane
 // breaks, it is unknown which of its frames arrived, so the whole link breaks, and the master has a new one made.
+//
+// Both ends can look for a path at the same time (path_finder.h). Each has at most one link_hello without an answer. The end that
+// the master has named (`leads`) takes the other's hello only while it has none of its own pending, so both choose the same
+// connection. The end whose hello was taken dials the further lanes.
 #pragma once
 
 #include <deque>
@@ -27,6 +31,8 @@
 #include "peer/link/lane_choice.h"
 #include "peer/link/options.h"
 #include "peer/link/pacer.h"
+#include "peer/link/path_finder.h"
+#include "peer/link/rate_meter.h"
 #include "peer/trace/flight_recorder.h"
 #include "tls/session.h"
 #include "wire/messages.h"
@@ -34,7 +40,6 @@
 namespace pccl::peer {
 
 class Credentials;
-class Greeting;
 class Link;
 
 /// A source of bulk data to send over one link.
@@ -59,28 +64,36 @@ public:
     virtual void on_link_down(Link &link, const std::string &why) = 0;
     /// A consumer uses the link to this member, or would if there were one.
     virtual void on_link_needed(PeerId /*other*/) {}
+    virtual void send_to_master(const wire::ToMaster & /*message*/) {}
 };
 
 class Link final : public LaneHandler, public std::enable_shared_from_this<Link> {
 public:
     /// `consumers`: receive the frames that arrive. `dead_after`: the link breaks when nothing is acknowledged for that long.
-    Link(asio::io_context &io, LinkOwner &owner, const FrameConsumers &consumers, FlightRecorder &recorder,
-         const wire::OpenLink &how, const wire::LinkHello &hello, const Options &options, const Credentials &credentials,
-         WorkerChoice &choice, Duration dead_after);
+    Link(asio::io_context &io, LinkOwner &owner, PathServices &services, const FrameConsumers &consumers,
+         FlightRecorder &recorder, const wire::OpenLink &how, const wire::LinkHello &hello, const Options &options,
+         const Credentials &credentials, WorkerChoice &choice, Duration dead_after);
 
-    /// On the dialling side: connects the first lane, and the others after the first was accepted.
-    void dial();
-    /// On the accepting side: adds a connection whose hello matched. `secret`: of its handshake; nullopt over plain TCP.
-    void adopt(std::shared_ptr<Lane> lane, const std::optional<tls::LinkSecret> &secret);
+    /// Connects the first lane, and the others after the first was accepted, unless this end only waits.
+    void start();
+    PathFinder *finder() { return finder_.get(); }
+    /// True if the master lets the other end dial, and if a connection of that end can be a lane now.
+    bool may_be_dialled() const { return !leads_ || how_.search.both; }
+    bool adopts() const { return up_ ? !dials_ : !leads_ || greeting_.empty(); }
+    /// Adds a connection whose hello matched. `secret`: of its handshake; nullopt over plain TCP.
+    void adopt(std::shared_ptr<Lane> lane, const std::optional<tls::LinkSecret> &secret, wire::Way way);
     /// The name by which further lanes resume the handshake of the first one.
     std::string name() const;
     /// The secret with which they do; nullopt before the first lane is up, and over plain TCP.
     const std::optional<tls::LinkSecret> &secret() const { return secret_; }
 
-    PeerId other() const { return hello_.from == self_ ? hello_.to : hello_.from; }
+    PeerId other() const { return hello_.to; }
     std::uint32_t attempt() const { return hello_.attempt; }
     bool dials() const { return dials_; }
     bool up() const { return up_; }
+    wire::Way way() const { return local() ? wire::Way::memory : route_.way; }
+    /// Mbit/s that calls have reached, if that is news.
+    std::optional<double> take_rate(Time now) { return rate_meter_.take(now); }
     const wire::LinkHello &hello() const { return hello_; }
     std::size_t lanes() const { return lanes_.size(); }
     Duration round_trip() const { return round_trip_; }
@@ -141,14 +154,14 @@ private:
 
     void dial_lane();
     bool dial_locally();
-    std::string advice() const;
-    void greet(asio::ip::tcp::socket socket);
-    void greeted(Greeting &greeting, Duration round_trip, const std::string &why);
+    void await_first_lane(Duration limit, Duration waited);
+    void found(PathFinder::Found found);
+    void offer_next();
+    void measure_rate();
     void dialled(std::shared_ptr<Lane> lane);
     void on_accept(Lane &lane);
     void fail(const std::string &why);
     void fail_soon(std::string why);
-    std::size_t wanted_lanes() const;
     void add_lanes_for_workers();
     void watch(Time now);
     void tune(Time now);
@@ -159,11 +172,17 @@ private:
     LinkOwner &owner_;
     const FrameConsumers &consumers_;
     FlightRecorder &recorder_;
-    PeerId self_;
-    wire::LinkHello hello_;
-    SocketAddress address_;
+    PathServices &services_;
+    const wire::OpenLink how_;
+    wire::LinkHello hello_;  ///< as this end sends it
+    Route route_;            ///< of the lanes, or of the hello that has no answer
     std::uint32_t lanes_asked_;
-    bool dials_;
+    const bool leads_;
+    bool dials_;  ///< once it is up: this end's hello was taken
+    std::shared_ptr<PathFinder> finder_;
+    std::deque<PathFinder::Found> found_;  ///< connections that wait for the answer to another one's hello
+    RateMeter rate_meter_;
+    std::uint64_t written_when_measured_ = 0;
     bool tries_locally_;  ///< the other peer may be a process of this user on this host
     const Options &options_;
     const Credentials &credentials_;
@@ -219,10 +238,9 @@ private:
     std::vector<std::shared_ptr<Lane>> lanes_;  ///< in use
     std::map<const Lane *, Pace> paces_;
     Time compared_{};
-    bool resting_ = true;                             ///< no bytes were outstanding at the last tick
-    std::vector<std::shared_ptr<Greeting>> shaking_;  ///< dialled, in their handshake
-    std::vector<std::shared_ptr<Lane>> greeting_;     ///< dialled, not accepted yet
-    std::vector<const Lane *> greeting_due_;          ///< lanes whose first frame, a hello or an accept, is not sent yet
+    bool resting_ = true;                          ///< no bytes were outstanding at the last tick
+    std::vector<std::shared_ptr<Lane>> greeting_;  ///< dialled, not accepted yet
+    std::vector<const Lane *> greeting_due_;       ///< lanes whose first frame, a hello or an accept, is not sent yet
     std::deque<OutFrame> urgent_;
     std::size_t urgent_bytes_ = 0;
     std::vector<Producer *> producers_;

@@ -9,6 +9,7 @@
 
 #include "base/log.h"
 #include "net/descriptors.h"
+#include "net/interfaces.h"
 #include "net/port_holder.h"
 #include "peer/link/endpoint.h"
 #include "peer/link/tcp_tuning.h"
@@ -161,7 +162,7 @@ void LinkTable::take_local(Fd socket) {
     lane->start();
 }
 
-void LinkTable::take(asio::ip::tcp::socket socket) {
+void LinkTable::take(asio::ip::tcp::socket socket, const Route &route) {
     make_room();
     asio::error_code ignored;
     const auto remote = socket.remote_endpoint(ignored);
@@ -174,7 +175,8 @@ void LinkTable::take(asio::ip::tcp::socket socket) {
                         {},
                         {},
                         {},
-                        nullptr});
+                        nullptr,
+                        route});
     if (credentials_.ready()) greet(std::prev(pending_.end()));
 }
 
@@ -194,7 +196,7 @@ void LinkTable::greet(std::list<Pending>::iterator pending) {
     }
     asio::ip::tcp::socket socket = std::move(*pending->socket);
     pending->socket.reset();
-    const Duration round_trip = tune_connected(socket.native_handle(), options_.congestion_control);
+    const Duration round_trip = tune_connected(socket.native_handle(), options_.congestion_control, pending->route.round_trip);
     const auto greeting =
         std::make_shared<Greeting>(std::move(socket), std::move(*session),
                                    [this, round_trip](Greeting &g, const std::string &why) { greeted(g, round_trip, why); });
@@ -279,16 +281,44 @@ void LinkTable::set_identity(const Secret &run, PeerId self, Duration dead_after
     dead_after_ = dead_after;
 }
 
+wire::Reach LinkTable::locate(const IpAddress &local, const SocketAddress &master, std::uint32_t zone) {
+    master_ = master;
+    zone_ = zone;
+    wire::Reach reach{host_number(), port_, local, is_of_this_host(master.ip), own_addresses()};
+    if (const auto only = parse_ip(options_.listen_host); only && !only->unspecified())
+        std::erase_if(reach.interfaces, [&](const IpAddress &ip) { return ip != *only; });
+    std::ranges::stable_partition(reach.interfaces, [&](const IpAddress &ip) { return ip == local; });
+    reach.interfaces.resize(std::min(reach.interfaces.size(), wire::kMaxInterfaces));
+    return reach;
+}
+
+SocketAddress LinkTable::completed(SocketAddress address) const {
+    if (address.ip.unspecified()) address.ip = master_.ip;
+    if (address.port == 0) address.port = master_.port;
+    if (address.ip.link_local()) address.ip.zone = listen_zone_ != 0 ? listen_zone_ : zone_;
+    return address;
+}
+
+std::shared_ptr<MappedPorts> LinkTable::mapped_ports() {
+    if (auto known = mapped_ports_.lock(); known && known->is_fresh()) return known;
+    auto ports = std::make_shared<MappedPorts>(io_);
+    ports->ask(master_);
+    mapped_ports_ = ports;
+    return ports;
+}
+
+void LinkTable::drop_trial(PeerId other) {
+    if (const auto trial = trials_.extract(other)) trial.mapped()->close();
+}
+
 void LinkTable::make(const wire::OpenLink &how) {
-    drop(how.other);
-    const PeerId from = how.dial ? self_ : how.other, to = how.dial ? how.other : self_;
-    const wire::LinkHello hello{run_, from, to, how.attempt, how.token};
-    wire::OpenLink local = how;
-    if (local.address.ip.link_local()) local.address.ip.zone = listen_zone_ != 0 ? listen_zone_ : zone_;
-    const auto link = std::make_shared<Link>(io_, static_cast<LinkOwner &>(*this), consumers_, recorder_, local, hello, options_,
-                                             credentials_, worker_choice_, dead_after_);
-    links_[how.other] = link;
-    if (how.dial) return link->dial();
+    const bool is_trial = wire::is_trial(how.attempt);
+    is_trial ? drop_trial(how.other) : drop(how.other);
+    const wire::LinkHello hello{run_, self_, how.other, how.attempt, how.token};
+    const auto link = std::make_shared<Link>(io_, static_cast<LinkOwner &>(*this), static_cast<PathServices &>(*this), consumers_,
+                                             recorder_, how, hello, options_, credentials_, worker_choice_, dead_after_);
+    (is_trial ? trials_ : links_)[how.other] = link;
+    link->start();
     for (auto it = pending_.begin(); it != pending_.end();) {
         const auto current = it++;
         if (current->hello) assign(current);
@@ -296,6 +326,7 @@ void LinkTable::make(const wire::OpenLink &how) {
 }
 
 void LinkTable::drop(PeerId other) {
+    drop_trial(other);
     if (const auto found = links_.find(other); found != links_.end()) {
         found->second->close();
         links_.erase(found);
@@ -305,6 +336,8 @@ void LinkTable::drop(PeerId other) {
 }
 
 void LinkTable::drop_all() {
+    while (!trials_.empty())
+        drop_trial(trials_.begin()->first);
     for (auto &[id, link] : links_)
         link->close();
     links_.clear();
@@ -348,6 +381,7 @@ void LinkTable::tick(Time now, std::optional<Time> master_up_since) {
 }
 
 void LinkTable::on_link_up(Link &link) {
+    if (wire::is_trial(link.attempt())) return owner_.on_link_up(link);
     owner_.on_link_up(link);
     for (FrameConsumer *consumer : consumers_)
         consumer->link_up(link);
@@ -355,6 +389,7 @@ void LinkTable::on_link_up(Link &link) {
 
 void LinkTable::on_link_down(Link &link, const std::string &why) {
     const PeerId other = link.other();
+    if (wire::is_trial(link.attempt())) return drop_trial(other);
     if (const auto found = links_.find(other); found != links_.end() && found->second.get() == &link) links_.erase(found);
     for (FrameConsumer *consumer : consumers_)
         consumer->link_down(other);
@@ -396,9 +431,10 @@ bool LinkTable::on_frame(Lane &lane, const FrameHeader &header, std::byte *paylo
 /// Gives a connection whose hello has arrived to its link. False: it waits for the master's OpenLink, or it was refused.
 bool LinkTable::assign(std::list<Pending>::iterator pending) {
     const auto &hello = *pending->hello;
-    const auto found = links_.find(hello.from);
+    const auto &all = wire::is_trial(hello.attempt) ? trials_ : links_;
+    const auto found = all.find(hello.from);
     std::optional<protocol::OrderedLink> ordered;
-    if (found != links_.end()) ordered = {found->second->attempt(), found->second->dials(), found->second->hello().token};
+    if (found != all.end()) ordered = {found->second->attempt(), !found->second->may_be_dialled(), found->second->hello().token};
     const auto verdict = protocol::judge_link(hello, pending->proven, run_, self_, ordered ? &*ordered : nullptr);
     if (verdict.kind == protocol::LinkVerdict::Kind::wait) return false;
     const Pending taken = std::move(*pending);
@@ -409,7 +445,11 @@ bool LinkTable::assign(std::list<Pending>::iterator pending) {
         return false;
     }
     const auto link = found->second;
-    link->adopt(taken.lane, taken.secret);
+    if (!link->adopts()) {  // both ends have dialled
+        taken.lane->close();
+        return false;
+    }
+    link->adopt(taken.lane, taken.secret, taken.route.way);
     return true;
 }
 

@@ -27,7 +27,7 @@
 
 namespace pccl::peer {
 
-class LinkTable final : public LaneHandler, LinkOwner {
+class LinkTable final : public LaneHandler, LinkOwner, PathServices {
 public:
     /// `owner` learns of links that came up, before the consumers do, and of links that went down, after them.
     LinkTable(asio::io_context &io, LinkOwner &owner, const Options &options);
@@ -42,21 +42,29 @@ public:
 
     /// Sets the identity for this membership. `dead_after`: see Link.
     void set_identity(const Secret &run, PeerId self, Duration dead_after);
-    /// Sets the interface through which other peers' link-local addresses are dialled, unless listen_address names one; 0:
+    /// The connection to the master has come up, from `local` to `master`. Returns what the master needs to know for links.
+    /// `zone`: the interface through which other peers' link-local addresses are dialled, unless listen_address names one; 0:
     /// unknown.
-    void set_zone(std::uint32_t zone) { zone_ = zone; }
+    wire::Reach locate(const IpAddress &local, const SocketAddress &master, std::uint32_t zone);
     const Secret &run() const { return run_; }
     PeerId self() const { return self_; }
     /// This peer's certificate has arrived: begins the handshakes that waited for it.
     void identity_ready();
     /// Adds an accepted, unauthenticated connection.
-    void take(asio::ip::tcp::socket socket);
+    void take(asio::ip::tcp::socket socket) { take(std::move(socket), {}); }
     Credentials &credentials() { return credentials_; }
     Workers &workers() { return workers_; }
     WorkerChoice &worker_choice() { return worker_choice_; }
     FlightRecorder &recorder() { return recorder_; }
     /// Replaces the link to that peer, if there is one.
     void make(const wire::OpenLink &how);
+    /// Passes a Punch or a UseRelay to the attempt that it names.
+    template <class Order> void guide(const Order &order) {
+        const auto &all = wire::is_trial(order.attempt) ? trials_ : links_;
+        const auto found = all.find(order.other);
+        if (found != all.end() && found->second->attempt() == order.attempt && found->second->finder())
+            found->second->finder()->on(order);
+    }
     /// Closes the link to that peer, if there is one. The consumers' link_down() is called in any case.
     void drop(PeerId other);
     /// Closes all links. The consumers are not called.
@@ -93,6 +101,7 @@ private:
         std::optional<tls::LinkSecret> secret;  ///< of the handshake
         std::optional<wire::LinkHello> hello;   ///< arrived before the master's OpenLink
         Buffer payload;
+        Route route = {};
     };
 
     Intake on_header(Lane &lane, const wire::FrameHeader &header) override;
@@ -101,6 +110,12 @@ private:
     void on_lane_down(Lane &lane, const std::string &why) override;
     void on_link_up(Link &link) override;
     void on_link_down(Link &link, const std::string &why) override;
+
+    void tell_master(const wire::ToMaster &message) override { owner_.send_to_master(message); }
+    SocketAddress completed(SocketAddress address) const override;
+    std::shared_ptr<MappedPorts> mapped_ports() override;
+    void take(asio::ip::tcp::socket socket, const Route &route) override;
+    void drop_trial(PeerId other);
 
     Status bind(asio::ip::tcp::acceptor &acceptor, const asio::ip::tcp::endpoint &endpoint);
     void accept();
@@ -137,6 +152,9 @@ private:
     PeerId self_;
     Duration dead_after_ = std::chrono::seconds(10);
     std::map<PeerId, std::shared_ptr<Link>> links_;
+    std::map<PeerId, std::shared_ptr<Link>> trials_;  ///< the consumers do not know them
+    SocketAddress master_;
+    std::weak_ptr<MappedPorts> mapped_ports_;
     std::list<Pending> pending_;  ///< oldest first
     LogQuota refusals_;
 };

@@ -38,6 +38,7 @@ struct Options {
     std::uint16_t port_first = 48149;
     std::uint16_t port_last = 49172;  ///< inclusive: the first and 1023 more
     HostPort advertise;               ///< empty host: the address that the master sees; port 0: the listening port
+    bool fixed_order = false;         ///< the master learns no rates from this peer's operations
     bool local_links = true;          ///< shared memory with peers of the same user on this host
     std::string congestion_control;   ///< of data connections; "": chosen by the round trip
     Compression compression = Compression::automatic;

@@ -22,6 +22,9 @@ namespace {
 /// Bytes in a send buffer that may wait for the congestion window (TCP_NOTSENT_LOWAT).
 constexpr int kUnsent = 256 << 10;
 
+/// Routers forget idle connections, some after half a minute.
+constexpr int kProbeAfter_s = 10, kProbeAgain_s = 2;
+
 /// Size of each buffer of a connection inside one machine. The kernel doubles it for its own needs.
 constexpr int kInsideMachine = 1 << 20;
 
@@ -66,13 +69,16 @@ void tune_before_connecting(int socket, const std::string &congestion_control) {
         (void)set_congestion_control(socket, "reno");
 }
 
-Duration tune_connected(int socket, const std::string &congestion_control) {
+Duration tune_connected(int socket, const std::string &congestion_control, Duration least) {
     const int on = 1;
     ::setsockopt(socket, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    ::setsockopt(socket, IPPROTO_TCP, TCP_KEEPIDLE, &kProbeAfter_s, sizeof kProbeAfter_s);
+    ::setsockopt(socket, IPPROTO_TCP, TCP_KEEPINTVL, &kProbeAgain_s, sizeof kProbeAgain_s);
+    ::setsockopt(socket, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof on);
     tcp_info info{};
     socklen_t length = sizeof info;
     if (::getsockopt(socket, IPPROTO_TCP, TCP_INFO, &info, &length) != 0) return {};
-    const Duration round_trip = std::chrono::microseconds(info.tcpi_rtt);
+    const Duration round_trip = std::max<Duration>(least, std::chrono::microseconds(info.tcpi_rtt));
     if (round_trip < kLongPath) return round_trip;
     if (congestion_control.empty()) (void)set_congestion_control(socket, "bbr");
     ::setsockopt(socket, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &kUnsent, sizeof kUnsent);
@@ -82,6 +88,8 @@ Duration tune_connected(int socket, const std::string &congestion_control) {
 }
 
 void tune_inside_machine(int socket) {
+    const int off = 0;
+    ::setsockopt(socket, SOL_SOCKET, SO_KEEPALIVE, &off, sizeof off);
     ::setsockopt(socket, SOL_SOCKET, SO_SNDBUF, &kInsideMachine, sizeof kInsideMachine);
     ::setsockopt(socket, SOL_SOCKET, SO_RCVBUF, &kInsideMachine, sizeof kInsideMachine);
 }

@@ -25,12 +25,14 @@ Status check_congestion_control(const std::string &name);
 /// the connection's life when another one takes over, and inside one machine pacing costs a third of the throughput.
 void tune_before_connecting(asio::ip::tcp::socket::native_handle_type socket, const std::string &congestion_control);
 
-/// For an established connection. Returns its round trip as the handshake measured it; 0 if unknown.
+/// For an established connection. Returns its round trip as the handshake measured it, or `least` if that is more; 0 if unknown.
+/// An idle connection sends probes, so that routers do not forget it.
 ///
 /// On a long path, sets bbr if the system allows it (or `congestion_control`), and the largest send buffer, because a connection
 /// carries no more than its buffer per round trip. The unsent part of the buffer is kept small, so that other connections can
 /// take those frames.
-Duration tune_connected(asio::ip::tcp::socket::native_handle_type socket, const std::string &congestion_control);
+Duration tune_connected(asio::ip::tcp::socket::native_handle_type socket, const std::string &congestion_control,
+                        Duration least = {});
 
 /// For a connection with both ends on one machine: limits its buffers, so that bytes in flight stay in the cache.
 void tune_inside_machine(asio::ip::tcp::socket::native_handle_type socket);

@@ -1,0 +1,32 @@
+// Environment variables as people spell their values. Any thread.
+#pragma once
+
+#include <algorithm>
+#include <cctype>
+#include <cstdlib>
+#include <string>
+
+#include "base/result.h"
+
+namespace pccl {
+
+/// The value in lower case, without white space and quotes around it; "" if the variable is not set.
+inline std::string word_variable(const char *name) {
+    const char *const value = std::getenv(name);
+    std::string word = value ? value : "";
+    constexpr const char *kAround = " \t\r\n\"'";
+    word.erase(0, word.find_first_not_of(kAround));
+    word.erase(word.find_last_not_of(kAround) + 1);
+    std::ranges::transform(word, word.begin(), [](unsigned char c) { return static_cast<char>(std::tolower(c)); });
+    return word;
+}
+
+/// False if the variable is not set. Error: pcclInvalidArgument.
+inline Result<bool> flag_variable(const char *name) {
+    const std::string word = word_variable(name);
+    if (word == "1" || word == "true" || word == "yes" || word == "on") return true;
+    if (word.empty() || word == "0" || word == "false" || word == "no" || word == "off") return false;
+    return Error{pcclInvalidArgument, std::string(name) + " is '" + std::getenv(name) + "'. Set 1 or 0"};
+}
+
+}  // namespace pccl
