@@ -162,7 +162,7 @@ mutations: deps ## apply each patch of tests/sim/mutations and tests/sim/trainer
 docs: deps python ## build the documentation in build/docs/site; fails on a warning or a broken link
 	@cmake/install-debian-packages.sh cmake/debian-packages-docs.txt
 	cmake --preset release
-	cmake --build --preset release --parallel $(JOBS) --target pccl-master pccl-perf pccl-status pccl-run pccl-doctor pccl-trace pccl-python
+	cmake --build --preset release --parallel $(JOBS) --target pccl-master pccl-perf pccl-status pccl-run pccl-doctor pccl-relay pccl-trace pccl-python
 	@docs/venv.sh $(BUILD)/docs-venv
 	$(BUILD)/docs-venv/bin/python docs/build.py --build $(BUILD)
 

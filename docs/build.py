@@ -20,6 +20,7 @@ PROGRAMS = {
     "pccl-events": "prints the events of a run",
     "pccl-top": "shows a run live",
     "pccl-ctl": "changes a run",
+    "pccl-relay": "forwards data between peers that have no direct path",
     "pccl-trace": "joins traces of peers",
     "pccl-perf": "measures collectives",
 }

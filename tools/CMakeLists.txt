@@ -38,6 +38,11 @@ foreach(name pccl-events pccl-top pccl-ctl)
   install(FILES $<TARGET_FILE_DIR:pccl-status>/${name} DESTINATION ${CMAKE_INSTALL_BINDIR})
 endforeach()
 
+add_executable(pccl-relay relay.cc)
+target_include_directories(pccl-relay PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR}/src)
+target_link_libraries(pccl-relay PRIVATE pccl_options pccl::pccl CLI11::CLI11)
+install(TARGETS pccl-relay RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
+
 add_executable(pccl-trace trace.cc)
 target_include_directories(pccl-trace PRIVATE ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/include)
 target_link_libraries(pccl-trace PRIVATE pccl_options CLI11::CLI11 nlohmann_json::nlohmann_json)
@@ -54,7 +59,7 @@ target_include_directories(pccl-doctor PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PRO
 target_link_libraries(pccl-doctor PRIVATE pccl_common pccl_base pccl_device pccl_net CLI11::CLI11 nlohmann_json::nlohmann_json)
 install(TARGETS pccl-doctor RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 
-pccl_optimize_for_size(pccl-master pccl-status pccl-trace pccl-run pccl-doctor)
+pccl_optimize_for_size(pccl-master pccl-status pccl-relay pccl-trace pccl-run pccl-doctor)
 
 # The name of version 1's program.
 add_custom_command(TARGET pccl-master POST_BUILD VERBATIM

@@ -44,6 +44,7 @@ Examples:
   pccl-master --no-journal                     the run ends with this process
   pccl-master --http 127.0.0.1:8080            show the run at this address
   pccl-master --advertise train.example.org    peers reach this machine by that name
+  pccl-master --relay                          peers behind any router can train together
   pccl-master token new --expires 7d           another join string for the same run (see pccl-master token --help)
 
 When it is ready it prints a line that ends with its address, and then the join string, with which peers join the run:
@@ -86,6 +87,8 @@ struct Options {
     bool no_http = false;
     std::string http_token_file;
     std::string ha, ha_key;
+    bool relay = false;
+    std::uint32_t relay_rate = 0;
 };
 
 constexpr std::uint16_t kHttpPort = 48180, kLastHttpPort = 48189;
@@ -269,6 +272,8 @@ int serve(const Options &options) {
         config.remove_stragglers_after_ms = milliseconds_of(options.remove_stragglers_after);
     config.max_connections = options.max_connections;
     config.recovery_window_ms = milliseconds_of(options.recovery_window);
+    config.relay = options.relay ? 1 : 0;
+    config.relay_mbit_per_s = options.relay_rate;
     config.insecure = options.insecure ? 1 : 0;
     const auto set = [](const char *&field, const std::string &value) { field = value.empty() ? nullptr : value.c_str(); };
     set(config.advertise_address, options.advertise);
@@ -335,7 +340,7 @@ int main(int argc, char **argv) {
     Options options;
     if (const char *level = std::getenv("PCCL_LOG_LEVEL"); level && *level) options.log_level = level;
     const std::string invoked = argc > 0 ? std::filesystem::path(argv[0]).filename().string() : "";
-    CLI::App app{"Keeps the membership of one run of PCCL peers. It never receives their data.", "pccl-master"};
+    CLI::App app{"Keeps the membership of one run of PCCL peers. It cannot read their data.", "pccl-master"};
     app.footer(kExamples);
     app.set_version_flag("--version", "pccl-master " + library_version());
     app.add_option("--listen", options.listen, "HOST:PORT, :PORT or [IPv6]:PORT; port 0 chooses a free port")
@@ -378,6 +383,11 @@ int main(int argc, char **argv) {
     app.add_option("--advertise", options.advertise,
                    "host or host:port in the join string; default: the address of the interface with the default route")
         ->type_name("HOST");
+    auto *relay =
+        app.add_flag("--relay", options.relay, "also forward the encrypted data of peers that find no direct path to each other");
+    app.add_option("--relay-rate", options.relay_rate, "forward at most this many Mbit/s; default: no limit")
+        ->type_name("MBIT")
+        ->needs(relay);
     auto *http = app.add_option("--http", options.http,
                                 "where a browser shows the run; default: the first free port of this machine from 48180 on")
                      ->type_name("ADDRESS");

@@ -70,7 +70,7 @@ if(TARGET pccl_cuda)
   install(TARGETS pccl_cuda LIBRARY DESTINATION pccl COMPONENT python EXCLUDE_FROM_ALL)
 endif()
 # The command-line tools. pccl/_programs.py runs them.
-set(programs pccl-doctor pccl-master pccl-perf pccl-run pccl-status pccl-trace)
+set(programs pccl-doctor pccl-master pccl-perf pccl-relay pccl-run pccl-status pccl-trace)
 if(TARGET pccl-master)
   add_custom_target(pccl-programs DEPENDS ${programs})
   install(TARGETS ${programs} RUNTIME DESTINATION pccl/bin COMPONENT python EXCLUDE_FROM_ALL)

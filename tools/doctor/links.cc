@@ -63,7 +63,7 @@ std::vector<Finding> missing(const json &status, int machines, std::chrono::seco
              "start pccl-doctor with the same --machines on each of them at about the same time"});
     for (const json &newcomer : status.at("newcomers"))
         all.push_back({Grade::bad, "path", label(newcomer) + " cannot join: " + newcomer.at("waits").get<std::string>(),
-                       "open TCP port 48149 and the next ones at one end of each path"});
+                       "start the master with --relay, or open TCP port 48149 and the next ones at one end of each path"});
     return all;
 }
 
@@ -149,16 +149,15 @@ std::vector<Finding> measured(const json &status, const std::string &name) {
     const std::string address = members[self].at("address"), host = address.substr(0, address.rfind(':'));
     const auto ip = parse_ip(host.starts_with('[') ? host.substr(1, host.size() - 2) : host);
     if (ip && !is_of_this_host(*ip))
-        all.push_back({Grade::warning, "address",
-                       "others reach this machine at " + host + ", which is the address of a router (NAT)",
-                       "forward the port of each peer to this machine, and set advertise_address"});
+        all.push_back({Grade::good, "address", "this machine is behind a router (NAT) with the address " + host, ""});
     for (const json &link : status.at("links")) {
         const std::uint64_t first = link.at("first"), second = link.at("second");
         if (first != self && second != self) continue;
         const std::string to = "to " + label(members[first == self ? second : first]);
         if (!link.at("up").get<bool>()) {
-            all.push_back({Grade::warning, "path", to + " there is none: " + link.at("why").get<std::string>(),
-                           "traffic takes another way around the ring; open a port at one end for a shorter one"});
+            all.push_back(
+                {Grade::warning, "path", to + " there is none: " + link.at("why").get<std::string>(),
+                 "traffic takes another way around the ring; open a port at one end, or start the master with --relay"});
             continue;
         }
         char words[96];
@@ -166,7 +165,14 @@ std::vector<Finding> measured(const json &status, const std::string &name) {
                       1000 * link.at("round_trip_s").get<double>(),
                       link.at(first == self ? "mbit_forth" : "mbit_back").get<double>(),
                       link.at(first == self ? "mbit_back" : "mbit_forth").get<double>());
-        all.push_back({Grade::good, "path", to + words, ""});
+        const std::string way = link.value("way", "direct");
+        if (way == "relayed") {
+            all.push_back(
+                {Grade::warning, "path", to + words + ", relayed", "forward a port to one of the two for a direct path"});
+            continue;
+        }
+        const char *const how = way == "punched" ? ", through routers" : way == "memory" ? ", shared memory" : ", direct";
+        all.push_back({Grade::good, "path", to + words + how, ""});
     }
     return all;
 }

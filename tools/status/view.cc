@@ -5,6 +5,7 @@
 #include <array>
 #include <cstdio>
 #include <ctime>
+#include <map>
 #include <set>
 
 #include <nlohmann/json.hpp>
@@ -67,6 +68,22 @@ void add_wrapped(std::vector<Line> &lines, const std::string &text, std::size_t 
 Tone tone_of(const std::string &health) {
     if (health == "training" || health == "idle") return Tone::good;
     return health == "stalled" ? Tone::bad : Tone::warning;
+}
+
+/// How the links were made, if a router is in the way of some.
+void add_ways(std::vector<Line> &lines, const json &status, std::size_t width) {
+    std::size_t direct = 0;
+    std::map<std::string, std::string> pairs;
+    for (const json &link : status.at("links")) {
+        const std::string way = link.value("way", "");
+        direct += way == "direct" || way == "memory";
+        pairs[way] += (pairs[way].empty() ? "" : ", ") + link.at("first").dump() + "-" + link.at("second").dump();
+    }
+    if (pairs["punched"].empty() && pairs["relayed"].empty()) return;
+    std::string text = "links: " + std::to_string(direct) + " direct";
+    if (!pairs["punched"].empty()) text += "; through routers: " + pairs["punched"];
+    if (!pairs["relayed"].empty()) text += "; relayed: " + pairs["relayed"];
+    add_wrapped(lines, text, width, Tone::dim);
 }
 
 using Row = std::array<std::string, 7>;
@@ -150,6 +167,7 @@ std::vector<Line> lines_of(const json &status, std::size_t width, bool all) {
         add_wrapped(lines, harmless("trace of peer " + peer + ": " + member.at("host").get<std::string>() + ":" + trace), width,
                     Tone::dim);
     }
+    add_ways(lines, status, width);
     if (const std::string closed = status.value("closed", ""); !closed.empty())
         add_wrapped(lines, harmless(closed), width, Tone::warning);
     for (const json &newcomer : status.at("newcomers")) {

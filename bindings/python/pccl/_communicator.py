@@ -73,6 +73,7 @@ class Communicator(Closing, OperatorCalls, SparseCalls, OfThisProcess):
         name: This peer's name in the status of the run. None: that of the host.
         site: The name of this peer's site: large all-reduces send less between sites. None: that in PCCL_SITE, or as measured.
         io_threads: Worker threads for the bytes of large calls over TCP. 1: none. 0: PCCL_IO_THREADS, or as many as are needed.
+        fixed_order: The group keeps its order of summation, whatever rates its operations show. PCCL_FIXED_ORDER=1 has the same effect.
         progress: Show a bar while the peer connects or receives shared state. Needs tqdm.
     """
 
@@ -103,6 +104,7 @@ class Communicator(Closing, OperatorCalls, SparseCalls, OfThisProcess):
         site: str | None = None,
         progress: bool = False,
         io_threads: int = 0,
+        fixed_order: bool = False,
     ) -> None:
         self._arguments = keywords_of(locals())
         self.address = without_secret(optional_text(address, "address"))
@@ -114,7 +116,7 @@ class Communicator(Closing, OperatorCalls, SparseCalls, OfThisProcess):
             seconds(master_limit, "master_limit"), parse_enum(Compression, compression, "compression"), parse_enum(LocalLinks, local_links, "local_links"), *island_of(island),
             flag(insecure, "insecure"), optional_path(token_file, "token_file"), optional_path(certificate_file, "certificate_file"), optional_path(key_file, "key_file"),
             optional_path(authority_file, "authority_file"), integer(pinned_bytes, "pinned_bytes"), optional_text(name, "name"), optional_text(site, "site"),
-            integer(io_threads, "io_threads"),
+            integer(io_threads, "io_threads"), flag(fixed_order, "fixed_order"),
         )
         self._communicator.set_progress(ProgressBar() if flag(progress, "progress") else None)
 

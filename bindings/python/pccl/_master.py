@@ -67,6 +67,8 @@ class MasterNode(OfThisProcess):
         certificate_lifetime: Seconds for which a peer's certificate for data links is valid; peers renew it in time. None: 3600.
         http: Where a browser shows the run, for example "127.0.0.1:48180"; see `url`. None: nowhere. docs/operate/status.md describes the page.
         daemon: The master never keeps the process alive, and ends when its last reference is dropped.
+        relay: The master also forwards the encrypted data of peers that find no direct path to each other.
+        relay_mbit_per_s: Limit of all forwarded data together. 0: none.
     """
 
     def __init__(
@@ -88,6 +90,8 @@ class MasterNode(OfThisProcess):
         certificate_lifetime: float | None = None,
         http: str | None = None,
         daemon: bool = False,
+        relay: bool = False,
+        relay_mbit_per_s: int = 0,
     ) -> None:
         self.listen_address = text(listen_address, "listen_address")
         self.daemon = flag(daemon, "daemon")
@@ -99,7 +103,8 @@ class MasterNode(OfThisProcess):
                 None if max_connections is None else integer(max_connections, "max_connections", 0, (1 << 32) - 1),
                 optional_text(advertise_address, "advertise_address"), flag(insecure, "insecure"), optional_path(certificate_file, "certificate_file"),
                 optional_path(key_file, "key_file"), optional_path(client_authority_file, "client_authority_file"),
-                seconds(certificate_lifetime, "certificate_lifetime"),
+                seconds(certificate_lifetime, "certificate_lifetime"), relay=flag(relay, "relay"),
+                relay_mbit_per_s=integer(relay_mbit_per_s, "relay_mbit_per_s", 0, (1 << 32) - 1),
             )
         except PCCLError as error:
             if not _serving.holds_port_of(listen_address):

@@ -78,6 +78,7 @@ class Communicator:
         name: str | None,
         site: str | None,
         io_threads: int,
+        fixed_order: bool,
     ) -> None: ...
     @property
     def closed(self) -> bool: ...
@@ -177,6 +178,8 @@ class Master:
         client_authority_file: str | None,
         certificate_lifetime: float | None,
         end_when_empty: bool = False,
+        relay: bool = False,
+        relay_mbit_per_s: int = 0,
     ) -> None: ...
     def run(self) -> None: ...
     def interrupt(self) -> None: ...

@@ -57,6 +57,8 @@ def _parser() -> argparse.ArgumentParser:
     ):
         parser.add_argument(f"--{name}", metavar="DURATION", type=_duration, help=meaning)
     parser.add_argument("--advertise", metavar="HOST", help="host or host:port in the join string (default: this machine's address)")
+    parser.add_argument("--relay", action="store_true", help="also forward the encrypted data of peers that find no direct path to each other")
+    parser.add_argument("--relay-rate", metavar="MBIT", type=int, default=0, help="forward at most this many Mbit/s (default: no limit)")
     parser.add_argument("--insecure", action="store_true", help="plain TCP without any protection; peers need PCCL_INSECURE=1")
     parser.add_argument("--cert", metavar="FILE", help="your own PKI: PEM file with the certificate of this master, with --key and --client-ca")
     parser.add_argument("--key", metavar="FILE", help="PEM file with the private key of --cert")
@@ -84,6 +86,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             remove_stragglers_after=options.remove_stragglers_after,
             advertise_address=options.advertise,
             insecure=options.insecure,
+            relay=options.relay,
+            relay_mbit_per_s=options.relay_rate,
             certificate_file=options.cert,
             key_file=options.key,
             client_authority_file=options.client_ca,

@@ -615,7 +615,8 @@ void make_communicator(Communicator *self, const std::optional<std::string> &add
                        std::uint32_t island_peers, bool insecure, const std::optional<std::string> &token_file,
                        const std::optional<std::string> &certificate_file, const std::optional<std::string> &key_file,
                        const std::optional<std::string> &authority_file, std::uint64_t pinned_bytes,
-                       const std::optional<std::string> &name, const std::optional<std::string> &site, std::uint64_t io_threads) {
+                       const std::optional<std::string> &name, const std::optional<std::string> &site, std::uint64_t io_threads,
+                       bool fixed_order) {
     pcclCommConfig_t config;
     (void)pcclCommConfigInit(&config);
     config.master_address = text(address);
@@ -641,6 +642,7 @@ void make_communicator(Communicator *self, const std::optional<std::string> &add
     config.name = text(name);
     config.site = text(site);
     config.io_threads = io_threads;
+    config.fixed_order = fixed_order;
     new (self) Communicator(config);
 }
 
@@ -673,7 +675,8 @@ void bind_communicator(nb::module_ &module) {
              nb::arg("congestion_control").none(), nb::arg("master_limit").none(), nb::arg("compression"), nb::arg("local_links"),
              nb::arg("island"), nb::arg("island_peers"), nb::arg("insecure"), nb::arg("token_file").none(),
              nb::arg("certificate_file").none(), nb::arg("key_file").none(), nb::arg("authority_file").none(),
-             nb::arg("pinned_bytes"), nb::arg("name").none(), nb::arg("site").none(), nb::arg("io_threads"))
+             nb::arg("pinned_bytes"), nb::arg("name").none(), nb::arg("site").none(), nb::arg("io_threads"),
+             nb::arg("fixed_order"))
         .def_prop_ro("closed", &Communicator::closed)
         .def("close", &Communicator::close)
         .def("explain_closing", &Communicator::explain_closing)

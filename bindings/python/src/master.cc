@@ -197,7 +197,7 @@ void make_master(Master *self, const std::string &listen_address, const std::opt
                  const std::optional<std::string> &advertise_address, bool insecure,
                  const std::optional<std::string> &certificate_file, const std::optional<std::string> &key_file,
                  const std::optional<std::string> &client_authority_file, std::optional<double> certificate_lifetime,
-                 bool end_when_empty) {
+                 bool end_when_empty, bool relay, std::uint32_t relay_mbit_per_s) {
     pcclMasterConfig_t config;
     (void)pcclMasterConfigInit(&config);
     config.listen_address = listen_address.c_str();
@@ -206,6 +206,8 @@ void make_master(Master *self, const std::string &listen_address, const std::opt
     config.advertise_address = text(advertise_address);
     config.insecure = insecure;
     config.end_when_empty = end_when_empty;
+    config.relay = relay;
+    config.relay_mbit_per_s = relay_mbit_per_s;
     config.certificate_file = text(certificate_file);
     config.key_file = text(key_file);
     config.client_authority_file = text(client_authority_file);
@@ -227,7 +229,8 @@ void bind_master(nb::module_ &module) {
              nb::arg("misuse_grace").none(), nb::arg("recovery_window").none(), nb::arg("straggler_after").none(),
              nb::arg("remove_stragglers_after").none(), nb::arg("max_connections").none(), nb::arg("advertise_address").none(),
              nb::arg("insecure"), nb::arg("certificate_file").none(), nb::arg("key_file").none(),
-             nb::arg("client_authority_file").none(), nb::arg("certificate_lifetime").none(), nb::arg("end_when_empty") = false)
+             nb::arg("client_authority_file").none(), nb::arg("certificate_lifetime").none(), nb::arg("end_when_empty") = false,
+             nb::arg("relay") = false, nb::arg("relay_mbit_per_s") = 0)
         .def("run", &Master::run)
         .def("interrupt", &Master::interrupt)
         .def("close", &Master::close)

@@ -78,6 +78,7 @@ class Island(OfThisProcess):
         site: str | None = None,
         progress: bool = False,
         io_threads: int = 0,
+        fixed_order: bool = False,
     ) -> None:
         self._arguments = keywords_of(locals())
         if not dist.is_initialized():
@@ -111,7 +112,7 @@ class Island(OfThisProcess):
                 listen_port_last=listen_port_last, advertise_address=advertise_address, connect_timeout=connect_timeout,
                 congestion_control=congestion_control, master_limit=master_limit, compression=compression, local_links=local_links, island=(int(chosen), self.parts),
                 insecure=insecure, token_file=token_file, certificate_file=certificate_file, key_file=key_file, authority_file=authority_file,
-                pinned_bytes=pinned_bytes, name=name, site=site, progress=progress, io_threads=io_threads,
+                pinned_bytes=pinned_bytes, name=name, site=site, progress=progress, io_threads=io_threads, fixed_order=fixed_order,
             )
 
     @staticmethod
