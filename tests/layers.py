@@ -15,7 +15,7 @@ import tempfile
 
 LAYERS = ["base", "op", "wire", "topology", "collective", "protocol", "kernel", "device", "codec", "net", "tls", "master", "peer", "api", "train"]
 # The folders of peer have an order too; "" is peer itself. Those in one set do not include each other.
-PARTS = [{"memory"}, {"trace"}, {"link"}, {"control", "transfer", "ops"}, {""}]
+PARTS = [{"memory"}, {"trace"}, {"link"}, {"control", "transfer", "ops"}, {"relay"}, {""}]
 PURE = {"op", "wire", "topology", "collective", "protocol"}
 PUBLIC_EVERYWHERE = {"pccl/address.h", "pccl/status.h", "pccl/ports.h"}
 FOR_TRAINERS = ("api/trainer_calls.h", "wire/fetch_calls.h")

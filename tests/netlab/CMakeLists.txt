@@ -58,3 +58,11 @@ foreach(case quantized plain_floats incompressible shared_state)
   set_tests_properties(netlab.compression.${case} PROPERTIES LABELS netlab TIMEOUT 120 PROCESSORS 2 SKIP_RETURN_CODE 77
                        ENVIRONMENT "NETLAB_FORWARDER=$<TARGET_FILE:netlab-forwarder>")
 endforeach()
+
+# Peers behind routers, relays, and links with uneven rates.
+foreach(case one_office routers_keep_ports routers_in_a_row random_ports mixed no_relay relay_comes_back direct_path_appears
+             router_restarts idle_connections advertised_by_variable doctor uneven_links)
+  add_test(NAME netlab.routers.${case} COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/routers_test.py ${case})
+  set_tests_properties(netlab.routers.${case} PROPERTIES LABELS netlab TIMEOUT 120 SKIP_RETURN_CODE 77
+                       ENVIRONMENT "NETLAB_FORWARDER=$<TARGET_FILE:netlab-forwarder>")
+endforeach()

@@ -143,7 +143,7 @@ void Cluster::crash(Node &node, Crash kind) {
     if (node.conn.value == 0) return;
     Conn &conn = *conns_[node.conn.value - 1];
     node.conn = {};
-    conn.up.lost_from = conn.up.arrived + rng_.below(conn.up.sent - conn.up.arrived + 1);
+    conn.up.lost_from = std::min(conn.up.lost_from, conn.up.arrived + rng_.below(conn.up.sent - conn.up.arrived + 1));
     if (kind == Crash::reset) end_up(conn, "connection reset");
 }
 
@@ -247,6 +247,22 @@ void Cluster::cut(Node &node, bool up, bool down, Duration time) {
     if (down) node.down_blocked_until = queue_.now() + time;
 }
 
+void Cluster::forget_connection(Node &node, bool resets) {
+    if (node.conn.value == 0 || node.peer->id() == PeerId{} || conns_[node.conn.value - 1]->peer == PeerId{}) return;
+    Conn &conn = *conns_[node.conn.value - 1];
+    if (conn.down.arrived == 0 || std::exchange(conn.forgotten, true)) return;  // before Welcome, it would fail pcclConnect
+    observe([&](Observer &o) { o.on_world_event("the router of " + node.name + " forgets its connection"); });
+    for (Channel *const channel : {&conn.up, &conn.down})
+        channel->lost_from = std::min(channel->lost_from, channel->arrived);
+    if (!resets) return;
+    queue_.after(delay(), [this, &conn] { step_master(conn.master, protocol::Disconnected{conn.id, "reset", true}); });
+    at_node(node, delay(), [this, &node, &conn] {
+        if (node.conn != conn.id) return;
+        node.conn = {};
+        step(node, protocol::MasterDown{"reset"});
+    });
+}
+
 void Cluster::dial_master(Node &node) {
     conns_.push_back(std::make_unique<Conn>());
     Conn &conn = *conns_.back();
@@ -270,10 +286,11 @@ void Cluster::dial_master(Node &node) {
         SocketAddress from;
         const std::size_t host = network_.peers_per_host > 0 ? node.index / network_.peers_per_host : 0;
         from.ip.octets = {127, static_cast<std::uint8_t>(host >> 8), static_cast<std::uint8_t>(host), 1};
+        if (network_.routers) from.ip.octets = {203, 0, 113, static_cast<std::uint8_t>(node.index)};
         from.port = static_cast<std::uint16_t>(conn.id.value);
         step_master(conn.master, protocol::Connected{conn.id, from});
         at_node(node, delay(), [this, &node, still] {
-            if (still()) step(node, protocol::MasterUp{});
+            if (still()) step(node, protocol::MasterUp{{network_.routers ? node.index + 1 : 0, 0, {}, false, {}}});
         });
     });
 }
@@ -287,10 +304,10 @@ void Cluster::hang_up(Node &node) {
 
 void Cluster::end_up(Conn &conn, const char *why) {
     queue_.at(arrival(*conn.node, conn.up, true), [this, &conn, why] {
-        if (conn.gone) return;
+        if (conn.gone || conn.forgotten) return;
         conn.gone = true;
         if (conn.master_closed && !network_.delivers_closing) return;
-        if (conn.master && conn.master == leader_ && !leader_->paused)
+        if (conn.master && conn.master == leader_ && !leader_->paused && !network_.routers)
             observe([&](Observer &o) { o.on_master_closes(*conn.node, conn.peer, why); });
         step_master(conn.master, protocol::Disconnected{conn.id, why});
     });
@@ -348,11 +365,11 @@ void Cluster::send_down(Conn &conn, wire::ToPeer message) {
 void Cluster::close_down(Conn &conn, const std::string &why) {
     if (conn.master_closed) return;
     conn.master_closed = true;
-    if (conn.master == leader_) observe([&](Observer &o) { o.on_master_closes(*conn.node, conn.peer, why); });
+    if (conn.master == leader_ && !network_.routers) observe([&](Observer &o) { o.on_master_closes(*conn.node, conn.peer, why); });
     Node &node = *conn.node;
     queue_.at(arrival(*conn.node, conn.down, false), [this, &node, &conn] {
         run_at_node(node, [this, &node, &conn] {
-            if (node.conn != conn.id) return;
+            if (node.conn != conn.id || conn.forgotten) return;
             node.conn = {};
             step(node, protocol::MasterDown{"the master closed the connection"});
         });
@@ -386,7 +403,7 @@ void Cluster::end_master(const std::shared_ptr<Leader> &leader) {
         Node &node = *conn->node;
         if (node.conn != conn->id || was_closed) continue;
         // Some of the messages that it sent last are lost.
-        conn->down.lost_from = conn->down.arrived + rng_.below(conn->down.sent - conn->down.arrived + 1);
+        conn->down.lost_from = std::min(conn->down.lost_from, conn->down.arrived + rng_.below(conn->down.sent - conn->down.arrived + 1));
         queue_.at(arrival(node, conn->down, false), [this, &node, id = conn->id] {
             run_at_node(node, [this, &node, id] {
                 if (node.conn != id) return;

@@ -38,6 +38,7 @@ struct NetworkOptions {
     /// Several machines can have the master, as with `pccl-master --ha`: one leads, and stores the journal outside its machine.
     bool several_masters = false;
     std::size_t peers_per_host = 0;  ///< 0: all are on one host
+    bool routers = false;  ///< each node is behind a router of its own
 };
 
 /// The island of a node and its number of peers. 0: none.
@@ -107,6 +108,8 @@ public:
     void resume(Node &node);
     /// Messages between the node and the master are delayed by this time in the given directions.
     void cut(Node &node, bool up, bool down, Duration time);
+    /// The node's router forgets its connection to the master. `resets`: both ends notice that soon.
+    void forget_connection(Node &node, bool resets);
     /// The master's process and all its connections end: now, or after `effects` effects of its next step that has more than
     /// these. A new process starts from the record after `away`.
     void crash_master(Duration away);
@@ -144,6 +147,7 @@ private:
         PeerId peer;                     ///< as in the master's Welcome
         Channel up, down;
         bool master_closed = false;
+        bool forgotten = false;  ///< by a router: its end does not arrive either
         bool gone = false;  ///< the master has received Disconnected
     };
 

@@ -32,6 +32,7 @@ Faults::Faults(Cluster &cluster, const Profile &profile, std::vector<std::unique
     draw(profile.cuts, Kind::cut);
     draw(profile.bad_paths, Kind::path);
     draw(profile.master_pauses, Kind::pause);
+    draw(profile.router_restarts, Kind::router);
     for (unsigned i = 0; i < profile.targeted; ++i) {
         const auto when = static_cast<When>(rng_.below(4));
         const auto kinds_of_message = when == When::on_done              ? 1
@@ -67,6 +68,7 @@ void Faults::strike(Kind kind, Node *node) {
         const auto &[a, b] = rng_.pick(links);
         return cluster_.data().break_link(*a, *b);
     }
+    case Kind::router: return cluster_.forget_connection(*node, rng_.per_mille(500));
     case Kind::path: return lose_path();
     case Kind::abort:
         if (node->alive && !node->hung) program_of(*node).abort();

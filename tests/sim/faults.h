@@ -24,7 +24,7 @@ public:
     void on_master_sends(const Node &node, PeerId to, const wire::ToPeer &message) override;
 
 private:
-    enum class Kind { crash, hang, long_hang, break_link, abort, slow, master, cut, path, pause };
+    enum class Kind { crash, hang, long_hang, break_link, abort, slow, master, cut, path, pause, router };
     enum class When { on_master_receives, on_peer_receives, on_master_sends, on_done };
     struct Trigger {
         When when;

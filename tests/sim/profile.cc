@@ -47,6 +47,18 @@ const std::vector<Profile> &profiles() {
                     p.drift_per_mille = 200;
                     p.links_alone = true;
                 }),
+        profile("routers", "routers forget connections to the master, links are made again, and no call fails",
+                [](Profile &p) {
+                    p.router_restarts = 5;
+                    p.targeted = 2;
+                    p.continuous = true;
+                }),
+        profile("routers_and_losses", "routers forget connections while peers die, links break and the master restarts",
+                [](Profile &p) {
+                    p.router_restarts = 6;
+                    p.crashes = p.breaks = p.master_crashes = p.aborts = 2;
+                    p.targeted = 4;
+                }),
         profile("churn", "many peers join and leave",
                 [](Profile &p) {
                     p.nodes_max = 6;

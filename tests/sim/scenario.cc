@@ -28,8 +28,8 @@ Words split(const std::string &line, char at) {
 
 class Scenario {
 public:
-    Scenario()
-        : cluster_(1, NetworkOptions{}, with_journal()), transcript_([this](const std::string &line) {
+    explicit Scenario(bool routers)
+        : cluster_(1, NetworkOptions{.routers = routers}, with_journal()), transcript_([this](const std::string &line) {
               if (loud_) out_ += line + "\n";
           }),
           checkers_(all_checkers(verdict_, false)) {
@@ -135,6 +135,8 @@ private:
             cluster_.crash_master_within(std::stoull(words.at(1)), parse_duration(words[0]).value());
         else if (verb == "swallow")  // bulk data from the first to the second, for good
             cluster_.data().lose_path(node(words.at(0)), node(words.at(1)), Paths::Loss::bulk, DataPlane::kForGood);
+        else if (verb == "forget")  // its router forgets its connection to the master
+            cluster_.forget_connection(node(words.at(0)), true);
         else if (verb == "break")
             cluster_.data().break_link(node(words.at(0)), node(words.at(1)));
         else
@@ -168,7 +170,7 @@ private:
 }  // namespace
 
 std::string run_scenario(const std::string &text) {
-    Scenario scenario;
+    Scenario scenario(text.find("\n> forget ") != std::string::npos);
     std::istringstream in(text);
     for (std::string line; std::getline(in, line);) {
         if (line.starts_with("> "))

@@ -33,6 +33,7 @@ NetworkOptions draw_network(Rng &rng, const Profile &profile) {
     network.dial_fails_per_mille = profile.dial_fails_per_mille;
     network.delivers_closing = rng.per_mille(300);
     network.several_masters = profile.master_pauses > 0;
+    network.routers = profile.router_restarts > 0;
     return network;
 }
 

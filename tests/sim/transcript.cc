@@ -97,6 +97,16 @@ struct Describe {
     std::string operator()(const wire::RunCommand &m) { return " value=" + text(m.value); }
     std::string operator()(const wire::Remark &m) { return " " + text(m.text); }
     std::string operator()(const wire::CatchUp &m) { return m.holds ? " holds" : " is ready"; }
+    std::string operator()(const wire::PunchOffer &m) { return " " + text(m.other); }
+    std::string operator()(const wire::Punch &m) { return " " + text(m.other); }
+    std::string operator()(const wire::NeedRelay &m) { return " " + text(m.other); }
+    std::string operator()(const wire::UseRelay &m) { return " " + text(m.other); }
+    std::string operator()(const wire::OfferRelay &) { return ""; }
+    std::string operator()(const wire::RelayAccepted &) { return ""; }
+    std::string operator()(const wire::Permit &m) { return " " + text(m.first) + " " + text(m.second); }
+    std::string operator()(const wire::LinkRate &m) { return " to " + text(m.to); }
+    std::string operator()(const wire::Pause &m) { return m.pause == 0 ? " ends" : " pause=" + text(m.pause); }
+    std::string operator()(const wire::Paused &m) { return m.begun == 0 ? " continues" : m.idle ? " idle" : " works"; }
     std::string operator()(const wire::RequestLink &m) { return " " + text(m.other); }
     std::string operator()(const wire::PeerReport &m) { return " " + m.name; }
     std::string operator()(const wire::StateFault &m) { return " sync=" + text(m.sync) + because(m.why); }

@@ -92,7 +92,7 @@ protected:
     LinkTable links{io, owner, options};
     FrameConsumers consumers;
     std::shared_ptr<Link> link = std::make_shared<Link>(
-        io, owner, consumers, links.recorder(), wire::OpenLink{PeerId{}, 0, true, {}, 0, {}},
+        io, owner, owner, consumers, links.recorder(), wire::OpenLink{PeerId{}, 0, true, {}, 0, {}},
         wire::LinkHello{{}, kSelf, kOther, 0, {}}, options, links.credentials(), links.worker_choice(), Duration{});
     RecordingHost host;
     Engine engine{host, links};

@@ -14,7 +14,11 @@
 
 namespace pccl::peer {
 
-class SilentOwner final : public LinkOwner {
+class SilentOwner final : public LinkOwner, public PathServices {
+    void tell_master(const wire::ToMaster &) override {}
+    SocketAddress completed(SocketAddress address) const override { return address; }
+    std::shared_ptr<MappedPorts> mapped_ports() override { return nullptr; }
+    void take(Socket, const Route &) override {}
     void on_link_up(Link &) override {}
     void on_link_down(Link &, const std::string &) override {}
 };
