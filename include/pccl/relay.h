@@ -1,5 +1,6 @@
-/* A relay that stands alone. It forwards the encrypted connections of peers that have no direct path. `pccl-relay` is the same as a
- * program, and `relay` in pcclMasterConfig_t starts one inside a master. All calls work before pcclInit, and from any thread. */
+/* A relay that stands alone. It forwards the encrypted connections of peers that have no direct path. `pccl-relay` is the same as
+ * a program, and `relay` in pcclMasterConfig_t starts one inside a master. All calls work before pcclInit, and from any thread.
+ */
 #ifndef PCCL_RELAY_H
 #define PCCL_RELAY_H
 
@@ -14,8 +15,8 @@ extern "C" {
 
 typedef struct pcclRelay_t pcclRelay_t;
 
-/** Starts a relay on a thread of its own, and returns when the master has accepted it. If it loses the master later, it continues to
- * forward, and connects again.
+/** Starts a relay on a thread of its own, and returns when the master has accepted it. If it loses the master later, it continues
+ * to forward, and connects again.
  *
  * @param[in] config          The master's join string and the settings of security, as for a communicator. `advertise_address`
  *                            is the address at which peers reach the relay; NULL: the one that the master sees. Other fields are

@@ -58,8 +58,8 @@ Status start_relay(const pcclCommConfig_t *config, const std::string &listen, st
 }  // namespace
 }  // namespace pccl::api
 
-pcclResult_t pcclStartRelay(const pcclCommConfig_t *config, const char *listen_address, uint32_t mbit_per_s, pcclRelay_t **relay_out,
-                            uint16_t *port_out) {
+pcclResult_t pcclStartRelay(const pcclCommConfig_t *config, const char *listen_address, uint32_t mbit_per_s,
+                            pcclRelay_t **relay_out, uint16_t *port_out) {
     using namespace pccl::api;
     return guarded([&] {
         if (!relay_out) return fail(pccl::invalid("relay_out is NULL"));

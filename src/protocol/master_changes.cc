@@ -1,8 +1,8 @@
 // Changes of a view that nothing forces: new links for some pairs, and sites that follow from the learned rates.
 //
 // Such a change must not fail a call, so the master first pauses the group. If all members have started the same operations,
-// those end by themselves, and the usual Freeze then finds none. Otherwise the members continue, and the master tries again later.
-// A pause only delays calls: no guarantee of the protocol depends on it. peer_pause.cc is the other side.
+// those end by themselves, and the usual Freeze then finds none. Otherwise the members continue, and the master tries again
+// later. A pause only delays calls: no guarantee of the protocol depends on it. peer_pause.cc is the other side.
 #include <algorithm>
 
 #include "protocol/master.h"
@@ -39,8 +39,8 @@ bool Master::learns(const std::vector<PeerId> &ids) const {
     return ids.size() > 2 && ids.size() <= options_.links.mesh && rates_.covers(ids);
 }
 
-/// Probes come first. Learned rates are only lower bounds, so they replace the assumed ones only where the choice of the algorithm
-/// depends on them.
+/// Probes come first. Learned rates are only lower bounds, so they replace the assumed ones only where the choice of the
+/// algorithm depends on them.
 wire::PathFacts Master::path_of(const std::vector<PeerId> &ring, const Places &places) const {
     const wire::PathFacts probed = links_.path_facts(ring, places);
     wire::PathFacts learned = probed;

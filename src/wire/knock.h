@@ -2,7 +2,8 @@
 //
 //   port:   the client sends kAskPort. The master answers with the port that it sees, a u16.
 //   relay:  the client sends kAskRelay. The relay answers with a Nonce, and the client with a Claim. When the other end of the
-//           lane has done the same, the relay sends the round trip between the two in microseconds, a u32, and forwards from then on.
+//           lane has done the same, the relay sends the round trip between the two in microseconds, a u32, and forwards from then
+//           on.
 #pragma once
 
 #include <array>

@@ -36,7 +36,9 @@ struct Reach {
     bool beside_master = false;         ///< the master runs on this host
     std::vector<IpAddress> interfaces;  ///< on which it listens, without loopback and link-local addresses
 };
-template <class V> void visit(V &v, Reach &m) { v(m.host, m.port, m.local, m.beside_master, bounded(m.interfaces, kMaxInterfaces)); }
+template <class V> void visit(V &v, Reach &m) {
+    v(m.host, m.port, m.local, m.beside_master, bounded(m.interfaces, kMaxInterfaces));
+}
 
 /// The part of an OpenLink for peers on different hosts. An unspecified ip means that of the master.
 struct Search {

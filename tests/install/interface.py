@@ -19,6 +19,7 @@ HEAD = """#include <ccoip.h>
 #include <pccl.h>
 #include <pccl/exchange.h>
 #include <pccl/extend.h>
+#include <pccl/relay.h>
 #include <stddef.h>
 #include <stdio.h>
 static int failures;

@@ -61,7 +61,9 @@ class RoutedLab(netlab.Lab):
 
     def host(self, network):
         """Adds a host to the network, and returns its number."""
-        with subprocess.Popen(["unshare", "--net", "sh", "-c", "echo; cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as new:
+        with subprocess.Popen(
+            ["unshare", "--net", "sh", "-c", "echo; cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        ) as new:
             new.stdout.readline()
             self.spaces.append(os.open(f"/proc/{new.pid}/ns/net", os.O_RDONLY | os.O_CLOEXEC))
             network.hosts += 1

@@ -43,7 +43,9 @@ def expect_ways(run, *wanted):
 
 
 def relay_on(lab, host, *options):
-    relay = lab.start(host, [program("pccl-relay"), "--master", f"{lab.addresses[0]}:48148", *options], stdout=subprocess.PIPE, text=True)
+    relay = lab.start(
+        host, [program("pccl-relay"), "--master", f"{lab.addresses[0]}:48148", *options], stdout=subprocess.PIPE, text=True
+    )
     expect("accepted" in relay.stdout.readline(), "the relay has not started")
     return relay
 

@@ -365,7 +365,8 @@ void Cluster::send_down(Conn &conn, wire::ToPeer message) {
 void Cluster::close_down(Conn &conn, const std::string &why) {
     if (conn.master_closed) return;
     conn.master_closed = true;
-    if (conn.master == leader_ && !network_.routers) observe([&](Observer &o) { o.on_master_closes(*conn.node, conn.peer, why); });
+    if (conn.master == leader_ && !network_.routers)
+        observe([&](Observer &o) { o.on_master_closes(*conn.node, conn.peer, why); });
     Node &node = *conn.node;
     queue_.at(arrival(*conn.node, conn.down, false), [this, &node, &conn] {
         run_at_node(node, [this, &node, &conn] {
@@ -403,7 +404,8 @@ void Cluster::end_master(const std::shared_ptr<Leader> &leader) {
         Node &node = *conn->node;
         if (node.conn != conn->id || was_closed) continue;
         // Some of the messages that it sent last are lost.
-        conn->down.lost_from = std::min(conn->down.lost_from, conn->down.arrived + rng_.below(conn->down.sent - conn->down.arrived + 1));
+        conn->down.lost_from =
+            std::min(conn->down.lost_from, conn->down.arrived + rng_.below(conn->down.sent - conn->down.arrived + 1));
         queue_.at(arrival(node, conn->down, false), [this, &node, id = conn->id] {
             run_at_node(node, [this, &node, id] {
                 if (node.conn != id) return;

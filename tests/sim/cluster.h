@@ -38,7 +38,7 @@ struct NetworkOptions {
     /// Several machines can have the master, as with `pccl-master --ha`: one leads, and stores the journal outside its machine.
     bool several_masters = false;
     std::size_t peers_per_host = 0;  ///< 0: all are on one host
-    bool routers = false;  ///< each node is behind a router of its own
+    bool routers = false;            ///< each node is behind a router of its own
 };
 
 /// The island of a node and its number of peers. 0: none.
@@ -148,7 +148,7 @@ private:
         Channel up, down;
         bool master_closed = false;
         bool forgotten = false;  ///< by a router: its end does not arrive either
-        bool gone = false;  ///< the master has received Disconnected
+        bool gone = false;       ///< the master has received Disconnected
     };
 
     void dial_master(Node &node);

@@ -24,12 +24,12 @@ struct Profile {
 
     // Faults: the largest number of each kind.
     unsigned crashes = 0, hangs = 0, long_hangs = 0, breaks = 0, aborts = 0, slow_members = 0;
-    unsigned bad_paths = 0;              ///< paths between two nodes, in one direction or both; some stay bad
-    unsigned cuts = 0;                   ///< cuts of the path between a node and the master, in one direction or both
+    unsigned bad_paths = 0;        ///< paths between two nodes, in one direction or both; some stay bad
+    unsigned cuts = 0;             ///< cuts of the path between a node and the master, in one direction or both
     unsigned router_restarts = 0;  ///< a router forgets the connection of its node to the master, whose links are made again
-    unsigned master_crashes = 0;         ///< the master is started again from its record
-    unsigned master_pauses = 0;          ///< the master is paused, and another one can take the lead meanwhile
-    unsigned targeted = 0;               ///< faults of these kinds immediately before or after a certain message
+    unsigned master_crashes = 0;   ///< the master is started again from its record
+    unsigned master_pauses = 0;    ///< the master is paused, and another one can take the lead meanwhile
+    unsigned targeted = 0;         ///< faults of these kinds immediately before or after a certain message
     unsigned unreachable_per_mille = 0;  ///< ordered pairs of nodes that cannot dial
     unsigned dial_fails_per_mille = 0;
     unsigned spike_per_mille = 5;

@@ -26,7 +26,7 @@ public:
     explicit Links(std::size_t members) {
         for (std::size_t from = 0; from < members; ++from) {
             for (std::size_t to = 0; to < members; ++to) {
-                all_.push_back(std::make_shared<Link>(io_, owner_, consumers_, table.recorder(),
+                all_.push_back(std::make_shared<Link>(io_, owner_, owner_, consumers_, table.recorder(),
                                                       wire::OpenLink{PeerId{}, 0, true, {}, 0, {}},
                                                       wire::LinkHello{{}, PeerId{from + 1}, PeerId{to + 1}, 0, {}}, options_,
                                                       table.credentials(), table.worker_choice(), Duration{}));

@@ -122,10 +122,10 @@ TEST_F(Routers, RelayServesAPairThatHasWaitedForIt) {
     EXPECT_TRUE(closed_.contains(relay));
 }
 
-TEST_F(Routers, PeerWhoseConnectionIsResetGetsThreeSeconds) {
+TEST_F(Routers, PeerWhoseConnectionIsResetGetsSixHeartbeats) {
     const ConnId a = join_hidden();
     step(Disconnected{a, "reset", true});
-    pass(2500ms, {a});
+    pass(5500ms, {a});
     EXPECT_EQ(member_count(), 1U);
     pass(1s, {a});
     EXPECT_EQ(member_count(), 0U);

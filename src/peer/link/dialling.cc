@@ -62,9 +62,10 @@ void exchange(const SocketPtr &socket, wire::Bytes out, std::size_t bytes,
     asio::error_code unsent;
     asio::write(*socket, asio::buffer(out), unsent);  // a few bytes into an empty buffer; the read reports a failure
     const auto answer = std::make_shared<wire::Bytes>(bytes);
-    asio::async_read(*socket, asio::buffer(*answer), [socket, answer, done = std::move(done)](asio::error_code error, std::size_t) {
-        if (socket->is_open()) done(*answer, error ? error.message() : "");
-    });
+    asio::async_read(*socket, asio::buffer(*answer),
+                     [socket, answer, done = std::move(done)](asio::error_code error, std::size_t) {
+                         if (socket->is_open()) done(*answer, error ? error.message() : "");
+                     });
 }
 
 }  // namespace pccl::peer

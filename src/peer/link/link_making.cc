@@ -29,7 +29,8 @@ void Link::start() {
     };
     wire::OpenLink complete = how_;
     complete.address = route_.address;
-    finder_ = std::make_shared<PathFinder>(io_, services_, options_.congestion_control, std::move(complete), std::move(callbacks));
+    finder_ =
+        std::make_shared<PathFinder>(io_, services_, options_.congestion_control, std::move(complete), std::move(callbacks));
     if (!leads_) return finder_->start();
     const Duration brief = std::chrono::milliseconds(how_.search.limit_ms);
     await_first_lane(brief > Duration(0) ? std::min(brief, options_.connect_timeout) : options_.connect_timeout, {});
@@ -49,7 +50,8 @@ void Link::await_first_lane(Duration limit, Duration waited) {
 /// False: the other peer must be dialled over TCP.
 bool Link::dial_locally() {
     Fd socket = tries_locally_ ? LocalListener::dial(hello_.run, hello_.to) : Fd();
-    if (tries_locally_ && !socket && errno == ECONNREFUSED && dialled_locally_ < kLocalDials && is_of_this_host(route_.address.ip)) {
+    if (tries_locally_ && !socket && errno == ECONNREFUSED && dialled_locally_ < kLocalDials &&
+        is_of_this_host(route_.address.ip)) {
         ++dialled_locally_;  // it may listen in a moment: the master has only just welcomed it
         local_retry_.expires_after(kLocalRetry);
         local_retry_.async_wait([self = shared_from_this()](const asio::error_code &error) {

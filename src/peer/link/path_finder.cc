@@ -168,10 +168,12 @@ void PathFinder::greeted(Greeting &greeting, const Route &route, const std::stri
     std::erase_if(shaking_, [&](const auto &g) { return g.get() == &greeting; });
     if (!why.empty()) return failed("the handshake with " + to_string(route.address) + " failed: " + why);
     // The kernel has no measurement of a SYN that was sent twice, as that of a simultaneous open often is.
-    const Duration round_trip =
-        route.round_trip > Duration(0) ? route.round_trip : tune_connected(greeting.socket().native_handle(), congestion_control_);
+    const Duration round_trip = route.round_trip > Duration(0)
+                                    ? route.round_trip
+                                    : tune_connected(greeting.socket().native_handle(), congestion_control_);
     const auto secret = greeting.session() ? greeting.session()->link_secret() : std::optional<tls::LinkSecret>();
-    callbacks_.found({Connection::over_tcp(std::move(greeting.socket()), std::move(greeting.stream()), round_trip), route, secret});
+    callbacks_.found(
+        {Connection::over_tcp(std::move(greeting.socket()), std::move(greeting.stream()), round_trip), route, secret});
 }
 
 /// Handshakes that have begun continue, because the other end would log their end as a fault.

@@ -42,7 +42,8 @@ public:
         std::function<void()> exhausted;
     };
 
-    PathFinder(asio::io_context &io, PathServices &services, std::string congestion_control, wire::OpenLink how, Callbacks callbacks);
+    PathFinder(asio::io_context &io, PathServices &services, std::string congestion_control, wire::OpenLink how,
+               Callbacks callbacks);
 
     void start();
     void on(const wire::Punch &order);

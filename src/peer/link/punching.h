@@ -1,8 +1,8 @@
 // Connections through two routers by a simultaneous open (RFC 5382, section 4.2). I/O thread only.
 //
 // Each end connects to the master from a few ports, and learns their numbers outside its routers. Both then connect to each other
-// from these ports at the same moment, so that each router takes the other end's SYN for an answer. That works if the routers give
-// a local port the same outer port for every destination.
+// from these ports at the same moment, so that each router takes the other end's SYN for an answer. That works if the routers
+// give a local port the same outer port for every destination.
 #pragma once
 
 #include <array>

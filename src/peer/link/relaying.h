@@ -12,7 +12,8 @@ public:
     /// `order.relay` must be complete.
     Relaying(asio::io_context &io, const std::string &congestion_control, const wire::UseRelay &order, const wire::OpenLink &how,
              Found found)
-        : sockets_(io, congestion_control), order_(order), second_(!how.dial), lanes_asked_(how.lanes), found_(std::move(found)) {}
+        : sockets_(io, congestion_control), order_(order), second_(!how.dial), lanes_asked_(how.lanes), found_(std::move(found)) {
+    }
 
     void start() { open(0); }
     void close() override;

@@ -32,8 +32,9 @@ Duration Throttle::charge(Time now, std::size_t bytes) {
 }
 
 Pipe::Pipe(asio::ip::tcp::socket first, asio::ip::tcp::socket second, Throttle &throttle)
-    : sockets_{std::move(first), std::move(second)},
-      timers_{asio::steady_timer(sockets_[0].get_executor()), asio::steady_timer(sockets_[0].get_executor())}, throttle_(throttle) {}
+    : sockets_{std::move(first), std::move(second)}, timers_{asio::steady_timer(sockets_[0].get_executor()),
+                                                             asio::steady_timer(sockets_[0].get_executor())},
+      throttle_(throttle) {}
 
 void Pipe::start() {
     forward(0);

@@ -167,7 +167,8 @@ void Relay::sweep() {
         std::erase_if(permitted.pipes, [](const auto &pipe) { return pipe.expired(); });
         pipes_ += permitted.pipes.size();
     }
-    std::erase_if(permits_, [&](const auto &entry) { return entry.second.pipes.empty() && now - entry.second.since > kPermitLifetime; });
+    std::erase_if(permits_,
+                  [&](const auto &entry) { return entry.second.pipes.empty() && now - entry.second.since > kPermitLifetime; });
 }
 
 }  // namespace pccl::peer

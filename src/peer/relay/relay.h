@@ -1,7 +1,7 @@
 // A relay: joins the connections of two peers that have no direct path, and forwards their bytes on a thread of its own.
 //
-// Guarantee: it connects to no address for a peer. It joins two connections only if each proves a key of one Permit of the master,
-// and each lane of a permit once. The peers' TLS passes through it, so it can neither read nor change their data.
+// Guarantee: it connects to no address for a peer. It joins two connections only if each proves a key of one Permit of the
+// master, and each lane of a permit once. The peers' TLS passes through it, so it can neither read nor change their data.
 #pragma once
 
 #include <cstdint>

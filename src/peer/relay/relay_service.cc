@@ -108,7 +108,8 @@ private:
         const auto lost = std::exchange(control_, nullptr);
         lost->drop();
         if (std::exchange(accepted_, false) || complaints_.admit(monotonic_now()))
-            log(first_outcome_ ? LogLevel::debug : LogLevel::warn, "the relay has no master, and connects again: %s", why.c_str());
+            log(first_outcome_ ? LogLevel::debug : LogLevel::warn, "the relay has no master, and connects again: %s",
+                why.c_str());
         if (++failures_ < options_.masters.size() || !first_outcome_) return;
         std::exchange(first_outcome_, std::nullopt)->set_value(Error{pcclMasterConnectionFailed, why});
     }
