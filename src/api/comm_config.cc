@@ -13,9 +13,11 @@
 #include "api/security.h"
 #include "api/state.h"
 #include "api/structures.h"
+#include "base/clean_text.h"
 #include "base/resources.h"
 #include "base/variables.h"
 #include "kernel/hash.h"
+#include "peer/trace/leave_signal.h"
 #include "peer/trace/trace_signal.h"
 
 namespace pccl::api {
@@ -26,10 +28,8 @@ Result<bool> local_links(const pcclCommConfig_t &config) {
     if (!within(config.local_links, pcclLocalLinksTcp + 1))
         return invalid("config->local_links is " + std::to_string(number(config.local_links)) +
                        ", which is unknown. Use a value of pcclLocalLinks_t");
-    const char *const variable = std::getenv("PCCL_LOCAL_LINKS");
-    const std::string_view text = variable ? variable : "";
-    if (!text.empty() && text != "auto" && text != "tcp")
-        return invalid("PCCL_LOCAL_LINKS is '" + std::string(text) + "'. Set auto or tcp");
+    const std::string text = word_variable("PCCL_LOCAL_LINKS");
+    if (!text.empty() && text != "auto" && text != "tcp") return invalid(unknown_value("PCCL_LOCAL_LINKS") + ". Set auto or tcp");
     return config.local_links == pcclLocalLinksAuto && text != "tcp";
 }
 
@@ -39,13 +39,13 @@ Result<std::size_t> io_threads(const pcclCommConfig_t &config) {
         return invalid("io_threads is " + std::to_string(config.io_threads) + ". Set at most " +
                        std::to_string(peer::WorkerLimit::kMost) + "; 0 lets the library choose");
     if (config.io_threads != 0) return static_cast<std::size_t>(config.io_threads);
-    const char *const text = std::getenv("PCCL_IO_THREADS");
-    if (!text || !*text) return std::size_t{0};
+    const std::string text = word_variable("PCCL_IO_THREADS");
+    if (text.empty() || text == "auto") return std::size_t{0};
     std::size_t threads = 0;
-    const char *const end = text + std::strlen(text);
-    const auto [stop, failed] = std::from_chars(text, end, threads);
+    const char *const end = text.data() + text.size();
+    const auto [stop, failed] = std::from_chars(text.data(), end, threads);
     if (failed == std::errc{} && stop == end && threads > 0) return threads;
-    return invalid("PCCL_IO_THREADS is '" + std::string(text) + "'. Set a number from 1 on");
+    return invalid(unknown_value("PCCL_IO_THREADS") + ". Set a number from 1 on");
 }
 
 Result<peer::Options> to_options(const pcclCommConfig_t &config) {
@@ -61,6 +61,7 @@ Result<peer::Options> to_options(const pcclCommConfig_t &config) {
                        std::to_string(wire::kMaxLanes) + " lanes; 0 lets the library choose");
     }
     if (config.name) options.name = config.name;
+    hide_secrets(options.name.data(), options.name.size());
     if (options.name.size() > wire::kMaxLabel) {
         return invalid("config->name has " + std::to_string(options.name.size()) + " bytes. Use at most " +
                        std::to_string(wire::kMaxLabel));
@@ -82,6 +83,7 @@ Result<peer::Options> to_options(const pcclCommConfig_t &config) {
     options.trace_folder = traces ? traces : "";
     const char *const leave = std::getenv("PCCL_LEAVE_FILE");
     options.leave_file = leave ? leave : "";
+    if (!options.leave_file.empty()) peer::watch_leave_signal();
     peer::watch_trace_signal();
     options.island = config.island;
     options.island_peers = config.island_peers;

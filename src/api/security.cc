@@ -8,6 +8,7 @@
 #include <pccl/ports.h>
 
 #include "api/arguments.h"
+#include "base/variables.h"
 
 namespace pccl::api {
 namespace {
@@ -33,7 +34,7 @@ Result<std::vector<HostPort>> to_masters(const std::string &text) {
 Result<std::string> join_string(const pcclCommConfig_t &config) {
     if (config.master_address && tls::is_join_string(config.master_address)) return std::string(config.master_address);
     if (config.token_file) return tls::read_join_file(config.token_file);
-    if (std::string text = variable("PCCL_MASTER"); !text.empty()) return text;
+    if (std::string text = tls::without_wrapping(variable("PCCL_MASTER")); !text.empty()) return text;
     if (const std::string file = variable("PCCL_MASTER_FILE"); !file.empty()) return tls::read_join_file(file);
     return std::string();
 }
@@ -45,7 +46,7 @@ bool complete_files(const char *certificate, const char *key, const char *author
 
 }  // namespace
 
-bool insecure_environment() { return variable("PCCL_INSECURE") == "1"; }
+bool insecure_environment() { return lenient_flag_variable("PCCL_INSECURE"); }
 
 Result<Target> target_of(const pcclCommConfig_t &config) {
     Target target;

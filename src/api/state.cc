@@ -8,6 +8,7 @@
 #include <pccl/pccl.h>
 
 #include "base/assert.h"
+#include "base/variables.h"
 #include "net/descriptors.h"
 
 namespace pccl::api {
@@ -30,8 +31,7 @@ using namespace pccl::api;
 pcclResult_t pcclInit() {
     if (!initialized()) {
         pccl::reserve_standard_descriptors();
-        if (const char *wanted = std::getenv("PCCL_ASSERTIONS"))
-            pccl::abort_on_broken_invariants(std::string_view(wanted) == "abort");
+        if (std::getenv("PCCL_ASSERTIONS")) pccl::abort_on_broken_invariants(pccl::word_variable("PCCL_ASSERTIONS") == "abort");
     }
     initialized_flag.store(true, std::memory_order_release);
     return succeed();

@@ -1,6 +1,8 @@
 // See base/boundary.h.
 #include "base/boundary.h"
 
+#include "base/clean_text.h"
+
 namespace pccl {
 namespace {
 
@@ -14,6 +16,11 @@ std::string &last_text() {
 const char *last_error() noexcept { return last_text().c_str(); }
 
 pcclResult_t fail(pcclResult_t code, std::string why) noexcept {
+    try {
+        hide_secrets(why.data(), why.size());
+    } catch (const std::bad_alloc &) {  // it has found a secret
+        why = "out of memory";
+    }
     last_text() = std::move(why);
     return code;
 }

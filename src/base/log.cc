@@ -23,6 +23,9 @@
 #include <spdlog/sinks/base_sink.h>
 #include <unistd.h>
 
+#include "base/clean_text.h"
+#include "base/variables.h"
+
 namespace pccl {
 namespace {
 
@@ -87,10 +90,7 @@ spdlog::level::level_enum to_spdlog(LogLevel level) {
 
 /// PCCL_LOG_FORMAT=json: one JSON object per line.
 bool json_format() {
-    static const bool json = [] {
-        const char *const format = std::getenv("PCCL_LOG_FORMAT");
-        return format && std::string_view(format) == "json";
-    }();
+    static const bool json = word_variable("PCCL_LOG_FORMAT") == "json";
     return json;
 }
 
@@ -140,25 +140,14 @@ std::string escaped(std::string_view message) {
 void write_line(LogLevel level, std::string_view message) {
     const int saved_errno = errno;
     try {
-        if (!pass_on(level, message)) {
-            const std::string text = json_format() ? escaped(message) : std::string(message);
+        const std::string line = printable(std::string(message));
+        if (!pass_on(level, line)) {
+            const std::string text = json_format() ? escaped(line) : line;
             logger().log(to_spdlog(level), spdlog::string_view_t(text.data(), text.size()));
         }
     } catch (...) {  // out of memory: the message is lost
     }
     errno = saved_errno;
-}
-
-/// Replaces characters that could control a terminal: C0 controls, DEL, and C1 controls in UTF-8.
-void make_printable(char *text, std::size_t length) {
-    for (std::size_t i = 0; i < length; ++i) {
-        const auto byte = static_cast<unsigned char>(text[i]);
-        const auto next = static_cast<unsigned char>(i + 1 < length ? text[i + 1] : 0);
-        if (byte == 0xc2 && next >= 0x80 && next < 0xa0)
-            text[i] = text[i + 1] = '?';
-        else if (byte < 0x20 || byte == 0x7f)
-            text[i] = '?';
-    }
 }
 
 std::optional<LogLevel> level_named(std::string_view name) {
@@ -173,10 +162,13 @@ std::optional<LogLevel> level_named(std::string_view name) {
 }
 
 LogLevel level_of_environment() {
-    const char *name = std::getenv("PCCL_LOG_LEVEL");
-    if (!name || !*name) return LogLevel::warn;
+    if (const std::string format = word_variable("PCCL_LOG_FORMAT"); !format.empty() && format != "json" && format != "text")
+        write_line(LogLevel::warn, unknown_value("PCCL_LOG_FORMAT") + ". Set json or text. The format is text");
+    const std::string name = log_level_variable();
+    if (name.empty()) return LogLevel::warn;
     if (const auto level = level_named(name)) return *level;
-    write_line(LogLevel::warn, "PCCL_LOG_LEVEL is not one of DEBUG, INFO, WARN, ERROR, FATAL, OFF. The level is WARN");
+    write_line(LogLevel::warn,
+               unknown_value("PCCL_LOG_LEVEL") + ", which is not one of DEBUG, INFO, WARN, ERROR, FATAL, OFF. The level is WARN");
     return LogLevel::warn;
 }
 
@@ -218,7 +210,6 @@ void log(LogLevel level, const char *format, ...) {
         for (std::size_t i = 1; i <= 3; ++i)
             text[length - i] = '.';
     }
-    make_printable(text.data(), length);
     write_line(level, {text.data(), length});
 }
 

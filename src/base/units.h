@@ -1,16 +1,22 @@
 // Numbers for people: three digits, and a unit. Any thread.
 #pragma once
 
-#include <cstdio>
+#include <array>
+#include <charconv>
+#include <cmath>
 #include <string>
 
 namespace pccl {
 
+/// As "%.*g", with a decimal point in every locale. At most 17 digits.
+inline std::string with_digits(double value, int digits) {
+    std::array<char, 32> text{};
+    return {text.data(), std::to_chars(text.data(), text.data() + text.size(), value, std::chars_format::general, digits).ptr};
+}
+
 /// "0.25", "12.3", "1250".
 inline std::string short_number(double value) {
-    char text[32];
-    std::snprintf(text, sizeof text, value < 99.95 ? "%.3g" : "%.0f", value);
-    return text;
+    return std::fabs(value) < 99.95 ? with_digits(value, 3) : with_digits(std::nearbyint(value), 17);
 }
 
 /// "117 MB".

@@ -6,6 +6,7 @@
 #include <cstdlib>
 #include <string>
 
+#include "base/log.h"
 #include "base/result.h"
 
 namespace pccl {
@@ -21,12 +22,28 @@ inline std::string word_variable(const char *name) {
     return word;
 }
 
+/// The start of an error: "NAME is 'value'". The variable must be set.
+inline std::string unknown_value(const char *name) { return std::string(name) + " is '" + std::getenv(name) + "'"; }
+
+/// PCCL_LOG_LEVEL, with the names of other loggers translated.
+inline std::string log_level_variable() {
+    const std::string word = word_variable("PCCL_LOG_LEVEL");
+    return word == "warning" ? "warn" : word == "critical" ? "fatal" : word == "trace" ? "debug" : word == "none" ? "off" : word;
+}
+
 /// False if the variable is not set. Error: pcclInvalidArgument.
 inline Result<bool> flag_variable(const char *name) {
     const std::string word = word_variable(name);
     if (word == "1" || word == "true" || word == "yes" || word == "on") return true;
     if (word.empty() || word == "0" || word == "false" || word == "no" || word == "off") return false;
-    return Error{pcclInvalidArgument, std::string(name) + " is '" + std::getenv(name) + "'. Set 1 or 0"};
+    return Error{pcclInvalidArgument, unknown_value(name) + ". Set 1 or 0"};
+}
+
+/// For a variable whose unknown values have always meant false.
+inline bool lenient_flag_variable(const char *name) {
+    const auto flag = flag_variable(name);
+    if (!flag) PCCL_LOG_WARN("%s. It counts as 0", flag.error().what.c_str());
+    return flag && *flag;
 }
 
 }  // namespace pccl

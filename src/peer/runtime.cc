@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "kernel/hash.h"
 #include "net/descriptors.h"
+#include "peer/trace/leave_signal.h"
 
 namespace pccl::peer {
 
@@ -288,7 +289,7 @@ void Runtime::ask_to_leave() {
 void Runtime::look_for_leave_file(Time now) {
     if (options_.leave_file.empty() || leave_requested_ || now < next_look_) return;
     next_look_ = now + kLeaveFilePeriod;
-    if (::access(options_.leave_file.c_str(), F_OK) == 0) ask_to_leave();
+    if (is_asked_to_leave(options_.leave_file)) ask_to_leave();
 }
 
 void Runtime::tick() {

@@ -97,7 +97,7 @@ Result<Certificate> sign(const Template &content, X509 *issuer, EVP_PKEY *key) {
 Result<Certificate> sign_own(const PrivateKey &key, WallTime now) {
     return sign({kName,
                  key.native(),
-                 now - kClockTolerance,
+                 now - kValidity,  // the next master of the run can have another clock
                  now + kValidity,
                  {{NID_basic_constraints, "critical,CA:TRUE,pathlen:0"},
                   {NID_key_usage, "critical,keyCertSign"},

@@ -2,6 +2,7 @@
 #include "tls/join_string.h"
 
 #include <algorithm>
+#include <cctype>
 
 #include <pccl/ports.h>
 
@@ -89,16 +90,40 @@ std::string address_part(const JoinString &join) {
 
 }  // namespace
 
-bool is_join_string(std::string_view text) {
-    text = trimmed(text);
+std::string without_wrapping(std::string_view text) {
+    // The last ones: a byte-order mark, a space of no width, a space without a break, and the quotes of word processors.
+    constexpr std::string_view kAround[] = {"\"",     "'",      "`",      ";",      "\uFEFF", "\u200B",
+                                            "\u00A0", "\u2018", "\u2019", "\u201C", "\u201D"};
+    constexpr std::string_view kBefore[] = {"export ", "set ", "$env:", "PCCL_MASTER=", "PCCL_MASTER =", "PCCL_MASTER: "};
+    for (std::size_t before = 0; before != text.size();) {
+        before = text.size();
+        text = trimmed(text);
+        for (const std::string_view part : kAround) {
+            if (text.starts_with(part)) text.remove_prefix(part.size());
+            if (text.ends_with(part)) text.remove_suffix(part.size());
+        }
+        for (const std::string_view part : kBefore) {
+            if (text.starts_with(part)) text.remove_prefix(part.size());
+        }
+    }
+    return std::string(text);
+}
+
+bool is_join_string(std::string_view pasted) {
+    const std::string bare = without_wrapping(pasted);
+    const std::string_view text = bare;
     if (text.starts_with(kScheme)) return true;
+    const auto is_upper = [](unsigned char c) { return std::isupper(c) != 0; };
+    const auto is_lower = [](unsigned char c) { return std::islower(c) != 0; };
+    if (is_token_secret(text) && std::ranges::count_if(text, is_upper) > 2 && std::ranges::any_of(text, is_lower)) return true;
     const std::size_t key = text.find("K1.");
     if (key != std::string_view::npos && parse_key_hash(text.substr(key + 3, kKeyHashLength))) return true;
     return may_hold_a_secret(text) && !parse_addresses(text, false);
 }
 
-Result<JoinString> parse_join_string(std::string_view text) {
-    text = trimmed(text);
+Result<JoinString> parse_join_string(std::string_view pasted) {
+    const std::string bare = without_wrapping(pasted);
+    std::string_view text = bare;
     if (text.size() > kMaxJoinString) return invalid("it is longer than " + std::to_string(kMaxJoinString) + " characters");
     if (!text.starts_with(kScheme))
         return invalid("it does not begin with pccl://. Copy the whole string that pccl-master prints");
@@ -132,11 +157,17 @@ Result<std::string> read_join_file(const std::string &path) {
     const auto content = read_private_file(path, kMaxJoinString);
     if (!content) return Error{content.error().code, "the file with the join string cannot be used: " + content.error().what};
     if (!*content) return Error{pcclInvalidArgument, "the file with the join string does not exist: " + path};
-    for (std::string_view rest = **content; !rest.empty();) {
+    std::string text = **content, first;
+    if (text.starts_with("\xFF\xFE") || text.starts_with("\xFE\xFF")) text.erase(0, 2);
+    std::erase(text, '\0');  // turns ASCII in UTF-16 into bytes
+    for (std::string_view rest = text; !rest.empty();) {
         const std::size_t end = std::min(rest.find('\n'), rest.size());
-        if (const auto line = trimmed(rest.substr(0, end)); !line.empty()) return std::string(line);
+        std::string line = without_wrapping(rest.substr(0, end));
+        if (line.starts_with(kScheme)) return line;
+        if (first.empty() && !line.starts_with('#')) first = std::move(line);
         rest.remove_prefix(std::min(end + 1, rest.size()));
     }
+    if (!first.empty()) return first;
     return Error{pcclInvalidArgument, "the file with the join string is empty: " + path};
 }
 

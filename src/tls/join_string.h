@@ -24,6 +24,10 @@ struct JoinString {
     friend bool operator==(const JoinString &, const JoinString &) = default;
 };
 
+/// Removes what people copy or save with a join string or an address: white space, a byte-order mark, quotes, and an assignment
+/// such as `export PCCL_MASTER=`. The functions below do this themselves.
+std::string without_wrapping(std::string_view text);
+
 /// Returns whether `text`, after white space, begins as a join string does. True for a damaged one that may hold a secret: the
 /// caller would take it for an address, and errors and look-ups contain addresses.
 bool is_join_string(std::string_view text);
@@ -31,7 +35,8 @@ bool is_join_string(std::string_view text);
 Result<JoinString> parse_join_string(std::string_view text);
 std::string to_string(const JoinString &join);
 
-/// Returns the first line of the file that is not empty, without white space around it. Error: pcclInvalidArgument. Files that
+/// Returns the first line of the file with a join string, or else the first one that is neither empty nor a comment. The file is
+/// UTF-8 or UTF-16. Error: pcclInvalidArgument. Files that
 /// are longer than 4 KiB, that others can read or that are not regular are refused.
 Result<std::string> read_join_file(const std::string &path);
 

@@ -7,6 +7,7 @@
 
 #include <fcntl.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "base/fd.h"
@@ -22,12 +23,27 @@ Error system_error(const std::string &what, const std::string &path) {
     return {pcclInternalError, "cannot " + what + " " + path + ": " + std::strerror(errno)};
 }
 
+/// Kubernetes gives the group of a pod (fsGroup) access to all of a volume at each mount, and marks its folders with S_ISGID.
+bool was_opened_to_group(const std::string &path, const struct stat &status) {
+    struct stat folder {};
+    const std::string parent = fs::path(path).parent_path().string();
+    return (status.st_mode & 07) == 0 && ::stat(parent.empty() ? "." : parent.c_str(), &folder) == 0 &&
+           (folder.st_mode & S_ISGID) != 0;
+}
+
+/// The secrets that Kubernetes and Docker mount into a container have modes such as 0644, which nobody can change there.
+bool is_on_read_only_mount(const std::string &path) {
+    struct statvfs mount {};
+    return ::statvfs(path.c_str(), &mount) == 0 && (mount.f_flag & ST_RDONLY) != 0;
+}
+
 /// The reason for which a file or folder is not private; "": it is.
-std::string not_private(const struct stat &status, const char *mode) {
+std::string not_private(const std::string &path, const struct stat &status, const char *mode) {
     if (status.st_uid != ::geteuid() && status.st_uid != 0)
         return "belongs to the user with the number " + std::to_string(status.st_uid) + ". Remove it or change its owner";
-    if ((status.st_mode & 077) != 0) return std::string("other users can access it. Run chmod ") + mode + " on it";
-    return "";
+    if ((status.st_mode & 077) == 0 || is_on_read_only_mount(path)) return "";
+    if (was_opened_to_group(path, status) && ::chmod(path.c_str(), status.st_mode & 07700) == 0) return "";
+    return std::string("other users can access it. Run chmod ") + mode + " on it";
 }
 
 bool write_all(int file, const std::string &content) {
@@ -58,8 +74,15 @@ Status make_private_folder(const std::string &path) {
     struct stat status {};
     if (::stat(path.c_str(), &status) != 0) return system_error("use the folder", path);
     if (!S_ISDIR(status.st_mode)) return refused(path, "is not a folder. Remove it");
-    if (const auto why = not_private(status, "700"); !why.empty()) return refused(path, why);
+    if (const auto why = not_private(path, status, "700"); !why.empty()) return refused(path, why);
     return {};
+}
+
+Status check_private(const std::string &path) {
+    struct stat status {};
+    if (::stat(path.c_str(), &status) != 0) return system_error("use", path);
+    const auto why = not_private(path, status, "600");
+    return why.empty() ? Status() : refused(path, why);
 }
 
 Status write_private_file(const std::string &path, const std::string &content) {
@@ -86,7 +109,7 @@ Result<std::optional<std::string>> read_private_file(const std::string &path, st
                      "cannot read " + path + ": " + std::strerror(errno)};
     }
     if (!S_ISREG(status.st_mode)) return refused(path, "is not a regular file");
-    if (const auto why = not_private(status, "600"); !why.empty()) return refused(path, why);
+    if (const auto why = not_private(path, status, "600"); !why.empty()) return refused(path, why);
     std::string content;
     char part[4096];
     for (;;) {

@@ -187,8 +187,13 @@ bool Session::verify(X509_STORE_CTX *store) {
     X509_STORE_CTX_set0_trusted_stack(store, trusted.get());
     X509_VERIFY_PARAM *const parameters = X509_STORE_CTX_get0_param(store);
     if (trust.now) X509_VERIFY_PARAM_set_time(parameters, std::chrono::system_clock::to_time_t(trust.now()));
+    // The join string names the key of the master, which signs its own certificate. Dates add nothing, and a clock can be wrong.
+    if (trust.pin && !trust.now) X509_VERIFY_PARAM_set_flags(parameters, X509_V_FLAG_NO_CHECK_TIME);
     if (X509_verify_cert(store) != 1) {
-        why_ = std::string("the certificate is refused: ") + X509_verify_cert_error_string(X509_STORE_CTX_get_error(store));
+        const int error = X509_STORE_CTX_get_error(store);
+        why_ = std::string("the certificate is refused: ") + X509_verify_cert_error_string(error);
+        if (error == X509_V_ERR_CERT_NOT_YET_VALID || error == X509_V_ERR_CERT_HAS_EXPIRED)
+            why_ += ". Check its dates, and the clocks of both machines";
         return false;
     }
     if (check_names(X509_STORE_CTX_get0_cert(store))) return true;

@@ -6,6 +6,7 @@
 #include <cstring>
 
 #include "base/arguments.h"
+#include "base/trainer_tags.h"
 #include "train/run_membership.h"
 #include "train/variance.h"
 #include "train/vector.h"
@@ -13,7 +14,7 @@
 namespace pccl::train {
 namespace {
 
-constexpr std::uint64_t kNoticeTag = (std::uint64_t{1} << 63U) + 13, kModelTag = kNoticeTag + 1;
+constexpr std::uint64_t kNoticeTag = trainer_tags::kFinalNotice, kModelTag = trainer_tags::kFinalModel;
 constexpr std::uint32_t kLookMs = 20;  // between two looks at the members while a peer waits
 constexpr std::chrono::milliseconds kShortPause{2};
 constexpr unsigned kPausesPerAnswer = 50;

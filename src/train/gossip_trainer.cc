@@ -10,6 +10,7 @@
 #include <xxhash.h>
 
 #include "base/arguments.h"
+#include "base/trainer_tags.h"
 #include "train/config.h"
 #include "train/variance.h"
 #include "train/vector.h"
@@ -19,7 +20,7 @@ namespace {
 
 using std::chrono::milliseconds;
 
-constexpr std::uint64_t kFirstTag = (std::uint64_t{1} << 63U) + 16;
+constexpr std::uint64_t kFirstTag = trainer_tags::kRounds;
 // A synchronous merge uses the tags in turn: for one round behind, this round, one round ahead, and one more between them.
 constexpr std::uint64_t kTags = 4;
 constexpr std::uint32_t kSlice = 100;  // ms between two checks of the neighbours while waiting for their models

@@ -7,6 +7,7 @@
 #include <cstdio>
 
 #include "base/arguments.h"
+#include "base/units.h"
 #include "train/gossip_settings.h"
 
 namespace pccl::train {
@@ -222,11 +223,7 @@ Buffers buffers_of(const pcclTrainerConfig_t &config) {
 
 std::uint32_t fragments_of(const pcclTrainerConfig_t &config) { return traits_of(config).is_overlapped() ? config.fragments : 1; }
 
-std::string number(double value) {
-    std::array<char, 32> text{};
-    std::snprintf(text.data(), text.size(), "%.9g", value);
-    return text.data();
-}
+std::string number(double value) { return with_digits(value, 9); }
 
 bool finite_in(float value, float low, float high) { return std::isfinite(value) && value >= low && value <= high; }
 

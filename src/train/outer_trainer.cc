@@ -9,6 +9,7 @@
 #include <pccl/extend.h>
 
 #include "base/arguments.h"
+#include "base/trainer_tags.h"
 #include "train/config.h"
 #include "train/host_step.h"
 #include "train/sparse_average.h"
@@ -17,8 +18,9 @@
 namespace pccl::train {
 namespace {
 
-constexpr std::uint64_t kFirstTag = (std::uint64_t{1} << 63U) + 16;
-constexpr std::uint64_t kAttendanceTag = kFirstTag - 1;
+constexpr std::uint64_t kFirstTag = trainer_tags::kRounds;
+constexpr std::uint64_t kAttendanceTag = trainer_tags::kAttendance;
+static_assert(kTagsPerAverage == trainer_tags::kPerAverage);
 constexpr std::uint32_t kMostSkipped = 3;  // boundaries in a row without newcomers, because of programs that are late
 constexpr std::uint32_t kStaleRounds = 3;  // a peer without a finite contribution in this many rounds receives the run's state
 constexpr double kShortestAverageS = 1e-3;

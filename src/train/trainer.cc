@@ -17,6 +17,7 @@
 #include "base/arguments.h"
 #include "base/float_mode.h"
 #include "base/resources.h"
+#include "base/trainer_tags.h"
 #include "device/copy.h"
 #include "train/averager.h"
 #include "train/config.h"
@@ -29,8 +30,6 @@
 
 namespace pccl::train {
 namespace {
-
-constexpr std::uint64_t kFirstTag = std::uint64_t{1} << 63U;  // lower tags belong to callers
 
 pcclTensorInfo_t describe_tensor(const char *name, void *data, std::size_t count, pcclDataType_t type) {
     pcclTensorInfo_t info{};
@@ -109,7 +108,7 @@ Trainer::Trainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives>
     options.min_peers = config_.min_peers;
     options.rejoin = std::chrono::milliseconds(config_.rejoin_ms);
     options.optimize_topology = config_.optimize_topology;
-    options.barrier_tag = kFirstTag;
+    options.barrier_tag = trainer_tags::kBarrier;
     options.founder_leads = method_.is_gossip();
     membership_ = std::make_unique<RunMembership>(
         *collectives_, consensus_, interrupted_, options, [this] { return shared_state(); }, static_cast<JoinHooks &>(*this));
@@ -363,7 +362,7 @@ Status Trainer::step(bool end_round) {
     Status outcome = advance_or_rejoin(end_round);
     if (outcome && together) outcome = arithmetic_->wait();
     if (status_.events & PCCL_TRAINER_OUTER_STEP)
-        collectives_->show("outer step", static_cast<double>(state_.counters.outer_steps));
+        collectives_->show(trainer_tags::kOuterStep, static_cast<double>(state_.counters.outer_steps));
     if (!together) return leave(std::move(outcome));
     bool leaves = may_depart() && collectives_->leave_requested();
     outcome = leave(consensus_.conclude(std::move(outcome), leaves));

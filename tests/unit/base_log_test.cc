@@ -182,7 +182,9 @@ class LogDeathTest : public testing::Test {};
 
 TEST_F(LogDeathTest, EnvironmentSetsTheLevel) { expect_level("debug", LogLevel::debug, ""); }
 TEST_F(LogDeathTest, DefaultIsWarn) { expect_level(nullptr, LogLevel::warn, ""); }
-TEST_F(LogDeathTest, UnknownNameMeansWarnAndIsLogged) { expect_level("chatty", LogLevel::warn, "PCCL_LOG_LEVEL is not one of"); }
+TEST_F(LogDeathTest, UnknownNameMeansWarnAndIsLogged) {
+    expect_level("chatty", LogLevel::warn, "PCCL_LOG_LEVEL is 'chatty', which is not one of");
+}
 
 }  // namespace
 }  // namespace pccl

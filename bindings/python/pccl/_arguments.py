@@ -96,8 +96,8 @@ def integer(value: Any, what: str, low: int = 0, high: int = (1 << 64) - 1) -> i
     return value  # type: ignore[no-any-return]
 
 
-def number(value: Any, what: str) -> float:
-    """A real number that is not NaN."""
+def number(value: Any, what: str, nan: bool = False) -> float:
+    """A real number. It can be NaN only with `nan`."""
     if type(value) is not float:
         kind = type(value)
         if isinstance(value, (bool, _Enum)) or not (hasattr(kind, "__float__") or hasattr(kind, "__index__")):
@@ -108,7 +108,7 @@ def number(value: Any, what: str) -> float:
             _refuse(value, what, "a number")
         except OverflowError:
             raise ValueError(f"invalid argument: {what} is beyond the range of floats. Pass a smaller number") from None
-    if math.isnan(value):
+    if math.isnan(value) and not nan:
         raise ValueError(f"invalid argument: {what} is NaN. Pass a number")
     return value  # type: ignore[no-any-return]
 

@@ -13,9 +13,10 @@ class OperatorCalls:
 
     def publish(self, **values: float) -> None:
         """Shows numbers in the status of the run: `communicator.publish(loss=loss.item(), tokens_per_s=rate)`. The status page draws their means
-        over the members. At most 64 names. Returns at once; any thread."""
+        over the members. A value that is not finite leaves a gap.
+        At most 64 names. Returns at once; any thread."""
         for name, value in values.items():
-            self._communicator.publish(name, number(value, name))
+            self._communicator.publish(name, number(value, name, nan=True))
 
     @property
     def leave_requested(self) -> bool:

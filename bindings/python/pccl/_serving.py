@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _pccl
 from ._errors import PCCLError
+from ._messages import say, word_variable
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -98,10 +99,9 @@ def _serve() -> None:
 
 def _tell(text: str) -> None:
     """One line on standard error, at level WARN: a process that does not end without a word is hard to explain."""
-    if os.environ.get("PCCL_LOG_LEVEL", "").upper() not in ("ERROR", "FATAL", "OFF"):
+    if word_variable("PCCL_LOG_LEVEL") not in ("error", "fatal", "critical", "off", "none"):
         with contextlib.suppress(OSError, ValueError, AttributeError):  # standard error may be closed
-            sys.stderr.write(f"pccl: {text}\n")
-            sys.stderr.flush()
+            say(f"pccl: {text}", "warn")
 
 
 # At import, so that handlers that the program registers run before this one: they may interrupt the master.

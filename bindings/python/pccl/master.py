@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from typing import NoReturn
 
 from . import MasterNode, PCCLError, __version__
+from ._messages import say, without_secrets
 
 _EXIT_FAILURE, _EXIT_USAGE = 1, 64
 _LEVELS = ("DEBUG", "INFO", "WARN", "ERROR", "FATAL", "OFF")
@@ -24,7 +25,7 @@ _UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0}
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         self.print_usage(sys.stderr)
-        self.exit(_EXIT_USAGE, f"{self.prog}: {message}\n")
+        self.exit(_EXIT_USAGE, f"{self.prog}: {without_secrets(message)}\n")
 
 
 def _duration(text: str) -> float:
@@ -104,7 +105,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             print(f"pccl-master: listening on {host}:{node.port} {how}", flush=True)
             node.wait()
     except (PCCLError, ValueError) as error:
-        print(f"pccl_master: {error}", file=sys.stderr)
+        say(f"pccl_master: {error}", "error")
         return _EXIT_FAILURE
     return 0
 

@@ -3,8 +3,8 @@
 
 #include <atomic>
 #include <csignal>
-#include <cstdlib>
-#include <string_view>
+
+#include "base/variables.h"
 
 namespace pccl::peer {
 namespace {
@@ -16,8 +16,7 @@ static_assert(std::atomic<std::uint32_t>::is_always_lock_free);  // the handler 
 
 void watch_trace_signal() {
     static const bool watching = [] {
-        const char *const wanted = std::getenv("PCCL_TRACE_SIGNAL");
-        if (!wanted || std::string_view(wanted) != "1") return false;
+        if (!lenient_flag_variable("PCCL_TRACE_SIGNAL")) return false;
         struct sigaction action {};
         action.sa_handler = [](int) { signals.fetch_add(1, std::memory_order_relaxed); };
         action.sa_flags = SA_RESTART;

@@ -13,6 +13,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from .._messages import without_secrets, word_variable
 from ._accelerate import accept_name
 from ._build import BuildError, load
 from ._succession import give_signs
@@ -32,9 +33,10 @@ def module() -> ModuleType:
 
 def _choose() -> ModuleType:
     """The backend in C++ or, if that cannot be built, the one in Python."""
-    wanted = os.environ.get("PCCL_TORCH_BACKEND", "")
+    wanted = word_variable("PCCL_TORCH_BACKEND").replace("cpp", "c++")
     if wanted not in ("", "c++", "python"):
-        raise ValueError(f'invalid configuration: PCCL_TORCH_BACKEND is "{wanted}". Set it to "c++" or "python", or unset it')
+        value = without_secrets(os.environ["PCCL_TORCH_BACKEND"])
+        raise ValueError(f'invalid configuration: PCCL_TORCH_BACKEND is "{value}". Set it to "c++" or "python", or unset it')
     possible = tuple(int(number) for number in torch.__version__.split(".")[:2]) >= (2, 14)
     if wanted != "python":
         try:

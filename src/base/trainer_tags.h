@@ -1,0 +1,36 @@
+// The tags of the trainers' own operations, and the name that they publish. Lower tags belong to callers.
+#pragma once
+
+#include <cstdint>
+#include <string>
+
+namespace pccl::trainer_tags {
+
+inline constexpr std::uint64_t kBarrier = std::uint64_t{1} << 63U;
+inline constexpr std::uint64_t kFinalNotice = kBarrier + 13, kFinalModel = kBarrier + 14, kAttendance = kBarrier + 15;
+/// Each fragment has kPerAverage tags from here on. Gossip uses the first ones for its messages.
+inline constexpr std::uint64_t kRounds = kBarrier + 16, kPerAverage = 8;
+/// Of the Python package (pccl/torch/_sync_training.py).
+inline constexpr std::uint64_t kSameStep = kBarrier - 2;
+
+inline constexpr const char *kOuterStep = "outer step";
+
+/// For people; "": the tag is a caller's.
+inline std::string purpose_of(std::uint64_t tag) {
+    if (tag == kBarrier) return "the trainers agree on the members";
+    if (tag == kSameStep) return "the trainers agree on the step";
+    if (tag < kRounds) return tag == kAttendance ? "the trainers count who takes part in the round" : "";
+    const std::uint64_t fragment = (tag - kRounds) / kPerAverage;
+    if (fragment > UINT32_MAX) return "";
+    const std::string of = fragment == 0 ? "" : " of fragment " + std::to_string(fragment);
+    switch ((tag - kRounds) % kPerAverage) {
+    case 1:
+    case 2: return "weights and checks of the average" + of;
+    case 3: return "the trainers find the holders of the outer state" + of;
+    case 5: return "new parameters" + of;
+    case 6: return "check for an overflow of the outer step" + of;
+    default: return "average of the updates" + of;
+    }
+}
+
+}  // namespace pccl::trainer_tags
