@@ -55,7 +55,8 @@ typedef struct pcclMasterConfig_t {
     bool end_when_empty;
     /** Called on the master's thread each time the journal was written, and before any peer receives a change, with the content
      * of the journal's file: `size` bytes that are valid during the call. A program can store a copy with which another machine
-     * continues the run. The master waits until it returns. NULL: none. Needs `journal`. */
+     * continues the run. If the file cannot be written, the content is the one that it should have; `size` is 0 if there is no
+     * memory for it. The master waits until it returns. NULL: none. Needs `journal`. */
     void (*journal_changed)(const void *content, size_t size, void *context);
     void *journal_context; /**< passed to `journal_changed` */
     /** 1: the master's process also relays the encrypted connections of peers that find no direct path, at the master's port and

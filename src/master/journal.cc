@@ -38,9 +38,18 @@ std::optional<std::int64_t> number(sqlite3 *db, const char *sql) {
     return sqlite3_column_int64(statement.get(), 0);
 }
 
+Error in_use(const std::string &path) {
+    return {pcclInvalidArgument, "the journal " + path + " is in use by another pccl-master"};
+}
+
 Status set_aside(const std::string &path) {
     std::error_code error;
     if (!fs::exists(path, error)) return {};
+    sqlite3 *db = nullptr;
+    if (fs::is_regular_file(path, error)) sqlite3_open_v2(path.c_str(), &db, SQLITE_OPEN_READWRITE, nullptr);
+    const std::unique_ptr<sqlite3, int (*)(sqlite3 *)> lock(db, sqlite3_close_v2);
+    if (db) sqlite3_db_config(db, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, nullptr);
+    if (db && sqlite3_exec(db, "BEGIN EXCLUSIVE", nullptr, nullptr, nullptr) == SQLITE_BUSY) return in_use(path);
     const auto now = std::chrono::system_clock::now().time_since_epoch();
     const std::string old = path + ".old-" + std::to_string(std::chrono::duration_cast<std::chrono::milliseconds>(now).count());
     fs::rename(path, old, error);
@@ -132,6 +141,7 @@ Result<std::unique_ptr<Journal>> Journal::open(const JournalName &name) {
         return open({path, false});
     }
     if (const Status loaded = journal->load(); !loaded) return loaded.error();
+    static_cast<void>(tls::check_private(path));  // takes away the access that Kubernetes has added
     return journal;
 }
 
@@ -149,7 +159,7 @@ Status Journal::load() {
     // The lock is held while this process lives. An interrupted write is rolled back here.
     if (!run("PRAGMA locking_mode = EXCLUSIVE") || !run("BEGIN EXCLUSIVE") || !run("COMMIT")) {
         const int code = sqlite3_errcode(db_);
-        if (code == SQLITE_BUSY) return Error{pcclInvalidArgument, "the journal " + path_ + " is in use by another pccl-master"};
+        if (code == SQLITE_BUSY) return in_use(path_);
         if (code == SQLITE_NOTADB || code == SQLITE_CORRUPT) return damaged(sqlite3_errmsg(db_));
         return failed("cannot lock it");
     }
@@ -222,6 +232,13 @@ std::string Journal::content() const {
     std::string content(reinterpret_cast<const char *>(copy), copy ? static_cast<std::size_t>(size) : 0);
     sqlite3_free(copy);
     return content;
+}
+
+std::string Journal::content_of(const protocol::Record &record) {
+    sqlite3 *db = nullptr;
+    const int opened = sqlite3_open(":memory:", &db);
+    Journal journal(db, ":memory:");
+    return opened == SQLITE_OK && journal.begin() && journal.write(record) ? journal.content() : "";
 }
 
 Status Journal::put(const std::string &key, const wire::Bytes &value) {

@@ -43,6 +43,8 @@ public:
     Status write(const protocol::Record &record);
     /// The content of the file. Reading the file itself would end SQLite's lock.
     std::string content() const;
+    /// The content of a file with this record. "": there is no memory.
+    static std::string content_of(const protocol::Record &record);
     const std::string &path() const { return path_; }
 
 private:

@@ -551,9 +551,10 @@ void Server::Service::persist(std::shared_ptr<const protocol::Record> record) {
         if (std::exchange(unsaved_, nullptr)) PCCL_LOG_WARN("the journal %s can be written again", journal_->path().c_str());
         return;
     }
+    if (journal_changed_) journal_changed_(Journal::content_of(*record));
     if (!unsaved_) {
-        PCCL_LOG_ERROR("%s. The run continues, but could not be resumed if this master ended now. Retrying every second",
-                       written.error().what.c_str());
+        PCCL_LOG_ERROR("%s. The run continues, but could not be resumed %sif this master ended now. Retrying every second",
+                       written.error().what.c_str(), journal_changed_ ? "from this file " : "");
     }
     unsaved_ = std::move(record);
     retry_journal_ = monotonic_now() + kRetryJournal;

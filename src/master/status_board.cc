@@ -4,6 +4,8 @@
 #include <chrono>
 #include <cmath>
 
+#include "base/trainer_tags.h"
+
 namespace pccl::master {
 namespace {
 
@@ -15,8 +17,9 @@ Sample sample_of(const protocol::RunStatus &status, double at) {
             if (!std::isfinite(value)) continue;
             if (sums.size() >= wire::kMaxPublished && !sums.contains(name)) continue;
             auto &[sum, count] = sums[name];
-            sum += value;
-            ++count;
+            const bool is_counter = name == trainer_tags::kOuterStep;  // the run is as far as its first member
+            sum = is_counter ? std::max(sum, value) : sum + value;
+            count = is_counter ? 1 : count + 1;
         }
     }
     for (const auto &[name, sum] : sums)

@@ -6,6 +6,8 @@
 
 #include <nlohmann/json.hpp>
 
+#include "base/trainer_tags.h"
+#include "base/units.h"
 #include "kernel/hash.h"
 
 namespace pccl::master {
@@ -45,6 +47,7 @@ json to_json(const PeerStatus &peer) {
                 {"address", pccl::to_string(peer.address)},
                 {"group", peer.group.value},
                 {"island", peer.island},
+                {"island_text", std::to_string(peer.island)},
                 {"connected_s", seconds(peer.connected)},
                 {"silent_s", seconds(peer.silent)},
                 {"call", peer.call},
@@ -73,6 +76,8 @@ json to_json(const OperationStatus &operation) {
             {"bytes", operation.size},
             {"group", operation.group.value},
             {"tag", operation.id.tag.value},
+            {"tag_text", std::to_string(operation.id.tag.value)},  // JavaScript rounds numbers beyond 2^53
+            {"purpose", trainer_tags::purpose_of(operation.id.tag.value)},
             {"number", operation.id.seq},
             {"open_s", seconds(operation.open)},
             {"members", std::move(parts)},
@@ -151,8 +156,7 @@ public:
             .append("\n");
     }
     Family &add(const std::string &labels, double value, const char *suffix = "") {
-        char number[40];
-        std::snprintf(number, sizeof number, " %.17g\n", value);
+        const std::string number = with_digits(value, 17).insert(0, 1, ' ').append("\n");
         out_.append(name_).append(suffix).append(labels.empty() ? "" : "{" + labels + "}").append(number);
         return *this;
     }
@@ -225,8 +229,7 @@ std::string metrics_text(const RunStatus &status, const MasterFacts &facts) {
     double count = 0, bound = 0.001;
     for (std::size_t i = 0; i < totals.durations.size(); ++i, bound *= 4) {
         count += static_cast<double>(totals.durations[i]);
-        char le[32];
-        std::snprintf(le, sizeof le, "le=\"%g\"", bound);
+        const std::string le = "le=\"" + with_digits(bound, 6) + "\"";
         durations.add(i + 1 == totals.durations.size() ? "le=\"+Inf\"" : le, count, "_bucket");
     }
     durations.add("", static_cast<double>(totals.duration_us) / 1e6, "_sum").add("", count, "_count");

@@ -71,7 +71,7 @@ Status create_private(const std::string &path) {
         return Error{pcclInternalError, "cannot create the file of tokens " + path + ": " + std::strerror(errno)};
     }
     if (!S_ISREG(status.st_mode)) return Error{pcclInvalidArgument, "the file of tokens " + path + " is not a regular file"};
-    if ((status.st_mode & 077) != 0) {
+    if ((status.st_mode & 077) != 0 && !tls::check_private(path)) {
         return Error{pcclInvalidArgument,
                      "the file of tokens " + path + " cannot be used: other users can access it. Run chmod 600 on it"};
     }

@@ -171,6 +171,8 @@ void Master::commit_sync(GroupId id, Group &group) {
     sync.history.synced = true;
     sync.history.revision = sync.revision;
     sync.history.schema = peers_.at(members.front()).offer.tensors;
+    for (wire::TensorOffer &tensor : sync.history.schema)
+        tensor.hash = {};  // or the journal would store them all at each synchronization
     sync.last_members = {members.begin(), members.end()};
     sync.tainted.clear();
     sync.holders.clear();
