@@ -98,6 +98,7 @@ test-ha: deps python ## kill, pause and replace the leader of three masters, wit
 	cmake --preset release
 	cmake --build --preset release --parallel $(JOBS) --target pccl-master pccl-python
 	$(BUILD)/venv/bin/python tests/stress/ha_test.py --build $(BUILD) --rounds $(or $(ROUNDS),1)
+	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python tests/stress/etcd_test.py --build $(BUILD) --etcd $(or $(ETCD),etcd)
 
 demo: deps ## train a model over four processes, kill one, start another, and plot the run in build/demo
 	cmake --preset release

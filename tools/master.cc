@@ -6,7 +6,9 @@
 
 #include "api/listen_address.h"
 #include "base/time.h"
+#include "common/command_line.h"
 #include "common/names.h"
+#include "common/say.h"
 #include "ha/lead.h"
 #include "master_options.h"
 #include "master_tokens.h"
@@ -87,6 +89,7 @@ struct Options {
     bool no_http = false;
     std::string http_token_file;
     std::string ha, ha_key;
+    StoreAccess ha_access;
     bool relay = false;
     std::uint32_t relay_rate = 0;
 };
@@ -94,6 +97,8 @@ struct Options {
 constexpr std::uint16_t kHttpPort = 48180, kLastHttpPort = 48189;
 constexpr pccl::Duration kHttpEnd = std::chrono::seconds(1);
 constexpr std::size_t kLeastTokenBytes = 16, kMostTokenBytes = 1024;
+
+void tell(const std::string &text, const char *level = "error") { say("pccl-master", text, level); }
 
 /// Returns the journal setting of the library: "", PATH or new:PATH. Nullopt: "new" was requested and there is no default path.
 std::optional<std::string> journal_of(const Options &options, std::uint16_t port) {
@@ -122,10 +127,10 @@ bool shows_warnings(const Options &options) {
 
 void warn_of_no_journal(const Options &options, const std::string &why) {
     if (!shows_warnings(options)) return;
-    std::fprintf(stderr,
-                 "pccl-master: warning: no journal is kept: %s. The run will end with this process. Pass --journal FILE or set "
-                 "XDG_STATE_HOME to a directory that this user can write, or pass --no-journal\n",
-                 why.c_str());
+    tell("warning: no journal is kept: " + why +
+             ". The run will end with this process. Pass --journal FILE or set "
+             "XDG_STATE_HOME to a directory that this user can write, or pass --no-journal",
+         "warn");
 }
 
 /// Creates the master. If this user cannot write the default journal, as in a container, the run has no journal. Every other
@@ -144,7 +149,7 @@ pcclResult_t create(const Options &options, const std::string &journal, pcclMast
 
 /// Prints the text of the library's last failure.
 int failed() {
-    std::fprintf(stderr, "pccl-master: %s\n", pcclGetLastError());
+    tell(pcclGetLastError());
     return kExitFailure;
 }
 
@@ -166,7 +171,7 @@ bool announce(const pcclMasterInstance_t *master, const std::string &address, co
         access = "plain TCP: everybody who reaches this port can join";
     } else if (!options.token_file.empty()) {
         if (const pccl::Status written = pccl::tls::write_private_file(options.token_file, join + "\n"); !written) {
-            std::fprintf(stderr, "pccl-master: --token-file: %s\n", written.error().what.c_str());
+            tell("--token-file: " + written.error().what);
             return false;
         }
         access = "connections use TLS; peers join with PCCL_MASTER_FILE=" + options.token_file;
@@ -228,9 +233,9 @@ pccl::Result<std::unique_ptr<StatusService>> start_status(pcclMasterInstance_t *
 
 /// The lead of a run whose master can run on several machines. Error: a setting is invalid.
 pccl::Result<std::unique_ptr<Lead>> lead_of(const Options &options, const std::string &journal) {
-    const auto store = store_at(options.ha);
+    const auto store = store_at(options.ha, options.ha_access);
     if (!store) return store.error();
-    const auto key = read_shared_key(options.ha_key);
+    const auto key = read_shared_keys(options.ha_key);
     if (!key) return key.error();
     if (journal.empty() || journal.starts_with("new:"))
         return pccl::Error{pcclInvalidArgument, "it needs a journal on this machine. Pass --journal FILE"};
@@ -258,7 +263,7 @@ int serve(const Options &options) {
     });
     if (signal > 0) return 0;
     if (!listen) {
-        std::fprintf(stderr, "pccl-master: --listen %s\n", listen.error().what.c_str());
+        tell("--listen " + listen.error().what);
         return kExitFailure;
     }
     const std::string address = to_string(*listen);
@@ -283,21 +288,21 @@ int serve(const Options &options) {
     config.certificate_lifetime_ms = milliseconds_of(options.certificate_lifetime);
     const auto journal = journal_of(options, listen->port);
     if (!journal) {
-        std::fprintf(stderr, "pccl-master: --journal new: there is no default journal, because the port is 0 or HOME is not set. "
-                             "Write --journal new:FILE\n");
+        tell("--journal new: there is no default journal, because the port is 0 or HOME is not set. Write --journal new:FILE");
         return kExitUsage;
     }
     std::unique_ptr<Lead> lead;
     if (!options.ha.empty()) {
         auto made = lead_of(options, *journal);
         if (!made) {
-            std::fprintf(stderr, "pccl-master: --ha: %s\n", made.error().what.c_str());
+            tell("--ha: " + made.error().what);
             return kExitUsage;
         }
         lead = std::move(*made);
         const auto is_ended = [&] {
             const timespec now{};
-            return sigtimedwait(&ending, nullptr, &now) > 0;
+            const int received = sigtimedwait(&ending, nullptr, &now);
+            return received > 0 && received != SIGHUP;
         };
         if (!lead->take(is_ended)) return 0;
         config.journal_changed = [](const void *content, std::size_t size, void *context) {
@@ -310,21 +315,23 @@ int serve(const Options &options) {
     if (journal->empty() && !options.no_journal && listen->port != 0)
         warn_of_no_journal(options, "there is no default path, because HOME is not set");
     const std::unique_ptr<pcclMasterInstance_t, Destroy> master(handle);
-    if (lead) lead->store_keys();
+    lead ? lead->store_keys() : LeadMark(journal->substr(journal->starts_with("new:") ? 4 : 0)).remove();
     if (pcclMasterGetPort(handle, &listen->port) != pcclSuccess) return failed();
     if (pcclRunMaster(handle) != pcclSuccess) return failed();
     auto status = start_status(handle, options);
     if (!status) {
-        std::fprintf(stderr, "pccl-master: --http: %s\n", status.error().what.c_str());
+        tell("--http: " + status.error().what);
         return kExitFailure;
     }
     if (!announce(handle, to_string(*listen), *status ? (*status)->url() : "", options)) return kExitFailure;
 
     while (sigwait(&ending, &signal) == 0 && signal == SIGHUP) {
         if (pcclMasterReloadCertificates(handle) != pcclSuccess) failed();
+        if (const auto renewed = *status ? (*status)->reload_certificate() : pccl::Status(); !renewed)
+            tell("--http keeps its certificate: " + renewed.error().what);
     }
     if (strcasecmp(options.log_level.c_str(), "INFO") == 0 || strcasecmp(options.log_level.c_str(), "DEBUG") == 0)
-        std::fprintf(stderr, "pccl-master: stopping (%s)\n", signal == SIGINT ? "SIGINT" : "SIGTERM");
+        tell(signal == SIGINT ? "stopping (SIGINT)" : "stopping (SIGTERM)", "info");
     if (pcclInterruptMaster(handle) != pcclSuccess) return failed();
     if (pcclMasterAwaitTermination(handle) != pcclSuccess) return failed();
     if (*status && !(*status)->stop(kHttpEnd)) std::_Exit(0);  // a client sends or reads slowly, and this process need not wait
@@ -334,11 +341,12 @@ int serve(const Options &options) {
 }  // namespace
 
 int main(int argc, char **argv) {
+    const CommandLine command_line(argc, argv);
     // A broken invariant ends the master, which continues the run from its journal when it is started again.
     setenv("PCCL_ASSERTIONS", "abort", 0);
     if (pcclInit() != pcclSuccess) return failed();  // first: it opens the standard descriptors that are closed
     Options options;
-    if (const char *level = std::getenv("PCCL_LOG_LEVEL"); level && *level) options.log_level = level;
+    if (const std::string level = pccl::log_level_variable(); !level.empty()) options.log_level = level;
     const std::string invoked = argc > 0 ? std::filesystem::path(argv[0]).filename().string() : "";
     CLI::App app{"Keeps the membership of one run of PCCL peers. It cannot read their data.", "pccl-master"};
     app.footer(kExamples);
@@ -417,25 +425,32 @@ int main(int argc, char **argv) {
         ->capture_default_str();
     auto *ha_key =
         app.add_option("--ha-key", options.ha_key, "file with a secret that all these machines share")->type_name("FILE");
-    app.add_option("--ha", options.ha,
-                   "start this program on several machines: one leads the run, and another continues it if that machine is lost. "
-                   "etcd://host:2379,host:2379/RUN stores the run")
-        ->type_name("ETCD")
-        ->needs(ha_key);
+    auto *ha =
+        app.add_option(
+               "--ha", options.ha,
+               "start this program on several machines: one leads the run, and another continues it if that machine is lost. "
+               "etcd://host:2379,host:2379/RUN stores the run")
+            ->type_name("ETCD")
+            ->needs(ha_key);
+    const auto for_etcd = [&](const char *name, std::string &file, const char *help) {
+        return app.add_option(name, file, help)->type_name("FILE")->needs(ha);
+    };
+    for_etcd("--ha-password-file", options.ha_access.password_file, "file with the password of the user in etcd://USER@host/RUN");
+    for_etcd("--ha-ca", options.ha_access.authority, "PEM file with the authority that signs etcd's certificate, for etcds://");
+    auto *ha_certificate = for_etcd("--ha-cert", options.ha_access.certificate, "PEM file with a client certificate for etcd");
+    auto *ha_certificate_key = for_etcd("--ha-cert-key", options.ha_access.key, "PEM file with the private key of --ha-cert");
+    ha_certificate->needs(ha_certificate_key);
+    ha_certificate_key->needs(ha_certificate);
     TokenCommand tokens(app);
-    try {
-        app.parse(argc, argv);
-    } catch (const CLI::ParseError &error) {
-        return app.exit(error) == 0 ? 0 : kExitUsage;
-    }
+    if (const auto status = command_line.parse(app)) return *status;
     if (tokens.given()) return tokens.run();
     // A script written for version 1 may use the same port for several runs in sequence. It expects each run to begin empty.
     if (invoked == kVersion1Name && options.journal.empty()) options.no_journal = true;
     try {
-        if (!options.ha.empty() && !is_supervised()) return supervise(argc, argv);
+        if (!options.ha.empty() && !is_supervised()) return supervise(command_line.words());
         return serve(options);
     } catch (const std::exception &error) {
-        std::fprintf(stderr, "pccl-master: %s\n", error.what());
+        tell(error.what());
         return kExitFailure;
     }
 }

@@ -8,6 +8,8 @@
 
 #include <pccl/ports.h>
 
+#include "common/say.h"
+#include "ha/lead_mark.h"
 #include "master/key_folder.h"
 #include "master/tokens.h"
 #include "master_options.h"
@@ -92,22 +94,27 @@ int TokenCommand::run() {
     const std::string journal = journal_.empty() ? default_journal(port_) : journal_;
     const std::string folder = master::key_folder_of(journal);
     std::error_code ignored;
+    const LeadMark mark(journal);
+    const bool changes = new_->parsed() || revoke_->parsed();
+    if (const Status leads = mark.check_leads(); !leads) {
+        say("pccl-master", leads.error().what, changes ? "error" : "warn");
+        if (changes) return kExitFailure;
+    }
     if (journal.empty() || !std::filesystem::is_directory(folder, ignored)) {
-        std::fprintf(
-            stderr,
-            "pccl-master: there are no keys of a run in %s. Start its master first, or pass --journal FILE or --port PORT. "
-            "A master without a journal keeps its keys in memory\n",
-            folder.c_str());
+        say("pccl-master", "there are no keys of a run in " + folder +
+                               ". Start its master first, or pass --journal FILE or --port PORT. "
+                               "A master without a journal keeps its keys in memory");
         return kExitFailure;
     }
     const Status usable = master::check_key_folder(folder);
-    const Status done = !usable           ? usable
-                        : new_->parsed()  ? make(folder)
-                        : show_->parsed() ? show(folder)
-                        : list_->parsed() ? list(folder)
-                                          : revoke(folder);
+    Status done = !usable           ? usable
+                  : new_->parsed()  ? make(folder)
+                  : show_->parsed() ? show(folder)
+                  : list_->parsed() ? list(folder)
+                                    : revoke(folder);
+    if (done && changes) done = mark.await_stored(folder + "/" + TokenStore::kFile);
     if (done) return 0;
-    std::fprintf(stderr, "pccl-master: %s\n", done.error().what.c_str());
+    say("pccl-master", done.error().what);
     return kExitFailure;
 }
 

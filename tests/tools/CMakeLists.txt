@@ -2,7 +2,7 @@
 if(NOT TARGET pccl-perf)
   return()
 endif()
-pccl_test(tools_tests warm_up_test.cc doctor_test.cc ha_test.cc bottleneck_test.cc ${PROJECT_SOURCE_DIR}/tools/common/bottleneck.cc
+pccl_test(tools_tests warm_up_test.cc doctor_test.cc ha_test.cc stored_journal_test.cc bottleneck_test.cc ${PROJECT_SOURCE_DIR}/tools/common/bottleneck.cc
           ${PROJECT_SOURCE_DIR}/tools/perf/warm_up.cc
           ${PROJECT_SOURCE_DIR}/tools/doctor/checks.cc)
 target_include_directories(tools_tests PRIVATE ${PROJECT_SOURCE_DIR}/tools)

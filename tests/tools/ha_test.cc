@@ -25,6 +25,7 @@ struct Content {
     std::mutex mutex;
     std::map<std::string, Value> values;
     std::int64_t last = 0;
+    const char *refusal = nullptr;  ///< of every write
 };
 
 class StoreInMemory final : public Store {
@@ -57,9 +58,14 @@ public:
         const auto content = locked();
         const auto owner = content->values.find(owned);
         if (owner == content->values.end() || owner->second.revision != revision) return false;
+        if (content->refusal) throw Refusal(content->refusal, false);
         content->values[key].text = value;
         return true;
     }
+    void erase(const std::string &begin, const std::string &end) override {
+        std::erase_if(locked()->values, [&](const auto &entry) { return entry.first >= begin && entry.first < end; });
+    }
+    std::int64_t compact(std::int64_t) override { return locked()->last; }
 
 private:
     struct Locked {
@@ -82,7 +88,7 @@ protected:
     const std::filesystem::path folder_ = testing::TempDir() + "pccl-lead-" + std::to_string(::getpid());
     const std::shared_ptr<Content> content_ = std::make_shared<Content>();
     const StoreMaker store_ = [content = content_] { return std::make_unique<StoreInMemory>(content); };
-    const SharedKey key_{1};
+    const std::vector<SharedKey> key_{{1}};
 };
 
 TEST_F(SharedLead, NextMasterContinuesWithTheJournalOfTheLast) {
@@ -111,6 +117,23 @@ TEST_F(SharedLead, MasterThatHasLostTheLeadEndsBeforeItsMessagesLeave) {
     EXPECT_EXIT(deposed(), testing::ExitedWithCode(kExitNoLead), "another master leads the run");
 }
 
+TEST_F(SharedLead, RefusedWriteEndsTheLeaderWithTheWordsOfTheStore) {
+    const auto refused = [&] {
+        Lead lead(store_, key_, journal("one"));
+        if (!lead.take([] { return false; })) return;
+        content_->refusal = "database space exceeded";
+        lead.store_journal("members", 7);
+    };
+    EXPECT_EXIT(refused(), testing::ExitedWithCode(kExitNoLead), "database space exceeded");
+}
+
+TEST_F(SharedLead, StandbyWithAnotherKeyEndsWhileTheLeaderLives) {
+    Lead first(store_, key_, journal("one"));
+    ASSERT_TRUE(first.take([] { return false; }));
+    first.store_journal("members", 7);
+    EXPECT_THROW(Lead(store_, {SharedKey{2}}, journal("two")).take([] { return false; }), std::runtime_error);
+}
+
 std::string bytes_in(const std::filesystem::path &file) {
     std::ifstream in(file, std::ios::binary);
     return {std::istreambuf_iterator<char>(in), {}};
@@ -130,7 +153,7 @@ protected:
     /// The reason why a master does not continue the run; "": it does.
     std::string refusal() {
         try {
-            return Lead(store_, *read_shared_key(folder_ / "key"), journal("one")).take([] { return false; }) ? "" : "stopped";
+            return Lead(store_, *read_shared_keys(folder_ / "key"), journal("one")).take([] { return false; }) ? "" : "stopped";
         } catch (const std::runtime_error &error) {
             return error.what();
         }
@@ -144,7 +167,22 @@ TEST_F(ReleasedStore, RestoresTheJournalAndAllKeys) {
     EXPECT_EQ(bytes_in(journal("one")), bytes_in(files_ / "run.journal"));
     for (const char *name : {"address", "ca-key.pem", "ca.pem", "join-secret", "tokens"})
         EXPECT_EQ(bytes_in(journal("one") + ".keys/" + name), bytes_in(files_ / "run.journal.keys" / name)) << name;
-    EXPECT_EQ(content_->values.at("format").text, "1");
+    EXPECT_EQ(content_->values.at("format").text, "2");
+}
+
+TEST_F(ReleasedStore, RunContinuesInTheNewFormatWithAnyNewline) {
+    std::string key = bytes_in(folder_ / "key");
+    key.erase(key.find_last_not_of('\n') + 1);
+    const std::string changed = bytes_in(files_ / "run.journal") + "more";
+    for (const char *end : {"", "\r\n"}) {
+        std::filesystem::remove(folder_ / "key");
+        std::ofstream(folder_ / "key") << key << end;
+        std::filesystem::permissions(folder_ / "key", std::filesystem::perms::owner_read);
+        Lead lead(store_, *read_shared_keys(folder_ / "key"), journal("one"));
+        ASSERT_TRUE(lead.take([] { return false; }));
+        lead.store_journal(changed.data(), changed.size());
+    }
+    EXPECT_EQ(bytes_in(journal("one")), changed);
 }
 
 TEST_F(ReleasedStore, ChangedByteIsRefused) {
@@ -154,10 +192,10 @@ TEST_F(ReleasedStore, ChangedByteIsRefused) {
 }
 
 TEST_F(ReleasedStore, NewerFormatIsRefusedBeforeTheLeadIsTaken) {
-    content_->values["format"].text = "2";
-    EXPECT_THAT(refusal(), testing::HasSubstr("format 2, this release reads up to format 1"));
+    content_->values["format"].text = "3";
+    EXPECT_THAT(refusal(), testing::HasSubstr("format 3, this release reads up to format 2"));
     EXPECT_EQ(content_->last, 0) << "it has asked for a lease";
-    EXPECT_EQ(content_->values.at("format").text, "2");
+    EXPECT_EQ(content_->values.at("format").text, "3");
     EXPECT_FALSE(std::filesystem::exists(journal("one")));
 }
 

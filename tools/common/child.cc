@@ -10,6 +10,7 @@
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <system_error>
+#include <thread>
 #include <unistd.h>
 #include <utility>
 
@@ -18,6 +19,8 @@ namespace pccl::tools {
 namespace {
 
 constexpr long kPidfdOpen = 434;  ///< SYS_pidfd_open on every processor; old system headers lack the name
+constexpr int kNotFound = 127, kNotExecutable = 126;
+constexpr std::chrono::milliseconds kLookWithoutHandle{20};
 
 [[noreturn]] void throw_errno(const char *what) { throw std::system_error(errno, std::generic_category(), what); }
 
@@ -84,8 +87,8 @@ Child Child::spawn(const std::vector<std::string> &argv, const SpawnOptions &opt
             const int file = ::open(options.stderr_file.c_str(), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
             if (file >= 0) ::dup2(file, STDERR_FILENO);
         }
-        ::execv(arguments[0], arguments.data());
-        ::_exit(127);
+        ::execvp(arguments[0], arguments.data());
+        ::_exit(errno == ENOENT ? kNotFound : kNotExecutable);
     }
     close_fd(out.ends[1]);
     close_fd(in.ends[0]);
@@ -115,6 +118,13 @@ std::optional<int> Child::wait(std::chrono::milliseconds limit) {
                 if (::poll(&entry, 1, left > 0 ? static_cast<int>(left) : 0) >= 0 || errno != EINTR) break;
             }
             ::close(handle);
+        } else {  // before Linux 5.3
+            siginfo_t ended{};
+            for (const auto end = std::chrono::steady_clock::now() + limit; std::chrono::steady_clock::now() < end;) {
+                if (::waitid(P_PID, static_cast<id_t>(pid_), &ended, WEXITED | WNOHANG | WNOWAIT) != 0 || ended.si_pid != 0)
+                    break;
+                std::this_thread::sleep_for(std::min(limit, kLookWithoutHandle));
+            }
         }
     }
     int status = 0;
@@ -133,6 +143,10 @@ std::string describe_status(int wait_status) {
         return "was killed by signal " + std::to_string(number) + " (" + ::strsignal(number) + ")";
     }
     return "changed state";
+}
+
+bool could_not_start(int wait_status) {
+    return WIFEXITED(wait_status) && (WEXITSTATUS(wait_status) == kNotFound || WEXITSTATUS(wait_status) == kNotExecutable);
 }
 
 std::string self_path() {

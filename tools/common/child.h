@@ -27,7 +27,8 @@ public:
     Child &operator=(const Child &) = delete;
     ~Child();
 
-    /// Runs argv[0] (a path) with argv. Throws std::system_error if the system cannot start a process.
+    /// Runs argv[0] with argv, as a shell does: it searches PATH, and the status is 127 or 126 if the program cannot start.
+    /// Throws std::system_error if the system cannot start a process.
     static Child spawn(const std::vector<std::string> &argv, const SpawnOptions &options = {});
 
     pid_t pid() const { return pid_; }
@@ -53,6 +54,9 @@ private:
 
 /// "exited with status 3", "was killed by signal 9 (Killed)".
 std::string describe_status(int wait_status);
+
+/// True for the statuses 126 and 127.
+bool could_not_start(int wait_status);
 
 /// The path of the running program.
 std::string self_path();

@@ -1,19 +1,26 @@
 // See etcd.h.
 #include "ha/etcd.h"
 
+#include <algorithm>
+#include <array>
+
 #include <httplib.h>
 #include <openssl/evp.h>
 
 #include "base/address.h"
+#include "ha/sealed.h"
+#include "tls/pki_files.h"
 
 namespace pccl::tools {
 namespace {
 
 using nlohmann::json;
 
-constexpr time_t kLongest_s = 1;  ///< to connect, and to answer
+constexpr time_t kLongest_s = 1;                ///< to connect, and to answer
+constexpr std::size_t kBytesPer_s = 256 << 10;  ///< a larger request gets more time
 constexpr std::uint16_t kEtcdPort = 2379;
-constexpr int kOk = 200, kUnauthorized = 401, kBadRequest = 400;
+constexpr int kOk = 200, kFirstServerError = 500;
+constexpr std::size_t kMostWords = 300, kMostAnswer = std::size_t{256} << 20;
 
 std::string to_base64(const std::string &text) {
     std::string out(4 * ((text.size() + 2) / 3) + 1, '\0');
@@ -39,55 +46,177 @@ std::int64_t number(const json &object, const char *name) {
     return found->is_string() ? std::stoll(found->get<std::string>()) : found->get<std::int64_t>();
 }
 
+bool contains(const std::string &text, const char *part) { return text.find(part) != std::string::npos; }
+
+/// The words in the answer to a request that has failed. The answer of a stream has them one level down.
+std::string words_of(const std::string &body) {
+    json answer = json::parse(body, nullptr, false);
+    if (answer.is_object() && answer["error"].is_object()) answer = json(answer["error"]);
+    const bool has_words = answer.is_object() && answer["message"].is_string();
+    return (has_words ? answer["message"].get<std::string>() : body).substr(0, kMostWords);
+}
+
+/// The texts are those of etcd's api/v3rpc/rpctypes/error.go.
+[[noreturn]] void throw_failure(const std::string &endpoint, int status, const std::string &words) {
+    if (status == kOk || status >= kFirstServerError || contains(words, "too many requests") || contains(words, "context ")) {
+        if (!contains(words, "auth") && !contains(words, "user name")) throw NoAnswer(endpoint + ": " + words);
+    }
+    struct Advice {
+        const char *words, *remedy;
+        bool by_settings;
+    };
+    constexpr std::array kAdvice{
+        Advice{"space exceeded", "Run etcdctl compact, etcdctl defrag and etcdctl alarm disarm", false},
+        Advice{"too large", "Use etcd's default --max-request-bytes", false},
+        Advice{"larger than max", "Use etcd's default --max-request-bytes", false},
+        Advice{"authentication failed", "Check the user in --ha, and --ha-password-file", true},
+        Advice{"user name is empty", "Write etcd://USER@host/run, and pass --ha-password-file", true},
+        Advice{"permission denied", "The user needs a role with readwrite for the prefix pccl/", true},
+        Advice{"HTTP request to an HTTPS", "Write etcds://", true},
+        Advice{"CommonName of client", "With users, etcd's gateway needs a client certificate without a common name", true},
+        Advice{"not found", "Start etcd with --enable-grpc-gateway", false},
+    };
+    const auto *const advice = std::ranges::find_if(kAdvice, [&](const Advice &a) { return contains(words, a.words); });
+    const std::string what = "etcd at " + endpoint + " refuses: " + words.substr(0, words.find_last_not_of(".\r\n") + 1);
+    if (advice == kAdvice.end() || contains(words, "lease not found")) throw Refusal(what, false);
+    throw Refusal(what + ". " + advice->remedy, advice->by_settings);
+}
+
+std::string cause_of(httplib::Error error, const EtcdAddress &address) {
+    using httplib::Error;
+    if (error == Error::Connection) return "no connection";
+    if (contains(httplib::to_string(error), "erification"))
+        return "its certificate is not valid for this address, or comes from an unknown authority. Pass that with --ha-ca";
+    const std::string words = "the connection ended or stayed silent (" + httplib::to_string(error) + ")";
+    if (!address.endpoints.front().starts_with("https")) return words + ". If etcd uses TLS, write etcds://";
+    return words + (address.access.certificate.empty()
+                        ? ". If etcd demands a client certificate, pass --ha-cert and --ha-cert-key"
+                        : ". Check that etcd uses TLS, and trusts the client certificate of --ha-cert");
+}
+
+Status take_access(const StoreAccess &access, bool tls, EtcdAddress &address) {
+    address.access = access;
+    if (!tls && !(access.authority + access.certificate).empty())
+        return Error{pcclInvalidArgument, "--ha-ca and --ha-cert need TLS. Write etcds://"};
+    if (!access.authority.empty()) {
+        if (const auto loaded = tls::load_certificates(access.authority); !loaded) return loaded.error();
+    }
+    if (!access.certificate.empty()) {
+        if (const auto loaded = tls::load_identity(access.certificate, access.key); !loaded) return loaded.error();
+    }
+    if (access.password_file.empty()) return {};
+    if (address.user.empty()) return Error{pcclInvalidArgument, "--ha-password-file needs a user. Write etcd://USER@host/run"};
+    const auto password = read_secret_file(access.password_file, "--ha-password-file");
+    if (!password) return password.error();
+    address.password = password->substr(0, password->find_last_not_of("\r\n") + 1);
+    return {};
+}
+
 }  // namespace
 
-Result<EtcdAddress> parse_etcd_address(const std::string &text) {
-    const Error wrong{pcclInvalidArgument,
-                      "'" + text + "' is not an address of etcd. Write etcd://host:2379,host:2379/run, or etcds:// for TLS"};
+Result<EtcdAddress> parse_etcd_address(const std::string &text, const StoreAccess &access) {
+    const auto wrong = [](const std::string &why) {
+        return Error{pcclInvalidArgument,
+                     "this is not an address of etcd: " + why + ". Write etcd://host:2379,host:2379/run, or etcds:// for TLS"};
+    };
     const bool tls = text.starts_with("etcds://");
-    if (!tls && !text.starts_with("etcd://")) return wrong;
+    if (!tls && !text.starts_with("etcd://")) return wrong("it has another scheme");
     std::string rest = text.substr(text.find("//") + 2);
     EtcdAddress address;
     if (const auto at = rest.rfind('@'); at != std::string::npos) {
-        const auto colon = rest.find(':');
-        if (colon == std::string::npos || colon > at) return wrong;
+        const auto colon = std::min(rest.find(':'), at);
+        if (colon == at && access.password_file.empty()) return wrong("it has a user, and there is no --ha-password-file");
         address.user = rest.substr(0, colon);
-        address.password = rest.substr(colon + 1, at - colon - 1);
+        if (colon < at) address.password = rest.substr(colon + 1, at - colon - 1);
         rest.erase(0, at + 1);
     }
     const auto slash = rest.find('/');
-    if (slash == std::string::npos || slash + 1 == rest.size()) return wrong;
+    if (slash == std::string::npos || slash + 1 == rest.size()) return wrong("it lacks the name of the run");
     address.run = "pccl/" + rest.substr(slash + 1) + "/";
     rest.resize(slash);
     for (const auto &[entry, endpoint] : parse_host_ports(rest, kEtcdPort)) {
-        if (!endpoint || endpoint->host.empty()) return wrong;
+        if (!endpoint || endpoint->host.empty())
+            return wrong("host " + std::to_string(address.endpoints.size() + 1) + " or its port is not valid");
         address.endpoints.push_back((tls ? "https://" : "http://") + to_string(*endpoint));
     }
+    PCCL_TRY(take_access(access, tls, address));
     return address;
+}
+
+Etcd::Etcd(EtcdAddress address) : address_(std::move(address)) {}
+Etcd::~Etcd() = default;
+
+/// etcd sends an error in chunks with a trailer, which cpp-httplib 0.11 takes for a broken connection. The status and the body
+/// have arrived by then.
+json Etcd::post(const std::string &endpoint, const std::string &path, const json &body) {
+    if (!client_) {
+        client_ = std::make_unique<httplib::Client>(endpoint, address_.access.certificate, address_.access.key);
+        if (!client_->is_valid()) {
+            client_.reset();
+            throw NoAnswer(endpoint + ": the files of --ha-cert and --ha-cert-key cannot be used");
+        }
+        if (!address_.access.authority.empty()) client_->set_ca_cert_path(address_.access.authority);
+        client_->set_keep_alive(true);
+        client_->set_tcp_nodelay(true);
+        client_->set_connection_timeout(kLongest_s);
+        client_->set_write_timeout(kLongest_s);
+    }
+    int status = 0;
+    std::string text;
+    httplib::Request request;
+    request.method = "POST";
+    request.path = path;
+    request.body = body.dump(-1, ' ', false, json::error_handler_t::replace);
+    request.set_header("Content-Type", "application/json");
+    if (token_ && !token_->empty()) request.set_header("Authorization", *token_);
+    request.response_handler = [&](const httplib::Response &response) { return (status = response.status) != 0; };
+    request.content_receiver = [&](const char *data, std::size_t size, auto... /*progress*/) {
+        return text.append(data, size).size() <= kMostAnswer;
+    };
+    client_->set_read_timeout(kLongest_s + static_cast<time_t>(request.body.size() / kBytesPer_s));
+    const auto result = client_->send(request);
+    json answer = json::parse(text, nullptr, false);
+    if (status == kOk && answer.is_object() && !answer.contains("error")) {
+        if (answer.contains("header")) seen_ = std::max(seen_, number(answer.at("header"), "revision"));
+        return answer;
+    }
+    client_.reset();  // the next one reads the files of the certificate again
+    if (status == 0 || (status == kOk && !answer.is_object()))
+        throw NoAnswer(endpoint + ": " + cause_of(result.error(), address_));
+    throw_failure(endpoint, status, words_of(text));
+}
+
+/// A token expires, and ends when users or roles change, so a refused request is made again with a new one.
+json Etcd::ask_one(const std::string &endpoint, const std::string &path, const json &body) {
+    if (address_.user.empty()) return post(endpoint, path, body);
+    try {
+        if (token_) return post(endpoint, path, body);
+    } catch (const Refusal &) {
+        token_.reset();
+    }
+    try {
+        token_ = post(endpoint, "/v3/auth/authenticate", {{"name", address_.user}, {"password", address_.password}})
+                     .value("token", "");
+    } catch (const Refusal &refusal) {
+        if (!contains(refusal.what(), "not enabled")) throw;
+        token_ = "";
+    }
+    return post(endpoint, path, body);
 }
 
 json Etcd::ask(const std::string &path, const json &body) {
     std::string why;
+    std::exception_ptr refused;
     for (std::size_t tries = 0; tries < address_.endpoints.size(); ++tries, ++next_) {
-        const std::string &endpoint = address_.endpoints[next_ % address_.endpoints.size()];
-        httplib::Client client(endpoint);
-        client.set_connection_timeout(kLongest_s);
-        client.set_read_timeout(kLongest_s);
-        client.set_write_timeout(kLongest_s);
-        for (const bool again : {false, true}) {
-            const httplib::Headers headers = token_.empty() ? httplib::Headers() : httplib::Headers{{"Authorization", token_}};
-            const auto answer = client.Post(path, headers, body.dump(), "application/json");
-            if (answer && answer->status == kOk) {
-                json read = json::parse(answer->body, nullptr, false);
-                if (!read.is_discarded()) return read;
-            }
-            why = endpoint + ": " + (answer ? answer->body.substr(0, 200) : httplib::to_string(answer.error()));
-            const bool refused = answer && (answer->status == kUnauthorized || answer->status == kBadRequest);
-            if (again || !refused || address_.user.empty() || path == "/v3/auth/authenticate") break;
-            token_.clear();
-            token_ = ask("/v3/auth/authenticate", {{"name", address_.user}, {"password", address_.password}}).value("token", "");
+        try {
+            return ask_one(address_.endpoints[next_ % address_.endpoints.size()], path, body);
+        } catch (const NoAnswer &silence) {
+            why = silence.what();
+        } catch (const Refusal &) {  // another address can be the right one
+            refused = std::current_exception();
         }
     }
+    if (refused) std::rethrow_exception(refused);
     throw NoAnswer("etcd does not answer: " + why);
 }
 
@@ -134,13 +263,36 @@ std::map<std::string, std::string> Etcd::read_all(const std::string &prefix) {
     return all;
 }
 
+/// A request that got no answer can arrive after later ones. It then finds that the key has changed since it was made.
 bool Etcd::write(const std::string &key, const std::string &value, const std::string &owned, std::int64_t revision) {
-    const json answer = ask(
-        "/v3/kv/txn",
-        {{"compare",
-          {{{"key", path_of(owned)}, {"target", "CREATE"}, {"result", "EQUAL"}, {"create_revision", std::to_string(revision)}}}},
-         {"success", {{{"requestPut", {{"key", path_of(key)}, {"value", to_base64(value)}}}}}}});
-    return answer.value("succeeded", false);
+    const json owner{
+        {"key", path_of(owned)}, {"target", "CREATE"}, {"result", "EQUAL"}, {"create_revision", std::to_string(revision)}};
+    const json put{{"requestPut", {{"key", path_of(key)}, {"value", to_base64(value)}}}};
+    const json get_owner{{"requestRange", {{"key", path_of(owned)}}}};
+    for (int tries = 0; tries < 3; ++tries) {
+        const json unchanged{
+            {"key", path_of(key)}, {"target", "MOD"}, {"result", "LESS"}, {"mod_revision", std::to_string(seen_ + 1)}};
+        const json answer = ask("/v3/kv/txn", {{"compare", json::array({owner, unchanged})},
+                                               {"success", json::array({put})},
+                                               {"failure", json::array({get_owner})}});
+        if (answer.value("succeeded", false)) return true;
+        const json found = answer.value(json::json_pointer("/responses/0/response_range/kvs/0"), json::object());
+        if (number(found, "create_revision") != revision) return false;
+    }
+    throw NoAnswer("another program writes the key " + address_.run + key + " of etcd");
+}
+
+void Etcd::erase(const std::string &begin, const std::string &end) {
+    (void)ask("/v3/kv/deleterange", {{"key", path_of(begin)}, {"range_end", path_of(end)}});
+}
+
+std::int64_t Etcd::compact(std::int64_t revision) {
+    try {
+        if (revision != 0) (void)ask("/v3/kv/compaction", {{"revision", std::to_string(revision)}});
+    } catch (const Refusal &refusal) {
+        if (!contains(refusal.what(), "mvcc: required revision")) throw;  // etcd, or another program, has compacted
+    }
+    return seen_;
 }
 
 }  // namespace pccl::tools

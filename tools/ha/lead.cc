@@ -13,6 +13,7 @@
 #include "base/newer_format.h"
 #include "common/child.h"
 #include "common/names.h"
+#include "common/say.h"
 #include "master/key_folder.h"
 #include "tls/authority.h"
 #include "tls/private_file.h"
@@ -25,14 +26,20 @@ using Clock = std::chrono::steady_clock;
 using master::key_folder_of;
 using std::chrono::milliseconds;
 
-constexpr const char *kLeader = "leader", *kJournal = "journal", *kKeys = "keys/", *kFormatKey = "format";
+constexpr const char *kLeader = "leader", *kKeys = "keys/", *kFormatKey = "format";
 /// Covers the names of the keys and their encryption. The journal and the key folder have formats of their own.
-constexpr int kStoreFormat = 1;
+constexpr int kStoreFormat = 2;
 constexpr const char *kSupervised = "PCCL_MASTER_SUPERVISED";
 constexpr milliseconds kAskAgain{250}, kLook{20}, kStoreAgain{100};
+constexpr std::chrono::seconds kProveAgain{60}, kLongestWrite{10}, kLongestEnd{4};
+/// A file that has changed this recently can change again without a new time.
+constexpr milliseconds kSettled{50};
+constexpr const char *kTokens = "tokens";
 
-[[noreturn]] void end_term(const char *why) {
-    std::fprintf(stderr, "pccl-master: no longer leads: %s\n", why);
+void tell(const std::string &text, const char *level = "info") { say("pccl-master", text, level); }
+
+[[noreturn]] void end_term(const std::string &why) {
+    tell("no longer leads: " + why, "error");
     std::_Exit(kExitNoLead);
 }
 
@@ -50,7 +57,7 @@ std::string content_of(const fs::path &file) {
 /// Renames the files of another run that this machine has under the same name.
 void set_aside(const std::string &journal) {
     const std::string old = journal + ".old-" + std::to_string(std::time(nullptr));
-    std::fprintf(stderr, "pccl-master: %s belongs to another run, and is now %s\n", journal.c_str(), old.c_str());
+    tell(journal + " belongs to another run, and is now " + old, "warn");
     std::error_code none;
     fs::rename(journal, old, none);
     fs::rename(key_folder_of(journal), key_folder_of(old));
@@ -61,16 +68,30 @@ void write(const fs::path &file, const std::string &content) {
         throw std::runtime_error(written.error().what);
 }
 
-/// Throws std::runtime_error if the format is newer. False: the store has no number, which means format 1. The number is not
+/// Throws std::runtime_error if the format is newer. False: it is older; no number means format 1. The number is not
 /// encrypted, so that every release can read it.
 bool check_format(Store &store) {
     const auto format = store.read(kFormatKey);
     if (const Status known = check_format_text("the run in the store of --ha", format.value_or("1"), kStoreFormat); !known)
         throw std::runtime_error(known.error().what);
-    return format.has_value();
+    return format == std::to_string(kStoreFormat);
 }
 
 }  // namespace
+
+Lead::Lead(const StoreMaker &store, std::vector<SharedKey> keys, const std::string &journal)
+    : store_(store()), keeper_(store()), keys_(std::move(keys)), journal_(fs::absolute(journal)), mark_(journal_),
+      stored_journal_({
+          [this](const std::string &name) { return get(name); },
+          [this](const std::string &name, const std::string &value) { put(*store_, name, value); },
+          [this](const std::string &begin, const std::string &end) {
+              insist([&] {
+                  store_->erase(begin, end);
+                  return true;
+              });
+          },
+          [this](std::int64_t revision) { return compact(revision); },
+      }) {}
 
 Lead::~Lead() {
     ends_ = true;
@@ -82,105 +103,159 @@ Lead::~Lead() {
     }
 }
 
+std::string Lead::open(const std::string &name, const std::string &sealed) const {
+    for (const SharedKey &key : keys_) {
+        if (auto content = open_sealed(key, name, sealed)) return std::move(*content);
+    }
+    throw std::runtime_error("the stored " + name + " was encrypted with another key. Use the same --ha-key on all machines");
+}
+
+std::optional<std::string> Lead::get(const std::string &name) {
+    const auto sealed = store_->read(name);
+    return sealed ? std::optional(open(name, *sealed)) : std::nullopt;
+}
+
+/// Throws unless this master can read the run, may write it, and can write its own folder. False: nothing is stored yet.
+bool Lead::prove(const std::string &leader) {
+    check_format(*store_);
+    const bool has_journal = get(StoredJournal::kHead) || get(StoredJournal::kWhole);
+    const auto files = store_->read_all(kKeys);
+    for (const auto &[name, sealed] : files)
+        open(name, sealed);
+    for (const char *name : {kLeader, StoredJournal::kHead})
+        (void)store_->write(name, "", kLeader, -1);  // no key has this revision, but the store checks the permission
+    mark_.name_leader(leader);
+    return has_journal || !files.empty();
+}
+
+bool Lead::try_to_lead() {
+    const std::string self = host_name() + " (process " + std::to_string(::getpid()) + ")";
+    prove(self);  // a master that cannot continue the run must not take the lead from one that can
+    const auto begin = Clock::now();
+    lease_ = store_->grant_lease(std::chrono::duration_cast<std::chrono::seconds>(kLease));
+    const auto created = store_->create(kLeader, self, lease_);
+    if (!created) {
+        store_->revoke_lease(lease_);
+        return false;
+    }
+    revision_ = *created;
+    valid_until_ = begin + kLease;
+    watch_ = std::thread([this] { watch(); });
+    keep_ = std::thread([this] { keep(); });
+    return true;
+}
+
 bool Lead::take(const std::function<bool()> &stopped) {
-    std::string said;
-    const auto say = [&](const std::string &what) {
-        if (what != said) std::fprintf(stderr, "pccl-master: %s\n", what.c_str());
-        said = what;
+    std::string said, proven_with;
+    const auto say_once = [&](const std::string &what, const char *level) {
+        if (what != std::exchange(said, what)) tell(what, level);
     };
-    while (!stopped()) {
+    for (Clock::time_point prove_at; revision_ == 0;) {
+        if (stopped()) return false;
         try {
-            check_format(*store_);  // a master that cannot continue the run must not take the lead from one that can
             const auto leader = store_->read(kLeader);
-            if (leader) {
-                say("waits, because " + *leader + " leads the run");
-            } else {
-                const auto begin = Clock::now();
-                lease_ = store_->grant_lease(kLease);
-                if (const auto created =
-                        store_->create(kLeader, host_name() + " (process " + std::to_string(::getpid()) + ")", lease_)) {
-                    revision_ = *created;
-                    valid_until_ = begin + kLease;
-                    watch_ = std::thread([this] { watch(); });
-                    keep_ = std::thread([this] { keep(); });
-                    say("leads the run");
-                    restore();
-                    return true;
-                }
-                store_->revoke_lease(lease_);
+            if (!leader && try_to_lead()) break;
+            if (leader && (*leader != proven_with || Clock::now() >= prove_at)) {
+                const bool proven = prove(proven_with = *leader);
+                prove_at = Clock::now() + (proven ? kProveAgain : std::chrono::seconds(1));
+                say_once("waits, because " + *leader + " leads the run" + (proven ? ". It can take over" : ""), "info");
             }
-        } catch (const NoAnswer &error) {
-            say(error.what());
+        } catch (const NoAnswer &silence) {
+            say_once(silence.what(), "warn");
+            prove_at = {};
+        } catch (const Refusal &refusal) {
+            if (refusal.by_settings) throw;
+            say_once(refusal.what(), "error");
+            prove_at = {};
         }
         std::this_thread::sleep_for(kAskAgain);
     }
-    return false;
+    tell("leads the run");
+    restore();
+    mark_.lock();
+    return true;
 }
 
 /// Puts the stored files in the place of those of this machine.
 void Lead::restore() {
-    const auto open = [&](const std::string &name, const std::string &sealed) {
-        auto content = open_sealed(key_, name, sealed);
-        if (!content)
-            throw std::runtime_error("the stored " + name +
-                                     " was encrypted with another key. Use the same --ha-key on all machines");
-        return std::move(*content);
-    };
-    for (;; std::this_thread::sleep_for(kStoreAgain)) {
+    insist([&] {
+        const auto journal = stored_journal_.load();
+        const auto keys = store_->read_all(kKeys);
+        const fs::path folder = key_folder_of(journal_);
+        std::map<std::string, std::string> files;
+        for (const auto &[name, sealed] : keys)
+            files[name.substr(std::string(kKeys).size())] = open(name, sealed);
+        if (!check_format(*store_) && !store_->write(kFormatKey, std::to_string(kStoreFormat), kLeader, revision_)) return false;
+        if (!files.empty()) {
+            const fs::path authority = folder / tls::Authority::kCertificateFile;
+            if (fs::exists(authority) && content_of(authority) != files[authority.filename()]) set_aside(journal_);
+            fs::remove_all(folder);
+            if (const Status made = tls::make_private_folder(folder.string()); !made) throw std::runtime_error(made.error().what);
+        }
+        for (const auto &[name, content] : files) {
+            write(folder / name, content);
+            stored_[name].content = content;
+        }
+        if (!journal) return true;
+        // SQLite would undo an interrupted write of the former file in the new one.
+        fs::remove(journal_ + "-journal");
+        write(journal_, *journal);
+        return true;
+    });
+}
+
+/// Returns when `write` has returned true. Otherwise no peer must receive the change, so this process ends.
+void Lead::insist(const std::function<bool()> &write) const {
+    for (const auto end = Clock::now() + kLongestWrite;; std::this_thread::sleep_for(kStoreAgain)) {
         try {
-            if (!check_format(*store_) && !store_->write(kFormatKey, std::to_string(kStoreFormat), kLeader, revision_))
-                end_term("another master leads the run");
-            const auto journal = store_->read(kJournal);
-            const auto keys = store_->read_all(kKeys);
-            const fs::path folder = key_folder_of(journal_);
-            fs::create_directories(fs::path(journal_).parent_path());
-            std::map<std::string, std::string> files;
-            for (const auto &[name, sealed] : keys)
-                files[name.substr(std::string(kKeys).size())] = open(name, sealed);
-            const std::string run = journal ? open(kJournal, *journal) : "";
-            if (!files.empty()) {
-                const fs::path authority = folder / tls::Authority::kCertificateFile;
-                if (fs::exists(authority) && content_of(authority) != files[authority.filename()]) set_aside(journal_);
-                fs::remove_all(folder);
-                if (const Status made = tls::make_private_folder(folder.string()); !made)
-                    throw std::runtime_error(made.error().what);
-            }
-            for (const auto &[name, content] : files)
-                write(folder / name, content);
-            if (!journal) return;
-            // SQLite would undo an interrupted write of the former file in the new one.
-            fs::remove(journal_ + "-journal");
-            write(journal_, run);
+            if (!write()) end_term("another master leads the run");
             return;
-        } catch (const NoAnswer &) {  // watch() ends this process if it takes too long
+        } catch (const NoAnswer &silence) {
+            if (expired() || Clock::now() >= end) end_term(silence.what());
+        } catch (const Refusal &refusal) {
+            end_term(refusal.what());
         }
     }
 }
 
 void Lead::put(Store &store, const std::string &name, const std::string &content) {
-    const std::string sealed = seal(key_, name, content);
-    for (;; std::this_thread::sleep_for(kStoreAgain)) {
-        try {
-            if (!store.write(name, sealed, kLeader, revision_)) end_term("another master leads the run");
-            return;
-        } catch (const NoAnswer &) {
-            if (expired()) end_term("the store does not answer");
-        }
+    const std::string sealed = seal(keys_.front(), name, content);
+    insist([&] { return store.write(name, sealed, kLeader, revision_); });
+}
+
+std::int64_t Lead::compact(std::int64_t revision) {
+    try {
+        return store_->compact(revision);
+    } catch (const std::exception &error) {
+        tell(std::string("the history of the run stays in etcd. Start etcd with --auto-compaction-retention 1h. ") + error.what(),
+             "warn");
+        return store_->compact(0);
     }
 }
 
 void Lead::store_journal(const void *content, std::size_t size) {
-    put(*store_, kJournal, std::string(static_cast<const char *>(content), size));
+    try {
+        if (size == 0) throw std::bad_alloc();
+        stored_journal_.store({static_cast<const char *>(content), size});
+    } catch (const std::exception &error) {
+        end_term(std::string("the journal cannot be stored: ") + error.what());
+    }
 }
 
 void Lead::put_changed_keys(Store &store) {
-    for (const auto &entry : fs::directory_iterator(key_folder_of(journal_))) {
+    std::error_code none;  // with --insecure there is no folder
+    const fs::path folder = key_folder_of(journal_);
+    for (const auto &entry : fs::directory_iterator(folder, none)) {
         const std::string name = entry.path().filename().string();
-        if (!entry.is_regular_file() || name.ends_with("-journal")) continue;
-        const auto time = entry.last_write_time();
-        if (const auto known = stored_.find(name); known != stored_.end() && known->second == time) continue;
-        put(store, kKeys + name, content_of(entry.path()));
-        stored_[name] = time;
+        const auto time = entry.last_write_time(none);
+        if (none || !entry.is_regular_file(none) || name.ends_with("-journal") || stored_[name].read_at == time) continue;
+        const bool settled = std::chrono::abs(fs::file_time_type::clock::now() - time) > kSettled;
+        const std::string content = content_of(entry.path());
+        if (entry.last_write_time(none) != time || fs::exists(folder / (name + "-journal"), none))
+            continue;  // it is being written
+        if (stored_[name].content != content) put(store, kKeys + name, content);
+        stored_[name] = {content, settled ? time : fs::file_time_type()};
+        if (name == kTokens && settled) mark_.note_stored(time);
     }
 }
 
@@ -197,7 +272,8 @@ void Lead::keep() {
             if (!keeper_->renew_lease(lease_)) end_term("its lease has expired");
             valid_until_ = begin + kLease;
             if (has_keys_) put_changed_keys(*keeper_);
-        } catch (const std::exception &) {  // watch() ends this process if it takes too long
+        } catch (const std::exception &error) {  // watch() ends this process if it takes too long
+            tell(error.what(), "warn");
         }
         while (!ends_ && Clock::now() < begin + kLease / 4)
             std::this_thread::sleep_for(kLook);
@@ -214,32 +290,36 @@ void Lead::watch() const {
 
 bool is_supervised() { return std::getenv(kSupervised) != nullptr; }
 
-int supervise(int argc, char **argv) {
-    static volatile std::sig_atomic_t signalled = 0;
+int supervise(std::vector<std::string> command) {
+    static volatile std::sig_atomic_t ended_by = 0, hung_up = 0;
     for (const int number : {SIGTERM, SIGINT, SIGHUP}) {
         struct sigaction action {};
-        action.sa_handler = [](int received) { signalled = received; };
+        action.sa_handler = [](int received) { (received == SIGHUP ? hung_up : ended_by) = received; };
         ::sigaction(number, &action, nullptr);
     }
     ::setenv(kSupervised, "1", 1);
-    std::vector<std::string> command{self_path()};
-    command.insert(command.end(), argv + 1, argv + argc);
-    for (;;) {
+    command.front() = self_path();
+    while (ended_by == 0) {
         Child child = Child::spawn(command);
         std::optional<int> status;
-        while (!(status = child.wait(milliseconds(100)))) {
-            if (signalled == 0) continue;
-            child.signal(signalled);
-            signalled = 0;
+        while (ended_by == 0 && !(status = child.wait(milliseconds(100)))) {
+            if (hung_up == 0) continue;
+            hung_up = 0;
+            child.signal(SIGHUP);
+        }
+        if (!status) {
+            child.signal(ended_by);
+            if (!child.wait(kLongestEnd)) tell("the process of the master does not end, and is killed", "warn");
+            break;
         }
         if (!WIFEXITED(*status)) {
-            std::fprintf(stderr, "pccl-master: the process of the master %s, and starts again\n",
-                         describe_status(*status).c_str());
+            tell("the process of the master " + describe_status(*status) + ", and starts again", "warn");
         } else if (WEXITSTATUS(*status) != kExitNoLead) {
             return WEXITSTATUS(*status);
         }
         ::usleep(100'000);
     }
+    return 0;
 }
 
 }  // namespace pccl::tools

@@ -4,7 +4,7 @@
 // The leader owns a key with a lease of kLease. It writes the journal in a transaction that requires this key, before any peer
 // receives the change (pcclMasterConfig_t::journal_changed). A leader whose lease may have expired ends its process at once: also
 // after a pause. Peers then report to the next leader all that they received from the last one, exactly as after a crash of the
-// master.
+// master. A leader whose write is refused ends as well, and logs the store's words.
 #pragma once
 
 #include <atomic>
@@ -14,9 +14,12 @@
 #include <map>
 #include <string>
 #include <thread>
+#include <vector>
 
+#include "ha/lead_mark.h"
 #include "ha/sealed.h"
 #include "ha/store.h"
+#include "ha/stored_journal.h"
 
 namespace pccl::tools {
 
@@ -24,14 +27,15 @@ inline constexpr int kExitNoLead = 75;  ///< the process no longer leads, and mu
 
 class Lead {
 public:
-    static constexpr std::chrono::seconds kLease{3};
+    static constexpr std::chrono::milliseconds kLease{3000};
 
-    Lead(const StoreMaker &store, const SharedKey &key, std::string journal)
-        : store_(store()), keeper_(store()), key_(key), journal_(std::move(journal)) {}
+    /// `keys`: as read_shared_keys() returns them.
+    Lead(const StoreMaker &store, std::vector<SharedKey> keys, const std::string &journal);
     ~Lead();
 
     /// Blocks until this process leads the run, and then writes the stored journal and keys to this machine. False: `stopped`
-    /// returned true. Throws std::runtime_error if the stored files cannot be used.
+    /// returned true. Throws std::runtime_error as soon as it finds that it could not continue the run, even while another master
+    /// leads.
     bool take(const std::function<bool()> &stopped);
     /// Stores the journal. Returns when it is stored; ends the process if it no longer leads. On the master's thread.
     void store_journal(const void *content, std::size_t size);
@@ -39,7 +43,13 @@ public:
     void store_keys();
 
 private:
+    std::optional<std::string> get(const std::string &name);
+    std::string open(const std::string &name, const std::string &sealed) const;
+    bool prove(const std::string &leader);
+    bool try_to_lead();
     void restore();
+    void insist(const std::function<bool()> &write) const;
+    std::int64_t compact(std::int64_t revision);
     void put(Store &store, const std::string &name, const std::string &content);
     void put_changed_keys(Store &store);
     void keep();
@@ -48,18 +58,24 @@ private:
 
     const std::unique_ptr<Store> store_;   ///< of the thread that calls take(), then of the master's thread
     const std::unique_ptr<Store> keeper_;  ///< of keep()
-    const SharedKey key_;
+    const std::vector<SharedKey> keys_;
     const std::string journal_;
+    LeadMark mark_;
+    StoredJournal stored_journal_;
     std::int64_t lease_ = 0, revision_ = 0;
     std::atomic<std::chrono::steady_clock::time_point> valid_until_{};
     std::atomic<bool> ends_ = false, has_keys_ = false;
-    std::map<std::string, std::filesystem::file_time_type> stored_;  ///< files of the key folder
+    struct KeyFile {
+        std::optional<std::string> content;            ///< as it is stored
+        std::filesystem::file_time_type read_at = {};  ///< its time when it was last compared
+    };
+    std::map<std::string, KeyFile> stored_;
     std::thread keep_, watch_;
 };
 
 /// Runs this program again as the process that waits or leads, until it ends for another reason than a lost lead. Returns its
-/// exit status.
-int supervise(int argc, char **argv);
+/// exit status. After SIGTERM or SIGINT it ends within 5 s, whatever that process waits for.
+int supervise(std::vector<std::string> command);
 /// True in that process.
 bool is_supervised();
 

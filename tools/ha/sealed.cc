@@ -8,6 +8,7 @@
 #include <openssl/rand.h>
 
 #include "tls/private_file.h"
+#include "tls/secrets.h"
 
 namespace pccl::tools {
 namespace {
@@ -26,19 +27,25 @@ int length(std::string_view text) { return static_cast<int>(text.size()); }
 
 }  // namespace
 
-Result<SharedKey> read_shared_key(const std::string &file) {
-    const auto content = tls::read_private_file(file, kMost);
+Result<std::string> read_secret_file(const std::string &file, const std::string &option) {
+    auto content = tls::read_private_file(file, kMost);
     if (!content) return content.error();
-    if (!*content || (*content)->size() < kLeast) {
-        return Error{pcclInvalidArgument,
-                     file + (*content ? " has fewer than " + std::to_string(kLeast) + " characters" : " does not exist") +
-                         ". Make it with `openssl rand -hex 32`, and copy it to each machine"};
-    }
-    SharedKey key;
-    unsigned size = 0;
-    if (EVP_Digest((*content)->data(), (*content)->size(), key.data(), &size, EVP_sha256(), nullptr) != 1)
-        return Error{pcclInternalError, "OpenSSL has no SHA-256"};
-    return key;
+    if (!*content)
+        return Error{pcclInvalidArgument, "the file of " + option + " does not exist. The option takes the name of a file"};
+    if ((*content)->starts_with("\uFEFF")) return (*content)->substr(3);
+    return std::move(**content);
+}
+
+Result<std::vector<SharedKey>> read_shared_keys(const std::string &file) {
+    constexpr const char *kMake = ". Make it with `openssl rand -hex 32`, and copy it to each machine", *kSpace = " \t\r\n";
+    const auto content = read_secret_file(file, "--ha-key");
+    if (!content) return Error{content.error().code, content.error().what + kMake};
+    if (content->size() < kLeast)
+        return Error{pcclInvalidArgument, file + " has fewer than " + std::to_string(kLeast) + " characters" + kMake};
+    std::string bare = content->substr(0, content->find_last_not_of(kSpace) + 1);
+    bare.erase(0, bare.find_first_not_of(kSpace));
+    return std::vector{tls::sha256(bare + "\n"), tls::sha256(*content), tls::sha256(bare), tls::sha256(bare + "\r\n"),
+                       tls::sha256("\uFEFF" + *content)};
 }
 
 std::string seal(const SharedKey &key, std::string_view name, std::string_view text) {

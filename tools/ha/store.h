@@ -21,7 +21,14 @@ struct NoAnswer : std::runtime_error {
     using std::runtime_error::runtime_error;
 };
 
-/// Each call throws NoAnswer if the store does not answer within a second or two. It can have done what was asked. Not
+/// The store has answered, and has not done what was asked.
+struct Refusal : std::runtime_error {
+    Refusal(const std::string &what, bool of_settings) : std::runtime_error(what), by_settings(of_settings) {}
+    bool by_settings;  ///< it will not change while this process has its settings: a wrong password, a missing permission
+};
+
+/// Each call throws NoAnswer if the store does not answer within a second or two. It can have done what was asked. It throws
+/// Refusal with the store's own words. Not
 /// thread-safe: one object for each thread.
 class Store {
 public:
@@ -39,14 +46,25 @@ public:
     virtual std::optional<std::string> read(const std::string &key) = 0;
     /// All keys that begin with this text.
     virtual std::map<std::string, std::string> read_all(const std::string &prefix) = 0;
-    /// Writes the value if `owned` was created at this revision and still exists, in one transaction. False: it is not so.
+    /// Writes the value if `owned` was created at this revision and still exists, in one transaction. False: it is not so. A
+    /// write without an answer cannot replace a later one.
     virtual bool write(const std::string &key, const std::string &value, const std::string &owned, std::int64_t revision) = 0;
+    /// Deletes the keys from `begin` up to, and without, `end`.
+    virtual void erase(const std::string &begin, const std::string &end) = 0;
+    /// Drops the old values of all keys from before this revision, unless it is 0. Returns the present revision.
+    virtual std::int64_t compact(std::int64_t revision) = 0;
+};
+
+/// Files with which a client proves who it is, and checks the store; "": none.
+struct StoreAccess {
+    std::string password_file;
+    std::string authority, certificate, key;  ///< PEM
 };
 
 /// Makes a client of one store.
 using StoreMaker = std::function<std::unique_ptr<Store>()>;
 
 /// `address`: "etcd://host:2379/run" ... Error: pcclInvalidArgument, with the right form.
-Result<StoreMaker> store_at(const std::string &address);
+Result<StoreMaker> store_at(const std::string &address, const StoreAccess &access = {});
 
 }  // namespace pccl::tools
