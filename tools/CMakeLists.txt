@@ -44,13 +44,13 @@ target_link_libraries(pccl-relay PRIVATE pccl_options pccl::pccl CLI11::CLI11)
 install(TARGETS pccl-relay RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 
 add_executable(pccl-trace trace.cc)
-target_include_directories(pccl-trace PRIVATE ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/include)
+target_include_directories(pccl-trace PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/include)
 target_link_libraries(pccl-trace PRIVATE pccl_options CLI11::CLI11 nlohmann_json::nlohmann_json)
 install(TARGETS pccl-trace RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 
-add_executable(pccl-run run.cc)
+add_executable(pccl-run run.cc run/clouds.cc run/descendants.cc run/notice.cc)
 target_include_directories(pccl-run PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR}/src)
-target_link_libraries(pccl-run PRIVATE pccl_common pccl_base CLI11::CLI11)
+target_link_libraries(pccl-run PRIVATE pccl_common pccl_base CLI11::CLI11 PkgConfig::HTTPLIB OpenSSL::SSL nlohmann_json::nlohmann_json)
 install(TARGETS pccl-run RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 install(PROGRAMS notices/aws notices/azure notices/gcp DESTINATION ${CMAKE_INSTALL_DATADIR}/pccl/notices)
 

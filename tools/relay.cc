@@ -7,11 +7,13 @@
 #include <cstdio>
 #include <string>
 
+#include "common/command_line.h"
 #include "common/names.h"
+#include "common/say.h"
 
 namespace {
 
-constexpr int kCannotServe = 1, kWrongUsage = 64;
+constexpr int kCannotServe = 1;
 
 constexpr const char *kRelayHelp = R"(
 Example, on a machine that all peers can reach:
@@ -28,18 +30,18 @@ int serve(int argc, char **argv) {
     CLI::App app{"Forwards the connections of PCCL peers that cannot reach each other.", "pccl-relay"};
     app.footer(kRelayHelp);
     app.set_version_flag("--version", "pccl-relay " + pccl::tools::library_version());
-    app.add_option("--master", master, "address of the master; default: that in PCCL_MASTER or PCCL_MASTER_FILE")->type_name("ADDRESS");
-    app.add_option("--listen", listen, "HOST:PORT or [IPv6]:PORT; port 0 chooses a free port")->type_name("ADDRESS")->capture_default_str();
-    app.add_option("--advertise", advertise, "host or host:port at which peers reach it; default: as the master sees it")->type_name("HOST");
+    app.add_option("--master", master, "address of the master; default: that in PCCL_MASTER or PCCL_MASTER_FILE")
+        ->type_name("ADDRESS");
+    app.add_option("--listen", listen, "HOST:PORT or [IPv6]:PORT; port 0 chooses a free port")
+        ->type_name("ADDRESS")
+        ->capture_default_str();
+    app.add_option("--advertise", advertise, "host or host:port at which peers reach it; default: as the master sees it")
+        ->type_name("HOST");
     app.add_option("--rate", mbit_per_s, "forward at most this many Mbit/s; default: no limit")->type_name("MBIT");
     app.add_option("--cert", certificate, "with your own PKI: PEM file with a peer's certificate")->type_name("FILE");
     app.add_option("--key", key, "PEM file with the private key of --cert")->type_name("FILE");
     app.add_option("--ca", authority, "PEM file with the authority that signs the master's certificate")->type_name("FILE");
-    try {
-        app.parse(argc, argv);
-    } catch (const CLI::ParseError &error) {
-        return app.exit(error) == 0 ? 0 : kWrongUsage;
-    }
+    if (const auto status = pccl::tools::CommandLine(argc, argv).parse(app)) return *status;
     const auto text = [](const std::string &value) { return value.empty() ? nullptr : value.c_str(); };
     pcclCommConfig_t config;
     static_cast<void>(pcclCommConfigInit(&config));
@@ -51,7 +53,7 @@ int serve(int argc, char **argv) {
     pcclRelay_t *relay = nullptr;
     std::uint16_t port = 0;
     if (pcclStartRelay(&config, listen.c_str(), mbit_per_s, &relay, &port) != pcclSuccess) {
-        std::fprintf(stderr, "pccl-relay: %s\n", pcclGetLastError());
+        pccl::tools::say("pccl-relay", pcclGetLastError());
         return kCannotServe;
     }
     sigset_t ending;
@@ -72,7 +74,7 @@ int main(int argc, char **argv) {
     try {
         return serve(argc, argv);
     } catch (const std::exception &error) {
-        std::fprintf(stderr, "pccl-relay: %s\n", error.what());
+        pccl::tools::say("pccl-relay", error.what());
         return kCannotServe;
     }
 }

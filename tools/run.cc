@@ -12,16 +12,24 @@
 #include <fstream>
 #include <optional>
 #include <string>
+#include <thread>
 #include <vector>
 
+#include <fcntl.h>
+#include <sys/file.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
 
+#include "base/fd.h"
 #include "base/time.h"
 #include "common/child.h"
+#include "common/command_line.h"
+#include "common/say.h"
 #include "master_options.h"
+#include "run/descendants.h"
+#include "run/notice.h"
 
 namespace {
 
@@ -35,20 +43,21 @@ constexpr const char *kHelp = R"(
 A program that fails is started again, after a delay that doubles with each failure in a row. A program that ended with status 0 is
 not started again.
 
-On SIGTERM, and when the command of --notice reports that the machine will go away, the program is asked to leave the run: a trainer
-does so after its next outer step, and other programs see it in `leave_requested` (pcclIsLeaveRequested). If it still runs when the
-time of --grace is over, or at a second SIGTERM, it is killed. The program itself starts with SIGTERM ignored, because systemd and
-Slurm send that signal to all processes at once.
+On SIGTERM, and when --notice reports that the machine will go away, the program is asked to leave the run: a trainer does so after
+its next outer step, and other programs see it in `leave_requested` (pcclIsLeaveRequested). If it still runs when the time of --grace
+is over, or at a second SIGTERM, it is killed. systemd and Slurm send SIGTERM to all processes at once; a peer takes it for the same
+request. Processes that the program leaves behind are ended.
 
 Examples:
-  pccl-run --master pccl://10.0.0.1:48148/K1... python train.py --lr 0.1
-  pccl-run --token-file join.token --notice /usr/share/pccl/notices/aws torchrun --nproc-per-node 8 train.py
+  PCCL_MASTER=pccl://10.0.0.1:48148/K1... pccl-run python train.py --lr 0.1
+  pccl-run --token-file join.token --notice aws torchrun --nproc-per-node 8 train.py
 
 Exit status: that of the program, 128 and the number of the signal that killed it, or 64 for an error in the command line.
 )";
 
-constexpr int kNotFound = 127, kNotExecutable = 126;  ///< of env(1)
-constexpr milliseconds kLook{200};
+constexpr milliseconds kLook{200}, kLookForOrphans{20};
+/// Between SIGTERM and SIGKILL for the processes that the program has left behind.
+constexpr seconds kOrphanGrace{3};
 /// A program that ran for this long has not failed at its start.
 constexpr seconds kSettled{60};
 constexpr std::uint32_t kReportLimit_ms = 3000;
@@ -71,13 +80,16 @@ std::string text_of(Clock::duration time) {
 
 volatile std::sig_atomic_t ends = 0, interrupts = 0;
 
-/// A file in a folder of this process. It exists once the program is to leave.
+/// A file in a folder of this process. It exists once the program is to leave. Peers also leave when the lock beside it
+/// ends, because this process was killed.
 class LeaveFile {
 public:
     LeaveFile() {
         std::string pattern = (std::filesystem::temp_directory_path() / "pccl-run-XXXXXX").string();
         if (!::mkdtemp(pattern.data())) throw std::runtime_error("cannot create a folder in " + pattern);
         folder_ = pattern;
+        lock_ = pccl::Fd(::open((path() + ".lock").c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0600));
+        if (::flock(lock_.get(), LOCK_EX) != 0) std::filesystem::remove(path() + ".lock");  // the file system has no locks
         ::setenv("PCCL_LEAVE_FILE", path().c_str(), 1);
     }
     ~LeaveFile() {
@@ -91,13 +103,19 @@ public:
 private:
     std::string path() const { return folder_ + "/leave"; }
     std::string folder_;
+    pccl::Fd lock_;
 };
 
 class Runner {
 public:
-    explicit Runner(const Options &options) : options_(options) {}
+    explicit Runner(const Options &options) : options_(options), notice_(options.notice, duration(options.notice_every)) {}
 
     int run() {
+        if (!notice_.can_work()) {
+            say("pccl-run", notice_.take_problem());
+            return kExitUsage;
+        }
+        adopt_orphans();
         for (int failures = 0;;) {
             const Clock::time_point begin = Clock::now();
             const int status = run_once();
@@ -105,8 +123,10 @@ public:
             const Clock::duration ran = Clock::now() - begin;
             failures = ran >= kSettled ? 1 : failures + 1;
             const std::string what = program() + " " + describe_status(status) + " after " + text_of(ran);
-            const int code = WIFEXITED(status) ? WEXITSTATUS(status) : 0;
-            if (failures >= options_.failures || code == kNotFound || code == kNotExecutable) {
+            if (failures >= options_.failures || could_not_start(status)) {
+                if (could_not_start(status))
+                    say("pccl-run",
+                        options_.command.front() + ", or a program that it needs, is not found or cannot be executed");
                 report(what + ", and is not started again");
                 return end(status);
             }
@@ -135,35 +155,59 @@ private:
 
     /// Returns the program's wait status.
     int run_once() {
-        // env(1) finds the program on PATH, and explains why it cannot.
-        std::vector<std::string> argv{"/usr/bin/env", "--ignore-signal=TERM", "--"};
-        argv.insert(argv.end(), options_.command.begin(), options_.command.end());
-        Child child = Child::spawn(argv);
-        for (;;) {
-            if (const auto status = child.wait(kLook)) return *status;
-            if (!leaving() && (ends > 0 || noticed()))
-                leave(ends > 0 ? "this machine ends it (SIGTERM)" : "this machine will go away");
+        Child child = Child::spawn(options_.command);
+        while (!child.wait(kLook)) {
+            reap_orphans({child.pid(), notice_.pid()});
             if (interrupts > interrupts_passed_) {
                 ++interrupts_passed_;
                 // With Ctrl-C the terminal has sent it to the program as well.
                 if (::tcgetpgrp(STDIN_FILENO) != ::getpgrp()) child.signal(SIGINT);
             }
-            if (leaving() && (ends > 1 || Clock::now() - *leaves_at_ >= duration(options_.grace))) child.signal(SIGKILL);
+            if (grace_is_over()) child.signal(SIGKILL);
+        }
+        const int status = await_peer_of_script(*child.status());
+        end_orphans();
+        return status;
+    }
+
+    /// Begins the grace when the program must leave.
+    bool grace_is_over() {
+        if (!leaving() && (ends > 0 || noticed()))
+            leave(ends > 0 ? "this machine ends it (SIGTERM)" : "this machine will go away");
+        return leaves_at_ && (ends > 1 || Clock::now() - *leaves_at_ >= duration(options_.grace));
+    }
+
+    /// A SIGTERM to all processes ends a script at once. The peer that it has started still gets the grace, and its status
+    /// counts.
+    int await_peer_of_script(int status) {
+        if (!WIFSIGNALED(status) || WTERMSIG(status) != SIGTERM) return status;
+        if (ends == 0) std::this_thread::sleep_for(kLook);  // this process can be the last to receive the signal
+        while (!grace_is_over() && leaving() && !descendants(notice_.pid()).empty()) {
+            std::this_thread::sleep_for(kLookForOrphans);
+            status = reap_orphans({notice_.pid()}).value_or(status);
+        }
+        return status;
+    }
+
+    void end_orphans() {
+        const Clock::time_point kill_at = Clock::now() + (grace_is_over() ? seconds(0) : kOrphanGrace);
+        for (const pid_t pid : descendants(notice_.pid()))
+            ::kill(pid, SIGTERM);
+        // A process can wait in a driver for ever, and another user's cannot be killed.
+        for (auto left = descendants(notice_.pid()); !left.empty() && Clock::now() < kill_at + kOrphanGrace;
+             left = descendants(notice_.pid())) {
+            for (const pid_t pid : Clock::now() >= kill_at ? left : std::vector<pid_t>())
+                ::kill(pid, SIGKILL);
+            std::this_thread::sleep_for(kLookForOrphans);
+            noticed();
+            reap_orphans({notice_.pid()});
         }
     }
 
-    /// Returns whether the command of --notice has succeeded. Runs it at most every `notice_every`.
     bool noticed() {
-        if (options_.notice.empty() || noticed_) return noticed_;
-        if (!notice_.running() && notice_.status()) {
-            noticed_ = *notice_.status() == 0;
-            notice_ = {};
-        }
-        if (!noticed_ && notice_.pid() < 0 && Clock::now() >= next_notice_) {
-            next_notice_ = Clock::now() + duration(options_.notice_every);
-            notice_ = Child::spawn({"/bin/sh", "-c", options_.notice});
-        }
-        return noticed_;
+        const bool given = notice_.given();
+        if (const std::string problem = notice_.take_problem(); !problem.empty()) report(problem);
+        return given;
     }
 
     void leave(const std::string &why) {
@@ -180,20 +224,18 @@ private:
 
     /// To standard error and to the events of the run. The run may have no master just now.
     void report(const std::string &what) const {
-        if (!options_.quiet) std::fprintf(stderr, "pccl-run: %s\n", what.c_str());
+        if (!options_.quiet) say("pccl-run", what, "info");
         pcclCommConfig_t config;
         if (pcclCommConfigInit(&config) != pcclSuccess) return;
         config.connect_timeout_ms = kReportLimit_ms;
-        if (pcclReportEvent(&config, what.substr(0, 1000).c_str()) != pcclSuccess && !options_.quiet)
-            std::fprintf(stderr, "pccl-run: the master has not received this: %s\n", pcclGetLastError());
+        if (pcclReportEvent(&config, pccl::printable(what).substr(0, 1000).c_str()) != pcclSuccess && !options_.quiet)
+            say("pccl-run", std::string("the master has not received this: ") + pcclGetLastError(), "warn");
     }
 
     const Options &options_;
     LeaveFile leave_file_;
     std::optional<Clock::time_point> leaves_at_;
-    Child notice_;
-    bool noticed_ = false;
-    Clock::time_point next_notice_{};
+    Notice notice_;
     int interrupts_passed_ = 0;
 };
 
@@ -206,6 +248,7 @@ void handle(int number, void (*handler)(int)) {
 }  // namespace
 
 int main(int argc, char **argv) {
+    const CommandLine command_line(argc, argv);
     Options options;
     CLI::App app{"Starts a program as a peer of a run, and starts it again if it fails.", "pccl-run"};
     const auto check = [](const std::string &text) { return check_duration_up_to(text, std::chrono::hours(24 * 365)); };
@@ -228,27 +271,22 @@ int main(int argc, char **argv) {
         ->type_name("TIME")
         ->check(check)
         ->capture_default_str();
-    app.add_option("--notice", options.notice, "shell command that succeeds when this machine will go away")
+    app.add_option("--notice", options.notice,
+                   "aws, azure or gcp; or a shell command that succeeds when this machine will go away")
         ->type_name("COMMAND");
-    app.add_option("--notice-every", options.notice_every, "how often it runs")
+    app.add_option("--notice-every", options.notice_every, "how often it is asked")
         ->type_name("TIME")
         ->check(check)
         ->capture_default_str();
     app.add_flag("--quiet", options.quiet, "print nothing; the run still has the events");
     app.footer(kHelp);
     app.prefix_command();
-    try {
-        app.parse(argc, argv);
-    } catch (const CLI::ParseError &error) {
-        return app.exit(error) == 0 ? 0 : kExitUsage;
-    }
+    if (const auto status = command_line.parse(app)) return *status;
     options.command = app.remaining();
     if (!options.command.empty() && options.command.front() == "--") options.command.erase(options.command.begin());
     if (options.command.empty() || options.command.front().starts_with('-')) {
-        std::fprintf(stderr,
-                     options.command.empty() ? "pccl-run: name the program to start, for example: pccl-run python train.py\n"
-                                             : "pccl-run: unknown option %s. See pccl-run --help\n",
-                     options.command.empty() ? "" : options.command.front().c_str());
+        say("pccl-run", options.command.empty() ? "name the program to start, for example: pccl-run python train.py"
+                                                : "unknown option " + options.command.front() + ". See pccl-run --help");
         return kExitUsage;
     }
     if (!options.master.empty()) ::setenv("PCCL_MASTER", options.master.c_str(), 1);
@@ -262,7 +300,7 @@ int main(int argc, char **argv) {
         if (pcclInit() != pcclSuccess) throw std::runtime_error(pcclGetLastError());
         return Runner(options).run();
     } catch (const std::exception &error) {
-        std::fprintf(stderr, "pccl-run: %s\n", error.what());
+        say("pccl-run", error.what());
         return kExitFailure;
     }
 }

@@ -13,13 +13,15 @@
 #include <CLI/CLI.hpp>
 #include <nlohmann/json.hpp>
 
+#include "common/command_line.h"
 #include "common/json_format.h"
+#include "common/say.h"
 
 namespace {
 
 using nlohmann::json;
 
-constexpr int kFailure = 1, kUsage = 64;
+constexpr int kFailure = 1;
 constexpr int kNewestFormat = 1;
 
 constexpr const char *kHelp = R"(
@@ -149,13 +151,11 @@ int main(int argc, char **argv) {
     auto *join = app.add_subcommand("merge", "join the traces of several peers into one file");
     join->add_option("files", files, "files that peers have written")->required()->type_name("FILE");
     join->add_option("--output,-o", output, "the file to write")->type_name("FILE")->capture_default_str();
+    if (const auto status = pccl::tools::CommandLine(argc, argv).parse(app)) return *status;
     try {
-        app.parse(argc, argv);
         merge(files, output);
-    } catch (const CLI::ParseError &error) {
-        return app.exit(error) == 0 ? 0 : kUsage;
     } catch (const std::exception &error) {
-        std::fprintf(stderr, "pccl-trace: %s\n", error.what());
+        pccl::tools::say("pccl-trace", error.what());
         return kFailure;
     }
     return 0;

@@ -7,6 +7,8 @@
 
 #include <CLI/CLI.hpp>
 
+#include "common/command_line.h"
+#include "common/say.h"
 #include "doctor/checks.h"
 #include "doctor/gpu.h"
 #include "doctor/links.h"
@@ -25,7 +27,6 @@ Examples:
 
 Exit status: 0 nothing will stop a run, 1 something will, 64 for an error in the command line.
 )";
-constexpr int kUsage = 64;
 
 bool prints_colours() { return ::isatty(STDOUT_FILENO) && !std::getenv("NO_COLOR"); }
 
@@ -34,7 +35,7 @@ void print(const Finding &finding) {
     const auto grade = static_cast<std::size_t>(finding.grade);
     const bool colours = prints_colours();
     std::printf("%s%-8s%s %-11s %s\n", colours ? kCodes[grade] : "", kGrades[grade], colours ? "\033[0m" : "",
-                finding.about.c_str(), finding.found.c_str());
+                finding.about.c_str(), pccl::printable(finding.found).c_str());
     if (!finding.remedy.empty()) std::printf("%21s-> %s\n", "", finding.remedy.c_str());
     std::fflush(stdout);
 }
@@ -63,11 +64,7 @@ int main(int argc, char **argv) {
         ->check(CLI::Range(1, 3600))
         ->capture_default_str();
     app.footer(kHelp);
-    try {
-        app.parse(argc, argv);
-    } catch (const CLI::ParseError &error) {
-        return app.exit(error) == 0 ? 0 : kUsage;
-    }
+    if (const auto status = pccl::tools::CommandLine(argc, argv).parse(app)) return *status;
     try {
         if (pcclInit() != pcclSuccess) throw std::runtime_error(pcclGetLastError());
         pcclCommConfig_t config;
@@ -82,7 +79,7 @@ int main(int argc, char **argv) {
             bad = print_all(check_links(config, status, machines, std::chrono::seconds(limit_s))) || bad;
         return bad ? 1 : 0;
     } catch (const std::exception &error) {
-        std::fprintf(stderr, "pccl-doctor: %s\n", error.what());
+        pccl::tools::say("pccl-doctor", error.what());
         return 1;
     }
 }

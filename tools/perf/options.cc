@@ -13,6 +13,8 @@
 #include <iostream>
 #include <map>
 
+#include "common/command_line.h"
+
 namespace pccl::perf {
 
 namespace {
@@ -286,10 +288,8 @@ std::optional<Options> parse_options(int argc, char **argv, int &exit_code) {
     app.add_option("--plot", options.plot_file, "plot bus bandwidth and time over size into this SVG file");
     app.add_option("--index", options.index, "this peer's number, given to the peers started here")->group("");
     tools::accept_old_spellings(app);
-    try {
-        app.parse(argc, argv);
-    } catch (const CLI::ParseError &error) {
-        exit_code = app.exit(error) == 0 ? 0 : kExitUsage;
+    if (const auto status = tools::CommandLine(argc, argv).parse(app)) {
+        exit_code = *status;
         return std::nullopt;
     }
     options.joins = peers->count() > 0;

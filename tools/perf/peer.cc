@@ -8,6 +8,9 @@
 #include "perf/report.h"
 #include "perf/usage.h"
 #include "perf/warm_up.h"
+#include "status/keep_text.h"
+
+#include <nlohmann/json.hpp>
 
 #include <algorithm>
 #include <chrono>
@@ -47,6 +50,20 @@ template <typename T> T reduce_value(const pcclComm_t *comm, pcclRedOp_t op, T v
     return values[0];
 }
 
+constexpr const char *kName = "pccl-perf";
+
+/// Trainers would admit this peer, and their calls would never meet its calls.
+void refuse_run_of_others(const pcclCommConfig_t &config) {
+    std::string text;
+    if (pcclReadStatus(&config, pcclStatusRun, 0, &tools::keep_text, &text) != pcclSuccess) return;  // pcclConnect has the reason
+    const auto status = nlohmann::json::parse(text);
+    for (const auto &member : status.value("members", nlohmann::json::array())) {
+        if (member.value("version", "").empty() || member.value("name", "") == kName) continue;
+        throw std::runtime_error("another program is a member of this run, for example a trainer. Measure before the trainers "
+                                 "start, or give pccl-perf its own master: pccl-master --listen :48200 --no-journal");
+    }
+}
+
 tools::Comm join(const Options &options) {
     pcclCommConfig_t config{};
     tools::require("pcclCommConfigInit", pcclCommConfigInit(&config));
@@ -55,6 +72,8 @@ tools::Comm join(const Options &options) {
     config.p2p_connection_pool_size = options.lanes;
     if (!options.congestion.empty()) config.congestion_control = options.congestion.c_str();
     config.compression = static_cast<pcclCompression_t>(options.compression);
+    config.name = kName;
+    if (options.index < 0) refuse_run_of_others(config);
     pcclComm_t *handle = nullptr;
     tools::require("pcclCreateCommunicatorWithConfig", pcclCreateCommunicatorWithConfig(&config, &handle));
     tools::Comm comm(handle);

@@ -18,7 +18,9 @@
 #include <ncurses.h>
 #include <nlohmann/json.hpp>
 
+#include "common/command_line.h"
 #include "common/json_format.h"
+#include "common/say.h"
 #include "status/keep_text.h"
 #include "status/view.h"
 
@@ -27,7 +29,7 @@ namespace {
 using nlohmann::json;
 using namespace pccl::tools;
 
-constexpr int kNoAnswer = 3, kUsage = 64;
+constexpr int kNoAnswer = 3;
 
 struct Options {
     std::string master, token_file;
@@ -229,11 +231,7 @@ int control(int argc, char **argv) {
     stragglers->callback([&] {
         change = {pcclActionStragglerLimit, static_cast<std::uint64_t>(seconds * 1000), "Change the limit for stragglers?"};
     });
-    try {
-        app.parse(argc, argv);
-    } catch (const CLI::ParseError &error) {
-        return app.exit(error) == 0 ? 0 : kUsage;
-    }
+    if (const auto status = pccl::tools::CommandLine(argc, argv).parse(app)) return *status;
     return change_run(options, change);
 }
 
@@ -258,7 +256,7 @@ int main(int argc, char **argv) {
         try {
             return control(argc, argv);
         } catch (const std::exception &error) {
-            std::fprintf(stderr, "pccl-ctl: %s\n", error.what());
+            pccl::tools::say("pccl-ctl", error.what());
             return kNoAnswer;
         }
     }
@@ -280,15 +278,11 @@ int main(int argc, char **argv) {
             ->check(CLI::Range(0.2, 86400.0));
         app.footer(kStatusHelp);
     }
-    try {
-        app.parse(argc, argv);
-    } catch (const CLI::ParseError &error) {
-        return app.exit(error) == 0 ? 0 : kUsage;
-    }
+    if (const auto status = pccl::tools::CommandLine(argc, argv).parse(app)) return *status;
     try {
         return events ? show_events(options) : top ? show_top(options) : show_status(options);
     } catch (const std::exception &error) {
-        std::fprintf(stderr, "%s: %s\n", name.c_str(), error.what());
+        pccl::tools::say(name, error.what());
         return kNoAnswer;
     }
 }

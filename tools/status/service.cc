@@ -2,6 +2,7 @@
 #include "status/service.h"
 
 #include <arpa/inet.h>
+#include <strings.h>
 
 #include <cstdlib>
 #include <functional>
@@ -18,6 +19,7 @@
 #include "status/actions.h"
 #include "status/keep_text.h"
 #include "status/page.h"
+#include "tls/pki_files.h"
 
 namespace pccl::tools {
 namespace {
@@ -62,7 +64,7 @@ private:
 
 /// The host in a Host header, without its port.
 std::string host_of(const std::string &header) {
-    if (header.starts_with('[')) return header.substr(0, header.find(']') + 1);
+    if (header.starts_with('[')) return header.substr(1, header.find(']') - 1);
     return header.substr(0, header.find(':'));
 }
 
@@ -85,6 +87,13 @@ void answer(httplib::Response &response, const pcclMasterInstance_t *master, pcc
         type = "text/plain; charset=utf-8";
     }
     response.set_content(text, type);
+}
+
+template <class Server> SSL_CTX *context_of(Server &server) {
+    if constexpr (requires { server.tls_context(); })
+        return static_cast<SSL_CTX *>(server.tls_context());
+    else
+        return server.ssl_context();
 }
 
 }  // namespace
@@ -113,6 +122,12 @@ Result<std::unique_ptr<StatusService>> StatusService::start(pcclMasterInstance_t
     httplib::Server &server = *service->server_;
     if (!server.is_valid())
         return Error{pcclInvalidArgument, "cannot use the certificate " + options.certificate + " with the key " + options.key};
+    if (!options.certificate.empty()) {
+        const auto choose = [](SSL *ssl, void *self) {
+            return static_cast<StatusService *>(self)->show_certificate(ssl) ? 1 : 0;
+        };
+        SSL_CTX_set_cert_cb(context_of(static_cast<httplib::SSLServer &>(server)), choose, service.get());
+    }
     // Without these options two masters could share a port.
     server.set_socket_options([](socket_t socket) {
         const int yes = 1;
@@ -122,6 +137,7 @@ Result<std::unique_ptr<StatusService>> StatusService::start(pcclMasterInstance_t
     server.set_read_timeout(kPatience);
     server.set_write_timeout(kPatience);
     server.set_keep_alive_timeout(kPatience);
+    server.set_keep_alive_max_count(1);  // or the library would read the rest of a refused body as the next request
     server.set_payload_max_length(kMostBody);
     server.set_tcp_nodelay(true);
     service->add_routes();
@@ -145,6 +161,26 @@ Result<std::unique_ptr<StatusService>> StatusService::start(pcclMasterInstance_t
     return service;
 }
 
+Status StatusService::reload_certificate() {
+    if (options_.certificate.empty()) return {};
+    auto identity = tls::load_identity(options_.certificate, options_.key);
+    if (!identity) return identity.error();
+    const std::lock_guard lock(mutex_);
+    renewed_ = std::move(*identity);
+    return {};
+}
+
+/// In each handshake. The context itself must not change while other threads use it.
+bool StatusService::show_certificate(SSL *ssl) {
+    const std::lock_guard lock(mutex_);
+    if (!renewed_) return true;
+    SSL_certs_clear(ssl);
+    const auto &chain = renewed_->chain;
+    const auto add = [&](const tls::Certificate &next) { return SSL_add1_chain_cert(ssl, next.native()) == 1; };
+    return SSL_use_certificate(ssl, chain.front().native()) == 1 && SSL_use_PrivateKey(ssl, renewed_->key.native()) == 1 &&
+           std::all_of(chain.begin() + 1, chain.end(), add);
+}
+
 bool StatusService::stop(Duration limit) {
     std::unique_lock lock(mutex_);
     stopping_ = true;
@@ -160,7 +196,8 @@ bool StatusService::stop(Duration limit) {
 bool StatusService::may_ask(const httplib::Request &request) const {
     if (options_.local()) {
         const std::string host = host_of(request.get_header_value("Host"));
-        if (host != "localhost" && host != "[::1]" && !host.starts_with("127.")) return false;
+        const auto ip = parse_ip(host);
+        if (strcasecmp(host.c_str(), "localhost") != 0 && !(ip && ip->loopback())) return false;
     }
     if (options_.token.empty()) return true;
     const std::string header = request.get_header_value("Authorization");
@@ -195,7 +232,14 @@ void StatusService::add_routes() {
     server_->Get("/api/v1/events", [this](const Request &request, Response &response) {
         answer(response, master_, pcclStatusEvents, kJson, std::strtoull(request.get_param_value("after").c_str(), nullptr, 10));
     });
-    server_->Post(kCommand, [this](const Request &request, Response &response) { command(request, response); });
+    // The library's limit holds only for bodies with a Content-Length, and only before they are decompressed.
+    server_->Post(kCommand, [this](const Request &request, Response &response, const httplib::ContentReader &reader) {
+        std::string body;
+        const auto take = [&](const char *data, std::size_t size) { return body.append(data, size).size() <= kMostBody; };
+        if (request.is_multipart_form_data() || reader(take)) return command(request, body, response);
+        if (body.size() > kMostBody) response.status = 413;
+        response.set_content("The command cannot be read. It can have at most 8 KiB.\n", "text/plain");
+    });
     server_->Get("/api/v1/stream", [this](const Request &, Response &response) { stream(response); });
     server_->Get("/metrics", [this](const Request &, Response &response) {
         answer(response, master_, pcclStatusMetrics, "text/plain; version=0.0.4; charset=utf-8");
@@ -209,9 +253,9 @@ void StatusService::add_routes() {
 }
 
 /// The type of the body keeps out forms of other web pages: a browser sends JSON to another site only after that site agrees.
-void StatusService::command(const httplib::Request &request, httplib::Response &response) {
+void StatusService::command(const httplib::Request &request, const std::string &text, httplib::Response &response) {
     using nlohmann::json;
-    const json body = json::parse(request.body, nullptr, false);
+    const json body = json::parse(text, nullptr, false);
     const auto action = body.is_object() && body.contains("action") && body["action"].is_string()
                             ? action_named(body["action"].get<std::string>())
                             : std::nullopt;

@@ -22,6 +22,7 @@
 #include "base/address.h"
 #include "base/result.h"
 #include "base/time.h"
+#include "tls/context.h"
 
 namespace httplib {
 class Server;
@@ -48,6 +49,8 @@ public:
     ~StatusService();
 
     const std::string &url() const { return url_; }
+    /// Reads the files of the certificate again. After an error, the last certificate stays.
+    Status reload_certificate();
     /// Ends the service. False: a client still keeps a thread busy after `limit`. The process should then end without waiting.
     bool stop(Duration limit);
 
@@ -56,7 +59,8 @@ private:
     void add_routes();
     bool may_ask(const httplib::Request &request) const;
     void stream(httplib::Response &response);
-    void command(const httplib::Request &request, httplib::Response &response);
+    void command(const httplib::Request &request, const std::string &text, httplib::Response &response);
+    bool show_certificate(SSL *ssl);
 
     pcclMasterInstance_t *const master_;
     const StatusOptions options_;
@@ -67,6 +71,7 @@ private:
     std::mutex mutex_;
     std::condition_variable changed_;  ///< `stopping_` or `ended_`
     bool ended_ = false;
+    std::optional<tls::Identity> renewed_;
     std::thread thread_;
 };
 

@@ -10,6 +10,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "base/clean_text.h"
 #include "base/units.h"
 
 namespace pccl::tools {
@@ -23,14 +24,6 @@ std::string span(double seconds) {
     if (seconds < 60) return short_number(seconds) + " s";
     if (seconds < 3600) return std::to_string(static_cast<int>(seconds / 60)) + " min";
     return seconds < 172800 ? short_number(seconds / 3600) + " h" : std::to_string(static_cast<int>(seconds / 86400)) + " days";
-}
-
-/// Texts of peers must not move the cursor or change the colours of a terminal.
-std::string harmless(std::string text) {
-    for (char &c : text) {
-        if (static_cast<unsigned char>(c) < 32 || c == 127) c = '?';
-    }
-    return text;
 }
 
 /// The first `width` characters of UTF-8 text.
@@ -103,13 +96,13 @@ Line line_of_event(const json &event) {
     std::strftime(time, sizeof time, "%F %T ", &local);
     const std::string kind = event.at("kind");
     const bool bad = kind == "lost" || kind == "stalled" || kind == "misused";
-    return {time + harmless(event.at("text")), bad ? Tone::bad : Tone::plain};
+    return {time + printable(event.at("text")), bad ? Tone::bad : Tone::plain};
 }
 
 std::vector<Line> lines_of(const json &status, std::size_t width, bool all) {
     std::vector<Line> lines;
     const std::string health = status.at("health");
-    add_wrapped(lines, health + ": " + harmless(status.at("summary")), width, tone_of(health));
+    add_wrapped(lines, health + ": " + printable(status.at("summary")), width, tone_of(health));
     const auto world = status.at("world_size").get<std::size_t>();
     lines.push_back(
         {cut("run " + status.at("run").get<std::string>() + ", " + std::to_string(world) + (world == 1 ? " member" : " members") +
@@ -121,7 +114,7 @@ std::vector<Line> lines_of(const json &status, std::size_t width, bool all) {
     for (const json &problem : status.at("problems")) {
         blamed.insert(problem.at("peer").get<std::uint64_t>());
         if (&problem == &status.at("problems").front()) continue;  // in the summary
-        add_wrapped(lines, harmless(problem.at("what").get<std::string>() + ": " + problem.at("evidence").get<std::string>()),
+        add_wrapped(lines, printable(problem.at("what").get<std::string>() + ": " + problem.at("evidence").get<std::string>()),
                     width, Tone::bad);
     }
 
@@ -136,14 +129,15 @@ std::vector<Line> lines_of(const json &status, std::size_t width, bool all) {
         for (const auto &[name, value] : member.at("published").items())
             published += (published.empty() ? "" : ", ") + name + " " + (value.is_number() ? short_number(value) : "?");
         const json &rates = member.at("rates");
-        rows.push_back({std::to_string(member.at("peer").get<std::uint64_t>()), harmless(member.at("name")), member.at("address"),
+        rows.push_back({std::to_string(member.at("peer").get<std::uint64_t>()), printable(member.at("name")),
+                        member.at("address"),
                         silent > kSilent ? "silent for " + span(silent)
                         : leaving        ? "asked to leave"
                         : !call.empty()  ? "in " + call + " for " + span(in_call)
                         : bad            ? "delays others"
                                          : "ok",
                         rate_text(rates.at("sent_bytes_per_s")),
-                        short_number(100 * rates.at("communicating").get<double>()) + " %", harmless(published)});
+                        short_number(100 * rates.at("communicating").get<double>()) + " %", printable(published)});
         tones.push_back(bad ? Tone::bad : Tone::plain);
     }
     std::array<std::size_t, std::tuple_size_v<Row>> widths{};
@@ -164,17 +158,17 @@ std::vector<Line> lines_of(const json &status, std::size_t width, bool all) {
         const std::string trace = member.value("trace", "");
         if (!all || trace.empty()) continue;
         const std::string peer = std::to_string(member.at("peer").get<std::uint64_t>());
-        add_wrapped(lines, harmless("trace of peer " + peer + ": " + member.at("host").get<std::string>() + ":" + trace), width,
+        add_wrapped(lines, printable("trace of peer " + peer + ": " + member.at("host").get<std::string>() + ":" + trace), width,
                     Tone::dim);
     }
     add_ways(lines, status, width);
     if (const std::string closed = status.value("closed", ""); !closed.empty())
-        add_wrapped(lines, harmless(closed), width, Tone::warning);
+        add_wrapped(lines, printable(closed), width, Tone::warning);
     for (const json &newcomer : status.at("newcomers")) {
         add_wrapped(lines,
                     "newcomer: peer " + std::to_string(newcomer.at("peer").get<std::uint64_t>()) + " (" +
-                        harmless(newcomer.at("name")) + ") waits for " + span(newcomer.at("connected_s")) + ", because " +
-                        harmless(newcomer.at("waits")),
+                        printable(newcomer.at("name")) + ") waits for " + span(newcomer.at("connected_s")) + ", because " +
+                        printable(newcomer.at("waits")),
                     width, Tone::warning);
     }
     return lines;

@@ -104,6 +104,7 @@ class Metadata(http.server.BaseHTTPRequestHandler):
     """The metadata services of three providers. `announced`: the machine is about to go away."""
 
     announced = False
+    evicted = "set_1"  # on Azure; this machine is set_1
 
     def answer(self, text, status=200):
         self.send_response(status)
@@ -119,7 +120,11 @@ class Metadata(http.server.BaseHTTPRequestHandler):
         if self.path == "/computeMetadata/v1/instance/preempted" and self.headers["Metadata-Flavor"] == "Google":
             return self.answer("TRUE" if self.announced else "FALSE")
         if self.path.startswith("/metadata/scheduledevents?") and self.headers["Metadata"] == "true":
-            return self.answer('{"Events": [%s]}' % ('{"EventType": "Preempt"}' if self.announced else ""))
+            events = ['{"EventType": "Reboot", "Resources": ["set_1"]}']
+            events += ['{"EventType": "Preempt", "Resources": ["set_0", "%s"]}' % self.evicted] if self.announced else []
+            return self.answer('{"Events": [%s]}' % ",\n".join(events))
+        if self.path.startswith("/metadata/instance/compute/name?") and self.headers["Metadata"] == "true":
+            return self.answer("set_1")
         return self.answer("", 400)
 
     def log_message(self, *_):
@@ -131,10 +136,12 @@ def test_notices_of_providers(provider, monkeypatch):
     script = pathlib.Path(__file__).resolve().parents[3] / "tools/notices" / provider
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Metadata) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        environment = {**os.environ, "METADATA_URL": f"http://127.0.0.1:{server.server_port}"}
+        environment = {**os.environ, "METADATA_URL": f"http://127.0.0.1:{server.server_port}", "http_proxy": "http://127.0.0.1:1", "no_proxy": ""}
         for announced in (False, True):
             monkeypatch.setattr(Metadata, "announced", announced)
             assert (subprocess.run([script], env=environment, check=False).returncode == 0) == announced
+        monkeypatch.setattr(Metadata, "evicted", "set_12")
+        assert (subprocess.run([script], env=environment, check=False).returncode == 0) == (provider != "azure")
         server.shutdown()
     assert subprocess.run([script], env=environment, check=False, stderr=subprocess.DEVNULL).returncode != 0, "no service answers"
 
