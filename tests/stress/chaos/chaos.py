@@ -8,6 +8,8 @@ weights after each step must be equal at all trainers.
 
   chaos.py --build build                     five minutes
   chaos.py --build build --minutes 30 --seed 7 --svg docs/internals/chaos.svg --json chaos.json
+  chaos.py --build build --everything        also routers, relays, worker threads, and two masters with etcd (everything.py)
+  chaos.py --build build --diloco --rest 1   the trainers use async DiLoCo, and newcomers catch up
 
 Needs root and /dev/net/tun (tests/netlab/netlab check). Exit status 0: no hang, no wrong sum and no crash; 77: a lab is
 not permitted on this machine.
@@ -67,6 +69,12 @@ class Chaos:
         self.args, self.lab, self.folder = args, lab, folder
         self.random = random.Random(args.seed)
         self.begin = time.monotonic()
+        self.hosts = args.trainers + 1  # the master's and the trainers'
+        self.inside = {}  # for a host that is a router: the host behind it, on which the trainer runs
+        self.master_address = f"{lab.addresses[0]}:{netlab.MASTER_PORT}"
+        self.machines = (0,)  # hosts of masters
+        self.environment = {}
+        self.spared = ()  # hosts that are no victims now
         self.trainers = {}
         self.master = None
         self.weights = {}
@@ -93,15 +101,17 @@ class Chaos:
 
     def spawn(self, host):
         log = open(self.folder / f"trainer{host}.log", "ab")
-        process = self.lab.start(host, [str(self.args.build / "bin/pccl-churn"), "--trainer", f"{self.lab.addresses[0]}:{netlab.MASTER_PORT}",
-                                        "--slot", str(host), "--seed", str(self.random.randrange(1 << 30)), "--master-limit-ms",
-                                        str(int(MASTER_LIMIT * 1000))], stdout=subprocess.PIPE, stderr=log)
+        process = self.lab.start(self.inside.get(host, host),
+                                 [str(self.args.build / "bin/pccl-churn"), "--trainer", self.master_address, "--slot", str(host),
+                                  "--seed", str(self.random.randrange(1 << 30)), "--master-limit-ms", str(int(MASTER_LIMIT * 1000)),
+                                  "--rest-ms", str(int(self.args.rest * 1000)), *(["--diloco"] if self.args.diloco else [])],
+                                 self.environment, stdout=subprocess.PIPE, stderr=log)
         os.set_blocking(process.stdout.fileno(), False)
         self.trainers[host] = Trainer(host, process, self.now())
 
     def look(self):
         """Reads the trainers' lines; reaps and replaces trainers that ended."""
-        for host in range(1, self.lab.hosts):
+        for host in range(1, self.hosts):
             trainer = self.trainers.get(host)
             if trainer is None:
                 self.spawn(host)
@@ -115,13 +125,17 @@ class Chaos:
                 status = trainer.process.returncode
                 if not (trainer.doomed and status in (0, -signal.SIGKILL, -signal.SIGTERM)):
                     self.crashes.append(f"{self.now():.1f} s: the trainer of host {host} ended with status {status}; last line: {trainer.words}")
+                trainer.process.stdout.close()
                 del self.trainers[host]
-        if self.master and self.master.poll() is not None:
-            self.crashes.append(f"{self.now():.1f} s: the master ended with status {self.master.returncode}")
-            self.start_master()
+        self.look_at_master()
         for due, action in [p for p in self.pending if p[0] <= self.now()]:
             self.pending.remove((due, action))
             action()
+
+    def look_at_master(self):
+        if self.master and self.master.poll() is not None:
+            self.crashes.append(f"{self.now():.1f} s: the master ended with status {self.master.returncode}")
+            self.start_master()
 
     def hear(self, trainer, line):
         kind, _, words = line.partition(" ")
@@ -161,7 +175,7 @@ class Chaos:
         return working[2:] + [t for t in self.trainers.values() if not t.works and not t.stopped and not t.doomed]
 
     def victim(self):
-        return self.random.choice(self.well() or [None])
+        return self.random.choice([t for t in self.well() if t.host not in self.spared] or [None])
 
     def kill(self):
         if trainer := self.victim():
@@ -214,7 +228,7 @@ class Chaos:
 
     def cut_path(self):
         if trainer := self.victim():
-            other = self.random.choice([h for h in range(1, self.lab.hosts) if h != trainer.host])
+            other = self.random.choice([h for h in range(1, self.hosts) if h != trainer.host])
             both = self.random.random() < 0.5
             pairs = [(trainer.host, other)] + ([(other, trainer.host)] if both else [])
             self.random.shuffle(pairs[0:1])
@@ -227,7 +241,7 @@ class Chaos:
             seconds = self.random.choice([0.5, 2, 8]) * self.random.uniform(0.5, 1.5)
             trainer.works = False
             self.note(trainer.host, "cut from master", self.now() + seconds)
-            self.cut([(trainer.host, 0), (0, trainer.host)], seconds)
+            self.cut([pair for host in self.machines for pair in ((trainer.host, host), (host, trainer.host))], seconds)
 
     def part(self):
         away = self.well()
@@ -251,12 +265,14 @@ class Chaos:
             self.later(seconds, lambda: self.lab.command(f"set {trainer.host} * rate {self.args.rate} loss 0%"))
 
     def invalid_bytes(self):
-        host = self.random.randrange(1, self.lab.hosts)
-        places = [f"{self.lab.addresses[0]}:{netlab.MASTER_PORT}"] + [f"{a}:{p}" for a in self.lab.addresses[1:] for p in (48149, 48150)]
+        host = self.random.randrange(1, self.hosts)
+        places = [f"{self.lab.addresses[0]}:{netlab.MASTER_PORT}"] + [f"{a}:{p}" for a in self.lab.addresses[1:self.hosts] for p in (48149, 48150)]
         self.note(host, "invalid bytes")
         self.lab.start(host, [sys.executable, "-c", RAW_CLIENT, str(self.random.randrange(1 << 30)), "60", *places])
 
-    FAULTS = {kill: 6, leave: 2, stop: 4, master_kill: 4, master_stop: 1, cut_path: 4, cut_master: 2, part: 2, slow: 2, invalid_bytes: 2}
+    def faults(self):
+        return {self.kill: 6, self.leave: 2, self.stop: 4, self.master_kill: 4, self.master_stop: 1, self.cut_path: 4, self.cut_master: 2,
+                self.part: 2, self.slow: 2, self.invalid_bytes: 2}
 
     def heal(self):
         for _, action in sorted(self.pending, key=lambda p: p[0]):
@@ -270,7 +286,7 @@ class Chaos:
         while self.now() < end:
             self.look()
             if self.now() >= next_act:
-                self.random.choices(list(self.FAULTS), list(self.FAULTS.values()))[0](self)
+                self.random.choices(*zip(*self.faults().items()))[0]()
                 next_act = self.now() + self.random.choice([0, 0.5, 2]) * self.random.uniform(0.5, 1.5)
             time.sleep(0.01)
 
@@ -281,7 +297,7 @@ class Chaos:
         while self.now() < began + CALM_LIMIT:
             self.look()
             together = [t for t in self.trainers.values() if t.last_step and t.last_step > began]
-            if len(together) == self.lab.hosts - 1 and self.members() == self.lab.hosts - 1:
+            if len(together) == self.hosts - 1 and self.members() == self.hosts - 1:
                 self.recoveries.append(self.now() - began)
                 return True
             time.sleep(0.01)
@@ -294,8 +310,9 @@ class Chaos:
 
     def members(self):
         """The size of the run according to the master's log."""
-        text = (self.folder / "master.log").read_text(errors="replace")
-        found = re.findall(r"view \d+: (\d+) members", text[-20000:])
+        with open(self.folder / "master.log", "rb") as log:
+            log.seek(max(0, log.seek(0, os.SEEK_END) - 20000))
+            found = re.findall(rb"view \d+: (\d+) members", log.read())
         return int(found[-1]) if found else 0
 
     def run(self):
@@ -329,7 +346,7 @@ class Chaos:
         return not (self.hangs or self.wrong or self.crashes) and bool(self.recoveries)
 
     def report(self):
-        rows = [("minutes", f"{self.now() / 60:.1f}"), ("trainers", self.lab.hosts - 1), ("steps x members", len(self.steps)),
+        rows = [("minutes", f"{self.now() / 60:.1f}"), ("trainers", self.hosts - 1), ("steps x members", len(self.steps)),
                 *[(kind, count) for kind, count in sorted(self.acts.items())], ("removed", self.removed), ("joins", self.joins),
                 ("storms", len(self.recoveries)),
                 ("back at work after", f"{statistics.median(self.recoveries):.1f} s (median), {max(self.recoveries):.1f} s (slowest)" if self.recoveries else "-"),
@@ -344,6 +361,9 @@ def options():
     parser.add_argument("--trainers", type=int, default=5, help="number of trainers, each on a separate host")
     parser.add_argument("--delay", default="5ms", help="delay of one direction")
     parser.add_argument("--rate", default="200mbit")
+    parser.add_argument("--rest", type=float, default=0, help="seconds for which a trainer computes in each step")
+    parser.add_argument("--diloco", action="store_true", help="train with async DiLoCo instead of checking sums")
+    parser.add_argument("--everything", action="store_true", help="needs etcd, nftables and conntrack")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 30))
     parser.add_argument("--svg", type=pathlib.Path, help="draw a timeline")
     parser.add_argument("--json", type=pathlib.Path, help="write all events, steps and counts to this file")
@@ -360,8 +380,13 @@ def main():
         return 77
     folder = pathlib.Path(tempfile.mkdtemp(prefix="pccl-chaos-"))
     print(f"chaos: {args.trainers} trainers for {args.minutes:g} minutes, seed {args.seed}; logs in {folder}", flush=True)
-    with netlab.Lab(args.trainers + 1, args.delay, args.rate) as lab:
-        chaos = Chaos(args, lab, folder)
+    kind, network, hosts = Chaos, netlab.Lab, args.trainers + 1
+    if args.everything:
+        import everything
+        import routers
+        kind, network, hosts = everything.Everything, routers.RoutedLab, hosts + everything.MORE_HOSTS
+    with network(hosts, args.delay, args.rate) as lab:
+        chaos = kind(args, lab, folder)
         try:
             chaos.run()
         except KeyboardInterrupt:

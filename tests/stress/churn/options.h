@@ -17,6 +17,8 @@ struct Options {
     std::string trainer_master;         ///< set in a trainer's process: the master's address
     std::uint32_t master_limit_ms = 0;  ///< limit of a trainer's wait for a lost master; 0: the default
     int slot = -1;                      ///< number of a trainer
+    std::uint32_t rest_ms = 0;          ///< a trainer computes this long for each step
+    bool diloco = false;                ///< the trainer is that of diloco_trainer.h
     bool serve_master = false;          ///< this process is the separate master
 };
 

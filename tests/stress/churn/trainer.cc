@@ -21,7 +21,7 @@ namespace {
 using Clock = std::chrono::steady_clock;
 constexpr std::array<std::size_t, 5> kCounts = {3, 40, 5000, 65537, 262144};
 constexpr std::size_t kWeights = 400000;
-constexpr int kConnectAttempts = 100;
+constexpr int kConnectAttempts = 600;
 
 std::atomic<bool> leave{false};
 
@@ -164,6 +164,7 @@ private:
             hash = tools::mix(hash ^ weights_[i]);
         say("step", std::to_string(step_) + " " + std::to_string(hash));
         watchdog_.progress();
+        std::this_thread::sleep_for(std::chrono::milliseconds(options_.rest_ms));
     }
 
     /// Returns false if the step must be repeated from the beginning.
