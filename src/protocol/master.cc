@@ -258,7 +258,8 @@ void Master::on(Peer &peer, const wire::Heartbeat &heartbeat) {
     }
     peer.reconnects = heartbeat.reconnects;
     if (peer.replay) {
-        if (!peer.replay->acknowledge(heartbeat.received) || peer.replay->unacknowledged().size() > kMaxUnacknowledged)
+        const bool is_possible = heartbeat.received == 0 || peer.replay->acknowledge(heartbeat.received);
+        if (!is_possible || peer.replay->unacknowledged().size() > kMaxUnacknowledged)
             return break_protocol(peer.id, "a wrong count of messages");
     }
     peer.clock_us = heartbeat.clock_us;

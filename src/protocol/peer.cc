@@ -312,7 +312,8 @@ void Peer::send_heartbeat(bool reconnects) {
     new_tags_reported_ = new_tags_;
     if (!connected()) return;
     wire::Heartbeat beat{view_.epoch, tag_round_ ? 0 : new_tags_, static_cast<std::uint64_t>(now_.since_origin.count())};
-    beat.received = replay_ ? replay_->received() : 0;
+    // Before the answer to Resume, the count can belong to a connection that this master has never had.
+    beat.received = replay_ && master_link_ != MasterLink::resuming ? replay_->received() : 0;
     beat.reconnects = reconnects;
     send_now(beat);
 }

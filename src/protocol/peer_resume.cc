@@ -30,7 +30,8 @@ void Peer::on_master_lost(const std::string &why) {
         effects_->push_back(Log{LogLevel::warn, why + "; waiting for it to come back, for " + to_string(away_limit())});
     }
     master_link_ = MasterLink::down;
-    leave_pause();
+    // If only a router has failed, the master can have frozen the other members, and a new operation would fail.
+    if (!replay_ || !pause_ || !pause_->answer.idle) leave_pause();
     redial_at_ = now_ + redial_after_;
     redial_after_ = std::min(2 * redial_after_, kLastRedial);
 }
@@ -73,6 +74,7 @@ void Peer::on_welcome_back(const wire::Welcome &m) {
     }
     if (m.you == id_ && m.run == run_) {
         if (m.continued) return continue_connection(m);
+        end_pause();
         term_ = m.term;
         resumable_ = true;
         replay_ = m.keeps ? std::optional(Replay<wire::ToMaster>()) : std::nullopt;

@@ -124,6 +124,7 @@ TEST_F(Routers, RelayServesAPairThatHasWaitedForIt) {
 
 TEST_F(Routers, PeerWhoseConnectionIsResetGetsSixHeartbeats) {
     const ConnId a = join_hidden();
+    pass(1s);
     step(Disconnected{a, "reset", true});
     pass(5500ms, {a});
     EXPECT_EQ(member_count(), 1U);
