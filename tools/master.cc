@@ -239,7 +239,10 @@ pccl::Result<std::unique_ptr<Lead>> lead_of(const Options &options, const std::s
     if (!key) return key.error();
     if (journal.empty() || journal.starts_with("new:"))
         return pccl::Error{pcclInvalidArgument, "it needs a journal on this machine. Pass --journal FILE"};
-    return std::make_unique<Lead>(*store, *key, journal);
+    // Peers wait for half of the timeout, from a heartbeat that can be one interval old.
+    const std::uint32_t timeout_ms = milliseconds_of(options.heartbeat_timeout);
+    const std::uint32_t silence_ms = std::max(timeout_ms / 2 - std::min(timeout_ms / 5, 1000U), 500U);
+    return std::make_unique<Lead>(*store, *key, journal, std::chrono::milliseconds(silence_ms));
 }
 
 int serve(const Options &options) {

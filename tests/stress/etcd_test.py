@@ -189,6 +189,18 @@ def silent_etcd(place):
     assert master.process.wait(10) == 0
 
 
+def short_pause(place):
+    """The peer hangs up after 0.8 s of silence, while the leader's lease is still valid."""
+    place.start_etcd()
+    master = place.master(0, "--heartbeat-timeout", "1600ms")
+    peer = place.peer(master, 2)
+    peer.synchronize(1)
+    master.signal(signal.SIGSTOP)
+    peer.find("the master has been silent")
+    master.signal(signal.SIGCONT)
+    peer.synchronize(1)
+
+
 def idle_leader(place):
     place.start_etcd()
     place.master(0).find("listening on")
@@ -276,6 +288,7 @@ CASES = {
         history_is_dropped,
         full_etcd,
         silent_etcd,
+        short_pause,
         idle_leader,
         users,
         certificates,

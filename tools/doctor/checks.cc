@@ -128,7 +128,8 @@ Finding check_clock(double difference) {
     std::snprintf(found, sizeof found, "this machine's clock is %.1f s %s the master's", std::fabs(difference),
                   difference > 0 ? "ahead of" : "behind");
     if (std::fabs(difference) <= kMostClockError_s) return {Grade::good, "clock", found, ""};
-    return {Grade::bad, "clock", found, "install an NTP client, for example systemd-timesyncd; certificates need correct clocks"};
+    return {Grade::bad, "clock", found,
+            "install an NTP client, for example systemd-timesyncd; logs and certificates of your own need correct clocks"};
 }
 
 std::vector<Finding> check_machine(const pcclCommConfig_t &config) {

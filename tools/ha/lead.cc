@@ -34,7 +34,7 @@ constexpr milliseconds kAskAgain{250}, kLook{20}, kStoreAgain{100};
 constexpr std::chrono::seconds kProveAgain{60}, kLongestWrite{10}, kLongestEnd{4};
 /// A file that has changed this recently can change again without a new time.
 constexpr milliseconds kSettled{50};
-constexpr const char *kTokens = "tokens";
+constexpr const char *kTokens = "tokens", *kPaused = "this process was paused for";
 
 void tell(const std::string &text, const char *level = "info") { say("pccl-master", text, level); }
 
@@ -79,8 +79,9 @@ bool check_format(Store &store) {
 
 }  // namespace
 
-Lead::Lead(const StoreMaker &store, std::vector<SharedKey> keys, const std::string &journal)
-    : store_(store()), keeper_(store()), keys_(std::move(keys)), journal_(fs::absolute(journal)), mark_(journal_),
+Lead::Lead(const StoreMaker &store, std::vector<SharedKey> keys, const std::string &journal, milliseconds longest_silence)
+    : store_(store()), keeper_(store()), keys_(std::move(keys)), journal_(fs::absolute(journal)),
+      longest_silence_(longest_silence), mark_(journal_),
       stored_journal_({
           [this](const std::string &name) { return get(name); },
           [this](const std::string &name, const std::string &value) { put(*store_, name, value); },
@@ -140,6 +141,7 @@ bool Lead::try_to_lead() {
     }
     revision_ = *created;
     valid_until_ = begin + kLease;
+    watched_at_ = Clock::now();
     watch_ = std::thread([this] { watch(); });
     keep_ = std::thread([this] { keep(); });
     return true;
@@ -234,9 +236,12 @@ std::int64_t Lead::compact(std::int64_t revision) {
 }
 
 void Lead::store_journal(const void *content, std::size_t size) {
+    end_if_silent_since(watched_at_, kPaused);
     try {
         if (size == 0) throw std::bad_alloc();
+        const auto begin = Clock::now();
         stored_journal_.store({static_cast<const char *>(content), size});
+        end_if_silent_since(begin, "a write to the store took");
     } catch (const std::exception &error) {
         end_term(std::string("the journal cannot be stored: ") + error.what());
     }
@@ -280,10 +285,19 @@ void Lead::keep() {
     }
 }
 
+void Lead::end_if_silent_since(Clock::time_point since, const char *why) const {
+    const auto silent = std::chrono::duration_cast<milliseconds>(Clock::now() - since);
+    if (silent > longest_silence_)
+        end_term(std::string(why) + " " + std::to_string(silent.count()) + " ms, so that peers look for another master");
+}
+
 /// Ends the process when the lease may have expired: another master then leads.
-void Lead::watch() const {
+void Lead::watch() {
     while (!ends_) {
+        const auto now = Clock::now();
         if (expired()) end_term("the store has not answered for 3 s, or this process was paused");
+        end_if_silent_since(watched_at_, kPaused);
+        watched_at_ = now;
         std::this_thread::sleep_for(kLook);
     }
 }

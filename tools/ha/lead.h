@@ -5,6 +5,9 @@
 // receives the change (pcclMasterConfig_t::journal_changed). A leader whose lease may have expired ends its process at once: also
 // after a pause. Peers then report to the next leader all that they received from the last one, exactly as after a crash of the
 // master. A leader whose write is refused ends as well, and logs the store's words.
+//
+// Peers that know several masters hang up on a silent one, and only a master that has just started takes them back. A leader that
+// was silent for that long therefore ends too, before it can store their loss.
 #pragma once
 
 #include <atomic>
@@ -29,8 +32,9 @@ class Lead {
 public:
     static constexpr std::chrono::milliseconds kLease{3000};
 
-    /// `keys`: as read_shared_keys() returns them.
-    Lead(const StoreMaker &store, std::vector<SharedKey> keys, const std::string &journal);
+    /// `keys`: as read_shared_keys() returns them. `longest_silence`: that peers accept.
+    Lead(const StoreMaker &store, std::vector<SharedKey> keys, const std::string &journal,
+         std::chrono::milliseconds longest_silence = kLease);
     ~Lead();
 
     /// Blocks until this process leads the run, and then writes the stored journal and keys to this machine. False: `stopped`
@@ -53,17 +57,19 @@ private:
     void put(Store &store, const std::string &name, const std::string &content);
     void put_changed_keys(Store &store);
     void keep();
-    void watch() const;
+    void watch();
+    void end_if_silent_since(std::chrono::steady_clock::time_point since, const char *why) const;
     bool expired() const { return std::chrono::steady_clock::now() >= valid_until_.load(); }
 
     const std::unique_ptr<Store> store_;   ///< of the thread that calls take(), then of the master's thread
     const std::unique_ptr<Store> keeper_;  ///< of keep()
     const std::vector<SharedKey> keys_;
     const std::string journal_;
+    const std::chrono::milliseconds longest_silence_;
     LeadMark mark_;
     StoredJournal stored_journal_;
     std::int64_t lease_ = 0, revision_ = 0;
-    std::atomic<std::chrono::steady_clock::time_point> valid_until_{};
+    std::atomic<std::chrono::steady_clock::time_point> valid_until_{}, watched_at_{};
     std::atomic<bool> ends_ = false, has_keys_ = false;
     struct KeyFile {
         std::optional<std::string> content;            ///< as it is stored
