@@ -19,7 +19,7 @@ from routers import RoutedLab  # type: ignore[import-not-found]
 from trainers import Run, join_all  # type: ignore[import-not-found]
 
 KINDS: dict[str, dict[str, bool] | None] = {"public": None, "routers that keep ports": {}, "relayed": {"random_ports": True}}
-COUNT, MBIT = 8 << 20, 100
+COUNT, MBIT = 32 << 20, 100
 
 
 def start(lab: Any, peers: int, kind: dict[str, bool] | None) -> tuple[Any, float]:
@@ -38,10 +38,10 @@ def forming_s(kind: dict[str, bool] | None) -> float:
 
 
 def share_of_path(kind: dict[str, bool] | None) -> float:
-    """Of two peers that all-reduce 32 MiB: the bits of the buffer in each second, over the rate of the path."""
-    with RoutedLab(3, delay="25ms", rate=f"{MBIT}mbit", mtu=1500) as lab:
+    """Of two peers that all-reduce 128 MiB: the bits of the buffer in each second, over the rate of the path."""
+    with RoutedLab(3, delay="25ms", rate=f"{MBIT}mbit") as lab:
         run, seconds = start(lab, 2, kind)[0], []
-        for _ in range(4):
+        for _ in range(3):
             calls = [peer.start("reduce", count=COUNT, rank=rank, ranks=2) for rank, peer in enumerate(run.peers)]
             answers = [peer.finish(call) for peer, call in zip(run.peers, calls, strict=True)]
             if any(answer["code"] != 0 or answer["wrong"] != 0 for answer in answers):

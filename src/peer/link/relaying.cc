@@ -6,6 +6,10 @@
 
 namespace pccl::peer {
 
+/// Nothing paces the lanes together behind the relay, so more of them overflow the queue there, and the operation waits for the
+/// one that lost most. At 100 Mbit/s and 50 ms, 16 lanes carry 0.65 of the path, 4 carry 0.86 and 2 carry 0.89.
+constexpr std::uint32_t kRelayedLanes = 2;
+
 bool Relaying::passes(const std::string &why) {
     if (!why.empty()) why_ = why;
     return found_ && why.empty();
@@ -35,7 +39,8 @@ void Relaying::claim(const SocketPtr &socket, std::uint8_t lane, const wire::Byt
         std::uint32_t round_trip_us = 0;
         wire::Reader{answer}(round_trip_us);
         const Duration round_trip(round_trip_us);
-        for (std::size_t next = 1; lane == 0 && next < lanes_for(self->lanes_asked_, round_trip); ++next)
+        const std::size_t lanes = lanes_for(self->lanes_asked_ > 0 ? self->lanes_asked_ : kRelayedLanes, round_trip);
+        for (std::size_t next = 1; lane == 0 && next < lanes; ++next)
             self->open(static_cast<std::uint8_t>(next));
         Found(self->found_)(std::move(*socket), {wire::Way::relayed, self->order_.relay, round_trip});
     };

@@ -1,6 +1,6 @@
 // One end's connections to a relay (wire/knock.h). I/O thread only.
 //
-// The relay reports the round trip of the first lane to both ends, so both open the same number of further lanes.
+// Both ends open the further lanes when the relay has joined the first one.
 #pragma once
 
 #include "peer/link/dialling.h"
