@@ -20,14 +20,15 @@ spec:
     metadata:
       labels: {app: pccl-master}
     spec:
-      securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000}
+      securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
       containers:
         - name: master
-          image: pccl
+          image: registry.example/pccl:2.1.0
           command: [pccl-master, --advertise, pccl-master, --journal, /run-state/journal, --token-file, /run-state/token, --http, "127.0.0.1:48180"]
           ports: [{name: peers, containerPort: 48148}]
           readinessProbe:
-            tcpSocket: {port: peers}
+            exec: {command: [curl, --silent, --max-time, "3", "http://127.0.0.1:48180/healthz"]}
+            timeoutSeconds: 5
           livenessProbe:
             exec: {command: [curl, --silent, --max-time, "3", "http://127.0.0.1:48180/healthz"]}
             timeoutSeconds: 5

@@ -18,7 +18,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000}
       containers:
         - name: trainer
-          image: my-trainer  # an image that is built from pccl, with your program
+          image: registry.example/my-trainer:1  # an image that is built from pccl, with your program
           command: [pccl-run, --grace, 2m, python, /app/train.py]
           env: [{name: PCCL_MASTER, valueFrom: {secretKeyRef: {name: pccl-join, key: token}}}]
           ports: [{name: peers, containerPort: 48149}]

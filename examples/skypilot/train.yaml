@@ -1,13 +1,15 @@
 # A trainer on a spot machine of any cloud. Start a master that all machines can reach, then as many of these jobs as you like, at any time:
-#   for i in 1 2 3 4; do sky jobs launch --yes --async --env PCCL_MASTER='pccl://...' examples/skypilot/train.yaml; done
+#   export PCCL_MASTER='pccl://...'
+#   for i in 1 2 3 4; do sky jobs launch --yes --async --secret PCCL_MASTER examples/skypilot/train.yaml; done
 # When a cloud takes a machine back, the other peers continue, and SkyPilot starts the job again on another one. It then receives the model
 # from the run.
 name: pccl-trainer
 resources:
   use_spot: true
-  ports: 48149  # in each pair of peers, one must be able to reach the other
-envs:
+  ports: 48149  # for direct links to the other peers
+secrets:
   PCCL_MASTER: null  # the join string of the run
+envs:
   TRAINER: examples/hello/train.py
 workdir: .
 file_mounts:

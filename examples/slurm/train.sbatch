@@ -7,6 +7,7 @@
 #SBATCH --ntasks-per-node=1
 #SBATCH --no-kill
 #SBATCH --requeue
+#SBATCH --signal=TERM@180
 #SBATCH --open-mode=append
 #SBATCH --output=pccl-%j.log
 set -euo pipefail
@@ -21,7 +22,8 @@ until [[ -s $folder/token.new ]]; do
 done
 mv "$folder/token.new" "$folder/token"
 
-# A lost task does not end the others. Before the time limit, and with scancel, trainers leave the run after their next outer step.
+# A lost task does not end the others. Before the time limit, and with scancel --signal=TERM, trainers leave the run after their next
+# outer step. That signal reaches the tasks, and not the master, which they need for it.
 status=0
 srun --no-kill --kill-on-bad-exit=0 --wait=0 pccl-run --token-file "$folder/token" python3 "$@" || status=$?
 kill "$master"

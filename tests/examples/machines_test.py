@@ -134,7 +134,7 @@ def with_skypilot(machines):
     trainer.write_text(TRAINER)
     home.mkdir()
     (home / "pccl").symlink_to(machines.build / "venv")
-    assert set(recipe["envs"]) == {"PCCL_MASTER", "TRAINER"}
+    assert set(recipe["envs"]) == {"TRAINER"} and set(recipe["secrets"]) == {"PCCL_MASTER"}
     values = {"PCCL_MASTER": machines.token.read_text().strip(), "TRAINER": str(trainer), "HOME": str(home)}
     for host in (1, 2):
         machines.shell(host, f"cd {ROOT} && {recipe['run']}", **values)
