@@ -72,6 +72,10 @@ def runs_elsewhere(_session, _command):
     """In tests/examples/machines_test.py, on several machines."""
 
 
+def relays(session, command):
+    assert "accepted" in succeeds(session, command.replace("pccl-relay", "timeout 2 pccl-relay --listen 127.0.0.1:0"), allowed=(0, 124))
+
+
 def reaches_the_run(session, command):
     """There is no such peer."""
     output = succeeds(session, f"{command} --yes", allowed=range(WRONG_COMMAND_LINE))
@@ -95,6 +99,7 @@ COMMANDS = {
     "pccl-doctor --machines 3": of_three,
     "pccl-run torchrun": runs_elsewhere,
     "pccl-run": runs_a_trainer,
+    "pccl-relay": relays,
     "pccl-ctl": reaches_the_run,
     "pccl-master token revoke": names_a_token,
 }
@@ -116,8 +121,9 @@ class Session:
                             "RES_OPTIONS": "attempts:0"}
         self.port = free_port()
         (folder / "train.py").write_text("import os\nassert os.environ['PCCL_MASTER']\n")
-        (folder / "ha.key").write_text("0" * 64)
-        (folder / "ha.key").chmod(0o600)
+        for secret in ("ha.key", "etcd.password"):
+            (folder / secret).write_text("0" * 64)
+            (folder / secret).chmod(0o600)
         subprocess.run(["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-keyout", "master.key", "-out", "master.pem", "-subj", "/CN=localhost"],
                        cwd=folder, check=True, capture_output=True)
         shutil.copy(folder / "master.pem", folder / "peers-ca.pem")

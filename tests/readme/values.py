@@ -77,11 +77,11 @@ def version(root):
 
 def lanes(root):
     """The number of lanes by round trip: (limit in ms, lanes). The last entry has no limit."""
-    source = next((p.read_text() for p in sorted((root / "src/peer").rglob("*.cc")) if "wanted_lanes() const {" in p.read_text()), None)
+    source = next((p.read_text() for p in sorted((root / "src/peer").rglob("*.cc")) if "Duration round_trip) {\n    if (asked" in p.read_text()), None)
     if source is None:
-        yield "src/peer: no wanted_lanes()"
+        yield "src/peer: no lanes_for()"
         return
-    body = source.split("wanted_lanes() const {", 1)[1].split("\n}", 1)[0]
+    body = source.split("Duration round_trip) {\n    if (asked", 1)[1].split("\n}", 1)[0]
     steps = re.findall(r"milliseconds\((\d+)\)\) return (\d+);", body)
     last = re.findall(r"^\s*return (\d+);", body, re.MULTILINE)[-1]
     table = "".join(f"| below {ms} ms | {count} |\n" for ms, count in steps) + f"| {steps[-1][0]} ms and more | {last} |\n"

@@ -17,7 +17,8 @@ TEST(CleanText, HidesSecrets) {
 }
 
 TEST(CleanText, KeepsOtherText) {
-    for (const char *text : {"K1.weight", "http://host:80/a", "etcd://me@host:1/run", "\u00e9\u20ac\U0001F600", "at http://a:1 write me@b"})
+    for (const char *text :
+         {"K1.weight", "http://host:80/a", "etcd://me@host:1/run", "\u00e9\u20ac\U0001F600", "at http://a:1 write me@b"})
         EXPECT_EQ(printable(text), text);
 }
 

@@ -7,10 +7,11 @@ import shutil
 import subprocess
 import sys
 
+import numpy as np
 import pccl
 import pytest
 import test_run
-from world import program, until
+from world import program, until, world
 
 master = test_run.master
 PROGRAMS = ["pccl-master", "pccl-run", "pccl-relay", "pccl-status", "pccl-ctl", "pccl-doctor", "pccl-perf", "pccl-trace"]
@@ -111,6 +112,18 @@ def test_numbers_that_are_not_finite_can_be_published(master):
         shown = until(lambda: next((member["published"] for member in master.status()["members"]), None))
         assert shown == {"loss": None, "rate": None, "step": 3}
         assert run(program("pccl-status"), PCCL_MASTER=master.join_string)[0] == 0
+
+
+def test_status_has_exact_tags_and_whole_outer_steps(master):
+    with world(master.join_string, 2) as members:
+        for member, step in zip(members, (642, 643), strict=True):
+            member.publish(**{"outer step": step, "loss": step})
+        first = members[0].all_reduce_async(np.ones(4), np.ones(4), op=pccl.ReduceOp.SUM, tag=2**63 + 16)
+        operation = until(lambda: master.status()["operations"])[0]
+        assert (operation["tag_text"], operation["purpose"]) == ("9223372036854775824", "average of the updates")
+        until(lambda: [sample["published"] for sample in master.samples()][-1:] == [{"outer step": 643, "loss": 642.5}])
+        members[1].all_reduce(np.ones(4), np.ones(4), op=pccl.ReduceOp.SUM, tag=2**63 + 16)
+        first.wait()
 
 
 def test_numbers_ignore_the_locale(tmp_path):
