@@ -22,6 +22,12 @@ def test_program_inherits_no_ignored_or_blocked_signal(master):
     assert start(master, *command).communicate(timeout=30)[0] == subprocess.check_output(command, text=True)
 
 
+def test_launcher_of_the_package_passes_no_ignored_signal_on():
+    command = ["grep", "^SigIgn", "/proc/self/status"]
+    code = f"import os, pccl._programs as p; run = os.execv; os.execv = lambda *_: run('/bin/grep', {command}); p.main()"
+    assert subprocess.check_output([sys.executable, "-c", code]) == subprocess.check_output(command)
+
+
 @pytest.mark.parametrize("how", ["fork", "spawn"])
 def test_peer_ends_its_daemon_processes(master, tmp_path, how):
     (tmp_path / "train.py").write_text(f"""
