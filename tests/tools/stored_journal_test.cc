@@ -85,7 +85,7 @@ TEST_F(JournalInStore, HistoryIsCompactedAcrossLeaders) {
     for (int leader = 0; leader < 32; ++leader) {
         StoredJournal journal(shelf());
         (void)journal.load();
-        std::ranges::rotate(content, content.begin() + 1);
+        std::rotate(content.begin(), content.begin() + 1, content.end());
         journal.store(content);
     }
     ASSERT_GE(compacted.size(), 2U);

@@ -71,7 +71,7 @@ TEST_F(ApiSecurity, IsOffOnlyOnRequest) {
     comm.master_address = "host";
     const auto insecure = [&] { return std::pair(must(target_of(comm)).security.insecure, must(security_of(master)).insecure); };
     EXPECT_EQ(insecure(), std::pair(false, false));
-    for (const char *value : {"0", "", "true", "11"}) {
+    for (const char *value : {"0", "", "false", "11"}) {
         ::setenv("PCCL_INSECURE", value, 1);
         EXPECT_EQ(insecure(), std::pair(false, false)) << value;
     }

@@ -28,6 +28,7 @@ FUNCTIONS_LEFT_OUT = {
     "pcclLogWarning": "for layers that log through the library", "pcclPollWaitHook": "for layers that wait outside the library",
     "pcclGetBuildInfo": "pccl.cuda.is_available, which also looks for a device",
     "pcclTrainerStateBytes": "Python has state_file and no state_buffer",
+    "pcclStartRelay": "the package has pccl-relay", "pcclDestroyRelay": "the package has pccl-relay",
     "pcclSend": "send() waits for send_async()", "pcclGetParts": "counts by peer",
 }
 """Functions that the binding does not call, with the reason."""

@@ -81,7 +81,7 @@ public:
     bool may_be_dialled() const { return !leads_ || how_.search.both; }
     bool adopts() const { return up_ ? !dials_ : !leads_ || greeting_.empty(); }
     /// Adds a connection whose hello matched. `secret`: of its handshake; nullopt over plain TCP.
-    void adopt(std::shared_ptr<Lane> lane, const std::optional<tls::LinkSecret> &secret, wire::Way way);
+    void adopt(const std::shared_ptr<Lane> &lane, const std::optional<tls::LinkSecret> &secret, wire::Way way);
     /// The name by which further lanes resume the handshake of the first one.
     std::string name() const;
     /// The secret with which they do; nullopt before the first lane is up, and over plain TCP.
@@ -158,7 +158,7 @@ private:
     void found(PathFinder::Found found);
     void offer_next();
     void measure_rate();
-    void dialled(std::shared_ptr<Lane> lane);
+    void dialled(const std::shared_ptr<Lane> &lane);
     void on_accept(Lane &lane);
     void fail(const std::string &why);
     void fail_soon(std::string why);

@@ -95,7 +95,7 @@ void Link::offer_next() {
     dialled(std::make_shared<Lane>(std::move(next.connection), *this));
 }
 
-void Link::dialled(std::shared_ptr<Lane> lane) {
+void Link::dialled(const std::shared_ptr<Lane> &lane) {
     greeting_.push_back(lane);
     greeting_due_.push_back(lane.get());
     lane->give_up_after(2 * dead_after_);
@@ -104,7 +104,7 @@ void Link::dialled(std::shared_ptr<Lane> lane) {
     lane->kick();  // sends the hello
 }
 
-void Link::adopt(std::shared_ptr<Lane> lane, const std::optional<tls::LinkSecret> &secret, wire::Way way) {
+void Link::adopt(const std::shared_ptr<Lane> &lane, const std::optional<tls::LinkSecret> &secret, wire::Way way) {
     if (lanes_.size() >= wire::kMaxLanes) return lane->close();
     if (!up_) {
         for (const auto &own : std::exchange(greeting_, {}))
