@@ -48,6 +48,7 @@ struct Guard final : c10::impl::DeviceGuardImplInterface {
     c10::Stream getStream(c10::Device) const override { return stream_with(current_stream); }
     c10::Stream getDefaultStream(c10::Device) const override { return stream_with(kLegacyStream); }
     c10::Stream exchangeStream(c10::Stream next) const override { return stream_with(std::exchange(current_stream, next.id())); }
+    // NOLINTNEXTLINE(performance-no-int-to-ptr): the id of a stream is its address
     void *getStreamNativeHandle(c10::Stream stream) const override { return reinterpret_cast<void *>(stream.id()); }
     void synchronizeStream(const c10::Stream &stream) const override { emulator("cudaStreamSynchronize", stream.id()); }
     c10::Stream getNewStream(c10::Device, int) const override {

@@ -13,6 +13,7 @@ import re
 import shlex
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -62,7 +63,8 @@ def flags_for(path: pathlib.Path, commands: dict[pathlib.Path, list[str]]) -> li
     similar = [source for source in commands if source.suffix == (".c" if is_c else ".cc")] or list(commands)
     nearest = path if path in commands else max(similar, key=lambda source: len(os.path.commonpath([source, path])))
     quiet = ["-Wno-unknown-warning-option", "-Wno-pragma-once-outside-header"]
-    return [*commands[nearest][1:], *quiet, "-Isrc", "-x", "c" if is_c else "c++"]
+    torch = [f"-isystem{sysconfig.get_path('platlib')}/torch/include"] if "#include <ATen/" in path.read_text() else []
+    return [*commands[nearest][1:], *quiet, *torch, "-Isrc", "-x", "c" if is_c else "c++"]
 
 
 def checks(root: pathlib.Path, build: pathlib.Path, names: list[str]) -> Iterator[list[str]]:
