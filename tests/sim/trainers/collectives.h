@@ -18,14 +18,16 @@ namespace pccl::sim {
 class SimulatedClock final : public train::Clock {
 public:
     explicit SimulatedClock(TrainerSimulation::Process &process) : process_(process) {}
-    Time now() override { return Time(process_.simulation_.now().since_origin); }
+    Time now() override { return Time(process_.simulation_.now().since_origin + after_death_); }
     void pause(std::chrono::milliseconds time) override {
-        if (process_.dead()) return process_.simulation_.pause();  // another thread of the process has to end first
-        process_.spend(time);
+        if (!process_.dead()) return process_.spend(time);
+        after_death_ += time;
+        process_.simulation_.pause();  // another thread of the process has to end first
     }
 
 private:
     TrainerSimulation::Process &process_;
+    Duration after_death_{0};  ///< the simulation stands still until a killed trainer has ended, which may need a deadline
 };
 
 class SimulatedCollectives final : public train::Collectives {
