@@ -65,6 +65,9 @@ foreach(source ${integration_tests})
   endif()
 endforeach()
 
+# Each of the following tests runs many cases of a program.
+math(EXPR integration_timeout "3 * ${integration_timeout}")
+
 # Losses and repairs while workers have the chunks.
 function(pccl_workers_test name filter)
   add_test(NAME workers.${name} COMMAND integration_${name}_test --gtest_filter=${filter})
@@ -88,7 +91,7 @@ endfunction()
 pccl_device_test(reduce_matrix half Peers/ReduceMatrix.*/3)
 pccl_device_test(shard half Peers/ShardMatrix.*/3Peers_*)
 pccl_device_test(one_hop half *-OneHop.ErrorOf*:OneHop.MemoryHeld*:Peers/OneHopMatrix.*/8)
-pccl_device_test(hierarchical half *-Hierarchical.MemoryHeld*:Sites/HierarchicalMatrix.*/2)
+pccl_device_test(hierarchical half *-Hierarchical.MemoryHeld*:Sites/HierarchicalMatrix.*/aabbcc)
 pccl_device_test(quantization half *)
 pccl_device_test(feedback half *-ErrorFeedback.ReturnsAll*)
 pccl_device_test(repair all *)
