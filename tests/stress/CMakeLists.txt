@@ -35,7 +35,7 @@ target_include_directories(pccl-graph-losses PRIVATE ${PROJECT_SOURCE_DIR}/src)
 target_link_libraries(pccl-graph-losses PRIVATE pccl_options pccl_base pccl_wire pccl_topology CLI11::CLI11)
 foreach(graph barabasi-albert random)
   add_test(NAME graphs.losses_are_mended.${graph} COMMAND pccl-graph-losses --graph ${graph} --degree 3)
-  set_tests_properties(graphs.losses_are_mended.${graph} PROPERTIES LABELS unit TIMEOUT 60)
+  set_tests_properties(graphs.losses_are_mended.${graph} PROPERTIES LABELS unit TIMEOUT ${unit_timeout})
 endforeach()
 
 foreach(program pccl-crowd pccl-repair-member pccl-graph-losses)
