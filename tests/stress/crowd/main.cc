@@ -43,7 +43,7 @@ struct Progress {
     std::atomic<bool> wrong;
 };
 
-struct Shared {
+struct alignas(Progress) Shared {
     std::atomic<std::uint16_t> port;
     std::atomic<bool> killed;  ///< the victims are dead
 };
