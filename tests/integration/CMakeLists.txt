@@ -65,9 +65,6 @@ foreach(source ${integration_tests})
   endif()
 endforeach()
 
-# Each of the following tests runs many cases of a program.
-math(EXPR integration_timeout "3 * ${integration_timeout}")
-
 # Losses and repairs while workers have the chunks.
 function(pccl_workers_test name filter)
   add_test(NAME workers.${name} COMMAND integration_${name}_test --gtest_filter=${filter})
