@@ -301,13 +301,32 @@ topology::SparseLinks LinkBook::sparse(const std::vector<PeerId> &ids, const Est
     return all;
 }
 
-std::optional<std::vector<std::size_t>> LinkBook::ring_of(const std::vector<PeerId> &ids, const Estimate &estimate, Trust trust,
-                                                          Time now, std::vector<std::size_t> &left_out) const {
-    if (ids.size() > mesh_) {
-        auto order = topology::sparse_ring(sparse(ids, estimate, trust, now), left_out);
-        if (order || ids.size() > topology::kExactLimit) return order;
-    }
-    return topology::best_ring(matrix(ids, estimate, trust, now));
+/// Tries the most trusted links first. A search is repeated only if it can have more links than the one before.
+LinkBook::Order LinkBook::ring_of(const std::vector<PeerId> &ids, const Estimate &estimate, Solver solve, Time now,
+                                  std::vector<std::size_t> &left_out) const {
+    const auto with = [&](Trust trust) {
+        if (ids.size() > mesh_) {
+            auto order = topology::sparse_ring(sparse(ids, estimate, trust, now), left_out);
+            if (order || ids.size() > topology::kExactLimit) return order;
+        }
+        return solve(matrix(ids, estimate, trust, now));
+    };
+    const auto adds_links = [&](Trust stricter, Trust trust) {
+        const auto is_added = [&](const auto &entry) {
+            return usable(entry.second, trust, now) && !usable(entry.second, stricter, now);
+        };
+        return std::ranges::any_of(links_, is_added);
+    };
+    auto order = with(Trust::direct);
+    if (!order && adds_links(Trust::direct, Trust::steady)) order = with(Trust::steady);
+    if (!order && adds_links(Trust::steady, Trust::any)) order = with(Trust::any);
+    return order;
+}
+
+bool LinkBook::has_ring(const std::vector<PeerId> &ids, Time now) const {
+    const Estimate unknown = [](std::size_t, std::size_t) { return 0.0; };
+    std::vector<std::size_t> left_out;
+    return ring_of(ids, unknown, topology::any_ring, now, left_out).has_value();
 }
 
 std::optional<std::vector<PeerId>> LinkBook::best_ring(const std::vector<PeerId> &ids, Time now, std::vector<PeerId> *left_out,
@@ -321,11 +340,7 @@ std::optional<std::vector<PeerId>> LinkBook::best_ring(const std::vector<PeerId>
         return all;
     };
     std::vector<std::size_t> left;
-    auto order = ring_of(ids, estimate, Trust::direct, now, left);
-    const auto is_relayed = [](const auto &entry) { return entry.second.relayed(); };
-    if (!order && std::ranges::any_of(links_, is_relayed)) order = ring_of(ids, estimate, Trust::steady, now, left);
-    if (!order) order = ring_of(ids, estimate, Trust::any, now, left);
-    if (order) return peers(*order);
+    if (const auto order = ring_of(ids, estimate, topology::best_ring, now, left)) return peers(*order);
     if (left_out) *left_out = peers(left);
     return std::nullopt;
 }

@@ -157,6 +157,8 @@ public:
     /// place, if the group is not meshed. `places`: of `ids`, to estimate the links that were not measured.
     std::optional<std::vector<PeerId>> best_ring(const std::vector<PeerId> &ids, Time now,
                                                  std::vector<PeerId> *left_out = nullptr, const Places &places = {}) const;
+    /// True if best_ring() finds a ring. Much cheaper, because it does not compare rings.
+    bool has_ring(const std::vector<PeerId> &ids, Time now) const;
     /// Facts about the paths of a ring that all its members share.
     wire::PathFacts path_facts(const std::vector<PeerId> &ring, const Places &places = {}) const;
 
@@ -174,8 +176,10 @@ private:
     using Estimate = std::function<double(std::size_t, std::size_t)>;
     topology::Matrix matrix(const std::vector<PeerId> &ids, const Estimate &estimate, Trust trust, Time now) const;
     topology::SparseLinks sparse(const std::vector<PeerId> &ids, const Estimate &estimate, Trust trust, Time now) const;
-    std::optional<std::vector<std::size_t>> ring_of(const std::vector<PeerId> &ids, const Estimate &estimate, Trust trust,
-                                                    Time now, std::vector<std::size_t> &left_out) const;
+    using Order = std::optional<std::vector<std::size_t>>;  ///< positions in a list of peers
+    using Solver = Order (*)(const topology::Matrix &);
+    Order ring_of(const std::vector<PeerId> &ids, const Estimate &estimate, Solver solve, Time now,
+                  std::vector<std::size_t> &left_out) const;
 
     std::size_t mesh_;
     std::map<Pair, Link> links_;

@@ -304,7 +304,7 @@ private:
     LinkPlan &plan_of(GroupId id) { return plans_.try_emplace(id, options_.links).first->second; }
     void refresh_ready();
     void fit_newcomers(const std::set<PeerId> &absent);
-    void fit_some(GroupId group, const std::vector<PeerId> &members, const std::vector<PeerId> &newcomers);
+    void fit_some(const std::vector<PeerId> &members, const std::vector<PeerId> &newcomers);
     void fit_many(const std::vector<PeerId> &members, std::vector<PeerId> newcomers);
     bool can_change(GroupId id) const;
     void refuse_unreachable();

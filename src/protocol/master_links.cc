@@ -252,14 +252,14 @@ void Master::fit_newcomers(const std::set<PeerId> &absent) {
     }
     for (const auto &[group, waiting] : newcomers) {
         if (members[group].size() + waiting.size() <= kSmallRun)
-            fit_some(group, members[group], waiting);
+            fit_some(members[group], waiting);
         else
             fit_many(members[group], waiting);
     }
 }
 
-void Master::fit_some(GroupId group, const std::vector<PeerId> &members, const std::vector<PeerId> &newcomers) {
-    RingCandidates joined(links_, plan_of(group).size() <= options_.links.mesh);
+void Master::fit_some(const std::vector<PeerId> &members, const std::vector<PeerId> &newcomers) {
+    RingCandidates joined(links_, options_.links.mesh);
     for (const PeerId id : members)
         joined.include(id);
     const auto make_ready = [&](const std::vector<PeerId> &fitting) {
@@ -290,7 +290,7 @@ void Master::fit_many(const std::vector<PeerId> &members, std::vector<PeerId> ne
         std::vector<PeerId> all = members;
         all.insert(all.end(), newcomers.begin(), newcomers.end());
         std::ranges::sort(all);
-        if (!links_.best_ring(all, now_)) continue;
+        if (!links_.has_ring(all, now_)) continue;
         for (const PeerId id : newcomers)
             peers_.at(id).ready = true;
         return;

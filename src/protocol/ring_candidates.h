@@ -2,7 +2,7 @@
 //
 // Thousands of links can come up in a second, so the usual case is cheap: if each peer has links to three quarters of the others,
 // there are many rings, and the search for the best one will find one. Half would suffice for a ring to exist (Dirac 1952, thm.
-// 3). Only otherwise a ring is searched for here.
+// 3). If a peer has fewer than two links, there is none. Only otherwise a ring is searched for here.
 #pragma once
 
 #include <algorithm>
@@ -14,8 +14,8 @@ namespace pccl::protocol {
 
 class RingCandidates {
 public:
-    /// `meshed`: every two peers of the group are linked if they can be.
-    explicit RingCandidates(const LinkBook &links, bool meshed = true) : links_(links), meshed_(meshed) {}
+    /// `mesh`: as LinkLimits::mesh. Among more peers, the search can miss a ring however many links they have.
+    explicit RingCandidates(const LinkBook &links, std::size_t mesh = kMostMeshed) : links_(links), mesh_(mesh) {}
 
     /// Adds a peer without a check: a member, which is in the present ring.
     void include(PeerId id) { insert(id); }
@@ -29,7 +29,7 @@ public:
         const auto settled = [&](PeerId id) {
             return std::ranges::all_of(entries_, [&](const Entry &other) { return links_.settled(id, other.id); });
         };
-        if (std::ranges::all_of(newcomers, settled) && ((meshed_ && is_dense()) || links_.best_ring(ids(), now))) return true;
+        if (std::ranges::all_of(newcomers, settled) && has_ring(now)) return true;
         entries_ = before;
         return false;
     }
@@ -50,8 +50,11 @@ private:
         entries_.push_back(added);
     }
 
-    bool is_dense() const {
-        return std::ranges::all_of(entries_, [&](const Entry &entry) { return 4 * entry.links >= 3 * (entries_.size() - 1); });
+    bool has_ring(Time now) const {
+        if (entries_.size() < 2) return true;
+        const std::size_t others = entries_.size() - 1, fewest = std::ranges::min(entries_, {}, &Entry::links).links;
+        if (fewest < std::min<std::size_t>(2, others)) return false;
+        return (entries_.size() <= mesh_ && 4 * fewest >= 3 * others) || links_.has_ring(ids(), now);
     }
 
     std::vector<PeerId> ids() const {
@@ -63,7 +66,7 @@ private:
     }
 
     const LinkBook &links_;
-    const bool meshed_;
+    const std::size_t mesh_;
     std::vector<Entry> entries_;
 };
 

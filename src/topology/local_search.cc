@@ -14,7 +14,7 @@ namespace {
 
 /// The number of moves that all threshold trials together, and all polishing together, may evaluate. A move takes about a
 /// nanosecond.
-constexpr std::int64_t kThresholdWork = 200'000'000, kPolishWork = 200'000'000;
+constexpr std::int64_t kThresholdWork = 200'000'000, kPolishWork = 200'000'000, kTrials = 16;
 constexpr std::size_t kStepsPerPeer = 100, kKicksPerPeer = 12, kStarts = 4, kMaxPiece = 30;
 
 /// splitmix64 with a fixed seed, so that one matrix always gives the same ring.
@@ -240,17 +240,34 @@ bool repair_from_somewhere(Search &search, const Speeds &speeds, Ring &ring, std
     return false;
 }
 
+std::optional<Ring> begin_search(Search &search, const Speeds &speeds) {
+    Ring ring = greedy(speeds, 0);
+    if (!repair_from_somewhere(search, speeds, ring, 1, kThresholdWork / kTrials)) return std::nullopt;
+    return ring;
+}
+
+Ring from_peer_0(Ring ring) {
+    std::rotate(ring.begin(), std::find(ring.begin(), ring.end(), 0), ring.end());
+    return ring;
+}
+
 }  // namespace
 
-std::optional<Ring> search_ring(const Speeds &speeds) {
-    const std::vector<std::int64_t> possible = thresholds(speeds);
-    if (possible.empty()) return std::nullopt;
+std::optional<Ring> first_ring(const Speeds &speeds) {
     Random random;
     Search search(speeds, random);
-    constexpr std::int64_t kTrials = 16;
-    Ring ring = greedy(speeds, 0);
-    if (!repair_from_somewhere(search, speeds, ring, possible.front(), kThresholdWork / kTrials)) return std::nullopt;
+    const auto ring = begin_search(search, speeds);
+    return ring ? std::optional(from_peer_0(*ring)) : std::nullopt;
+}
 
+std::optional<Ring> search_ring(const Speeds &speeds) {
+    Random random;
+    Search search(speeds, random);
+    const auto first = begin_search(search, speeds);
+    if (!first) return std::nullopt;
+
+    Ring ring = *first;
+    const std::vector<std::int64_t> possible = thresholds(speeds);
     std::size_t low = 0, high = possible.size() - 1;
     while (low < high) {
         const std::size_t middle = low + (high - low + 1) / 2;
@@ -262,8 +279,7 @@ std::optional<Ring> search_ring(const Speeds &speeds) {
         }
     }
     search.polish(ring, possible[low], kPolishWork);
-    std::rotate(ring.begin(), std::find(ring.begin(), ring.end(), 0), ring.end());
-    return ring;
+    return from_peer_0(ring);
 }
 
 }  // namespace pccl::topology

@@ -12,4 +12,7 @@ namespace pccl::topology {
 /// maximises the sum among such rings. Returns nullopt if it finds no ring.
 std::optional<Ring> search_ring(const Speeds &speeds);
 
+/// The ring that search_ring() begins with.
+std::optional<Ring> first_ring(const Speeds &speeds);
+
 }  // namespace pccl::topology

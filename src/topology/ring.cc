@@ -63,4 +63,8 @@ std::optional<std::vector<std::size_t>> best_ring(const Matrix &matrix) {
     return matrix.size() <= kExactLimit ? exact_ring(speeds) : search_ring(speeds);
 }
 
+std::optional<std::vector<std::size_t>> any_ring(const Matrix &matrix) {
+    return matrix.size() <= kExactLimit ? best_ring(matrix) : first_ring(Speeds(matrix));
+}
+
 }  // namespace pccl::topology

@@ -42,4 +42,7 @@ inline constexpr std::size_t kExactLimit = 12;
 /// nullopt if no ring exists or, beyond kExactLimit, none was found.
 std::optional<std::vector<std::size_t>> best_ring(const Matrix &matrix);
 
+/// Returns a ring if and only if best_ring() does, without the work of making it fast.
+std::optional<std::vector<std::size_t>> any_ring(const Matrix &matrix);
+
 }  // namespace pccl::topology

@@ -1,4 +1,7 @@
 // The newcomers that one ring can include.
+#include <random>
+#include <set>
+
 #include <gtest/gtest.h>
 
 #include "protocol/ring_candidates.h"
@@ -54,6 +57,28 @@ TEST_F(RingCandidatesTest, PeerWithoutLinksDoesNotSpoilTheOthers) {
     candidates_.include(peer(1));
     EXPECT_FALSE(candidates_.add({peer(3)}, now_));
     EXPECT_TRUE(candidates_.add({peer(2)}, now_));
+}
+
+/// The counts of links decide most cases without a search. A view needs the ring that the search finds.
+TEST_F(RingCandidatesTest, PeersFitExactlyIfTheSearchFindsTheirRing) {
+    std::mt19937_64 random(1);
+    std::set<bool> outcomes;
+    for (std::uint64_t round = 0; round < 120; ++round) {
+        const std::size_t mesh = round % 2 == 0 ? kMostMeshed : 6;
+        const std::uint64_t peers = 2 + random() % 16, percent = 30 + random() % 71;
+        book_ = LinkBook(mesh);
+        std::vector<PeerId> ids;
+        for (std::uint64_t a = 1; a <= peers; ++a) {
+            ids.push_back(peer(a));
+            for (std::uint64_t b = 1; b < a; ++b) {
+                if (random() % 100 < percent) bring_up(a, b);
+            }
+        }
+        const bool exists = book_.best_ring(ids, now_).has_value();
+        EXPECT_EQ(RingCandidates(book_, mesh).add(ids, now_), exists) << "round " << round;
+        outcomes.insert(exists);
+    }
+    EXPECT_EQ(outcomes.size(), 2U);
 }
 
 }  // namespace

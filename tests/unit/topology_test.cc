@@ -210,6 +210,34 @@ TEST(SearchRing, ReportsThatNoRingExists) {
     EXPECT_EQ(best_ring(lonely), std::nullopt);
 }
 
+TEST(AnyRing, ExistsExactlyWhereTheBestRingDoes) {
+    std::size_t found = 0, none = 0;
+    for (unsigned seed = 0; seed < 60; ++seed) {
+        Dice dice(seed);
+        const std::size_t n = 1 + seed % 20;
+        Matrix matrix = random_matrix(dice, n);
+        cut(matrix, dice, n * n * (1 + seed / 20) / 4);
+        const auto ring = any_ring(matrix);
+        ASSERT_EQ(ring.has_value(), best_ring(matrix).has_value()) << "seed " << seed;
+        if (n > kExactLimit) ++(ring ? found : none);
+        if (!ring) continue;
+        ASSERT_TRUE(is_permutation_from_zero(*ring, n));
+        EXPECT_TRUE(n == 1 || quality(matrix, *ring).slowest > 0) << "seed " << seed;
+    }
+    EXPECT_GT(found, 0U);
+    EXPECT_GT(none, 0U);
+}
+
+TEST(AnyRing, NeedsTwoNeighboursOfEachPeerAndNoMore) {
+    constexpr std::size_t kPeers = 20;
+    Matrix matrix(kPeers);
+    for (std::size_t other = 3; other < kPeers; ++other)
+        matrix.at(0, other).reachable = false;
+    EXPECT_TRUE(any_ring(matrix));
+    matrix.at(2, 0).reachable = false;
+    EXPECT_FALSE(any_ring(matrix));
+}
+
 TEST(SearchRing, CrossesBetweenContinentsOnce) {
     constexpr std::size_t n = 48, continents = 3;
     Matrix matrix(n);
