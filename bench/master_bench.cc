@@ -24,7 +24,8 @@ public:
         }
         // The first peer asks now and then whether others are ready.
         std::uint64_t asked = 0;
-        for (const auto &[conn, link] : std::exchange(links_, {})) {
+        for (std::size_t next = 0; next < links_.size(); ++next) {  // each link that is up lets the master order more
+            const auto [conn, link] = links_[next];
             now_ = now_ + Duration(std::max<Duration::rep>(1, 5'000'000 / static_cast<Duration::rep>(peers * peers)));
             send(conn, wire::LinkReport{link.other, link.attempt, true, 100, ""});
             if (master_.next_timeout() <= now_) step(MasterTick{});
@@ -90,7 +91,7 @@ void metrics(benchmark::State &state) {
         benchmark::DoNotOptimize(master::metrics_text(status, {}));
 }
 
-BENCHMARK(join_at_once)->Arg(32)->Arg(100)->Arg(200)->Arg(500)->Iterations(1)->Unit(benchmark::kMillisecond);
+BENCHMARK(join_at_once)->Arg(24)->Arg(28)->Arg(32)->Arg(100)->Arg(200)->Arg(500)->Iterations(1)->Unit(benchmark::kMillisecond);
 BENCHMARK(snapshot)->Arg(10)->Arg(100)->Arg(1000)->Unit(benchmark::kMicrosecond);
 BENCHMARK(json)->Arg(10)->Arg(100)->Arg(1000)->Unit(benchmark::kMicrosecond);
 BENCHMARK(metrics)->Arg(10)->Arg(100)->Arg(1000)->Unit(benchmark::kMicrosecond);
