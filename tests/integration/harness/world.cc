@@ -71,8 +71,22 @@ void World::join(int count, const PeerOptions &options) {
 }
 
 void World::join_all(int world) {
-    for (const Json &answer : call_all("join", {{"world", world}})) {
+    std::vector<int> numbers;
+    for (const auto &peer : peers_)
+        numbers.push_back(peer->start("join", {{"world", world}}));
+    const auto finish = [&](std::size_t i) {
+        const Json answer = peers_[i]->finish(numbers[i]);
         if (code(answer) != pcclSuccess) throw std::runtime_error("join failed: " + answer.dump());
+    };
+    for (std::size_t i = 0; i < peers_.size(); ++i) {
+        try {
+            finish(i);
+        } catch (const NoAnswer &) {  // it waits for ever if another one has failed
+            for (std::size_t later = i + 1; later < peers_.size(); ++later) {
+                if (peers_[later]->answered(numbers[later])) finish(later);
+            }
+            throw;
+        }
     }
 }
 
