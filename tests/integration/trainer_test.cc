@@ -169,7 +169,8 @@ class EveryGossip : public ::testing::TestWithParam<Method> {};
 
 TEST_P(EveryGossip, ContinuesWhenAPeerIsKilledAndAnotherJoins) {
     World world;
-    const Json arguments = {{"method", static_cast<int>(GetParam().method)}, {"steps", 400}, {"pause_us", 1000}, {"count", 1000}};
+    Json arguments = {{"method", static_cast<int>(GetParam().method)}, {"steps", 400}, {"pause_us", 1000}, {"count", 1000}};
+    arguments["slow_until"] = {3, 2, 3};
     std::vector<int> calls;
     const auto start = [&] { calls.push_back(world.spawn().start("train", arguments)); };
     const auto await_world = [&](int size) {
@@ -183,6 +184,7 @@ TEST_P(EveryGossip, ContinuesWhenAPeerIsKilledAndAnotherJoins) {
     world.erase(1);
     calls.erase(calls.begin() + 1);
     await_world(2);
+    arguments.erase("slow_until");
     start();
     await_world(3);
     for (std::size_t i = 0; i < world.size(); ++i) {

@@ -3,6 +3,7 @@
 #include "peer/session.h"
 
 #include <chrono>
+#include <deque>
 #include <memory>
 #include <thread>
 #include <vector>
@@ -39,7 +40,7 @@ pcclTrainerConfig_t config_of(const Json &request, pcclReduceOptions_t &reduce) 
 }
 
 /// Trains until the run has made `steps` inner steps. An event after each outer step: its number, a hash of the outer parameters,
-/// the world.
+/// the world. The steps are slow until the world has had the sizes "slow_until", so that the test can change it in time.
 Json call_train(Session &session, const Json &request) {
     const std::size_t count = request.value("count", std::size_t{10'000});
     const std::uint64_t steps = request.value("steps", std::uint64_t{100});
@@ -60,7 +61,9 @@ Json call_train(Session &session, const Json &request) {
     pcclTrainerStatusInit(&status);
     pcclTrainerGetStatus(made, &status);
     std::uint32_t all_events = 0;
+    auto awaited = request.value("slow_until", std::deque<std::uint32_t>());
     const auto tell = [&] {
+        if (!awaited.empty() && awaited.front() == status.world_size) awaited.pop_front();
         pcclTrainerGetOuterParameters(made, 0, outer.data());
         pcclTrainerGetOuterParameters(made, 1, outer.data() + count / 2);
         session.emit({{"event", "outer"},
@@ -70,7 +73,7 @@ Json call_train(Session &session, const Json &request) {
     };
     pcclResult_t result = pcclSuccess;
     while (status.inner_steps < steps && result == pcclSuccess) {
-        std::this_thread::sleep_for(pause);
+        std::this_thread::sleep_for(awaited.empty() ? pause : 25 * pause);
         for (std::size_t i = 0; i < count; ++i)
             w[i] -= 0.1F * (w[i] - target - 0.01F * static_cast<float>(i % 13));
         result = pcclTrainerStep(made, &status);
