@@ -174,7 +174,9 @@ TEST_P(EveryGossip, ContinuesWhenAPeerIsKilledAndAnotherJoins) {
     std::vector<int> calls;
     const auto start = [&] { calls.push_back(world.spawn().start("train", arguments)); };
     const auto await_world = [&](int size) {
-        while (world[0].next_event().at("world") != size) {
+        for (std::size_t i = 0; i < world.size(); ++i) {
+            while (world[i].next_event().at("world") != size) {
+            }
         }
     };
     for (int i = 0; i < 3; ++i)
