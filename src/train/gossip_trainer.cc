@@ -24,9 +24,11 @@ constexpr std::uint64_t kFirstTag = trainer_tags::kRounds;
 // A synchronous merge uses the tags in turn: for one round behind, this round, one round ahead, and one more between them.
 constexpr std::uint64_t kTags = 4;
 constexpr std::uint32_t kSlice = 100;  // ms between two checks of the neighbours while waiting for their models
-// A peer that is faster than its senders halves its weight in each round. Below this weight it keeps the rest, because inner
-// steps count by 1 / weight.
+// A peer that is faster than its senders halves its weight in each round. Below this weight it keeps the rest.
 constexpr double kSmallestWeight = 1.0 / 64.0;
+// Inner steps move x / w by 1 / w times their change. With a larger factor than this, steps that come close to an optimum would
+// end farther from it than they began.
+constexpr double kLargestGain = 2.0;
 constexpr std::uint64_t kSmallestMailbox = std::uint64_t{1} << 30U;
 constexpr std::uint64_t kMailboxModels = 16;
 // After this many rounds without a finite model, the mix of the neighbours' models counts as a received state.
@@ -181,10 +183,10 @@ Status GossipTrainer::capture() {
     visit_blocks(access_, layout_.fragments.front(), [&](const Range &range) {
         const pcclDataType_t type = range.parameter.type;
         float *own = state_.parameters + range.flat;
-        if (pushes_sums()) {  // x += change: the steps of every peer count equally in the sum of all x, whatever its weight
+        if (pushes_sums()) {  // x += change: the steps of every peer count equally in the sum of all x, unless it is too light
             float *change = block.data();
             difference(type, own, range.elements, change, range.count);
-            add(state_.sum + range.flat, change, -1.0, range.count);
+            add(state_.sum + range.flat, change, -std::min(1.0, kLargestGain * push_weight_), range.count);
         }
         train::load(type, range.elements, own, range.count);
         return true;

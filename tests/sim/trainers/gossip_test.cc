@@ -81,7 +81,8 @@ struct Run {
         unclaimed;  ///< by receiver: messages that count as delivered at their senders and that the receiver has not taken
     bool disturbed = false;  ///< a peer has left or was lost
     Duration longest_step{};
-    std::string wrong;  ///< the first violation; empty if there is none
+    float largest = 0.0F;  ///< of the absolute values in all models after all steps
+    std::string wrong;     ///< the first violation; empty if there is none
     bool ended = false;
 
     void require(bool holds, const std::string &otherwise) {
@@ -178,9 +179,10 @@ private:
     void step(TrainerSimulation &simulation, Trainer &trainer) {
         const Values before = w_;
         train::descend(w_, id_, 0);
-        Values change(kElements);
+        const double counted = std::min(1.0, 2.0 * static_cast<const GossipTrainer &>(trainer).weight());
+        std::vector<double> change(kElements);
         for (std::size_t i = 0; i < kElements; ++i)
-            change[i] = before[i] - w_[i];
+            change[i] = counted * static_cast<double>(before[i] - w_[i]);
         run_.brought.add(-1.0, 0.0, change);
         const Values own = w_;
         ++age_;
@@ -189,8 +191,10 @@ private:
         if (!log_.outcome) return;
         run_.longest_step = std::max(run_.longest_step, simulation.now() - begun);
         const auto status = trainer.status();
-        for (const float x : w_)
+        for (const float x : w_) {
             run_.require(std::isfinite(x), name_ + " has a model that is not finite");
+            run_.largest = std::max(run_.largest, std::abs(x));
+        }
         if (pushes_sums())
             check_quotient(static_cast<const GossipTrainer &>(trainer));
         else
@@ -269,6 +273,7 @@ struct Script {
     std::size_t victim = 0;
     std::uint64_t after = kNever;  ///< number of the message or frame after which the fault occurs
     std::array<std::uint64_t, kPeers> steps{kSteps, kSteps, kSteps, kSteps};
+    std::array<int, kPeers> slowness{1, 1, 1, 1};  ///< factors of `inner_step`
 
     std::string text() const {
         return "seed " + std::to_string(seed) + ", newcomer after " + std::to_string(newcomer.count()) + " ms, fault " +
@@ -288,8 +293,8 @@ Run train_with(const pcclTrainerConfig_t &config, const Script &script) {
     for (std::size_t i = 0; i < kPeers; ++i) {
         const int id = static_cast<int>(i);
         run.logs[id];
-        processes.push_back(&simulation.add(come[i], [&, id, steps = script.steps[i]](TrainerSimulation::Process &process) {
-            Program(id, config, steps, script.inner_step, run).live(simulation, process);
+        processes.push_back(&simulation.add(come[i], [&, id, i](TrainerSimulation::Process &process) {
+            Program(id, config, script.steps[i], script.slowness[i] * script.inner_step, run).live(simulation, process);
         }));
         if (script.seed % 2 == 0) processes.back()->set_inline_bytes(0);
     }
@@ -438,6 +443,18 @@ TEST_P(Gossip, IsSoundWheneverAPeerFinishesBeforeTheOthers) {
                 }
             }
         }
+    }
+}
+
+/// In push-sum, the fast peer gives its weight away and receives little.
+TEST_P(Gossip, StaysNearTheOptimaWhenOnePeerIsMuchFaster) {
+    auto unpaced = config();
+    if (unpaced.merge == pcclMergeSynchronous) unpaced.merge = pcclMergeAvailable;
+    for (std::uint64_t seed = 1; seed <= 2 * seeds(); ++seed) {
+        const Script script{.seed = seed, .steps = {100, kSteps, kSteps, kSteps}, .slowness = {1, 25, 25, 25}};
+        const auto run = train_with(unpaced, script);
+        expect_sound(run, script);
+        EXPECT_LT(run.largest, 2 * train::target(kPeers - 1, 6)) << "seed " << seed;
     }
 }
 
