@@ -196,6 +196,20 @@ TEST(CatchUpEnds, SlowNewcomerLearnsTheRatesAndJoins) {
     EXPECT_LT(scene.programs[2].at_join.inner_steps, 40U);
 }
 
+/// The members make another round before the master offers the newcomer, and its pieces of that round are delayed.
+TEST(CatchUpEnds, NewcomerThatHasFallenBehindIsAdmittedLater) {
+    Scene scene(diloco(), 1, 1, 2 * kRate);
+    scene.processes[2]->fetch->on_current = [&]() -> Duration {
+        for (std::size_t member = 0; member < 2; ++member)
+            scene.processes[member]->fetch->stall(3 * kEvery * kStep);
+        return kEvery * kStep + kStep;
+    };
+    scene.run();
+    scene.expect_equal_survivors();
+    EXPECT_FALSE(scene.processes[2]->fetch->on_current);
+    EXPECT_EQ(scene.processes[2]->synchronized_bytes, kCounterBytes);
+}
+
 TEST(CatchUpEnds, NewcomerOfALostRunKeepsNoMixture) {
     std::set<std::string> ends;
     for (int moment = 0; moment < 8; ++moment) {

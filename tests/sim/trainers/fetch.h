@@ -3,6 +3,7 @@
 #pragma once
 
 #include <deque>
+#include <functional>
 #include <map>
 
 #include "sim/data_plane.h"
@@ -19,6 +20,12 @@ public:
     void hold_admission(bool holds, std::uint64_t done, std::uint64_t total) override {
         set_open(answers_, total != 0);
         if (process_.dead()) return;
+        if (!holds && total != 0 && on_current) {
+            const auto tell = [this, total] {
+                simulation_.cluster_.step(process_.node_, protocol::HoldAdmission{{false, total, total}});
+            };
+            return simulation_.cluster_.at_node(process_.node_, std::exchange(on_current, {})(), tell);
+        }
         // At once, because the input must precede a Connect that this thread makes next.
         simulation_.cluster_.step(process_.node_, protocol::HoldAdmission{{holds, done, total}});
     }
@@ -42,7 +49,12 @@ public:
 
     void on_link_up(PeerId other) { linked_[other] = ++links_; }
 
+    /// Sends no piece for this time.
+    void stall(Duration time) { idle_at_ = simulation_.now() + time; }
+
     const std::size_t large_bytes;
+    /// Called when the newcomer is current for the first time. Returns the time until the master learns of it.
+    std::function<Duration()> on_current;
 
 private:
     struct Inbox {
