@@ -4,7 +4,7 @@ Each patch of a set is one plausible mistake; its first line states what is brok
 program that must notice it is built from the copy:
 
   tests/sim/mutations           src/protocol   pccl-sim runs seeds from 1 upward until a checker reports a violation
-  tests/sim/trainers/mutations  src/train      sim_trainer_tests runs until a test fails
+  tests/sim/trainers/mutations  src/train      sim_trainer_tests runs until a test fails, first those of the patch's line "Tests:"
 
 The exit status is 1 if a mutant survives 2 000 seeds of every profile or all tests, or if a patch no longer applies.
 
@@ -23,7 +23,8 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 BATCH = 20
 VIOLATION = re.compile(r"^(\S+) seed (\d+): ([^:]+): (.*)$", re.MULTILINE)
 BROKEN = re.compile(r"broken invariant: (.*) at ")
-FAILED_TEST = re.compile(r"^\[  FAILED  \] \w+/\w+\.(\w+)/(\w+)", re.MULTILINE)
+LIKELY = re.compile(r"^Tests: (.+)$", re.MULTILINE)
+FAILED_TEST = re.compile(r"^\[  FAILED  \] (?:\w+/)?\w+\.(\w+)/?(\w*)", re.MULTILINE)
 FAILURE = re.compile(r": Failure\n(?:.*\n)*?(.+)\n+Google Test trace")
 
 
@@ -52,7 +53,7 @@ def build(tree, out, program):
     return run("ninja", "-C", str(out), program)
 
 
-def first_violation(simulator, seeds):
+def first_violation(simulator, _, seeds):
     for first in range(1, seeds + 1, BATCH):
         last = min(first + BATCH - 1, seeds)
         try:
@@ -68,15 +69,20 @@ def first_violation(simulator, seeds):
     return None
 
 
-def first_failure(tests, _):
-    """All trainers run with seed 1, and with five seeds where threads stop; the message after which a peer is killed varies."""
-    for seeds, some in ((1, "*"), (5, "*ThreadsStop*")):
+def first_failure(tests, patch, _):
+    """All trainers run with seed 1, and with five seeds where threads stop; the message after which a peer is killed varies.
+
+    That takes many minutes, so the likely tests come first, with thinned series. A test notices a trainer that hangs by itself.
+    """
+    likely = LIKELY.search(patch.read_text())
+    passes = [(1, likely.group(1), True), (1, likely.group(1), False)] if likely else []
+    for seeds, some, thinned in [*passes, (5, "*ThreadsStop*", False), (1, "*", False)]:
         command = [tests, "--gtest_fail_fast", "--gtest_brief=1", f"--gtest_filter={some}"]
-        environment = {**os.environ, "PCCL_SIM_TRAINER_SEEDS": str(seeds)}
+        environment = {**os.environ, "PCCL_SIM_TRAINER_SEEDS": str(seeds), **({"PCCL_TEST_BRIEF": "1"} if thinned else {})}
         try:
-            ran = subprocess.run(command, capture_output=True, text=True, timeout=600, env=environment)
+            ran = subprocess.run(command, capture_output=True, text=True, timeout=3600, env=environment)
         except subprocess.TimeoutExpired:
-            return seeds, "?", "?", "does not end"
+            sys.exit(f"{patch.stem}: the tests {some} did not end within an hour")
         if ran.returncode != 0:
             failed, why = FAILED_TEST.search(ran.stdout), FAILURE.search(ran.stdout)
             test, trainer = failed.groups() if failed else ("crash", "?")
@@ -94,14 +100,14 @@ def apply(patch, tree, *options):
 
 def noticed(patch, program, find, scratch, seeds):
     """Prints the result of a mutant. False: it was not noticed, or its patch does not apply or build."""
-    tree, out = scratch / "tree", scratch / "out"
+    tree, out = scratch / "tree", scratch / "tree" / "build"  # as in a checkout, so that ccache has the unchanged objects
     copy_tree(tree)
     applied = apply(patch, tree)
     built = build(tree, out, program) if applied.returncode == 0 else applied
     if built.returncode != 0:
         print(f"{patch.stem:34} does not {'build' if built is not applied else 'apply'}:\n{built.stdout}{built.stderr}")
         return False
-    caught = find(str(out / "bin" / program), seeds)
+    caught = find(str(out / "bin" / program), patch, seeds)
     seed, profile, checker, text = caught or ("-", "-", "survives", "")
     print(f"{patch.stem:34} {seed:>5}  {profile:20} {checker}: {text[:80]}", flush=True)
     return caught is not None
