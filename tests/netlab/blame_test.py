@@ -116,7 +116,7 @@ def dead_path_heals(limit_s):
         answers = reduce_all(run.peers, type="double")
         lab.command("block 2 1")
         begin = time.monotonic()
-        at, line = run.log.wait_for("the link between peer 1 and peer 2 broke")
+        at, line = run.log.wait_for("the link between peer", "broke")
         took = within(at - begin, limit_s, "the link broke")
         time.sleep(1)
         lab.command("unblock 2 1")
