@@ -114,8 +114,9 @@ bool Master::link_to_holders(const SyncState &sync) {
     std::vector<std::vector<PeerId>> holders(sync.tensors);
     for (std::size_t i = 0; i < holders.size(); ++i)
         holders[i] = holders_of(sync.holders, i);
-    for (const auto &[id, receiver] : sync.unplanned) {
-        for (const auto &tensor : receiver.pull) {
+    for (const auto &entry : sync.unplanned) {
+        const PeerId id = entry.first;  // before version 16, Clang cannot capture a structured binding
+        for (const auto &tensor : entry.second.pull) {
             const auto is = [&](LinkBook::State state) {
                 return std::ranges::any_of(links_.of(id), [&](const auto &end) {
                     return end.second->state == state && std::ranges::binary_search(holders[tensor.index], end.first);

@@ -287,7 +287,7 @@ wire::Reach LinkTable::locate(const IpAddress &local, const SocketAddress &maste
     wire::Reach reach{host_number(), port_, local, is_of_this_host(master.ip), own_addresses()};
     if (const auto only = parse_ip(options_.listen_host); only && !only->unspecified())
         std::erase_if(reach.interfaces, [&](const IpAddress &ip) { return ip != *only; });
-    std::ranges::stable_partition(reach.interfaces, [&](const IpAddress &ip) { return ip == local; });
+    std::stable_partition(reach.interfaces.begin(), reach.interfaces.end(), [&](const IpAddress &ip) { return ip == local; });
     reach.interfaces.resize(std::min(reach.interfaces.size(), wire::kMaxInterfaces));
     return reach;
 }
