@@ -19,10 +19,10 @@ public:
         asio::io_context io{1};
         control_ = std::make_shared<Control>(io, static_cast<ControlHost &>(*this));
         control_->dial(master, security_, timeout);
-        asio::steady_timer limit(io, timeout);
-        limit.async_wait([this, timeout](const asio::error_code &error) {
-            if (!error && !outcome_)
-                end(Error{pcclMasterConnectionFailed, "the master did not answer within " + to_string(timeout)});
+        asio::steady_timer limit(io, timeout + std::chrono::milliseconds(100));  // a failed dial knows more about the cause
+        const std::string why = "no answer from the master at " + to_string(master) + " within " + to_string(timeout);
+        limit.async_wait([this, why](const asio::error_code &error) {
+            if (!error && !outcome_) end(Error{pcclMasterConnectionFailed, why});
         });
         while (!outcome_)
             io.run_one();
