@@ -8,6 +8,7 @@ set(PCCL_BUILD_PYTHON AUTO CACHE STRING "Build the Python package: ON, OFF, or A
 option(PCCL_UNITY_BUILD "Compile several files at once: faster from nothing, slower after a change" ON)
 option(PCCL_WERROR "Treat warnings as errors" OFF)
 option(PCCL_ASSERTIONS "Abort where an invariant of the code is broken (src/base/assert.h)" OFF)
+option(PCCL_COVERAGE "Count the lines of the library that run; see the preset coverage" OFF)
 set(PCCL_SANITIZE "" CACHE STRING "Sanitizers for the whole build, e.g. address,undefined or thread")
 
 if(NOT CMAKE_BUILD_TYPE AND NOT CMAKE_CONFIGURATION_TYPES)

@@ -21,6 +21,9 @@ function(pccl_layer name)
   target_include_directories(pccl_${name} PUBLIC ${CMAKE_CURRENT_SOURCE_DIR} PRIVATE ${ARGN})
   target_include_directories(pccl_${name} SYSTEM PUBLIC ${PROJECT_SOURCE_DIR}/include)
   target_link_libraries(pccl_${name} PUBLIC pccl_options Threads::Threads)
+  if(PCCL_COVERAGE)  # the report reads no counters of tests and tools
+    target_compile_options(pccl_${name} PRIVATE -O1 --coverage)
+  endif()
   set(PCCL_OBJECTS ${PCCL_OBJECTS} pccl_${name} PARENT_SCOPE)
 endfunction()
 
