@@ -117,6 +117,7 @@ def dead_path_heals(limit_s):
         lab.command("block 2 1")
         begin = time.monotonic()
         at, line = run.log.wait_for("the link between peer", "broke")
+        expect("between peer 1 and peer 2 broke" in line or "between peer 2 and peer 1 broke" in line, line)
         took = within(at - begin, limit_s, "the link broke")
         time.sleep(1)
         lab.command("unblock 2 1")
