@@ -20,12 +20,20 @@ trap 'rm -rf "$raw" "$root/build-wheel"' EXIT
 mkdir -p "$build/wheels"
 
 # make PYTHON [OPTION ...]: one wheel, with the libraries that it needs. auditwheel names the oldest glibc with which it works, and fails if
-# that is newer than $plat requires.
+# that is newer than $plat requires. It accepts only platforms of this machine's processor, so the name of the wheel is checked as well.
 plat=auto
 make() {
-    rm -rf "$root/build-wheel" "$raw"/*.whl
+    local requested="$plat" wheel
+    [[ $plat == *"$(uname -m)" ]] || requested=auto
+    rm -rf "$root/build-wheel" "$raw"/*.whl "$raw/repaired"
     "$1" -m pip wheel --quiet --no-deps --wheel-dir "$raw" --config-settings=build-dir="$root/build-wheel" "${@:2}" "$root"
-    PATH="$build/venv/bin:$PATH" "$build/venv/bin/auditwheel" repair --plat "$plat" --wheel-dir "$build/wheels" "$raw"/*.whl
+    PATH="$build/venv/bin:$PATH" "$build/venv/bin/auditwheel" repair --plat "$requested" --wheel-dir "$raw/repaired" "$raw"/*.whl
+    wheel="$(basename "$raw"/repaired/*.whl)"
+    if [[ $plat != auto ]] && ! [[ $wheel =~ manylinux_2_([0-9]+)_ && ${BASH_REMATCH[1]} -le $(cut -d_ -f3 <<<"$plat") ]]; then
+        echo "wheels: $wheel needs a newer glibc than $plat allows" >&2
+        exit 1
+    fi
+    mv "$raw/repaired/$wheel" "$build/wheels/"
 }
 
 # environment FOLDER PLATFORM PACKAGE ...
