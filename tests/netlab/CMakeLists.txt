@@ -53,8 +53,12 @@ set_tests_properties(netlab.newcomers ${state_tests} PROPERTIES LABELS netlab TI
                      ENVIRONMENT "NETLAB_FORWARDER=$<TARGET_FILE:netlab-forwarder>")
 
 # Compression, which is switched on if the path is slow.
+# Min-max uint8 shrinks by a sixteenth, so it is compressed only if the codec is 32 times as fast as the path. At the default of
+# 100 Mbit/s, that takes 400 MB/s, which slow processors do not reach.
+set(compression_path_quantized --rate-mbit 16 --elements 1048576)
 foreach(case quantized plain_floats incompressible shared_state)
-  add_test(NAME netlab.compression.${case} COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/compression_test.py ${case} --rounds 4)
+  add_test(NAME netlab.compression.${case} COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/compression_test.py ${case} --rounds 4
+           ${compression_path_${case}})
   set_tests_properties(netlab.compression.${case} PROPERTIES LABELS netlab TIMEOUT 120 PROCESSORS 2 SKIP_RETURN_CODE 77
                        ENVIRONMENT "NETLAB_FORWARDER=$<TARGET_FILE:netlab-forwarder>")
 endforeach()
