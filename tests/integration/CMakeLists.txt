@@ -32,7 +32,7 @@ pccl_optimize_less(pccl_harness)
 target_include_directories(pccl_harness PUBLIC ${CMAKE_CURRENT_SOURCE_DIR})
 target_link_libraries(pccl_harness PUBLIC pccl_common nlohmann_json::nlohmann_json GTest::gmock GTest::gtest Threads::Threads)
 
-# Sanitizers slow all tests down, so these have longer limits. The limits inside the tests do not change.
+# Sanitizers slow all tests down, so these have longer limits. harness/sanitized.h has the limits inside the tests.
 set(integration_timeout 90)
 if(PCCL_SANITIZE)
   target_compile_definitions(pccl_harness PUBLIC PCCL_SANITIZED)
@@ -65,10 +65,13 @@ foreach(source ${integration_tests})
   endif()
 endforeach()
 
+# Each test below runs many of the cases above, one after the other.
+math(EXPR series_timeout "3 * ${integration_timeout}")
+
 # Losses and repairs while workers have the chunks.
 function(pccl_workers_test name filter)
   add_test(NAME workers.${name} COMMAND integration_${name}_test --gtest_filter=${filter})
-  set_tests_properties(workers.${name} PROPERTIES LABELS integration TIMEOUT ${integration_timeout} PROCESSORS 2
+  set_tests_properties(workers.${name} PROPERTIES LABELS integration TIMEOUT ${series_timeout} PROCESSORS 2
                        ENVIRONMENT "PCCL_LOCAL_LINKS=tcp;PCCL_IO_THREADS=4")
 endfunction()
 pccl_workers_test(repair *)
@@ -82,7 +85,7 @@ endforeach()
 # the same bits.
 function(pccl_device_test name peers filter)
   add_test(NAME device.${name} COMMAND integration_${name}_test --gtest_filter=${filter})
-  set_tests_properties(device.${name} PROPERTIES LABELS integration TIMEOUT ${integration_timeout} PROCESSORS 2
+  set_tests_properties(device.${name} PROPERTIES LABELS integration TIMEOUT ${series_timeout} PROCESSORS 2
                        ENVIRONMENT PCCL_TEST_DEVICE=${peers})
 endfunction()
 pccl_device_test(reduce_matrix half Peers/ReduceMatrix.*/3)

@@ -28,7 +28,7 @@ class HierarchicalMatrix : public ::testing::TestWithParam<const char *> {};
 void expect_exact_matrix(const char *sites, const char *command, const Json &request) {
     World world;
     join_sites(world, sites);
-    const auto answers = world.call_each(command, ranked(static_cast<int>(world.size()), request), Millis(80000));
+    const auto answers = world.call_each(command, ranked(static_cast<int>(world.size()), request), Millis(kMatrixLimitMs));
     for (const Json &answer : answers)
         EXPECT_EQ(answer.value("failures", Json::array()), Json::array());
     EXPECT_TRUE(all_same(answers, "hash"));

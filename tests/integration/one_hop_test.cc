@@ -19,7 +19,8 @@ TEST_P(OneHopMatrix, EveryTypeAndOperatorIsExactAndBitIdentical) {
     const int peers = GetParam();
     World world;
     world.join(peers);
-    const auto answers = world.call_each("matrix", ranked(peers, one_hop({{"counts", {1, 2, 7, 1000, 100003}}})), Millis(80000));
+    const auto answers =
+        world.call_each("matrix", ranked(peers, one_hop({{"counts", {1, 2, 7, 1000, 100003}}})), Millis(kMatrixLimitMs));
     for (const Json &answer : answers)
         EXPECT_EQ(answer.value("failures", Json::array()), Json::array());
     EXPECT_TRUE(all_same(answers, "hash"));

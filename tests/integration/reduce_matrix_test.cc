@@ -1,5 +1,6 @@
 // Every type and operator is compared with double arithmetic, for several world sizes and counts, including counts below the
 // world size; in place and out of place; at odd addresses. All peers must hold the same bits.
+#include "harness/sanitized.h"
 #include "harness/world.h"
 
 namespace pccl::itest {
@@ -15,7 +16,7 @@ TEST_P(ReduceMatrix, EveryTypeAndOperatorIsExactAndBitIdentical) {
     for (int rank = 0; rank < peers; ++rank) {
         requests.push_back({{"rank", rank}, {"ranks", peers}, {"counts", {1, 2, 7, 1000, 100003}}});
     }
-    const auto answers = world.call_each("matrix", requests, Millis(80000));
+    const auto answers = world.call_each("matrix", requests, Millis(kMatrixLimitMs));
     for (const Json &answer : answers)
         EXPECT_EQ(answer.value("failures", Json::array()), Json::array());
     EXPECT_TRUE(all_same(answers, "hash"));

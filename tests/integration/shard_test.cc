@@ -1,6 +1,7 @@
 // Compares reduce-scatter and all-gather, alone and in sequence, with double arithmetic. Tests valid and stale shards, losses,
 // misuse and concurrent operations.
 #include "harness/reduce.h"
+#include "harness/sanitized.h"
 
 #include <gmock/gmock.h>
 
@@ -26,7 +27,7 @@ TEST_P(ShardMatrix, EveryTypeAndOperatorIsExactAndBitIdentical) {
         requests.push_back(
             {{"rank", rank}, {"ranks", GetParam().peers}, {"counts", {1, 7, 700, 100003}}, {"algorithm", GetParam().algorithm}});
     }
-    const auto answers = world.call_each("sharded_matrix", requests, Millis(80000));
+    const auto answers = world.call_each("sharded_matrix", requests, Millis(kMatrixLimitMs));
     for (const Json &answer : answers)
         EXPECT_EQ(answer.value("failures", Json::array()), Json::array());
     EXPECT_TRUE(all_same(answers, "hash"));
