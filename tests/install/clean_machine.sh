@@ -72,11 +72,17 @@ in_machine sh -ec 'apt-get install -qq -y --no-install-recommends python3-venv
     python3 -m venv /root/venv; /root/venv/bin/pip install --quiet /new/pccl-*.whl' >>"$log" 2>&1
 in_machine /root/venv/bin/pccl-perf -t 3 -b 64K -e 64K -n 5 | tail -1
 in_machine /root/venv/bin/python -c 'import pccl; print("pccl", pccl.__version__)'
+# A module that exports its own libstdc++ crashes in a process that has loaded another one, as PyTorch does.
+nm --dynamic --defined-only --demangle "$machine"/root/venv/lib/python3.11/site-packages/pccl/_pccl*.so >"$machine/root/exported"
+must_not grep -m 1 ' std::locale::' "$machine/root/exported"
 if [[ -n ${TORCH:-} ]]; then
     say "the program of the README"
     cp "$TORCH" "$machine/new/"
     in_machine sh -ec '/root/venv/bin/pip install --quiet /new/torch-*.whl numpy
         /root/venv/bin/pccl-master > /root/out 2>&1 & master=$!; sleep 1
-        /root/venv/bin/python /new/train.py > /dev/null & /root/venv/bin/python /new/train.py | tail -1; kill $master; wait $master'
+        trap "kill $master; wait $master" EXIT
+        timeout 300 /root/venv/bin/python /new/train.py > /dev/null & other=$!
+        timeout 300 /root/venv/bin/python /new/train.py > /root/trained; wait $other
+        grep "^outer step 100:" /root/trained'
 fi
 say "all well"
