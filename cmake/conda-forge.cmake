@@ -18,8 +18,6 @@ endforeach()
 foreach(kind SHARED MODULE EXE)
   set(CMAKE_${kind}_LINKER_FLAGS_INIT "-static-libgcc -L$ENV{CONDA_LIBRARIES}/static -L$ENV{CONDA_LIBRARIES}/lib -Wl,-rpath-link,$ENV{CONDA_LIBRARIES}/lib,--allow-shlib-undefined")
 endforeach()
-# The extension module must not export that copy: it would be mixed with the libstdc++ that PyTorch loads, and crash.
-string(APPEND CMAKE_MODULE_LINKER_FLAGS_INIT " -Wl,--exclude-libs,libstdc++.a")
 set(MOLD "" CACHE FILEPATH "" FORCE) # it is not found by this compiler
 set(CMAKE_CUDA_COMPILER $ENV{CONDA_TOOLS}/bin/nvcc)
 set(CMAKE_CUDA_HOST_COMPILER ${CMAKE_CXX_COMPILER})

@@ -36,7 +36,9 @@ pccl_compile_together(_pccl)
 target_link_libraries(_pccl PRIVATE pccl_options pccl::pccl_static)
 target_include_directories(_pccl PRIVATE ${CMAKE_CURRENT_SOURCE_DIR}/../../src)  # base/threads.h
 set(package ${PROJECT_BINARY_DIR}/python/pccl)
-set_target_properties(_pccl PROPERTIES LIBRARY_OUTPUT_DIRECTORY ${package} INSTALL_RPATH "")
+set(exports ${CMAKE_CURRENT_SOURCE_DIR}/src/module.map)
+set_target_properties(_pccl PROPERTIES LIBRARY_OUTPUT_DIRECTORY ${package} INSTALL_RPATH "" LINK_DEPENDS ${exports})
+target_link_options(_pccl PRIVATE -Wl,--version-script=${exports})
 
 file(GLOB_RECURSE files CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/pccl pccl/*.py pccl/*.pyi pccl/py.typed
      pccl/torch/_backend/*.h pccl/torch/_backend/*.cc)

@@ -72,9 +72,9 @@ in_machine sh -ec 'apt-get install -qq -y --no-install-recommends python3-venv
     python3 -m venv /root/venv; /root/venv/bin/pip install --quiet /new/pccl-*.whl' >>"$log" 2>&1
 in_machine /root/venv/bin/pccl-perf -t 3 -b 64K -e 64K -n 5 | tail -1
 in_machine /root/venv/bin/python -c 'import pccl; print("pccl", pccl.__version__)'
-# A module that exports its own libstdc++ crashes in a process that has loaded another one, as PyTorch does.
-nm --dynamic --defined-only --demangle "$machine"/root/venv/lib/python3.11/site-packages/pccl/_pccl*.so >"$machine/root/exported"
-must_not grep -m 1 ' std::locale::' "$machine/root/exported"
+# A module that exports C++ symbols crashes in a process that has loaded another version of them, as PyTorch does with libstdc++.
+nm --dynamic --defined-only "$machine"/root/venv/lib/python3.11/site-packages/pccl/_pccl*.so >"$machine/root/exported"
+must_not grep -m 1 ' _Z' "$machine/root/exported"
 if [[ -n ${TORCH:-} ]]; then
     say "the program of the README"
     cp "$TORCH" "$machine/new/"
