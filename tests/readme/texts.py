@@ -1,5 +1,6 @@
 """Checks that README.md and docs/ agree with the tree: the programs that they quote, and the functions, messages, fields, files and values that they name."""
 
+import os
 import pathlib
 import re
 import sys
@@ -89,6 +90,14 @@ def named_files(root):
                 yield f"{page.name}: names {path}, which does not exist"
 
 
+def commands(root):
+    """A command that starts with a script of the tree can be typed as it stands."""
+    for page in [*pages_of(root), root / "tests/README.md"]:
+        for path in re.findall(r"(?:^ {4,}|`)([\w./-]+/[\w-]+\.(?:py|sh)) +[\w-]", page.read_text(), re.MULTILINE):
+            if (root / path).exists() and not os.access(root / path, os.X_OK):
+                yield f"{page.name}: a command starts with {path}, which is not executable; name its interpreter"
+
+
 def functions(root):
     """Every `pcclName` that a page names is declared in a header."""
     known = "\n".join(path.read_text() for path in sorted((root / "include").rglob("*.h")))
@@ -144,7 +153,7 @@ def main():
     root = pathlib.Path(arguments[0] if arguments else pathlib.Path(__file__).parent.parent.parent).resolve()
     if "--write" in sys.argv:
         write_excerpts(root)
-    checks = (excerpts, links, named_files, functions, make_targets, messages, frames, *values.CHECKS)
+    checks = (excerpts, links, named_files, commands, functions, make_targets, messages, frames, *values.CHECKS)
     problems = [problem for check in checks for problem in check(root)]
     print("\n".join(problems) or "ok")
     sys.exit(1 if problems else 0)
