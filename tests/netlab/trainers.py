@@ -1,20 +1,19 @@
 """A master and peers on the hosts of a lab. Each peer is a pccl-test-peer that lines of JSON control, as in tests/integration."""
 
 import json
+import os
 import pathlib
 import queue
 import subprocess
 import threading
 import time
 
-from lab import forwarder
-
 LIMIT_S = 60
 
 
 def program(name):
     """The path of a program in the folder of netlab-forwarder."""
-    return str(pathlib.Path(forwarder()).parent / name)
+    return str(pathlib.Path(os.environ["NETLAB_FORWARDER"]).parent / name)
 
 
 class Log:
