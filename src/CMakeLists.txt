@@ -14,6 +14,7 @@ find_path(ASIO_INCLUDE asio.hpp REQUIRED)
 
 set(PCCL_OBJECTS)
 set(parts_of_peer memory trace link control transfer ops relay)
+set(parts_of_train state compute run average catch_up outer gossip)
 function(pccl_layer name)
   list(TRANSFORM parts_of_${name} REPLACE ".+" "${name}/\\0/*.cc" OUTPUT_VARIABLE parts)
   file(GLOB sources CONFIGURE_DEPENDS ${name}/*.cc ${parts})
@@ -30,8 +31,8 @@ endfunction()
 foreach(layer base wire topology collective protocol kernel device codec net tls master peer api train)
   pccl_layer(${layer})
 endforeach()
-# Highway includes a kernel's file once for each instruction set, so kernel/*.cc and train/vector.cc are compiled alone.
-set_source_files_properties(train/vector.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
+# Highway includes a kernel's file once for each instruction set, so kernel/*.cc and train/compute/vector.cc are compiled alone.
+set_source_files_properties(train/compute/vector.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 foreach(layer base wire collective device)
   pccl_compile_together(pccl_${layer})
 endforeach()
@@ -44,7 +45,7 @@ pccl_compile_together(pccl_master master/tokens.cc)
 pccl_compile_together(pccl_peer "peer/link/*.cc peer/relay/*.cc" peer/ops/*.cc peer/link/tcp_health.cc peer/ops/one_hop_device.cc
                       peer/ops/ring_device.cc)
 pccl_compile_together(pccl_api "api/comm_api.cc api/reduce_call.cc api/shard_api.cc api/sparse_api.cc")
-pccl_compile_together(pccl_train "train/outer_*.cc train/memory.cc train/trainer.cc" train/method.cc)
+pccl_compile_together(pccl_train "train/outer/outer_*.cc train/*/outer_rule.cc train/state/outer_state.cc train/state/memory.cc train/trainer.cc" train/method.cc)
 pccl_compile_quickly(pccl_wire pccl_protocol pccl_master pccl_api)
 # Each dependency belongs to one layer. It is PUBLIC if programs that link the layer's objects need the library as well.
 # Only the headers of spdlog and of its formatter are used, so that the libraries need neither at run time.

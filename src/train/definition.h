@@ -11,7 +11,7 @@
 
 #include <pccl/pccl.h>
 
-#include "train/layout.h"
+#include "train/state/layout.h"
 
 namespace pccl::train {
 

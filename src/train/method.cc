@@ -8,7 +8,7 @@
 
 #include "base/arguments.h"
 #include "base/units.h"
-#include "train/gossip_settings.h"
+#include "train/gossip/gossip_settings.h"
 
 namespace pccl::train {
 namespace {

@@ -11,7 +11,7 @@
 #include <pccl/train.h>
 
 #include "base/result.h"
-#include "train/outer_state.h"
+#include "train/state/outer_state.h"
 
 namespace pccl::train {
 

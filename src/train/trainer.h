@@ -16,13 +16,13 @@
 #include <pccl/train.h>
 
 #include "base/result.h"
-#include "train/arithmetic.h"
-#include "train/collectives.h"
-#include "train/island_consensus.h"
-#include "train/layout.h"
+#include "train/compute/arithmetic.h"
 #include "train/method.h"
-#include "train/outer_state.h"
-#include "train/run_membership.h"
+#include "train/run/collectives.h"
+#include "train/run/island_consensus.h"
+#include "train/run/run_membership.h"
+#include "train/state/layout.h"
+#include "train/state/outer_state.h"
 
 namespace pccl::train {
 

@@ -1,7 +1,7 @@
 // Requests and answers between a newcomer and the members, with which it fetches state before its admission.
 //
-// A note is one frame. It can be lost, and notes can overtake each other. train/catch_up_notes.h describes their content. All
-// functions are thread-safe, and only the two with a timeout block.
+// A note is one frame. It can be lost, and notes can overtake each other. train/catch_up/catch_up_notes.h describes their
+// content. All functions are thread-safe, and only the two with a timeout block.
 #pragma once
 
 #include <cstddef>

@@ -3,7 +3,7 @@
 
 #include "check.h"
 #include "input.h"
-#include "train/stored_average.h"
+#include "train/average/stored_average.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t *data, std::size_t size) {
     constexpr float kGuard = 77.0F;

@@ -1,5 +1,5 @@
 // Checkpoint files, and the memory of the outer state.
-#include "train/outer_state.h"
+#include "train/state/outer_state.h"
 
 #include <cstdio>
 #include <cstdlib>

@@ -17,7 +17,7 @@
 #include <vector>
 
 #include "base/float_mode.h"
-#include "train/collectives.h"
+#include "train/run/collectives.h"
 #include "unit/train_arithmetic.h"
 #include "unit/train_sparse_merge.h"
 #include "unit/train_streamed.h"

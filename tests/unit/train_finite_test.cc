@@ -4,7 +4,7 @@
 #include <limits>
 #include <vector>
 
-#include "train/gossip_trainer.h"
+#include "train/gossip/gossip_trainer.h"
 #include "unit/train_fake_mail.h"
 #include "unit/train_local_training.h"
 

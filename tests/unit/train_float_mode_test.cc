@@ -8,8 +8,8 @@
 
 #include <pccl/train.h>
 
-#include "train/variance.h"
-#include "train/vector.h"
+#include "train/compute/vector.h"
+#include "train/gossip/variance.h"
 #include "unit/each_target.h"
 #include "unit/float_modes.h"
 #include "unit/train_local_training.h"

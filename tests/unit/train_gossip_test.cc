@@ -1,11 +1,11 @@
 // Gossip and push-sum against small references in double precision, and the conservation of push-sum's sums when peers are lost.
-#include "train/gossip_trainer.h"
+#include "train/gossip/gossip_trainer.h"
 
 #include <cmath>
 #include <numeric>
 #include <random>
 
-#include "train/variance.h"
+#include "train/gossip/variance.h"
 #include "unit/train_fake_mail.h"
 #include "unit/train_local_training.h"
 

@@ -1,5 +1,5 @@
 // The distribution of parameters over fragments, and the checks of the parameters.
-#include "train/layout.h"
+#include "train/state/layout.h"
 
 #include <algorithm>
 #include <string>

@@ -1,5 +1,5 @@
 // The search for an overflow, compared with the step that it predicts.
-#include "train/outer_rule.h"
+#include "train/compute/outer_rule.h"
 
 #include <bit>
 #include <cmath>
@@ -10,8 +10,8 @@
 
 #include <gtest/gtest.h>
 
+#include "train/compute/vector.h"
 #include "train/config.h"
-#include "train/vector.h"
 #include "unit/each_target.h"
 
 namespace pccl::train {

@@ -4,7 +4,7 @@
 #include <string>
 #include <vector>
 
-#include "train/layout.h"
+#include "train/state/layout.h"
 
 namespace pccl::train {
 

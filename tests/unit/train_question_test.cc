@@ -1,5 +1,5 @@
 // Questions to the master whose round trips are hidden behind inner steps.
-#include "train/question.h"
+#include "train/run/question.h"
 
 #include <atomic>
 #include <chrono>

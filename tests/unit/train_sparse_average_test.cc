@@ -1,5 +1,5 @@
 // The average of the sparse method: equal to DiLoCo's if everything is sent, and without loss of a value that is not.
-#include "train/sparse_average.h"
+#include "train/average/sparse_average.h"
 
 #include <numeric>
 

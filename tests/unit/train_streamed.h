@@ -3,7 +3,7 @@
 
 #include <vector>
 
-#include "train/collectives.h"
+#include "train/run/collectives.h"
 
 namespace pccl::train {
 

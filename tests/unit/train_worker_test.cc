@@ -1,5 +1,5 @@
 // Tasks of a worker: their order, and how they are dropped.
-#include "train/worker.h"
+#include "train/run/worker.h"
 
 #include <atomic>
 #include <vector>

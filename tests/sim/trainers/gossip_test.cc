@@ -1,7 +1,7 @@
 // Gossip and push-sum over simulated peers. At any moment of a run, a peer is killed, joins or leaves, a link breaks, or the
 // master is restarted. The tests check that only inner steps change the sums of push-sum, that gossip mixes received models by
 // its definition, that no peer waits for a lost peer, and that all survivors continue.
-#include "train/gossip_trainer.h"
+#include "train/gossip/gossip_trainer.h"
 
 #include <algorithm>
 #include <array>
@@ -13,7 +13,7 @@
 
 #include "sim/trainers/fixture.h"
 #include "sim/trainers/simulation.h"
-#include "train/variance.h"
+#include "train/gossip/variance.h"
 #include "unit/train_local_training.h"
 
 namespace pccl::sim {

@@ -4,7 +4,7 @@
 #include <map>
 
 #include "sim/trainers/simulation.h"
-#include "train/point_to_point.h"
+#include "train/run/point_to_point.h"
 
 namespace pccl::sim {
 

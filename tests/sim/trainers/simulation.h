@@ -19,7 +19,7 @@
 
 #include "sim/cluster.h"
 #include "sim/trainers/mail.h"
-#include "train/collectives.h"
+#include "train/run/collectives.h"
 #include "unit/train_arithmetic.h"
 #include "unit/train_sparse_merge.h"
 

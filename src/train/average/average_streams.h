@@ -1,0 +1,58 @@
+// The input, the result and the rounding errors of an average in host memory, chunk by chunk (op/streams.h).
+//
+// A pseudo-gradient is computed when the operation sends it. The result goes to a StoredAverage. The next residual is computed a
+// second time when the round is applied, so that it needs no buffer while the round can still fail. One attempt at a time.
+#pragma once
+
+#include <mutex>
+#include <vector>
+
+#include "op/streams.h"
+#include "train/average/averager.h"
+
+namespace pccl::train {
+
+class AverageStreams final : public op::Streams {
+public:
+    /// An attempt begins. With `sparse_decay`, the input contains that part of the residual.
+    void prepare(const Contribution &c, std::optional<float> sparse_decay = std::nullopt);
+    /// The contribution without a residual: weighted, and zeros if it is missing.
+    void read_contribution(op::Span span, float *out) const;
+    /// The first element of the input that is not finite; kAllFinite if there is none.
+    std::size_t first_not_finite();
+    /// Replaces the residual by the next one, after an attempt of `members` peers that has succeeded. The contribution must be
+    /// unchanged.
+    void commit_residual(std::uint32_t members);
+
+    bool makes_input() const override { return sparse_decay_ ? !c_.missing() : c_.difference || c_.send == c_.recv; }
+    bool overwrites_input() const override { return !c_.difference && c_.send == c_.recv; }
+    void begin(op::Quantization how, double decay) override;
+    void read(op::Span span, float *out) override;
+    void arrived(op::Span span) override { c_.result->scan(span); }
+    const std::byte *arrived_packed(op::Span span, const std::byte *packed) override;
+    bool arrived_sparse(op::SparseValues format, op::Span span, std::span<const std::byte> packed) override;
+    bool will_round_again(op::Rounding step, op::Span span, const std::byte *partial) override;
+    void sends_sparse(op::SparseValues format, std::span<const std::byte> packed) override;
+
+private:
+    struct Rounded {
+        op::Rounding step;
+        op::Span span;
+        const std::byte *partial;  ///< a copy, in the memory of the next residual
+    };
+    void round_again(const Rounded &piece, std::uint32_t members);
+    void subtract_sent_entries();
+
+    Contribution c_;
+    op::Quantization how_;
+    double decay_ = 1.0;
+    std::mutex mutex_;  ///< guards `rounded_` and `partial_bytes_` during an attempt
+    std::vector<Rounded> rounded_;
+    std::size_t partial_bytes_ = 0;  ///< of all in `rounded_`
+
+    std::optional<float> sparse_decay_;
+    op::SparseValues sent_format_{};
+    std::vector<std::byte> sent_;
+};
+
+}  // namespace pccl::train

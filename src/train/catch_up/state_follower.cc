@@ -1,0 +1,279 @@
+// See train/catch_up/state_follower.h.
+#include "train/catch_up/state_follower.h"
+
+#include <pccl/extend.h>
+
+#include <algorithm>
+
+#include "kernel/hash.h"
+#include "train/average/stored_average.h"
+#include "train/bytes.h"
+
+namespace pccl::train {
+namespace {
+
+constexpr std::chrono::milliseconds kPollInterval{20}, kReportInterval{250}, kQueueTime{100};
+/// A member that does not report its mark for this time gets no requests, and its pieces are requested from others.
+constexpr std::chrono::seconds kSourceSilence{3};
+constexpr std::chrono::seconds kRequestLost{60};
+/// The linked peers may all be newcomers.
+constexpr std::chrono::seconds kNoMemberAnswers{10};
+constexpr std::size_t kMostRequests = 256;  // to one member
+/// The answers on their way take at most this part of the state's memory.
+constexpr std::uint64_t kStatePerWindow = 64;
+constexpr std::uint64_t kLargestWindow = std::uint64_t{128} << 20U;
+
+}  // namespace
+
+StateFollower::StateFollower(wire::FetchCalls &calls, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces,
+                             const OuterRule *rule, const OuterState *state)
+    : calls_(calls), clock_(clock), pieces_(std::move(pieces)), rule_(rule), state_(state), marks_(pieces_.count(), kNoMark),
+      worker_(std::move(worker)) {}
+
+Status StateFollower::during(const std::function<Status()> &connect) {
+    sources_.clear();
+    requested_.clear();
+    mark_ = current_at_ = kNoMark;
+    phase_ = CatchUpAsk::fetching;
+    pace_.emplace(pieces_.fragments());
+    unanswered_since_.reset();
+    stop_ = false;
+    calls_.hold_admission(true, 0, pieces_.total_bytes());
+    worker_->begin([this] { work(); });
+    const auto stop = [this](Worker *worker) {
+        stop_ = true;
+        worker->drop([] {}, kPollInterval);
+        calls_.hold_admission(false, 0, 0);
+    };
+    const std::unique_ptr<Worker, decltype(stop)> stopping(worker_.get(), stop);
+    return connect();
+}
+
+std::string StateFollower::torn_tensor() const {
+    for (std::size_t i = pieces_.first_of(pieces_.fragments()); i < pieces_.count(); ++i) {
+        const StatePieces::Piece piece = pieces_.at(i);
+        if (marks_[i] == kNoMark && written_.contains(piece.region)) return pieces_.name_of(piece);
+    }
+    return "";
+}
+
+void StateFollower::work() {
+    for (Clock::Time now = clock_.now(); !stop_ && !is_unserved(now); now = clock_.now()) {
+        if (pace_->falls_behind()) {
+            pcclLogWarning(("this peer cannot catch up in the background: " + pace_->rates(now) +
+                            ". The members will wait while it receives the state. Longer rounds or quantization avoid that")
+                               .c_str());
+            break;
+        }
+        look_at_sources(now);
+        request_pieces(now);
+        wire::FetchNote note;
+        if (calls_.next_answer(kPollInterval.count() / 2, note)) take_answer(note);
+        report(now);
+    }
+    phase_ = CatchUpAsk::stopped;
+    for (const auto &[id, source] : sources_)
+        send(id, kNoPiece);
+    calls_.hold_admission(false, 0, 0);
+}
+
+/// True if the members do not serve, or if none answers.
+bool StateFollower::is_unserved(Clock::Time now) {
+    const auto is_at_least = [&](Source::State state) {
+        return std::ranges::any_of(sources_, [&](const auto &entry) { return entry.second.state >= state; });
+    };
+    if (sources_.empty() || is_at_least(Source::State::busy)) {
+        unanswered_since_.reset();
+        return false;
+    }
+    if (!unanswered_since_) unanswered_since_ = now;
+    return is_at_least(Source::State::closed) || now - unanswered_since_.value_or(now) > kNoMemberAnswers;
+}
+
+void StateFollower::look_at_sources(Clock::Time now) {
+    const auto linked = calls_.linked();
+    for (auto entry = sources_.begin(); entry != sources_.end();) {
+        const bool stays = linked.contains(entry->first) && linked.at(entry->first) == entry->second.link;
+        if (!stays) withdraw(entry->second);
+        entry = stays ? std::next(entry) : sources_.erase(entry);
+    }
+    for (const auto &[id, link] : linked) {
+        Source &source = sources_[id];
+        source.link = link;
+        const bool is_silent = now - source.polled.value_or(now) > kSourceSilence;
+        if (is_silent ||
+            std::ranges::any_of(source.requests, [&](const auto &sent) { return now - sent.second.sent > kRequestLost; })) {
+            withdraw(source);
+            source.state = Source::State::unknown;
+            source.polled.reset();
+        }
+        if (source.polled || now < source.next_poll) continue;
+        source.polled = now;
+        source.next_poll = now + kPollInterval;
+        send(id, kNoPiece);
+    }
+}
+
+/// Its requests go to other members. Answers that still arrive are dropped.
+void StateFollower::withdraw(Source &source) {
+    for (const auto &[piece, request] : std::exchange(source.requests, {})) {
+        requested_.erase(piece);
+        todo_.push_front(piece);
+    }
+    source.in_flight = source.window = 0;
+}
+
+void StateFollower::send(PeerId to, std::uint64_t piece) {
+    CatchUpAsk ask{.schema = pieces_.schema(), .piece = piece, .current_at = current_at_, .phase = phase_};
+    if (piece != kNoPiece) {
+        const std::span<const std::byte> content = pieces_.read(pieces_.at(piece), content_);
+        ask.checksum = kernel::checksum(content.data(), content.size());
+        ask.mark = marks_[piece];
+    }
+    std::vector<std::byte> note;
+    append(note, ask);
+    calls_.ask(to, std::move(note));
+}
+
+void StateFollower::request_pieces(Clock::Time now) {
+    for (bool sent = true; sent;) {
+        sent = false;
+        for (auto &[id, source] : sources_) {
+            const bool has_room = source.in_flight <= std::max(source.window, pieces_.piece_bytes());
+            if (todo_.empty() || source.state != Source::State::open || source.mark != mark_ || !has_room) continue;
+            if (source.requests.size() >= kMostRequests) continue;
+            const std::size_t piece = todo_.front();
+            todo_.pop_front();
+            const double share = marks_[piece] == kNoMark ? 1.0 : step_share_;
+            const auto cost =
+                static_cast<std::size_t>(share * static_cast<double>(pieces_.at(piece).size)) + sizeof(CatchUpAnswer);
+            source.requests[piece] = {now, cost};
+            source.in_flight += cost;
+            requested_.insert(piece);
+            send(id, piece);
+            sent = true;
+        }
+    }
+}
+
+void StateFollower::take_answer(const wire::FetchNote &note) {
+    const auto found = sources_.find(note.from);
+    if (found == sources_.end()) return;
+    Source &source = found->second;
+    std::span<const std::byte> rest = note.bytes();
+    CatchUpAnswer head;
+    if (!take(rest, head) || head.mark == kNoMark) {
+        withdraw(source);
+        source.state = Source::State::closed;
+        source.polled.reset();
+        return;
+    }
+    if (head.piece == kNoPiece && source.polled) {
+        source.round_trip = std::min(source.round_trip, clock_.now() - *source.polled);
+        source.polled.reset();
+        source.state = head.kind == CatchUpAnswer::busy ? Source::State::busy : Source::State::open;
+        source.mark = head.mark;
+        return follow_mark(head);
+    }
+    const auto request = source.requests.extract(head.piece);
+    if (!request) return;
+    source.in_flight -= request.mapped().cost;
+    if (head.kind == CatchUpAnswer::busy) {
+        source.state = Source::State::busy;
+    } else {
+        adapt_window(source, request.mapped());
+        received_ += rest.size();
+        pace_->received(rest.size());
+        marks_[head.piece] = store(head, rest);
+    }
+    requested_.erase(head.piece);
+    if (!has(head.piece)) todo_.push_front(head.piece);
+    if (head.mark > source.mark) {
+        source.mark = head.mark;
+        follow_mark(head);
+    }
+}
+
+void StateFollower::adapt_window(Source &source, const Request &request) const {
+    if (clock_.now() - request.sent - kQueueTime > source.round_trip) {
+        source.window -= std::min(source.window, request.cost / 2);
+        return;
+    }
+    const std::uint64_t most = std::min(pieces_.total_bytes() / kStatePerWindow, kLargestWindow) / sources_.size();
+    source.window = std::min<std::uint64_t>(source.window + request.cost, most);
+}
+
+/// Returns the mark that the piece has afterwards.
+std::uint64_t StateFollower::store(const CatchUpAnswer &head, std::span<const std::byte> rest) {
+    const StatePieces::Piece piece = pieces_.at(head.piece);
+    if (head.kind == CatchUpAnswer::same) return head.mark;
+    if (head.kind == CatchUpAnswer::step) {
+        if (!rule_ || is_constant(head.piece)) return kNoMark;
+        gradient_.resize(piece.bytes / sizeof(float));
+        if (!StoredAverage::decode(rest, piece.offset / sizeof(float), gradient_)) return kNoMark;
+        rest = pieces_.read(piece, content_);
+        StatePieces::step(*rule_, piece, content_, gradient_.data(), head.penalty);
+    }
+    if (rest.size() != piece.size || kernel::checksum(rest.data(), rest.size()) != head.checksum) return kNoMark;
+    written_.insert(piece.region);
+    if (state_ && !is_constant(head.piece)) state_->forget_survey();
+    if (!pieces_.write(piece, rest)) stop_ = true;  // the synchronization will report the failure of the device
+    return head.mark;
+}
+
+/// The newest mark of any member counts. Members that have an older one get no requests.
+void StateFollower::follow_mark(const CatchUpAnswer &head) {
+    std::uint64_t newest = 0;
+    for (const auto &[id, source] : sources_)
+        newest = source.state >= Source::State::busy ? std::max(newest, source.mark) : newest;
+    if (newest == mark_) return;
+    const bool has_change = head.mark == newest && head.changed < pieces_.fragments();
+    const std::size_t begin = has_change ? pieces_.first_of(head.changed) : 0;
+    const std::size_t end = pieces_.first_of(has_change ? head.changed + 1 : pieces_.fragments());
+    std::uint64_t current = 0, changed = 0;
+    for (std::size_t i = 0; i < marks_.size(); ++i) {
+        const std::size_t size = pieces_.at(i).size;
+        const bool is_changed = i >= begin && i < end;
+        current += has(i) ? size : 0;
+        changed += is_changed ? size : 0;
+        if (!is_changed && has(i) && newest == mark_ + 1) marks_[i] = newest;
+    }
+    if (has_change) step_share_ = std::min(static_cast<double>(head.average_bytes) / static_cast<double>(changed), 1.0);
+    if (mark_ != kNoMark)
+        pace_->advanced(clock_.now(), newest > mark_ ? newest - mark_ : 1, head.average_bytes, current, is_current());
+    mark_ = newest;
+    list_missing();
+}
+
+/// Constant tensors come before the pieces of the outer state that are missing, because holding those costs bytes in each round.
+void StateFollower::list_missing() {
+    todo_.clear();
+    const auto list = [&](auto wanted) {
+        for (std::size_t i = 0; i < marks_.size(); ++i) {
+            if (!has(i) && !requested_.contains(i) && wanted(i)) todo_.push_back(i);
+        }
+    };
+    list([&](std::size_t i) { return marks_[i] != kNoMark; });
+    list([&](std::size_t i) { return is_constant(i); });
+    list([&](std::size_t i) { return marks_[i] == kNoMark && !is_constant(i); });
+}
+
+/// The members learn that this peer is current before the master does, so that they can postpone the admission if that changes.
+void StateFollower::report(Clock::Time now) {
+    if (is_current() && current_at_ != mark_) {
+        if (state_) state_->take_survey();  // otherwise the members would wait for its hashes
+        current_at_ = mark_;
+        phase_ = CatchUpAsk::ready;
+        for (const auto &[id, source] : sources_)
+            send(id, kNoPiece);
+        return calls_.hold_admission(false, pieces_.total_bytes(), pieces_.total_bytes());
+    }
+    if (phase_ != CatchUpAsk::fetching || now < next_report_) return;
+    next_report_ = now + kReportInterval;
+    std::uint64_t held = 0;
+    for (std::size_t i = 0; i < marks_.size(); ++i)
+        held += marks_[i] != kNoMark ? pieces_.at(i).size : 0;
+    calls_.hold_admission(true, held, pieces_.total_bytes());
+}
+
+}  // namespace pccl::train

@@ -1,0 +1,100 @@
+// A newcomer's side of catching up (catch_up_notes.h): a worker fetches pieces from all linked members while this peer connects.
+//
+// The master holds the admission back until the newcomer has been current once. The hold also ends if no member serves, or if the
+// newcomer cannot keep up (catch_up_pace.h). Each member has about 0.1 s of requests beyond its round trip, so that little is on
+// the wire when its next average begins.
+//
+// Pieces are written in place: after has_written() the state is a mixture until a synchronization has succeeded. One thread owns
+// the follower; the worker runs only inside during().
+#pragma once
+
+#include <atomic>
+#include <deque>
+#include <functional>
+#include <map>
+#include <memory>
+#include <optional>
+#include <set>
+
+#include "train/catch_up/catch_up_notes.h"
+#include "train/catch_up/catch_up_pace.h"
+#include "train/catch_up/state_pieces.h"
+#include "train/run/worker.h"
+#include "wire/fetch_calls.h"
+
+namespace pccl::train {
+
+class StateFollower {
+public:
+    /// `rule`: NULL if there are no fragments. `state`: its survey is kept up to date; or NULL. The arguments must outlive this.
+    StateFollower(wire::FetchCalls &calls, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces,
+                  const OuterRule *rule, const OuterState *state);
+
+    /// Fetches while `connect` runs, and returns its outcome. Pieces of an earlier call are kept.
+    Status during(const std::function<Status()> &connect);
+
+    bool has_written() const { return !written_.empty(); }
+    bool has_written_fragments() const { return has_written() && *written_.begin() < pieces_.fragments(); }
+    /// The name of a program's tensor of which only some pieces were replaced; "" if there is none.
+    std::string torn_tensor() const;
+    std::uint64_t received_bytes() const { return received_; }
+
+private:
+    struct Request {
+        Clock::Time sent;
+        std::size_t cost = 0;  ///< the expected size of its answer
+    };
+    struct Source {
+        enum class State : std::uint8_t { unknown, closed, busy, open } state = State::unknown;
+        std::uint32_t link = 0;
+        std::uint64_t mark = 0;
+        std::optional<Clock::Time> polled;  ///< when the request for its mark was sent, until the answer
+        Clock::Time next_poll;
+        Clock::Time::duration round_trip = Clock::Time::duration::max();
+        std::map<std::size_t, Request> requests;
+        std::size_t in_flight = 0, window = 0;  ///< costs
+    };
+
+    void work();
+    void look_at_sources(Clock::Time now);
+    void withdraw(Source &source);
+    void send(PeerId to, std::uint64_t piece);
+    void request_pieces(Clock::Time now);
+    void take_answer(const wire::FetchNote &note);
+    void follow_mark(const CatchUpAnswer &head);
+    void list_missing();
+    void adapt_window(Source &source, const Request &request) const;
+    std::uint64_t store(const CatchUpAnswer &head, std::span<const std::byte> rest);
+    bool is_constant(std::size_t piece) const { return piece >= pieces_.first_of(pieces_.fragments()); }
+    bool has(std::size_t piece) const { return marks_[piece] != kNoMark && (is_constant(piece) || marks_[piece] == mark_); }
+    bool is_current() const { return mark_ != kNoMark && todo_.empty() && requested_.empty(); }
+    bool is_unserved(Clock::Time now);
+    void report(Clock::Time now);
+
+    wire::FetchCalls &calls_;
+    Clock &clock_;
+    const StatePieces pieces_;
+    const OuterRule *const rule_;
+    const OuterState *const state_;
+    std::atomic<bool> stop_{false};
+
+    std::vector<std::uint64_t> marks_;  ///< by piece
+    std::set<std::size_t> written_;     ///< regions
+    std::uint64_t received_ = 0;
+
+    // The following fields describe one attempt to connect.
+    std::map<PeerId, Source> sources_;
+    std::deque<std::size_t> todo_;  ///< pieces that lack the mark and are not requested; those that need a step first
+    std::set<std::size_t> requested_;
+    std::uint64_t mark_ = kNoMark, current_at_ = kNoMark;
+    double step_share_ = 1.0;  ///< the size of a step over that of its piece
+    CatchUpAsk::Phase phase_ = CatchUpAsk::fetching;
+    std::optional<CatchUpPace> pace_;
+    std::optional<Clock::Time> unanswered_since_;
+    Clock::Time next_report_;
+    std::vector<float> content_, gradient_;
+
+    const std::unique_ptr<Worker> worker_;
+};
+
+}  // namespace pccl::train

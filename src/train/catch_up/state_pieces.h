@@ -1,0 +1,62 @@
+// The division of a state into the pieces of catch_up_notes.h, and access to them in the memory of the host or of a device.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "base/result.h"
+#include "train/compute/outer_rule.h"
+
+namespace pccl::train {
+
+/// A fragment of the outer state, or a tensor of the program, which is taken to be constant.
+struct Region {
+    std::string name;
+    void *data = nullptr;
+    void *momentum = nullptr;  ///< as large as `data`; or NULL
+    std::size_t bytes = 0;
+};
+
+/// The regions of a program's tensors.
+std::vector<Region> regions_of(std::span<const pcclTensorInfo_t> tensors);
+
+class StatePieces {
+public:
+    struct Piece {
+        std::size_t region = 0;
+        std::size_t offset = 0, bytes = 0;  ///< in one buffer of the region
+        std::size_t size = 0;               ///< bytes of both buffers
+    };
+
+    /// The first `fragments` regions are those of the outer state. `definition` holds all else that peers must agree on.
+    StatePieces(std::vector<Region> regions, std::size_t fragments, std::size_t piece_bytes, const std::string &definition);
+
+    std::size_t count() const { return firsts_.back(); }
+    std::size_t fragments() const { return fragments_; }
+    std::size_t piece_bytes() const { return piece_bytes_; }
+    std::uint64_t total_bytes() const { return total_; }
+    std::uint64_t schema() const { return schema_; }
+    /// The first piece of a region. The number of regions gives count().
+    std::size_t first_of(std::size_t region) const { return firsts_[region]; }
+    Piece at(std::size_t index) const;
+    const std::string &name_of(const Piece &piece) const { return regions_[piece.region].name; }
+    void relocate(const std::string &name, void *data);
+
+    /// Copies a piece to `content`, and returns its bytes there. Empty: the program has freed it, or a device has failed.
+    std::span<const std::byte> read(const Piece &piece, std::vector<float> &content) const;
+    Status write(const Piece &piece, std::span<const std::byte> content) const;
+    /// Makes the outer step on the content of a piece.
+    static void step(const OuterRule &rule, const Piece &piece, std::vector<float> &content, const float *average,
+                     double penalty);
+
+private:
+    std::vector<Region> regions_;
+    std::vector<std::size_t> firsts_;
+    std::size_t fragments_, piece_bytes_;
+    std::uint64_t total_ = 0, schema_ = 0;
+};
+
+}  // namespace pccl::train

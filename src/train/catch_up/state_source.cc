@@ -1,0 +1,159 @@
+// See train/catch_up/state_source.h.
+#include "train/catch_up/state_source.h"
+
+#include <algorithm>
+
+#include "kernel/hash.h"
+#include "train/bytes.h"
+
+namespace pccl::train {
+namespace {
+
+constexpr std::uint32_t kIdleMs = 10'000;
+/// A newcomer that has been silent for this time delays no admission.
+constexpr std::chrono::seconds kFollowerSilence{10};
+
+}  // namespace
+
+StateSource::StateSource(wire::FetchCalls &calls, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces,
+                         const OuterRule *rule)
+    : calls_(calls), clock_(clock), rule_(rule), pieces_(std::move(pieces)), steps_(pieces_.fragments()),
+      worker_(std::move(worker)) {}
+
+void StateSource::serve(bool serves) {
+    if (serves_.exchange(serves) == serves) return;
+    calls_.serve(serves);
+    if (serves) return worker_->begin([this] { work(); });
+    worker_->drop([] {}, std::chrono::milliseconds(10));
+    followers_.clear();
+}
+
+StateSource::Pause::Pause(StateSource *source) : source_(source) {
+    if (!source_) return;
+    const std::lock_guard lock(source_->mutex_);
+    ++source_->pauses_;
+}
+
+StateSource::Pause::~Pause() {
+    if (!source_) return;
+    const std::lock_guard lock(source_->mutex_);
+    --source_->pauses_;
+}
+
+void StateSource::launching(std::size_t fragment, bool of_all) {
+    const std::lock_guard lock(mutex_);
+    ++in_flight_;
+    for (std::size_t i = 0; i < steps_.size(); ++i) {
+        if (of_all || i == fragment) steps_[i] = {};
+    }
+}
+
+void StateSource::count(std::size_t fragment, const StoredAverage &average, double penalty, bool pending) {
+    steps_[fragment] = {&average, pending, ++latest_.mark, penalty};
+    latest_.changed = fragment;
+    latest_.average_bytes = average.bytes();
+}
+
+void StateSource::arrived(std::size_t fragment, const StoredAverage *average, double penalty) {
+    const std::lock_guard lock(mutex_);
+    --in_flight_;
+    if (average) count(fragment, *average, penalty, true);
+}
+
+void StateSource::applied(std::size_t fragment, const StoredAverage &average, double penalty) {
+    const std::lock_guard lock(mutex_);
+    if (!std::exchange(steps_[fragment].pending, false)) count(fragment, average, penalty, false);
+}
+
+void StateSource::dropped(std::size_t fragment) {
+    const std::lock_guard lock(mutex_);
+    if (std::exchange(steps_[fragment], {}).pending) ++latest_.mark;  // newcomers may have applied it
+    latest_.changed = fragment;
+}
+
+void StateSource::synchronized(std::uint64_t mark, bool anew) {
+    const std::lock_guard lock(mutex_);
+    if (!anew && mark == latest_.mark) return;
+    latest_ = {.mark = mark};
+    std::ranges::fill(steps_, Step{});
+}
+
+void StateSource::relocate(const std::string &name, void *data) {
+    const std::lock_guard lock(mutex_);
+    pieces_.relocate(name, data);
+}
+
+void StateSource::forget_absent() {
+    if (followers_.empty()) return;
+    const auto linked = calls_.linked();
+    std::erase_if(followers_, [&](const auto &entry) {
+        return !linked.contains(entry.first) || entry.second.last.phase >= CatchUpAsk::stopped ||
+               clock_.now() - entry.second.heard > kFollowerSilence;
+    });
+}
+
+bool StateSource::has_followers() {
+    const std::lock_guard lock(mutex_);
+    forget_absent();
+    return !followers_.empty();
+}
+
+bool StateSource::awaits_follower() {
+    const std::lock_guard lock(mutex_);
+    forget_absent();
+    return std::ranges::any_of(followers_, [&](const auto &entry) {
+        const CatchUpAsk &last = entry.second.last;
+        return last.phase == CatchUpAsk::ready && (last.current_at != latest_.mark || in_flight_ != 0);
+    });
+}
+
+void StateSource::work() {
+    while (serves_) {
+        wire::FetchNote note;
+        if (calls_.next_ask(kIdleMs, note)) calls_.answer(note.from, answer(note.from, note.bytes()));
+    }
+}
+
+std::vector<std::byte> StateSource::answer(PeerId from, std::span<const std::byte> note) {
+    const std::lock_guard lock(mutex_);
+    CatchUpAsk ask;
+    if (!take(note, ask) || ask.schema != pieces_.schema() || (ask.piece != kNoPiece && ask.piece >= pieces_.count())) return {};
+    if (!followers_.contains(from)) forget_absent();
+    if (ask.piece == kNoPiece)
+        followers_[from] = {ask, clock_.now()};  // one of these is in flight at a time, so they keep their order
+    CatchUpAnswer head = latest_;
+    head.piece = ask.piece;
+    head.kind = pauses_ + in_flight_ != 0 ? CatchUpAnswer::busy : CatchUpAnswer::same;
+    if (head.kind != CatchUpAnswer::busy && ask.piece != kNoPiece) return answer_piece(ask, head);
+    std::vector<std::byte> out;
+    append(out, head);
+    return out;
+}
+
+/// A piece that cannot be read is reported as the same. The synchronization will send it.
+std::vector<std::byte> StateSource::answer_piece(const CatchUpAsk &ask, CatchUpAnswer head) {
+    const StatePieces::Piece piece = pieces_.at(ask.piece);
+    const Step step = piece.region < steps_.size() ? steps_[piece.region] : Step{};
+    const std::size_t first = piece.offset / sizeof(float), count = piece.bytes / sizeof(float);
+    std::span<const std::byte> content = pieces_.read(piece, content_);
+    if (step.pending && !content.empty()) {
+        gradient_.resize(count);
+        if (!step.average->copy(first, count, rule_ ? gradient_.data() : content_.data())) content = {};
+        if (rule_) StatePieces::step(*rule_, piece, content_, gradient_.data(), step.penalty);
+    }
+    head.checksum = kernel::checksum(content.data(), content.size());
+    head.penalty = step.penalty;
+    // Fragments take turns, so a mark this near contains the fragment's step before.
+    const bool one_behind = ask.mark < step.mark && step.mark - ask.mark <= steps_.size();
+    if (!content.empty() && head.checksum != ask.checksum)
+        head.kind = rule_ && step.average && one_behind ? CatchUpAnswer::step : CatchUpAnswer::whole;
+
+    if (head.kind != CatchUpAnswer::whole) content = {};
+    std::vector<std::byte> out(sizeof head + content.size());
+    std::memcpy(out.data(), &head, sizeof head);
+    std::ranges::copy(content, out.begin() + sizeof head);
+    if (head.kind == CatchUpAnswer::step && !step.average->encode(first, count, out)) out.resize(sizeof head);
+    return out;
+}
+
+}  // namespace pccl::train

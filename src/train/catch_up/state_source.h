@@ -1,0 +1,99 @@
+// A member's side of catching up (catch_up_notes.h): a worker answers newcomers while the program trains.
+//
+// It keeps no copy of the state. It reads the state itself, and each average from its arrival until its memory is used again. An
+// average that has arrived and is not applied yet is applied to a copy of each piece that is sent.
+//
+// Guarantee: the worker reads neither the state nor an average while the source is paused. No call waits for a newcomer. The
+// trainer's thread calls everything, and the averager's thread calls arrived().
+#pragma once
+
+#include <atomic>
+#include <map>
+#include <memory>
+#include <mutex>
+
+#include "train/average/stored_average.h"
+#include "train/catch_up/catch_up_notes.h"
+#include "train/catch_up/state_pieces.h"
+#include "train/run/clock.h"
+#include "train/run/worker.h"
+#include "wire/fetch_calls.h"
+
+namespace pccl::train {
+
+class StateSource {
+public:
+    /// `rule` NULL: an average holds the new parameters themselves. The arguments must outlive the source.
+    StateSource(wire::FetchCalls &calls, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces, const OuterRule *rule);
+    ~StateSource() { serve(false); }
+    StateSource(const StateSource &) = delete;
+    StateSource &operator=(const StateSource &) = delete;
+
+    /// A newcomer that no member serves asks for its admission at once.
+    void serve(bool serves);
+
+    /// Pauses a source while it exists. NULL: does nothing.
+    class Pause {
+    public:
+        explicit Pause(StateSource *source);
+        ~Pause();
+        Pause(const Pause &) = delete;
+        Pause &operator=(const Pause &) = delete;
+
+    private:
+        StateSource *source_;
+    };
+
+    /// An average will be launched, and the source pauses until it has arrived. `of_all`: it takes the memory of every
+    /// fragment's.
+    void launching(std::size_t fragment, bool of_all);
+    /// `average` NULL: there is none to apply.
+    void arrived(std::size_t fragment, const StoredAverage *average, double penalty);
+    /// The fragment's average is now part of the state. Only while paused, as the next two.
+    void applied(std::size_t fragment, const StoredAverage &average, double penalty);
+    /// The fragment's average will never be applied.
+    void dropped(std::size_t fragment);
+    /// A synchronization has given all members the state with this mark. With `anew`, the stored averages are dropped.
+    void synchronized(std::uint64_t mark, bool anew);
+    void relocate(const std::string &name, void *data);
+
+    bool has_followers();
+    /// True if a newcomer that could be admitted is not current.
+    bool awaits_follower();
+
+private:
+    /// The last average of a fragment.
+    struct Step {
+        const StoredAverage *average = nullptr;  ///< NULL: not available
+        bool pending = false;                    ///< not applied yet
+        std::uint64_t mark = 0;                  ///< the first that contains it
+        double penalty = 1.0;
+    };
+    struct Follower {
+        CatchUpAsk last;
+        Clock::Time heard;
+    };
+
+    void work();
+    std::vector<std::byte> answer(PeerId from, std::span<const std::byte> note);
+    std::vector<std::byte> answer_piece(const CatchUpAsk &ask, CatchUpAnswer head);
+    void count(std::size_t fragment, const StoredAverage &average, double penalty, bool pending);
+    void forget_absent();
+
+    wire::FetchCalls &calls_;
+    Clock &clock_;
+    const OuterRule *const rule_;
+    std::atomic<bool> serves_{false};
+    std::vector<float> content_, gradient_;  ///< of the worker
+
+    std::mutex mutex_;  ///< for the members below, and for reading the state
+    StatePieces pieces_;
+    unsigned pauses_ = 0, in_flight_ = 0;
+    CatchUpAnswer latest_;  ///< the mark, and the change that led to it
+    std::vector<Step> steps_;
+    std::map<PeerId, Follower> followers_;
+
+    const std::unique_ptr<Worker> worker_;
+};
+
+}  // namespace pccl::train

@@ -1,0 +1,116 @@
+// See train/compute/arithmetic.h. This file has the host's arithmetic; device_arithmetic.cc has that of devices.
+#include "train/compute/arithmetic.h"
+
+#include <algorithm>
+#include <array>
+
+#include "train/compute/device_arithmetic.h"
+#include "train/compute/vector.h"
+#include "train/state/parameter_access.h"
+
+namespace pccl::train {
+namespace {
+
+constexpr std::size_t kBlock = 4096;  // elements that fit in the first-level cache between two passes
+
+class HostArithmetic final : public Arithmetic {
+public:
+    HostArithmetic(const std::vector<Parameter> &parameters, void *stream) : access_(parameters, stream) {}
+
+    void load(const Fragment &fragment, float *state) override {
+        access_.visit(fragment, Access::read, [&](const Range &range) {
+            train::load(range.parameter.type, range.elements, state + range.flat, range.count);
+            return true;
+        });
+    }
+    void store(const Fragment &fragment, const float *state) override {
+        access_.visit(fragment, Access::write, [&](const Range &range) {
+            train::store(range.parameter.type, state + range.flat, range.elements, range.count);
+            return true;
+        });
+    }
+    std::size_t subtract(const Fragment &fragment, const float *start, float *out) override;
+    std::size_t first_not_finite(const Fragment &fragment) override;
+    void mix(const Fragment &fragment, const float *state, float own) override;
+
+    void copy(const float *from, float *to, std::size_t count) override { std::copy_n(from, count, to); }
+    void zero(float *x, std::size_t count) override { std::fill_n(x, count, 0.0F); }
+    void add(float *x, const float *y, std::size_t count) override { sgd(x, y, -1.0F, count); }
+    void multiply(float *x, float by, std::size_t count) override { train::multiply(x, by, count); }
+    void divide(float *x, float by, std::size_t count) override { train::divide(x, by, count); }
+    void overlay(float *x, float *q, const float *p, const float *d, float rate, float momentum, std::size_t count) override {
+        train::overlay(x, q, p, d, rate, momentum, count);
+    }
+    std::size_t first_not_finite(const float *x, std::size_t count) override { return train::first_not_finite(x, count); }
+    float value(const float *x) override { return *x; }
+    void set_value(float *x, float value) override { *x = value; }
+
+    std::size_t step(const OuterRule &rule, float *p, float *v, const float *g, double penalty, std::size_t count,
+                     double &squares) override {
+        // The check comes before the step, because the step must change all elements or none.
+        const std::size_t overflow = rule.first_overflow(p, v, g, penalty, count);
+        if (overflow == count) squares = rule.step(p, v, g, penalty, count);
+        return overflow;
+    }
+    std::uint64_t digest(const OuterState &state) override { return state.digest(); }
+    Status wait() override { return access_.status(); }
+
+private:
+    /// Calls `body(elements, first element in the flat state, count)` for blocks that stay in the cache, until it returns false.
+    template <class Body> void each_block(const Fragment &fragment, Access how, Body body) {
+        access_.visit(fragment, how, [&](const Range &range) {
+            const std::size_t size = parameter_bytes(range.parameter.type);
+            for (std::size_t i = 0; i < range.count; i += kBlock) {
+                void *const elements = static_cast<std::byte *>(range.elements) + i * size;
+                if (!body(range.parameter.type, elements, range.flat + i, std::min(kBlock, range.count - i))) return false;
+            }
+            return true;
+        });
+    }
+
+    ParameterAccess access_;
+};
+
+std::size_t HostArithmetic::subtract(const Fragment &fragment, const float *start, float *out) {
+    std::size_t found = fragment.count;
+    each_block(fragment, Access::read, [&](pcclDataType_t type, const void *elements, std::size_t flat, std::size_t n) {
+        float *const to = out + (flat - fragment.first);
+        difference(type, start + flat, elements, to, n);
+        const std::size_t first = train::first_not_finite(to, n);
+        if (first != n) found = flat + first - fragment.first;
+        return first == n;
+    });
+    return found;
+}
+
+std::size_t HostArithmetic::first_not_finite(const Fragment &fragment) {
+    std::size_t found = fragment.count;
+    std::array<float, kBlock> block;
+    each_block(fragment, Access::read, [&](pcclDataType_t type, const void *elements, std::size_t flat, std::size_t n) {
+        train::load(type, elements, block.data(), n);
+        const std::size_t first = train::first_not_finite(block.data(), n);
+        if (first != n) found = flat + first - fragment.first;
+        return first == n;
+    });
+    return found;
+}
+
+void HostArithmetic::mix(const Fragment &fragment, const float *state, float own) {
+    std::array<float, kBlock> block;
+    each_block(fragment, Access::update, [&](pcclDataType_t type, void *elements, std::size_t flat, std::size_t n) {
+        train::load(type, elements, block.data(), n);
+        train::mix(block.data(), state + flat, own, n);
+        train::store(type, block.data(), elements, n);
+        return true;
+    });
+}
+
+}  // namespace
+
+Result<std::unique_ptr<Arithmetic>> make_arithmetic(device::Place device, const std::vector<Parameter> &parameters,
+                                                    void *stream) {
+    if (!device.host()) return make_device_arithmetic(device, parameters, stream);
+    return std::unique_ptr<Arithmetic>(std::make_unique<HostArithmetic>(parameters, stream));
+}
+
+}  // namespace pccl::train

@@ -1,0 +1,67 @@
+// The arithmetic of a trainer on its flat outer state and on the caller's parameters, by the processor that holds the outer
+// state.
+//
+// Guarantee: the host and a device give the same bits (train/compute/vector.h, device/outer_element.h). Functions of a device
+// return before their work has ended, except those with a result. After an error of a device the values are undefined, so callers
+// call wait() before values leave this peer. One thread at a time.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <memory>
+#include <vector>
+
+#include "base/result.h"
+#include "train/compute/outer_rule.h"
+#include "train/state/layout.h"
+#include "train/state/outer_state.h"
+
+namespace pccl::train {
+
+class Arithmetic {
+public:
+    virtual ~Arithmetic() = default;
+
+    // Between the parameters and the flat state. `state` and the other pointers are element 0 of a flat buffer.
+
+    /// state = parameters
+    virtual void load(const Fragment &fragment, float *state) = 0;
+    /// parameters = state
+    virtual void store(const Fragment &fragment, const float *state) = 0;
+    /// out = start - parameters, where `out` is the fragment's first element. Returns the first element of the fragment for which
+    /// this is not finite, and leaves the elements after it undefined; `fragment.count` if all are finite.
+    virtual std::size_t subtract(const Fragment &fragment, const float *start, float *out) = 0;
+    /// The first parameter that is not finite, as an element of the fragment; `fragment.count` if all are finite.
+    virtual std::size_t first_not_finite(const Fragment &fragment) = 0;
+    /// parameters = own parameters + (1 - own) state
+    virtual void mix(const Fragment &fragment, const float *state, float own) = 0;
+
+    // On parts of flat buffers.
+
+    virtual void copy(const float *from, float *to, std::size_t count) = 0;
+    virtual void zero(float *x, std::size_t count) = 0;
+    virtual void add(float *x, const float *y, std::size_t count) = 0;
+    virtual void multiply(float *x, float by, std::size_t count) = 0;
+    virtual void divide(float *x, float by, std::size_t count) = 0;
+    /// q = momentum q + d; x = p - rate (d + momentum q)
+    virtual void overlay(float *x, float *q, const float *p, const float *d, float rate, float momentum, std::size_t count) = 0;
+    virtual std::size_t first_not_finite(const float *x, std::size_t count) = 0;
+    virtual float value(const float *x) = 0;
+    virtual void set_value(float *x, float value) = 0;
+
+    /// The step of the outer optimizer, if all new values are finite. Otherwise changes nothing and returns the first element
+    /// that would not be finite; `count` after a step. `squares`: see OuterRule::step().
+    virtual std::size_t step(const OuterRule &rule, float *p, float *v, const float *g, double penalty, std::size_t count,
+                             double &squares) = 0;
+    /// OuterState::digest()
+    virtual std::uint64_t digest(const OuterState &state) = 0;
+
+    /// Waits for all work. Returns the first error of a device.
+    virtual Status wait() = 0;
+};
+
+/// The arithmetic for an outer state on `device`, or in host memory. `parameters` must outlive it; it may be empty if only flat
+/// buffers are used. `stream`: the stream on which the program uses the parameters, or null.
+Result<std::unique_ptr<Arithmetic>> make_arithmetic(device::Place device, const std::vector<Parameter> &parameters, void *stream);
+
+}  // namespace pccl::train

@@ -1,0 +1,41 @@
+// A pseudo-gradient that is computed where it is needed: the outer parameters minus parameters in host memory.
+//
+// Neither may change while it is used. Any thread.
+#pragma once
+
+#include <algorithm>
+#include <array>
+
+#include "train/compute/vector.h"
+#include "train/state/layout.h"
+
+namespace pccl::train {
+
+struct Difference {
+    const std::vector<Parameter> &parameters;
+    const Fragment &fragment;
+    const float *start;  ///< element 0 of the flat state
+
+    /// `first` is an element of the fragment.
+    void read(std::size_t first, std::size_t count, float *out) const {
+        const std::size_t flat = fragment.first + first;
+        for_each_segment(fragment, flat, count, [&](const Segment &part) {
+            const Parameter &p = parameters[part.parameter];
+            difference(p.type, start + part.flat, p.at(part.first), out + (part.flat - flat), part.count);
+        });
+    }
+
+    /// The first element whose product with `weight` is not finite; `fragment.count` if there is none.
+    std::size_t first_not_finite(float weight) const {
+        std::array<float, 4096> block;  // NOLINT(*-member-init)
+        for (std::size_t i = 0; i < fragment.count; i += block.size()) {
+            const std::size_t n = std::min(block.size(), fragment.count - i);
+            read(i, n, block.data());
+            if (weight != 1.0F) multiply(block.data(), weight, n);
+            if (const std::size_t first = train::first_not_finite(block.data(), n); first != n) return i + first;
+        }
+        return fragment.count;
+    }
+};
+
+}  // namespace pccl::train

@@ -1,0 +1,69 @@
+// See train/compute/outer_rule.h.
+#include "train/compute/outer_rule.h"
+
+#include <algorithm>
+#include <array>
+#include <cmath>
+
+#include "base/float_mode.h"
+#include "train/compute/vector.h"
+
+namespace pccl::train {
+
+double OuterRule::step(float *p, float *v, const float *g, double penalty, std::size_t count) const {
+    const FloatMode mode;
+    SumOfSquares moved;
+    step(p, v, g, penalty, count, moved);
+    return moved.total();
+}
+
+void OuterRule::step(float *p, float *v, const float *g, double penalty, std::size_t count, SumOfSquares &moved) const {
+    const float rate = config_.outer_learning_rate, momentum = config_.outer_momentum;
+    if (penalized_)
+        clipped_heavy_ball(p, v, g, rate, momentum, static_cast<float>(penalty), config_.clip_momentum, count, moved);
+    else if (config_.outer_optimizer == pcclOuterSgd)
+        sgd(p, g, rate, count);
+    else if (config_.outer_optimizer == pcclOuterHeavyBall)
+        heavy_ball(p, v, g, rate, momentum, count);
+    else
+        nesterov(p, v, g, rate, momentum, count);
+}
+
+/// With magnitudes below 2^96, a step cannot overflow: the new momentum is below 2^96 + 2^96 = 2^97, and a parameter changes by
+/// at most 2^20 (2^96 + 2^97) < 2^118.
+bool OuterRule::is_tame(double penalty) const {
+    return std::abs(config_.outer_learning_rate) <= 0x1p20F && std::abs(config_.outer_momentum) <= 1.0F && penalty >= 1.0;
+}
+
+bool OuterRule::is_safe(const float *p, const float *v, const float *g, double penalty, std::size_t count) const {
+    return is_tame(penalty) && all_below(g, kSmallMagnitude, count) && all_below(p, kSmallMagnitude, count) &&
+           (!v || all_below(v, kSmallMagnitude, count));
+}
+
+std::size_t OuterRule::first_overflow(const float *p, const float *v, const float *g, double penalty, std::size_t count) const {
+    if (is_safe(p, v, g, penalty, count)) return count;
+    std::array<float, 1024> parameters, momentum;
+    for (std::size_t i = 0; i < count; i += parameters.size()) {
+        const std::size_t n = std::min(parameters.size(), count - i);
+        std::copy_n(p + i, n, parameters.data());
+        if (v) std::copy_n(v + i, n, momentum.data());
+        static_cast<void>(step(parameters.data(), v ? momentum.data() : nullptr, g + i, penalty, n));
+        const std::size_t first = std::min(first_not_finite(parameters.data(), n), v ? first_not_finite(momentum.data(), n) : n);
+        if (first != n) return i + first;
+    }
+    return count;
+}
+
+double OuterRule::penalty(const Counters &counters) const {
+    if (!penalized_) return 1.0;
+    if (config_.penalty_mode == pcclPenaltyConstant) return config_.penalty;
+    const bool known = config_.penalty_mode == pcclPenaltyGapAware && counters.usual_move > 0.0;
+    return known ? 1.0 + counters.last_move / counters.usual_move : 1.0;
+}
+
+void OuterRule::moved(Counters &counters, double squares) const {
+    counters.last_move = std::sqrt(squares);
+    counters.usual_move = counters.usual_move > 0.0 ? 0.9 * counters.usual_move + 0.1 * counters.last_move : counters.last_move;
+}
+
+}  // namespace pccl::train

@@ -1,0 +1,632 @@
+// See train/gossip/gossip_trainer.h.
+#include "train/gossip/gossip_trainer.h"
+
+#include <algorithm>
+#include <cmath>
+#include <cstring>
+#include <utility>
+
+#include <pccl/extend.h>
+#include <xxhash.h>
+
+#include "base/arguments.h"
+#include "base/trainer_tags.h"
+#include "train/compute/vector.h"
+#include "train/config.h"
+#include "train/gossip/variance.h"
+
+namespace pccl::train {
+namespace {
+
+using std::chrono::milliseconds;
+
+constexpr std::uint64_t kFirstTag = trainer_tags::kRounds;
+// A synchronous merge uses the tags in turn: for one round behind, this round, one round ahead, and one more between them.
+constexpr std::uint64_t kTags = 4;
+constexpr std::uint32_t kSlice = 100;  // ms between two checks of the neighbours while waiting for their models
+// A peer that is faster than its senders halves its weight in each round. Below this weight it keeps the rest.
+constexpr double kSmallestWeight = 1.0 / 64.0;
+// Inner steps move x / w by 1 / w times their change. With a larger factor than this, steps that come close to an optimum would
+// end farther from it than they began.
+constexpr double kLargestGain = 2.0;
+constexpr std::uint64_t kSmallestMailbox = std::uint64_t{1} << 30U;
+constexpr std::uint64_t kMailboxModels = 16;
+// After this many rounds without a finite model, the mix of the neighbours' models counts as a received state.
+constexpr std::uint32_t kStaleRounds = 3;
+
+/// The numbers of a peer in an exact checkpoint.
+struct GossipRecord {
+    std::uint64_t since = 0, round = 0;
+    std::uint64_t merged = 0, oldest_age = 0;
+    double weights = 0.0, push_weight = 1.0;
+};
+
+constexpr std::size_t kScratch = 4096;
+
+/// Reads the parameters in ranges of at most kScratch elements, until `visitor` returns false.
+template <class Visitor> void visit_blocks(ParameterAccess &access, const Fragment &fragment, Visitor visitor) {
+    access.visit(fragment, Access::read, [&](const Range &range) {
+        for (std::size_t i = 0; i < range.count; i += kScratch) {
+            void *const elements = static_cast<std::byte *>(range.elements) + i * parameter_bytes(range.parameter.type);
+            if (!visitor(Range{range.parameter, range.flat + i, std::min(kScratch, range.count - i), elements})) return false;
+        }
+        return true;
+    });
+}
+
+bool matches(const std::string &name, std::string pattern) {
+    const bool any_before = pattern.starts_with('*');
+    if (any_before) pattern.erase(0, 1);
+    const bool any_after = pattern.ends_with('*');
+    if (any_after) pattern.pop_back();
+    if (any_before && any_after) return name.find(pattern) != std::string::npos;
+    if (any_before) return name.ends_with(pattern);
+    return any_after ? name.starts_with(pattern) : name == pattern;
+}
+
+}  // namespace
+
+struct GossipTrainer::MessageHeader {
+    std::uint64_t magic = 0;
+    std::uint64_t generation = 0;
+    std::uint64_t round = 0;
+    std::uint64_t age = 0;
+    double weight = 0.0;           ///< push-sum's share
+    std::uint64_t elements = 0;    ///< 0 in a notice
+    std::uint64_t not_finite = 0;  ///< 1 + the sender's first parameter that was not finite in this round; 0: all were finite
+    std::uint64_t reserved = 0;
+};
+
+bool is_named(const std::string &name, const std::string &patterns) {
+    for (std::size_t begin = 0; begin <= patterns.size();) {
+        const std::size_t end = std::min(patterns.find(',', begin), patterns.size());
+        if (end != begin && matches(name, patterns.substr(begin, end - begin))) return true;
+        begin = end + 1;
+    }
+    return false;
+}
+
+GossipTrainer::GossipTrainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives,
+                             std::vector<Parameter> parameters)
+    : Trainer(config, std::move(collectives), std::move(parameters)), access_(parameters_, config_.stream),
+      uncorrected_(config.uncorrected ? config.uncorrected : ""),
+      final_(*collectives_, state_, interrupted_, config_.exchange_wait_ms, [this] { drain_mailbox(); }) {
+    status_.push_weight = pushes_sums() ? 1.0 : 0.0;
+}
+
+/// A message in flight is read from this trainer's memory until its outcome is known.
+GossipTrainer::~GossipTrainer() { GossipTrainer::stop(); }
+
+void GossipTrainer::stop() {
+    await_posts(PCCL_FOREVER);
+    final_.await_posts();
+}
+
+Status GossipTrainer::open() {
+    static_assert(sizeof(MessageHeader) == kHeaderFloats * sizeof(float));
+    PCCL_TRY(Trainer::open());
+    for (const Parameter &p : parameters_)
+        corrected_.push_back(config_.variance != pcclVarianceNone && p.count > 1 && !is_named(p.name, uncorrected_));
+    variances_.assign(parameters_.size(), 0.0);
+    received_.use(state_.sum, state_.size);
+    return {};
+}
+
+Status GossipTrainer::advance(bool) {
+    ++state_.counters.inner_steps;
+    ++state_.counters.age;
+    if (++since_ < config_.sync_every) return {};
+    since_ = 0;
+    PCCL_TRY(round());
+    return boundary();
+}
+
+Status GossipTrainer::round() {
+    final_.answer(state_.counters.inner_steps);
+    PCCL_TRY(capture());
+    {
+        const Stopwatch blocked(status_.blocked_s);
+        await_posts(config_.merge == pcclMergeSynchronous ? PCCL_FOREVER : 0);
+    }
+    // A failure here means that this peer is out of the run, which boundary() detects.
+    const std::uint64_t epoch = neighbours_epoch_;
+    static_cast<void>(collectives_->point_to_point()->neighbours(neighbours_, neighbours_epoch_));
+    unsettled_ |= neighbours_epoch_ != epoch;
+    push();
+    {
+        const Stopwatch blocked(status_.blocked_s);
+        collect();
+    }
+    if (interrupted_) return interruption();
+    unsettled_ &= in_step_ < expected();
+    merge();
+    ++round_;
+    return {};
+}
+
+/// True if inner steps have made a parameter that is not finite. Stores it in `not_finite_`.
+bool GossipTrainer::find_not_finite() {
+    not_finite_ = 0;
+    std::array<float, kScratch> block;
+    float *const scratch = block.data();
+    const Fragment &whole = layout_.fragments.front();
+    visit_blocks(access_, whole, [&](const Range &range) {
+        if (pushes_sums())
+            difference(range.parameter.type, state_.parameters + range.flat, range.elements, scratch, range.count);
+        else
+            train::load(range.parameter.type, range.elements, scratch, range.count);
+        const std::size_t first = first_not_finite(scratch, range.count);
+        if (first == range.count) return true;
+        const std::size_t parameter = place_in(whole, range.flat).parameter;
+        not_finite_ = parameter + 1;
+        note_not_finite(collectives_->self(), parameter,
+                        "the model of this peer is not finite: " + words_of(whole, range.flat + first) +
+                            " is infinite or not a number. Its inner steps since the last round are discarded");
+        return false;
+    });
+    return not_finite_ != 0;
+}
+
+/// Takes over the parameters that the inner steps have changed.
+Status GossipTrainer::capture() {
+    status_.left_out = find_not_finite();
+    PCCL_TRY(access_.status());
+    if (status_.left_out) {
+        ++streak_;
+        state_.counters.age -= std::min<std::uint64_t>(state_.counters.age, config_.sync_every);
+        if (config_.non_finite == pcclNonFiniteFail)
+            return invalid("'" + parameters_[not_finite_ - 1].name + "' is infinite or not a number");
+        return {};
+    }
+    streak_ = 0;
+    std::array<float, kScratch> block;
+    visit_blocks(access_, layout_.fragments.front(), [&](const Range &range) {
+        const pcclDataType_t type = range.parameter.type;
+        float *own = state_.parameters + range.flat;
+        if (pushes_sums()) {  // x += change: the steps of every peer count equally in the sum of all x, unless it is too light
+            float *change = block.data();
+            difference(type, own, range.elements, change, range.count);
+            add(state_.sum + range.flat, change, -std::min(1.0, kLargestGain * push_weight_), range.count);
+        }
+        train::load(type, range.elements, own, range.count);
+        return true;
+    });
+    return access_.status();
+}
+
+/// Gets the outcomes of posts that arrive within `timeout_ms`.
+void GossipTrainer::await_posts(std::uint32_t timeout_ms) {
+    std::vector<std::uint64_t> open;
+    for (const std::uint64_t number : posts_) {
+        Status outcome;
+        do {
+            outcome = collectives_->point_to_point()->await_post(number, timeout_ms);
+        } while (outcome.code() == pcclTimeout && timeout_ms == PCCL_FOREVER);  // after an abort the message is still being read
+        if (outcome.code() == pcclTimeout) {
+            open.push_back(number);
+        } else if (outcome) {
+            if (!posted_notice_) ++status_.models_sent;
+            status_.tx_bytes += posted_bytes();
+        } else {
+            reclaim_share();
+        }
+    }
+    posts_ = std::move(open);
+}
+
+std::size_t GossipTrainer::posted_bytes() const { return posted_notice_ ? sizeof(MessageHeader) : message_bytes(); }
+
+void GossipTrainer::reclaim_share() {
+    if (posted_notice_) return;
+    ++status_.models_undelivered;
+    if (!pushes_sums()) return;
+    add(state_.sum, state_.outgoing + kHeaderFloats, 1.0, state_.size);
+    push_weight_ += shared_weight_;
+}
+
+std::vector<pcclPeerId_t> GossipTrainer::choose(const std::vector<pcclPeerId_t> &neighbours) const {
+    if (neighbours.empty() || config_.partners == pcclPartnersAll) return neighbours;
+    std::uint64_t turn = round_;
+    if (config_.partners == pcclPartnersOne) {  // the choice depends on the neighbours
+        turn = XXH3_64bits_withSeed(neighbours.data(), neighbours.size() * sizeof(pcclPeerId_t),
+                                    XXH3_64bits_withSeed(&round_, sizeof round_, generation_));
+    }
+    return {neighbours[turn % neighbours.size()]};
+}
+
+/// Fills the outgoing message with the model or, in push-sum, with `share` of the numerator and of the weight.
+void GossipTrainer::fill_message(double share) {
+    float *model = state_.outgoing + kHeaderFloats;
+    if (pushes_sums())
+        narrow(state_.sum, share, model, state_.size);
+    else
+        std::copy_n(state_.parameters, state_.size, model);
+    shared_weight_ = push_weight_ * share;
+    posted_notice_ = not_finite_ != 0 && !pushes_sums();
+    const MessageHeader header{
+        kFirstTag, generation_, round_, state_.counters.age, shared_weight_, posted_notice_ ? 0 : state_.size, not_finite_, 0};
+    std::memcpy(state_.outgoing, &header, sizeof header);
+}
+
+bool GossipTrainer::post_to(const pcclPeerId_t &to, std::uint32_t timeout_ms) {
+    std::uint64_t number = 0;
+    const auto outcome =
+        collectives_->point_to_point()->post(to, tag_of(round_), state_.outgoing, posted_bytes(), timeout_ms, number);
+    if (!outcome) return false;
+    posts_.push_back(number);
+    return true;
+}
+
+/// The tags alternate, so that a model of the next round is not received before the models of this round.
+std::uint64_t GossipTrainer::tag_of(std::uint64_t round) const {
+    return kFirstTag + (config_.merge == pcclMergeSynchronous ? round % kTags : 0);
+}
+
+void GossipTrainer::push() {
+    if (!posts_.empty()) return;  // slow neighbours have not received the previous model yet
+    const auto partners = choose(neighbours_);
+    if (partners.empty()) return;
+    const double share = 1.0 / static_cast<double>(partners.size() + 1);
+    if (pushes_sums() && push_weight_ * share < kSmallestWeight) return;
+    fill_message(share);
+    for (const pcclPeerId_t &to : partners) {
+        if (!post_to(to, config_.exchange_wait_ms) || !pushes_sums()) continue;
+        add(state_.sum, state_.outgoing + kHeaderFloats, -1.0, state_.size);
+        push_weight_ -= shared_weight_;
+    }
+}
+
+/// The number of models that a peer receives in a round without losses. In every graph it equals the number that it pushes.
+std::size_t GossipTrainer::expected() const {
+    if (config_.partners == pcclPartnersAll) return neighbours_.size();
+    return neighbours_.empty() ? 0 : 1;
+}
+
+void GossipTrainer::collect() {
+    const bool waits = config_.merge == pcclMergeSynchronous;
+    Clock &clock = collectives_->clock();
+    const auto deadline = clock.now() + milliseconds(waits ? config_.exchange_wait_ms : 0);
+    const std::size_t enough = expected();
+    in_step_ = 0;
+    MessageHeader late;
+    while (waits && round_ != 0 && receive(tag_of(round_ - 1), 0, late) == Got::message)
+        absorb(std::exchange(late, {}));
+    while (!interrupted_) {
+        const bool enough_came = !waits || in_step_ >= enough;
+        const auto left = std::chrono::duration_cast<milliseconds>(deadline - clock.now()).count();
+        const auto timeout = enough_came || left <= 0 ? 0U : static_cast<std::uint32_t>(std::min<std::int64_t>(left, kSlice));
+        MessageHeader header;
+        const Got got = receive(tag_of(round_), timeout, header);
+        if (got == Got::message) {
+            if (absorb(header) && header.generation == generation_ && header.round >= round_) ++in_step_;
+        } else if (got == Got::no_more || timeout == 0) {
+            return;
+        } else {
+            final_.answer(state_.counters.inner_steps);
+            std::vector<pcclPeerId_t> now;
+            std::uint64_t epoch = neighbours_epoch_;
+            if (!collectives_->point_to_point()->neighbours(now, epoch) || epoch != neighbours_epoch_) return;
+            if (unsettled_ && neighbour_is_ahead()) return;
+        }
+    }
+}
+
+/// True if a neighbour is a round ahead. A new neighbour may then have pushed its model of this round to others, and waiting for
+/// it is useless.
+bool GossipTrainer::neighbour_is_ahead() {
+    pcclMessageInfo_t info{};
+    return collectives_->point_to_point()->receive(tag_of(round_ + 1), nullptr, 0, 0, info).code() == pcclInvalidArgument &&
+           info.bytes > 0;
+}
+
+GossipTrainer::Got GossipTrainer::receive(std::uint64_t tag, std::uint32_t timeout_ms, MessageHeader &header) {
+    PointToPoint &p2p = *collectives_->point_to_point();
+    pcclMessageInfo_t info{};
+    const auto outcome = p2p.take(tag, timeout_ms, message_, info);
+    if (!outcome) return outcome.code() == pcclTimeout || outcome.code() == pcclRankConnectionLost ? Got::nothing : Got::no_more;
+    status_.rx_bytes += info.bytes;
+    from_ = info.from;
+    if (info.bytes >= sizeof header) std::memcpy(static_cast<void *>(&header), message_.get(), sizeof header);
+    const bool marked = header.magic == kFirstTag && header.elements == 0 && header.not_finite != 0;
+    const bool is_notice = info.bytes == sizeof header && marked && !pushes_sums();
+    if (info.bytes != message_bytes() && !is_notice) {
+        header = {};
+        refuse("it has " + std::to_string(info.bytes) + " bytes");
+    }
+    return Got::message;
+}
+
+bool GossipTrainer::refuse(const std::string &why) {
+    ++status_.models_refused;
+    pcclLogWarning(("the model of " + sender() + " was refused: " + why).c_str());
+    return false;
+}
+
+/// Counts a neighbour's report that its model is not finite. True if the message is such a notice and not a model.
+bool GossipTrainer::count_notice(const MessageHeader &header) {
+    if (header.not_finite == 0 || header.not_finite > parameters_.size()) return false;
+    const std::size_t parameter = header.not_finite - 1;
+    note_not_finite(number_of(from_), parameter,
+                    "the model of " + sender() + " is not finite: '" + parameters_[parameter].name +
+                        "' is infinite or not a number. Its inner steps since its last round are discarded");
+    if (header.elements != 0) return false;
+    ++status_.models_refused;
+    return true;
+}
+
+/// Adds the received model to the sum. False if the message is neither a model nor a notice.
+bool GossipTrainer::absorb(const MessageHeader &header) {
+    const std::shared_ptr<std::byte[]> message = std::move(message_);
+    if (header.magic == 0) return false;  // refused already
+    if (header.magic == kFirstTag && count_notice(header)) return true;
+    const bool weight_is_sound = !pushes_sums() || (std::isfinite(header.weight) && header.weight > 0.0);
+    if (header.magic != kFirstTag || header.elements != state_.size || !weight_is_sound)
+        return refuse("its header does not match this method and model");
+    const float *model = reinterpret_cast<const float *>(message.get()) + kHeaderFloats;
+    std::vector<double> variances(parameters_.size());
+    for (const Segment &segment : layout_.fragments.front().segments) {
+        const Moments m = moments(model + segment.flat, segment.count);
+        if (!std::isfinite(m.mean) || !std::isfinite(m.variance)) {
+            note_not_finite(number_of(from_), segment.parameter, "a received model is not finite");
+            return refuse("'" + parameters_[segment.parameter].name +
+                          "' is infinite or not a number: training has diverged at the sender");
+        }
+        variances[segment.parameter] = m.variance;
+    }
+    ++status_.models_received;
+    ++merged_now_;
+    if (pushes_sums()) {
+        for (const Segment &segment : layout_.fragments.front().segments)
+            add(state_.sum + segment.flat, model + segment.flat, 1.0, segment.count);
+        push_weight_ += header.weight;
+        return true;
+    }
+    const double weight = config_.weigh_by_age ? static_cast<double>(std::max<std::uint64_t>(header.age, 1)) : 1.0;
+    received_.add({message, model}, weight);
+    for (std::size_t i = 0; i < variances.size(); ++i)
+        variances_[i] += weight * variances[i];
+    weights_ += weight;
+    oldest_age_ = std::max(oldest_age_, header.age);
+    return true;
+}
+
+/// `own` is the weight of this peer's model. The variance to restore is computed before the models are mixed.
+void GossipTrainer::mix_tensor(const Segment &segment, double own) {
+    const std::size_t i = segment.parameter;
+    float *model = state_.parameters + segment.flat;
+    if (not_finite_ != 0) std::fill_n(model, segment.count, 0.0F);
+    const bool needs_own = corrected_[i] && config_.variance != pcclVarianceOfReceived;
+    const double before = needs_own ? moments(model, segment.count).variance : 0.0;
+    const double others = variances_[i] / weights_;
+    double target = others;
+    if (config_.variance == pcclVarianceOfOwn && not_finite_ == 0) target = before;
+    if (config_.variance == pcclVarianceWeighted) target = own * before + (1.0 - own) * others;
+    const ComputeBlock mix = [&](std::size_t first, std::size_t count, double *out) {
+        received_.compute(segment.flat + first, count, out);
+        average(out, model + first, own, (1.0 - own) / weights_, count);
+    };
+    const Moments now = corrected_[i] ? moments(mix, segment.count) : Moments{};
+    std::array<double, kComputedBlock> block;
+    for (std::size_t first = 0; first < segment.count; first += block.size()) {
+        const std::size_t count = std::min(block.size(), segment.count - first);
+        mix(first, count, block.data());
+        if (corrected_[i]) rescale(block.data(), now, target, count);
+        narrow(block.data(), 1.0, model + first, count);
+    }
+}
+
+/// Makes the new model from the received ones.
+void GossipTrainer::merge() {
+    const bool enough = config_.merge != pcclMergeAfterAll || merged_now_ >= std::max<std::size_t>(expected(), 1);
+    const Fragment &fragment = layout_.fragments.front();
+    if (!pushes_sums() && (merged_now_ == 0 || !enough)) {
+        if (not_finite_ != 0) publish(fragment);
+        return;
+    }
+    if (not_finite_ != 0 && merged_now_ != 0 && streak_ >= kStaleRounds) {
+        status_.events |= PCCL_TRAINER_STATE_RECEIVED;
+        streak_ = 0;
+    }
+    if (pushes_sums()) {
+        quotient(state_.sum, push_weight_, state_.parameters, state_.size);
+    } else {
+        const auto age = static_cast<double>(std::max<std::uint64_t>(state_.counters.age, 1));
+        double own = config_.weigh_by_age ? age / (age + weights_) : static_cast<double>(config_.own_weight);
+        if (not_finite_ != 0) own = 0.0;
+        for (const Segment &segment : fragment.segments)
+            mix_tensor(segment, own);
+        state_.counters.age = std::max(state_.counters.age, oldest_age_);
+        received_.clear();
+        std::ranges::fill(variances_, 0.0);
+        weights_ = 0.0;
+        oldest_age_ = 0;
+    }
+    status_.contributors = static_cast<std::uint32_t>(merged_now_ + 1);
+    merged_now_ = 0;
+    publish(fragment);
+    ++state_.counters.outer_steps;
+    status_.events |= PCCL_TRAINER_OUTER_STEP;
+    if (config_.verify_every != 0 && state_.counters.outer_steps % config_.verify_every == 0) status_.digest = state_.digest();
+}
+
+Status GossipTrainer::boundary() {
+    status_.push_weight = pushes_sums() ? push_weight_ : 0.0;
+    const Stopwatch blocked(status_.blocked_s);
+    bool wait = false;
+    PCCL_TRY(membership_->newcomers_wait(wait));
+    set_world_size(collectives_->world());
+    if (!wait) return {};
+    bool grown = false;
+    PCCL_TRY(final_.answer_during([&] { return membership_->admit(grown); }));
+    SyncResult result;
+    PCCL_TRY(membership_->await_quorum(result));
+    return record_sync(result);
+}
+
+Status GossipTrainer::on_synchronized(const SyncResult &result) {
+    since_ = round_ = 0;
+    generation_ = membership_->revision();
+    PointToPoint &p2p = *collectives_->point_to_point();
+    if (result.newcomer) {
+        publish_all();
+        // The newcomer adds a copy with weight 1, which increases the sum of all models and the sum of all weights.
+        received_.clear();
+        if (pushes_sums()) {
+            std::fill_n(state_.sum, state_.size, 0.0);
+            add(state_.sum, state_.parameters, 1.0, state_.size);
+        }
+        push_weight_ = 1.0;
+        status_.push_weight = pushes_sums() ? 1.0 : 0.0;
+        PCCL_TRY(p2p.limit_mailbox(std::max(kSmallestMailbox, kMailboxModels * message_bytes()), 4096));
+    }
+    concluded_ = false;
+    final_.begin(generation_);
+    if (state_.counters.held == kResumed) PCCL_TRY(resume(result.own));
+    pcclGraphOptions_t graph{};
+    graph.kind = config_.graph;
+    if (config_.graph == pcclGraphRandomRegular || config_.graph == pcclGraphBarabasiAlbert) graph.degree = config_.graph_degree;
+    graph.seed = config_.graph_seed;
+    return p2p.set_graph(graph);
+}
+
+void GossipTrainer::abandon() {
+    stop();
+    membership_->outdated();
+    received_.clear();
+    if (pushes_sums()) std::fill_n(state_.sum, state_.size, 0.0);
+    std::ranges::fill(variances_, 0.0);
+    weights_ = 0.0;
+    merged_now_ = 0;
+    oldest_age_ = 0;
+}
+
+Status GossipTrainer::conclude() {
+    const Stopwatch blocked(status_.blocked_s);
+    final_.await_posts();
+    PCCL_TRY(capture());
+    concluded_ = true;
+    not_finite_ = 0;  // the model that is handed over is finite
+    if (pushes_sums()) {
+        hand_over();
+    } else {
+        await_posts(PCCL_FOREVER);
+    }
+    return {};
+}
+
+Status GossipTrainer::conclude_with_last_round() {
+    const Stopwatch blocked(status_.blocked_s);
+    PCCL_TRY(capture());
+    concluded_ = true;
+    not_finite_ = 0;
+    await_posts(PCCL_FOREVER);  // before the notice, so that the peers that finish have received all of each other's shares
+    Status outcome = average_with_finishing_peers();
+    final_.await_posts();
+    return outcome;
+}
+
+Status GossipTrainer::average_with_finishing_peers() {
+    PCCL_TRY(final_.call_roll());
+    drain_mailbox();
+    const bool others_continue = final_.others_continue();
+    if (pushes_sums()) quotient(state_.sum, push_weight_, state_.parameters, state_.size);
+    const double weight = pushes_sums() ? push_weight_ : 1.0;
+    FinalAverage::Mean average;
+    PCCL_TRY(final_.average(weight, average));
+    if (pushes_sums() && others_continue) hand_over();
+    std::ranges::copy(average.mean, state_.parameters);
+    if (average.contributors > 1) {
+        state_.counters.outer_steps = average.outer_steps + 1;
+        state_.counters.age = average.age;
+        status_.contributors = average.contributors;
+        status_.events |= PCCL_TRAINER_OUTER_STEP;
+    }
+    if (config_.verify_every != 0) status_.digest = state_.digest();
+    return {};
+}
+
+void GossipTrainer::drain_mailbox() {
+    for (std::uint64_t tag = 0; tag < (config_.merge == pcclMergeSynchronous ? kTags : 1); ++tag) {
+        MessageHeader header;
+        while (receive(tag_of(tag), 0, header) == Got::message)
+            absorb(std::exchange(header, {}));
+    }
+}
+
+/// Models in flight and in the mailbox are not saved.
+Status GossipTrainer::keep(OwnState &own) {
+    if (concluded_) return {};
+    const GossipRecord record{since_, round_, merged_now_, oldest_age_, weights_, push_weight_};
+    own.put("gossip", &record);
+    if (!pushes_sums() && merged_now_ == 0) return {};
+    own.refer_to("sum", state_.sum, state_.size * sizeof(double));
+    if (!pushes_sums()) {
+        own.parts["sum"].read = [this](std::size_t offset, void *out, std::size_t bytes) {
+            received_.compute(offset / sizeof(double), bytes / sizeof(double), static_cast<double *>(out));
+            return Status{};
+        };
+    }
+    own.put("variances", variances_.data(), variances_.size());
+    return {};
+}
+
+bool GossipTrainer::fits(const OwnState &own) const {
+    return own.has_size("gossip", sizeof(GossipRecord)) && own.has_size("sum", state_.size * sizeof(double)) &&
+           own.has_size("variances", variances_.size() * sizeof(double));
+}
+
+/// The counters carry the place in the round, so that a peer that receives this state is in step with its sender.
+void GossipTrainer::offer(const OwnState &own) {
+    GossipRecord record;
+    own.get("gossip", &record);
+    state_.counters.held = kResumed;
+    state_.counters.round_end = record.round;
+    state_.counters.round_length = static_cast<std::uint32_t>(record.since);
+}
+
+/// `own` is NULL if this peer has received the state.
+Status GossipTrainer::resume(const OwnState *own) {
+    state_.counters.held = 0;
+    round_ = std::exchange(state_.counters.round_end, 0U);
+    since_ = std::exchange(state_.counters.round_length, 0U);
+    if (!own || !own->has("sum")) return {};
+    GossipRecord record;
+    own->get("gossip", &record);
+    PCCL_TRY(own->get_buffer("sum", state_.sum));
+    received_.take_buffer();
+    own->get("variances", variances_.data());
+    merged_now_ = record.merged;
+    oldest_age_ = record.oldest_age;
+    weights_ = record.weights;
+    push_weight_ = record.push_weight;
+    status_.push_weight = pushes_sums() ? push_weight_ : 0.0;
+    return {};
+}
+
+/// Push-sum: a peer that ends sends its share of the sum to a neighbour. Otherwise the others would lose the steps in that share.
+void GossipTrainer::hand_over() {
+    PointToPoint &p2p = *collectives_->point_to_point();
+    if (!p2p.limit_mailbox(1, 1)) return;  // the mailbox now accepts no message, and others keep their shares
+    await_posts(PCCL_FOREVER);
+    for (std::uint64_t tag = 0; tag < (config_.merge == pcclMergeSynchronous ? kTags : 1); ++tag) {
+        MessageHeader header;
+        while (receive(tag_of(tag), kSlice / 5, header) == Got::message) {
+            absorb(header);
+            header = {};
+        }
+    }
+    quotient(state_.sum, push_weight_, state_.parameters, state_.size);
+    if (!p2p.neighbours(neighbours_, neighbours_epoch_)) return;
+    for (const pcclPeerId_t &to : neighbours_) {
+        fill_message(1.0);
+        const auto before = status_.models_undelivered;
+        if (!post_to(to, config_.exchange_wait_ms)) continue;
+        add(state_.sum, state_.outgoing + kHeaderFloats, -1.0, state_.size);
+        push_weight_ -= shared_weight_;
+        await_posts(PCCL_FOREVER);
+        if (status_.models_undelivered == before) break;
+    }
+    status_.push_weight = push_weight_;
+}
+
+}  // namespace pccl::train

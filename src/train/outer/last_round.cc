@@ -1,0 +1,61 @@
+// The last, short round of an OuterTrainer.
+//
+// The peer makes the outer steps that the schedule has next, without inner steps between them, until each fragment has had one.
+// Guarantee: up to its last average it makes the calls of a member that continues, so the others need not know that it ends.
+#include <utility>
+
+#include "train/outer/outer_trainer.h"
+
+namespace pccl::train {
+
+Status OuterTrainer::conclude_with_last_round() {
+    if (method_.is_local() || !missed_outcome_) return conclude();
+    std::size_t fragments = 0;
+    for (std::size_t i = 0; i < layout_.fragments.size(); ++i)
+        fragments += has_steps(i) ? 1 : 0;
+    const std::uint64_t made = state_.counters.inner_steps;
+    // The others may have finished while this program was late. A contribution would then give it a model of its own.
+    absent_ = away_ || returned_;
+    ending_ = true;
+    const Status outcome = make_last_rounds(fragments);
+    absent_ = ending_ = false;
+    state_.counters.inner_steps = made;
+    PCCL_TRY(outcome);
+    return conclude();
+}
+
+/// Whether the run has made inner steps since the fragment's last contribution. Members at the same step have the same answer.
+bool OuterTrainer::has_steps(std::size_t fragment) const {
+    const std::uint64_t step = state_.counters.inner_steps;
+    if (step == quiet_at_) return false;
+    return rounds_->adapts() ? round_steps_ != 0 && !away_ : !rounds_->begins(fragment, step);
+}
+
+Status OuterTrainer::make_last_rounds(std::size_t fragments) {
+    std::uint64_t &step = state_.counters.inner_steps;
+    while (fragments != 0) {
+        if (interrupted_) return interruption();
+        step = rounds_->end(step + 1);  // the digest contains the step, and members that continue have this one
+        PCCL_TRY(land_due());
+        for (std::size_t i = 0; i < layout_.fragments.size() && fragments != 0; ++i) {
+            if (!rounds_->begins(i, step)) continue;
+            PCCL_TRY(delayed() ? begin_delayed(i) : begin(i));
+            --fragments;
+        }
+        rounds_->begun();
+        if (fragments != 0) PCCL_TRY(between_last_rounds());
+    }
+    return {};
+}
+
+/// Members that continue can admit newcomers here, which needs this peer. If all members end, newcomers keep waiting.
+Status OuterTrainer::between_last_rounds() {
+    if (!flights_.empty()) {
+        const Stopwatch blocked(status_.blocked_s);
+        others_continue_ = averager_->await_arrival().back().average_s > 0.0;
+    }
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::continuation, others_continue_));
+    return others_continue_ ? boundary() : Status{};
+}
+
+}  // namespace pccl::train

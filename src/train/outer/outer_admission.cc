@@ -1,0 +1,136 @@
+// How an OuterTrainer with a large state enters a run and admits newcomers, so that no member waits for a transfer.
+//
+// A newcomer catches up in the background (catch_up_notes.h). The members admit it just before they launch an average. No average
+// is in flight then, and a current newcomer has all of their state. It takes part in that average without a contribution.
+//
+// Guarantee: members and newcomers make the same calls from the synchronization on. The shared counters tell a newcomer that it
+// was admitted before a launch.
+#include "train/outer/outer_trainer.h"
+
+namespace pccl::train {
+namespace {
+
+constexpr std::size_t kPiecesOfLargeState = 16;
+
+}  // namespace
+
+StatePieces OuterTrainer::pieces() const {
+    std::vector<Region> regions;
+    for (const Fragment &fragment : layout_.fragments) {
+        regions.push_back({"pccl.fragment", state_.parameters + fragment.first,
+                           state_.momentum ? state_.momentum + fragment.first : nullptr, fragment.count * sizeof(float)});
+    }
+    for (Region &region : regions_of(shared_tensors()))
+        regions.push_back(std::move(region));
+    return {std::move(regions), layout_.fragments.size(), collectives_->large_state_bytes() / kPiecesOfLargeState, definition()};
+}
+
+Status OuterTrainer::enter() {
+    wire::FetchCalls *const calls = collectives_->fetch_calls();
+    bool large = calls && pieces().total_bytes() >= collectives_->large_state_bytes();
+    const OuterRule *const rule = sharded_ ? nullptr : &rule_;
+    for (;;) {
+        source_.reset();
+        if (large && calls) {
+            source_ = std::make_unique<StateSource>(*calls, collectives_->clock(), collectives_->worker(), pieces(), rule);
+            follower_ =
+                std::make_unique<StateFollower>(*calls, collectives_->clock(), collectives_->worker(), pieces(), rule, &state_);
+        }
+        Status outcome = receive_run();
+        if (outcome && calls) outcome = consensus_.any(IslandConsensus::Topic::size, large);
+        PCCL_TRY(outcome);
+        admits_early_ = large;
+        if (!std::exchange(entering_, false)) return {};
+        outcome = join_launch();
+        if (outcome.code() != pcclMasterConnectionFailed || config_.rejoin_ms == 0 || interrupted_) return outcome;
+        abandon();
+    }
+}
+
+Status OuterTrainer::receive_run() {
+    const StateSource::Pause pause(source_.get());
+    Status outcome = Trainer::enter();
+    if (follower_) status_.rx_bytes += follower_->received_bytes();
+    if (!outcome && has_fetched()) static_cast<void>(restore_own_state());
+    if (!outcome) on_quorum(false);
+    follower_.reset();
+    return outcome;
+}
+
+Status OuterTrainer::connect() {
+    return follower_ ? follower_->during([this] { return collectives_->connect(); }) : collectives_->connect();
+}
+
+bool OuterTrainer::has_fetched() const { return follower_ && follower_->has_written(); }
+
+Status OuterTrainer::restore_own_state() {
+    const std::unique_ptr<StateFollower> follower = std::move(follower_);
+    status_.rx_bytes += follower->received_bytes();
+    if (follower->has_written_fragments()) PCCL_TRY(rebuild_outer_state());
+    const std::string torn = follower->torn_tensor();
+    if (torn.empty()) return {};
+    return Error{pcclNoSharedStateAvailable, "the run ended while this peer received the shared tensor '" + torn +
+                                                 "', which is now partly the run's. Initialize it, and join again"};
+}
+
+/// Members that wait for peers must not keep newcomers waiting in turn.
+void OuterTrainer::on_quorum(bool enough) {
+    if (source_) source_->serve(enough);
+}
+
+void OuterTrainer::on_relocated(const std::string &name, void *data) {
+    if (source_) source_->relocate(name, data);
+}
+
+/// Makes the rest of the members' outer step.
+Status OuterTrainer::join_launch() {
+    for (std::size_t i = 0; i < layout_.fragments.size(); ++i) {
+        if (!rounds_->begins(i, state_.counters.inner_steps)) continue;
+        claim_average(i);
+        PCCL_TRY(launch(i, true));
+    }
+    PCCL_TRY(land_due());
+    rounds_->begun();
+    PCCL_TRY(boundary());
+    return arithmetic_->wait();
+}
+
+/// Whether the members admit the waiting newcomers now. All get the same answer.
+Status OuterTrainer::agree_to_admit(bool &admits) {
+    if ((!absent_ || ending_) && attendance_) attendance_->arrive(rounds_->ending());  // or late programs would delay the vote
+    // A late program may be changing the shared tensors. Newcomers keep waiting if all members end.
+    const auto vote = [](bool flag) -> std::uint64_t { return flag ? 1 : 0; };
+    std::array votes{vote(source_ && source_->awaits_follower()), vote(absent_ && shares_tensors()), vote(!ending_)};
+    PCCL_TRY(membership_->highest(votes));
+    bool behind = votes[0] != 0, late = votes[1] != 0, continues = votes[2] != 0;
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::catching_up, behind));
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::lateness, late));
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::continuation, continues));
+    admits = !behind && continues && !skips_admission(late);
+    return {};
+}
+
+Status OuterTrainer::admit_before_launch() {
+    if (!admits_early_) return {};
+    const Stopwatch blocked(status_.blocked_s);
+    bool admits = false;
+    PCCL_TRY(membership_->newcomers_wait(admits));
+    if (!admits) skipped_ = 0;
+    if (admits) PCCL_TRY(agree_to_admit(admits));
+    if (!admits) return {};
+    const double blocked_before = status_.blocked_s;
+    PCCL_TRY(drain());
+    status_.blocked_s = blocked_before;  // `blocked` counts this time
+    const StateSource::Pause pause(source_.get());
+    bool grown = false;
+    PCCL_TRY(membership_->admit(grown));
+    state_.counters.held = kBeforeLaunch;
+    SyncResult result;
+    Status outcome = membership_->await_quorum(result);
+    if (outcome) outcome = record_sync(result);
+    state_.counters.held = 0;
+    entering_ = false;
+    return outcome;
+}
+
+}  // namespace pccl::train

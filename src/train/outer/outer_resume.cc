@@ -1,0 +1,199 @@
+// The own state of an OuterTrainer in an exact checkpoint, and its use when the run resumes.
+//
+// Averages in flight are equal at all members. After a run has begun with such a checkpoint, its members synchronize once more,
+// so that a peer without the checkpoint applies the same averages at the same steps.
+#include <algorithm>
+#include <utility>
+
+#include "train/outer/outer_trainer.h"
+
+namespace pccl::train {
+namespace {
+
+struct RoundRecord {
+    std::uint64_t steps = 0;
+    std::uint64_t quiet_at = 0;
+    std::uint64_t away = 0, returned = 0;
+    std::uint64_t lacks_average = 0;  ///< 1: the members have an average that this peer has not received
+    double last_weight = 0.0;
+};
+
+struct FragmentRecord {
+    std::uint64_t replaced = kAllFinite;
+    std::uint64_t unmerged = 0;
+    std::uint64_t uncontributed = 0;  ///< 1: its average in flight was launched without the program
+};
+
+constexpr std::uint64_t kWithoutAverage = 1, kWithAverage = 2;  // FlightRecord::kind
+
+RoundRecord round_of(const OwnState &own) {
+    RoundRecord round;
+    own.get("round", &round);
+    return round;
+}
+
+std::vector<FragmentRecord> fragments_of(const OwnState &own, const Layout &layout) {
+    std::vector<FragmentRecord> records(layout.fragments.size());
+    own.get("fragments", records.data());
+    return records;
+}
+
+/// Copies elements of a fragment to host memory.
+using ReadFragment = std::function<Status(std::size_t first, std::size_t count, float *out)>;
+
+/// A flat buffer that holds `base`, or zeros if that is NULL, except in some fragments.
+OwnState::Part overlaid(const float *base, std::size_t size, std::vector<std::pair<const Fragment *, ReadFragment>> fragments) {
+    return {
+        size * sizeof(float), [base, fragments = std::move(fragments)](std::size_t offset, void *bytes, std::size_t n) -> Status {
+            const std::size_t begin = offset / sizeof(float), end = begin + n / sizeof(float);
+            auto *const out = static_cast<float *>(bytes);
+            std::fill_n(out, end - begin, 0.0F);
+            if (base) PCCL_TRY(device::copy_now(out, base + begin, n));
+            for (const auto &[fragment, read] : fragments) {
+                const std::size_t from = std::max(begin, fragment->first), to = std::min(end, fragment->first + fragment->count);
+                if (from < to) PCCL_TRY(read(from - fragment->first, to - from, out + (from - begin)));
+            }
+            return {};
+        }};
+}
+
+}  // namespace
+
+Status OuterTrainer::keep(OwnState &own) {
+    if (method_.is_local()) return {};
+    RoundRecord round{round_steps_, quiet_at_, away_ ? 1U : 0U, returned_ ? 1U : 0U, 0, last_weight_};
+    bool complete = true;
+    PCCL_TRY(keep_flights(own, complete));
+    round.lacks_average = complete ? 0 : 1;
+    own.put("round", &round);
+    std::vector<FragmentRecord> records(layout_.fragments.size());
+    for (std::size_t i = 0; i < replaced_.size(); ++i)
+        records[i].replaced = replaced_[i];
+    for (const std::size_t i : unmerged_)
+        records[i].unmerged = 1;
+    for (const Flight &flight : flights_)
+        records[flight.fragment].uncontributed = flight.contributed ? 0 : 1;
+    own.put("fragments", records.data(), records.size());
+    const std::size_t bytes = state_.size * sizeof(float);
+    if (state_.start) own.refer_to("start", state_.start, bytes);
+    if (state_.overlay_momentum) own.refer_to("overlay momentum", state_.overlay_momentum, bytes);
+    if (away_) own.refer_to("left", state_.left, bytes);
+    if (sharded_) sharded_->keep(own);
+    return {};
+}
+
+/// Waits for the averages in flight, and leaves them to be applied at their steps.
+Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
+    const Stopwatch blocked(status_.blocked_s);
+    const bool was_interrupted = interrupted_;
+    const std::deque<Average> &averages = averager_->await_arrival();
+    if (interrupted_ && !was_interrupted) return interruption();
+    std::vector<FlightRecord> records(layout_.fragments.size());
+    if (state_.counters.held != 0) records.front().kind = kWithAverage;
+    complete = !resyncing_;
+    std::vector<std::pair<const Fragment *, ReadFragment>> residuals, arrived;
+    for (std::size_t i = 0; i < flights_.size(); ++i) {
+        const Average &average = averages[i];
+        complete &= average.outcome.code() == pcclSuccess;
+        if (!average.outcome) continue;
+        const std::size_t index = flights_[i].fragment;
+        records[index] = {average.nothing ? kWithoutAverage : kWithAverage, flights_[i].apply_at, average.average_s,
+                          average.step_s};
+        if (!replaces_residual(average)) continue;
+        const Fragment &fragment = layout_.fragments[index];
+        residuals.emplace_back(&fragment,
+                               [next = state_.next_residual + fragment.first](std::size_t first, std::size_t n, float *out) {
+                                   return device::copy_now(out, next + first, n * sizeof(float));
+                               });
+    }
+    own.put("flights", records.data(), records.size());
+    for (std::size_t i = 0; i < records.size() && complete; ++i) {
+        if (records[i].kind == kWithAverage)
+            arrived.emplace_back(&layout_.fragments[i], std::bind_front(&StoredAverage::copy, &averages_[i]));
+    }
+    if (!residuals.empty()) own.parts["residual"] = overlaid(state_.residual, state_.size, std::move(residuals));
+    if (!arrived.empty()) own.parts["average"] = overlaid(nullptr, state_.size, std::move(arrived));
+    return {};
+}
+
+bool OuterTrainer::fits(const OwnState &own) const {
+    const std::size_t fragments = layout_.fragments.size();
+    const auto fills = [&](const char *name, const float *buffer) {
+        return buffer ? own.has_size(name, state_.size * sizeof(float)) : !own.has(name);
+    };
+    const bool sizes = own.has_size("round", sizeof(RoundRecord)) &&
+                       own.has_size("fragments", fragments * sizeof(FragmentRecord)) &&
+                       own.has_size("flights", fragments * sizeof(FlightRecord)) && fills("start", state_.start) &&
+                       fills("overlay momentum", state_.start) && fills("left", state_.left) &&
+                       fills("residual", state_.residual) && fills("average", state_.average);
+    if (!sizes || (sharded_ && !sharded_->fits(own, layout_.fragments.front().count))) return false;
+    const auto records = fragments_of(own, layout_);
+    for (std::size_t i = 0; i < fragments; ++i) {
+        if (records[i].replaced != kAllFinite && records[i].replaced >= layout_.fragments[i].count) return false;
+        if (!state_.left && (records[i].unmerged != 0 || records[i].uncontributed != 0)) return false;
+    }
+    return round_of(own).away == 0 || own.has("left");
+}
+
+void OuterTrainer::offer(const OwnState &own) {
+    state_.counters.held = round_of(own).quiet_at == state_.counters.inner_steps ? 0 : kResumed;
+}
+
+Status OuterTrainer::resume(const OwnState &own) {
+    const RoundRecord round = round_of(own);
+    round_steps_ = round.steps;
+    quiet_at_ = round.quiet_at;
+    away_ = round.away != 0;
+    returned_ = round.returned != 0;
+    last_weight_ = round.last_weight;
+    const auto records = fragments_of(own, layout_);
+    for (std::size_t i = 0; i < records.size(); ++i) {
+        replaced(layout_.fragments[i]) = records[i].replaced;
+        if (records[i].unmerged != 0) unmerged_.push_back(i);
+    }
+    if (sharded_) PCCL_TRY(sharded_->resume(own));
+    PCCL_TRY(arithmetic_->wait());
+    PCCL_TRY(own.get_buffer("start", state_.start));
+    if (state_.overlay_momentum) PCCL_TRY(own.get_buffer("overlay momentum", state_.overlay_momentum));
+    PCCL_TRY(own.get_buffer("left", state_.left));
+    return own.get_buffer("residual", state_.residual);
+}
+
+/// All members call this. `own` is NULL at a peer that has received the outer state.
+Status OuterTrainer::resume_flights(const OwnState *own) {
+    const bool sends = own && round_of(*own).lacks_average == 0;
+    shared_flights_.assign(layout_.fragments.size(), {});
+    arithmetic_->zero(state_.average, state_.average_size);
+    if (state_.residual) arithmetic_->copy(state_.residual, state_.next_residual, state_.size);  // for collect()
+    Status outcome = arithmetic_->wait();
+    if (sends) own->get("flights", shared_flights_.data());
+    for (std::size_t i = 0; i < layout_.fragments.size(); ++i) {
+        const Fragment &fragment = layout_.fragments[i];
+        float *const average = state_.average + state_.place_of(fragment);
+        averages_[i].reset(average, fragment.count);
+        if (sends && outcome && shared_flights_[i].kind == kWithAverage)
+            outcome = own->get_buffer("average", average, fragment.first * sizeof(float), fragment.count * sizeof(float));
+    }
+    SyncResult result;
+    if (outcome) outcome = membership_->synchronize_again(sends, result);
+    const auto records = std::exchange(shared_flights_, {});
+    status_.tx_bytes += result.tx_bytes;
+    status_.rx_bytes += result.rx_bytes;
+    if (outcome.code() == pcclNoSharedStateAvailable) return {};  // no member has the averages
+    PCCL_TRY(outcome);
+    const auto kept = own ? fragments_of(*own, layout_) : std::vector<FragmentRecord>(records.size());
+    for (std::size_t i = 0; i < records.size(); ++i)
+        if (records[i].kind != 0) flights_.push_back({i, records[i].apply_at, kept[i].uncontributed == 0});
+    std::ranges::sort(flights_, {}, [](const Flight &flight) { return std::pair(flight.apply_at, flight.fragment); });
+    for (const Flight &flight : flights_) {
+        Average average;
+        average.world = average.counted = membership_->world();
+        average.nothing = records[flight.fragment].kind != kWithAverage;
+        average.average_s = records[flight.fragment].average_s;
+        average.step_s = records[flight.fragment].step_s;
+        averager_->restore(std::move(average));
+    }
+    return {};
+}
+
+}  // namespace pccl::train

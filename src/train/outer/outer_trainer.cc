@@ -1,0 +1,702 @@
+// See train/outer/outer_trainer.h.
+#include "train/outer/outer_trainer.h"
+
+#include <algorithm>
+#include <array>
+#include <string>
+#include <utility>
+
+#include <pccl/extend.h>
+
+#include "base/arguments.h"
+#include "base/trainer_tags.h"
+#include "train/average/sparse_average.h"
+#include "train/compute/host_step.h"
+#include "train/compute/vector.h"
+#include "train/config.h"
+
+namespace pccl::train {
+namespace {
+
+constexpr std::uint64_t kFirstTag = trainer_tags::kRounds;
+constexpr std::uint64_t kAttendanceTag = trainer_tags::kAttendance;
+static_assert(kTagsPerAverage == trainer_tags::kPerAverage);
+constexpr std::uint32_t kMostSkipped = 3;  // boundaries in a row without newcomers, because of programs that are late
+constexpr std::uint32_t kStaleRounds = 3;  // a peer without a finite contribution in this many rounds receives the run's state
+constexpr double kShortestAverageS = 1e-3;
+
+}  // namespace
+
+OuterTrainer::OuterTrainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives,
+                           std::vector<Parameter> parameters)
+    : Trainer(config, std::move(collectives), std::move(parameters)), rule_(config_) {}
+
+OuterTrainer::~OuterTrainer() {
+    interrupted_ = true;
+    attendance_.reset();
+    averager_.reset();  // before the buffers that it uses
+    source_.reset();
+}
+
+void OuterTrainer::stop() {
+    if (attendance_) attendance_->end();
+    averager_->close();
+    source_.reset();
+}
+
+bool OuterTrainer::delayed() const { return method_.is_delayed(); }
+
+Status OuterTrainer::open() {
+    PCCL_TRY(Trainer::open());
+    rounds_.emplace(config_, layout_.fragments.size(), delayed(), state_.counters);
+    auto averaging = make_arithmetic(place_, parameters_, nullptr);
+    if (!averaging) return averaging.error();
+    averaging_ = std::move(*averaging);
+    averages_.resize(layout_.fragments.size());
+    if (place_.host() && !config_.sharded && (method_.is_sparse() || !collectives_->repairs()))
+        streams_ = std::make_unique<AverageStreams>();
+    Reducer *reducer = nullptr;
+    if (config_.sharded) {
+        sharded_ = std::make_unique<ShardedStep>(*collectives_, rule_, state_.parameters);
+        reducer = sharded_.get();
+    } else {
+        if (method_.is_sparse())
+            whole_ = std::make_unique<SparseAverage>(*collectives_, *averaging_, config_, streams_.get());
+        else
+            whole_ = std::make_unique<WholeAverage>(*collectives_, *averaging_, streams_.get());
+        reducer = whole_.get();
+    }
+    const auto rounds = static_cast<std::uint32_t>(layout_.fragments.size());  // each fragment has one average per round
+    averager_ = std::make_unique<Averager>(*collectives_, *reducer, *averaging_, interrupted_, kStaleRounds * rounds);
+    if (state_.start) arithmetic_->copy(state_.parameters, state_.start, state_.size);
+    if (config_.quorum != 0) {
+        const Attendance::Options options{config_.quorum, std::chrono::milliseconds(config_.grace_ms), kAttendanceTag,
+                                          !consensus_.is_single_process()};
+        attendance_ = std::make_unique<Attendance>(*collectives_, options, [this](Presence p) { return stand_in(p); });
+    }
+    return arithmetic_->wait();
+}
+
+void OuterTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
+    pcclTensorInfo_t info{};
+    if (shared_flights_.empty()) {
+        if (!delayed() || config_.newcomers != pcclNewcomersSharePending) return;
+        if (source_) source_->dropped(0);
+        if (state_.counters.held != 1) {
+            arithmetic_->zero(state_.average, state_.size);
+            averages_.front().reset(state_.average, layout_.fragments.front().count);
+        }
+        averages_.front().expand();
+    } else {
+        info.name = "pccl.flights";
+        info.data = shared_flights_.data();
+        info.count = shared_flights_.size() * sizeof(FlightRecord);
+        info.datatype = pcclUint8;
+        tensors.push_back(info);
+    }
+    info.name = "pccl.pending_average";
+    info.data = state_.average;
+    info.count = state_.average_size;
+    info.datatype = pcclFloat;
+    tensors.push_back(info);
+}
+
+bool OuterTrainer::is_due() const { return prepared_ = is_called() || has_schedule(); }
+
+bool OuterTrainer::is_known_due() const { return presence_ >= Presence::called || (!away_ && has_schedule()); }
+
+/// True if the next step does more than to count, whatever the other programs do.
+bool OuterTrainer::has_schedule() const {
+    if (method_.is_local()) return false;
+    if (config_.round_ms != 0) return true;
+    const std::uint64_t next = state_.counters.inner_steps + 1;
+    return (!delayed() && !flights_.empty() && flights_.front().apply_at <= next) || rounds_->begins(next);
+}
+
+/// The question for the next outer step is asked halfway between two outer steps, so that its round trip is hidden behind inner
+/// steps. Any time would be correct: only the order of questions matters.
+bool OuterTrainer::asks_ahead(std::uint64_t step) const {
+    const std::uint64_t ahead = rounds_->length() / layout_.fragments.size() / 2;
+    return ahead != 0 && rounds_->begins(step + ahead);
+}
+
+Status OuterTrainer::advance(bool end_round) {
+    if (!rounds_->adapts()) return count_step(end_round);
+    Clock &clock = collectives_->clock();
+    if (left_at_ != Clock::Time()) steps_s_ += std::chrono::duration<double>(clock.now() - left_at_).count();
+    Status outcome = count_step(end_round);
+    left_at_ = clock.now();
+    return outcome;
+}
+
+Status OuterTrainer::count_step(bool end_round) {
+    ++round_steps_;
+    returned_ = away_;
+    if (presence_ >= Presence::called) PCCL_TRY(return_to_run());
+    if (away_) return {};  // a round was made after the program's last is_due(), so it has not prepared its parameters
+    end_round |= presence_ == Presence::over;
+    std::uint64_t &step = state_.counters.inner_steps;
+    ++step;
+    if (method_.is_local()) return {};
+    const std::chrono::milliseconds limit(config_.round_ms);
+    if (end_round || (limit.count() != 0 && collectives_->clock().now() - round_start_ >= limit)) {
+        step = rounds_->end(step);
+    }
+    PCCL_TRY(land_due());
+    // A newcomer that catches up can become ready at any moment, and an earlier answer would cost it a round.
+    if (asks_ahead(step) && !(source_ && source_->has_followers())) membership_->ask_ahead();
+    return begin_due();
+}
+
+Status OuterTrainer::land_due() {
+    while (!flights_.empty() && !delayed() && flights_.front().apply_at <= state_.counters.inner_steps)
+        PCCL_TRY(land());
+    return {};
+}
+
+/// Applies the earliest average in flight, for methods without a delay of a round. The parameters merge with an average that
+/// contains the program's steps. They follow any other average, so that these steps stay in them.
+Status OuterTrainer::land() {
+    const Flight flight = flights_.front();
+    const Fragment &fragment = layout_.fragments[flight.fragment];
+    const auto remember = [&] {
+        arithmetic_->copy(state_.parameters + fragment.first, state_.left + fragment.first, fragment.count);
+    };
+    bool has_average = false;
+    PCCL_TRY(collect(has_average));
+    if (!absent_ && !flight.contributed) remember();
+    const bool replaces = flight.contributed && method_.merge == Merge::replace;
+    bool published = false;
+    if (has_average) PCCL_TRY(apply(fragment, replaces ? &published : nullptr));
+    if (published) return {};
+    if (!absent_) {
+        flight.contributed ? merge(fragment) : follow(fragment);
+    } else if (flight.contributed) {
+        remember();
+        unmerged_.push_back(flight.fragment);
+    }
+    return {};
+}
+
+/// Begins the outer steps that are due after the present inner step.
+Status OuterTrainer::begin_due() {
+    bool begun = false;
+    for (std::size_t i = 0; i < layout_.fragments.size(); ++i) {
+        if (!rounds_->begins(i, state_.counters.inner_steps)) continue;
+        PCCL_TRY(delayed() ? begin_delayed(i) : begin(i));
+        begun = true;
+    }
+    if (!begun) return {};
+    rounds_->begun();
+    return boundary();
+}
+
+Status OuterTrainer::begin(std::size_t index) {
+    const Fragment &fragment = layout_.fragments[index];
+    while (state_.one_fragment && !flights_.empty())  // only after a checkpoint with a longer overlap
+        PCCL_TRY(land());
+    PCCL_TRY(admit_before_launch());
+    claim_average(index);
+    take_pseudo_gradient(fragment);
+    PCCL_TRY(launch(index));
+    return land_due();
+}
+
+/// The pseudo-gradient is measured from the start of this round, before the previous round's average moves the outer parameters.
+Status OuterTrainer::begin_delayed(std::size_t index) {
+    const Fragment &fragment = layout_.fragments[index];
+    bool has_average = state_.counters.held != 0 && !resyncing_;
+    state_.counters.held = 0;
+    if (!flights_.empty()) PCCL_TRY(collect(has_average));
+    take_pseudo_gradient(fragment);
+    bool published = false;
+    if (has_average) PCCL_TRY(apply(fragment, state_.start || second_sync_ ? nullptr : &published));
+    if (second_sync_) PCCL_TRY(resynchronize());
+    if (!published) restart(fragment);
+    PCCL_TRY(admit_before_launch());
+    claim_average(index);
+    return launch(index);
+}
+
+/// The memory of the fragment's last average will be overwritten. A launch must follow.
+void OuterTrainer::claim_average(std::size_t index) {
+    if (source_) source_->launching(index, state_.one_fragment);
+    // Which pages an average writes depends on the members.
+    if (std::exchange(launched_world_, membership_->world()) == membership_->world() || !computes_difference()) return;
+    if (config_.quantization.algorithm != pcclQuantNone || method_.is_sparse()) state_.release(state_.average);
+    if (state_.next_residual) state_.release(state_.next_residual);
+}
+
+/// A newcomer that resynchronizes receives the state after the members' outer step.
+Status OuterTrainer::resynchronize() {
+    const StateSource::Pause pause(source_.get());
+    PCCL_TRY(arithmetic_->wait());
+    const Stopwatch blocked(status_.blocked_s);
+    if (resyncing_) membership_->changed();  // the members' revision increased as well
+    SyncResult result;
+    auto outcome = membership_->synchronize(
+        resyncing_ ? PCCL_SHARED_STATE_SYNC_STRATEGY_RECEIVE_ONLY : PCCL_SHARED_STATE_SYNC_STRATEGY_SEND_ONLY, result);
+    const bool members_gone = resyncing_ && outcome.code() == pcclNoSharedStateAvailable;
+    second_sync_ = resyncing_ = false;
+    if (source_) source_->synchronized(state_.counters.outer_steps, result.received);
+    status_.tx_bytes += result.tx_bytes;
+    status_.rx_bytes += result.rx_bytes;
+    if (result.received) status_.events |= PCCL_TRAINER_STATE_RECEIVED;
+    return members_gone ? Status{} : outcome;  // the pending average was lost with the other members
+}
+
+/// A pseudo-gradient that is not finite is replaced by zeros. It then affects neither the other peers nor the start of this
+/// peer's next round.
+void OuterTrainer::take_pseudo_gradient(const Fragment &fragment) {
+    float *const out = pseudo_gradient_of(fragment);
+    const bool computes = computes_difference();
+    if (absent_) return computes ? void() : arithmetic_->zero(out, fragment.count);
+    const float *start = state_.start ? state_.start : state_.parameters;
+    // After a replacement of parameters the steps since then are not a whole round.
+    not_finite_ = std::exchange(replaced(fragment), kAllFinite);
+    if (computes) return;
+    if (not_finite_ == kAllFinite) {
+        const std::size_t first = arithmetic_->subtract(fragment, start, out);
+        if (first != fragment.count) not_finite_ = first;
+    }
+    if (not_finite_ != kAllFinite) arithmetic_->zero(out, fragment.count);
+}
+
+/// A contribution with its memory, and with the calls that the averager makes.
+Contribution OuterTrainer::buffers_for(std::size_t index) {
+    const Fragment &fragment = layout_.fragments[index];
+    Contribution c;
+    c.send = pseudo_gradient_of(fragment);
+    c.recv = state_.average + state_.place_of(fragment);
+    c.result = &averages_[index];
+    if (state_.next_residual) {
+        c.residual = state_.residual + fragment.first;
+        c.next_residual = state_.next_residual + fragment.first;
+    }
+    if (computes_difference())
+        c.difference = &difference_.emplace(Difference{parameters_, fragment, state_.parameters});
+    else if (c.send == c.recv)
+        c.refill = [this, &fragment, out = c.send] { static_cast<void>(averaging_->subtract(fragment, state_.parameters, out)); };
+    c.optimistic = c.send == c.recv && !method_.is_sparse() && state_.size * sizeof(float) >= collectives_->large_state_bytes();
+    if (source_) {
+        c.arrived = [source = source_.get(), index, result = c.result,
+                     penalty = rule_.penalty(state_.counters)](const Average &average) {
+            source->arrived(index, average.outcome && !average.nothing ? result : nullptr, penalty);
+        };
+    }
+    return c;
+}
+
+Status OuterTrainer::launch(std::size_t index, bool entering) {
+    const Fragment &fragment = layout_.fragments[index];
+    Contribution c = buffers_for(index);
+    c.count = fragment.count;
+    c.tag = kFirstTag + kTagsPerAverage * index;
+    c.quantization = config_.quantization;
+    c.weighted = config_.weighted;
+    c.weight = weight_given_ ? weight_ : static_cast<double>(round_steps_);
+    if (ending_ && round_steps_ == 0 && !weight_given_) c.weight = last_weight_;  // a further fragment with the same steps
+    c.late = absent_ || entering;
+    c.entering = entering;
+    c.average_s = average_s_;
+    // Streaming has no use for this time. Its average reports 0 only if all members are in their last rounds.
+    if (method_.is_overlapped()) c.average_s = ending_ ? 0.0 : std::max(average_s_, kShortestAverageS);
+    c.step_s = absent_ ? 0.0 : steps_s_ / static_cast<double>(std::max<std::uint64_t>(round_steps_, 1));
+    c.not_finite = c.late ? kAllFinite : not_finite_;
+    c.verify = config_.verify_every != 0 && state_.counters.outer_steps % config_.verify_every == 0;
+    if (c.verify) status_.digest = c.digest = arithmetic_->digest(state_);
+    PCCL_TRY(arithmetic_->wait());  // the averager's thread uses the pseudo-gradient from here on
+    if (sharded_) sharded_->set_penalty(status_.penalty = rule_.penalty(state_.counters));
+    if ((!absent_ || ending_) && attendance_) attendance_->arrive(rounds_->ending());
+    averager_->launch(c);
+    flights_.push_back({index, state_.counters.inner_steps + (method_.is_overlapped() ? config_.overlap_steps : 0), !absent_});
+    round_start_ = collectives_->clock().now();
+    if (absent_) return {};
+    last_weight_ = c.weight;
+    round_steps_ = 0;
+    steps_s_ = 0.0;
+    weight_ = 0.0;
+    weight_given_ = false;
+    return {};
+}
+
+/// Waits for the earliest average in flight.
+Status OuterTrainer::collect(bool &has_average) {
+    Average average;
+    {
+        const Stopwatch blocked(status_.blocked_s);
+        average = averager_->wait();
+    }
+    const Fragment &fragment = layout_.fragments[flights_.front().fragment];
+    flights_.pop_front();
+    status_.tx_bytes += average.tx_bytes;
+    status_.rx_bytes += average.rx_bytes;
+    status_.communicating_s += average.seconds;
+    if (!average.outcome) return average.outcome;
+    set_world_size(average.world);
+    status_.contributors = average.world - std::min(average.entering, average.world);
+    status_.late = average.late;
+    average_s_ = average.seconds;
+    rounds_->adapt(average.average_s, average.step_s);
+    diverged_ |= average.diverged;
+    stale_ |= average.stale;
+    own_stale_ |= average.own_stale;
+    has_average = !average.nothing;
+    others_continue_ = average.average_s > 0.0;
+    if (replaces_residual(average) && streams_ && state_.pseudo_gradient == state_.average)
+        streams_->commit_residual(average.world);
+    else if (replaces_residual(average))
+        arithmetic_->copy(state_.next_residual + fragment.first, state_.residual + fragment.first, fragment.count);
+    return note_contributions(fragment, average);
+}
+
+bool OuterTrainer::replaces_residual(const Average &average) const {
+    // A peer that is alone rounds nothing, unless it has lost the others during an average that was repaired.
+    const bool rounded = average.world > 1 || (collectives_->repairs() && average.counted > 1);
+    return state_.next_residual && !average.nothing && rounded;
+}
+
+/// Counts and logs contributions and averages that are not finite. All members have the same information.
+Status OuterTrainer::note_contributions(const Fragment &fragment, const Average &average) {
+    status_.left_out = average.own_left_out;
+    if (average.step_overflow != kAllFinite) return note_step_overflow(fragment, average.step_overflow);
+    const bool overflows = average.overflow != kAllFinite;
+    if (average.left_out == 0 && !overflows) return {};
+    std::string words;
+    std::uint64_t peer = 0;
+    std::size_t element = average.overflow;
+    if (average.left_out != 0) {
+        peer = average.non_finite.peer();
+        element = average.non_finite.element();
+        words = "the contribution of peer " + std::to_string(peer) +
+                (average.own_left_out && peer == collectives_->self() ? " (this one)" : "") +
+                " is not finite: " + words_of(fragment, element) + " is infinite or not a number. ";
+        if (average.left_out > 1)
+            words += "In total, " + std::to_string(average.left_out) + " contributions are not finite" +
+                     (average.own_left_out && peer != collectives_->self() ? ", including this peer's. " : ". ");
+        if (config_.non_finite == pcclNonFiniteFail)
+            words += "The round fails because `non_finite` is pcclNonFiniteFail";
+        else if (average.counted == 0)
+            words += "No outer step is made";
+        else
+            words += "The average contains the other " + std::to_string(average.counted);
+    } else {
+        words = "the average is not finite although all contributions are: " + words_of(fragment, element) +
+                " overflows. No outer step is made";
+    }
+    note_not_finite(peer, element < fragment.count ? place_in(fragment, element).parameter : SIZE_MAX, words);
+    return config_.non_finite == pcclNonFiniteFail ? invalid(words) : Status{};
+}
+
+/// The state and the average are bit-identical at all members, so all members call this.
+Status OuterTrainer::note_step_overflow(const Fragment &fragment, std::size_t element) {
+    const std::string words =
+        "the outer step is not finite although the average is: " + words_of(fragment, element) +
+        " or its momentum overflows. The step is not applied. Use a smaller outer_learning_rate or outer_momentum";
+    note_not_finite(0, place_in(fragment, element).parameter, words);
+    return config_.non_finite == pcclNonFiniteFail ? invalid(words) : Status{};
+}
+
+Status OuterTrainer::apply(const Fragment &fragment, bool *published) {
+    const StateSource::Pause pause(source_.get());
+    StoredAverage &average = averages_[index_of(fragment)];
+    float *p = state_.parameters + fragment.first;
+    double squares = 0.0;
+    std::size_t overflow = fragment.count;
+    if (!sharded_) status_.penalty = rule_.penalty(state_.counters);
+    if (sharded_) {  // the gathered values are the parameters after the step
+        squares = squared_distance(average.expand(), p, fragment.count);
+        std::copy_n(average.expand(), fragment.count, p);
+    } else if (place_.host()) {
+        const bool publishes = published && !absent_ && are_on_host(parameters_);
+        overflow = HostStep{rule_, state_, fragment, average, status_.penalty, publishes ? &parameters_ : nullptr}.make(squares);
+        if (publishes) *published = overflow == fragment.count;
+    } else {
+        float *momentum = state_.momentum ? state_.momentum + fragment.first : nullptr;
+        overflow = arithmetic_->step(rule_, p, momentum, average.expand(), status_.penalty, fragment.count, squares);
+        if (source_) PCCL_TRY(arithmetic_->wait());
+    }
+    if (source_ && overflow != fragment.count) source_->dropped(index_of(fragment));
+    if (overflow != fragment.count) return note_step_overflow(fragment, overflow);
+    if (source_) source_->applied(index_of(fragment), average, status_.penalty);
+    if (method_.outer_step == OuterStep::penalized) rule_.moved(state_.counters, squares);
+    ++state_.counters.outer_steps;
+    membership_->changed();
+    status_.events |= PCCL_TRAINER_OUTER_STEP;
+    return {};
+}
+
+std::size_t &OuterTrainer::replaced(const Fragment &fragment) {
+    replaced_.resize(layout_.fragments.size(), kAllFinite);
+    return replaced_[index_of(fragment)];
+}
+
+/// Called when parameters of the fragment to merge are not finite. The next inner step would spread that to all fragments, so all
+/// fragments take the outer parameters. The other fragments are in the middle of a round, which is lost.
+void OuterTrainer::heal(const Fragment &merged) {
+    pcclLogWarning("parameters of this peer are infinite or not a number. They are replaced by the outer parameters");
+    for (const Fragment &other : layout_.fragments) {
+        const std::size_t first = &other == &merged ? kAllFinite : not_finite_in(other);
+        if (first == kAllFinite) continue;
+        replaced(other) = first;
+        publish(other);
+    }
+    publish(merged);
+}
+
+/// The first parameter that is not finite, as an element of the fragment.
+std::size_t OuterTrainer::not_finite_in(const Fragment &fragment) const {
+    const std::size_t first = arithmetic_->first_not_finite(fragment);
+    return first == fragment.count ? kAllFinite : first;
+}
+
+/// Sets the caller's parameters after the outer step of a fragment, for methods without a delay of a round.
+void OuterTrainer::merge(const Fragment &fragment) {
+    const bool mixes = method_.merge == Merge::mix;
+    const float own = mixes ? config_.mixing : 0.0F;
+    if (mixes && not_finite_in(fragment) != kAllFinite) return heal(fragment);
+    if (own == 0.0F) return publish(fragment);
+    arithmetic_->mix(fragment, state_.parameters, own);
+}
+
+/// Sets the start of the next round: the outer parameters or, in eager DiLoCo, the outer parameters moved by this peer's share of
+/// the average in flight.
+void OuterTrainer::restart(const Fragment &fragment) {
+    if (!state_.start) return publish(fragment);
+    const auto peers = static_cast<float>(std::max<std::uint32_t>(membership_->world(), 1));
+    const float momentum = config_.outer_optimizer == pcclOuterSgd ? 0.0F : config_.outer_momentum;
+    float *const own = pseudo_gradient_of(fragment);  // without momentum it is its own momentum, and does not change
+    arithmetic_->overlay(state_.start + fragment.first, state_.overlay_momentum ? state_.overlay_momentum + fragment.first : own,
+                         state_.parameters + fragment.first, own, config_.outer_learning_rate / peers, momentum, fragment.count);
+    publish(fragment, state_.start);
+}
+
+bool OuterTrainer::skips_admission(bool late) {
+    skipped_ = late && skipped_ < kMostSkipped ? skipped_ + 1 : 0;
+    return skipped_ != 0;
+}
+
+/// Admits newcomers and repairs states. All members do this at the same point of the run.
+Status OuterTrainer::boundary() {
+    const Stopwatch blocked(status_.blocked_s);
+    bool wait = false;
+    if (!admits_early_) PCCL_TRY(membership_->newcomers_wait(wait));
+    bool too_few = membership_->world() < config_.min_peers, diverged = diverged_ || stale_;
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::world, too_few));
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::repair, diverged));
+    if (!wait && !too_few && !diverged) {
+        if (!admits_early_) skipped_ = 0;
+        return {};
+    }
+    // A late program may be changing the shared tensors, so a later round admits newcomers.
+    bool late = status_.late != 0 && shares_tensors();
+    if (attendance_) PCCL_TRY(consensus_.any(IslandConsensus::Topic::lateness, late));
+    if (skips_admission(late)) return {};
+    const StateSource::Pause pause(source_.get());
+    PCCL_TRY(drain());
+    PCCL_TRY(arithmetic_->wait());
+    diverged |= consensus_.is_single_process() && (diverged_ || stale_);
+    if (diverged) {
+        if (diverged_) status_.events |= PCCL_TRAINER_DIVERGED;
+        if (own_stale_)
+            pcclLogWarning(
+                "this peer has made no finite contribution for three rounds. It receives the run's state from the others");
+        state_.forget_survey();
+        membership_->request_sync(own_stale_);
+        diverged_ = stale_ = own_stale_ = false;
+    }
+    bool grown = false;
+    if (wait) PCCL_TRY(membership_->admit(grown));
+    SyncResult result;
+    PCCL_TRY(membership_->await_quorum(result));
+    return record_sync(result);
+}
+
+/// Waits for all averages in flight and applies them. A delayed method keeps its average for the next outer step unless
+/// `newcomers` is pcclNewcomersDrain or a state must be repaired.
+Status OuterTrainer::drain() {
+    while (!flights_.empty() && !delayed())
+        PCCL_TRY(land());
+    while (!flights_.empty()) {
+        const Fragment &fragment = layout_.fragments[flights_.front().fragment];
+        bool has_average = false;
+        PCCL_TRY(collect(has_average));
+        if (config_.newcomers == pcclNewcomersDrain || diverged_ || stale_) {
+            if (has_average) PCCL_TRY(apply(fragment));
+            if (state_.start) arithmetic_->zero(pseudo_gradient_of(fragment), fragment.count);
+            restart(fragment);
+        } else {
+            state_.counters.held = has_average ? 1 : 0;
+        }
+    }
+    return {};
+}
+
+Status OuterTrainer::on_synchronized(const SyncResult &result) {
+    const bool resumes = state_.counters.held == kResumed;
+    entering_ = state_.counters.held == kBeforeLaunch;
+    if (resumes || entering_) state_.counters.held = 0;
+    if (source_) source_->synchronized(state_.counters.outer_steps, result.received || state_.counters.held != 0);
+    if (result.founded && !resumes) quiet_at_ = state_.counters.inner_steps;
+    if (result.newcomer || result.received) {
+        averager_->renew();
+        replaced_.clear();
+        if (state_.residual && !result.resumed) arithmetic_->zero(state_.residual, state_.size);
+        if (state_.start) {
+            arithmetic_->copy(state_.parameters, state_.start, state_.size);
+            if (state_.overlay_momentum) arithmetic_->zero(state_.overlay_momentum, state_.size);
+        }
+        publish_all();
+    }
+    second_sync_ = delayed() && config_.newcomers == pcclNewcomersResync && state_.counters.held != 0;
+    resyncing_ = second_sync_ && result.newcomer;
+    round_start_ = collectives_->clock().now();
+    if (!absent_ && (!entering_ || result.newcomer)) round_steps_ = 0;
+    if (result.own) PCCL_TRY(resume(*result.own));
+    if (resumes && method_.schedule != Schedule::synchronous) PCCL_TRY(resume_flights(result.own));
+    if (!absent_ && attendance_) attendance_->begin();
+    return {};
+}
+
+void OuterTrainer::abandon() {
+    if (attendance_) attendance_->end();
+    away_ = returned_ = false;
+    unmerged_.clear();
+    skipped_ = 0;
+    missed_outcome_ = {};
+    for (; !flights_.empty(); flights_.pop_front())
+        static_cast<void>(averager_->wait());
+    source_.reset();
+    state_.counters.held = 0;
+    if (sharded_) sharded_->forget();
+    second_sync_ = resyncing_ = diverged_ = stale_ = own_stale_ = false;
+    averager_->renew();
+    replaced_.clear();
+    weight_ = 0.0;
+    weight_given_ = false;
+}
+
+Status OuterTrainer::conclude() {
+    if (method_.is_local()) return {};
+    const Stopwatch blocked(status_.blocked_s);
+    if (attendance_) attendance_->end();
+    on_quorum(false);
+    away_ = false;  // the program's parameters are replaced
+    missed_outcome_ = {};
+    if (state_.counters.held != 0) {
+        state_.counters.held = 0;
+        if (!resyncing_) PCCL_TRY(apply(layout_.fragments.front()));
+        if (second_sync_) PCCL_TRY(resynchronize());
+    }
+    while (!flights_.empty()) {
+        const Fragment &fragment = layout_.fragments[flights_.front().fragment];
+        bool has_average = false;
+        PCCL_TRY(collect(has_average));
+        if (has_average) PCCL_TRY(apply(fragment));
+    }
+    if (config_.verify_every != 0) status_.digest = arithmetic_->digest(state_);
+    // The program gets the outer parameters, so an exact checkpoint of this state has no open round.
+    quiet_at_ = state_.counters.inner_steps;
+    round_steps_ = 0;
+    weight_ = 0.0;
+    weight_given_ = returned_ = false;
+    unmerged_.clear();
+    replaced_.clear();
+    if (state_.start) {
+        arithmetic_->copy(state_.parameters, state_.start, state_.size);
+        if (state_.overlay_momentum) arithmetic_->zero(state_.overlay_momentum, state_.size);
+    }
+    return {};
+}
+
+// ------------------------------------------------------------------------------------------- rounds without the program --
+
+void OuterTrainer::begin_use() const {
+    if (attendance_) attendance_->enter();
+}
+
+void OuterTrainer::end_use() const {
+    if (attendance_) attendance_->leave(rounds_->present());
+}
+
+/// True if the program must learn at its next step of rounds that were made without it, or if its round is over.
+bool OuterTrainer::is_called() const { return attendance_ && (away_ || attendance_->is_over(rounds_->present())); }
+
+Status OuterTrainer::attend() {
+    if (!attendance_) return {};
+    if (!consensus_.is_single_process()) PCCL_TRY(missed_outcome_);  // its processes meet no more
+    const bool prepared = std::exchange(prepared_, true);
+    do {
+        if (interrupted_) return consensus_.conclude(interruption());
+        presence_ = Presence::stepping;
+        if (prepared && is_called()) presence_ = attendance_->is_over(rounds_->present()) ? Presence::over : Presence::called;
+        PCCL_TRY(meet(presence_));
+    } while (presence_ < Presence::stepping);
+    return {};
+}
+
+/// On the attendance's thread. The program receives a failure at its next step.
+std::optional<Attendance::Round> OuterTrainer::stand_in(Presence presence) {
+    missed_outcome_ = meet(presence);
+    if (!missed_outcome_) return std::nullopt;
+    return rounds_->present();
+}
+
+/// Replaces the presence of this program by that of its island, and makes the round without the programs if that is `late`.
+Status OuterTrainer::meet(Presence &presence) {
+    auto least = static_cast<std::uint64_t>(presence);
+    PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::attendance, least));
+    presence = static_cast<Presence>(least);
+    attendance_->met();
+    return presence == Presence::late ? consensus_.conclude(miss_round()) : Status{};
+}
+
+/// Makes the present round without the program. The parameters belong to the program meanwhile.
+Status OuterTrainer::miss_round() {
+    const auto round = [this]() -> Status {
+        if (!away_) arithmetic_->copy(state_.start ? state_.start : state_.parameters, state_.left, state_.size);
+        away_ = true;
+        if (skipped_ == kMostSkipped) return leave_for_newcomers();
+        state_.counters.inner_steps = rounds_->end(state_.counters.inner_steps + 1);
+        PCCL_TRY(land_due());
+        return begin_due();
+    };
+    PCCL_TRY(without_program(round));
+    ++status_.rounds_missed;
+    missed_events_ |= PCCL_TRAINER_MISSED_ROUND;
+    return {};
+}
+
+/// Newcomers have waited for several rounds, because this program could be changing shared tensors. The others admit them without
+/// this peer, which joins again when its program is back.
+Status OuterTrainer::leave_for_newcomers() {
+    pcclLogWarning("this peer leaves the run until its program makes a step, because newcomers have to be admitted");
+    PCCL_TRY(collectives_->disconnect());
+    return Error{pcclMasterConnectionFailed, "this peer has left the run, because its program was late for several rounds"};
+}
+
+/// The program is back.
+Status OuterTrainer::return_to_run() {
+    if (!std::exchange(away_, false)) return {};
+    if (!missed_outcome_) return std::exchange(missed_outcome_, {});
+    for (const std::size_t index : std::exchange(unmerged_, {}))
+        arithmetic_->mix(layout_.fragments[index], state_.left, config_.mixing);
+    for (const Fragment &fragment : layout_.fragments)
+        follow(fragment);
+    return {};
+}
+
+/// Moves the program's parameters as far as the start point has moved from `left`, so that its own steps stay in them.
+void OuterTrainer::follow(const Fragment &fragment) {
+    const float *start = state_.start ? state_.start : state_.parameters;
+    const std::size_t first = arithmetic_->subtract(fragment, state_.left, state_.left + fragment.first);
+    if (first != fragment.count) {
+        replaced(fragment) = first;
+        return arithmetic_->store(fragment, start);
+    }
+    float *const left = state_.left + fragment.first;
+    arithmetic_->overlay(left, left, start + fragment.first, left, 1.0F, 0.0F, fragment.count);  // start - left
+    arithmetic_->store(fragment, state_.left);
+}
+
+}  // namespace pccl::train

@@ -1,0 +1,188 @@
+// DiLoCo and its family: each peer makes inner steps alone, pseudo-gradients are averaged, and all peers make the same outer
+// step.
+//
+// One state machine serves all these methods. A *fragment* (the whole model, except for streaming) begins an outer step every
+// sync_every inner steps: its pseudo-gradient is computed and its average launched. The average is applied immediately (DiLoCo),
+// some inner steps later (streaming), or when the next average is launched (async, eager, CO2). After a fragment has begun, the
+// trainer asks for newcomers; with a large state it asks before (outer_admission.cc).
+// A round can be made without a program that is late (attendance.h): its peer then contributes
+// nothing, and does not touch the parameters until the program's next step.
+//
+// Invariant: the shared state (outer parameters, momentum, counters) is a function of the previous shared state and of averages
+// only. It changes at the same step at all members, completely or not at all.
+#pragma once
+
+#include <chrono>
+#include <cstdint>
+#include <deque>
+#include <memory>
+#include <optional>
+#include <vector>
+
+#include "train/average/average_streams.h"
+#include "train/average/averager.h"
+#include "train/average/sharded_step.h"
+#include "train/catch_up/state_follower.h"
+#include "train/catch_up/state_source.h"
+#include "train/compute/outer_rule.h"
+#include "train/outer/attendance.h"
+#include "train/outer/rounds.h"
+#include "train/trainer.h"
+
+namespace pccl::train {
+
+class OuterTrainer final : public Trainer {
+public:
+    OuterTrainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives, std::vector<Parameter> parameters);
+    ~OuterTrainer() override;
+
+    bool is_due() const override;
+
+private:
+    using Presence = Attendance::Presence;
+
+    /// An average that was launched.
+    struct Flight {
+        std::size_t fragment = 0;
+        std::uint64_t apply_at = 0;  ///< inner step of the run (streaming only)
+        bool contributed = true;     ///< false: it was launched without the program
+    };
+
+    /// The average in flight of a fragment, in an exact checkpoint and in the shared state.
+    struct FlightRecord {
+        std::uint64_t kind = 0;  ///< 0: there is none
+        std::uint64_t apply_at = 0;
+        double average_s = 0.0, step_s = 0.0;
+    };
+
+    Status open() override;
+    Status advance(bool end_round) override;
+    Status on_synchronized(const SyncResult &result) override;
+    void abandon() override;
+    Status conclude() override;
+    void stop() override;
+    void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;
+    Status attend() override;
+    bool is_known_due() const override;
+    bool may_depart() const override { return !attendance_ || round_steps_ == 0; }
+    void begin_use() const override;
+    void end_use() const override;
+
+    Status count_step(bool end_round);
+    Status land_due();
+    Status land();
+    Status begin_due();
+    bool asks_ahead(std::uint64_t step) const;
+    Status begin(std::size_t fragment);
+    Status begin_delayed(std::size_t fragment);
+    Status boundary();
+    Status drain();
+    Status collect(bool &has_average);
+    Status resynchronize();
+    bool skips_admission(bool late);
+    void claim_average(std::size_t fragment);
+    bool computes_difference() const { return streams_ && state_.pseudo_gradient == state_.average && are_on_host(parameters_); }
+    float *pseudo_gradient_of(const Fragment &fragment) const { return state_.pseudo_gradient + state_.place_of(fragment); }
+    std::size_t index_of(const Fragment &fragment) const {
+        return static_cast<std::size_t>(&fragment - layout_.fragments.data());
+    }
+    void take_pseudo_gradient(const Fragment &fragment);
+    Status note_contributions(const Fragment &fragment, const Average &average);
+    std::size_t not_finite_in(const Fragment &fragment) const;
+    std::size_t &replaced(const Fragment &fragment);
+    void heal(const Fragment &merged);
+    Contribution buffers_for(std::size_t fragment);
+    Status launch(std::size_t fragment, bool entering = false);
+    /// `published`: if it is not NULL, the step may write the new outer parameters to the program's, and then sets it.
+    Status apply(const Fragment &fragment, bool *published = nullptr);
+    Status note_step_overflow(const Fragment &fragment, std::size_t element);
+    void merge(const Fragment &fragment);
+    void restart(const Fragment &fragment);
+    bool delayed() const;
+    bool is_called() const;
+    bool has_schedule() const;
+    std::optional<Attendance::Round> stand_in(Presence presence);
+    Status meet(Presence &presence);
+    Status miss_round();
+    Status leave_for_newcomers();
+    Status return_to_run();
+    void follow(const Fragment &fragment);
+    bool replaces_residual(const Average &average) const;
+
+    // In outer_admission.cc.
+    Status enter() override;
+    Status connect() override;
+    bool has_fetched() const override;
+    Status restore_own_state() override;
+    void on_quorum(bool enough) override;
+    void on_relocated(const std::string &name, void *data) override;
+    StatePieces pieces() const;
+    Status receive_run();
+    Status join_launch();
+    Status agree_to_admit(bool &admits);
+    Status admit_before_launch();
+
+    // In last_round.cc.
+    Status conclude_with_last_round() override;
+    bool has_steps(std::size_t fragment) const;
+    Status make_last_rounds(std::size_t fragments);
+    Status between_last_rounds();
+
+    // In outer_resume.cc.
+    Status keep(OwnState &own) override;
+    bool fits(const OwnState &own) const override;
+    void offer(const OwnState &own) override;
+    Status keep_flights(OwnState &own, bool &complete);
+    Status resume(const OwnState &own);
+    Status resume_flights(const OwnState *own);
+
+    const OuterRule rule_;
+    std::optional<Rounds> rounds_;             ///< has a value after open()
+    std::unique_ptr<Arithmetic> averaging_;    ///< of the averager's thread
+    std::vector<StoredAverage> averages_;      ///< by fragment
+    std::optional<Difference> difference_;     ///< of the average in flight
+    std::unique_ptr<AverageStreams> streams_;  ///< or NULL
+    std::unique_ptr<ShardedStep> sharded_;     ///< or NULL
+    std::unique_ptr<Reducer> whole_;           ///< or NULL
+    std::unique_ptr<Averager> averager_;       ///< uses sharded_ or whole_
+    std::deque<Flight> flights_;               ///< in order of launch
+    std::uint64_t round_steps_ = 0;            ///< inner steps made here since the last contribution
+    Clock::Time round_start_;
+    Clock::Time left_at_;                  ///< the end of the program's last call
+    double steps_s_ = 0.0;                 ///< time of the inner steps since the last contribution
+    double average_s_ = 0.0;               ///< time of the last average
+    std::size_t not_finite_ = kAllFinite;  ///< the first element of the last pseudo-gradient that is not finite
+    std::vector<std::size_t> replaced_;    ///< by fragment: the first parameter that was not finite at a replacement in its round
+    bool diverged_ = false;                ///< an average has shown that outer states differ
+    bool stale_ = false;                   ///< an average has shown that some members need the run's state
+    bool own_stale_ = false;               ///< this peer needs the run's state
+    bool second_sync_ = false;             ///< newcomers must still receive the state after the members' next outer step
+    bool resyncing_ = false;               ///< this peer is such a newcomer
+
+    std::vector<FlightRecord> shared_flights_;  ///< by fragment, during resume_flights()
+
+    // For a large state.
+    std::unique_ptr<StateSource> source_;      ///< or NULL
+    std::unique_ptr<StateFollower> follower_;  ///< while this peer joins; or NULL
+    bool admits_early_ = false;                ///< newcomers are admitted before a launch; equal at all members
+    bool entering_ = false;                    ///< the last synchronization was before a launch
+    std::uint32_t launched_world_ = 0;         ///< of the last average
+
+    // For the last round.
+    std::uint64_t quiet_at_ = 0;    ///< the inner step at which the run began or ended, with no steps to average
+    double last_weight_ = 0.0;      ///< of the last contribution
+    bool ending_ = false;           ///< the last rounds are being made
+    bool others_continue_ = false;  ///< the last average had a member that was not in its last rounds (streaming only)
+    bool returned_ = false;         ///< the program's last step took up rounds that were made without it
+
+    // For rounds that are made without the program.
+    std::unique_ptr<Attendance> attendance_;  ///< or NULL
+    bool away_ = false;                       ///< the program has not made a step since the last such round
+    Status missed_outcome_;                   ///< of the last such round
+    mutable bool prepared_ = true;            ///< false: the last is_due() since the last step has answered false
+    Presence presence_ = Presence::stepping;  ///< in the present step
+    std::vector<std::size_t> unmerged_;       ///< fragments whose average with this program's part was applied without it
+    std::uint32_t skipped_ = 0;               ///< boundaries in a row that were skipped; equal at all members
+};
+
+}  // namespace pccl::train

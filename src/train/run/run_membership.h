@@ -1,0 +1,147 @@
+// This peer's place in the run: joining, admitting newcomers, and agreeing on the shared state.
+//
+// Guarantee: the next action of a member depends only on the outcomes of calls that end the same way at all members, so all
+// members make the same calls in the same order. Runs on the trainer's thread. All functions block.
+#pragma once
+
+#include <atomic>
+#include <chrono>
+#include <cstdint>
+#include <functional>
+#include <vector>
+
+#include "base/result.h"
+#include "train/run/collectives.h"
+#include "train/run/island_consensus.h"
+#include "train/run/question.h"
+#include "train/state/own_state.h"
+
+namespace pccl::train {
+
+inline Error interruption() { return {pcclRankConnectionLost, "pcclTrainerInterrupt was called"}; }
+
+struct RunMembershipOptions {
+    std::uint32_t min_peers = 1;
+    std::chrono::milliseconds rejoin{600'000};
+    bool optimize_topology = false;
+    std::uint64_t barrier_tag = 0;
+    /// For members whose states differ: a joining peer receives a state, and the run's first peer provides the first one.
+    bool founder_leads = false;
+};
+
+/// The effects of one synchronization at this peer.
+struct SyncResult {
+    bool synchronized = false;
+    bool received = false;  ///< bytes were received because this peer held another content
+    bool newcomer = false;  ///< it was this peer's first since it joined
+    bool resumed = false;   ///< the run has the state that this peer loaded from a checkpoint
+    bool founded = false;   ///< no member was in the run before
+    /// The run has the state of this peer's exact checkpoint, and this is the rest of that checkpoint; or NULL.
+    const OwnState *own = nullptr;
+    std::uint64_t tx_bytes = 0;
+    std::uint64_t rx_bytes = 0;
+};
+
+/// The parts of joining that depend on the trainer.
+class JoinHooks {
+public:
+    virtual ~JoinHooks() = default;
+    /// As Collectives::connect(). It may fetch the run's state meanwhile.
+    virtual Status connect() = 0;
+    /// True if the state is no longer this peer's own, and not yet the run's.
+    virtual bool has_fetched() const { return false; }
+    /// After has_fetched(): no member is left that could complete the state.
+    virtual Status restore_own_state() { return {}; }
+    /// The members have counted themselves. Unless they are `enough`, they now wait for newcomers.
+    virtual void on_quorum(bool /*enough*/) {}
+};
+
+class RunMembership {
+public:
+    /// Describes the present shared state, which is offered and can be overwritten.
+    using State = std::function<std::vector<pcclTensorInfo_t>()>;
+
+    RunMembership(Collectives &collectives, IslandConsensus &consensus, const std::atomic<bool> &interrupted,
+                  RunMembershipOptions options, State state, JoinHooks &hooks);
+
+    /// Connects if necessary, and awaits a quorum. Retries for RunMembershipOptions::rejoin. A state that is not `usable` is
+    /// never sent to others. If no member has a usable state, this fails with pcclNoSharedStateAvailable.
+    Status join(SyncResult &result, bool usable = true);
+    /// After this, no call is made on the communicator until join().
+    void retire() { drop_question(); }
+    /// As retire(), for ever.
+    void close() { question_.close(collectives_.worker()); }
+    /// Asks whether newcomers wait. The k-th question has the same answer at all members, and in all groups of an island.
+    Status newcomers_wait(bool &wait);
+    /// Asks the next question of newcomers_wait() now, in the background, so that newcomers_wait() need not wait for the master.
+    /// A member that asks ahead and a member that does not get the same answer.
+    void ask_ahead() { question_.begin(); }
+    /// Replaces each word by the largest that any member has.
+    Status highest(std::span<std::uint64_t> words);
+    /// Admits newcomers if some wait. `grown`: some were admitted, and the caller must call await_quorum() next.
+    Status admit(bool &grown);
+    /// Blocks until the group has `min_peers` members and all agree on the state.
+    Status await_quorum(SyncResult &result);
+    /// Makes await_quorum() synchronize again although no peer has joined. `own`: this peer's state has no vote, and it receives
+    /// the members' state.
+    void request_sync(bool own = false) {
+        unsynchronized_ = true;
+        receives_ = own;
+    }
+    /// One synchronization, repeated while peers are lost during it.
+    Status synchronize(pcclSharedStateSyncStrategy_t strategy, SyncResult &result);
+    /// One more synchronization directly after one, of tensors that only some members have. Those `send`. Fails with
+    /// pcclNoSharedStateAvailable at all members if none of them sends.
+    Status synchronize_again(bool sends, SyncResult &result) {
+        return synchronize(sends ? PCCL_SHARED_STATE_SYNC_STRATEGY_ENFORCE_POPULAR : PCCL_SHARED_STATE_SYNC_STRATEGY_RECEIVE_ONLY,
+                           result);
+    }
+
+    std::uint32_t world() const { return world_; }
+    void set_world_size(std::uint32_t world) { world_ = world; }
+    /// True if all members have joined since the last synchronization, so that the next one is their first. Equal at all members.
+    bool founding() const { return founding_; }
+    /// The state has changed in the same way at all members.
+    void changed() { ++revision_; }
+    std::uint64_t revision() const { return revision_; }
+    /// This peer's state is older than the state of any member.
+    void outdated() { revision_ = 0; }
+    /// Sets the revision of a state that was read from a file.
+    void set_revision(std::uint64_t revision) {
+        revision_ = revision;
+        loaded_ = true;
+    }
+    /// The state that this peer brings is offered only if no member is in the run yet.
+    void offer_to_founders_only() { founders_only_ = true; }
+
+private:
+    Status connect(Clock::Time deadline);
+    Status ask(bool &wait);
+    void prefer_state_of_run();
+    Status reduce(std::span<std::uint64_t> words, pcclRedOp_t op);
+    Status count_members();
+    Status use_own_state();
+    void drop_question();
+    Status receive_state(SyncResult &result);
+    bool lost(const Status &outcome) const { return outcome.code() == pcclRankConnectionLost && !interrupted_; }
+
+    Collectives &collectives_;
+    IslandConsensus &consensus_;
+    const std::atomic<bool> &interrupted_;
+    const RunMembershipOptions options_;
+    const State state_;
+    JoinHooks &hooks_;
+    std::uint64_t revision_ = 0;
+    std::uint32_t world_ = 0;
+    bool newcomer_ = false;
+    bool founding_ = false;
+    bool unsynchronized_ = false;
+    bool loaded_ = false;
+    bool founders_only_ = false;
+    bool receives_ = false;             ///< this peer receives its next state from others
+    bool usable_ = true;                ///< this peer's own state can be used if there are no others
+    std::atomic<bool> dropped_{false};  ///< the answer to the question is no longer wanted
+    Question question_;
+};
+
+}  // namespace pccl::train

@@ -1,0 +1,414 @@
+// Checkpoints: files that hold the outer state.
+//
+// Little-endian. Fields in order: "PCCLTRN" and a zero byte; u32 version (1); u32 flags (bit 0: the file has momentum; bit 1: it
+// has the residual of its peer; bit 2: that residual is weighted); u64 revision; the counters; u64 number of tensors. For each
+// tensor: u64 length of the name, the name, u64 elements, the parameters as float32 and, if flagged, the momentum and the
+// residual as float32. The last field is the XXH3-64 of all preceding bytes.
+//
+// An exact checkpoint has version 2 and bit 3 of the flags. Each tensor ends with the program's own parameters as float32. The
+// parts of train/state/own_state.h follow the tensors: u64 number of parts and, for each, u64 length of the name, the name, u64
+// bytes, the content.
+#include <algorithm>
+#include <array>
+#include <bit>
+#include <cerrno>
+#include <cstdio>
+#include <cstring>
+#include <memory>
+#include <string_view>
+#include <unordered_map>
+#include <unordered_set>
+
+#include <fcntl.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <unistd.h>
+#include <xxhash.h>
+
+#include "base/arguments.h"
+#include "base/fd.h"
+#include "train/state/outer_state.h"
+
+namespace pccl::train {
+namespace {
+
+static_assert(std::endian::native == std::endian::little, "the file format is little-endian");
+
+constexpr char kMagic[8] = "PCCLTRN";
+constexpr std::uint32_t kVersion = 1, kExactVersion = 2;
+constexpr std::uint64_t kMostParts = 64, kLongestPartName = 64;
+constexpr std::uint32_t kHasMomentum = 1, kHasResidual = 2, kWeighted = 4, kExact = 8;
+constexpr int kMostSaving = 4096;  ///< processes that save to one path at the same time
+
+struct CloseFile {
+    void operator()(std::FILE *file) const { std::fclose(file); }
+};
+using File = std::unique_ptr<std::FILE, CloseFile>;
+
+struct FreeHash {
+    void operator()(XXH3_state_t *state) const { XXH3_freeState(state); }
+};
+
+/// Writes to a file and hashes the bytes.
+class Hash {
+public:
+    Hash() : state_(XXH3_createState()) { XXH3_64bits_reset(state_.get()); }
+    void add(const void *data, std::size_t bytes) { XXH3_64bits_update(state_.get(), data, bytes); }
+    std::uint64_t value() const { return XXH3_64bits_digest(state_.get()); }
+
+private:
+    std::unique_ptr<XXH3_state_t, FreeHash> state_;
+};
+
+class Writer {
+public:
+    explicit Writer(std::FILE *file) : file_(file) {}
+    void bytes(const void *data, std::size_t n) {
+        hash_.add(data, n);
+        good_ = good_ && std::fwrite(data, 1, n, file_) == n;
+    }
+    template <class T> void value(const T &v) { bytes(&v, sizeof v); }
+    void finish() { value(hash_.value()); }
+    bool good() const { return good_; }
+
+private:
+    std::FILE *file_;
+    Hash hash_;
+    bool good_ = true;
+};
+
+class Reader {
+public:
+    explicit Reader(std::FILE *file) : file_(file) {}
+    bool bytes(void *data, std::size_t n) {
+        if (std::fread(data, 1, n, file_) != n) return false;
+        hash_.add(data, n);
+        return true;
+    }
+    template <class T> bool value(T &v) { return bytes(&v, sizeof v); }
+    bool skip(std::uint64_t n) {
+        std::array<char, 65536> scratch;
+        for (; n != 0;) {
+            const auto now = std::min<std::uint64_t>(n, scratch.size());
+            if (!bytes(scratch.data(), now)) return false;
+            n -= now;
+        }
+        return true;
+    }
+    std::size_t position() const { return static_cast<std::size_t>(ftello(file_)); }
+    /// True if the file has this many bytes after the present position.
+    bool has_left(std::uint64_t n) const {
+        struct stat file;
+        const off_t at = ftello(file_);
+        return at >= 0 && ::fstat(fileno(file_), &file) == 0 && file.st_size >= at &&
+               n <= static_cast<std::uint64_t>(file.st_size - at);
+    }
+    /// True if the file ends with the hash of the bytes that were read.
+    bool finished() {
+        const std::uint64_t expected = hash_.value();
+        std::uint64_t found = 0;
+        char extra = 0;
+        return value(found) && found == expected && std::fread(&extra, 1, 1, file_) == 0 && std::feof(file_) != 0;
+    }
+
+private:
+    std::FILE *file_;
+    Hash hash_;
+};
+
+/// A parameter's name without the parts that PyTorch's wrappers put into it: DistributedDataParallel, torch.compile, FSDP,
+/// activation checkpoints. A file therefore matches a model whether or not the model is wrapped.
+std::string unwrapped(const std::string &name) {
+    constexpr std::array<std::string_view, 4> kWrappers = {"module", "_orig_mod", "_fsdp_wrapped_module",
+                                                           "_checkpoint_wrapped_module"};
+    std::string out;
+    for (std::size_t begin = 0;;) {
+        const std::size_t end = name.find('.', begin);
+        if (end == std::string::npos) return out + name.substr(begin);
+        const auto step = std::string_view(name).substr(begin, end - begin);
+        if (std::ranges::find(kWrappers, step) == kWrappers.end()) out += name.substr(begin, end + 1 - begin);
+        begin = end + 1;
+    }
+}
+
+/// Finds each parameter once, by its name, or by its unwrapped name if that is unique.
+class ByName {
+public:
+    explicit ByName(const std::vector<Parameter> &parameters) {
+        for (std::size_t i = 0; i < parameters.size(); ++i) {
+            exact_[parameters[i].name] = i;
+            const auto [at, is_new] = unwrapped_.try_emplace(unwrapped(parameters[i].name), i);
+            if (!is_new) at->second = kAmbiguous;
+        }
+    }
+    /// False if the parameter does not exist or was found before.
+    bool take(const std::string &name, std::size_t &index) {
+        if (const auto exact = exact_.find(name); exact != exact_.end()) {
+            index = exact->second;
+        } else if (const auto close = unwrapped_.find(unwrapped(name));
+                   close != unwrapped_.end() && close->second != kAmbiguous) {
+            index = close->second;
+        } else {
+            return false;
+        }
+        return taken_.insert(index).second;
+    }
+
+private:
+    static constexpr std::size_t kAmbiguous = SIZE_MAX;
+    std::unordered_map<std::string, std::size_t> exact_, unwrapped_;
+    std::unordered_set<std::size_t> taken_;
+};
+
+using SegmentsOf = std::vector<std::vector<const Segment *>>;
+
+/// The segments of each parameter, in order of its elements.
+SegmentsOf segments_of(const Layout &layout, std::size_t parameters) {
+    SegmentsOf out(parameters);
+    for (const Fragment &fragment : layout.fragments)
+        for (const Segment &segment : fragment.segments)
+            out[segment.parameter].push_back(&segment);
+    for (auto &segments : out)
+        std::ranges::sort(segments, {}, [](const Segment *p) { return p->first; });
+    return out;
+}
+
+struct CheckpointHeader {
+    std::uint64_t revision = 0;
+    Counters counters;
+    bool has_momentum = false, has_residual = false, weighted = false, exact = false;
+};
+
+/// A checkpoint that has been checked, for reading parts of it later. A large one stays open, and must not be overwritten.
+class KeptFile {
+public:
+    KeptFile(std::string path, File file) : path_(std::move(path)), file_(std::move(file)) {
+        if (::fstat(fileno(file_.get()), &opened_) != 0) opened_ = {};
+    }
+    std::FILE *rewound() const {
+        std::rewind(file_.get());
+        return file_.get();
+    }
+    /// Afterwards a small file can change.
+    Status keep_if_small() {
+        if (static_cast<std::size_t>(opened_.st_size) > 4 * OwnState::kPieceBytes) return {};
+        std::vector<std::byte> content(static_cast<std::size_t>(opened_.st_size));
+        PCCL_TRY(read(0, content.data(), content.size()));
+        content_ = std::move(content);
+        file_.reset();
+        return {};
+    }
+    Status read(std::size_t offset, void *out, std::size_t bytes) const {
+        if (!file_) return device::copy_now(out, content_.data() + offset, bytes);
+        struct stat now;
+        const int fd = fileno(file_.get());
+        if (::pread(fd, out, bytes, static_cast<off_t>(offset)) == static_cast<ssize_t>(bytes) && ::fstat(fd, &now) == 0 &&
+            now.st_mtim.tv_sec == opened_.st_mtim.tv_sec && now.st_mtim.tv_nsec == opened_.st_mtim.tv_nsec)
+            return {};
+        return invalid("checkpoint " + path_ + " was overwritten or became unreadable after it was loaded. Load it again");
+    }
+
+private:
+    std::string path_;
+    File file_;
+    struct stat opened_ {};
+    std::vector<std::byte> content_;
+};
+
+/// Reads the parts of an exact checkpoint into `own`, or skips them if it is NULL. False: the file is damaged.
+bool read_parts(Reader &in, const std::shared_ptr<KeptFile> &file, OwnState *own) {
+    std::uint64_t count = 0;
+    if (!in.value(count) || count > kMostParts) return false;
+    for (; count != 0; --count) {
+        std::uint64_t length = 0, bytes = 0;
+        if (!in.value(length) || length == 0 || length > kLongestPartName) return false;
+        std::string name(length, '\0');
+        if (!in.bytes(name.data(), length) || !in.value(bytes) || !in.has_left(bytes)) return false;
+        const auto read = [file, begin = in.position()](std::size_t at, void *out, std::size_t n) {
+            return file->read(begin + at, out, n);
+        };
+        if (own) own->parts[name] = {bytes, read};
+        if (!in.skip(bytes)) return false;
+    }
+    return true;
+}
+
+Status write_parts(Writer &out, const OwnState &own) {
+    out.value(std::uint64_t{own.parts.size()});
+    std::vector<std::byte> piece(OwnState::kPieceBytes);
+    for (const auto &[name, part] : own.parts) {
+        out.value(std::uint64_t{name.size()});
+        out.bytes(name.data(), name.size());
+        out.value(std::uint64_t{part.bytes});
+        for (std::size_t at = 0; at < part.bytes; at += piece.size()) {
+            const std::size_t n = std::min(piece.size(), part.bytes - at);
+            PCCL_TRY(part.read(at, piece.data(), n));
+            out.bytes(piece.data(), n);
+        }
+    }
+    return {};
+}
+
+/// Reads a file completely. With `state`, stores its values there; otherwise only checks that it can be loaded.
+/// `own` gets the rest of an exact checkpoint in a check.
+Status read_through(const std::string &path, const std::shared_ptr<KeptFile> &file, OuterState *state, const SegmentsOf &segments,
+                    const std::vector<Parameter> &parameters, CheckpointHeader &header, OwnState &own) {
+    const auto refuse = [&](const std::string &what) { return invalid("checkpoint " + path + ": " + what); };
+    Reader in(file->rewound());
+    const auto damaged = [&] {
+        return refuse("the file is damaged: it ends too early or its checksum is wrong. Load an older checkpoint");
+    };
+    char magic[8];
+    std::uint32_t version = 0, flags = 0;
+    std::uint64_t count = 0;
+    if (!in.value(magic) || std::memcmp(magic, kMagic, sizeof magic) != 0)
+        return refuse("the file is not a checkpoint of a trainer");
+    if (!in.value(version) || !in.value(flags)) return damaged();
+    header.exact = (flags & kExact) != 0;
+    if (version != (header.exact ? kExactVersion : kVersion))
+        return refuse("the file has version " + std::to_string(version) +
+                      ", and this library reads version 1, and exact checkpoints of version 2. Use a newer library");
+    if (!in.value(header.revision) || !in.value(header.counters) || !in.value(count)) return damaged();
+    header.has_momentum = (flags & kHasMomentum) != 0;
+    header.has_residual = (flags & kHasResidual) != 0;
+    header.weighted = (flags & kWeighted) != 0;
+    std::vector<float *> buffers{state ? state->parameters : nullptr};
+    if (header.has_momentum) buffers.push_back(state ? state->momentum : nullptr);
+    if (header.has_residual) buffers.push_back(state ? state->residual : nullptr);
+    if (count != parameters.size()) {
+        return refuse("the file has " + std::to_string(count) + " tensors, the trainer has " + std::to_string(parameters.size()));
+    }
+    ByName by_name(parameters);
+    std::vector<std::size_t> own_begins(parameters.size());
+    for (std::uint64_t t = 0; t < count; ++t) {
+        std::uint64_t length = 0, elements = 0;
+        if (!in.value(length)) return damaged();
+        if (length == 0 || length > 1024) return damaged();
+        std::string name(length, '\0');
+        if (!in.bytes(name.data(), length) || !in.value(elements)) return damaged();
+        std::size_t i = 0;
+        if (!by_name.take(name, i))
+            return refuse("tensor '" + name + "' of the file is not in the trainer, or is in the file twice");
+        if (elements != parameters[i].count) {
+            return refuse("tensor '" + name + "' has " + std::to_string(elements) + " elements in the file and " +
+                          std::to_string(parameters[i].count) + " in the trainer");
+        }
+        for (float *to : buffers) {
+            for (const Segment *segment : segments[i]) {
+                const std::size_t n = segment->count * sizeof(float);
+                if (!(to ? in.bytes(to + segment->flat, n) : in.skip(n))) return damaged();
+            }
+        }
+        own_begins[i] = in.position();
+        if (header.exact && !in.skip(elements * sizeof(float))) return damaged();
+    }
+    if (header.exact && !read_parts(in, file, state ? nullptr : &own)) return damaged();
+    if (header.exact && !state) {
+        own.parameters = [file, own_begins](const Segment &piece, float *out) {
+            return file->read(own_begins[piece.parameter] + piece.first * sizeof(float), out, piece.count * sizeof(float));
+        };
+    }
+    if (!in.finished()) return damaged();
+    return {};
+}
+
+/// The file that replaces a checkpoint once it is complete. Peers on one host, or with one network file system, can save to the
+/// same path at the same time: each writes a file of its own. The lock of a process that was killed ends with it, so that the
+/// next one uses its file.
+struct NewFile {
+    File file;
+    std::string path;
+};
+
+NewFile open_beside(const std::string &checkpoint) {
+    NewFile made;
+    for (int number = 1; number <= kMostSaving; ++number) {
+        made.path = checkpoint + ".new" + (number == 1 ? "" : std::to_string(number));
+        Fd fd(::open(made.path.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, 0666));
+        if (!fd) return made;
+        if (::flock(fd.get(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) continue;
+        struct stat opened, named;
+        const bool renamed = ::fstat(fd.get(), &opened) != 0 || ::stat(made.path.c_str(), &named) != 0 ||
+                             opened.st_ino != named.st_ino || opened.st_dev != named.st_dev;
+        if (renamed) continue;  // it has become the checkpoint meanwhile
+        if (opened.st_size == 0 || ::ftruncate(fd.get(), 0) == 0) made.file.reset(::fdopen(fd.get(), "wb"));
+        if (made.file) fd.release();
+        return made;
+    }
+    errno = EBUSY;
+    return made;
+}
+
+}  // namespace
+
+Status save_state(const std::string &path, const OuterState &state, const Layout &layout,
+                  const std::vector<Parameter> &parameters, std::uint64_t revision, const OwnState *own) {
+    const NewFile made = open_beside(path);
+    std::FILE *const file = made.file.get();
+    const auto failed = [&](const char *what) {
+        const std::string why = std::strerror(errno);
+        if (file) std::remove(made.path.c_str());
+        return Error{pcclInternalError, "checkpoint " + path + " could not be written: " + what + ": " + why};
+    };
+    if (!file) return failed("the temporary file next to it could not be opened");
+    Writer out(file);
+    out.value(kMagic);
+    out.value(own ? kExactVersion : kVersion);
+    out.value((state.momentum ? kHasMomentum : 0U) | (state.residual ? kHasResidual : 0U) |
+              (state.residual && state.weighted ? kWeighted : 0U) | (own ? kExact : 0U));
+    out.value(revision);
+    Counters counters = state.counters;
+    counters.held = 0;  // averages in flight are not saved
+    out.value(counters);
+    out.value(std::uint64_t{parameters.size()});
+    const auto segments = segments_of(layout, parameters.size());
+    const std::array<const float *, 3> buffers{state.parameters, state.momentum, state.residual};
+    const auto write_own = [&](const Segment &piece, const float *values) { out.bytes(values, piece.count * sizeof(float)); };
+    Status read;
+    for (std::size_t i = 0; i < parameters.size(); ++i) {
+        out.value(std::uint64_t{parameters[i].name.size()});
+        out.bytes(parameters[i].name.data(), parameters[i].name.size());
+        out.value(std::uint64_t{parameters[i].count});
+        for (const float *from : buffers) {
+            for (const Segment *segment : segments[i])
+                if (from) out.bytes(from + segment->flat, segment->count * sizeof(float));
+        }
+        for (const Segment *segment : segments[i])
+            if (own && read) read = own->for_each_piece(*segment, write_own);
+    }
+    if (own && read) read = write_parts(out, *own);
+    if (!read) {
+        std::remove(made.path.c_str());
+        return read;
+    }
+    out.finish();
+    if (!out.good() || std::fflush(file) != 0 || fsync(fileno(file)) != 0) return failed("the write failed");
+    // Before it is closed, because the lock ends then.
+    if (std::rename(made.path.c_str(), path.c_str()) != 0) return failed("the temporary file could not be renamed");
+    return {};
+}
+
+Status load_state(const std::string &path, OuterState &state, const Layout &layout, const std::vector<Parameter> &parameters,
+                  std::uint64_t &revision, OwnState *own, const std::function<bool(OwnState &)> &accept) {
+    const auto segments = segments_of(layout, parameters.size());
+    CheckpointHeader header;
+    OwnState read;
+    File opened(std::fopen(path.c_str(), "rbe"));
+    if (!opened) return invalid("checkpoint " + path + ": " + std::strerror(errno));
+    const auto file = std::make_shared<KeptFile>(path, std::move(opened));
+    PCCL_TRY(read_through(path, file, nullptr, segments, parameters, header, read));
+    if (header.exact && own && accept && !accept(read))
+        return invalid("checkpoint " + path + ": the file is damaged: a part has a wrong size. Load an older checkpoint");
+    PCCL_TRY(read_through(path, file, &state, segments, parameters, header, read));
+    if (header.exact && own) PCCL_TRY(file->keep_if_small());
+    if (own) *own = std::move(read);
+    if (state.momentum && !header.has_momentum) std::fill_n(state.momentum, state.size, 0.0F);
+    if (state.residual && (!header.has_residual || header.weighted != state.weighted))
+        std::fill_n(state.residual, state.size, 0.0F);
+    state.counters = header.counters;
+    state.counters.held = 0;
+    revision = header.revision;
+    return {};
+}
+
+}  // namespace pccl::train

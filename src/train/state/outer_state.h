@@ -1,0 +1,125 @@
+// The outer state of a trainer: flat buffers in one block of memory, counters that are equal at all peers, a digest, and
+// checkpoint files.
+//
+// The buffers can be on a device. digest(), save_state() and load_state() need them in host memory.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <span>
+#include <string>
+#include <vector>
+
+#include <pccl/train.h>
+
+#include "base/result.h"
+#include "train/state/layout.h"
+#include "train/state/memory.h"
+#include "train/state/own_state.h"
+
+namespace pccl::train {
+
+/// Part of the shared state, as one tensor of 64-bit words.
+struct Counters {
+    std::uint64_t outer_steps = 0;
+    std::uint64_t inner_steps = 0;
+    std::uint64_t held = 0;       ///< 1: an average is kept and will be applied in the next outer step
+    double usual_move = 0.0;      ///< running mean of the norms of the outer parameters' changes, per step (gap-aware penalty)
+    double last_move = 0.0;       ///< norm of the last change
+    std::uint64_t age = 0;        ///< inner steps in this peer's model (gossip)
+    std::uint64_t round_end = 0;  ///< the inner step that ends the round, if the length of rounds changes (train/outer/rounds.h)
+    std::uint32_t round_length = 0;  ///< inner steps of the next rounds; 0: `sync_every`
+    std::uint32_t rounds = 0;        ///< rounds that have ended; not counted if their length does not change
+};
+constexpr std::size_t kCounterWords = sizeof(Counters) / sizeof(std::uint64_t);
+
+/// Which buffers a method needs. Each is `layout.size` floats, unless stated.
+struct Buffers {
+    bool momentum = false;
+    bool average = false;       ///< pseudo-gradient and average
+    bool in_place = false;      ///< with `average`: both have one buffer
+    bool one_fragment = false;  ///< with `average`: they have room for one fragment, because no two are in flight together
+    bool overlay = false;       ///< start points
+    bool overlay_momentum = false;
+    bool residual = false;       ///< parts of pseudo-gradients that were not sent
+    bool next_residual = false;  ///< with `residual`, except in the copy for a checkpoint
+    bool left = false;           ///< the start points when rounds were first made without the program
+    bool exchange = false;       ///< an outgoing model, an incoming model, and a sum of models
+};
+
+constexpr std::size_t kHeaderFloats = 16;  ///< size of the header that precedes a model in a message
+
+/// The value of Counters::held in a synchronization that the members make just before they launch an average.
+constexpr std::uint64_t kBeforeLaunch = 3;
+constexpr float kSmallMagnitude = 0x1p96F;
+constexpr std::size_t kSurveyChunk = (std::size_t{1} << 20U) / sizeof(float);  ///< elements that share a checksum
+constexpr std::size_t kChunksPerThread = 16;
+
+/// Facts about a large state that would take a pass over its memory. The outer step keeps them up to date.
+struct Survey {
+    std::vector<std::uint64_t> parameters, momentum;  ///< checksums; empty: the survey is not valid
+    bool small = false;                               ///< all magnitudes are below kSmallMagnitude
+};
+
+class OuterState {
+public:
+    static std::size_t bytes(const Layout &layout, const Buffers &which);
+    /// The floats of `pseudo_gradient`, and of `average`.
+    static std::size_t average_floats(const Layout &layout, const Buffers &which);
+    /// Takes its buffers from the memory that the configuration selects, or from a device, where they are not zeroed.
+    Status open(const pcclTrainerConfig_t &config, std::string state_file, const Layout &layout, const Buffers &which,
+                device::Place device = {});
+
+    /// A hash of the parameters, the momentum and the counters: digest_of() their checksums.
+    std::uint64_t digest() const;
+
+    /// Makes the survey valid, if one is kept.
+    void take_survey() const;
+    /// Must follow each change of the parameters or the momentum, except an outer step.
+    void forget_survey() const { survey = {}; }
+    /// Updates the checksums of one chunk in the survey.
+    void hash_chunk(std::size_t chunk) const;
+    /// The position of a fragment in `pseudo_gradient` and in `average`.
+    std::size_t place_of(const Fragment &fragment) const { return one_fragment ? 0 : fragment.first; }
+    /// The content of a buffer of `size` floats is no longer needed. It takes no memory until it is written again.
+    void release(float *buffer) { memory_.release(buffer, size); }
+
+    float *parameters = nullptr;
+    float *momentum = nullptr;          ///< or NULL
+    float *pseudo_gradient = nullptr;   ///< this peer's
+    float *average = nullptr;           ///< the average over all peers
+    float *start = nullptr;             ///< the pseudo-gradient is measured from here, if not from `parameters`
+    float *overlay_momentum = nullptr;  ///< or NULL
+    float *residual = nullptr;          ///< this peer's: what it has not sent yet; not shared
+    float *next_residual = nullptr;     ///< written by an average in flight; replaces `residual` when the average is applied
+    float *left = nullptr;              ///< the pseudo-gradient of a program that was late is measured from here
+    float *outgoing = nullptr;          ///< a header of kHeaderFloats and a model
+    float *incoming = nullptr;          ///< a header of kHeaderFloats and a model
+    double *sum = nullptr;
+    bool weighted = false;  ///< `residual` belongs to contributions that were multiplied by their weights
+    Counters counters;
+    std::size_t size = 0;
+    std::size_t average_size = 0;  ///< floats of `pseudo_gradient`, and of `average`
+    bool one_fragment = false;
+    bool keeps_survey = false;  ///< only in host memory
+    mutable Survey survey;
+
+private:
+    Memory memory_;
+};
+
+/// The digest of a state. The checksums are the XXH3-64 of each MiB of the buffer; a device computes them in parallel.
+std::uint64_t digest_of(const Counters &counters, std::span<const std::uint64_t> parameters,
+                        std::span<const std::uint64_t> momentum);
+
+/// Writes parameters, momentum, counters and the residual. Tensors are stored by name, so the file does not depend on the layout.
+/// After a failure the previous file is unchanged. With `own` the file is an exact checkpoint.
+Status save_state(const std::string &path, const OuterState &state, const Layout &layout,
+                  const std::vector<Parameter> &parameters, std::uint64_t revision, const OwnState *own = nullptr);
+/// Reads a file of save_state. Changes nothing if it fails. `own` gets the rest of an exact checkpoint, if `accept` returns true
+/// for its parts.
+Status load_state(const std::string &path, OuterState &state, const Layout &layout, const std::vector<Parameter> &parameters,
+                  std::uint64_t &revision, OwnState *own = nullptr, const std::function<bool(OwnState &)> &accept = {});
+
+}  // namespace pccl::train

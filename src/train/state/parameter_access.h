@@ -1,0 +1,76 @@
+// The caller's parameters, as code of the host reads and writes them. Parameters on a device pass through pinned memory in parts:
+// one part is copied while another is used.
+//
+// After an error of a device, the elements are undefined: callers check status() before results leave this peer. One thread.
+#pragma once
+
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <vector>
+
+#include "base/result.h"
+#include "device/device.h"
+#include "train/state/layout.h"
+
+namespace pccl::train {
+
+/// Elements of a parameter in host memory.
+struct Range {
+    const Parameter &parameter;
+    std::size_t flat;   ///< position of the first one in the flat state
+    std::size_t count;  ///< number of elements
+    void *elements;
+};
+
+enum class Access : std::uint8_t {
+    read,
+    write,  ///< the visitor writes every element
+    update  ///< the visitor reads and writes every element
+};
+
+class ParameterAccess {
+public:
+    /// `parameters` must outlive this object; their addresses may change between two visits. `stream`: the program's, or null.
+    ParameterAccess(const std::vector<Parameter> &parameters, void *stream) : parameters_(parameters), stream_(stream) {}
+
+    /// Calls `visitor` with all elements of the fragment, in the order of the flat state, until it returns false. Afterwards the
+    /// parameters on devices have their new values.
+    void visit(const Fragment &fragment, Access how, const std::function<bool(const Range &)> &visitor);
+
+    /// The first error of a device.
+    const Status &status() const { return status_; }
+
+private:
+    static constexpr std::size_t kSlotBytes = std::size_t{4} << 20;
+
+    struct Slot {
+        device::Memory memory;
+        std::unique_ptr<device::Queue> queue;
+    };
+    /// Elements that are in a slot together with others.
+    struct Run {
+        const Parameter *parameter;
+        std::size_t first, flat, count;
+        std::size_t offset;  ///< in the slot
+        std::size_t bytes;
+    };
+    using Batch = std::vector<Run>;
+
+    bool open(int device);
+    bool drain(Slot &slot);
+    std::vector<Batch> batches_of(const Fragment &fragment) const;
+    void visit_staged(const Fragment &fragment, Access how, const std::function<bool(const Range &)> &visitor);
+
+    const std::vector<Parameter> &parameters_;
+    void *const stream_;
+    std::array<Slot, 2> slots_;  ///< from the first visit of a parameter on a device on
+    Status status_;
+};
+
+/// Waits for the work on `stream` if a parameter is in managed or pinned memory, which the host reads without a queue.
+Status await_host_parameters(const std::vector<Parameter> &parameters, void *stream);
+
+}  // namespace pccl::train
