@@ -373,9 +373,7 @@ Status Trainer::without_program(const std::function<Status()> &round) {
     const Busy busy(*this);
     const auto events = std::exchange(status_.events, 0U);
     const double blocked = status_.blocked_s;
-    absent_ = true;
     Status outcome = round();
-    absent_ = false;
     if (outcome) outcome = arithmetic_->wait();
     missed_events_ |= std::exchange(status_.events, events);
     status_.blocked_s = blocked;  // the program did not wait
@@ -650,7 +648,7 @@ void Trainer::set_world_size(std::uint32_t world) {
 }
 
 void Trainer::publish(const Fragment &fragment, const float *from) {
-    if (!absent_) arithmetic_->store(fragment, from ? from : state_.parameters);
+    if (!is_absent()) arithmetic_->store(fragment, from ? from : state_.parameters);
 }
 
 void Trainer::publish_all() {

@@ -71,7 +71,7 @@ public:
     void interrupt();
     pcclTrainerStatus_t status() const;
     /// True if the next step may read and write the parameters. The step keeps to the last answer.
-    virtual bool is_due() const { return true; }
+    virtual bool is_due() { return true; }
 
     /// While it exists, the program uses the trainer, and no round is made without it (attendance.h). For all functions above
     /// except interrupt().
@@ -120,9 +120,11 @@ protected:
     /// Called first in a step and at the end of training. Returns when all programs of the island make this call.
     virtual Status attend() { return {}; }
     /// is_due() for the step that attend() has begun. The answer is the same in all processes of an island.
-    virtual bool is_known_due() const { return is_due(); }
+    virtual bool is_known_due() const { return true; }
     /// False if an operator's request to leave has to wait for the end of the round.
     virtual bool may_depart() const { return true; }
+    /// True while a round is made that leaves the program's parameters alone.
+    virtual bool is_absent() const { return false; }
     virtual void begin_use() const {}
     virtual void end_use() const {}
 
@@ -163,7 +165,6 @@ protected:
     pcclTrainerStatus_t status_{};
     double weight_ = 0.0;  ///< sum of the caller's weights since the last contribution
     bool weight_given_ = false;
-    bool absent_ = false;              ///< a round is being made without the program
     std::uint32_t missed_events_ = 0;  ///< PCCL_TRAINER_* flags of rounds made without the program
 
 private:

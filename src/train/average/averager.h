@@ -46,6 +46,7 @@ struct Contribution {
     std::uint64_t digest = 0;
     double average_s = 0.0, step_s = 0.0;  ///< time of this peer's last average, and of its inner steps; 0: not known
     bool entering = false;                 ///< with `late`: this peer was admitted after the round's inner steps
+    bool last = false;                     ///< this peer makes its last rounds
 
     StoredAverage *result = nullptr;         ///< describes `recv` afterwards
     const Difference *difference = nullptr;  ///< in place of `send`; or NULL
@@ -74,6 +75,7 @@ struct Average {
         kAllFinite;      ///< an element of the outer step that is not finite although the average is (sharded steps)
     bool stale = false;  ///< some members, but not all, need the run's state; equal at all members
     bool own_left_out = false, own_stale = false;
+    bool continues = true;  ///< a member is not in its last rounds; equal at all members
     std::uint64_t tx_bytes = 0;
     std::uint64_t rx_bytes = 0;
     double seconds = 0.0;  ///< time from launch to end

@@ -55,7 +55,7 @@ public:
 private:
     void count(std::uint32_t members, Average &out) const;
 
-    enum Word { kDigest, kComplement, kNonFinite, kAverageTime, kStepTime, kWords };
+    enum Word { kDigest, kComplement, kNonFinite, kAverageTime, kStepTime, kContinues, kWords };
     enum Sum { kCounts, kWeight, kStale, kLate, kEntering, kSums };
 
     bool verify_, own_left_out_, own_stale_;

@@ -481,7 +481,7 @@ Status GossipTrainer::on_synchronized(const SyncResult &result) {
     }
     concluded_ = false;
     final_.begin(generation_);
-    if (state_.counters.held == kResumed) PCCL_TRY(resume(result.own));
+    if (state_.counters.held == Held::resumed) PCCL_TRY(resume(result.own));
     pcclGraphOptions_t graph{};
     graph.kind = config_.graph;
     if (config_.graph == pcclGraphRandomRegular || config_.graph == pcclGraphBarabasiAlbert) graph.degree = config_.graph_degree;
@@ -579,14 +579,14 @@ bool GossipTrainer::fits(const OwnState &own) const {
 void GossipTrainer::offer(const OwnState &own) {
     GossipRecord record;
     own.get("gossip", &record);
-    state_.counters.held = kResumed;
+    state_.counters.held = Held::resumed;
     state_.counters.round_end = record.round;
     state_.counters.round_length = static_cast<std::uint32_t>(record.since);
 }
 
 /// `own` is NULL if this peer has received the state.
 Status GossipTrainer::resume(const OwnState *own) {
-    state_.counters.held = 0;
+    state_.counters.held = Held::nothing;
     round_ = std::exchange(state_.counters.round_end, 0U);
     since_ = std::exchange(state_.counters.round_length, 0U);
     if (!own || !own->has("sum")) return {};

@@ -2,23 +2,19 @@
 //
 // The peer makes the outer steps that the schedule has next, without inner steps between them, until each fragment has had one.
 // Guarantee: up to its last average it makes the calls of a member that continues, so the others need not know that it ends.
-#include <utility>
-
 #include "train/outer/outer_trainer.h"
 
 namespace pccl::train {
 
 Status OuterTrainer::conclude_with_last_round() {
-    if (method_.is_local() || !missed_outcome_) return conclude();
+    if (method_.is_local() || !participation_.missed_outcome()) return conclude();
     std::size_t fragments = 0;
     for (std::size_t i = 0; i < layout_.fragments.size(); ++i)
         fragments += has_steps(i) ? 1 : 0;
     const std::uint64_t made = state_.counters.inner_steps;
-    // The others may have finished while this program was late. A contribution would then give it a model of its own.
-    absent_ = away_ || returned_;
-    ending_ = true;
+    participation_.begin(Participation::Rounds::ending);
     const Status outcome = make_last_rounds(fragments);
-    absent_ = ending_ = false;
+    participation_.end();
     state_.counters.inner_steps = made;
     PCCL_TRY(outcome);
     return conclude();
@@ -28,7 +24,7 @@ Status OuterTrainer::conclude_with_last_round() {
 bool OuterTrainer::has_steps(std::size_t fragment) const {
     const std::uint64_t step = state_.counters.inner_steps;
     if (step == quiet_at_) return false;
-    return rounds_->adapts() ? round_steps_ != 0 && !away_ : !rounds_->begins(fragment, step);
+    return rounds_->adapts() ? round_steps_ != 0 && !participation_.is_late() : !rounds_->begins(fragment, step);
 }
 
 Status OuterTrainer::make_last_rounds(std::size_t fragments) {
@@ -52,10 +48,11 @@ Status OuterTrainer::make_last_rounds(std::size_t fragments) {
 Status OuterTrainer::between_last_rounds() {
     if (!flights_.empty()) {
         const Stopwatch blocked(status_.blocked_s);
-        others_continue_ = averager_->await_arrival().back().average_s > 0.0;
+        participation_.set_others_continue(averager_->await_arrival().back().continues);
     }
-    PCCL_TRY(consensus_.any(IslandConsensus::Topic::continuation, others_continue_));
-    return others_continue_ ? boundary() : Status{};
+    bool continues = participation_.others_continue();
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::continuation, continues));
+    return continues ? boundary() : Status{};
 }
 
 }  // namespace pccl::train

@@ -39,8 +39,9 @@ Status OuterTrainer::enter() {
         Status outcome = receive_run();
         if (outcome && calls) outcome = consensus_.any(IslandConsensus::Topic::size, large);
         PCCL_TRY(outcome);
-        admits_early_ = large;
-        if (!std::exchange(entering_, false)) return {};
+        admission_.set_timing(large ? Admission::Timing::before_launch : Admission::Timing::after_launch);
+        if (admission_.state() != Admission::State::entering) return {};
+        admission_.settle();
         outcome = join_launch();
         if (outcome.code() != pcclMasterConnectionFailed || config_.rejoin_ms == 0 || interrupted_) return outcome;
         abandon();
@@ -97,25 +98,26 @@ Status OuterTrainer::join_launch() {
 
 /// Whether the members admit the waiting newcomers now. All get the same answer.
 Status OuterTrainer::agree_to_admit(bool &admits) {
-    if ((!absent_ || ending_) && attendance_) attendance_->arrive(rounds_->ending());  // or late programs would delay the vote
+    announce_arrival();  // or late programs would delay the vote
     // A late program may be changing the shared tensors. Newcomers keep waiting if all members end.
     const auto vote = [](bool flag) -> std::uint64_t { return flag ? 1 : 0; };
-    std::array votes{vote(source_ && source_->awaits_follower()), vote(absent_ && shares_tensors()), vote(!ending_)};
+    std::array votes{vote(source_ && source_->awaits_follower()), vote(is_absent() && shares_tensors()),
+                     vote(!participation_.is_ending())};
     PCCL_TRY(membership_->highest(votes));
     bool behind = votes[0] != 0, late = votes[1] != 0, continues = votes[2] != 0;
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::catching_up, behind));
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::lateness, late));
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::continuation, continues));
-    admits = !behind && continues && !skips_admission(late);
+    admits = !behind && continues && !admission_.skips(late);
     return {};
 }
 
 Status OuterTrainer::admit_before_launch() {
-    if (!admits_early_) return {};
+    if (!admission_.admits_before_launch()) return {};
     const Stopwatch blocked(status_.blocked_s);
     bool admits = false;
     PCCL_TRY(membership_->newcomers_wait(admits));
-    if (!admits) skipped_ = 0;
+    if (!admits) admission_.nobody_waits();
     if (admits) PCCL_TRY(agree_to_admit(admits));
     if (!admits) return {};
     const double blocked_before = status_.blocked_s;
@@ -124,12 +126,12 @@ Status OuterTrainer::admit_before_launch() {
     const StateSource::Pause pause(source_.get());
     bool grown = false;
     PCCL_TRY(membership_->admit(grown));
-    state_.counters.held = kBeforeLaunch;
+    state_.counters.held = Held::before_launch;
     SyncResult result;
     Status outcome = membership_->await_quorum(result);
     if (outcome) outcome = record_sync(result);
-    state_.counters.held = 0;
-    entering_ = false;
+    state_.counters.held = Held::nothing;
+    if (admission_.state() == Admission::State::entering) admission_.settle();
     return outcome;
 }
 

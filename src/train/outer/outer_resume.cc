@@ -61,15 +61,16 @@ OwnState::Part overlaid(const float *base, std::size_t size, std::vector<std::pa
 
 Status OuterTrainer::keep(OwnState &own) {
     if (method_.is_local()) return {};
-    RoundRecord round{round_steps_, quiet_at_, away_ ? 1U : 0U, returned_ ? 1U : 0U, 0, last_weight_};
+    const bool returned = participation_.program() == Participation::Program::returned;
+    RoundRecord round{round_steps_, quiet_at_, participation_.is_late() ? 1U : 0U, returned ? 1U : 0U, 0, last_weight_};
     bool complete = true;
     PCCL_TRY(keep_flights(own, complete));
     round.lacks_average = complete ? 0 : 1;
     own.put("round", &round);
     std::vector<FragmentRecord> records(layout_.fragments.size());
-    for (std::size_t i = 0; i < replaced_.size(); ++i)
-        records[i].replaced = replaced_[i];
-    for (const std::size_t i : unmerged_)
+    for (std::size_t i = 0; i < records.size(); ++i)
+        records[i].replaced = health_.replaced(i);
+    for (const std::size_t i : participation_.unmerged())
         records[i].unmerged = 1;
     for (const Flight &flight : flights_)
         records[flight.fragment].uncontributed = flight.contributed ? 0 : 1;
@@ -77,7 +78,7 @@ Status OuterTrainer::keep(OwnState &own) {
     const std::size_t bytes = state_.size * sizeof(float);
     if (state_.start) own.refer_to("start", state_.start, bytes);
     if (state_.overlay_momentum) own.refer_to("overlay momentum", state_.overlay_momentum, bytes);
-    if (away_) own.refer_to("left", state_.left, bytes);
+    if (participation_.is_late()) own.refer_to("left", state_.left, bytes);
     if (sharded_) sharded_->keep(own);
     return {};
 }
@@ -89,8 +90,8 @@ Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
     const std::deque<Average> &averages = averager_->await_arrival();
     if (interrupted_ && !was_interrupted) return interruption();
     std::vector<FlightRecord> records(layout_.fragments.size());
-    if (state_.counters.held != 0) records.front().kind = kWithAverage;
-    complete = !resyncing_;
+    if (state_.counters.held == Held::average) records.front().kind = kWithAverage;
+    complete = admission_.state() != Admission::State::receives_again;
     std::vector<std::pair<const Fragment *, ReadFragment>> residuals, arrived;
     for (std::size_t i = 0; i < flights_.size(); ++i) {
         const Average &average = averages[i];
@@ -136,21 +137,25 @@ bool OuterTrainer::fits(const OwnState &own) const {
 }
 
 void OuterTrainer::offer(const OwnState &own) {
-    state_.counters.held = round_of(own).quiet_at == state_.counters.inner_steps ? 0 : kResumed;
+    state_.counters.held = round_of(own).quiet_at == state_.counters.inner_steps ? Held::nothing : Held::resumed;
 }
 
 Status OuterTrainer::resume(const OwnState &own) {
     const RoundRecord round = round_of(own);
     round_steps_ = round.steps;
     quiet_at_ = round.quiet_at;
-    away_ = round.away != 0;
-    returned_ = round.returned != 0;
     last_weight_ = round.last_weight;
     const auto records = fragments_of(own, layout_);
+    std::vector<std::size_t> unmerged;
     for (std::size_t i = 0; i < records.size(); ++i) {
-        replaced(layout_.fragments[i]) = records[i].replaced;
-        if (records[i].unmerged != 0) unmerged_.push_back(i);
+        health_.set_replaced(i, records[i].replaced);
+        if (records[i].unmerged != 0) unmerged.push_back(i);
     }
+    using Program = Participation::Program;
+    participation_.resume(round.away != 0       ? Program::late
+                          : round.returned != 0 ? Program::returned
+                                                : Program::present,
+                          std::move(unmerged));
     if (sharded_) PCCL_TRY(sharded_->resume(own));
     PCCL_TRY(arithmetic_->wait());
     PCCL_TRY(own.get_buffer("start", state_.start));

@@ -21,9 +21,7 @@ namespace {
 constexpr std::uint64_t kFirstTag = trainer_tags::kRounds;
 constexpr std::uint64_t kAttendanceTag = trainer_tags::kAttendance;
 static_assert(kTagsPerAverage == trainer_tags::kPerAverage);
-constexpr std::uint32_t kMostSkipped = 3;  // boundaries in a row without newcomers, because of programs that are late
 constexpr std::uint32_t kStaleRounds = 3;  // a peer without a finite contribution in this many rounds receives the run's state
-constexpr double kShortestAverageS = 1e-3;
 
 }  // namespace
 
@@ -53,6 +51,7 @@ Status OuterTrainer::open() {
     if (!averaging) return averaging.error();
     averaging_ = std::move(*averaging);
     averages_.resize(layout_.fragments.size());
+    health_ = StateHealth(layout_.fragments.size());
     if (place_.host() && !config_.sharded && (method_.is_sparse() || !collectives_->repairs()))
         streams_ = std::make_unique<AverageStreams>();
     Reducer *reducer = nullptr;
@@ -82,7 +81,7 @@ void OuterTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
     if (shared_flights_.empty()) {
         if (!delayed() || config_.newcomers != pcclNewcomersSharePending) return;
         if (source_) source_->dropped(0);
-        if (state_.counters.held != 1) {
+        if (state_.counters.held != Held::average) {
             arithmetic_->zero(state_.average, state_.size);
             averages_.front().reset(state_.average, layout_.fragments.front().count);
         }
@@ -101,9 +100,9 @@ void OuterTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
     tensors.push_back(info);
 }
 
-bool OuterTrainer::is_due() const { return prepared_ = is_called() || has_schedule(); }
+bool OuterTrainer::is_due() { return participation_.answer(is_called() || has_schedule()); }
 
-bool OuterTrainer::is_known_due() const { return presence_ >= Presence::called || (!away_ && has_schedule()); }
+bool OuterTrainer::is_known_due() const { return presence_ >= Presence::called || (!participation_.is_late() && has_schedule()); }
 
 /// True if the next step does more than to count, whatever the other programs do.
 bool OuterTrainer::has_schedule() const {
@@ -131,9 +130,9 @@ Status OuterTrainer::advance(bool end_round) {
 
 Status OuterTrainer::count_step(bool end_round) {
     ++round_steps_;
-    returned_ = away_;
-    if (presence_ >= Presence::called) PCCL_TRY(return_to_run());
-    if (away_) return {};  // a round was made after the program's last is_due(), so it has not prepared its parameters
+    if (participation_.step(presence_ >= Presence::called)) PCCL_TRY(return_to_run());
+    // A round was made after the program's last is_due(), so it has not prepared its parameters.
+    if (participation_.is_late()) return {};
     end_round |= presence_ == Presence::over;
     std::uint64_t &step = state_.counters.inner_steps;
     ++step;
@@ -164,16 +163,16 @@ Status OuterTrainer::land() {
     };
     bool has_average = false;
     PCCL_TRY(collect(has_average));
-    if (!absent_ && !flight.contributed) remember();
+    if (!is_absent() && !flight.contributed) remember();
     const bool replaces = flight.contributed && method_.merge == Merge::replace;
     bool published = false;
     if (has_average) PCCL_TRY(apply(fragment, replaces ? &published : nullptr));
     if (published) return {};
-    if (!absent_) {
+    if (!is_absent()) {
         flight.contributed ? merge(fragment) : follow(fragment);
     } else if (flight.contributed) {
         remember();
-        unmerged_.push_back(flight.fragment);
+        participation_.leave_unmerged(flight.fragment);
     }
     return {};
 }
@@ -205,13 +204,13 @@ Status OuterTrainer::begin(std::size_t index) {
 /// The pseudo-gradient is measured from the start of this round, before the previous round's average moves the outer parameters.
 Status OuterTrainer::begin_delayed(std::size_t index) {
     const Fragment &fragment = layout_.fragments[index];
-    bool has_average = state_.counters.held != 0 && !resyncing_;
-    state_.counters.held = 0;
+    bool has_average = state_.counters.held == Held::average && admission_.state() != Admission::State::receives_again;
+    state_.counters.held = Held::nothing;
     if (!flights_.empty()) PCCL_TRY(collect(has_average));
     take_pseudo_gradient(fragment);
     bool published = false;
-    if (has_average) PCCL_TRY(apply(fragment, state_.start || second_sync_ ? nullptr : &published));
-    if (second_sync_) PCCL_TRY(resynchronize());
+    if (has_average) PCCL_TRY(apply(fragment, state_.start || admission_.synchronizes_again() ? nullptr : &published));
+    if (admission_.synchronizes_again()) PCCL_TRY(resynchronize());
     if (!published) restart(fragment);
     PCCL_TRY(admit_before_launch());
     claim_average(index);
@@ -232,12 +231,13 @@ Status OuterTrainer::resynchronize() {
     const StateSource::Pause pause(source_.get());
     PCCL_TRY(arithmetic_->wait());
     const Stopwatch blocked(status_.blocked_s);
-    if (resyncing_) membership_->changed();  // the members' revision increased as well
+    const bool receives = admission_.state() == Admission::State::receives_again;
+    admission_.settle();
+    if (receives) membership_->changed();  // the members' revision increased as well
     SyncResult result;
     auto outcome = membership_->synchronize(
-        resyncing_ ? PCCL_SHARED_STATE_SYNC_STRATEGY_RECEIVE_ONLY : PCCL_SHARED_STATE_SYNC_STRATEGY_SEND_ONLY, result);
-    const bool members_gone = resyncing_ && outcome.code() == pcclNoSharedStateAvailable;
-    second_sync_ = resyncing_ = false;
+        receives ? PCCL_SHARED_STATE_SYNC_STRATEGY_RECEIVE_ONLY : PCCL_SHARED_STATE_SYNC_STRATEGY_SEND_ONLY, result);
+    const bool members_gone = receives && outcome.code() == pcclNoSharedStateAvailable;
     if (source_) source_->synchronized(state_.counters.outer_steps, result.received);
     status_.tx_bytes += result.tx_bytes;
     status_.rx_bytes += result.rx_bytes;
@@ -250,16 +250,15 @@ Status OuterTrainer::resynchronize() {
 void OuterTrainer::take_pseudo_gradient(const Fragment &fragment) {
     float *const out = pseudo_gradient_of(fragment);
     const bool computes = computes_difference();
-    if (absent_) return computes ? void() : arithmetic_->zero(out, fragment.count);
+    if (is_absent()) return computes ? void() : arithmetic_->zero(out, fragment.count);
     const float *start = state_.start ? state_.start : state_.parameters;
-    // After a replacement of parameters the steps since then are not a whole round.
-    not_finite_ = std::exchange(replaced(fragment), kAllFinite);
+    health_.end_round(index_of(fragment));
     if (computes) return;
-    if (not_finite_ == kAllFinite) {
+    if (health_.not_finite() == kAllFinite) {
         const std::size_t first = arithmetic_->subtract(fragment, start, out);
-        if (first != fragment.count) not_finite_ = first;
+        if (first != fragment.count) health_.found_not_finite(first);
     }
-    if (not_finite_ != kAllFinite) arithmetic_->zero(out, fragment.count);
+    if (health_.not_finite() != kAllFinite) arithmetic_->zero(out, fragment.count);
 }
 
 /// A contribution with its memory, and with the calls that the averager makes.
@@ -295,29 +294,38 @@ Status OuterTrainer::launch(std::size_t index, bool entering) {
     c.quantization = config_.quantization;
     c.weighted = config_.weighted;
     c.weight = weight_given_ ? weight_ : static_cast<double>(round_steps_);
-    if (ending_ && round_steps_ == 0 && !weight_given_) c.weight = last_weight_;  // a further fragment with the same steps
-    c.late = absent_ || entering;
+    c.last = participation_.is_ending();
+    if (c.last && round_steps_ == 0 && !weight_given_) c.weight = last_weight_;  // a further fragment with the same steps
+    c.late = is_absent() || entering;
     c.entering = entering;
     c.average_s = average_s_;
-    // Streaming has no use for this time. Its average reports 0 only if all members are in their last rounds.
-    if (method_.is_overlapped()) c.average_s = ending_ ? 0.0 : std::max(average_s_, kShortestAverageS);
-    c.step_s = absent_ ? 0.0 : steps_s_ / static_cast<double>(std::max<std::uint64_t>(round_steps_, 1));
-    c.not_finite = c.late ? kAllFinite : not_finite_;
+    c.step_s = is_absent() ? 0.0 : steps_s_ / static_cast<double>(std::max<std::uint64_t>(round_steps_, 1));
+    c.not_finite = c.late ? kAllFinite : health_.not_finite();
     c.verify = config_.verify_every != 0 && state_.counters.outer_steps % config_.verify_every == 0;
     if (c.verify) status_.digest = c.digest = arithmetic_->digest(state_);
     PCCL_TRY(arithmetic_->wait());  // the averager's thread uses the pseudo-gradient from here on
     if (sharded_) sharded_->set_penalty(status_.penalty = rule_.penalty(state_.counters));
-    if ((!absent_ || ending_) && attendance_) attendance_->arrive(rounds_->ending());
+    announce_arrival();
     averager_->launch(c);
-    flights_.push_back({index, state_.counters.inner_steps + (method_.is_overlapped() ? config_.overlap_steps : 0), !absent_});
+    flights_.push_back(
+        {index, state_.counters.inner_steps + (method_.is_overlapped() ? config_.overlap_steps : 0), !is_absent()});
     round_start_ = collectives_->clock().now();
-    if (absent_) return {};
+    if (is_absent()) return {};
     last_weight_ = c.weight;
-    round_steps_ = 0;
     steps_s_ = 0.0;
+    forget_round();
+    return {};
+}
+
+void OuterTrainer::announce_arrival() {
+    if (attendance_ && participation_.waits()) attendance_->arrive(rounds_->ending());
+}
+
+/// The program's steps since its last contribution count no more.
+void OuterTrainer::forget_round() {
+    round_steps_ = 0;
     weight_ = 0.0;
     weight_given_ = false;
-    return {};
 }
 
 /// Waits for the earliest average in flight.
@@ -338,11 +346,10 @@ Status OuterTrainer::collect(bool &has_average) {
     status_.late = average.late;
     average_s_ = average.seconds;
     rounds_->adapt(average.average_s, average.step_s);
-    diverged_ |= average.diverged;
-    stale_ |= average.stale;
-    own_stale_ |= average.own_stale;
+    using Stale = StateHealth::Stale;
+    health_.note({average.own_stale ? Stale::this_peer : average.stale ? Stale::others : Stale::nobody, average.diverged});
     has_average = !average.nothing;
-    others_continue_ = average.average_s > 0.0;
+    participation_.set_others_continue(average.continues);
     if (replaces_residual(average) && streams_ && state_.pseudo_gradient == state_.average)
         streams_->commit_residual(average.world);
     else if (replaces_residual(average))
@@ -408,7 +415,7 @@ Status OuterTrainer::apply(const Fragment &fragment, bool *published) {
         squares = squared_distance(average.expand(), p, fragment.count);
         std::copy_n(average.expand(), fragment.count, p);
     } else if (place_.host()) {
-        const bool publishes = published && !absent_ && are_on_host(parameters_);
+        const bool publishes = published && !is_absent() && are_on_host(parameters_);
         overflow = HostStep{rule_, state_, fragment, average, status_.penalty, publishes ? &parameters_ : nullptr}.make(squares);
         if (publishes) *published = overflow == fragment.count;
     } else {
@@ -426,11 +433,6 @@ Status OuterTrainer::apply(const Fragment &fragment, bool *published) {
     return {};
 }
 
-std::size_t &OuterTrainer::replaced(const Fragment &fragment) {
-    replaced_.resize(layout_.fragments.size(), kAllFinite);
-    return replaced_[index_of(fragment)];
-}
-
 /// Called when parameters of the fragment to merge are not finite. The next inner step would spread that to all fragments, so all
 /// fragments take the outer parameters. The other fragments are in the middle of a round, which is lost.
 void OuterTrainer::heal(const Fragment &merged) {
@@ -438,7 +440,7 @@ void OuterTrainer::heal(const Fragment &merged) {
     for (const Fragment &other : layout_.fragments) {
         const std::size_t first = &other == &merged ? kAllFinite : not_finite_in(other);
         if (first == kAllFinite) continue;
-        replaced(other) = first;
+        health_.set_replaced(index_of(other), first);
         publish(other);
     }
     publish(merged);
@@ -471,39 +473,35 @@ void OuterTrainer::restart(const Fragment &fragment) {
     publish(fragment, state_.start);
 }
 
-bool OuterTrainer::skips_admission(bool late) {
-    skipped_ = late && skipped_ < kMostSkipped ? skipped_ + 1 : 0;
-    return skipped_ != 0;
-}
-
 /// Admits newcomers and repairs states. All members do this at the same point of the run.
 Status OuterTrainer::boundary() {
     const Stopwatch blocked(status_.blocked_s);
     bool wait = false;
-    if (!admits_early_) PCCL_TRY(membership_->newcomers_wait(wait));
-    bool too_few = membership_->world() < config_.min_peers, diverged = diverged_ || stale_;
+    if (!admission_.admits_before_launch()) PCCL_TRY(membership_->newcomers_wait(wait));
+    bool too_few = membership_->world() < config_.min_peers, repairs = health_.needs_repair();
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::world, too_few));
-    PCCL_TRY(consensus_.any(IslandConsensus::Topic::repair, diverged));
-    if (!wait && !too_few && !diverged) {
-        if (!admits_early_) skipped_ = 0;
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::repair, repairs));
+    if (!wait && !too_few && !repairs) {
+        if (!admission_.admits_before_launch()) admission_.nobody_waits();
         return {};
     }
     // A late program may be changing the shared tensors, so a later round admits newcomers.
     bool late = status_.late != 0 && shares_tensors();
     if (attendance_) PCCL_TRY(consensus_.any(IslandConsensus::Topic::lateness, late));
-    if (skips_admission(late)) return {};
+    if (admission_.skips(late)) return {};
     const StateSource::Pause pause(source_.get());
     PCCL_TRY(drain());
     PCCL_TRY(arithmetic_->wait());
-    diverged |= consensus_.is_single_process() && (diverged_ || stale_);
-    if (diverged) {
-        if (diverged_) status_.events |= PCCL_TRAINER_DIVERGED;
-        if (own_stale_)
+    repairs |= consensus_.is_single_process() && health_.needs_repair();
+    if (repairs) {
+        const StateHealth::Damage damage = health_.repair();
+        const bool own_stale = damage.stale == StateHealth::Stale::this_peer;
+        if (damage.diverged) status_.events |= PCCL_TRAINER_DIVERGED;
+        if (own_stale)
             pcclLogWarning(
                 "this peer has made no finite contribution for three rounds. It receives the run's state from the others");
         state_.forget_survey();
-        membership_->request_sync(own_stale_);
-        diverged_ = stale_ = own_stale_ = false;
+        membership_->request_sync(own_stale);
     }
     bool grown = false;
     if (wait) PCCL_TRY(membership_->admit(grown));
@@ -521,57 +519,57 @@ Status OuterTrainer::drain() {
         const Fragment &fragment = layout_.fragments[flights_.front().fragment];
         bool has_average = false;
         PCCL_TRY(collect(has_average));
-        if (config_.newcomers == pcclNewcomersDrain || diverged_ || stale_) {
+        if (config_.newcomers == pcclNewcomersDrain || health_.needs_repair()) {
             if (has_average) PCCL_TRY(apply(fragment));
             if (state_.start) arithmetic_->zero(pseudo_gradient_of(fragment), fragment.count);
             restart(fragment);
         } else {
-            state_.counters.held = has_average ? 1 : 0;
+            state_.counters.held = has_average ? Held::average : Held::nothing;
         }
     }
     return {};
 }
 
 Status OuterTrainer::on_synchronized(const SyncResult &result) {
-    const bool resumes = state_.counters.held == kResumed;
-    entering_ = state_.counters.held == kBeforeLaunch;
-    if (resumes || entering_) state_.counters.held = 0;
-    if (source_) source_->synchronized(state_.counters.outer_steps, result.received || state_.counters.held != 0);
+    const Held held = state_.counters.held;
+    const bool resumes = held == Held::resumed;
+    admission_.synchronized(held, delayed() && config_.newcomers == pcclNewcomersResync, result.newcomer);
+    if (held != Held::average) state_.counters.held = Held::nothing;
+    if (source_) source_->synchronized(state_.counters.outer_steps, result.received || held == Held::average);
     if (result.founded && !resumes) quiet_at_ = state_.counters.inner_steps;
     if (result.newcomer || result.received) {
         averager_->renew();
-        replaced_.clear();
         if (state_.residual && !result.resumed) arithmetic_->zero(state_.residual, state_.size);
-        if (state_.start) {
-            arithmetic_->copy(state_.parameters, state_.start, state_.size);
-            if (state_.overlay_momentum) arithmetic_->zero(state_.overlay_momentum, state_.size);
-        }
+        restart_from_outer_state();
         publish_all();
     }
-    second_sync_ = delayed() && config_.newcomers == pcclNewcomersResync && state_.counters.held != 0;
-    resyncing_ = second_sync_ && result.newcomer;
     round_start_ = collectives_->clock().now();
-    if (!absent_ && (!entering_ || result.newcomer)) round_steps_ = 0;
+    if (!is_absent() && (held != Held::before_launch || result.newcomer)) round_steps_ = 0;
     if (result.own) PCCL_TRY(resume(*result.own));
     if (resumes && method_.schedule != Schedule::synchronous) PCCL_TRY(resume_flights(result.own));
-    if (!absent_ && attendance_) attendance_->begin();
+    if (!is_absent() && attendance_) attendance_->begin();
     return {};
+}
+
+/// The program gets the outer parameters next, and its round begins there.
+void OuterTrainer::restart_from_outer_state() {
+    health_.parameters_renewed();
+    if (!state_.start) return;
+    arithmetic_->copy(state_.parameters, state_.start, state_.size);
+    if (state_.overlay_momentum) arithmetic_->zero(state_.overlay_momentum, state_.size);
 }
 
 void OuterTrainer::abandon() {
     if (attendance_) attendance_->end();
-    away_ = returned_ = false;
-    unmerged_.clear();
-    skipped_ = 0;
-    missed_outcome_ = {};
     for (; !flights_.empty(); flights_.pop_front())
         static_cast<void>(averager_->wait());
     source_.reset();
-    state_.counters.held = 0;
+    state_.counters.held = Held::nothing;
     if (sharded_) sharded_->forget();
-    second_sync_ = resyncing_ = diverged_ = stale_ = own_stale_ = false;
     averager_->renew();
-    replaced_.clear();
+    admission_.reset();
+    participation_.reset();
+    health_.reset();
     weight_ = 0.0;
     weight_given_ = false;
 }
@@ -581,12 +579,10 @@ Status OuterTrainer::conclude() {
     const Stopwatch blocked(status_.blocked_s);
     if (attendance_) attendance_->end();
     on_quorum(false);
-    away_ = false;  // the program's parameters are replaced
-    missed_outcome_ = {};
-    if (state_.counters.held != 0) {
-        state_.counters.held = 0;
-        if (!resyncing_) PCCL_TRY(apply(layout_.fragments.front()));
-        if (second_sync_) PCCL_TRY(resynchronize());
+    participation_.reset();  // the program's parameters are replaced
+    if (std::exchange(state_.counters.held, Held::nothing) == Held::average) {
+        if (admission_.state() != Admission::State::receives_again) PCCL_TRY(apply(layout_.fragments.front()));
+        if (admission_.synchronizes_again()) PCCL_TRY(resynchronize());
     }
     while (!flights_.empty()) {
         const Fragment &fragment = layout_.fragments[flights_.front().fragment];
@@ -597,15 +593,8 @@ Status OuterTrainer::conclude() {
     if (config_.verify_every != 0) status_.digest = arithmetic_->digest(state_);
     // The program gets the outer parameters, so an exact checkpoint of this state has no open round.
     quiet_at_ = state_.counters.inner_steps;
-    round_steps_ = 0;
-    weight_ = 0.0;
-    weight_given_ = returned_ = false;
-    unmerged_.clear();
-    replaced_.clear();
-    if (state_.start) {
-        arithmetic_->copy(state_.parameters, state_.start, state_.size);
-        if (state_.overlay_momentum) arithmetic_->zero(state_.overlay_momentum, state_.size);
-    }
+    forget_round();
+    restart_from_outer_state();
     return {};
 }
 
@@ -620,12 +609,14 @@ void OuterTrainer::end_use() const {
 }
 
 /// True if the program must learn at its next step of rounds that were made without it, or if its round is over.
-bool OuterTrainer::is_called() const { return attendance_ && (away_ || attendance_->is_over(rounds_->present())); }
+bool OuterTrainer::is_called() const {
+    return attendance_ && (participation_.is_late() || attendance_->is_over(rounds_->present()));
+}
 
 Status OuterTrainer::attend() {
     if (!attendance_) return {};
-    if (!consensus_.is_single_process()) PCCL_TRY(missed_outcome_);  // its processes meet no more
-    const bool prepared = std::exchange(prepared_, true);
+    if (!consensus_.is_single_process()) PCCL_TRY(participation_.missed_outcome());  // its processes meet no more
+    const bool prepared = participation_.take_prepared();
     do {
         if (interrupted_) return consensus_.conclude(interruption());
         presence_ = Presence::stepping;
@@ -637,8 +628,8 @@ Status OuterTrainer::attend() {
 
 /// On the attendance's thread. The program receives a failure at its next step.
 std::optional<Attendance::Round> OuterTrainer::stand_in(Presence presence) {
-    missed_outcome_ = meet(presence);
-    if (!missed_outcome_) return std::nullopt;
+    participation_.set_missed_outcome(meet(presence));
+    if (!participation_.missed_outcome()) return std::nullopt;
     return rounds_->present();
 }
 
@@ -654,14 +645,16 @@ Status OuterTrainer::meet(Presence &presence) {
 /// Makes the present round without the program. The parameters belong to the program meanwhile.
 Status OuterTrainer::miss_round() {
     const auto round = [this]() -> Status {
-        if (!away_) arithmetic_->copy(state_.start ? state_.start : state_.parameters, state_.left, state_.size);
-        away_ = true;
-        if (skipped_ == kMostSkipped) return leave_for_newcomers();
+        if (admission_.has_skipped_most()) return leave_for_newcomers();
         state_.counters.inner_steps = rounds_->end(state_.counters.inner_steps + 1);
         PCCL_TRY(land_due());
         return begin_due();
     };
-    PCCL_TRY(without_program(round));
+    if (!participation_.is_late()) arithmetic_->copy(state_.start ? state_.start : state_.parameters, state_.left, state_.size);
+    participation_.begin(Participation::Rounds::stand_in);
+    const Status outcome = without_program(round);
+    participation_.end();
+    PCCL_TRY(outcome);
     ++status_.rounds_missed;
     missed_events_ |= PCCL_TRAINER_MISSED_ROUND;
     return {};
@@ -677,9 +670,8 @@ Status OuterTrainer::leave_for_newcomers() {
 
 /// The program is back.
 Status OuterTrainer::return_to_run() {
-    if (!std::exchange(away_, false)) return {};
-    if (!missed_outcome_) return std::exchange(missed_outcome_, {});
-    for (const std::size_t index : std::exchange(unmerged_, {}))
+    PCCL_TRY(participation_.take_missed_outcome());
+    for (const std::size_t index : participation_.take_unmerged())
         arithmetic_->mix(layout_.fragments[index], state_.left, config_.mixing);
     for (const Fragment &fragment : layout_.fragments)
         follow(fragment);
@@ -691,7 +683,7 @@ void OuterTrainer::follow(const Fragment &fragment) {
     const float *start = state_.start ? state_.start : state_.parameters;
     const std::size_t first = arithmetic_->subtract(fragment, state_.left, state_.left + fragment.first);
     if (first != fragment.count) {
-        replaced(fragment) = first;
+        health_.set_replaced(index_of(fragment), first);
         return arithmetic_->store(fragment, start);
     }
     float *const left = state_.left + fragment.first;

@@ -8,6 +8,8 @@
 // A round can be made without a program that is late (attendance.h): its peer then contributes
 // nothing, and does not touch the parameters until the program's next step.
 //
+// This class has the round: take, launch, collect, apply, merge. Admission, Participation and StateHealth have the other states.
+//
 // Invariant: the shared state (outer parameters, momentum, counters) is a function of the previous shared state and of averages
 // only. It changes at the same step at all members, completely or not at all.
 #pragma once
@@ -25,8 +27,11 @@
 #include "train/catch_up/state_follower.h"
 #include "train/catch_up/state_source.h"
 #include "train/compute/outer_rule.h"
+#include "train/outer/admission.h"
 #include "train/outer/attendance.h"
+#include "train/outer/participation.h"
 #include "train/outer/rounds.h"
+#include "train/outer/state_health.h"
 #include "train/trainer.h"
 
 namespace pccl::train {
@@ -36,7 +41,7 @@ public:
     OuterTrainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives, std::vector<Parameter> parameters);
     ~OuterTrainer() override;
 
-    bool is_due() const override;
+    bool is_due() override;
 
 private:
     using Presence = Attendance::Presence;
@@ -65,6 +70,7 @@ private:
     Status attend() override;
     bool is_known_due() const override;
     bool may_depart() const override { return !attendance_ || round_steps_ == 0; }
+    bool is_absent() const override { return participation_.is_absent(); }
     void begin_use() const override;
     void end_use() const override;
 
@@ -79,7 +85,9 @@ private:
     Status drain();
     Status collect(bool &has_average);
     Status resynchronize();
-    bool skips_admission(bool late);
+    void announce_arrival();
+    void forget_round();
+    void restart_from_outer_state();
     void claim_average(std::size_t fragment);
     bool computes_difference() const { return streams_ && state_.pseudo_gradient == state_.average && are_on_host(parameters_); }
     float *pseudo_gradient_of(const Fragment &fragment) const { return state_.pseudo_gradient + state_.place_of(fragment); }
@@ -89,7 +97,6 @@ private:
     void take_pseudo_gradient(const Fragment &fragment);
     Status note_contributions(const Fragment &fragment, const Average &average);
     std::size_t not_finite_in(const Fragment &fragment) const;
-    std::size_t &replaced(const Fragment &fragment);
     void heal(const Fragment &merged);
     Contribution buffers_for(std::size_t fragment);
     Status launch(std::size_t fragment, bool entering = false);
@@ -148,41 +155,22 @@ private:
     std::deque<Flight> flights_;               ///< in order of launch
     std::uint64_t round_steps_ = 0;            ///< inner steps made here since the last contribution
     Clock::Time round_start_;
-    Clock::Time left_at_;                  ///< the end of the program's last call
-    double steps_s_ = 0.0;                 ///< time of the inner steps since the last contribution
-    double average_s_ = 0.0;               ///< time of the last average
-    std::size_t not_finite_ = kAllFinite;  ///< the first element of the last pseudo-gradient that is not finite
-    std::vector<std::size_t> replaced_;    ///< by fragment: the first parameter that was not finite at a replacement in its round
-    bool diverged_ = false;                ///< an average has shown that outer states differ
-    bool stale_ = false;                   ///< an average has shown that some members need the run's state
-    bool own_stale_ = false;               ///< this peer needs the run's state
-    bool second_sync_ = false;             ///< newcomers must still receive the state after the members' next outer step
-    bool resyncing_ = false;               ///< this peer is such a newcomer
+    Clock::Time left_at_;               ///< the end of the program's last call
+    double steps_s_ = 0.0;              ///< time of the inner steps since the last contribution
+    double average_s_ = 0.0;            ///< time of the last average
+    std::uint64_t quiet_at_ = 0;        ///< the inner step at which the run began or ended, with no steps to average
+    double last_weight_ = 0.0;          ///< of the last contribution
+    std::uint32_t launched_world_ = 0;  ///< of the last average
+
+    Admission admission_;
+    Participation participation_;
+    StateHealth health_;
 
     std::vector<FlightRecord> shared_flights_;  ///< by fragment, during resume_flights()
-
-    // For a large state.
-    std::unique_ptr<StateSource> source_;      ///< or NULL
-    std::unique_ptr<StateFollower> follower_;  ///< while this peer joins; or NULL
-    bool admits_early_ = false;                ///< newcomers are admitted before a launch; equal at all members
-    bool entering_ = false;                    ///< the last synchronization was before a launch
-    std::uint32_t launched_world_ = 0;         ///< of the last average
-
-    // For the last round.
-    std::uint64_t quiet_at_ = 0;    ///< the inner step at which the run began or ended, with no steps to average
-    double last_weight_ = 0.0;      ///< of the last contribution
-    bool ending_ = false;           ///< the last rounds are being made
-    bool others_continue_ = false;  ///< the last average had a member that was not in its last rounds (streaming only)
-    bool returned_ = false;         ///< the program's last step took up rounds that were made without it
-
-    // For rounds that are made without the program.
-    std::unique_ptr<Attendance> attendance_;  ///< or NULL
-    bool away_ = false;                       ///< the program has not made a step since the last such round
-    Status missed_outcome_;                   ///< of the last such round
-    mutable bool prepared_ = true;            ///< false: the last is_due() since the last step has answered false
-    Presence presence_ = Presence::stepping;  ///< in the present step
-    std::vector<std::size_t> unmerged_;       ///< fragments whose average with this program's part was applied without it
-    std::uint32_t skipped_ = 0;               ///< boundaries in a row that were skipped; equal at all members
+    std::unique_ptr<StateSource> source_;       ///< of a large state; or NULL
+    std::unique_ptr<StateFollower> follower_;   ///< while this peer joins with a large state; or NULL
+    std::unique_ptr<Attendance> attendance_;    ///< or NULL
+    Presence presence_ = Presence::stepping;    ///< of the island, in the present step
 };
 
 }  // namespace pccl::train

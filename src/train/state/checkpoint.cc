@@ -358,7 +358,7 @@ Status save_state(const std::string &path, const OuterState &state, const Layout
               (state.residual && state.weighted ? kWeighted : 0U) | (own ? kExact : 0U));
     out.value(revision);
     Counters counters = state.counters;
-    counters.held = 0;  // averages in flight are not saved
+    counters.held = Held::nothing;  // averages in flight are not saved
     out.value(counters);
     out.value(std::uint64_t{parameters.size()});
     const auto segments = segments_of(layout, parameters.size());
@@ -406,7 +406,7 @@ Status load_state(const std::string &path, OuterState &state, const Layout &layo
     if (state.residual && (!header.has_residual || header.weighted != state.weighted))
         std::fill_n(state.residual, state.size, 0.0F);
     state.counters = header.counters;
-    state.counters.held = 0;
+    state.counters.held = Held::nothing;
     revision = header.revision;
     return {};
 }

@@ -14,6 +14,7 @@
 #include <pccl/train.h>
 
 #include "base/result.h"
+#include "train/state/held.h"
 #include "train/state/layout.h"
 #include "train/state/memory.h"
 #include "train/state/own_state.h"
@@ -24,7 +25,7 @@ namespace pccl::train {
 struct Counters {
     std::uint64_t outer_steps = 0;
     std::uint64_t inner_steps = 0;
-    std::uint64_t held = 0;       ///< 1: an average is kept and will be applied in the next outer step
+    Held held = Held::nothing;
     double usual_move = 0.0;      ///< running mean of the norms of the outer parameters' changes, per step (gap-aware penalty)
     double last_move = 0.0;       ///< norm of the last change
     std::uint64_t age = 0;        ///< inner steps in this peer's model (gossip)
@@ -50,8 +51,6 @@ struct Buffers {
 
 constexpr std::size_t kHeaderFloats = 16;  ///< size of the header that precedes a model in a message
 
-/// The value of Counters::held in a synchronization that the members make just before they launch an average.
-constexpr std::uint64_t kBeforeLaunch = 3;
 constexpr float kSmallMagnitude = 0x1p96F;
 constexpr std::size_t kSurveyChunk = (std::size_t{1} << 20U) / sizeof(float);  ///< elements that share a checksum
 constexpr std::size_t kChunksPerThread = 16;

@@ -22,9 +22,6 @@
 
 namespace pccl::train {
 
-/// The value of Counters::held in a state that is offered from an exact checkpoint, until the members have agreed on it.
-constexpr std::uint64_t kResumed = 2;
-
 struct OwnState {
     /// Large parts pass through host memory in pieces of this size.
     static constexpr std::size_t kPieceBytes = std::size_t{1} << 20U;
