@@ -65,16 +65,22 @@ std::size_t usable_cores(const std::string &root) {
 std::optional<std::uint64_t> available_memory(const std::string &root) {
     const auto unused = number_in(root + "/proc/meminfo", "MemAvailable:");
     if (!unused) return std::nullopt;
-    const std::uint64_t swap = number_in(root + "/proc/meminfo", "SwapFree:").value_or(0) << 10U;
-    std::uint64_t bytes = *unused << 10U;
+    std::uint64_t swap = number_in(root + "/proc/meminfo", "SwapFree:").value_or(0) << 10U;
+    std::uint64_t bytes = *unused << 10U, with_swap = UINT64_MAX;
+    const auto limit_to = [](std::uint64_t &room, std::optional<std::uint64_t> most, std::uint64_t used) {
+        if (most) room = std::min(room, *most - std::min(*most, used));
+    };
     for (const std::string &folder : group_folders(root, "memory")) {
-        const auto limit = number_in(folder + "memory.max");
-        const auto most = limit ? limit : number_in(folder + "memory.limit_in_bytes");
-        // The group's usage also counts cached files, which the kernel gives up.
-        const auto used = number_in(folder + "memory.stat", limit ? "anon" : "total_rss");
-        if (most && used) bytes = std::min(bytes, *most - std::min(*most, *used));
+        // The group's usage also counts cached files, which the kernel gives up. It cannot give up shared memory.
+        const auto stat = [&](const char *key) { return number_in(folder + "memory.stat", key).value_or(0); };
+        limit_to(bytes, number_in(folder + "memory.max"), stat("anon") + stat("shmem"));
+        limit_to(swap, number_in(folder + "memory.swap.max"), number_in(folder + "memory.swap.current").value_or(0));
+        // Version 1 limits the sum of memory and swap.
+        const std::uint64_t used = stat("total_rss") + stat("total_shmem");
+        limit_to(bytes, number_in(folder + "memory.limit_in_bytes"), used);
+        limit_to(with_swap, number_in(folder + "memory.memsw.limit_in_bytes"), used + stat("total_swap"));
     }
-    return bytes + swap;
+    return std::min(bytes + swap, with_swap);
 }
 
 void for_each_in_parallel(std::size_t count, std::size_t least, const std::function<void(std::size_t)> &body) {

@@ -36,6 +36,25 @@ TEST_F(Resources, AncestorOfVersion2Limits) {
     EXPECT_EQ(usable_cores(root), 1);
 }
 
+TEST_F(Resources, GroupLimitsSwapAndKeepsSharedMemory) {
+    write("/proc/meminfo", "MemAvailable: 4000 kB\nSwapFree: 8 kB\n");
+    write("/proc/self/cgroup", "0::/\n");
+    write("/sys/fs/cgroup/memory.max", "5000\n");
+    EXPECT_EQ(available_memory(root), 5000 + 8192);
+    write("/sys/fs/cgroup/memory.stat", "anon 1000\nfile 3000\nshmem 2500\n");
+    write("/sys/fs/cgroup/memory.swap.max", "0\n");
+    EXPECT_EQ(available_memory(root), 1500);
+    write("/sys/fs/cgroup/memory.swap.max", "700\n");
+    write("/sys/fs/cgroup/memory.swap.current", "300\n");
+    EXPECT_EQ(available_memory(root), 1900);
+
+    write("/proc/self/cgroup", "4:memory:/\n");
+    write("/sys/fs/cgroup/memory/memory.limit_in_bytes", "5000\n");
+    write("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes", "6000\n");
+    write("/sys/fs/cgroup/memory/memory.stat", "total_rss 1000\ntotal_shmem 2500\ntotal_swap 100\n");
+    EXPECT_EQ(available_memory(root), 2400);
+}
+
 TEST_F(Resources, ContainerOfVersion1Limits) {
     write("/proc/self/cgroup", "4:memory:/docker/a\n3:cpu,cpuacct:/docker/a\n");
     write("/sys/fs/cgroup/cpu/cpu.cfs_quota_us", "50000\n");
