@@ -62,6 +62,7 @@ void Lane::close() {
 void Lane::shut() {
     await_jobs();
     if (memory_ && !closed_) local_lanes_->remove(*this);
+    PCCL_ASSERT(!is_out(read_job_) && !is_out(write_job_));
     closed_ = true;
     asio::error_code ignored;
     socket_.close(ignored);
@@ -217,6 +218,7 @@ bool Lane::continues_reading(const StreamResult &result) {
 
 /// Takes frames out of the staging buffer until it holds less than a header. False: stop reading.
 bool Lane::consume_staging() {
+    PCCL_ASSERT(!read_job_);
     for (;;) {
         const std::size_t staged = staged_end_ - staged_begin_;
         if (in_payload_) {
@@ -465,6 +467,7 @@ std::size_t Lane::write_some(std::size_t gather_bytes) {
 }
 
 void Lane::gather(std::size_t bytes) {
+    PCCL_ASSERT(!write_job_);
     std::size_t queued = 0;
     for (const auto &frame : sending_)
         queued += kFrameHeaderBytes + frame.header.bytes;
@@ -507,6 +510,7 @@ StreamResult Lane::write_once() {
 }
 
 void Lane::retire_sent() {
+    PCCL_ASSERT(!is_out(write_job_));
     std::size_t done = 0;
     for (; done < sending_.size() && sent_ >= kFrameHeaderBytes + sending_[done].header.bytes; ++done) {
         sent_ -= kFrameHeaderBytes + sending_[done].header.bytes;

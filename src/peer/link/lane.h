@@ -14,6 +14,7 @@
 #include <string>
 #include <vector>
 
+#include "base/assert.h"
 #include "base/time.h"
 #include "kernel/hash.h"
 #include "net/memory_stream.h"
@@ -216,9 +217,13 @@ private:
     void restart_reading();
 
     bool hands_over(bool bulk) const { return bulk && choice_ && choice_->hands_over(); }
-    template <class Work> void work_here(bool bulk, Work &&work) { bulk &&choice_ ? choice_->work_here(work) : work(); }
+    template <class Work> void work_here(bool bulk, Work &&work) {
+        PCCL_ASSERT(!read_job_ && !write_job_);  // either job owns the stream
+        (bulk && choice_) ? choice_->work_here(work) : work();
+    }
     void give(Workers::JobPtr &slot, void (Lane::*work)(), void (Lane::*then)());
     void await_jobs();
+    bool is_out(const Workers::JobPtr &job) const { return job && workers_->is_out(job); }
     void read_frame();
     void frame_read();
     void write_frames();

@@ -16,6 +16,7 @@ void Lane::use_workers(Workers &workers, WorkerChoice &choice) {
 }
 
 void Lane::give(Workers::JobPtr &slot, void (Lane::*work)(), void (Lane::*then)()) {
+    PCCL_ASSERT(!slot);
     if (worker_ == Workers::kNone) worker_ = choice_->next();
     const auto job = std::make_shared<Workers::Job>();
     job->work = [this, work] { (this->*work)(); };

@@ -43,6 +43,11 @@ void Workers::await(const Job &job) {
     finished_.wait(lock, [&] { return job.done; });
 }
 
+bool Workers::is_out(const JobPtr &job) {
+    const std::lock_guard lock(mutex_);
+    return job && !job->done;
+}
+
 void Workers::deliver() {
     if (undelivered_ == 0) return;
     std::unique_lock lock(mutex_);

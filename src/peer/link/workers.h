@@ -51,6 +51,8 @@ public:
     void give(std::size_t worker, const JobPtr &job);
     /// Returns when the job's work has been done.
     void await(const Job &job);
+    /// True while the job, which may be null, owns what its giver has named. For assertions of rules 2 and 4.
+    bool is_out(const JobPtr &job);
     /// Calls `then` of the jobs that are done. Workers have the loop call this; the timer does too, in case they had no memory.
     void deliver();
 

@@ -3,6 +3,8 @@
 
 #include <utility>
 
+#include "base/assert.h"
+
 namespace pccl::peer {
 
 void ChunkWork::use(Workers &workers, WorkerChoice &choice, std::function<void()> advanced) {
@@ -16,6 +18,7 @@ void ChunkWork::give(std::function<void()> work, std::function<void()> then) {
     std::list<Pending> one{{job, std::move(then)}};
     job->work = std::move(work);
     job->then = [this, entry = one.begin()] {
+        PCCL_ASSERT(!workers_->is_out(entry->job));
         const Pending done = std::move(*entry);
         pending_.erase(entry);
         choice_->note(done.job->took);

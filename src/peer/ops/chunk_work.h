@@ -42,6 +42,8 @@ public:
         }
     }
 
+    /// True if no job owns a chunk, and no `then` is to come.
+    bool is_idle() const { return pending_.empty(); }
     /// Waits for all work, and calls each `then`, but not `advanced`.
     void finish();
     /// Waits for all work, and calls nothing.

@@ -1,6 +1,8 @@
 // See engine.h.
 #include "peer/ops/engine.h"
 
+#include "base/assert.h"
+
 #include <algorithm>
 #include <set>
 
@@ -347,6 +349,7 @@ void Engine::end(const protocol::EndOp &end) {
     if (committed && op->request().repairs() && !op->finals_recorded) op->record_finals();
     if (const auto &residual = op->request().residual; residual && committed)
         residual->replace(std::move(op->request().next_residual));
+    PCCL_ASSERT(op->work.is_idle());  // the caller may free its buffers now
     ops_.erase(found);
 }
 
