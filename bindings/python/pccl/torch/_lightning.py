@@ -8,9 +8,7 @@ import math
 import warnings
 from typing import Any
 
-import torch.distributed as dist
-
-from . import _entry, _schedule
+from . import _entry, _schedule, _state_bytes
 from ._callbacks import Callback
 
 # Imported by name, because a type checker needs minutes to read Lightning.
@@ -54,11 +52,7 @@ class LightningCallback(Callback, _lightning.Callback):  # type: ignore[misc]
         if self.participant is None:
             return {}
         own = self.participant.state_dict()
-        if _entry.processes() == 1:
-            return {"processes": [own]}
-        states: list[Any] = [None] * _entry.processes()
-        dist.gather_object(own, states if dist.get_rank() == 0 else None)
-        return {"processes": states}
+        return {"processes": [own] if _entry.processes() == 1 else _state_bytes.gather(own)}
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         self._loaded = state_dict["processes"]

@@ -242,7 +242,8 @@ class Participant:
                 "Use the release of PCCL that has saved it, or a newer one"
             )
         self.method.load_state_dict(state["method"])
-        self._saved, self._position = state, tuple(state["position"])
+        self._saved = {key: value for key, value in state.items() if key != "method"}  # the trainer has that now
+        self._position = tuple(state["position"])
 
     def finish(self, *, keep_state: bool = False) -> None:
         """Averages the steps since the last outer step, and leaves the run. Peers that finish at the same step have the same

@@ -175,7 +175,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     @staticmethod
     def _load(peer: Participant, checkpoint: str, args: Any) -> None:
         if os.path.exists(file := _file_in(checkpoint, args)):
-            peer.load_state_dict(torch.load(file, map_location="cpu", weights_only=True))
+            peer.load_state_dict(torch.load(file, map_location="cpu", weights_only=True, mmap=True))
         else:
             warnings.warn(f"the outer optimizer starts without momentum: the checkpoint has no {file}", stacklevel=2)
 
