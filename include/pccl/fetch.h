@@ -21,7 +21,8 @@ extern "C" {
  *
  * A thread of the library reads the tensors whenever a newcomer asks. The program may change them at any time, but must call this
  * again before it moves or frees one. Operations of this peer have priority: while one is in flight, each newcomer gets 256 KiB
- * per second. Does not communicate. Not thread-safe for one communicator, and not for the communicator of a trainer.
+ * per second. Does not communicate. Not thread-safe for one communicator. While a trainer with a large state trains on the
+ * communicator, newcomers are served by that trainer instead.
  *
  * @param[in] shared_state  The descriptions are copied; the revision is ignored. NULL withdraws the offer. */
 PCCL_EXPORT pcclResult_t pcclOfferSharedState(const pcclComm_t *communicator, const pcclSharedState_t *shared_state);
@@ -33,7 +34,7 @@ PCCL_EXPORT pcclResult_t pcclOfferSharedState(const pcclComm_t *communicator, co
  *
  * @param[in]  shared_state  Its tensors can be partly overwritten after a failure. The revision is ignored.
  * @param[out] info          The bytes that were fetched. NULL if not wanted.
- * @retval pcclNoSharedStateAvailable  All members left during the transfer. This peer is connected as the first of a new run, and
+ * @retval pcclNoSharedStateAvailable  All members that offered the tensors left during the transfer. This peer is connected, and
  * a tensor is partly overwritten: initialize the tensors. Other codes are those of pcclConnect. */
 PCCL_EXPORT pcclResult_t pcclConnectAndFetch(pcclComm_t *communicator, const pcclSharedState_t *shared_state,
                                              pcclSharedStateSyncInfo_t *info);

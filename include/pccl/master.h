@@ -133,7 +133,9 @@ typedef enum pcclRunAction_t {
     pcclActionRemove = 1, /**< peer `value` is removed at once: its calls fail with pcclInvalidUsage */
     pcclActionAdmit = 2,  /**< `value` 0: newcomers are refused, including after a restart of the master; 1: admitted again */
     pcclActionStragglerLimit = 3, /**< stragglers are removed after `value` milliseconds; 0: never. Until the master ends */
-    pcclActionWriteTraces = 4     /**< every peer writes a trace; see pcclWriteTrace. `value` is ignored */
+    pcclActionWriteTraces = 4,    /**< every peer writes a trace; see pcclWriteTrace. `value` is ignored */
+    /** Trainers that wait for lost members (see pcclTrainerJoin) begin a new run at once. `value` is ignored. */
+    pcclActionEndWait = 5
 } pcclRunAction_t;
 
 /** Changes the run. Takes two seconds at most. Any thread.

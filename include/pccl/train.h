@@ -323,6 +323,9 @@ typedef struct pcclTrainerStatus_t {
     bool left_out;          /**< the last contribution of this peer was left out */
     uint32_t late;          /**< `quorum`: members whose programs were late for the last average, and which did not contribute */
     uint64_t rounds_missed; /**< `quorum`: rounds that were made without this peer's program */
+    /** Equal for all states that descend from one beginning of a run, through joins and checkpoints. Messages show it with seven
+     * hexadecimal digits. 0: no run has had this state, or its checkpoint is of a release before 2.2.0. */
+    uint64_t lineage;
 } pcclTrainerStatus_t;
 
 #define PCCL_TRAINER_OUTER_STEP 1U     /**< the outer parameters have changed */
@@ -422,9 +425,14 @@ PCCL_EXPORT pcclResult_t pcclTrainerStartAt(pcclTrainer_t *trainer, uint64_t inn
  * `min_peers` of 2 or more it does not train alone. A peer whose parameters are not finite can receive the run's state, but never
  * provides its own.
  *
+ * Members that the master has lost may return. For 20 heartbeat timeouts, and at least a minute, a peer without their `lineage`
+ * waits in this call instead of beginning a new run. pcclActionEndWait ends that wait. After a failure the outer state is this
+ * peer's own; a large trained state is kept in a temporary file for that.
+ *
  * @retval pcclMasterConnectionFailed  The master was not reachable within `rejoin_ms`, or the connection was lost. Call again.
  * @retval pcclInvalidUsage            This trainer has joined already; or the peers' settings or tensors differ. pcclGetLastError
- * names the first difference, with both values.
+ * names the first difference, with both values. Or this peer's trained state has another `lineage` than the run's; the peer keeps
+ * it.
  * @retval pcclInvalidArgument         No member has finite parameters. pcclGetLastError names the first tensor of this peer that
  * is not finite.
  * @retval pcclNoSharedStateAvailable  The run ended while a shared tensor was being fetched. Initialize it, and call again.
@@ -446,7 +454,7 @@ PCCL_EXPORT pcclResult_t pcclTrainerJoin(pcclTrainer_t *trainer);
  * Leave, or call pcclTrainerJoin.
  * @retval pcclInvalidArgument         With pcclNonFiniteFail: a contribution or the average was not finite.
  * @retval pcclInvalidUsage            Not joined; or the peers' programs differ, and pcclGetLastError names the difference; or
- * this peer has left (PCCL_TRAINER_LEFT).
+ * this peer has left (PCCL_TRAINER_LEFT); or it fell out of the run and then met another `lineage`. It can still save its state.
  *
  * Except at steps at which there is nothing to do, the call succeeds at all processes of an island or at none. */
 PCCL_EXPORT pcclResult_t pcclTrainerStep(pcclTrainer_t *trainer, pcclTrainerStatus_t *status);
@@ -493,13 +501,15 @@ PCCL_EXPORT pcclResult_t pcclTrainerInterrupt(pcclTrainer_t *trainer);
 PCCL_EXPORT pcclResult_t pcclTrainerGetStatus(const pcclTrainer_t *trainer, pcclTrainerStatus_t *status);
 
 /** Copies the outer parameters of tensor `index`. They are the parameters to evaluate and to save.
- * @param[out] out  Room for `parameters[index].count` floats, in host memory or on a device. */
+ * @param[out] out  Room for `parameters[index].count` floats, in host memory or on a device.
+ * @retval pcclInvalidUsage  As for pcclTrainerSave. */
 PCCL_EXPORT pcclResult_t pcclTrainerGetOuterParameters(const pcclTrainer_t *trainer, size_t index, float *out);
 
 /** Writes the outer state to a file. It writes a second file in the same directory and renames it, so that a crash leaves the old
  * file or the new one. An average in flight is not included. The residual of error feedback or of pcclMethodSparse is included;
  * it differs between peers, so give each peer a file of its own.
- * @retval pcclInternalError  The file cannot be written; pcclGetLastError has the system's reason. */
+ * @retval pcclInternalError  The file cannot be written; pcclGetLastError has the system's reason.
+ * @retval pcclInvalidUsage   A wait hook makes this call while a join overwrites a large state that is fresh or loaded. */
 PCCL_EXPORT pcclResult_t pcclTrainerSave(const pcclTrainer_t *trainer, const char *path);
 /** As pcclTrainerSave, at any step, with this peer's whole state: also its own parameters, its place in the round and the
  * averages in flight. Blocks until those have arrived, and does not change the course of training. Give each peer its own file.

@@ -28,7 +28,7 @@ struct pcclComm_t {
     std::map<std::uint64_t, Receive> receives;
     std::uint64_t last_receive = 0;
     pccl::peer::Runtime runtime;
-    std::shared_ptr<void> offer;  ///< of pcclOfferSharedState; it uses `runtime`
+    std::unique_ptr<pccl::wire::FetchServer> offer;  ///< of pcclOfferSharedState; it uses `runtime`
 };
 
 namespace pccl::api {

@@ -68,7 +68,7 @@ Status check(const pcclSharedState_t &state) {
 }
 
 pcclResult_t synchronize(pcclComm_t &comm, pcclSharedState_t &state, wire::Strategy strategy, pcclSharedStateSyncInfo_t *info,
-                         const KnownChecksums &known) {
+                         const KnownChecksums &known, TrainerSync &trainer) {
     auto session = std::make_shared<peer::SyncSession>();
     for (std::size_t i = 0; i < state.count; ++i) {
         const auto &t = state.infos[i];
@@ -86,6 +86,7 @@ pcclResult_t synchronize(pcclComm_t &comm, pcclSharedState_t &state, wire::Strat
     wire::OfferState offer;
     offer.revision = state.revision;
     offer.strategy = strategy;
+    offer.claim = trainer.claim;
     for (std::size_t i = 0; i < state.count; ++i) {
         const auto &t = state.infos[i];
         offer.tensors.push_back(
@@ -98,11 +99,15 @@ pcclResult_t synchronize(pcclComm_t &comm, pcclSharedState_t &state, wire::Strat
         const auto list = known.find(state.infos[i].data);
         if (list != known.end() && (session->staged.contains(i) || *list->second != session->tensors[i].checksums))
             list->second->clear();
+        const auto staged = session->staged.find(i);
+        const bool applies = result == pcclSuccess && staged != session->staged.end() && !staged->second.chunks.empty();
+        if (applies || session->overwritten.contains(i)) trainer.changed.push_back(i);
     }
     const Status settled = result == pcclSuccess ? session->apply() : session->devices.drain();
     if (result != pcclSuccess) return result;
     if (!settled) return fail(settled.error());
     state.revision = call->revision;
+    trainer.agreed = call->lineage;
     return pcclSuccess;
 }
 
@@ -119,7 +124,7 @@ pcclResult_t check_shared_state(const pcclComm_t *comm, const pcclSharedState_t 
 
 pcclResult_t synchronize_known(const pcclComm_t *communicator, pcclSharedState_t *shared_state,
                                pcclSharedStateSyncStrategy_t strategy, pcclSharedStateSyncInfo_t *sync_info_out,
-                               const KnownChecksums &known) {
+                               const KnownChecksums &known, TrainerSync &trainer) {
     if (communicator && shared_state && initialized()) {
         const auto status = check(*shared_state);
         if (!status) return fail(status.error());
@@ -129,7 +134,7 @@ pcclResult_t synchronize_known(const pcclComm_t *communicator, pcclSharedState_t
         if (!within(strategy, 3))
             return fail(invalid("strategy is " + std::to_string(number(strategy)) +
                                 ", which is unknown. Use a value of pcclSharedStateSyncStrategy_t"));
-        return synchronize(comm, *shared_state, static_cast<wire::Strategy>(strategy), sync_info_out, known);
+        return synchronize(comm, *shared_state, static_cast<wire::Strategy>(strategy), sync_info_out, known, trainer);
     });
 }
 
@@ -272,7 +277,8 @@ pcclResult_t pcclSetWaitHook(void (*hook)(void *context), void *context) {
 
 pcclResult_t pcclSynchronizeSharedState(const pcclComm_t *communicator, pcclSharedState_t *shared_state,
                                         pcclSharedStateSyncStrategy_t strategy, pcclSharedStateSyncInfo_t *sync_info_out) {
-    return synchronize_known(communicator, shared_state, strategy, sync_info_out, {});
+    TrainerSync none;
+    return synchronize_known(communicator, shared_state, strategy, sync_info_out, {}, none);
 }
 
 }  // extern "C"

@@ -34,7 +34,11 @@ pcclResult_t launch_average(const void *send, void *recv, const pcclReduceDescri
 
 wire::FetchCalls &fetch_calls_of(const pcclComm_t *comm) { return mutable_of(comm)->runtime.fetch_calls(); }
 
-std::shared_ptr<void> &offer_of(const pcclComm_t *comm) { return mutable_of(comm)->offer; }
+std::unique_ptr<wire::FetchServer> &offer_of(const pcclComm_t *comm) { return mutable_of(comm)->offer; }
+
+void finish_training(const pcclComm_t *comm) {
+    if (comm->runtime.check_connected()) mutable_of(comm)->runtime.finish_training();
+}
 
 bool copy_if_readable(void *to, const void *from, std::size_t bytes) {
     if (!device::place_of(from).host()) return static_cast<bool>(device::copy_now(to, from, bytes));

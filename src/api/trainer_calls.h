@@ -8,6 +8,7 @@
 #include <memory>
 #include <vector>
 
+#include "base/lineage.h"
 #include "op/streams.h"
 #include "wire/fetch_calls.h"
 
@@ -22,10 +23,18 @@ pcclResult_t launch_sparse_average(const pcclSparseDescriptor_t &descriptor, op:
 
 /// By the address of a tensor: its kernel::chunk_checksums, or an empty list.
 using KnownChecksums = std::map<const void *, std::vector<std::uint64_t> *>;
+/// The further arguments and results of a trainer's synchronization.
+struct TrainerSync {
+    StateClaim claim;
+    Lineage agreed;                    ///< after success
+    std::vector<std::size_t> changed;  ///< the indices of the tensors that were written, including after a failure
+};
 /// As pcclSynchronizeSharedState, without reading the tensors whose checksums are known. It empties the list of each tensor that
 /// it may have changed.
 pcclResult_t synchronize_known(const pcclComm_t *comm, pcclSharedState_t *state, pcclSharedStateSyncStrategy_t strategy,
-                               pcclSharedStateSyncInfo_t *info, const KnownChecksums &known);
+                               pcclSharedStateSyncInfo_t *info, const KnownChecksums &known, TrainerSync &trainer);
+/// Tells the master that the run has finished. Does not block.
+void finish_training(const pcclComm_t *comm);
 
 /// As pcclReceive for a message of any size, without a copy.
 pcclResult_t take_message(const pcclComm_t *comm, std::uint64_t tag, std::uint32_t timeout_ms, std::shared_ptr<std::byte[]> &data,
@@ -33,8 +42,8 @@ pcclResult_t take_message(const pcclComm_t *comm, std::uint64_t tag, std::uint32
 
 /// Valid as long as the communicator.
 wire::FetchCalls &fetch_calls_of(const pcclComm_t *comm);
-/// An object that the communicator owns, and destroys before it leaves the run.
-std::shared_ptr<void> &offer_of(const pcclComm_t *comm);
+/// The communicator owns its offer, and destroys it before it leaves the run.
+std::unique_ptr<wire::FetchServer> &offer_of(const pcclComm_t *comm);
 /// Copies memory of the host or of a device that the program may have freed. False: it is not readable.
 bool copy_if_readable(void *to, const void *from, std::size_t bytes);
 /// Checks a shared state as pcclSynchronizeSharedState does, and that the communicator belongs to this process.

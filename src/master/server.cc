@@ -38,6 +38,7 @@ constexpr Duration kFirstPeer = std::chrono::minutes(1);
 protocol::MasterOptions protocol_options(const ServerOptions &options, const Journal *journal) {
     protocol::MasterOptions protocol = options.protocol;
     protocol.journal = journal != nullptr;
+    protocol.is_free_port = is_free_port;
     if (journal && journal->converted()) protocol.recovery_window = std::chrono::milliseconds(1);  // no member can return
     return protocol;
 }

@@ -1,6 +1,8 @@
 // See socket.h.
 #include "master/socket.h"
 
+#include "net/interfaces.h"
+
 #include <algorithm>
 #include <cerrno>
 #include <cstdlib>
@@ -108,6 +110,12 @@ Result<Fd> bind_to(const SocketAddress &address) {
 Status listen_on(const Fd &socket) {
     if (::listen(socket.get(), kBacklog) != 0) return cannot_listen(local_address(socket));
     return {};
+}
+
+bool is_free_port(std::uint64_t host, std::uint16_t port) {
+    // The unspecified address of IPv6 conflicts with a listener of either family.
+    const bool v6 = static_cast<bool>(open_stream(true));
+    return host == host_number() && port != 0 && static_cast<bool>(bind_to({{.v6 = v6}, port}));
 }
 
 SocketAddress local_address(const Fd &socket) {

@@ -17,6 +17,9 @@ Result<Fd> bind_to(const SocketAddress &address);
 /// Connections are refused before this call. Error: as bind_to().
 Status listen_on(const Fd &socket);
 
+/// True if `host` is this one (host_number()), and no process listens on `port` here. Sends nothing.
+bool is_free_port(std::uint64_t host, std::uint16_t port);
+
 /// The address to which a socket is bound.
 SocketAddress local_address(const Fd &socket);
 

@@ -463,6 +463,7 @@ void Runtime::finish(CallId id, const Complete &complete) {
     call->code = complete.code;
     call->pending = complete.pending;
     call->revision = complete.revision;
+    call->lineage = complete.lineage;
     record_end(*call, now);
     if (call->operates && !call->reduce.device && call->awaited.load(std::memory_order_relaxed) && engine_.near())
         thread_->rest();

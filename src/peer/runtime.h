@@ -49,6 +49,7 @@ struct PendingCall {
     std::string why;
     bool pending = false;
     std::uint64_t revision = 0;
+    Lineage lineage;
     bool committed = false;  ///< the operation's result is final; otherwise the caller must apply its undo log
 
     ReduceRequest reduce;
@@ -117,6 +118,10 @@ public:
     /// Leaves the run. The object can connect again.
     CallPtr disconnect();
     /// An operator or Options::leave_file has asked this peer to leave the run.
+    /// Tells the master that the trainer of this peer has ended its training.
+    void finish_training() {
+        run_on_io_thread([this] { feed(protocol::FinishTraining{}); });
+    }
     bool leave_requested() const { return leave_requested_; }
     /// Writes the last events of this peer to a file. Any thread; the calling thread writes.
     Status write_trace(const std::string &path, const std::string &reason);

@@ -3,6 +3,8 @@
 
 #include <algorithm>
 
+#include "protocol/precedence.h"
+
 namespace pccl::protocol {
 namespace {
 
@@ -65,8 +67,8 @@ std::vector<const Ballot *> electorate(const std::vector<Ballot> &ballots, bool 
     return voters;
 }
 
-void check_schema(const SyncHistory &history, const std::vector<Ballot> &ballots, bool continuing, Election &out) {
-    const auto voters = electorate(ballots, continuing);
+void check_schema(const SyncHistory &history, const std::vector<Ballot> &ballots, const std::vector<const Ballot *> &voters,
+                  bool continuing, Election &out) {
     const Ballot *winner = nullptr;
     if (continuing) {  // the schema stays while any member of the last synchronization offers it
         const auto keeps =
@@ -173,12 +175,14 @@ std::vector<bool> held_by(const Ballot &ballot, const Ballot &winner) {
 }
 
 /// Only content that no peer can need is overwritten before the commit. A member's content can be needed, however old it is: if
-/// the holders of newer content are lost, nothing else is left.
+/// the holders of newer content are lost, nothing else is left. A trainer that joins can restore its own.
 Receiver plan_receiver(const Ballot &ballot, const Ballot &winner, bool continuing) {
     Receiver receiver{ballot.peer, false, {}};
-    const bool behind = ballot.offer->revision != winner.offer->revision || ballot.tainted;
+    const StateClaim &claim = ballot.offer->claim;
+    const bool behind = ballot.offer->revision != winner.offer->revision || ballot.tainted || ballot.follows || claim.mixed;
     const bool may_be_needed = ballot.in_last_sync && ballot.can_send();
-    receiver.in_place = behind && continuing && !may_be_needed;
+    receiver.in_place =
+        claim.standing == Standing::none ? behind && continuing && !may_be_needed : claim.standing != Standing::member;
     for (std::size_t i = 0; i < winner.offer->tensors.size(); ++i) {
         const auto &mine = ballot.offer->tensors[i];
         const auto &elected = winner.offer->tensors[i];
@@ -187,6 +191,52 @@ Receiver plan_receiver(const Ballot &ballot, const Ballot &winner, bool continui
         receiver.pull.push_back({static_cast<std::uint32_t>(i), elected.hash, {}});
     }
     return receiver;
+}
+
+Election plan_election(std::uint64_t elected, std::uint64_t expected, const std::vector<Ballot> &ballots, bool continuing) {
+    Election out;
+    const auto holders = candidates(elected, ballots, out);
+    if (!out.violations.empty()) return out;
+    if (holders.empty()) {
+        out.failure = Error{pcclNoSharedStateAvailable,
+                            "no peer of the group offers shared state at revision " + std::to_string(expected) +
+                                " (all are RECEIVE_ONLY, behind, or were being overwritten); let one peer offer it"};
+        return out;
+    }
+    const Ballot *winner = most_common(holders, content_before);
+    out.revision = elected;
+    out.lineage = winner->offer->claim.lineage;
+    for (const auto &b : ballots) {
+        if (b.can_serve()) out.holders[b.peer] = held_by(b, *winner);
+        if (b.offer->strategy == Strategy::send_only) continue;  // never overwritten
+        auto receiver = plan_receiver(b, *winner, continuing);
+        if (!receiver.pull.empty()) out.receivers.push_back(std::move(receiver));
+    }
+    return out;
+}
+
+Election elect_among_trainers(const SyncHistory &history, std::vector<Ballot> ballots, std::uint32_t awaited) {
+    Election out;
+    const Precedence precedence = precedence_of(ballots, awaited);
+    if (precedence.kind == Precedence::Kind::waits) {
+        out.failure = Error{kMembersAwaited, "lost members may return"};
+        return out;
+    }
+    const bool continuing = precedence.kind == Precedence::Kind::continues;
+    std::vector<const Ballot *> voters;
+    for (Ballot &b : ballots) {
+        b.follows = !precedence.leaders.contains(b.peer);
+        if (precedence.electorate.contains(b.peer)) voters.push_back(&b);
+    }
+    check_schema(history, ballots, voters, continuing, out);
+    if (out.violations.empty()) out.violations = precedence.violations;
+    if (!out.violations.empty()) return out;
+    const std::uint64_t elected = highest_revision(voters);
+    out = plan_election(elected, elected, ballots, continuing);
+    if (continuing) return out;
+    out.lineage.founding = 0;
+    if (!out.failure && !precedence.leaders.empty()) out.failure = Error{kStateIsMixed, "the best state was being overwritten"};
+    return out;
 }
 
 }  // namespace
@@ -199,10 +249,12 @@ std::vector<PeerId> holders_of(const Holders &holders, std::size_t tensor) {
     return peers;
 }
 
-Election elect(const SyncHistory &history, const std::vector<Ballot> &ballots) {
+Election elect(const SyncHistory &history, const std::vector<Ballot> &ballots, std::uint32_t awaited) {
+    if (std::ranges::none_of(ballots, [](const Ballot &b) { return b.offer->claim.standing == Standing::none; }))
+        return elect_among_trainers(history, ballots, awaited);
     Election out;
     const bool continuing = history.synced && std::ranges::any_of(ballots, [](const Ballot &b) { return b.in_last_sync; });
-    check_schema(history, ballots, continuing, out);
+    check_schema(history, ballots, electorate(ballots, continuing), continuing, out);
     if (!out.violations.empty()) return out;
 
     const std::uint64_t expected = expected_revision(history, ballots, continuing);
@@ -210,23 +262,7 @@ Election elect(const SyncHistory &history, const std::vector<Ballot> &ballots) {
     if (!out.violations.empty()) return out;
 
     const std::uint64_t elected = elected_revision(expected, ballots, continuing);
-    const auto holders = candidates(elected, ballots, out);
-    if (!out.violations.empty()) return out;
-    if (holders.empty()) {
-        out.failure = Error{pcclNoSharedStateAvailable,
-                            "no peer of the group offers shared state at revision " + std::to_string(expected) +
-                                " (all are RECEIVE_ONLY, behind, or were being overwritten); let one peer offer it"};
-        return out;
-    }
-    const Ballot *winner = most_common(holders, content_before);
-    out.revision = elected;
-    for (const auto &b : ballots) {
-        if (b.can_send()) out.holders[b.peer] = held_by(b, *winner);
-        if (b.offer->strategy == Strategy::send_only) continue;  // never overwritten
-        auto receiver = plan_receiver(b, *winner, continuing);
-        if (!receiver.pull.empty()) out.receivers.push_back(std::move(receiver));
-    }
-    return out;
+    return plan_election(elected, expected, ballots, continuing);
 }
 
 }  // namespace pccl::protocol

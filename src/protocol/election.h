@@ -19,6 +19,7 @@ struct SyncHistory {
     bool synced = false;
     std::uint64_t revision = 0;
     std::vector<wire::TensorOffer> schema;  ///< names, types and counts; its hashes have no meaning
+    Lineage lineage = {};                   ///< if its peers were trainers
 };
 
 struct Ballot {
@@ -28,13 +29,18 @@ struct Ballot {
     /// Its content was partly overwritten since it was offered: it cannot be elected, and the peer pulls everything.
     bool tainted = false;
 
-    /// Whether its content can be elected and sent to others.
-    bool can_send() const { return !tainted && offer->strategy != wire::Strategy::receive_only; }
+    bool follows = false;  ///< a trainer that has no vote, and receives the elected content (precedence.h)
+
+    /// Whether others can pull the tensors that it has offered.
+    bool can_serve() const { return !tainted && offer->strategy != wire::Strategy::receive_only; }
+    /// Whether its content can be elected.
+    bool can_send() const { return can_serve() && !follows && !offer->claim.mixed; }
 };
 
 struct Violation {
     PeerId peer;
     std::string why;
+    pcclResult_t code = pcclInvalidUsage;
 };
 
 struct Receiver {
@@ -54,6 +60,7 @@ struct Election {
     std::vector<Violation> violations;
     Status failure;
     std::uint64_t revision = 0;
+    Lineage lineage;                  ///< of the elected content; without `founding` if the peers found the group
     std::vector<Receiver> receivers;  ///< peers that lack some content; empty if all agree
     Holders holders;
 };
@@ -69,6 +76,9 @@ struct Election {
 /// at that revision SEND_ONLY ones win (and must agree), otherwise the most common content wins; of equally common contents, the
 /// one of the peer with the lowest id wins. Every other peer receives what differs. A peer that is behind receives all that
 /// differs and the elected revision, whether it is a newcomer or a member.
-Election elect(const SyncHistory &history, const std::vector<Ballot> &ballots);
+///
+/// Among trainers, precedence_of() takes the place of the rule of revisions. `awaited` is its argument. The failure can then be
+/// kMembersAwaited or kStateIsMixed.
+Election elect(const SyncHistory &history, const std::vector<Ballot> &ballots, std::uint32_t awaited = 0);
 
 }  // namespace pccl::protocol

@@ -113,7 +113,8 @@ void Master::on_disconnected(const Disconnected &input) {
         next_silence_ = std::min(next_silence_, peer.last_heard + silence_limit());
         return log(LogLevel::info, to_string(id) + " is behind a router, and may come back: " + input.why);
     }
-    remove(id, pcclMasterConnectionFailed, to_string(id) + " was lost: " + input.why);
+    const Loss loss = peer.reconnects ? Loss::cut_off : input.broken ? Loss::reset : Loss::for_good;
+    remove(id, pcclMasterConnectionFailed, to_string(id) + " was lost: " + input.why, loss);
 }
 
 namespace {
@@ -313,6 +314,7 @@ void Master::on_tick() {
     }
     if (recovery_) return;
     remove_silent();
+    changed_ |= absentees_.expire(now_, wait_for_absentees());
     if (ready_due_ && now_ >= *ready_due_) refresh_ready();
     refuse_unreachable();
     refuse_incomplete_islands();
@@ -341,7 +343,7 @@ void Master::remove_silent() {
                           pccl::to_string(now_ - found->second.last_heard) + " (limit " + pccl::to_string(limit) + ")";
         if (found->second.conn == ConnId{}) why = to_string(id) + " was lost: its connection broke, and it did not come back";
         if (const auto evidence = diagnosis_.evidence_on(now_, id); !evidence.empty()) why.append("; ").append(evidence);
-        remove(id, pcclMasterConnectionFailed, why);
+        remove(id, pcclMasterConnectionFailed, why, Loss::cut_off);
     }
 }
 
@@ -374,7 +376,7 @@ void Master::refuse(ConnId conn, pcclResult_t code, const std::string &why) {
     effects_->push_back(CloseConnection{conn, why});
 }
 
-void Master::remove(PeerId id, pcclResult_t code, const std::string &why) {
+void Master::remove(PeerId id, pcclResult_t code, const std::string &why, Loss loss) {
     const auto found = peers_.find(id);
     if (found == peers_.end()) return;
     // Its island leaves with it, because no other peer holds this peer's part of the model. All peers of the island are deleted
@@ -391,6 +393,7 @@ void Master::remove(PeerId id, pcclResult_t code, const std::string &why) {
         std::ranges::copy(plan_of(peer.group).remove(peer.id), std::back_inserter(pairs));
     open_missing(pairs);
     for (const Peer &peer : gone) {
+        note_absence(peer, loss);
         if (peer.member) member_lost(peer.group, peer.id, why);
     }
     newcomers_changed();

@@ -6,8 +6,8 @@
 // a shell (or a simulator) gives it inputs with their time and carries out the effects.
 //
 // The master consists of components with interfaces of their own: LinkBook, Islands, Probing, CallBoard, Questions, Recovery,
-// TagRound, Diagnosis and the functions elect() and end_calls(). This class owns the peers and the groups and applies what the
-// components decide. check_invariants() states what must hold after every step.
+// TagRound, Diagnosis, Absentees and the functions elect() and end_calls(). This class owns the peers and the groups and applies
+// what the components decide. check_invariants() states what must hold after every step.
 #pragma once
 
 #include <functional>
@@ -23,6 +23,7 @@
 #include "base/ids.h"
 #include "base/log_quota.h"
 #include "base/time.h"
+#include "protocol/absentees.h"
 #include "protocol/call_board.h"
 #include "protocol/candidates.h"
 #include "protocol/carry.h"
@@ -72,6 +73,8 @@ struct MasterOptions {
     Duration idle_link = std::chrono::seconds(60);
     /// When the members of a group know about this many tags, they forget those that no operation uses.
     std::uint64_t idle_tags = 4096;
+    /// True if `host` (wire::Reach) is the master's own, and no process listens on `port` there. Empty: that is not known.
+    std::function<bool(std::uint64_t host, std::uint16_t port)> is_free_port = {};
 };
 
 // Inputs.
@@ -173,6 +176,13 @@ private:
         wire::OfferState offer;      ///< valid while its call is sync_shared_state
         std::uint64_t clock_us = 0;  ///< of its last heartbeat
         Time clock_arrived;
+        std::optional<Heir> heir;  ///< set while it trains the group's state
+    };
+    /// Whether a member that is removed may return.
+    enum class Loss : std::uint8_t {
+        for_good,  ///< it has left, its process has ended, or it was refused
+        reset,     ///< its connection was reset
+        cut_off    ///< it has no path, or is stopped
     };
     struct FreezeState {
         std::uint64_t id = 0;
@@ -216,6 +226,7 @@ private:
         Holders holders;                       ///< including receivers that are done
         std::size_t tensors = 0;               ///< of each offer
         std::uint64_t revision = 0;
+        Lineage lineage;  ///< of the elected content
         std::set<PeerId> tainted;
         SyncHistory history;
         std::set<PeerId> last_members;
@@ -265,7 +276,7 @@ private:
     void admit(Peer &peer);
     void admit_first();
     std::vector<PeerId> first_of_run() const;
-    void remove(PeerId id, pcclResult_t code, const std::string &why);
+    void remove(PeerId id, pcclResult_t code, const std::string &why, Loss loss = Loss::for_good);
     Peer forget(PeerId id, pcclResult_t code, const std::string &why);
     void refuse(ConnId conn, pcclResult_t code, const std::string &why);
     void refuse_late_hellos();
@@ -424,6 +435,17 @@ private:
     void on(Peer &peer, const wire::StateFault &fault);
     void fail_sync(GroupId id, Group &group, pcclResult_t code, const std::string &why, PeerId culprit = {});
 
+    // master_lineage.cc: lost members that may return with a trained state
+    Duration wait_for_absentees() const;
+    void note_absence(const Peer &peer, Loss loss);
+    std::uint32_t awaited_lineage(GroupId id, const std::vector<Ballot> &ballots);
+    std::string awaited_text(GroupId id, Time now) const;
+    void postpone_founding(GroupId id, Group &group);
+    Lineage completed(Lineage lineage);
+    void note_heirs(GroupId id, const std::vector<PeerId> &members);
+    void on(Peer &peer, const wire::Finished &finished);
+    void end_wait(const std::string &author);
+
     Peer *member(PeerId id);
     std::vector<PeerId> members_of(GroupId group) const;
     std::size_t member_count() const;
@@ -455,6 +477,7 @@ private:
     CallBoard calls_;                  ///< of all in peers_
     Questions questions_;              ///< of this generation
     Probing probing_;
+    Absentees absentees_;
     std::map<GroupId, Group> groups_;  ///< every group has a member; `epoch` <= view_
     ViewNumber view_{0};
     struct Published {

@@ -39,6 +39,7 @@ void Master::on_command(const Commanded &input) {
                                                  : " has switched off the removal of stragglers"),
                    Event::commanded);
     }
+    case RunAction::end_wait: return end_wait(author);
     case RunAction::write_traces:
         for (const auto &[peer, theirs] : peers_)
             send(theirs, wire::TraceRequest{});

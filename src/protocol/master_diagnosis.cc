@@ -83,7 +83,8 @@ void Master::diagnose() {
         if (finding.kind != Finding::Kind::straggler || finding.lasting < options_.remove_stragglers_after) continue;
         remove(finding.who, pcclMasterConnectionFailed,
                finding.what + " and was removed: this master is configured to do so after " +
-                   pccl::to_string(options_.remove_stragglers_after) + ": " + finding.evidence);
+                   pccl::to_string(options_.remove_stragglers_after) + ": " + finding.evidence,
+               Loss::cut_off);
     }
 }
 

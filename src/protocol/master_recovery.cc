@@ -37,7 +37,10 @@ Record Master::record() const {
             record.members.push_back(
                 {id, peer.group, peer.secret, peer.address, peer.lanes, peer.island, peer.island_peers, peer.site});
         }
+        if (peer.heir) record.heirs.push_back(*peer.heir);
     }
+    for (const auto &absentee : absentees_.all())
+        record.heirs.push_back(absentee.heir);
     for (const auto &[id, group] : groups_) {
         const SyncState &sync = group.sync;
         wire::View view = view_of(group);
@@ -51,7 +54,8 @@ Record Master::record() const {
                                  sync.history.revision,
                                  {sync.last_members.begin(), sync.last_members.end()},
                                  sync.history.schema,
-                                 graph_record(group)});
+                                 graph_record(group),
+                                 sync.history.lineage});
     }
     for (const auto &[ids, link] : links_.all()) {
         const bool measured = link.mbit_forth > 0 || link.mbit_back > 0;
@@ -99,13 +103,19 @@ void Master::restore(const Record &record) {
         group.why = known.view.why;
         group.outcome = known.answer;
         group.sync.revision = known.revision;
-        group.sync.history = {known.synced, known.revision, known.schema};
+        group.sync.history = {known.synced, known.revision, known.schema, known.lineage};
         group.sync.last_members = {known.last_members.begin(), known.last_members.end()};
         std::vector<topology::Graph::Edge> edges;
         for (const auto &edge : known.graph.edges)
             edges.emplace_back(edge.first, edge.second);
         group.graph = topology::Graph(known.graph.spec, known.graph.changes, known.graph.members, edges);
         group.graph_epoch = known.graph.epoch;
+    }
+    for (const Heir &heir : record.heirs) {
+        if (Peer *peer = member(heir.id))
+            peer->heir = heir;
+        else
+            absentees_.add(heir, std::nullopt);
     }
     for (const PathRecord &path : record.paths) {
         if (path.first >= path.second || !member(path.first) || !member(path.second)) continue;
@@ -273,7 +283,8 @@ void Master::remove_missing(const Recovery &recovery, const RecoveryReports &rep
         remove(id, left ? pcclSuccess : pcclMasterConnectionFailed,
                to_string(id) + (left ? " left"
                                      : " was lost: it did not come back to the restarted master within " +
-                                           pccl::to_string(options_.recovery_window)));
+                                           pccl::to_string(options_.recovery_window)),
+               left ? Loss::for_good : Loss::cut_off);
     }
     for (auto &[id, group] : groups_) {
         const auto members = members_of(id);
@@ -340,7 +351,10 @@ void Master::catch_up(const Peer &peer, const RecoveryReport &report, const Grou
         if (report.epoch == group.epoch) view.ended = {};
         send(peer, std::move(view));
     }
-    if (auto outcome = missed_outcome(report, generation_, run_outcome_, group.outcome)) send(peer, std::move(*outcome));
+    auto outcome = missed_outcome(report, generation_, run_outcome_, group.outcome);
+    if (!outcome) return;
+    if (auto *commit = std::get_if<wire::SyncCommit>(&*outcome)) commit->lineage = group.sync.history.lineage;
+    send(peer, std::move(*outcome));
 }
 
 /// Keeps the links that both ends report as up and opens the other planned ones again. If an operation may have used one of

@@ -18,10 +18,14 @@ bool Master::try_sync(GroupId id, Group &group) {
     for (const PeerId m : members) {
         ballots.push_back({m, &peers_.at(m).offer, sync.last_members.contains(m), sync.tainted.contains(m)});
     }
-    Election election = elect(sync.history, ballots);
+    Election election = elect(sync.history, ballots, awaited_lineage(id, ballots));
     if (!election.violations.empty()) {
-        for (const auto &violation : election.violations)
-            remove(violation.peer, pcclInvalidUsage, violation.why);
+        for (const auto &[peer, why, code] : election.violations)
+            remove(peer, code, why, code == pcclInvalidUsage ? Loss::for_good : Loss::cut_off);
+        return true;
+    }
+    if (election.failure.code() == kMembersAwaited) {
+        postpone_founding(id, group);
         return true;
     }
     if (!election.failure) {
@@ -29,6 +33,7 @@ bool Master::try_sync(GroupId id, Group &group) {
         return true;
     }
     sync.revision = election.revision;
+    sync.lineage = ballots.front().offer->claim.standing == Standing::none ? Lineage{} : completed(election.lineage);
     sync.id = next_sync_++;
     if (election.receivers.empty()) {
         commit_sync(id, group);
@@ -171,6 +176,8 @@ void Master::commit_sync(GroupId id, Group &group) {
     const auto members = members_of(id);
     sync.history.synced = true;
     sync.history.revision = sync.revision;
+    sync.history.lineage = sync.lineage;
+    note_heirs(id, members);
     sync.history.schema = peers_.at(members.front()).offer.tensors;
     for (wire::TensorOffer &tensor : sync.history.schema)
         tensor.hash = {};  // or the journal would store them all at each synchronization
@@ -181,7 +188,7 @@ void Master::commit_sync(GroupId id, Group &group) {
     decide_sync(group, pcclSuccess, "");
     for (const PeerId m : members) {
         Peer &peer = peers_.at(m);
-        send(peer, wire::SyncCommit{calls_.of(m).number, sync.id, sync.revision, group.outcome.decision});
+        send(peer, wire::SyncCommit{calls_.of(m).number, sync.id, sync.revision, group.outcome.decision, sync.lineage});
         calls_.end_call(m);
         peer.offer = {};
     }

@@ -215,6 +215,10 @@ void Peer::on(const LeaveRun &) {
     ended_.reset();
 }
 
+void Peer::on(const FinishTraining &) {
+    if (state_ == State::member) send(wire::Finished{});
+}
+
 // -------------------------------------------------------------------------------------------------------------------- shell --
 
 void Peer::on(const MasterUp &in) {
@@ -293,7 +297,7 @@ void Peer::on(const PeerTick &in) {
     if (state_ == State::dialing && dial_at_) dial_when_due();
     if (state_ != State::newcomer && state_ != State::member) return;
     if (connected() && now_ - master_heard_ > silence_limit()) {
-        if (replay_) send_heartbeat(true);
+        send_heartbeat(true);  // a master that was stopped then knows that this peer lives
         effects_->push_back(HangUp{true});
         return on_master_lost("the master has been silent for " + to_string(now_ - master_heard_));
     }
@@ -494,6 +498,7 @@ void Peer::on(const wire::SyncCommit &m) {
     effects_->push_back(EndSync{true, m.sync});
     Complete done{call, pcclSuccess, "", world()};
     done.revision = m.revision;
+    done.lineage = m.lineage;
     effects_->push_back(std::move(done));
 }
 

@@ -86,6 +86,8 @@ struct SetGraph {
 };
 struct AbortCalls {};
 struct LeaveRun {};
+/// The trainer of this peer has ended its training.
+struct FinishTraining {};
 
 // Inputs: events that the shell reports.
 struct MasterUp {
@@ -159,10 +161,10 @@ struct PeerTick {
     wire::Blocked blocked = wire::Blocked::none;  ///< whether the caller's threads only wait for operations
 };
 
-using PeerInput =
-    std::variant<Connect, UpdateTopology, ArePending, OptimizeTopology, PostReduce, Synchronize, AbortCalls, LeaveRun, MasterUp,
-                 MasterDown, FromMaster, LinkEvent, OpFinished, DoneReceived, OpBroken, OpsCarried, ProbeFinished, SyncPulled,
-                 ProgressReported, PeerTick, MasterBytesReceived, SetGraph, OfferSpoiled, NeedLink, HoldAdmission>;
+using PeerInput = std::variant<Connect, UpdateTopology, ArePending, OptimizeTopology, PostReduce, Synchronize, AbortCalls,
+                               LeaveRun, MasterUp, MasterDown, FromMaster, LinkEvent, OpFinished, DoneReceived, OpBroken,
+                               OpsCarried, ProbeFinished, SyncPulled, ProgressReported, PeerTick, MasterBytesReceived, SetGraph,
+                               OfferSpoiled, NeedLink, HoldAdmission, FinishTraining>;
 
 // Effects. The shell carries them out in order.
 struct DialMaster {};
@@ -181,6 +183,7 @@ struct Complete {
     World world;                 ///< its sizes now
     bool pending = false;        ///< the answer to ArePending
     std::uint64_t revision = 0;  ///< of Synchronize
+    Lineage lineage = {};        ///< of Synchronize
 };
 struct MakeLink {
     wire::OpenLink link;
@@ -368,6 +371,7 @@ private:
     void on(const SetGraph &in);
     void on(const AbortCalls &in);
     void on(const LeaveRun &in);
+    void on(const FinishTraining &in);
     void on(const MasterUp &in);
     void on(const MasterDown &in);
     void on(const FromMaster &in);

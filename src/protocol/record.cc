@@ -11,7 +11,7 @@ namespace pccl::protocol {
 namespace {
 
 constexpr const char *kRun = "run", *kMembers = "members", *kPaths = "paths", *kIslands = "islands", *kClosed = "closed",
-                     *kSites = "sites";
+                     *kSites = "sites", *kHeirs = "heirs";
 
 std::string group_key(GroupId group, const char *what) { return "group/" + std::to_string(group.value) + "/" + what; }
 
@@ -121,6 +121,8 @@ NamedValues encode(const Record &record) {
         values[group_key(group.id, "sync")] = bytes_of([&](auto &io) { stored::sync(io, group); });
         values[group_key(group.id, "schema")] = bytes_of([&](auto &io) { stored::schema(io, group.schema); });
         values[group_key(group.id, "graph")] = bytes_of([&](auto &io) { stored::graph(io, group.graph); });
+        if (group.lineage.id != 0)
+            values[group_key(group.id, "lineage")] = bytes_of([&](auto &io) { stored::lineage(io, group.lineage); });
     }
     values[kRun] = bytes_of([&](auto &io) { stored::run(io, fields, groups); });
     values[kMembers] = bytes_of([&](auto &io) { stored::members(io, fields.members); });
@@ -132,6 +134,7 @@ NamedValues encode(const Record &record) {
     }
     values[kIslands] = bytes_of([&](auto &io) { stored::islands(io, islands); });
     if (!sites.empty()) values[kSites] = bytes_of([&](auto &io) { stored::sites(io, sites); });
+    if (!record.heirs.empty()) values[kHeirs] = bytes_of([&](auto &io) { stored::heirs(io, fields.heirs); });
     if (!record.closed.empty()) values[kClosed] = bytes_of([&](auto &io) { io.text(fields.closed, stored::kMaxText); });
     return values;
 }
@@ -153,6 +156,7 @@ Result<Record> decode_record(const NamedValues &values, int format) {
         source.read(kSites, [&](auto &io) { stored::sites(io, sites); });
         take_sites(sites, record);
     }
+    if (values.contains(kHeirs)) source.read(kHeirs, [&](auto &io) { stored::heirs(io, record.heirs); });
     if (values.contains(kClosed)) source.read(kClosed, [&](auto &io) { io.text(record.closed, stored::kMaxText); });
     for (const GroupId id : groups) {
         if (!source.status()) break;
@@ -163,6 +167,8 @@ Result<Record> decode_record(const NamedValues &values, int format) {
         source.read(group_key(id, "schema"), [&](auto &io) { stored::schema(io, group.schema); });
         if (values.contains(group_key(id, "graph")))  // older journals have none
             source.read(group_key(id, "graph"), [&](auto &io) { stored::graph(io, group.graph); });
+        if (values.contains(group_key(id, "lineage")))
+            source.read(group_key(id, "lineage"), [&](auto &io) { stored::lineage(io, group.lineage); });
     }
     if (!source.status()) return source.status().error();
     if (const Status good = check(record); !good) return good.error();

@@ -13,6 +13,7 @@
 #include "base/address.h"
 #include "base/ids.h"
 #include "base/result.h"
+#include "protocol/absentees.h"
 #include "wire/messages.h"
 
 namespace pccl::protocol {
@@ -49,6 +50,7 @@ struct GroupRecord {
     std::vector<PeerId> last_members;       ///< members that took part in it
     std::vector<wire::TensorOffer> schema;  ///< its hashes have no meaning
     GraphRecord graph;
+    Lineage lineage = {};  ///< stored only if the members are trainers
 };
 
 /// The bandwidth measured between two peers, the smaller id first.
@@ -69,7 +71,8 @@ struct Record {
     std::vector<MemberRecord> members;  ///< in order of id
     std::vector<GroupRecord> groups;    ///< in order of id; each has members
     std::vector<PathRecord> paths;
-    std::string closed;  ///< why newcomers are refused; "": they are not. Stored only if it is set
+    std::string closed;       ///< why newcomers are refused; "": they are not. Stored only if it is set
+    std::vector<Heir> heirs;  ///< members that train, and lost ones that may return. Stored only if there are any
 };
 
 using NamedValues = std::map<std::string, wire::Bytes>;

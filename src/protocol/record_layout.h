@@ -14,11 +14,12 @@
 namespace pccl::protocol::stored {
 
 inline constexpr std::size_t kMaxPeers = 4096, kMaxText = 4096, kMaxTensors = 65536, kMaxTensorName = 1024, kMaxOps = 65536,
-                             kMaxTags = 524288, kMaxRanges = 65536, kMaxEdges = kMaxPeers * 64,
+                             kMaxTags = 524288, kMaxRanges = 65536, kMaxEdges = kMaxPeers * 64, kMaxHeirs = 2 * kMaxPeers,
                              kMaxPaths = kMaxPeers * (kMaxPeers - 1) / 2;
 static_assert(kMaxPeers >= wire::kMaxPeers && kMaxTensors >= wire::kMaxTensors && kMaxTensorName >= wire::kMaxTensorName &&
                   kMaxOps >= wire::kMaxOpsInMessage && kMaxTags >= wire::kMaxTagsInMessage &&
-                  kMaxRanges >= wire::kMaxFinalRanges && kMaxEdges >= wire::kMaxPeers * wire::kMaxDegree,
+                  kMaxRanges >= wire::kMaxFinalRanges && kMaxEdges >= wire::kMaxPeers * wire::kMaxDegree &&
+                  kMaxHeirs >= wire::kMaxPeers + Absentees::kMost,
               "a master must be able to read every record that it writes: raise the stored limit, too");
 
 template <class E> using Code = std::pair<std::uint8_t, E>;
@@ -148,6 +149,26 @@ template <class Io> void sites(Io &io, std::vector<MemberRecord> &some) {
         io.u64(member.id.value);
         io.u64(member.site);
     });
+}
+
+/// "heirs"
+template <class Io> void heirs(Io &io, std::vector<Heir> &all) {
+    io.list(all, kMaxHeirs, [&](Heir &heir) {
+        io.u64(heir.id.value);
+        io.u32(heir.group.value);
+        io.u32(heir.lineage);
+        io.flag(heir.address.ip.v6);
+        io.octets(heir.address.ip.octets);
+        io.u16(heir.address.port);
+        io.u64(heir.host);
+        io.u16(heir.port);
+    });
+}
+
+/// "group/N/lineage"
+template <class Io> void lineage(Io &io, Lineage &of_state) {
+    io.u32(of_state.id);
+    io.u64(of_state.founding);
 }
 
 /// "paths"

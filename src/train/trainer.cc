@@ -111,7 +111,8 @@ Trainer::Trainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives>
     options.barrier_tag = trainer_tags::kBarrier;
     options.founder_leads = method_.is_gossip();
     membership_ = std::make_unique<RunMembership>(
-        *collectives_, consensus_, interrupted_, options, [this] { return shared_state(); }, static_cast<JoinHooks &>(*this));
+        *collectives_, consensus_, interrupted_, options, [this] { return shared_state(); }, static_cast<JoinHooks &>(*this),
+        safeguard_);
 }
 
 Status Trainer::open() {
@@ -244,6 +245,7 @@ Status Trainer::join() {
     if (method_.is_local()) {
         joined_ = ever_joined_ = true;
         resumable_.reset();
+        loaded_.reset();
         return {};
     }
     const Busy busy(*this);
@@ -280,7 +282,7 @@ Status Trainer::enter() {
     std::uint64_t offered = 0;
     if (resumable_) PCCL_TRY(prepare_resumption(unequal, offered));
     SyncResult result;
-    Status outcome = membership_->join(result, unusable.empty());
+    Status outcome = join_guarded(result, unusable.empty());
     if (outcome.code() == pcclNoSharedStateAvailable && !unusable.empty()) {
         return invalid("no member has finite initial parameters: at this peer " + unusable +
                        " is infinite or not a number. Initialize the parameters, or load another checkpoint");
@@ -288,7 +290,7 @@ Status Trainer::enter() {
     if (outcome.code() == pcclInvalidUsage) return Error{outcome.code(), explain_refusal(outcome.what(), shared_state())};
     PCCL_TRY(outcome);
     joined_ = ever_joined_ = true;
-    result.resumed = std::exchange(loaded_, false) && !result.received;
+    result.resumed = std::exchange(loaded_, std::nullopt) && !result.received;
     const std::optional<OwnState> own = std::exchange(resumable_, std::nullopt);
     if (own) {  // received bytes prove nothing here: the first peers of a run also exchange tensors that may differ
         result.resumed = arithmetic_->digest(state_) == offered;
@@ -296,6 +298,36 @@ Status Trainer::enter() {
     }
     PCCL_TRY(record_sync(result));
     return result.own ? complete_resumption(*result.own, unequal) : arithmetic_->wait();
+}
+
+/// Leaves the run's state after success, and this peer's own after a failure.
+Status Trainer::join_guarded(SyncResult &result, bool usable) {
+    const StateClaim own = membership_->joining_claim();
+    std::vector<Safeguard::Tensor> tensors;
+    for (const pcclTensorInfo_t &shared : shared_) {
+        PCCL_TRY(device::wait_for(shared.data, config_.stream));
+        tensors.push_back(
+            {shared.name, shared.data, shared.count * element_bytes(shared.datatype), shared.allow_content_inequality});
+    }
+    safeguard_.end();  // after an exception in the last join
+    safeguard_.begin(state_, std::move(tensors), collectives_->large_state_bytes(),
+                     [this] { return !ever_joined_ && (!loaded_ || loaded_->is_unchanged()); });
+    const Status outcome = membership_->join(result, usable);
+    const Result<bool> restored = outcome ? false : restore_own_state();
+    safeguard_.end();
+    if (!restored) return restored.error();
+    if (outcome && own.standing == Standing::loaded && own.lineage.id != membership_->lineage().id) {
+        pcclLogWarning(("the run's state (" + lineage_text(membership_->lineage().id) + ", outer step " +
+                        std::to_string(progress()) + ") has replaced the loaded checkpoint, which is of another run (" +
+                        lineage_text(own.lineage.id) + ", outer step " + std::to_string(own.outer_steps) +
+                        "). Save to another file to keep that checkpoint")
+                           .c_str());
+    }
+    return outcome;
+}
+
+Result<bool> Trainer::restore_own_state() {
+    return safeguard_.restore([this] { return rebuild_outer_state(); });
 }
 
 /// Gets the digest of the state that this peer offers, and a copy of the shared tensors in which members may differ.
@@ -392,7 +424,7 @@ Status Trainer::depart() {
 Status Trainer::advance_or_rejoin(bool end_round) {
     if (interrupted_) return interruption();
     Status outcome = advance(end_round);
-    if (outcome.code() == pcclMasterConnectionFailed && config_.rejoin_ms != 0 && !interrupted_) {
+    if (is_cut_off(outcome) && config_.rejoin_ms != 0 && !interrupted_) {
         pcclLogWarning(("this peer is out of the run and joins again: " + outcome.what()).c_str());
         abandon();
         outcome = enter();
@@ -410,7 +442,9 @@ Status Trainer::finish(bool last_round) {
     status_.events = 0;
     PCCL_TRY(leave(attend()));
     const Busy busy(*this);
-    return end_training(last_round);
+    PCCL_TRY(end_training(last_round));
+    if (!method_.is_local()) collectives_->finished();
+    return {};
 }
 
 void Trainer::close() {
@@ -431,7 +465,6 @@ Status Trainer::start_at(std::uint64_t inner_steps) {
     if (config_.communication_share != 0.0F) state_.counters.round_end = inner_steps + config_.sync_every;
     // A later revision wins against peers that begin at step 0. In gossip the first peer of a run wins.
     if (!loaded_ && !method_.is_gossip()) membership_->set_revision(inner_steps != 0 ? 1 : 0);
-    membership_->offer_to_founders_only();
     return {};
 }
 
@@ -527,32 +560,32 @@ Status Trainer::write(const std::string &path, const OwnState *own) const {
         take_parameters();
         PCCL_TRY(arithmetic_->wait());
     }
-    if (place_.host()) return save_state(path, state_, layout_, parameters_, membership_->revision(), own);
-    OuterState host;
-    PCCL_TRY(open_on_host(host));
-    PCCL_TRY(copy_saved(host, state_));
-    return save_state(path, host, layout_, parameters_, membership_->revision(), own);
+    return safeguard_.read(state_, [&](const OuterState &whole) -> Status {
+        OuterState host;
+        if (!place_.host()) PCCL_TRY(open_on_host(host));
+        if (!place_.host()) PCCL_TRY(copy_saved(host, whole));
+        return save_state(path, place_.host() ? whole : host, layout_, parameters_, membership_->revision(), own,
+                          membership_->lineage().id);
+    });
 }
 
-Status Trainer::read(const std::string &path, std::uint64_t &revision, OwnState *own) {
-    const auto check = [this](OwnState &read) { return accept(read); };
+/// `into` fills a state in host memory, which then becomes the outer state.
+Status Trainer::read(const std::function<Status(OuterState &)> &into) {
     state_.forget_survey();
-    if (place_.host()) return load_state(path, state_, layout_, parameters_, revision, own, check);
+    if (place_.host()) return into(state_);
     OuterState host;
     PCCL_TRY(open_on_host(host));
-    PCCL_TRY(load_state(path, host, layout_, parameters_, revision, own, check));
+    PCCL_TRY(into(host));
     return copy_saved(state_, host);
 }
 
+/// Replaces parameters and momentum of the outer state by those of the loaded checkpoint, or else by the program's.
 Status Trainer::rebuild_outer_state() {
-    const Counters counters = state_.counters;
-    std::uint64_t revision = 0;
-    const bool reloaded = loaded_ && read(loaded_file_, revision, nullptr) && state_.counters.outer_steps == counters.outer_steps;
-    state_.counters = counters;
-    if (reloaded) return {};
-    if (counters.outer_steps != 0) {
-        pcclLogWarning("the run was lost while this peer caught up with it. Its outer state is now its program's parameters, "
-                       "without momentum");
+    if (loaded_ && loaded_->is_unchanged() && read(loaded_->read_again)) return {};
+    if (loaded_ || ever_joined_) {
+        pcclLogWarning(
+            "this peer has not received the run's state completely, and has no copy of its own. Its outer state is now "
+            "its program's parameters, without momentum");
     }
     take_parameters();
     if (state_.momentum) arithmetic_->zero(state_.momentum, state_.size);
@@ -566,16 +599,15 @@ Status Trainer::load(const std::string &path) {
             "the trainer has joined already, and all peers share the run's state. Load checkpoints before pcclTrainerJoin"};
     std::uint64_t revision = 0;
     OwnState own;
-    PCCL_TRY(read(path, revision, &own));
-    loaded_file_ = path;
+    LoadedFile file;
+    const auto check = [this](OwnState &parts) { return accept(parts); };
+    PCCL_TRY(read([&](OuterState &to) { return load_state(path, to, layout_, parameters_, revision, &own, check, &file); }));
     membership_->set_revision(revision);
-    loaded_ = true;
+    membership_->loaded(file.lineage, file.is_named);
+    loaded_ = std::move(file);
     loaded_until_ = (state_.counters.inner_steps / config_.sync_every + 1) * config_.sync_every;
     resumable_.reset();
-    if (own.parameters) {
-        membership_->offer_to_founders_only();
-        return publish_own(resumable_.emplace(std::move(own)));
-    }
+    if (own.parameters) return publish_own(resumable_.emplace(std::move(own)));
     publish_all();
     return arithmetic_->wait();
 }
@@ -585,17 +617,25 @@ Status Trainer::outer_parameters(std::size_t index, float *out) const {
     if (!out) return invalid("out is NULL");
     // Every method reports the parameters of a checkpoint until the round in which it was saved has ended.
     const bool follows = trains_locally() && state_.counters.inner_steps >= loaded_until_;
-    for (const Fragment &fragment : layout_.fragments) {
-        for (const Segment &segment : fragment.segments) {
-            if (segment.parameter != index) continue;
-            if (follows) {
-                arithmetic_->load({segment.flat, segment.count, {segment}}, state_.parameters);
-                PCCL_TRY(arithmetic_->wait());
+    return safeguard_.read(state_, [&](const OuterState &whole) -> Status {
+        for (const Fragment &fragment : layout_.fragments) {
+            for (const Segment &segment : fragment.segments) {
+                if (segment.parameter != index) continue;
+                if (follows) {
+                    arithmetic_->load({segment.flat, segment.count, {segment}}, state_.parameters);
+                    PCCL_TRY(arithmetic_->wait());
+                }
+                PCCL_TRY(device::copy_now(out + segment.first, whole.parameters + segment.flat, segment.count * sizeof(float)));
             }
-            PCCL_TRY(device::copy_now(out + segment.first, state_.parameters + segment.flat, segment.count * sizeof(float)));
         }
-    }
-    return {};
+        return {};
+    });
+}
+
+Status Trainer::check_process() const {
+    if (!state_.is_lost()) return {};
+    return Error{pcclInvalidUsage, "this trainer belongs to the parent of this forked process, which has not inherited its outer "
+                                   "state. Make the call in the parent"};
 }
 
 void Trainer::interrupt() {
@@ -615,6 +655,7 @@ pcclTrainerStatus_t Trainer::status() const {
     pcclTrainerStatus_t out = status_;
     out.outer_steps = state_.counters.outer_steps;
     out.inner_steps = state_.counters.inner_steps;
+    out.lineage = membership_->lineage().id;
     return out;
 }
 

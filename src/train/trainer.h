@@ -69,6 +69,8 @@ public:
     Status load(const std::string &path);
     Status outer_parameters(std::size_t index, float *out) const;
     void interrupt();
+    /// Fails in the child of a fork, which does not have the outer state.
+    Status check_process() const;
     pcclTrainerStatus_t status() const;
     /// True if the next step may read and write the parameters. The step keeps to the last answer.
     virtual bool is_due() { return true; }
@@ -92,10 +94,11 @@ protected:
     /// Joins the run, for the first time or again.
     virtual Status enter();
     Status connect() override { return collectives_->connect(); }
+    std::uint64_t progress() const override { return state_.counters.outer_steps; }
     /// A shared tensor has a new address.
     virtual void on_relocated(const std::string & /*name*/, void * /*data*/) {}
 
-    /// Called after each inner step. pcclMasterConnectionFailed: this peer is out of the run.
+    /// Called after each inner step. After is_cut_off(), this peer is out of the run.
     virtual Status advance(bool end_round) = 0;
     /// Called after members have agreed on the state, when this peer joined or when others were admitted.
     virtual Status on_synchronized(const SyncResult &result) = 0;
@@ -134,8 +137,6 @@ protected:
     std::span<const pcclTensorInfo_t> shared_tensors() const { return shared_; }
     /// The settings and the model, as peers compare them.
     std::string definition() const { return description_ + definition_.back(); }
-    /// Replaces parameters and momentum of the outer state by those of the loaded checkpoint, or else by the program's.
-    Status rebuild_outer_state();
 
     /// The text that names an element of a fragment that is not finite, for logs.
     std::string words_of(const Fragment &fragment, std::size_t element) const;
@@ -161,6 +162,7 @@ protected:
     std::unique_ptr<Arithmetic> arithmetic_;  ///< of the thread that calls the trainer
     std::atomic<bool> interrupted_{false};
     IslandConsensus consensus_;
+    Safeguard safeguard_;
     std::unique_ptr<RunMembership> membership_;
     pcclTrainerStatus_t status_{};
     double weight_ = 0.0;  ///< sum of the caller's weights since the last contribution
@@ -183,10 +185,13 @@ private:
     Status prepare_resumption(OwnState &unequal, std::uint64_t &digest);
     Status complete_resumption(const OwnState &own, const OwnState &unequal);
     Status publish_own(const OwnState &own);
-    Status read(const std::string &path, std::uint64_t &revision, OwnState *own);
+    Status read(const std::function<Status(OuterState &)> &into);
+    Status join_guarded(SyncResult &result, bool usable);
+    Result<bool> restore_own_state() override;
+    Status rebuild_outer_state();
     Status depart();
 
-    std::string description_, state_file_, loaded_file_;
+    std::string description_, state_file_;
     std::vector<std::string> definition_;  ///< names of the shared state
     pcclReduceOptions_t reduce_{};
     std::vector<pcclTensorInfo_t> shared_;  ///< the caller's tensors; shared_names_ owns their names
@@ -195,7 +200,7 @@ private:
     bool ever_joined_ = false;
     bool closed_ = false;
     std::optional<OwnState> resumable_;  ///< of an exact checkpoint, from load() to the end of the first join
-    bool loaded_ = false;                ///< the outer state was read from a checkpoint
+    std::optional<LoadedFile> loaded_;   ///< the source of the outer state, until the end of the first join
     std::uint64_t loaded_until_ = 0;     ///< the local method reports the loaded parameters before this inner step
     bool departed_ = false;              ///< an operator has asked this peer to leave, and it has left
     std::atomic<bool> busy_{false};      ///< a call that may block is running

@@ -32,6 +32,7 @@ template <class Body> pcclResult_t reporting(pcclTrainer_t *trainer, pcclTrainer
     return run([&]() -> Status {
         if (!trainer) return invalid("trainer is NULL");
         if (status) PCCL_TRY(check_size(*status));
+        PCCL_TRY(trainer->impl->check_process());
         const Trainer::Use use(*trainer->impl);
         Status outcome = body(*trainer->impl);
         if (status) hand_out(trainer->impl->status(), status);
@@ -42,6 +43,7 @@ template <class Body> pcclResult_t reporting(pcclTrainer_t *trainer, pcclTrainer
 template <class T, class Body> pcclResult_t with(T *trainer, Body &&body) noexcept {
     return run([&]() -> Status {
         if (!trainer) return invalid("trainer is NULL");
+        PCCL_TRY(trainer->impl->check_process());
         const Trainer::Use use(*trainer->impl);
         return body(*trainer->impl);
     });

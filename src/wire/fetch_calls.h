@@ -17,6 +17,9 @@ namespace pccl::wire {
 
 inline constexpr std::size_t kMaxFetchAskBytes = 256;
 
+/// The size of the answer of a peer that is no member yet.
+inline constexpr std::size_t kNoMemberAnswerBytes = 1;
+
 struct FetchNote {
     PeerId from;
     std::shared_ptr<std::byte[]> data;
@@ -24,6 +27,15 @@ struct FetchNote {
 
     std::span<const std::byte> bytes() const { return {data.get(), size}; }
 };
+
+/// An object that answers requests for as long as it exists.
+class FetchServer {
+public:
+    virtual ~FetchServer() = default;
+};
+
+/// A communicator can have one server of each kind. While both serve, the trainer gets all requests.
+enum class ServerKind : std::uint8_t { offer, trainer };
 
 class FetchCalls {
 public:
@@ -43,8 +55,8 @@ public:
     // For a member.
 
     /// Starts or ends accepting requests. The end also ends the wait of next_ask().
-    virtual void serve(bool serves) = 0;
-    virtual bool next_ask(std::uint32_t timeout_ms, FetchNote &out) = 0;
+    virtual void serve(ServerKind server, bool serves) = 0;
+    virtual bool next_ask(ServerKind server, std::uint32_t timeout_ms, FetchNote &out) = 0;
     /// Large answers wait while this peer's operations are in flight.
     virtual void answer(PeerId to, std::vector<std::byte> content) = 0;
 };

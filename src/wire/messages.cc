@@ -44,7 +44,7 @@ const char *name_of(const ToMaster &message) {
         "OpFault",       "Frozen",         "OfferState",     "SyncDone",    "Abort",      "Waiting",      "Leave",
         "Resume",        "RecoveryReport", "ProgressReport", "SetGraph",    "TagsInUse",  "StateFault",   "PeerReport",
         "StatusRequest", "RunCommand",     "Remark",         "RequestLink", "CatchUp",    "PunchOffer",   "NeedRelay",
-        "OfferRelay",    "LinkRate",       "Paused"};
+        "OfferRelay",    "LinkRate",       "Paused",         "Finished"};
     static_assert(std::size(kNames) == std::variant_size_v<ToMaster>);
     return kNames[message.index()];
 }

@@ -13,6 +13,7 @@
 
 #include "base/address.h"
 #include "base/ids.h"
+#include "base/lineage.h"
 #include "op/operation_spec.h"
 #include "op/quantization.h"
 #include "wire/codec.h"
@@ -26,7 +27,7 @@
 namespace pccl::wire {
 
 inline constexpr std::uint32_t kMagic = 0x4c434350;  // "PCCL"
-inline constexpr std::uint16_t kVersion = 19;
+inline constexpr std::uint16_t kVersion = 20;
 
 /// The calls that need every member of the run or the group, one at a time per peer.
 enum class Call : std::uint8_t { none = 0, connect, update_topology, optimize_topology, sync_shared_state, all_reduce };
@@ -41,6 +42,10 @@ template <> struct EnumLimit<pcclResult_t> { static constexpr unsigned value = p
 template <> struct EnumLimit<Call> { static constexpr unsigned value = 6; };
 template <> struct EnumLimit<Blocked> { static constexpr unsigned value = 3; };
 template <> struct EnumLimit<Strategy> { static constexpr unsigned value = 3; };
+template <> struct EnumLimit<Standing> { static constexpr unsigned value = 6; };
+
+template <class V> void visit(V &v, Lineage &m) { v(m.id, m.founding); }
+template <class V> void visit(V &v, StateClaim &m) { v(m.standing, m.lineage, m.outer_steps, m.former, m.mixed, m.apart); }
 
 // ------------------------------------------------------------------------------------------------------------ peer to master --
 
@@ -180,9 +185,10 @@ struct OfferState {
     Strategy strategy = Strategy::enforce_popular;
     bool tainted = false;  ///< sent again to a restarted master after the content was partly overwritten
     std::vector<TensorOffer> tensors;
+    StateClaim claim = {};
 };
 template <class V> void visit(V &v, OfferState &m) {
-    v(m.call, m.revision, m.strategy, m.tainted, bounded(m.tensors, kMaxTensors));
+    v(m.call, m.revision, m.strategy, m.tainted, bounded(m.tensors, kMaxTensors), m.claim);
 }
 
 /// The sender has pulled everything in its SyncPlan (`ok`), or cannot.
@@ -210,6 +216,10 @@ template <class V> void visit(V &v, Waiting &m) {
 /// The sender leaves the run.
 struct Leave {};
 template <class V> void visit(V &, Leave &) {}
+
+/// The sender's trainer has ended its training, so that a new run need not wait for lost members.
+struct Finished {};
+template <class V> void visit(V &, Finished &) {}
 
 /// The operation fails at every member. A member that has not called it yet fails its call when it makes it.
 struct OpFailed {
@@ -403,8 +413,9 @@ enum class RunAction : std::uint8_t {
     admit,            ///< `value` 0: newcomers are refused; 1: they are admitted again
     straggler_limit,  ///< stragglers are removed after `value` milliseconds; 0: never
     write_traces,     ///< every peer writes a trace file
+    end_wait,         ///< a new run no longer waits for lost members
 };
-template <> struct EnumLimit<RunAction> { static constexpr unsigned value = 5; };
+template <> struct EnumLimit<RunAction> { static constexpr unsigned value = 6; };
 
 /// The first message of a client that does not join, and whose token has the role admin. The master answers with an empty
 /// StatusText, or with Removed and the reason why it did nothing, and ends the connection.
@@ -439,7 +450,7 @@ template <class V> void visit(V &v, CatchUp &m) { v(m.holds, m.done, m.total); }
 using ToMaster = std::variant<Hello, Heartbeat, LinkReport, VoteUpdate, AskPending, VoteOptimize, ProbeReport, OpFault, Frozen,
                               OfferState, SyncDone, Abort, Waiting, Leave, Resume, RecoveryReport, ProgressReport, SetGraph,
                               TagsInUse, StateFault, PeerReport, StatusRequest, RunCommand, Remark, RequestLink, CatchUp,
-                              PunchOffer, NeedRelay, OfferRelay, LinkRate, Paused>;
+                              PunchOffer, NeedRelay, OfferRelay, LinkRate, Paused, Finished>;
 
 // ------------------------------------------------------------------------------------------------------------ master to peer --
 
@@ -596,8 +607,9 @@ struct SyncCommit {
     std::uint64_t sync = 0;  ///< the election that it ends; content pulled for an earlier one is invalid
     std::uint64_t revision = 0;
     std::uint64_t decision = 0;  ///< as in CallDone
+    Lineage lineage = {};        ///< of a state of trainers
 };
-template <class V> void visit(V &v, SyncCommit &m) { v(m.call, m.sync, m.revision, m.decision); }
+template <class V> void visit(V &v, SyncCommit &m) { v(m.call, m.sync, m.revision, m.decision, m.lineage); }
 
 /// The restarted master knows this peer again and has sent it every decision that it had missed. The peer sends again whatever it
 /// waits for.

@@ -55,7 +55,7 @@ public:
         }
         links.set_identity(kRun, kSelf, std::chrono::seconds(10));
         office.open();
-        fetch.serve(true);
+        fetch.serve(wire::ServerKind::offer, true);
     }
     ~LinkScene() override {
         for (Remote &remote : remotes)

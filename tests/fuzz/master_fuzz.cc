@@ -166,7 +166,8 @@ private:
 
     wire::ToMaster arbitrary(Conn &conn) {
         Knowledge &k = conn.knows;
-        switch (input_.below(20)) {
+        switch (input_.below(21)) {
+        case 20: return wire::Finished{};
         case 19: return wire::CatchUp{input_.one_in(2), input_.take<std::uint64_t>(), input_.take<std::uint64_t>()};
         case 18: return wire::RequestLink{PeerId{input_.take<std::uint8_t>()}};
         case 17: return wire::StateFault{input_.mostly(k.sync), input_.text(5)};
@@ -238,6 +239,15 @@ private:
             m.tensors[i].count = input_.mostly<std::uint8_t>(1);
             m.tensors[i].allow_content_inequality = input_.one_in(8);
             m.tensors[i].hash[0] = static_cast<std::uint8_t>(input_.below(3));
+        }
+        if (input_.one_in(2)) {
+            const Lineage lineage{static_cast<std::uint32_t>(input_.below(3)), input_.below(3)};
+            m.claim = {static_cast<Standing>(input_.below(6)),
+                       lineage,
+                       input_.below(3),
+                       PeerId{input_.below(8)},
+                       input_.one_in(4),
+                       input_.one_in(4)};
         }
         return m;
     }

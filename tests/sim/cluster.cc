@@ -35,6 +35,7 @@ wire::OfferState offer_of(const State &state, wire::Strategy strategy) {
     wire::OfferState offer;
     offer.revision = state.revision;
     offer.strategy = strategy;
+    offer.claim = state.claim;
     for (std::size_t i = 0; i < state.tensors.size(); ++i) {
         wire::TensorOffer tensor;
         tensor.name = "t" + std::to_string(i);

@@ -26,6 +26,7 @@ struct State {
     std::uint64_t revision = 0;
     std::vector<std::uint64_t> tensors;
     std::size_t free_to_differ = 0;  ///< this number of tensors at the end of the list may differ between members
+    StateClaim claim = {};
 };
 
 struct NetworkOptions {
@@ -117,6 +118,7 @@ public:
     /// The master's process is paused for this time. If another one leads when it continues, it still handles what has
     /// arrived, for a moment, until it notices that or wants to write to the journal.
     void pause_master(Duration time);
+    void command(wire::RunCommand command) { step_master(leader_, protocol::Commanded{command, "an operator"}); }
     bool master_is_up() const { return leader_ != nullptr; }
 
     EventQueue &queue() { return queue_; }

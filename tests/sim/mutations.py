@@ -4,7 +4,7 @@ Each patch of a set is one plausible mistake; its first line states what is brok
 program that must notice it is built from the copy:
 
   tests/sim/mutations           src/protocol   pccl-sim runs seeds from 1 upward until a checker reports a violation
-  tests/sim/trainers/mutations  src/train      sim_trainer_tests runs until a test fails, first those of the patch's line "Tests:"
+  tests/sim/trainers/mutations  trainers       sim_trainer_tests runs until a test fails, first those of the patch's line "Tests:"
 
 The exit status is 1 if a mutant survives 2 000 seeds of every profile or all tests, or if a patch no longer applies.
 
@@ -75,10 +75,11 @@ def first_failure(tests, patch, _):
     That takes many minutes, so the likely tests come first, with thinned series. A test notices a trainer that hangs by itself.
     """
     likely = LIKELY.search(patch.read_text())
+    path = {"PCCL_SIM_PATH": "large"} if "\nPath: large\n" in patch.read_text() else {}
     passes = [(1, likely.group(1), True), (1, likely.group(1), False)] if likely else []
     for seeds, some, thinned in [*passes, (5, "*ThreadsStop*", False), (1, "*", False)]:
         command = [tests, "--gtest_fail_fast", "--gtest_brief=1", f"--gtest_filter={some}"]
-        environment = {**os.environ, "PCCL_SIM_TRAINER_SEEDS": str(seeds), **({"PCCL_TEST_BRIEF": "1"} if thinned else {})}
+        environment = {**os.environ, **path, "PCCL_SIM_TRAINER_SEEDS": str(seeds), **({"PCCL_TEST_BRIEF": "1"} if thinned else {})}
         try:
             ran = subprocess.run(command, capture_output=True, text=True, timeout=3600, env=environment)
         except subprocess.TimeoutExpired:

@@ -115,6 +115,7 @@ struct Describe {
         return " " + text(m.ops) + unless_empty("done", m.done) + (m.blocked == wire::Blocked::none ? "" : " blocked");
     }
     std::string operator()(const wire::Leave &) { return ""; }
+    std::string operator()(const wire::Finished &) { return ""; }
     std::string operator()(const wire::Resume &m) {
         return " " + text(m.peer) + (m.member ? " member" : " newcomer") + " view=" + text(m.view.value);
     }

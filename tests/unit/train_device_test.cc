@@ -37,8 +37,8 @@ public:
     void abort() override { inner_->abort(); }
     PointToPoint *point_to_point() override { return inner_->point_to_point(); }
 
-    Status synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy,
-                       pcclSharedStateSyncInfo_t &info) override {
+    Status synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy, pcclSharedStateSyncInfo_t &info,
+                       api::TrainerSync &trainer) override {
         std::vector<pcclTensorInfo_t> infos(state.infos, state.infos + state.count);
         std::list<Bytes> copies;
         for (pcclTensorInfo_t &t : infos) {
@@ -48,7 +48,7 @@ public:
             t.data = copies.back().data();
         }
         pcclSharedState_t on_host{state.revision, state.count, infos.data()};
-        Status outcome = inner_->synchronize(on_host, strategy, info);
+        Status outcome = inner_->synchronize(on_host, strategy, info, trainer);
         for (std::size_t i = 0; i < state.count; ++i)
             if (infos[i].data != state.infos[i].data)
                 PCCL_TRY(device::copy_now(state.infos[i].data, infos[i].data, infos[i].count * size_of(infos[i].datatype)));

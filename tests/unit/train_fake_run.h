@@ -14,9 +14,11 @@
 #include <memory>
 #include <mutex>
 #include <set>
+#include <string_view>
 #include <vector>
 
 #include "base/float_mode.h"
+#include "protocol/election.h"
 #include "train/run/collectives.h"
 #include "unit/train_arithmetic.h"
 #include "unit/train_sparse_merge.h"
@@ -102,6 +104,7 @@ private:
         pcclSharedState_t *state;
         pcclSharedStateSyncStrategy_t strategy;
         pcclSharedStateSyncInfo_t *info;
+        api::TrainerSync *trainer;
         pcclResult_t code = pcclSuccess;
         bool done = false;
     };
@@ -209,49 +212,40 @@ private:
 
     static std::size_t bytes(const pcclTensorInfo_t &t) { return t.count * size_of(t.datatype); }
 
+    static wire::OfferState message_of(const Offer &offer) {
+        wire::OfferState message{0,  offer.state->revision, static_cast<wire::Strategy>(offer.strategy), false,
+                                 {}, offer.trainer->claim};
+        for (const pcclTensorInfo_t &t : std::span(offer.state->infos, offer.state->count)) {
+            const std::size_t hash = std::hash<std::string_view>{}({static_cast<const char *>(t.data), bytes(t)});
+            message.tensors.push_back({t.name, static_cast<op::Type>(t.datatype), t.count, t.allow_content_inequality, {}});
+            std::memcpy(message.tensors.back().hash.data(), &hash, sizeof hash);
+        }
+        return message;
+    }
+
+    /// The master's own election decides.
     void elect() {
-        std::vector<Offer *> holders;
-        std::uint64_t highest = 0;
-        bool sender = false;
+        std::deque<wire::OfferState> messages;
+        std::vector<protocol::Ballot> ballots;
         for (const auto &[id, offer] : offers_)
-            sender |= offer->strategy == PCCL_SHARED_STATE_SYNC_STRATEGY_SEND_ONLY;
-        for (const auto &[id, offer] : offers_) {
-            if (offer->strategy == PCCL_SHARED_STATE_SYNC_STRATEGY_RECEIVE_ONLY) continue;
-            if (sender && offer->strategy != PCCL_SHARED_STATE_SYNC_STRATEGY_SEND_ONLY) continue;
-            highest = std::max(highest, offer->state->revision);
-        }
-        for (const auto &[id, offer] : offers_) {
-            const bool gives = sender ? offer->strategy == PCCL_SHARED_STATE_SYNC_STRATEGY_SEND_ONLY
-                                      : offer->strategy != PCCL_SHARED_STATE_SYNC_STRATEGY_RECEIVE_ONLY;
-            if (gives && offer->state->revision == highest) holders.push_back(offer.get());
-        }
-        Offer *best = nullptr;
-        std::ptrdiff_t votes = 0;
-        for (Offer *a : holders) {
-            const auto n = std::ranges::count_if(holders, [&](Offer *b) { return same(*a->state, *b->state); });
-            if (n > votes) {
-                votes = n;
-                best = a;
+            ballots.push_back({PeerId{static_cast<std::uint64_t>(id)}, &messages.emplace_back(message_of(*offer))});
+        protocol::Election election = protocol::elect({}, ballots);
+        if (election.lineage.founding == 0) election.lineage = {std::max(election.lineage.id, 1U), 1};
+        for (const protocol::Receiver &receiver : election.receivers) {
+            Offer &to = *offers_.at(static_cast<int>(receiver.peer.value));
+            for (const wire::PullTensor &pull : receiver.pull) {
+                const PeerId holder = protocol::holders_of(election.holders, pull.index).front();
+                const pcclTensorInfo_t &from = offers_.at(static_cast<int>(holder.value))->state->infos[pull.index];
+                std::memcpy(to.state->infos[pull.index].data, from.data, bytes(from));
+                to.info->rx_bytes += bytes(from);
+                to.trainer->changed.push_back(pull.index);
             }
         }
         for (auto &[id, offer] : offers_) {
             offer->done = true;
-            if (!best) {
-                offer->code = pcclNoSharedStateAvailable;
-                continue;
-            }
-            for (std::size_t i = 0; i < best->state->count; ++i) {
-                const auto &from = best->state->infos[i];
-                auto &to = offer->state->infos[i];
-                if (to.allow_content_inequality && offer->state->revision == highest) continue;
-                if (std::strcmp(from.name, to.name) != 0)
-                    offer->code = pcclInvalidUsage;
-                else if (from.data != to.data && std::memcmp(from.data, to.data, bytes(from)) != 0) {
-                    std::memcpy(to.data, from.data, bytes(from));
-                    offer->info->rx_bytes += bytes(from);
-                }
-            }
-            offer->state->revision = best->state->revision;
+            offer->code = election.violations.empty() ? election.failure.code() : pcclInvalidUsage;
+            offer->trainer->agreed = election.lineage;
+            if (offer->code == pcclSuccess) offer->state->revision = election.revision;
         }
         offers_.clear();
     }
@@ -348,11 +342,11 @@ public:
 
     Status optimize_topology() override { return {}; }
 
-    Status synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy,
-                       pcclSharedStateSyncInfo_t &info) override {
+    Status synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy, pcclSharedStateSyncInfo_t &info,
+                       api::TrainerSync &trainer) override {
         std::unique_lock lock(run_.mutex_);
         if (run_.dies(id_)) return gone();
-        const auto offer = std::make_shared<FakeRun::Offer>(FakeRun::Offer{&state, strategy, &info});
+        const auto offer = std::make_shared<FakeRun::Offer>(FakeRun::Offer{&state, strategy, &info, &trainer});
         run_.offers_[id_] = offer;
         if (run_.offers_.size() == run_.members_.size()) {
             run_.elect();

@@ -191,6 +191,7 @@ Examples:
   pccl-ctl --token-file admin.token close            newcomers are refused, until `open`
   pccl-ctl --token-file admin.token stragglers 60    members that delay the others for 60 s are removed; 0: never
   pccl-ctl --token-file admin.token traces           every peer writes a trace; `pccl-status --all` has the files
+  pccl-ctl --token-file admin.token end-wait         a new run begins, although lost members may return
 
 Exit status: 0 done or declined, 3 the master does not answer or refuses, 64 for an error in the command line.
 )";
@@ -225,6 +226,9 @@ int control(int argc, char **argv) {
     });
     app.add_subcommand("traces", "have every peer write a trace of its last events")->callback([&] {
         change = {pcclActionWriteTraces, 0, "Have every peer write a trace?"};
+    });
+    app.add_subcommand("end-wait", "let a new run begin although lost members may return")->callback([&] {
+        change = {pcclActionEndWait, 0, "Stop waiting for lost members? They cannot join a run that begins without their state."};
     });
     auto *stragglers = app.add_subcommand("stragglers", "set the time after which members that delay the others are removed");
     stragglers->add_option("seconds", seconds, "0: never")->required()->type_name("SECONDS")->check(CLI::Range(0.0, 4e6));

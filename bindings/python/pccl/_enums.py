@@ -61,6 +61,8 @@ class RunAction(_Enum):
     """Stragglers are removed after this many milliseconds. 0: never."""
     WRITE_TRACES = 4
     """Every peer writes a trace file."""
+    END_WAIT = 5
+    """Trainers that wait for lost members begin a new run at once."""
 
 
 class ReduceOp(_Enum):

@@ -303,7 +303,7 @@ nb::tuple Trainer::to_tuple(const pcclTrainerStatus_t &s) const {
                           s.communicating_s, s.blocked_s, s.digest, s.penalty, s.push_weight, s.models_sent, s.models_undelivered,
                           s.models_received, s.models_refused, s.non_finite_rounds, s.non_finite_peer,
                           named ? nb::object(nb::str(names_[s.non_finite_tensor].c_str())) : nb::none(), s.left_out, s.late,
-                          s.rounds_missed);
+                          s.rounds_missed, s.lineage);
 }
 
 template <class F> nb::tuple Trainer::reporting(const char *function, std::optional<double> timeout, F call) {

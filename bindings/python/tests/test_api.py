@@ -55,6 +55,7 @@ ENUMS = {
     pccl.RunAction: {
         "DRAIN": "pcclActionDrain", "REMOVE": "pcclActionRemove", "ADMIT": "pcclActionAdmit", "STRAGGLER_LIMIT": "pcclActionStragglerLimit",
         "WRITE_TRACES": "pcclActionWriteTraces",
+        "END_WAIT": "pcclActionEndWait",
     },
     pccl.LocalLinks: {"AUTO": "pcclLocalLinksAuto", "TCP": "pcclLocalLinksTcp"},
     pccl.GraphKind: {

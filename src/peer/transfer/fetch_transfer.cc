@@ -104,7 +104,7 @@ bool FetchTransfer::receive(Link &link, const wire::FrameHeader &header, std::by
     const bool asks = header.kind == wire::FrameKind::fetch_ask;
     {
         const std::lock_guard lock(mutex_);
-        Inbox &inbox = asks ? asks_ : answers_;
+        Inbox &inbox = !asks ? answers_ : trainer_asks_.open ? trainer_asks_ : offer_asks_;
         if (inbox.open) {
             if (inbox.notes.size() >= kMostFetchNotes || inbox.bytes >= kMostFetchBytes) return true;
             inbox.notes.push_back({link.other(), keep, header.bytes});
@@ -113,7 +113,8 @@ bool FetchTransfer::receive(Link &link, const wire::FrameHeader &header, std::by
             return true;
         }
     }
-    if (asks && host_.is_member()) send(link.other(), note_frame(wire::FrameKind::fetch_answer, {}));
+    const std::size_t bytes = host_.is_member() ? 0 : wire::kNoMemberAnswerBytes;
+    if (asks) send(link.other(), note_frame(wire::FrameKind::fetch_answer, std::vector<std::byte>(bytes)));
     return true;
 }
 

@@ -33,8 +33,10 @@ public:
     std::map<PeerId, std::uint32_t> linked() override;
     void ask(PeerId to, std::vector<std::byte> content) override;
     bool next_answer(std::uint32_t timeout_ms, wire::FetchNote &out) override { return take(answers_, timeout_ms, out); }
-    void serve(bool serves) override { open(asks_, serves); }
-    bool next_ask(std::uint32_t timeout_ms, wire::FetchNote &out) override { return take(asks_, timeout_ms, out); }
+    void serve(wire::ServerKind server, bool serves) override { open(asks_of(server), serves); }
+    bool next_ask(wire::ServerKind server, std::uint32_t timeout_ms, wire::FetchNote &out) override {
+        return take(asks_of(server), timeout_ms, out);
+    }
     void answer(PeerId to, std::vector<std::byte> content) override;
 
     std::vector<wire::FrameKind> kinds() const override { return {wire::FrameKind::fetch_ask, wire::FrameKind::fetch_answer}; }
@@ -62,6 +64,7 @@ private:
         Time sent;  ///< of the last large frame
     };
 
+    Inbox &asks_of(wire::ServerKind server) { return server == wire::ServerKind::trainer ? trainer_asks_ : offer_asks_; }
     void open(Inbox &inbox, bool opens);
     bool take(Inbox &inbox, std::uint32_t timeout_ms, wire::FetchNote &out);
     void send(PeerId to, OutFrame frame);
@@ -72,7 +75,7 @@ private:
 
     std::mutex mutex_;
     std::condition_variable changed_;
-    Inbox asks_, answers_;
+    Inbox trainer_asks_, offer_asks_, answers_;
     std::map<PeerId, std::uint32_t> linked_;
     std::uint32_t links_made_ = 0;
 };

@@ -472,6 +472,7 @@ std::byte *StateTransfer::destination(ChunkId chunk) {
         // The old content of the chunk is lost from here on, even if the rest of the new content never arrives. A later plan must
         // not find its checksum.
         tensor.checksums[chunk.chunk] = ~tensors_.at(chunk.tensor).list[chunk.chunk];
+        session_->overwritten.insert(chunk.tensor);
         return tensor.data.write(offset);
     }
     auto &staged = session_->staged[chunk.tensor];

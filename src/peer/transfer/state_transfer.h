@@ -55,6 +55,7 @@ struct SyncSession {
         std::map<std::uint32_t, std::uint64_t> chunks;  ///< received chunks and their checksums
     };
     std::map<std::uint32_t, Staged> staged;  ///< by tensor
+    std::set<std::uint32_t> overwritten;     ///< tensors that have received bytes in place
     DeviceTensors devices;
 
     // On the caller's thread, before StateTransfer::offer() and after StateTransfer::end():

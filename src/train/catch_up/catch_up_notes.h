@@ -5,6 +5,8 @@
 // arrived and will be applied later. A newcomer (state_follower.h) asks several members (state_source.h) for pieces, and for the
 // averages of the pieces that it holds. It is *current* when all its pieces have the members' mark.
 //
+// A newcomer with a trained state fetches only a state that may replace it (protocol/precedence.h).
+//
 // No result depends on this. After its admission the newcomer takes part in an ordinary synchronization, which compares hashes
 // and sends whatever differs.
 #pragma once
@@ -39,10 +41,11 @@ struct CatchUpAnswer {
     std::uint64_t piece = kNoPiece;
     std::uint64_t kind = busy;
     std::uint64_t mark = 0;
-    std::uint64_t changed = kNoFragment;  ///< the only fragment in which this mark differs from the one before
-    std::uint64_t average_bytes = 0;      ///< the size of that fragment's average
-    std::uint64_t checksum = 0;           ///< step: of the piece afterwards
-    double penalty = 1.0;                 ///< step: as in OuterRule::step()
+    std::uint64_t changed = kNoFragment;      ///< the only fragment in which this mark differs from the one before
+    std::uint64_t average_bytes = 0;          ///< the size of that fragment's average
+    std::uint64_t checksum = 0;               ///< step: of the piece afterwards
+    double penalty = 1.0;                     ///< step: as in OuterRule::step()
+    std::uint64_t lineage = 0, founding = 0;  ///< of the state, as in Lineage
 };
 
 }  // namespace pccl::train

@@ -25,12 +25,13 @@ Status connect_and_fetch(pcclComm_t *comm, const pcclSharedState_t &state, pcclS
     StatePieces pieces = pieces_of(state);
     if (info) *info = {};
     if (pieces.total_bytes() == 0) return connect();
-    StateFollower follower(api::fetch_calls_of(comm), machine_clock(), make_thread(), std::move(pieces), nullptr, nullptr);
+    StateFollower follower(api::fetch_calls_of(comm), machine_clock(), make_thread(), std::move(pieces), {});
     const Status outcome = follower.during(connect);
     if (info) info->rx_bytes = follower.received_bytes();
     PCCL_TRY(outcome);
-    const std::string torn = follower.torn_tensor();
-    if (torn.empty() || collectives_of(comm, nullptr)->world() != 1) return {};
+    // Even a tensor that is complete can have pieces of many steps. Only a synchronization with a member makes it one state.
+    const std::string &torn = follower.first_written();
+    if (torn.empty() || (follower.has_server() && collectives_of(comm, nullptr)->world() != 1)) return {};
     return Error{pcclNoSharedStateAvailable, "the run ended while this peer fetched the tensor '" + torn +
                                                  "', which is now partly the run's. This peer is connected: initialize the "
                                                  "tensors before it offers them"};
@@ -45,13 +46,14 @@ pcclResult_t pcclOfferSharedState(const pcclComm_t *communicator, const pcclShar
     using namespace pccl;
     if (const pcclResult_t code = api::check_shared_state(communicator, shared_state); code != pcclSuccess) return code;
     return guarded([&] {
-        std::shared_ptr<void> &offer = api::offer_of(communicator);
+        std::unique_ptr<wire::FetchServer> &offer = api::offer_of(communicator);
         offer.reset();
         if (!shared_state) return pcclSuccess;
-        const auto source = std::make_shared<train::StateSource>(api::fetch_calls_of(communicator), train::machine_clock(),
-                                                                 train::make_thread(), train::pieces_of(*shared_state), nullptr);
+        auto source = std::make_unique<train::StateSource>(api::fetch_calls_of(communicator), wire::ServerKind::offer,
+                                                           train::machine_clock(), train::make_thread(),
+                                                           train::pieces_of(*shared_state), nullptr);
         source->serve(true);
-        offer = source;
+        offer = std::move(source);
         return pcclSuccess;
     });
 }

@@ -12,7 +12,7 @@
 namespace pccl::train {
 namespace {
 
-constexpr std::chrono::milliseconds kPollInterval{20}, kReportInterval{250}, kQueueTime{100};
+constexpr std::chrono::milliseconds kPollInterval{20}, kNewcomerPollInterval{100}, kReportInterval{250}, kQueueTime{100};
 /// A member that does not report its mark for this time gets no requests, and its pieces are requested from others.
 constexpr std::chrono::seconds kSourceSilence{3};
 constexpr std::chrono::seconds kRequestLost{60};
@@ -26,8 +26,8 @@ constexpr std::uint64_t kLargestWindow = std::uint64_t{128} << 20U;
 }  // namespace
 
 StateFollower::StateFollower(wire::FetchCalls &calls, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces,
-                             const OuterRule *rule, const OuterState *state)
-    : calls_(calls), clock_(clock), pieces_(std::move(pieces)), rule_(rule), state_(state), marks_(pieces_.count(), kNoMark),
+                             const Owner &owner)
+    : calls_(calls), clock_(clock), pieces_(std::move(pieces)), owner_(owner), marks_(pieces_.count(), kNoMark),
       worker_(std::move(worker)) {}
 
 Status StateFollower::during(const std::function<Status()> &connect) {
@@ -49,12 +49,16 @@ Status StateFollower::during(const std::function<Status()> &connect) {
     return connect();
 }
 
-std::string StateFollower::torn_tensor() const {
-    for (std::size_t i = pieces_.first_of(pieces_.fragments()); i < pieces_.count(); ++i) {
-        const StatePieces::Piece piece = pieces_.at(i);
-        if (marks_[i] == kNoMark && written_.contains(piece.region)) return pieces_.name_of(piece);
-    }
-    return "";
+bool StateFollower::has_server() const {
+    return std::ranges::any_of(calls_.linked(), [&](const auto &entry) { return servers_.contains(entry.first); });
+}
+
+/// A trained state yields only to the group that it has left, or to its own lineage at the same or a later step. Otherwise the
+/// peer asks for its admission with its state whole, and the master decides.
+bool StateFollower::may_replace_own(const CatchUpAnswer &head) const {
+    const StateClaim &own = owner_.claim;
+    if (own.standing != Standing::trained) return true;
+    return head.lineage == own.lineage.id && (head.founding == own.lineage.founding || head.mark >= own.outer_steps);
 }
 
 void StateFollower::work() {
@@ -161,13 +165,19 @@ void StateFollower::take_answer(const wire::FetchNote &note) {
     if (found == sources_.end()) return;
     Source &source = found->second;
     std::span<const std::byte> rest = note.bytes();
+    if (rest.size() == wire::kNoMemberAnswerBytes) {  // it can found the run at any moment
+        source.polled.reset();
+        source.next_poll = clock_.now() + kNewcomerPollInterval;
+        return;
+    }
     CatchUpAnswer head;
-    if (!take(rest, head) || head.mark == kNoMark) {
+    if (!take(rest, head) || head.mark == kNoMark || (head.kind != CatchUpAnswer::busy && !may_replace_own(head))) {
         withdraw(source);
         source.state = Source::State::closed;
         source.polled.reset();
         return;
     }
+    servers_.insert(note.from);
     if (head.piece == kNoPiece && source.polled) {
         source.round_trip = std::min(source.round_trip, clock_.now() - *source.polled);
         source.polled.reset();
@@ -206,17 +216,20 @@ void StateFollower::adapt_window(Source &source, const Request &request) const {
 /// Returns the mark that the piece has afterwards.
 std::uint64_t StateFollower::store(const CatchUpAnswer &head, std::span<const std::byte> rest) {
     const StatePieces::Piece piece = pieces_.at(head.piece);
+    if (owner_.safeguard) owner_.safeguard->keep();  // also for equal pieces, or the members would wait for the copy later
     if (head.kind == CatchUpAnswer::same) return head.mark;
     if (head.kind == CatchUpAnswer::step) {
-        if (!rule_ || is_constant(head.piece)) return kNoMark;
+        if (!owner_.rule || is_constant(head.piece)) return kNoMark;
         gradient_.resize(piece.bytes / sizeof(float));
         if (!StoredAverage::decode(rest, piece.offset / sizeof(float), gradient_)) return kNoMark;
         rest = pieces_.read(piece, content_);
-        StatePieces::step(*rule_, piece, content_, gradient_.data(), head.penalty);
+        StatePieces::step(*owner_.rule, piece, content_, gradient_.data(), head.penalty);
     }
     if (rest.size() != piece.size || kernel::checksum(rest.data(), rest.size()) != head.checksum) return kNoMark;
-    written_.insert(piece.region);
-    if (state_ && !is_constant(head.piece)) state_->forget_survey();
+    if (first_written_.empty()) first_written_ = pieces_.name_of(piece);
+    if (owner_.safeguard)
+        owner_.safeguard->overwrite(is_constant(head.piece) ? piece.region - pieces_.fragments() : Safeguard::kOuter);
+    if (owner_.state && !is_constant(head.piece)) owner_.state->forget_survey();
     if (!pieces_.write(piece, rest)) stop_ = true;  // the synchronization will report the failure of the device
     return head.mark;
 }
@@ -261,7 +274,7 @@ void StateFollower::list_missing() {
 /// The members learn that this peer is current before the master does, so that they can postpone the admission if that changes.
 void StateFollower::report(Clock::Time now) {
     if (is_current() && current_at_ != mark_) {
-        if (state_) state_->take_survey();  // otherwise the members would wait for its hashes
+        if (owner_.state) owner_.state->take_survey();  // otherwise the members would wait for its hashes
         current_at_ = mark_;
         phase_ = CatchUpAsk::ready;
         for (const auto &[id, source] : sources_)

@@ -4,7 +4,7 @@
 // newcomer cannot keep up (catch_up_pace.h). Each member has about 0.1 s of requests beyond its round trip, so that little is on
 // the wire when its next average begins.
 //
-// Pieces are written in place: after has_written() the state is a mixture until a synchronization has succeeded. One thread owns
+// Pieces are written in place: after the first one, the state is a mixture until a synchronization has succeeded. One thread owns
 // the follower; the worker runs only inside during().
 #pragma once
 
@@ -16,27 +16,35 @@
 #include <optional>
 #include <set>
 
+#include "base/lineage.h"
 #include "train/catch_up/catch_up_notes.h"
 #include "train/catch_up/catch_up_pace.h"
 #include "train/catch_up/state_pieces.h"
 #include "train/run/worker.h"
+#include "train/state/safeguard.h"
 #include "wire/fetch_calls.h"
 
 namespace pccl::train {
 
 class StateFollower {
 public:
-    /// `rule`: NULL if there are no fragments. `state`: its survey is kept up to date; or NULL. The arguments must outlive this.
-    StateFollower(wire::FetchCalls &calls, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces,
-                  const OuterRule *rule, const OuterState *state);
+    /// What the follower needs of a trainer. The pointers must outlive the follower, and are NULL if there are no fragments.
+    struct Owner {
+        const OuterRule *rule = nullptr;
+        const OuterState *state = nullptr;  ///< its survey is kept up to date
+        Safeguard *safeguard = nullptr;
+        StateClaim claim;
+    };
+
+    StateFollower(wire::FetchCalls &calls, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces, const Owner &owner);
 
     /// Fetches while `connect` runs, and returns its outcome. Pieces of an earlier call are kept.
     Status during(const std::function<Status()> &connect);
 
-    bool has_written() const { return !written_.empty(); }
-    bool has_written_fragments() const { return has_written() && *written_.begin() < pieces_.fragments(); }
-    /// The name of a program's tensor of which only some pieces were replaced; "" if there is none.
-    std::string torn_tensor() const;
+    /// The name of the first region that was overwritten; "" if there is none.
+    const std::string &first_written() const { return first_written_; }
+    /// True if a member that has served this follower is still linked.
+    bool has_server() const;
     std::uint64_t received_bytes() const { return received_; }
 
 private:
@@ -57,6 +65,7 @@ private:
 
     void work();
     void look_at_sources(Clock::Time now);
+    bool may_replace_own(const CatchUpAnswer &head) const;
     void withdraw(Source &source);
     void send(PeerId to, std::uint64_t piece);
     void request_pieces(Clock::Time now);
@@ -74,12 +83,12 @@ private:
     wire::FetchCalls &calls_;
     Clock &clock_;
     const StatePieces pieces_;
-    const OuterRule *const rule_;
-    const OuterState *const state_;
+    const Owner owner_;
     std::atomic<bool> stop_{false};
 
     std::vector<std::uint64_t> marks_;  ///< by piece
-    std::set<std::size_t> written_;     ///< regions
+    std::string first_written_;
+    std::set<PeerId> servers_;
     std::uint64_t received_ = 0;
 
     // The following fields describe one attempt to connect.

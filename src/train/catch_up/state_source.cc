@@ -15,14 +15,14 @@ constexpr std::chrono::seconds kFollowerSilence{10};
 
 }  // namespace
 
-StateSource::StateSource(wire::FetchCalls &calls, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces,
-                         const OuterRule *rule)
-    : calls_(calls), clock_(clock), rule_(rule), pieces_(std::move(pieces)), steps_(pieces_.fragments()),
+StateSource::StateSource(wire::FetchCalls &calls, wire::ServerKind kind, Clock &clock, std::unique_ptr<Worker> worker,
+                         StatePieces pieces, const OuterRule *rule)
+    : calls_(calls), kind_(kind), clock_(clock), rule_(rule), pieces_(std::move(pieces)), steps_(pieces_.fragments()),
       worker_(std::move(worker)) {}
 
 void StateSource::serve(bool serves) {
     if (serves_.exchange(serves) == serves) return;
-    calls_.serve(serves);
+    calls_.serve(kind_, serves);
     if (serves) return worker_->begin([this] { work(); });
     worker_->drop([] {}, std::chrono::milliseconds(10));
     followers_.clear();
@@ -71,10 +71,10 @@ void StateSource::dropped(std::size_t fragment) {
     latest_.changed = fragment;
 }
 
-void StateSource::synchronized(std::uint64_t mark, bool anew) {
+void StateSource::synchronized(Lineage lineage, std::uint64_t mark, bool anew) {
     const std::lock_guard lock(mutex_);
-    if (!anew && mark == latest_.mark) return;
-    latest_ = {.mark = mark};
+    if (!anew && mark == latest_.mark && lineage.founding == latest_.founding) return;
+    latest_ = {.mark = mark, .lineage = lineage.id, .founding = lineage.founding};
     std::ranges::fill(steps_, Step{});
 }
 
@@ -110,7 +110,7 @@ bool StateSource::awaits_follower() {
 void StateSource::work() {
     while (serves_) {
         wire::FetchNote note;
-        if (calls_.next_ask(kIdleMs, note)) calls_.answer(note.from, answer(note.from, note.bytes()));
+        if (calls_.next_ask(kind_, kIdleMs, note)) calls_.answer(note.from, answer(note.from, note.bytes()));
     }
 }
 

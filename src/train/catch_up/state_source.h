@@ -12,6 +12,7 @@
 #include <memory>
 #include <mutex>
 
+#include "base/lineage.h"
 #include "train/average/stored_average.h"
 #include "train/catch_up/catch_up_notes.h"
 #include "train/catch_up/state_pieces.h"
@@ -21,11 +22,12 @@
 
 namespace pccl::train {
 
-class StateSource {
+class StateSource final : public wire::FetchServer {
 public:
     /// `rule` NULL: an average holds the new parameters themselves. The arguments must outlive the source.
-    StateSource(wire::FetchCalls &calls, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces, const OuterRule *rule);
-    ~StateSource() { serve(false); }
+    StateSource(wire::FetchCalls &calls, wire::ServerKind kind, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces,
+                const OuterRule *rule);
+    ~StateSource() override { serve(false); }
     StateSource(const StateSource &) = delete;
     StateSource &operator=(const StateSource &) = delete;
 
@@ -54,7 +56,7 @@ public:
     /// The fragment's average will never be applied.
     void dropped(std::size_t fragment);
     /// A synchronization has given all members the state with this mark. With `anew`, the stored averages are dropped.
-    void synchronized(std::uint64_t mark, bool anew);
+    void synchronized(Lineage lineage, std::uint64_t mark, bool anew);
     void relocate(const std::string &name, void *data);
 
     bool has_followers();
@@ -81,6 +83,7 @@ private:
     void forget_absent();
 
     wire::FetchCalls &calls_;
+    const wire::ServerKind kind_;
     Clock &clock_;
     const OuterRule *const rule_;
     std::atomic<bool> serves_{false};

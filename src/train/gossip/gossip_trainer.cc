@@ -491,7 +491,6 @@ Status GossipTrainer::on_synchronized(const SyncResult &result) {
 
 void GossipTrainer::abandon() {
     stop();
-    membership_->outdated();
     received_.clear();
     if (pushes_sums()) std::fill_n(state_.sum, state_.size, 0.0);
     std::ranges::fill(variances_, 0.0);

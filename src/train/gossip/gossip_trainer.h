@@ -56,6 +56,8 @@ private:
     bool fits(const OwnState &own) const override;
     void offer(const OwnState &own) override;
     bool members_agree() const override { return false; }
+    /// A peer without neighbours trains too, but makes no outer step.
+    std::uint64_t progress() const override { return state_.counters.inner_steps / config_.sync_every; }
 
     bool pushes_sums() const { return method_.exchange == ModelExchange::sums; }
     std::size_t message_bytes() const { return (kHeaderFloats + state_.size) * sizeof(float); }

@@ -32,9 +32,11 @@ Status OuterTrainer::enter() {
     for (;;) {
         source_.reset();
         if (large && calls) {
-            source_ = std::make_unique<StateSource>(*calls, collectives_->clock(), collectives_->worker(), pieces(), rule);
+            source_ = std::make_unique<StateSource>(*calls, wire::ServerKind::trainer, collectives_->clock(),
+                                                    collectives_->worker(), pieces(), rule);
             follower_ =
-                std::make_unique<StateFollower>(*calls, collectives_->clock(), collectives_->worker(), pieces(), rule, &state_);
+                std::make_unique<StateFollower>(*calls, collectives_->clock(), collectives_->worker(), pieces(),
+                                                StateFollower::Owner{rule, &state_, &safeguard_, membership_->joining_claim()});
         }
         Status outcome = receive_run();
         if (outcome && calls) outcome = consensus_.any(IslandConsensus::Topic::size, large);
@@ -43,7 +45,7 @@ Status OuterTrainer::enter() {
         if (admission_.state() != Admission::State::entering) return {};
         admission_.settle();
         outcome = join_launch();
-        if (outcome.code() != pcclMasterConnectionFailed || config_.rejoin_ms == 0 || interrupted_) return outcome;
+        if (!is_cut_off(outcome) || config_.rejoin_ms == 0 || interrupted_) return outcome;
         abandon();
     }
 }
@@ -52,7 +54,6 @@ Status OuterTrainer::receive_run() {
     const StateSource::Pause pause(source_.get());
     Status outcome = Trainer::enter();
     if (follower_) status_.rx_bytes += follower_->received_bytes();
-    if (!outcome && has_fetched()) static_cast<void>(restore_own_state());
     if (!outcome) on_quorum(false);
     follower_.reset();
     return outcome;
@@ -60,18 +61,6 @@ Status OuterTrainer::receive_run() {
 
 Status OuterTrainer::connect() {
     return follower_ ? follower_->during([this] { return collectives_->connect(); }) : collectives_->connect();
-}
-
-bool OuterTrainer::has_fetched() const { return follower_ && follower_->has_written(); }
-
-Status OuterTrainer::restore_own_state() {
-    const std::unique_ptr<StateFollower> follower = std::move(follower_);
-    status_.rx_bytes += follower->received_bytes();
-    if (follower->has_written_fragments()) PCCL_TRY(rebuild_outer_state());
-    const std::string torn = follower->torn_tensor();
-    if (torn.empty()) return {};
-    return Error{pcclNoSharedStateAvailable, "the run ended while this peer received the shared tensor '" + torn +
-                                                 "', which is now partly the run's. Initialize it, and join again"};
 }
 
 /// Members that wait for peers must not keep newcomers waiting in turn.

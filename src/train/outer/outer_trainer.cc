@@ -238,7 +238,7 @@ Status OuterTrainer::resynchronize() {
     auto outcome = membership_->synchronize(
         receives ? PCCL_SHARED_STATE_SYNC_STRATEGY_RECEIVE_ONLY : PCCL_SHARED_STATE_SYNC_STRATEGY_SEND_ONLY, result);
     const bool members_gone = receives && outcome.code() == pcclNoSharedStateAvailable;
-    if (source_) source_->synchronized(state_.counters.outer_steps, result.received);
+    if (source_) source_->synchronized(membership_->lineage(), state_.counters.outer_steps, result.received);
     status_.tx_bytes += result.tx_bytes;
     status_.rx_bytes += result.rx_bytes;
     if (result.received) status_.events |= PCCL_TRAINER_STATE_RECEIVED;
@@ -535,9 +535,10 @@ Status OuterTrainer::on_synchronized(const SyncResult &result) {
     const bool resumes = held == Held::resumed;
     admission_.synchronized(held, delayed() && config_.newcomers == pcclNewcomersResync, result.newcomer);
     if (held != Held::average) state_.counters.held = Held::nothing;
-    if (source_) source_->synchronized(state_.counters.outer_steps, result.received || held == Held::average);
+    if (source_)
+        source_->synchronized(membership_->lineage(), state_.counters.outer_steps, result.received || held == Held::average);
     if (result.founded && !resumes) quiet_at_ = state_.counters.inner_steps;
-    if (result.newcomer || result.received) {
+    if (result.newcomer || result.replaced) {  // a member that has received only shared tensors keeps its round
         averager_->renew();
         if (state_.residual && !result.resumed) arithmetic_->zero(state_.residual, state_.size);
         restart_from_outer_state();

@@ -119,8 +119,6 @@ private:
     // In outer_admission.cc.
     Status enter() override;
     Status connect() override;
-    bool has_fetched() const override;
-    Status restore_own_state() override;
     void on_quorum(bool enough) override;
     void on_relocated(const std::string &name, void *data) override;
     StatePieces pieces() const;

@@ -52,9 +52,9 @@ public:
         return alone ? Error{pcclTooFewPeers, outcome.what()} : outcome;
     }
 
-    Status synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy,
-                       pcclSharedStateSyncInfo_t &info) override {
-        return status_of(api::synchronize_known(comm_, &state, strategy, &info, std::exchange(known_, {})),
+    Status synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy, pcclSharedStateSyncInfo_t &info,
+                       api::TrainerSync &trainer) override {
+        return status_of(api::synchronize_known(comm_, &state, strategy, &info, std::exchange(known_, {}), trainer),
                          "pcclSynchronizeSharedState");
     }
 
@@ -104,6 +104,9 @@ public:
     bool leave_requested() override {
         bool requested = false;
         return pcclIsLeaveRequested(comm_, &requested) == pcclSuccess && requested;
+    }
+    void finished() override {
+        if (comm_) api::finish_training(comm_);
     }
     Status disconnect() override { return status_of(pcclDisconnect(comm_), "pcclDisconnect"); }
     void abort() override { static_cast<void>(pcclAbort(comm_)); }

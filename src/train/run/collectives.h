@@ -10,6 +10,7 @@
 #include <pccl/pccl.h>
 #include <pccl/sparse.h>
 
+#include "api/trainer_calls.h"
 #include "base/result.h"
 #include "op/streams.h"
 #include "train/run/clock.h"
@@ -61,14 +62,16 @@ public:
     virtual Status are_peers_pending(bool &pending) = 0;
     virtual Status update_topology() = 0;
     virtual Status optimize_topology() = 0;
-    virtual Status synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy,
-                               pcclSharedStateSyncInfo_t &info) = 0;
+    virtual Status synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy, pcclSharedStateSyncInfo_t &info,
+                               api::TrainerSync &trainer) = 0;
     virtual Status shard(std::size_t count, pcclShard_t &shard) = 0;
     virtual Status launch(const CollectiveOp &reduce) = 0;
     virtual Status await(std::uint64_t tag, ReduceReport &report) = 0;
     virtual void abort() = 0;
     /// An operator has asked this peer to leave the run.
     virtual bool leave_requested() { return false; }
+    /// Tells the master that this peer has trained to the end.
+    virtual void finished() {}
     virtual Status disconnect() { return {}; }
     /// Shows a number in the status of the run.
     virtual void show(const char * /*name*/, double /*value*/) {}

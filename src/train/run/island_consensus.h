@@ -25,7 +25,8 @@ public:
         lateness,
         continuation,
         size,
-        catching_up
+        catching_up,
+        founding
     };
 
     IslandConsensus(pcclIslandConsensus_t agree, void *context) : agree_(agree), context_(context) {}

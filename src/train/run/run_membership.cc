@@ -2,26 +2,30 @@
 #include "train/run/run_membership.h"
 
 #include <algorithm>
+#include <string_view>
 #include <utility>
+
+#include <pccl/extend.h>
 
 namespace pccl::train {
 namespace {
 
-constexpr auto kPoll = std::chrono::milliseconds(20);    // while waiting for peers
-constexpr auto kRetry = std::chrono::milliseconds(250);  // while the master cannot be reached
+constexpr auto kPoll = std::chrono::milliseconds(20);       // while waiting for peers
+constexpr auto kRetry = std::chrono::milliseconds(250);     // while the master cannot be reached
+constexpr auto kAskAgain = std::chrono::milliseconds(250);  // while lost members may return
 constexpr auto kIslandConnects = std::chrono::seconds(4);
 
 }  // namespace
 
 RunMembership::RunMembership(Collectives &collectives, IslandConsensus &consensus, const std::atomic<bool> &interrupted,
-                             RunMembershipOptions options, State state, JoinHooks &hooks)
+                             RunMembershipOptions options, State state, JoinHooks &hooks, Safeguard &safeguard)
     : collectives_(collectives), consensus_(consensus), interrupted_(interrupted), options_(options), state_(std::move(state)),
-      hooks_(hooks), question_(
-                         collectives.worker(), [this](bool &wait) { return ask(wait); },
-                         [this] {
-                             dropped_ = true;
-                             collectives_.abort();
-                         }) {}
+      hooks_(hooks), safeguard_(safeguard), question_(
+                                                collectives.worker(), [this](bool &wait) { return ask(wait); },
+                                                [this] {
+                                                    dropped_ = true;
+                                                    collectives_.abort();
+                                                }) {}
 
 Status RunMembership::connect(Clock::Time deadline) {
     for (;;) {
@@ -29,8 +33,7 @@ Status RunMembership::connect(Clock::Time deadline) {
         auto outcome = hooks_.connect();
         if (outcome) return outcome;
         if (interrupted_) return interruption();
-        const bool may_pass = outcome.code() == pcclMasterConnectionFailed || outcome.code() == pcclRankConnectionFailed ||
-                              outcome.code() == pcclRankConnectionLost;
+        const bool may_pass = is_cut_off(outcome) || outcome.code() == pcclRankConnectionLost;
         if (!may_pass || collectives_.clock().now() + kRetry > deadline) return outcome;
         collectives_.clock().pause(kRetry);
     }
@@ -41,39 +44,27 @@ Status RunMembership::join(SyncResult &result, bool usable) {
     // An island does not join again, but its master may be starting at this moment.
     const auto first_deadline = consensus_.is_single_process() ? deadline : deadline + kIslandConnects;
     drop_question();
+    joining_claim_ = joining_claim();
     for (;;) {
         if (!collectives_.connected()) PCCL_TRY(connect(std::max(deadline, first_deadline)));
         if (options_.founder_leads && collectives_.world() == 1) revision_ = std::max<std::uint64_t>(revision_, 1);
-        if (!consensus_.is_single_process()) prefer_state_of_run();
         newcomer_ = unsynchronized_ = true;
         usable_ = usable;
-        receives_ = !usable || hooks_.has_fetched();
-        auto outcome = await_quorum(result);
-        if (outcome) return outcome;
-        // Among members of other revisions, a loaded state breaks the rule of revisions. As the state of a newcomer it does not.
-        const bool wrong_revision = outcome.code() == pcclInvalidUsage && loaded_ && !collectives_.connected();
-        const bool left_run =
-            outcome.code() == pcclMasterConnectionFailed && collectives_.clock().now() < deadline && options_.rejoin.count() > 0;
-        if (wrong_revision) {
-            loaded_ = false;
-            revision_ = 0;
-        } else if (!left_run) {
-            return outcome;
-        }
+        receives_ = !usable;
+        const Status outcome = await_quorum(result);
+        if (!is_cut_off(outcome) || collectives_.clock().now() >= deadline || options_.rejoin.count() == 0) return outcome;
     }
+}
+
+StateClaim RunMembership::joining_claim() const {
+    const std::uint64_t steps = origin_ == Standing::fresh ? 0 : hooks_.progress();
+    const Standing standing = origin_ != Standing::member ? origin_ : steps != 0 ? Standing::trained : Standing::fresh;
+    return {standing, lineage_, steps, former_, false, options_.founder_leads};
 }
 
 void RunMembership::drop_question() {
     question_.drop();
     dropped_ = false;
-}
-
-/// A process of an island cannot leave and rejoin when its loaded state breaks the rule of revisions. It therefore offers that
-/// state only to an empty run.
-void RunMembership::prefer_state_of_run() {
-    if (!loaded_ || collectives_.world() < 2) return;
-    loaded_ = false;
-    revision_ = 0;
 }
 
 Status RunMembership::newcomers_wait(bool &wait) {
@@ -144,7 +135,8 @@ Status RunMembership::count_members() {
 }
 
 Status RunMembership::await_quorum(SyncResult &result) {
-    for (bool first = true;; first = false) {
+    const bool joins = newcomer_;
+    for (bool first = true, has_told = false;; first = false) {
         if (interrupted_) return interruption();
         auto outcome = count_members();
         if (lost(outcome)) continue;
@@ -159,26 +151,50 @@ Status RunMembership::await_quorum(SyncResult &result) {
             PCCL_TRY(admit(grown));
             continue;
         }
-        if (!unsynchronized_) return {};
-        if (founders_only_ && !founding_ && world_ > 1) revision_ = 0;
-        if (options_.optimize_topology) {
+        if (unsynchronized_ && options_.optimize_topology && !has_told) {
             outcome = collectives_.optimize_topology();
             if (lost(outcome)) continue;
             const bool old_ring_stays = outcome.code() == pcclTooFewPeers || outcome.code() == pcclTopologyOptimizationFailed;
             if (!outcome && !old_ring_stays) return outcome;
         }
-        if (hooks_.has_fetched() && (founding_ || world_ == 1)) PCCL_TRY(use_own_state());
-        if (!receives_) return synchronize(PCCL_SHARED_STATE_SYNC_STRATEGY_ENFORCE_POPULAR, result);
-        outcome = receive_state(result);
-        const bool no_sender = outcome.code() == pcclNoSharedStateAvailable;
-        if (!no_sender || !usable_) return outcome;
-        PCCL_TRY(use_own_state());  // all members that could send their state were lost
+        outcome = unsynchronized_ ? agree_on_state(result) : Status{};
+        bool waits = outcome.code() == kMembersAwaited;
+        if (!joins || (!outcome && !waits)) return outcome;
+        PCCL_TRY(consensus_.any(IslandConsensus::Topic::founding, waits));
+        if (!waits) return {};
+        PCCL_TRY(wait_for_absentees(outcome ? "" : outcome.what(), has_told));
     }
 }
 
+/// The lost members return as newcomers, which this peer must admit.
+Status RunMembership::wait_for_absentees(const std::string &why, bool &has_told) {
+    constexpr std::string_view kCall = "pcclSynchronizeSharedState: ";
+    if (!why.empty() && !std::exchange(has_told, true))
+        pcclLogWarning(("this peer waits: " + why.substr(why.starts_with(kCall) ? kCall.size() : 0)).c_str());
+    hooks_.on_quorum(false);
+    collectives_.clock().pause(kAskAgain);
+    bool grown = false;
+    return admit(grown);
+}
+
+Status RunMembership::agree_on_state(SyncResult &result) {
+    if (receives_) {
+        const Status outcome = receive_state(result);
+        if (outcome.code() != pcclNoSharedStateAvailable || !usable_) return outcome;
+        receives_ = false;  // all members that could send their state were lost
+    }
+    return synchronize(PCCL_SHARED_STATE_SYNC_STRATEGY_ENFORCE_POPULAR, result);
+}
+
+/// No member is left that could complete a state that was partly received. A tensor without a copy is reported only when nothing
+/// else is left to restore, because another peer's restored state may overwrite it.
 Status RunMembership::use_own_state() {
-    receives_ = !usable_;
-    return hooks_.has_fetched() ? hooks_.restore_own_state() : Status{};
+    const Result<bool> undone = hooks_.restore_own_state();
+    if (!undone) return undone.error();
+    const std::string torn = *undone ? "" : safeguard_.take_torn();
+    if (torn.empty()) return {};
+    return Error{pcclNoSharedStateAvailable, "the run ended while this peer received the shared tensor '" + torn +
+                                                 "', which is now partly the run's. Initialize it, and join again"};
 }
 
 /// Receives the state as a peer that is behind, including the tensors in which members may differ.
@@ -186,7 +202,7 @@ Status RunMembership::receive_state(SyncResult &result) {
     const std::uint64_t revision = std::exchange(revision_, 0);
     auto outcome = synchronize(PCCL_SHARED_STATE_SYNC_STRATEGY_RECEIVE_ONLY, result);
     if (outcome) {
-        result.received = usable_ = true;
+        result.received = result.replaced = usable_ = true;
         receives_ = false;
     } else {
         revision_ = revision;
@@ -197,23 +213,47 @@ Status RunMembership::receive_state(SyncResult &result) {
 Status RunMembership::synchronize(pcclSharedStateSyncStrategy_t strategy, SyncResult &result) {
     for (;;) {
         if (interrupted_) return interruption();
-        auto tensors = state_();
-        pcclSharedState_t state{revision_, tensors.size(), tensors.data()};
-        pcclSharedStateSyncInfo_t info{};
-        auto outcome = collectives_.synchronize(state, strategy, info);
-        result.tx_bytes += info.tx_bytes;
-        result.rx_bytes += info.rx_bytes;
-        result.received |= info.rx_bytes > 0;
-        if (lost(outcome)) continue;
-        if (outcome.code() == pcclNoSharedStateAvailable && strategy == PCCL_SHARED_STATE_SYNC_STRATEGY_ENFORCE_POPULAR) continue;
-        if (!outcome) return outcome;
-        result.synchronized = true;
-        result.newcomer = newcomer_;
-        result.founded = newcomer_ && (founding_ || world_ == 1);
-        newcomer_ = founding_ = unsynchronized_ = loaded_ = founders_only_ = false;
-        revision_ = state.revision + 1;
-        return {};
+        const Status outcome = offer(strategy, result);
+        const bool has_no_sender =
+            outcome.code() == pcclNoSharedStateAvailable && strategy == PCCL_SHARED_STATE_SYNC_STRATEGY_ENFORCE_POPULAR;
+        if (outcome.code() == kStateIsMixed)
+            PCCL_TRY(use_own_state());
+        else if (!lost(outcome) && !has_no_sender)
+            return outcome;
     }
+}
+
+/// One attempt. Only a peer that joins receives in place, and only from others.
+Status RunMembership::offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &result) {
+    api::TrainerSync sync{joining_claim_, {}, {}};
+    if (!newcomer_) sync.claim = {Standing::member, lineage_, hooks_.progress(), former_, false, options_.founder_leads};
+    sync.claim.mixed = newcomer_ && safeguard_.is_mixed();
+    auto tensors = state_();
+    pcclSharedState_t state{revision_, tensors.size(), tensors.data()};
+    pcclSharedStateSyncInfo_t info{};
+    safeguard_.expose(newcomer_ && world_ > 1);
+    const Status outcome = collectives_.synchronize(state, strategy, info, sync);
+    const auto is_outer = [](const pcclTensorInfo_t &tensor) { return std::string_view(tensor.name).starts_with("pccl."); };
+    const auto outer = static_cast<std::size_t>(std::ranges::count_if(tensors, is_outer));
+    for (const std::size_t index : sync.changed) {
+        result.replaced |= index < outer;
+        if (newcomer_ && !outcome) safeguard_.overwrite(index < outer ? Safeguard::kOuter : index - outer);
+    }
+    safeguard_.expose(false);
+    result.tx_bytes += info.tx_bytes;
+    result.rx_bytes += info.rx_bytes;
+    PCCL_TRY(outcome);
+    if (newcomer_) safeguard_.joined();
+    result.received |= info.rx_bytes > 0 || sync.claim.mixed;
+    result.synchronized = true;
+    result.newcomer |= newcomer_;
+    result.founded |= newcomer_ && (founding_ || world_ == 1);
+    newcomer_ = founding_ = unsynchronized_ = false;
+    revision_ = state.revision + 1;
+    lineage_ = sync.agreed;
+    origin_ = Standing::member;
+    former_ = PeerId{collectives_.self()};
+    return {};
 }
 
 }  // namespace pccl::train

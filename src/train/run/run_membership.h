@@ -15,10 +15,16 @@
 #include "train/run/island_consensus.h"
 #include "train/run/question.h"
 #include "train/state/own_state.h"
+#include "train/state/safeguard.h"
 
 namespace pccl::train {
 
 inline Error interruption() { return {pcclRankConnectionLost, "pcclTrainerInterrupt was called"}; }
+
+/// True for the outcomes with which a peer falls out of the run because of the network. It can join again.
+inline bool is_cut_off(const Status &outcome) {
+    return outcome.code() == pcclMasterConnectionFailed || outcome.code() == pcclRankConnectionFailed;
+}
 
 struct RunMembershipOptions {
     std::uint32_t min_peers = 1;
@@ -33,6 +39,7 @@ struct RunMembershipOptions {
 struct SyncResult {
     bool synchronized = false;
     bool received = false;  ///< bytes were received because this peer held another content
+    bool replaced = false;  ///< that includes the outer state, and not only shared tensors of the program
     bool newcomer = false;  ///< it was this peer's first since it joined
     bool resumed = false;   ///< the run has the state that this peer loaded from a checkpoint
     bool founded = false;   ///< no member was in the run before
@@ -48,24 +55,25 @@ public:
     virtual ~JoinHooks() = default;
     /// As Collectives::connect(). It may fetch the run's state meanwhile.
     virtual Status connect() = 0;
-    /// True if the state is no longer this peer's own, and not yet the run's.
-    virtual bool has_fetched() const { return false; }
-    /// After has_fetched(): no member is left that could complete the state.
-    virtual Status restore_own_state() { return {}; }
+    /// How far the state is, as StateClaim::outer_steps.
+    virtual std::uint64_t progress() const = 0;
+    /// Makes the safeguard's restore().
+    virtual Result<bool> restore_own_state() = 0;
     /// The members have counted themselves. Unless they are `enough`, they now wait for newcomers.
     virtual void on_quorum(bool /*enough*/) {}
 };
 
 class RunMembership {
 public:
-    /// Describes the present shared state, which is offered and can be overwritten.
+    /// Describes the present shared state, which is offered and can be overwritten. The program's tensors come last.
     using State = std::function<std::vector<pcclTensorInfo_t>()>;
 
     RunMembership(Collectives &collectives, IslandConsensus &consensus, const std::atomic<bool> &interrupted,
-                  RunMembershipOptions options, State state, JoinHooks &hooks);
+                  RunMembershipOptions options, State state, JoinHooks &hooks, Safeguard &safeguard);
 
-    /// Connects if necessary, and awaits a quorum. Retries for RunMembershipOptions::rejoin. A state that is not `usable` is
-    /// never sent to others. If no member has a usable state, this fails with pcclNoSharedStateAvailable.
+    /// Connects if necessary, and awaits a quorum. The safeguard must have begun. Retries for RunMembershipOptions::rejoin. A
+    /// state that is not `usable` is never sent to others. If no member has a usable state, this fails with
+    /// pcclNoSharedStateAvailable.
     Status join(SyncResult &result, bool usable = true);
     /// After this, no call is made on the communicator until join().
     void retire() { drop_question(); }
@@ -104,23 +112,27 @@ public:
     /// The state has changed in the same way at all members.
     void changed() { ++revision_; }
     std::uint64_t revision() const { return revision_; }
-    /// This peer's state is older than the state of any member.
-    void outdated() { revision_ = 0; }
-    /// Sets the revision of a state that was read from a file.
-    void set_revision(std::uint64_t revision) {
-        revision_ = revision;
-        loaded_ = true;
+    /// Sets the revision of the state with which this peer joins.
+    void set_revision(std::uint64_t revision) { revision_ = revision; }
+    /// The state was read from a file with this lineage. `is_named`: the file states it.
+    void loaded(std::uint32_t lineage, bool is_named) {
+        lineage_ = {lineage, 0};
+        origin_ = is_named ? Standing::loaded : Standing::unnamed;
     }
-    /// The state that this peer brings is offered only if no member is in the run yet.
-    void offer_to_founders_only() { founders_only_ = true; }
+    /// Its id is 0 if no run has had the state.
+    Lineage lineage() const { return origin_ == Standing::unnamed ? Lineage{} : lineage_; }
+    /// The claim with which this peer joins.
+    StateClaim joining_claim() const;
 
 private:
     Status connect(Clock::Time deadline);
     Status ask(bool &wait);
-    void prefer_state_of_run();
     Status reduce(std::span<std::uint64_t> words, pcclRedOp_t op);
     Status count_members();
+    Status agree_on_state(SyncResult &result);
+    Status wait_for_absentees(const std::string &why, bool &has_told);
     Status use_own_state();
+    Status offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &result);
     void drop_question();
     Status receive_state(SyncResult &result);
     bool lost(const Status &outcome) const { return outcome.code() == pcclRankConnectionLost && !interrupted_; }
@@ -131,13 +143,16 @@ private:
     const RunMembershipOptions options_;
     const State state_;
     JoinHooks &hooks_;
+    Safeguard &safeguard_;
+    Lineage lineage_;
+    Standing origin_ = Standing::fresh;  ///< `member` from the first synchronization on
+    PeerId former_;                      ///< of this peer at its last synchronization
+    StateClaim joining_claim_;           ///< as of the start of join(), because the counters can be overwritten
     std::uint64_t revision_ = 0;
     std::uint32_t world_ = 0;
     bool newcomer_ = false;
     bool founding_ = false;
     bool unsynchronized_ = false;
-    bool loaded_ = false;
-    bool founders_only_ = false;
     bool receives_ = false;             ///< this peer receives its next state from others
     bool usable_ = true;                ///< this peer's own state can be used if there are no others
     std::atomic<bool> dropped_{false};  ///< the answer to the question is no longer wanted

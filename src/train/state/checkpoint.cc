@@ -1,9 +1,9 @@
 // Checkpoints: files that hold the outer state.
 //
 // Little-endian. Fields in order: "PCCLTRN" and a zero byte; u32 version (1); u32 flags (bit 0: the file has momentum; bit 1: it
-// has the residual of its peer; bit 2: that residual is weighted); u64 revision; the counters; u64 number of tensors. For each
-// tensor: u64 length of the name, the name, u64 elements, the parameters as float32 and, if flagged, the momentum and the
-// residual as float32. The last field is the XXH3-64 of all preceding bytes.
+// has the residual of its peer; bit 2: that residual is weighted; bits 4 to 31: the lineage, or 0); u64 revision; the counters;
+// u64 number of tensors. For each tensor: u64 length of the name, the name, u64 elements, the parameters as float32 and, if
+// flagged, the momentum and the residual as float32. The last field is the XXH3-64 of all preceding bytes.
 //
 // An exact checkpoint has version 2 and bit 3 of the flags. Each tensor ends with the program's own parameters as float32. The
 // parts of train/state/own_state.h follow the tensors: u64 number of parts and, for each, u64 length of the name, the name, u64
@@ -27,6 +27,7 @@
 
 #include "base/arguments.h"
 #include "base/fd.h"
+#include "base/lineage.h"
 #include "train/state/outer_state.h"
 
 namespace pccl::train {
@@ -38,7 +39,8 @@ constexpr char kMagic[8] = "PCCLTRN";
 constexpr std::uint32_t kVersion = 1, kExactVersion = 2;
 constexpr std::uint64_t kMostParts = 64, kLongestPartName = 64;
 constexpr std::uint32_t kHasMomentum = 1, kHasResidual = 2, kWeighted = 4, kExact = 8;
-constexpr int kMostSaving = 4096;  ///< processes that save to one path at the same time
+constexpr unsigned kLineageShift = 32 - Lineage::kBits;  ///< earlier releases ignore these bits, and write zeros
+constexpr int kMostSaving = 4096;                        ///< processes that save to one path at the same time
 
 struct CloseFile {
     void operator()(std::FILE *file) const { std::fclose(file); }
@@ -104,8 +106,8 @@ public:
                n <= static_cast<std::uint64_t>(file.st_size - at);
     }
     /// True if the file ends with the hash of the bytes that were read.
-    bool finished() {
-        const std::uint64_t expected = hash_.value();
+    bool finished(std::uint64_t &expected) {
+        expected = hash_.value();
         std::uint64_t found = 0;
         char extra = 0;
         return value(found) && found == expected && std::fread(&extra, 1, 1, file_) == 0 && std::feof(file_) != 0;
@@ -175,6 +177,8 @@ SegmentsOf segments_of(const Layout &layout, std::size_t parameters) {
 
 struct CheckpointHeader {
     std::uint64_t revision = 0;
+    std::uint32_t lineage = 0;
+    std::uint64_t checksum = 0;
     Counters counters;
     bool has_momentum = false, has_residual = false, weighted = false, exact = false;
 };
@@ -198,12 +202,15 @@ public:
         file_.reset();
         return {};
     }
+    /// True if rewound() has the content that was checked.
+    bool is_unchanged() const {
+        struct stat now;
+        return file_ && ::fstat(fileno(file_.get()), &now) == 0 && now.st_size == opened_.st_size &&
+               now.st_mtim.tv_sec == opened_.st_mtim.tv_sec && now.st_mtim.tv_nsec == opened_.st_mtim.tv_nsec;
+    }
     Status read(std::size_t offset, void *out, std::size_t bytes) const {
         if (!file_) return device::copy_now(out, content_.data() + offset, bytes);
-        struct stat now;
-        const int fd = fileno(file_.get());
-        if (::pread(fd, out, bytes, static_cast<off_t>(offset)) == static_cast<ssize_t>(bytes) && ::fstat(fd, &now) == 0 &&
-            now.st_mtim.tv_sec == opened_.st_mtim.tv_sec && now.st_mtim.tv_nsec == opened_.st_mtim.tv_nsec)
+        if (::pread(fileno(file_.get()), out, bytes, static_cast<off_t>(offset)) == static_cast<ssize_t>(bytes) && is_unchanged())
             return {};
         return invalid("checkpoint " + path_ + " was overwritten or became unreadable after it was loaded. Load it again");
     }
@@ -272,6 +279,7 @@ Status read_through(const std::string &path, const std::shared_ptr<KeptFile> &fi
     header.has_momentum = (flags & kHasMomentum) != 0;
     header.has_residual = (flags & kHasResidual) != 0;
     header.weighted = (flags & kWeighted) != 0;
+    header.lineage = flags >> kLineageShift;
     std::vector<float *> buffers{state ? state->parameters : nullptr};
     if (header.has_momentum) buffers.push_back(state ? state->momentum : nullptr);
     if (header.has_residual) buffers.push_back(state ? state->residual : nullptr);
@@ -308,7 +316,7 @@ Status read_through(const std::string &path, const std::shared_ptr<KeptFile> &fi
             return file->read(own_begins[piece.parameter] + piece.first * sizeof(float), out, piece.count * sizeof(float));
         };
     }
-    if (!in.finished()) return damaged();
+    if (!in.finished(header.checksum)) return damaged();
     return {};
 }
 
@@ -342,7 +350,7 @@ NewFile open_beside(const std::string &checkpoint) {
 }  // namespace
 
 Status save_state(const std::string &path, const OuterState &state, const Layout &layout,
-                  const std::vector<Parameter> &parameters, std::uint64_t revision, const OwnState *own) {
+                  const std::vector<Parameter> &parameters, std::uint64_t revision, const OwnState *own, std::uint32_t lineage) {
     const NewFile made = open_beside(path);
     std::FILE *const file = made.file.get();
     const auto failed = [&](const char *what) {
@@ -355,7 +363,7 @@ Status save_state(const std::string &path, const OuterState &state, const Layout
     out.value(kMagic);
     out.value(own ? kExactVersion : kVersion);
     out.value((state.momentum ? kHasMomentum : 0U) | (state.residual ? kHasResidual : 0U) |
-              (state.residual && state.weighted ? kWeighted : 0U) | (own ? kExact : 0U));
+              (state.residual && state.weighted ? kWeighted : 0U) | (own ? kExact : 0U) | lineage << kLineageShift);
     out.value(revision);
     Counters counters = state.counters;
     counters.held = Held::nothing;  // averages in flight are not saved
@@ -389,7 +397,7 @@ Status save_state(const std::string &path, const OuterState &state, const Layout
 }
 
 Status load_state(const std::string &path, OuterState &state, const Layout &layout, const std::vector<Parameter> &parameters,
-                  std::uint64_t &revision, OwnState *own, const std::function<bool(OwnState &)> &accept) {
+                  std::uint64_t &revision, OwnState *own, const std::function<bool(OwnState &)> &accept, LoadedFile *loaded) {
     const auto segments = segments_of(layout, parameters.size());
     CheckpointHeader header;
     OwnState read;
@@ -399,12 +407,22 @@ Status load_state(const std::string &path, OuterState &state, const Layout &layo
     PCCL_TRY(read_through(path, file, nullptr, segments, parameters, header, read));
     if (header.exact && own && accept && !accept(read))
         return invalid("checkpoint " + path + ": the file is damaged: a part has a wrong size. Load an older checkpoint");
-    PCCL_TRY(read_through(path, file, &state, segments, parameters, header, read));
+    const auto read_into = [=, &parameters](OuterState &to) -> Status {
+        CheckpointHeader again;
+        OwnState unused;
+        PCCL_TRY(read_through(path, file, &to, segments, parameters, again, unused));
+        if (again.checksum != header.checksum) return invalid("checkpoint " + path + " was overwritten while it was read");
+        if (to.momentum && !header.has_momentum) std::fill_n(to.momentum, to.size, 0.0F);
+        if (to.residual && (!header.has_residual || header.weighted != to.weighted)) std::fill_n(to.residual, to.size, 0.0F);
+        return {};
+    };
+    PCCL_TRY(read_into(state));
     if (header.exact && own) PCCL_TRY(file->keep_if_small());
     if (own) *own = std::move(read);
-    if (state.momentum && !header.has_momentum) std::fill_n(state.momentum, state.size, 0.0F);
-    if (state.residual && (!header.has_residual || header.weighted != state.weighted))
-        std::fill_n(state.residual, state.size, 0.0F);
+    if (loaded) {
+        *loaded = {header.lineage != 0 ? header.lineage : Lineage::id_from(header.checksum), header.lineage != 0,
+                   [file] { return file->is_unchanged(); }, read_into};
+    }
     state.counters = header.counters;
     state.counters.held = Held::nothing;
     revision = header.revision;

@@ -37,8 +37,10 @@ void unlink_if_mapped(const std::string &path) {
 }  // namespace
 
 Memory::~Memory() {
-    if (mapped_bytes_ != 0) munmap(data_, mapped_bytes_);
+    if (mapped_bytes_ != 0 && !is_lost()) munmap(data_, mapped_bytes_);
 }
+
+bool Memory::is_lost() const { return anonymous_ && getpid() != owner_; }
 
 Status Memory::allocate(std::size_t bytes) {
     void *const address = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
@@ -46,9 +48,11 @@ Status Memory::allocate(std::size_t bytes) {
         return Error{pcclInternalError, "the outer state of " + megabytes(bytes) +
                                             " could not be allocated: out of memory. Set `state_file` to keep it in a file"};
     madvise(address, bytes, MADV_HUGEPAGE);
+    madvise(address, bytes, MADV_DONTFORK);  // a forked loader of data would keep every page that the next outer step changes
     data_ = static_cast<std::byte *>(address);
     mapped_bytes_ = bytes;
     anonymous_ = true;
+    owner_ = getpid();
     return {};
 }
 

@@ -29,6 +29,8 @@ public:
     float *take(std::size_t count);
     /// Gives the whole pages of these floats back to the system, if this object has allocated them in host memory.
     void release(float *first, std::size_t count);
+    /// True in the child of a fork, which does not inherit allocated host memory.
+    bool is_lost() const;
 
 private:
     std::byte *data_ = nullptr;
@@ -36,6 +38,7 @@ private:
     std::size_t taken_ = 0;
     std::size_t mapped_bytes_ = 0;
     bool anonymous_ = false;
+    int owner_ = 0;  ///< the process that has allocated it
 };
 
 }  // namespace pccl::train

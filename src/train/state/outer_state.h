@@ -83,6 +83,7 @@ public:
     std::size_t place_of(const Fragment &fragment) const { return one_fragment ? 0 : fragment.first; }
     /// The content of a buffer of `size` floats is no longer needed. It takes no memory until it is written again.
     void release(float *buffer) { memory_.release(buffer, size); }
+    bool is_lost() const { return memory_.is_lost(); }
 
     float *parameters = nullptr;
     float *momentum = nullptr;          ///< or NULL
@@ -115,10 +116,22 @@ std::uint64_t digest_of(const Counters &counters, std::span<const std::uint64_t>
 /// Writes parameters, momentum, counters and the residual. Tensors are stored by name, so the file does not depend on the layout.
 /// After a failure the previous file is unchanged. With `own` the file is an exact checkpoint.
 Status save_state(const std::string &path, const OuterState &state, const Layout &layout,
-                  const std::vector<Parameter> &parameters, std::uint64_t revision, const OwnState *own = nullptr);
+                  const std::vector<Parameter> &parameters, std::uint64_t revision, const OwnState *own = nullptr,
+                  std::uint32_t lineage = 0);
+
+/// A checkpoint that was loaded. The file stays open, so that it can be renamed, replaced or removed.
+struct LoadedFile {
+    std::uint32_t lineage = 0;
+    bool is_named = false;  ///< the file states its lineage; otherwise that is made from its checksum
+    std::function<bool()> is_unchanged;
+    /// Reads the buffers of the state again.
+    std::function<Status(OuterState &)> read_again;
+};
+
 /// Reads a file of save_state. Changes nothing if it fails. `own` gets the rest of an exact checkpoint, if `accept` returns true
-/// for its parts.
+/// for its parts. `layout` and `parameters` must outlive `loaded`.
 Status load_state(const std::string &path, OuterState &state, const Layout &layout, const std::vector<Parameter> &parameters,
-                  std::uint64_t &revision, OwnState *own = nullptr, const std::function<bool(OwnState &)> &accept = {});
+                  std::uint64_t &revision, OwnState *own = nullptr, const std::function<bool(OwnState &)> &accept = {},
+                  LoadedFile *loaded = nullptr);
 
 }  // namespace pccl::train

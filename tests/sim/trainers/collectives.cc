@@ -60,10 +60,10 @@ Status SimulatedCollectives::are_peers_pending(bool &pending) {
 }
 
 Status SimulatedCollectives::synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy,
-                                         pcclSharedStateSyncInfo_t &info) {
+                                         pcclSharedStateSyncInfo_t &info, api::TrainerSync &trainer) {
     if (process_.dead()) return TrainerSimulation::gone();
     auto &modelled = process_.node_.state;
-    modelled = {state.revision, {}, 0};
+    modelled = {state.revision, {}, 0, trainer.claim};
     for (std::size_t i = 0; i < state.count; ++i) {
         const auto &tensor = state.infos[i];
         const std::size_t bytes = tensor.count * train::size_of(tensor.datatype);
@@ -72,11 +72,27 @@ Status SimulatedCollectives::synchronize(pcclSharedState_t &state, pcclSharedSta
         if (tensor.allow_content_inequality) ++modelled.free_to_differ;
     }
     const auto offered = modelled.tensors;
+    // A transfer in place is half done from its start to its end.
+    std::set<std::size_t> overwritten;
+    process_.on_pull_ = [&](const wire::SyncPlan &plan) {
+        for (const wire::PullTensor &pull : plan.pull) {
+            std::uint64_t name = 0;
+            std::memcpy(&name, pull.hash.data(), sizeof name);
+            if (!plan.in_place || (name == offered[pull.index] && !overwritten.contains(pull.index))) continue;
+            const auto &content = simulation_.contents_.at(name);
+            std::memcpy(state.infos[pull.index].data, content.data(), content.size() / 2);
+            overwritten.insert(pull.index);
+        }
+    };
     const auto done = process_.call(CallKind::sync, static_cast<wire::Strategy>(strategy));
+    process_.on_pull_ = {};
+    trainer.changed.assign(overwritten.begin(), overwritten.end());
     if (done.code != pcclSuccess) return TrainerSimulation::status_of(done);
     state.revision = done.revision;
+    trainer.agreed = done.lineage;
     for (std::size_t i = 0; i < state.count; ++i) {
-        if (modelled.tensors[i] == offered[i]) continue;
+        if (modelled.tensors[i] == offered[i] && !overwritten.contains(i)) continue;
+        if (!overwritten.contains(i)) trainer.changed.push_back(i);
         const auto &content = simulation_.contents_.at(modelled.tensors[i]);
         std::memcpy(state.infos[i].data, content.data(), content.size());
         info.rx_bytes += content.size();
@@ -119,6 +135,7 @@ Status SimulatedCollectives::await(std::uint64_t tag, train::ReduceReport &repor
     to_repeat_.erase(tag);
     if (done.code != pcclSuccess) {
         spoil(*pending);
+        if (!connected()) to_repeat_.clear();  // it joins again, and begins another round
         return TrainerSimulation::status_of(done);
     }
     const auto result = simulation_.result(done.call, pending->reduce.descriptor);
@@ -133,6 +150,10 @@ wire::FetchCalls *SimulatedCollectives::fetch_calls() { return process_.fetch.ge
 
 std::size_t SimulatedCollectives::large_state_bytes() const {
     return process_.fetch ? process_.fetch->large_bytes : Collectives::large_state_bytes();
+}
+
+void SimulatedCollectives::finished() {
+    if (!process_.dead()) simulation_.cluster_.step(process_.node_, protocol::FinishTraining{});
 }
 
 void SimulatedCollectives::abort() {

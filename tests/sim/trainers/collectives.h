@@ -42,12 +42,13 @@ public:
     Status are_peers_pending(bool &pending) override;
     Status update_topology() override { return TrainerSimulation::status_of(process_.call(CallKind::update)); }
     Status optimize_topology() override { return TrainerSimulation::status_of(process_.call(CallKind::optimize)); }
-    Status synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy,
-                       pcclSharedStateSyncInfo_t &info) override;
+    Status synchronize(pcclSharedState_t &state, pcclSharedStateSyncStrategy_t strategy, pcclSharedStateSyncInfo_t &info,
+                       api::TrainerSync &trainer) override;
     Status shard(std::size_t count, pcclShard_t &shard) override;
     Status launch(const train::CollectiveOp &reduce) override;
     Status await(std::uint64_t tag, train::ReduceReport &report) override;
     void abort() override;
+    void finished() override;
     train::PointToPoint *point_to_point() override { return &point_to_point_; }
     wire::FetchCalls *fetch_calls() override;
     std::size_t large_state_bytes() const override;

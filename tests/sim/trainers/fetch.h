@@ -8,6 +8,7 @@
 
 #include "sim/data_plane.h"
 #include "sim/trainers/simulation.h"
+#include "train/catch_up/catch_up_notes.h"
 #include "wire/fetch_calls.h"
 
 namespace pccl::sim {
@@ -35,11 +36,13 @@ public:
     }
     void ask(PeerId to, std::vector<std::byte> content) override { send(to, &SimulatedFetch::asks_, content); }
     bool next_answer(std::uint32_t timeout_ms, wire::FetchNote &out) override { return take(answers_, timeout_ms, out); }
-    void serve(bool serves) override { set_open(asks_, serves); }
-    bool next_ask(std::uint32_t timeout_ms, wire::FetchNote &out) override { return take(asks_, timeout_ms, out); }
+    void serve(wire::ServerKind, bool serves) override { set_open(asks_, serves); }
+    bool next_ask(wire::ServerKind, std::uint32_t timeout_ms, wire::FetchNote &out) override {
+        return take(asks_, timeout_ms, out);
+    }
     void answer(PeerId to, std::vector<std::byte> content) override {
         const Time now = simulation_.now();
-        const bool is_large = content.size() > 64;
+        const bool is_large = content.size() > sizeof(train::CatchUpAnswer) + 8;
         if (is_large)
             idle_at_ = std::max(idle_at_, now) +
                        Duration(static_cast<Duration::rep>(1e6 * static_cast<double>(content.size()) / bytes_per_s_));
@@ -82,7 +85,8 @@ private:
         if (inbox.open) inbox.notes.push_back(note);
         if (inbox.open && inbox.waiting) simulation_.wake(process_, *inbox.waiting);
         const bool is_member = process_.node_.peer->view() != ViewNumber{};
-        if (!inbox.open && which == &SimulatedFetch::asks_ && is_member) answer(note.from, {});
+        if (!inbox.open && which == &SimulatedFetch::asks_)
+            answer(note.from, std::vector<std::byte>(is_member ? 0 : wire::kNoMemberAnswerBytes));
     }
 
     bool take(Inbox &inbox, std::uint32_t timeout_ms, wire::FetchNote &out) {

@@ -1,6 +1,8 @@
 #include "sim/trainers/simulation.h"
 
 #include <algorithm>
+#include <cstdlib>
+#include <string_view>
 
 #include "peer/ops/shard.h"
 #include "sim/data_plane.h"
@@ -8,6 +10,11 @@
 #include "sim/trainers/fetch.h"
 
 namespace pccl::sim {
+
+bool is_large_path() {
+    const char *const path = std::getenv("PCCL_SIM_PATH");
+    return path && std::string_view(path) == "large";
+}
 
 std::unique_ptr<train::Collectives> TrainerSimulation::Process::collectives() {
     return std::make_unique<SimulatedCollectives>(*this);
@@ -61,6 +68,8 @@ TrainerSimulation::~TrainerSimulation() {
 TrainerSimulation::Process &TrainerSimulation::add(Duration at, std::function<void(Process &)> act, GroupId group,
                                                    Island island) {
     Process &process = *processes_.emplace_back(std::make_unique<Process>(*this, cluster_.add_node(group, "", island)));
+    constexpr double kBytesPerS = 1e7;
+    if (is_large_path()) process.fetch = std::make_shared<SimulatedFetch>(process, large_bytes, kBytesPerS);
     start(process, at, [&process, act = std::move(act)] { act(process); });
     return process;
 }
@@ -114,6 +123,22 @@ void TrainerSimulation::kill(Process &process) {
     }
 }
 
+void TrainerSimulation::stop(Process &process) { cluster_.hang(process.node_); }
+
+void TrainerSimulation::proceed(Process &process) { cluster_.resume(process.node_); }
+
+void TrainerSimulation::cut_off(Process &process, Duration time) { cluster_.cut(process.node_, true, true, time); }
+
+void TrainerSimulation::block_link(Process &a, Process &b, Duration time) {
+    const auto set = [this, first = a.node_.index, second = b.node_.index](bool reachable) {
+        cluster_.data().set_reachable(first, second, reachable);
+        cluster_.data().set_reachable(second, first, reachable);
+    };
+    set(false);
+    break_link(a, b);
+    cluster_.queue().after(time, [set] { set(true); });
+}
+
 void TrainerSimulation::break_link(Process &a, Process &b) { cluster_.data().break_link(a.node_, b.node_); }
 
 bool TrainerSimulation::run(Duration limit, const std::function<void()> &after_event) {
@@ -159,6 +184,8 @@ void TrainerSimulation::on_effect(const Node &node, const protocol::PeerEffect &
     processes_.at(node.index)->mail_.on_effect(effect);
     if (const auto *epoch = std::get_if<protocol::StartEpoch>(&effect)) rings_[node.index] = epoch->ring;
     if (std::holds_alternative<protocol::DropAllLinks>(effect)) rings_.erase(node.index);
+    const auto &on_pull = processes_.at(node.index)->on_pull_;
+    if (const auto *pull = std::get_if<protocol::StartPull>(&effect); pull && on_pull) on_pull(pull->plan);
     const auto *begun = std::get_if<protocol::StartOp>(&effect);
     if (!begun) return;
     const auto &given = given_.at(begun->call);

@@ -36,6 +36,10 @@ struct PostRecord {
 };
 enum class PostEvent { posted, delivered, failed, received };
 
+/// True if the environment has PCCL_SIM_PATH=large. The states of all trainers then count as large: newcomers catch up in the
+/// background, and are admitted before a launch.
+bool is_large_path();
+
 class SimulatedFetch;
 
 class TrainerSimulation : public Observer, public Mail::Witness {
@@ -49,6 +53,8 @@ public:
     ~TrainerSimulation() override;
 
     class Process;
+    /// On the large path, the size from which a state is large. A piece has a sixteenth of it.
+    std::size_t large_bytes = 64;
     /// Adds a peer. `act` runs in its thread, from time `at` on.
     Process &add(Duration at, std::function<void(Process &)> act, GroupId group = {}, Island island = {});
     /// The peer's process ends abruptly: all its calls fail.
@@ -57,6 +63,15 @@ public:
     void break_link(Process &a, Process &b);
     /// The master's process ends. After `away` another process takes its place.
     void restart_master(Duration away) { cluster_.crash_master(away); }
+    /// The peer's process is stopped, as by SIGSTOP, and continues.
+    void stop(Process &process);
+    void proceed(Process &process);
+    /// The peer has no path to the master for this time.
+    void cut_off(Process &process, Duration time);
+    /// Two peers have no link for this time.
+    void block_link(Process &a, Process &b, Duration time);
+    /// An operator changes the run.
+    void command(wire::RunCommand command) { cluster_.command(command); }
     /// Runs until all threads have ended. False: a thread still runs after `limit`. `after_event` is called after each event.
     bool run(Duration limit, const std::function<void()> &after_event);
     /// Control messages that have arrived so far.
@@ -198,8 +213,9 @@ private:
     Node &node_;
     Mail mail_;
     std::function<void(const PostRecord &, PostEvent)> watch_;
-    std::vector<std::unique_ptr<Thread>> threads_;  ///< the thread of `act` is the first
-    std::vector<Thread *> at_mail_;                 ///< threads that wait for messages or outcomes of posts
+    std::function<void(const wire::SyncPlan &)> on_pull_;  ///< during a synchronization
+    std::vector<std::unique_ptr<Thread>> threads_;         ///< the thread of `act` is the first
+    std::vector<Thread *> at_mail_;                        ///< threads that wait for messages or outcomes of posts
 };
 
 }  // namespace pccl::sim

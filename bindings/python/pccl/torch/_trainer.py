@@ -6,7 +6,6 @@ import abc
 import contextlib
 import os
 import re
-import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass, fields as fields_of, replace
 from types import TracebackType
@@ -23,6 +22,7 @@ from .._errors import PCCLError
 from .._serving import _tell
 from .._tensors import view
 from ._arguments import Parameters, library_settings
+from . import _state_bytes
 from ._island import Island, IslandError
 from ._masters import Masters, hook_of, layers_of, masters_of
 from ._model import Choice, Mirror, Model
@@ -93,11 +93,13 @@ class TrainerStatus:
     """An operator has asked this peer to leave. It holds the outer parameters and has left the run: end the program."""
     missed_round: bool
     """Rounds were made without this program, because it was late (`quorum`). Its steps are part of its next contribution."""
+    lineage: int = 0
+    """Equal for all states that descend from one beginning of a run, through joins and checkpoints. 0: no run has had this state."""
 
     @classmethod
     def _of(cls, events: int, *fields: Any) -> TrainerStatus:
         flags: dict[str, Any] = {name: bool(events & bit) for name, bit in _pccl.trainer_events.items()}
-        return cls(*fields, **flags)
+        return cls(*fields[:-1], **flags, lineage=fields[-1])
 
 
 class _HookHandle:
@@ -491,16 +493,18 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
 
     def state_dict(self, *, exact: bool = False) -> dict[str, torch.Tensor]:
         """The content of a file of `save` in one tensor of bytes, for torch.save. In an island it is this process's part; a replica that
-        follows has only the counters, and receives the rest in `join`. The processes need not make this call together."""
+        follows has only the counters, and receives the rest in `join`. The processes need not make this call together.
+
+        The tensor is a mapped temporary file in TMPDIR, or else in /var/tmp."""
         whole = flag(exact, "exact")
         state = {} if self._island is None else {"part": torch.tensor([self._island.part, self._island.parts], device="cpu")}
         if not self._leads:
             return state | {"steps": torch.tensor([self._status.outer_steps, self._status.inner_steps], device="cpu")}
-        with tempfile.TemporaryDirectory(prefix="pccl-") as folder:
+        with _state_bytes.temporary_folder() as folder:
             path = os.path.join(folder, "state")
             self.save(path, exact=True) if whole else self.save(path)
-            with open(self._file(path), "rb") as file, torch.device("cpu"):
-                return {"pccl": torch.frombuffer(bytearray(file.read()), dtype=torch.uint8)} | state
+            with open(self._file(path), "r+b") as file:
+                return {"pccl": _state_bytes.mapped(file)} | state
 
     def load_state_dict(self, state: dict[str, torch.Tensor]) -> None:
         """Loads the result of `state_dict`, before `join`."""
@@ -517,10 +521,10 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
             outer_steps, inner_steps = state["steps"].tolist()
             self._status = replace(self._status, outer_steps=outer_steps, inner_steps=inner_steps)
             return
-        with tempfile.TemporaryDirectory(prefix="pccl-") as folder:
+        with _state_bytes.temporary_folder() as folder:
             path = os.path.join(folder, "state")
             with open(self._file(path), "wb") as file:
-                file.write(state["pccl"].cpu().numpy().tobytes())
+                _state_bytes.write(state["pccl"], file)
             self.load(path)
 
     # ----------------------------------------------------------------------------------------------------------------- islands

@@ -1,0 +1,104 @@
+// The lineage of a group's state, and the wait for lost members that hold it (absentees.h, precedence.h).
+#include <algorithm>
+
+#include "protocol/master.h"
+
+namespace pccl::protocol {
+namespace {
+
+constexpr int kTimeoutsPerWait = 20;
+constexpr Duration kShortestWait = std::chrono::minutes(1);
+/// A process that is killed can reset its connection too, so that a new run must not wait long after a reset.
+constexpr int kHeartbeatsAfterReset = 3;
+constexpr std::size_t kNamedAbsentees = 4;
+
+}  // namespace
+
+Duration Master::wait_for_absentees() const { return std::max(kTimeoutsPerWait * options_.heartbeat_timeout, kShortestWait); }
+
+void Master::note_absence(const Peer &peer, Loss loss) {
+    if (!peer.heir || loss == Loss::for_good) return;
+    const Duration wait = loss == Loss::reset ? kHeartbeatsAfterReset * options_.heartbeat_interval : wait_for_absentees();
+    absentees_.add(*peer.heir, now_ + wait);
+}
+
+/// The lineage without which these peers must not found the group; 0: there is none.
+std::uint32_t Master::awaited_lineage(GroupId id, const std::vector<Ballot> &ballots) {
+    changed_ |= absentees_.expire(now_, wait_for_absentees());
+    const std::uint32_t awaited = absentees_.lineage_of(id);
+    const auto has_it = [&](const Ballot &ballot) { return ballot.offer->claim.lineage.id == awaited; };
+    if (awaited == 0 || std::ranges::any_of(ballots, has_it)) return awaited;
+    // A trainer listens as long as it lives. Its process has ended if its port is free, or belongs to one of these peers.
+    changed_ |= absentees_.drop([&](const Heir &heir) {
+        const auto has_its_port = [&](const Ballot &ballot) {
+            const Peer &peer = peers_.at(ballot.peer);
+            return peer.location.reach.host == heir.host && peer.location.reach.port == heir.port && peer.address == heir.address;
+        };
+        if (heir.group != id || heir.host == 0) return false;
+        return std::ranges::any_of(ballots, has_its_port) ||
+               (options_.is_free_port && options_.is_free_port(heir.host, heir.port));
+    });
+    return absentees_.lineage_of(id);
+}
+
+/// Why the group is not founded anew; "": it may be, or it has a state.
+std::string Master::awaited_text(GroupId id, Time now) const {
+    const auto holds = [&](const auto &entry) { return entry.second.group == id && entry.second.heir; };
+    if (absentees_.lineage_of(id) == 0 || std::ranges::any_of(peers_, holds)) return "";
+    std::string names;
+    std::size_t count = 0;
+    Time until = now;
+    for (const auto &[heir, deadline] : absentees_.all()) {
+        if (heir.group != id) continue;
+        if (++count <= kNamedAbsentees) names += (names.empty() ? "" : ", ") + to_string(heir.id);
+        until = std::max(until, deadline.value_or(now + wait_for_absentees()));
+    }
+    if (count > kNamedAbsentees) names += " and " + std::to_string(count - kNamedAbsentees) + " more";
+    return "lost members may return with the trained state (" + names + "; " + lineage_text(absentees_.lineage_of(id)) +
+           "). A peer without it waits up to " + pccl::to_string(std::chrono::ceil<std::chrono::seconds>(until - now)) +
+           " before it begins another run; `pccl-ctl end-wait` ends the wait";
+}
+
+void Master::postpone_founding(GroupId id, Group &group) {
+    const std::string why = awaited_text(id, now_);
+    const bool is_known = group.outcome.kind == wire::Call::sync_shared_state && group.outcome.code == kMembersAwaited;
+    if (!is_known) log(LogLevel::warn, "group " + std::to_string(id.value) + " is not founded yet: " + why, Event::state);
+    fail_sync(id, group, kMembersAwaited, why);
+}
+
+/// Gives a state that was elected without members the numbers that it lacks.
+Lineage Master::completed(Lineage lineage) {
+    if (lineage.founding != 0) return lineage;
+    const Secret random = random_();
+    std::uint64_t bits = 0;
+    for (std::size_t i = 0; i < sizeof bits; ++i)
+        bits = bits << 8U | random.at(i);
+    return {lineage.id != 0 ? lineage.id : Lineage::id_from(bits), bits | 1U};
+}
+
+/// The members have the state of the synchronization that is committed.
+void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
+    const std::uint32_t lineage = groups_.at(id).sync.history.lineage.id;
+    std::set<PeerId> returned;
+    for (const PeerId member : members) {
+        Peer &peer = peers_.at(member);
+        if (peer.offer.claim.lineage.id == lineage) returned.insert(peer.offer.claim.former);
+        peer.heir.reset();
+        if (lineage != 0) peer.heir = Heir{member, id, lineage, peer.address, peer.location.reach.host, peer.location.reach.port};
+    }
+    if (lineage == 0) return;
+    absentees_.drop([&](const Heir &heir) { return heir.group == id && (heir.lineage != lineage || returned.contains(heir.id)); });
+}
+
+void Master::on(Peer &peer, const wire::Finished & /*finished*/) {
+    if (!std::exchange(peer.heir, std::nullopt)) return;
+    absentees_.drop([&](const Heir &heir) { return heir.group == peer.group; });
+    changed_ = true;
+}
+
+void Master::end_wait(const std::string &author) {
+    changed_ |= absentees_.drop([](const Heir &) { return true; });
+    log(LogLevel::info, author + " has ended the wait for lost members", Event::commanded);
+}
+
+}  // namespace pccl::protocol

@@ -1,0 +1,71 @@
+// Checkers of the rules in docs/concepts/lineage.md, for trainers whose states show where they come from.
+//
+// All elements of a model are equal. A fresh model begins at a multiple of kOriginStep, its origin, and training adds less than
+// that. So one element names the beginning of a state, and unequal elements show a mixture.
+#pragma once
+
+#include <algorithm>
+#include <cmath>
+#include <map>
+#include <optional>
+#include <span>
+
+#include <gtest/gtest.h>
+#include <pccl/train.h>
+
+namespace pccl::sim {
+
+constexpr float kOriginStep = 100.0F;
+
+/// An outer state as a program or a file shows it.
+struct Sighting {
+    float value = 0.0F;
+    std::uint64_t outer_steps = 0, lineage = 0;
+
+    int origin() const { return static_cast<int>(std::floor(value / kOriginStep + 0.25F)); }
+};
+
+class Rules {
+public:
+    /// `exact`: the outer state is a function of its origin and its outer steps. `common`: members have one state.
+    Rules(bool exact, bool common) : exact_(exact), common_(common) {}
+
+    /// Rule 4. Returns the value of all elements.
+    static float whole(std::span<const float> values, const char *what) {
+        EXPECT_EQ(std::ranges::count(values, values.front()), std::ssize(values)) << "rule 4: a mixture in " << what;
+        return values.front();
+    }
+
+    /// Rule 1. With `exact`, also rule 5: a round that counted as zeros, or momentum that was lost, changes the value.
+    void see(const Sighting &state) {
+        if (state.lineage != 0) {
+            EXPECT_EQ(origins_.try_emplace(state.lineage, state.origin()).first->second, state.origin())
+                << "rule 1: states of two beginnings have one lineage";
+        }
+        if (!exact_) return;
+        const float trained = state.value - kOriginStep * static_cast<float>(state.origin());
+        EXPECT_NEAR(values_.try_emplace(state.outer_steps, trained).first->second, trained, 2e-3F)
+            << "rules 4 and 5: outer step " << state.outer_steps << " has two results";
+    }
+
+    /// Rules 1, 2 and 5, for a call of a peer that has been a member.
+    void see_call(const Sighting &before, const Sighting &after, std::uint32_t events) {
+        see(after);
+        EXPECT_NE(after.lineage, 0U) << "rule 1: a member's state has no lineage";
+        if ((events & PCCL_TRAINER_REJOINED) == 0) {
+            EXPECT_EQ(events & PCCL_TRAINER_DIVERGED, 0U) << "rule 5: a member was outvoted";
+        }
+        if (before.outer_steps == 0) return;
+        EXPECT_TRUE(after.origin() == before.origin() && after.lineage == before.lineage)
+            << "rule 2: another lineage has replaced a trained state";
+        EXPECT_TRUE(!common_ || after.outer_steps >= before.outer_steps)
+            << "rule 2: training went back from outer step " << before.outer_steps << " to " << after.outer_steps;
+    }
+
+private:
+    const bool exact_, common_;
+    std::map<std::uint64_t, int> origins_;   ///< by lineage
+    std::map<std::uint64_t, float> values_;  ///< above the origin, by outer step
+};
+
+}  // namespace pccl::sim
