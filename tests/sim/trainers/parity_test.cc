@@ -22,12 +22,13 @@ using train::Trainer;
 using train::Values;
 
 constexpr std::size_t kPeers = 3, kElements = 600;  // if divided, two peers have full parts and the third has the rest
-constexpr std::uint64_t kSteps = 12;
-constexpr milliseconds kInnerStep{5};  // an average takes about as long as a round of two steps
-constexpr milliseconds kSecond{10};    // it joins when the first peer is a member
+// On the small path, an average takes about as long as a round of two steps. On the large path, newcomers need time to catch up.
+const std::uint64_t kSteps = is_large_path() ? 48 : 12;
+const milliseconds kInnerStep{is_large_path() ? 40 : 5};
+constexpr milliseconds kSecond{10};  // it joins when the first peer is a member
 constexpr std::uint64_t kNever = ~std::uint64_t{0};
-constexpr int kSpoiled = 1;                // a peer whose parameters are not finite
-constexpr std::uint64_t kSpoiledStep = 8;  // after this inner step
+constexpr int kSpoiled = 1;                     // a peer whose parameters are not finite
+const std::uint64_t kSpoiledStep = kSteps - 4;  // after this inner step
 
 /// The contribution of a peer to an average: its parameters at the start of the round, less those at the end.
 struct Contribution {
@@ -145,6 +146,7 @@ Run train_with(const pcclTrainerConfig_t &config, const Script &script) {
     NetworkOptions network;
     network.delay_max = milliseconds(4);
     TrainerSimulation simulation(script.seed, network, script.stop);
+    simulation.large_bytes = 2048;
     std::vector<TrainerSimulation::Process *> processes;
     const std::array<milliseconds, kPeers> come = {milliseconds(0), kSecond, script.newcomer};
     for (std::size_t i = 0; i < kPeers; ++i) {
@@ -293,7 +295,7 @@ protected:
         const auto messages = train_with(config(), script).messages;
         ASSERT_GT(messages, 50U);
         for (script.killed_after = 1; script.killed_after <= messages && !HasFailure();
-             script.killed_after += stride * thinning()) {
+             script.killed_after += stride * thinning() * (is_large_path() ? 4 : 1)) {
             // Consecutive messages are similar, so each of the three peers is hit in all kinds of situations.
             script.victim = (script.killed_after / stride + script.seed) % kPeers;
             expect_parity(train_with(config(), script), script, config());
@@ -327,7 +329,7 @@ TEST_P(Parity, HoldsWhereThreadsStopBetweenReductions) {
 
 TEST_P(Parity, HoldsWheneverANewcomerComes) {
     for (std::uint64_t seed = 1; seed <= seeds(); ++seed) {
-        for (milliseconds at = kSecond; at <= milliseconds(55); at += milliseconds(thinning())) {
+        for (milliseconds at = kSecond; at <= 11 * kInnerStep; at += kInnerStep / 5 * thinning()) {
             const Script script = script_of({seed, at});
             const auto run = train_with(config(), script);
             expect_parity(run, script, config());
