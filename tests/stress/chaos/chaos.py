@@ -10,6 +10,7 @@ weights after each step must be equal at all trainers.
   chaos.py --build build --minutes 30 --seed 7 --svg docs/internals/chaos.svg --json chaos.json
   chaos.py --build build --everything        also routers, relays, worker threads, and two masters with etcd (everything.py)
   chaos.py --build build --diloco --rest 1   the trainers use async DiLoCo, and newcomers catch up
+  chaos.py --build build --outages --rest 1  all members are lost at once too, and training must never go back (outages.py)
 
 Needs root and /dev/net/tun (tests/netlab/netlab check). Exit status 0: no hang, no wrong sum and no crash; 77: a lab is
 not permitted on this machine.
@@ -98,12 +99,15 @@ class Chaos:
         self.master = self.lab.master(self.args.build, "--journal", self.folder / "journal", "--heartbeat-timeout", f"{HEARTBEAT}s", "--recovery-window",
                                       f"{WINDOW}s", "--log-level", "INFO", log=self.folder / "master.log", wait=False).process
 
+    def trainer_options(self, host):
+        return ["--diloco"] if self.args.diloco else []
+
     def spawn(self, host):
         log = open(self.folder / f"trainer{host}.log", "ab")
         process = self.lab.start(self.inside.get(host, host),
                                  [str(self.args.build / "bin/pccl-churn"), "--trainer", self.master_address, "--slot", str(host),
                                   "--seed", str(self.random.randrange(1 << 30)), "--master-limit-ms", str(int(MASTER_LIMIT * 1000)),
-                                  "--rest-ms", str(int(self.args.rest * 1000)), *(["--diloco"] if self.args.diloco else [])],
+                                  "--rest-ms", str(int(self.args.rest * 1000)), *self.trainer_options(host)],
                                  self.environment, stdout=subprocess.PIPE, stderr=log)
         os.set_blocking(process.stdout.fileno(), False)
         self.trainers[host] = Trainer(host, process, self.now())
@@ -361,6 +365,7 @@ def options():
     parser.add_argument("--rate", default="200mbit")
     parser.add_argument("--rest", type=float, default=0, help="seconds for which a trainer computes in each step")
     parser.add_argument("--diloco", action="store_true", help="train with async DiLoCo instead of checking sums")
+    parser.add_argument("--outages", action="store_true", help="train with DiLoCo and checkpoints, and lose all members at times")
     parser.add_argument("--everything", action="store_true", help="needs etcd, nftables and conntrack")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 30))
     parser.add_argument("--svg", type=pathlib.Path, help="draw a timeline of the first three minutes")
@@ -383,6 +388,9 @@ def main():
         import everything
         import routers
         kind, network, hosts = everything.Everything, routers.RoutedLab, hosts + everything.MORE_HOSTS
+    elif args.outages:
+        import outages
+        kind = outages.Outages
     with network(hosts, args.delay, args.rate) as lab:
         chaos = kind(args, lab, folder)
         try:

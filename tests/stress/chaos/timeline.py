@@ -8,7 +8,8 @@ import figure  # noqa: E402
 
 COLORS = {"kill -9": "#c0392b", "master kill -9": "#c0392b", "SIGSTOP": "#8e44ad", "master SIGSTOP": "#8e44ad", "leave": "#7f8c8d",
           "path cut": "#d35400", "path cut one way": "#e67e22", "cut from master": "#f39c12", "parted": "#b9770e", "slow and lossy": "#2980b9",
-          "invalid bytes": "#16a085", "router restart": "#2c3e50", "relay kill -9": "#e84393", "etcd kill -9": "#6c5ce7"}
+          "invalid bytes": "#16a085", "router restart": "#2c3e50", "relay kill -9": "#e84393", "etcd kill -9": "#6c5ce7",
+          "outage": "#795548", "all stopped": "#4a148c"}
 TICKS = 1000  # the most in a row, so that the file stays small
 LONGEST = 180  # seconds from the start; in a longer picture, the faults cover the steps
 

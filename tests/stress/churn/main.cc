@@ -1,6 +1,7 @@
 // pccl-churn: trainers that die, stop and join at random against a live run.
 #include "churn/conductor.h"
 #include "churn/diloco_trainer.h"
+#include "churn/lineage_trainer.h"
 #include "churn/options.h"
 #include "churn/trainer.h"
 
@@ -26,10 +27,14 @@ int main(int argc, char **argv) {
     app.add_option("--slot", options.slot)->group("");
     app.add_option("--master-limit-ms", options.master_limit_ms)->group("");
     app.add_option("--rest-ms", options.rest_ms)->group("");
+    app.add_option("--checkpoint", options.checkpoint)->group("");
+    app.add_option("--load", options.load)->group("");
+    app.add_option("--parameters", options.parameters)->group("");
     app.add_flag("--diloco", options.diloco)->group("");
     app.add_flag("--serve-master", options.serve_master)->group("");
     CLI11_PARSE(app, argc, argv);
     try {
+        if (!options.checkpoint.empty()) return pccl::churn::run_lineage_trainer(options);
         if (options.diloco) return pccl::churn::run_diloco_trainer(options);
         if (!options.trainer_master.empty()) return pccl::churn::run_trainer(options);
         if (options.serve_master) return pccl::churn::serve_master(options);

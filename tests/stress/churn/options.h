@@ -14,12 +14,14 @@ struct Options {
     std::uint32_t heartbeat_timeout_ms = 1500;
     int hang_s = 20;
 
-    std::string trainer_master;         ///< set in a trainer's process: the master's address
-    std::uint32_t master_limit_ms = 0;  ///< limit of a trainer's wait for a lost master; 0: the default
-    int slot = -1;                      ///< number of a trainer
-    std::uint32_t rest_ms = 0;          ///< a trainer computes this long for each step
-    bool diloco = false;                ///< the trainer is that of diloco_trainer.h
-    bool serve_master = false;          ///< this process is the separate master
+    std::string trainer_master;          ///< set in a trainer's process: the master's address
+    std::uint32_t master_limit_ms = 0;   ///< limit of a trainer's wait for a lost master; 0: the default
+    int slot = -1;                       ///< number of a trainer
+    std::uint32_t rest_ms = 0;           ///< a trainer computes this long for each step
+    std::string checkpoint, load;        ///< with the first, the trainer is that of lineage_trainer.h
+    std::size_t parameters = 1'100'000;  ///< of that trainer
+    bool diloco = false;                 ///< the trainer is that of diloco_trainer.h
+    bool serve_master = false;           ///< this process is the separate master
 };
 
 }  // namespace pccl::churn
