@@ -45,9 +45,9 @@ struct StateClaim {
     Standing standing = Standing::none;
     Lineage lineage;
     std::uint64_t outer_steps = 0;  ///< in gossip: rounds
-    PeerId former;       ///< of this peer when it was last a member; 0: it was none
-    bool mixed = false;  ///< the content is partly another state's, and the peer can restore its own
-    bool apart = false;  ///< each member has a model of its own, as in gossip
+    PeerId former;                  ///< of this peer when it was last a member; 0: it was none
+    bool mixed = false;             ///< the content is partly another state's, and the peer can restore its own
+    bool apart = false;             ///< each member has a model of its own, as in gossip
 };
 
 // Outcomes of a synchronization of trainers, which no program receives.

@@ -40,7 +40,7 @@ wire::OfferState offer_of(const State &state, wire::Strategy strategy) {
         wire::TensorOffer tensor;
         tensor.name = "t" + std::to_string(i);
         tensor.count = 1 + i;
-        tensor.allow_content_inequality = i + state.free_to_differ >= state.tensors.size();
+        tensor.allow_content_inequality = i + state.free_to_differ >= state.tensors.size() || state.also_free.contains(i);
         std::memcpy(tensor.hash.data(), &state.tensors[i], sizeof state.tensors[i]);
         offer.tensors.push_back(std::move(tensor));
     }

@@ -9,6 +9,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -26,7 +27,9 @@ struct State {
     std::uint64_t revision = 0;
     std::vector<std::uint64_t> tensors;
     std::size_t free_to_differ = 0;  ///< this number of tensors at the end of the list may differ between members
+    // For a trainer.
     StateClaim claim = {};
+    std::set<std::size_t> also_free = {};  ///< further tensors that may differ
 };
 
 struct NetworkOptions {

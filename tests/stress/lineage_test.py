@@ -31,7 +31,7 @@ class Run:
         self.master = self.new_master()
 
     def new_master(self):
-        options = ["--listen", self.address, "--journal", self.folder / "journal", "--insecure"]
+        options = ["--listen", self.address, "--journal", self.folder / "journal"]
         times = ["--heartbeat-timeout", f"{HEARTBEAT_S}s", "--recovery-window", f"{HEARTBEAT_S}s"]
         return Master(self.args.build, *options, *times, log=self.folder / "master.log")
 
@@ -60,7 +60,7 @@ class Run:
 
     def start(self, loads=None):
         self.started += 1
-        command = [self.args.build / "bin/pccl-churn", "--trainer", self.address, "--seed", self.started, "--rest-ms", 60]
+        command = [self.args.build / "bin/pccl-churn", "--trainer", self.master.join, "--seed", self.started, "--rest-ms", 60]
         trainer = Child([*command, "--parameters", self.args.parameters, *self.model.arguments(self.started % 5, loads)])
         trainer.name = f"trainer {self.started}"
         self.trainers.append(trainer)

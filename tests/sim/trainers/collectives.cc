@@ -69,7 +69,7 @@ Status SimulatedCollectives::synchronize(pcclSharedState_t &state, pcclSharedSta
         const std::size_t bytes = tensor.count * train::size_of(tensor.datatype);
         modelled.tensors.push_back(name_of_content(tensor, bytes));
         simulation_.contents_[modelled.tensors.back()] = bytes_of(tensor.data, bytes);
-        if (tensor.allow_content_inequality) ++modelled.free_to_differ;
+        if (tensor.allow_content_inequality) modelled.also_free.insert(i);
     }
     const auto offered = modelled.tensors;
     // A transfer in place is half done from its start to its end.

@@ -47,7 +47,8 @@ public:
             tools::require("pcclTrainerLoad", pcclTrainerLoad(trainer_.get(), options_.load.c_str()));
             static_cast<void>(checked_state());
         }
-        tools::require("pcclSetWaitHook", pcclSetWaitHook([](void *self) { static_cast<LineageTrainer *>(self)->end_if_asked(); }, this));
+        tools::require("pcclSetWaitHook",
+                       pcclSetWaitHook([](void *self) { static_cast<LineageTrainer *>(self)->end_if_asked(); }, this));
         tools::require("pcclTrainerJoin", pcclTrainerJoin(trainer_.get()));
         say("joined", "");
         say("state", checked_state());

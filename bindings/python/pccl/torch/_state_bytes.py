@@ -27,7 +27,7 @@ def mapped(file: IO[bytes]) -> torch.Tensor:
 
 
 def write(content: torch.Tensor, file: IO[bytes]) -> None:
-    for piece in content.reshape(-1).split(_PIECE_BYTES):
+    for piece in torch.split(content.reshape(-1), _PIECE_BYTES):
         file.write(piece.cpu().contiguous().numpy().data)
 
 
