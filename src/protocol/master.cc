@@ -113,7 +113,7 @@ void Master::on_disconnected(const Disconnected &input) {
         next_silence_ = std::min(next_silence_, peer.last_heard + silence_limit());
         return log(LogLevel::info, to_string(id) + " is behind a router, and may come back: " + input.why);
     }
-    const Loss loss = peer.reconnects ? Loss::cut_off : input.broken ? Loss::reset : Loss::for_good;
+    const Loss loss = peer.reconnects ? Loss::cut_off : input.broken ? Loss::brief : Loss::for_good;
     remove(id, pcclMasterConnectionFailed, to_string(id) + " was lost: " + input.why, loss);
 }
 
@@ -179,7 +179,7 @@ void Master::break_protocol(PeerId id, const char *what) {
     remove(id, pcclInvalidUsage, to_string(id) + " was removed: it broke the protocol (" + what + ")");
 }
 
-void Master::on(Peer &peer, const wire::Leave &) { remove(peer.id, pcclSuccess, to_string(peer.id) + " left"); }
+void Master::on(Peer &peer, const wire::Leave &) { remove(peer.id, pcclSuccess, to_string(peer.id) + " left", Loss::brief); }
 
 bool Master::compatible(ConnId conn, const wire::Hello &hello) {
     if (hello.magic == wire::kMagic && hello.version == wire::kVersion) return true;

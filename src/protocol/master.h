@@ -180,8 +180,8 @@ private:
     };
     /// Whether a member that is removed may return.
     enum class Loss : std::uint8_t {
-        for_good,  ///< it has left, its process has ended, or it was refused
-        reset,     ///< its connection was reset
+        for_good,  ///< its process has ended, or it was refused
+        brief,     ///< it has left without finishing, or its connection was reset
         cut_off    ///< it has no path, or is stopped
     };
     struct FreezeState {
@@ -440,7 +440,8 @@ private:
     void note_absence(const Peer &peer, Loss loss);
     std::uint32_t awaited_lineage(GroupId id, const std::vector<Ballot> &ballots);
     std::string awaited_text(GroupId id, Time now) const;
-    void postpone_founding(GroupId id, Group &group);
+    std::string awaited_by_island(const std::vector<Ballot> &ballots) const;
+    void postpone_founding(GroupId id, Group &group, const std::string &why);
     Lineage completed(Lineage lineage);
     void note_heirs(GroupId id, const std::vector<PeerId> &members);
     void on(Peer &peer, const wire::Finished &finished);

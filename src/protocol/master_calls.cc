@@ -13,6 +13,7 @@ void Master::on_vote(Peer &peer, Call call, std::uint32_t number) {
 
 void Master::on(Peer &peer, const wire::OfferState &offer) {
     peer.offer = offer;
+    if (peer.heir && peer.heir->lineage != offer.claim.lineage.id) peer.heir.reset();  // another trainer uses its communicator
     auto &tainted = groups_.at(peer.group).sync.tainted;
     if (offer.tainted)
         tainted.insert(peer.id);

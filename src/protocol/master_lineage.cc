@@ -8,8 +8,8 @@ namespace {
 
 constexpr int kTimeoutsPerWait = 20;
 constexpr Duration kShortestWait = std::chrono::minutes(1);
-/// A process that is killed can reset its connection too, so that a new run must not wait long after a reset.
-constexpr int kHeartbeatsAfterReset = 3;
+/// A trainer that leaves or is reset may join again at once. Usually its process has ended, so a new run must not wait long.
+constexpr int kBriefHeartbeats = 3;
 constexpr std::size_t kNamedAbsentees = 4;
 
 }  // namespace
@@ -18,7 +18,7 @@ Duration Master::wait_for_absentees() const { return std::max(kTimeoutsPerWait *
 
 void Master::note_absence(const Peer &peer, Loss loss) {
     if (!peer.heir || loss == Loss::for_good) return;
-    const Duration wait = loss == Loss::reset ? kHeartbeatsAfterReset * options_.heartbeat_interval : wait_for_absentees();
+    const Duration wait = loss == Loss::brief ? kBriefHeartbeats * options_.heartbeat_interval : wait_for_absentees();
     absentees_.add(*peer.heir, now_ + wait);
 }
 
@@ -59,8 +59,19 @@ std::string Master::awaited_text(GroupId id, Time now) const {
            " before it begins another run; `pccl-ctl end-wait` ends the wait";
 }
 
-void Master::postpone_founding(GroupId id, Group &group) {
-    const std::string why = awaited_text(id, now_);
+/// The groups of an island hold the parts of one model, so none is founded while another must wait. "": none must.
+std::string Master::awaited_by_island(const std::vector<Ballot> &ballots) const {
+    const auto joins = [](const Ballot &ballot) {
+        return ballot.offer->claim.standing != Standing::none && ballot.offer->claim.standing != Standing::member;
+    };
+    if (absentees_.all().empty() || !std::ranges::all_of(ballots, joins)) return "";
+    for (const PeerId other : islands_.peers_with(ballots.front().peer)) {
+        if (std::string why = awaited_text(peers_.at(other).group, now_); !why.empty()) return why;
+    }
+    return "";
+}
+
+void Master::postpone_founding(GroupId id, Group &group, const std::string &why) {
     const bool is_known = group.outcome.kind == wire::Call::sync_shared_state && group.outcome.code == kMembersAwaited;
     if (!is_known) log(LogLevel::warn, "group " + std::to_string(id.value) + " is not founded yet: " + why, Event::state);
     fail_sync(id, group, kMembersAwaited, why);
@@ -87,7 +98,8 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
         if (lineage != 0) peer.heir = Heir{member, id, lineage, peer.address, peer.location.reach.host, peer.location.reach.port};
     }
     if (lineage == 0) return;
-    absentees_.drop([&](const Heir &heir) { return heir.group == id && (heir.lineage != lineage || returned.contains(heir.id)); });
+    absentees_.drop(
+        [&](const Heir &heir) { return heir.group == id && (heir.lineage != lineage || returned.contains(heir.id)); });
 }
 
 void Master::on(Peer &peer, const wire::Finished & /*finished*/) {

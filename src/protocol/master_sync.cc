@@ -18,14 +18,19 @@ bool Master::try_sync(GroupId id, Group &group) {
     for (const PeerId m : members) {
         ballots.push_back({m, &peers_.at(m).offer, sync.last_members.contains(m), sync.tainted.contains(m)});
     }
-    Election election = elect(sync.history, ballots, awaited_lineage(id, ballots));
+    const std::uint32_t awaited = awaited_lineage(id, ballots);
+    if (const std::string why = awaited == 0 ? awaited_by_island(ballots) : ""; !why.empty()) {
+        postpone_founding(id, group, why);
+        return true;
+    }
+    Election election = elect(sync.history, ballots, awaited);
     if (!election.violations.empty()) {
         for (const auto &[peer, why, code] : election.violations)
             remove(peer, code, why, code == pcclInvalidUsage ? Loss::for_good : Loss::cut_off);
         return true;
     }
     if (election.failure.code() == kMembersAwaited) {
-        postpone_founding(id, group);
+        postpone_founding(id, group, awaited_text(id, now_));
         return true;
     }
     if (!election.failure) {

@@ -106,7 +106,8 @@ Precedence among_founders(const Claimants &all, std::uint32_t awaited) {
         out.electorate = peers_of(pool);
         refuse_other_lineages(trained, furthest(pool), out);
     } else if (!loaded.empty()) {
-        refuse_other_lineages(loaded, furthest(with_lineage(loaded, most_common_lineage(loaded))), out);
+        pool = with_lineage(pool, most_common_lineage(loaded));  // a checkpoint without a lineage is older, or unrelated
+        refuse_other_lineages(loaded, furthest(pool), out);
     }
     out.leaders = leaders_of(pool);
     return out;

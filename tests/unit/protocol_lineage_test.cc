@@ -15,10 +15,14 @@ constexpr std::uint16_t kFreePort = 5000;
 
 class Absence : public MasterTest {
 protected:
-    Absence() : MasterTest({.links = {}, .is_free_port = [](std::uint64_t host, std::uint16_t port) { return host == kOwnHost && port == kFreePort; }}) {}
+    Absence()
+        : MasterTest({.links = {}, .is_free_port = [](std::uint64_t host, std::uint16_t port) {
+                          return host == kOwnHost && port == kFreePort;
+                      }}) {}
 
     /// A trainer that connects and makes its first offer.
-    ConnId trainer(std::uint64_t host, std::uint16_t port, const StateClaim &claim = {.standing = Standing::fresh, .lineage = {}, .former = {}}) {
+    ConnId trainer(std::uint64_t host, std::uint16_t port,
+                   const StateClaim &claim = {.standing = Standing::fresh, .lineage = {}, .former = {}}) {
         const ConnId conn = connect();
         send(conn, wire::Hello{wire::kMagic, wire::kVersion, {}, {{}, port}, 0, 0, 0, 0, {host, port, {}, false, {}}});
         claims_[conn] = claim;
@@ -88,6 +92,27 @@ TEST_F(Absence, ReturningMemberKeepsTheLineageInANewFounding) {
     EXPECT_TRUE(before.id != 0 && after.id == before.id && after.founding != before.founding);
 }
 
+TEST_F(Absence, NoPartOfAnIslandIsFoundedWhileAnotherWaits) {
+    const auto island = [&](std::uint64_t number, std::uint16_t second_port) {
+        const std::array parts{connect(), connect()};
+        for (std::uint32_t group = 0; group < 2; ++group) {
+            const std::uint16_t port = group == 0 ? static_cast<std::uint16_t>(number) : second_port;
+            send(parts.at(group),
+                 wire::Hello{
+                     wire::kMagic, wire::kVersion, GroupId{group}, {{}, port}, 0, number, 2, 0, {kOwnHost, port, {}, false, {}}});
+            claims_[parts.at(group)].standing = Standing::fresh;
+        }
+        return parts;
+    };
+    const auto trained = island(1, kFreePort);
+    EXPECT_TRUE(founds(trained[0]) && founds(trained[1]));
+    lose_to_silence(trained[0]);  // the other process has ended since
+    const auto fresh = island(2, 3);
+    EXPECT_FALSE(founds(fresh[1]) || founds(fresh[0]));
+    step(Commanded{{wire::RunAction::end_wait, 0}, "a test"});
+    EXPECT_TRUE(founds(fresh[1]) && founds(fresh[0]));
+}
+
 struct Claim {
     Standing standing;
     std::uint32_t lineage;
@@ -105,10 +130,11 @@ Precedence among(const std::vector<Claim> &claims, std::uint32_t awaited = 0) {
     return precedence_of(ballots, awaited);
 }
 
-TEST(PrecedenceOf, CheckpointWithoutLineageContinuesAnyRun) {
-    const Precedence founders = among({{Standing::loaded, 1, 5}, {Standing::unnamed, 2, 9}, {Standing::unnamed, 3, 7}});
+TEST(PrecedenceOf, CheckpointWithoutLineageContinuesItsRun) {
+    const Precedence founders = among({{Standing::fresh, 0, 0}, {Standing::unnamed, 2, 9}, {Standing::unnamed, 3, 7}});
     EXPECT_TRUE(founders.violations.empty());
     EXPECT_THAT(founders.leaders, ElementsAre(PeerId{2}));
+    EXPECT_THAT(among({{Standing::unnamed, 2, 9}, {Standing::loaded, 1, 5}}).leaders, ElementsAre(PeerId{2}));
     EXPECT_EQ(among({{Standing::unnamed, 2, 9}}, 2).kind, Precedence::Kind::founds);
     EXPECT_EQ(among({{Standing::unnamed, 2, 9}}, 1).kind, Precedence::Kind::waits);
 }
