@@ -479,6 +479,8 @@ PCCL_EXPORT pcclResult_t pcclTrainerEndRound(pcclTrainer_t *trainer, pcclTrainer
  * The peer remains a member of the run but makes no more outer steps, so the others wait for it at their next one. Destroy the
  * communicator at once. After success the communicator may be destroyed before the trainer. The trainer then still provides its
  * status, its outer parameters and pcclTrainerSave.
+ *
+ * A peer that has fallen out of the run logs a warning and ends alone with its last outer step, unless `rejoin_ms` is 0.
  * @param[out] status  NULL if not wanted. */
 PCCL_EXPORT pcclResult_t pcclTrainerFinish(pcclTrainer_t *trainer, pcclTrainerStatus_t *status);
 

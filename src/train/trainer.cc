@@ -253,8 +253,24 @@ Status Trainer::join() {
         abandon();
     else if (!loaded_)
         take_parameters();  // the caller may have changed them since the trainer was made
+    // After a failed step the members are in their round, and admit this peer only as a newcomer.
+    if (std::exchange(has_failed_, false) && ever_joined_ && consensus_.is_single_process() && collectives_->connected())
+        PCCL_TRY(collectives_->disconnect());
     consensus_.begin();
-    return leave(consensus_.conclude(enter()));
+    Status outcome = enter();
+    if (outcome) outcome = check_parts_agree();
+    return leave(consensus_.conclude(std::move(outcome)));
+}
+
+/// Each group of an island elects its part of the model by itself.
+Status Trainer::check_parts_agree() {
+    const std::uint64_t own = state_.counters.inner_steps;
+    std::uint64_t least = own + 1;
+    PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::step, least));
+    if (least == own + 1) return {};
+    return Error{pcclInvalidUsage, "the parts of this island's model do not belong together: this process has inner step " +
+                                       std::to_string(own) + ", and another has " + std::to_string(least - 1) +
+                                       ". End the run, and give all processes the parts of one checkpoint"};
 }
 
 /// The text that names the first tensor of the outer state that is not finite; empty if all are finite.
@@ -316,7 +332,10 @@ Status Trainer::join_guarded(SyncResult &result, bool usable) {
     const Result<bool> restored = outcome ? false : restore_own_state();
     safeguard_.end();
     if (!restored) return restored.error();
-    if (outcome && own.standing == Standing::loaded && own.lineage.id != membership_->lineage().id) {
+    if (const std::string torn = safeguard_.torn(); !torn.empty())
+        pcclLogWarning(("the join has failed after it had overwritten " + torn + " with values of the run").c_str());
+    const bool is_lost = own.standing == Standing::loaded || (own.standing == Standing::unnamed && own.outer_steps > progress());
+    if (outcome && is_lost && own.lineage.id != membership_->lineage().id) {
         pcclLogWarning(("the run's state (" + lineage_text(membership_->lineage().id) + ", outer step " +
                         std::to_string(progress()) + ") has replaced the loaded checkpoint, which is of another run (" +
                         lineage_text(own.lineage.id) + ", outer step " + std::to_string(own.outer_steps) +
@@ -367,6 +386,7 @@ Status Trainer::publish_own(const OwnState &own) {
 /// Updates this peer's membership in the run after a failure.
 Status Trainer::leave(Status outcome) {
     if (!outcome) joined_ = false;
+    has_failed_ = !outcome;
     return outcome;
 }
 
@@ -442,9 +462,19 @@ Status Trainer::finish(bool last_round) {
     status_.events = 0;
     PCCL_TRY(leave(attend()));
     const Busy busy(*this);
-    PCCL_TRY(end_training(last_round));
+    Status outcome = end_training(last_round);
+    if (is_cut_off(outcome) && config_.rejoin_ms != 0 && !interrupted_) {  // the others may have ended, so it does not join again
+        pcclLogWarning(("this peer is out of the run, and finishes alone with its last outer step: " + outcome.what()).c_str());
+        abandon();
+        set_world_size(1);
+        outcome = end_training();
+    }
+    if (outcome) note_finished();
+    return leave(std::move(outcome));
+}
+
+void Trainer::note_finished() {
     if (!method_.is_local()) collectives_->finished();
-    return {};
 }
 
 void Trainer::close() {

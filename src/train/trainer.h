@@ -58,6 +58,8 @@ public:
     Status step(bool end_round);
     /// `last_round`: the inner steps since the last outer step are averaged first.
     Status finish(bool last_round = false);
+    /// The program has come to its end. finish() includes this.
+    void note_finished();
     /// Aborts everything in flight. The trainer does not use the communicator afterwards, and keeps its state.
     void close();
     /// A run that this peer founds begins at this inner step.
@@ -186,6 +188,7 @@ private:
     Status complete_resumption(const OwnState &own, const OwnState &unequal);
     Status publish_own(const OwnState &own);
     Status read(const std::function<Status(OuterState &)> &into);
+    Status check_parts_agree();
     Status join_guarded(SyncResult &result, bool usable);
     Result<bool> restore_own_state() override;
     Status rebuild_outer_state();
@@ -199,6 +202,7 @@ private:
     bool joined_ = false;
     bool ever_joined_ = false;
     bool closed_ = false;
+    bool has_failed_ = false;            ///< the last call that can wait for the members
     std::optional<OwnState> resumable_;  ///< of an exact checkpoint, from load() to the end of the first join
     std::optional<LoadedFile> loaded_;   ///< the source of the outer state, until the end of the first join
     std::uint64_t loaded_until_ = 0;     ///< the local method reports the loaded parameters before this inner step

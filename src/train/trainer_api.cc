@@ -55,6 +55,13 @@ pcclResult_t pccl::train::relocate_and_retype(pcclTrainer_t *trainer, const std:
     return with(trainer, [&](Trainer &t) { return t.relocate(name, data, type); });
 }
 
+pcclResult_t pccl::train::note_finished(pcclTrainer_t *trainer) {
+    return run([&]() -> Status {  // without Trainer::Use, as pcclTrainerClose
+        trainer->impl->note_finished();
+        return {};
+    });
+}
+
 extern "C" {
 
 pcclResult_t pcclTrainerConfigInitSized(pcclTrainerConfig_t *config, size_t struct_size, pcclMethod_t method) {

@@ -289,6 +289,10 @@ void Trainer::relocate(const std::string &name, const nb::object &view) {
     kept_[name] = view;
 }
 
+void Trainer::note_finished() {
+    if (!closed() && !is_forked()) (void)pccl::train::note_finished(trainer_);
+}
+
 void Trainer::start_at(std::uint64_t inner_steps) {
     in_turn("pcclTrainerStartAt", Access::trains, {}, [&] { return pcclTrainerStartAt(trainer_, inner_steps); });
 }
@@ -370,6 +374,7 @@ void bind_trainer(nb::module_ &module) {
         .def("end_round", &Trainer::end_round, nb::arg("timeout").none())
         .def("finish", &Trainer::finish, nb::arg("timeout").none(), nb::arg("last_round") = false)
         .def("start_at", &Trainer::start_at, nb::arg("inner_steps"))
+        .def("note_finished", &Trainer::note_finished)
         .def("status", &Trainer::status)
         .def("is_due", &Trainer::is_due, nb::arg("timeout") = nb::none())
         .def("add_weight", &Trainer::add_weight)

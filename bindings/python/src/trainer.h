@@ -38,6 +38,7 @@ public:
     nb::tuple step(std::optional<double> timeout);
     nb::tuple end_round(std::optional<double> timeout);
     nb::tuple finish(std::optional<double> timeout, bool last_round);
+    void note_finished();
     void start_at(std::uint64_t inner_steps);
     nb::tuple status();
     bool is_due(std::optional<double> timeout);

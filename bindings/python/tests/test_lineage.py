@@ -8,7 +8,7 @@ import time
 import numpy as np
 import pccl
 import pytest
-from world import finish, script, until
+from world import all_at_once, finish, script, until
 
 torch = pytest.importorskip("torch")
 import pccl.torch  # noqa: E402
@@ -73,6 +73,50 @@ def test_operator_ends_the_wait_and_the_member_keeps_its_state(tmp_path, count):
     again = pccl.torch.Local(torch.nn.ParameterList([torch.zeros(count)]), sync_every=1)
     again.load(tmp_path / "saved")
     assert again.status.lineage == int(lineage, 16)
+
+
+def test_push_sum_saves_its_model_after_a_failed_rejoin(master, tmp_path):
+    model = torch.nn.ParameterList([torch.full((100,), 5.0)])
+    with pccl.MasterNode("127.0.0.1:0") as node:
+        node.run()
+        lost = pccl.torch.PushSum(model, communicator=pccl.Communicator(f"127.0.0.1:{node.port}"), sync_every=1, rejoin_s=0.2)
+        lost.join()
+    with pytest.raises(pccl.PCCLError):
+        for _ in range(1000):
+            lost.step()
+    lost.save(tmp_path / "exact", exact=True)
+    again = pccl.torch.PushSum(model, communicator=pccl.Communicator(master), sync_every=1)
+    again.load(tmp_path / "exact")
+    with again:
+        again.step()
+    assert torch.all(model[0] == 5)
+
+
+def test_join_after_a_timeout_leaves_the_other_member_alone(master):
+    models = [torch.nn.ParameterList([torch.zeros(100)]) for _ in range(2)]
+    slow, hasty = (pccl.torch.DiLoCo(model, communicator=pccl.Communicator(master), sync_every=1) for model in models)
+    pause, ended = threading.Lock(), threading.Event()
+
+    def train():
+        with slow:
+            while not ended.wait(0.01):
+                with pause:
+                    pass
+                slow.step()
+
+    def interrupt_and_join():
+        try:
+            until(lambda: slow.status.outer_steps > 0, 20)
+            with hasty:
+                with pause, pytest.raises(pccl.PCCLTimeoutError):
+                    while True:
+                        hasty.step(timeout=0.5)
+                hasty.join(timeout=20)
+                assert hasty.step().world_size == 2
+        finally:
+            ended.set()
+
+    all_at_once(train, interrupt_and_join)
 
 
 def test_fetch_raises_if_its_source_is_gone(master):

@@ -471,11 +471,7 @@ Status GossipTrainer::on_synchronized(const SyncResult &result) {
         publish_all();
         // The newcomer adds a copy with weight 1, which increases the sum of all models and the sum of all weights.
         received_.clear();
-        if (pushes_sums()) {
-            std::fill_n(state_.sum, state_.size, 0.0);
-            add(state_.sum, state_.parameters, 1.0, state_.size);
-        }
-        push_weight_ = 1.0;
+        restart_sum();
         status_.push_weight = pushes_sums() ? 1.0 : 0.0;
         PCCL_TRY(p2p.limit_mailbox(std::max(kSmallestMailbox, kMailboxModels * message_bytes()), 4096));
     }
@@ -489,10 +485,18 @@ Status GossipTrainer::on_synchronized(const SyncResult &result) {
     return p2p.set_graph(graph);
 }
 
+/// This peer's share of the sum becomes its model, with weight 1.
+void GossipTrainer::restart_sum() {
+    push_weight_ = 1.0;
+    if (!pushes_sums()) return;
+    std::fill_n(state_.sum, state_.size, 0.0);
+    add(state_.sum, state_.parameters, 1.0, state_.size);
+}
+
 void GossipTrainer::abandon() {
     stop();
     received_.clear();
-    if (pushes_sums()) std::fill_n(state_.sum, state_.size, 0.0);
+    restart_sum();  // an exact checkpoint can follow
     std::ranges::fill(variances_, 0.0);
     weights_ = 0.0;
     merged_now_ = 0;

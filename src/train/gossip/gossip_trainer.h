@@ -63,6 +63,7 @@ private:
     std::size_t message_bytes() const { return (kHeaderFloats + state_.size) * sizeof(float); }
     Status round();
     Status boundary();
+    void restart_sum();
     Status capture();
     bool find_not_finite();
     void await_posts(std::uint32_t timeout_ms);

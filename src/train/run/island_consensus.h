@@ -26,7 +26,8 @@ public:
         continuation,
         size,
         catching_up,
-        founding
+        founding,
+        step
     };
 
     IslandConsensus(pcclIslandConsensus_t agree, void *context) : agree_(agree), context_(context) {}

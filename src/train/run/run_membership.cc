@@ -40,19 +40,18 @@ Status RunMembership::connect(Clock::Time deadline) {
 }
 
 Status RunMembership::join(SyncResult &result, bool usable) {
-    const auto deadline = collectives_.clock().now() + options_.rejoin;
     // An island does not join again, but its master may be starting at this moment.
-    const auto first_deadline = consensus_.is_single_process() ? deadline : deadline + kIslandConnects;
+    const auto limit = consensus_.is_single_process() ? options_.rejoin : options_.rejoin + kIslandConnects;
     drop_question();
     joining_claim_ = joining_claim();
     for (;;) {
-        if (!collectives_.connected()) PCCL_TRY(connect(std::max(deadline, first_deadline)));
+        if (!collectives_.connected()) PCCL_TRY(connect(collectives_.clock().now() + limit));
         if (options_.founder_leads && collectives_.world() == 1) revision_ = std::max<std::uint64_t>(revision_, 1);
         newcomer_ = unsynchronized_ = true;
         usable_ = usable;
         receives_ = !usable;
         const Status outcome = await_quorum(result);
-        if (!is_cut_off(outcome) || collectives_.clock().now() >= deadline || options_.rejoin.count() == 0) return outcome;
+        if (!is_cut_off(outcome) || options_.rejoin.count() == 0) return outcome;
     }
 }
 
@@ -191,10 +190,11 @@ Status RunMembership::agree_on_state(SyncResult &result) {
 Status RunMembership::use_own_state() {
     const Result<bool> undone = hooks_.restore_own_state();
     if (!undone) return undone.error();
-    const std::string torn = *undone ? "" : safeguard_.take_torn();
+    const std::string torn = *undone ? "" : safeguard_.torn();
     if (torn.empty()) return {};
-    return Error{pcclNoSharedStateAvailable, "the run ended while this peer received the shared tensor '" + torn +
-                                                 "', which is now partly the run's. Initialize it, and join again"};
+    safeguard_.accept();
+    return Error{pcclNoSharedStateAvailable, "the run ended after this peer had received parts of " + torn +
+                                                 ". Initialize all shared and frozen tensors, and join again"};
 }
 
 /// Receives the state as a peer that is behind, including the tensors in which members may differ.
@@ -243,7 +243,7 @@ Status RunMembership::offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &
     result.tx_bytes += info.tx_bytes;
     result.rx_bytes += info.rx_bytes;
     PCCL_TRY(outcome);
-    if (newcomer_) safeguard_.joined();
+    if (newcomer_) safeguard_.accept();
     result.received |= info.rx_bytes > 0 || sync.claim.mixed;
     result.synchronized = true;
     result.newcomer |= newcomer_;

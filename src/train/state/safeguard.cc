@@ -22,6 +22,7 @@ namespace {
 
 constexpr std::size_t kCopyPieceBytes = std::size_t{1} << 20U;
 constexpr std::size_t kCopyAlignment = 64;
+constexpr std::size_t kMostTornNames = 8;
 
 Error copy_failure(const std::string &folder) {
     return {pcclInternalError, "a temporary file in " + folder + " cannot be written: " + std::strerror(errno)};
@@ -176,14 +177,18 @@ Result<bool> Safeguard::restore(const std::function<Status()> &rebuild) {
     return true;
 }
 
-std::string Safeguard::take_torn() {
+std::string Safeguard::torn() const {
     const std::lock_guard lock(mutex_);
-    const auto torn = static_cast<std::size_t>(std::find(written_.begin(), written_.end(), true) - written_.begin());
-    written_.assign(written_.size(), false);
-    return torn < tensors_.size() ? tensors_[torn].name : "";
+    std::string names;
+    std::size_t count = 0;
+    for (std::size_t i = 0; i < written_.size(); ++i) {
+        if (written_[i] && ++count <= kMostTornNames) names += (names.empty() ? "'" : ", '") + tensors_[i].name + "'";
+    }
+    if (count > kMostTornNames) names += " and " + std::to_string(count - kMostTornNames) + " more";
+    return count == 0 ? "" : (count == 1 ? "the shared tensor " : "the shared tensors ") + names;
 }
 
-void Safeguard::joined() {
+void Safeguard::accept() {
     const std::lock_guard lock(mutex_);
     outer_written_ = false;
     written_.assign(written_.size(), false);

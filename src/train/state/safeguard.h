@@ -3,8 +3,8 @@
 // A state is received in place, because a second copy may not fit into memory. Before the first write, the safeguard copies what
 // has no other source: small parts to memory, and large ones to a temporary file.
 //
-// Guarantee: read() never shows a mixture of two states, and restore() leaves none, except in a large shared tensor, which
-// take_torn() then names. The trainer's thread calls everything. A follower's thread may call keep() and overwrite() meanwhile.
+// Guarantee: read() never shows a mixture of two states, and restore() leaves none, except in large shared tensors, which
+// torn() then names. The trainer's thread calls everything. A follower's thread may call keep() and overwrite() meanwhile.
 #pragma once
 
 #include <cstddef>
@@ -49,10 +49,10 @@ public:
     bool is_mixed() const;
     /// Undoes the writes. `rebuild` makes parameters and momentum if there is no copy. Returns whether anything was undone.
     Result<bool> restore(const std::function<Status()> &rebuild);
-    /// The name of a shared tensor that restore() had no copy of; or "". The caller reports it.
-    std::string take_torn();
-    /// The state is the run's now.
-    void joined();
+    /// Names the shared tensors that restore() had no copy of; "": there are none.
+    std::string torn() const;
+    /// The state is the run's now, or the program has been told to initialize the torn tensors.
+    void accept();
     /// The join has ended. A torn tensor is remembered for the next one.
     void end();
 

@@ -38,6 +38,7 @@ struct Role {
     std::uint64_t until = 240;    ///< inner steps
     Duration step = kStep;        ///< the time of an inner step
     std::uint32_t min_peers = 1;  ///< equal for the peers that meet
+    Duration stops_at_end{};      ///< it is stopped for this time before its last round
 };
 
 struct Peer {
@@ -128,7 +129,8 @@ public:
         const Status loaded = train::load_state(path, state, layout, parameters, revision, nullptr, {}, &file);
         EXPECT_TRUE(loaded) << "rule 4: " << loaded.what();
         Rules::whole({state.momentum, kElements}, "a file's momentum");
-        return {Rules::whole({state.parameters, kElements}, "a file"), rounds_of(state.counters.outer_steps, state.counters.inner_steps), file.is_named ? file.lineage : 0};
+        return {Rules::whole({state.parameters, kElements}, "a file"),
+                rounds_of(state.counters.outer_steps, state.counters.inner_steps), file.is_named ? file.lineage : 0};
     }
 
     std::string log;
@@ -181,7 +183,13 @@ private:
         if (peer.outcome) peer.joined = now();
         while (peer.outcome && peer.trainer->status().inner_steps < peer.role.until)
             step(peer);
-        if (peer.outcome) peer.outcome = peer.trainer->finish();
+        const bool stops = peer.role.stops_at_end != Duration{};
+        if (stops) {
+            stop(peer, now(), now() + peer.role.stops_at_end);
+            peer.process->spend(kStep);
+        }
+        if (peer.outcome) peer.outcome = peer.trainer->finish(stops);
+        if (stops) peer.last = sighting_of(peer);
         if (!peer.outcome) {  // rule 2: it keeps its state, and can save it
             const std::string path = folder_ / "after-a-failure";
             EXPECT_TRUE(peer.trainer->save(path));
@@ -207,8 +215,9 @@ private:
 
     const pcclTrainerConfig_t config_;
     /// In memory if that is possible, because a save waits for the disk.
-    const std::filesystem::path folder_ = std::filesystem::path(::access("/dev/shm", W_OK) == 0 ? "/dev/shm" : testing::TempDir()) /
-                                          ("pccl-lineage-" + std::to_string(::getpid()));
+    const std::filesystem::path folder_ =
+        std::filesystem::path(::access("/dev/shm", W_OK) == 0 ? "/dev/shm" : testing::TempDir()) /
+        ("pccl-lineage-" + std::to_string(::getpid()));
     Rules rules_;
     std::deque<Peer> peers_;
     std::multimap<Duration, std::function<void()>> script_;
@@ -270,7 +279,8 @@ TEST_P(Lineage, MemberThatReturnsTooLateKeepsItsState) {
         Peer &fresh = scene.add({.at = seconds(15)});
         if (by_operator) scene.at(founding, [&] { scene.simulation.command({wire::RunAction::end_wait, 0}); });
         scene.run(by_operator);
-        EXPECT_TRUE(fresh.outcome && fresh.last.origin() == 1 && (fresh.events & (PCCL_TRAINER_STATE_RECEIVED | PCCL_TRAINER_REJOINED)) == 0);
+        EXPECT_TRUE(fresh.outcome && fresh.last.origin() == 1 &&
+                    (fresh.events & (PCCL_TRAINER_STATE_RECEIVED | PCCL_TRAINER_REJOINED)) == 0);
         EXPECT_TRUE(fresh.joined > founding - seconds(2) && fresh.joined < founding + seconds(1));
         EXPECT_EQ(trained.outcome.code(), pcclInvalidUsage);
         for (const Peer *peer : {&trained, &fresh})
@@ -387,7 +397,8 @@ TEST_P(Lineage, JoiningPeerKeepsItsOwnStateIfTheRunEnds) {
             scene.at(seconds(13), [&] { first = scene.simulation.messages(); });
             for (int ms = 0; ms < 2000; ++ms) {
                 scene.at(seconds(13) + milliseconds(ms), [&] {
-                    if (!member.killed && scene.simulation.messages() >= first + static_cast<std::uint64_t>(moment) / 3) scene.kill(member);
+                    if (!member.killed && scene.simulation.messages() >= first + static_cast<std::uint64_t>(moment) / 3)
+                        scene.kill(member);
                 });
             }
             scene.run(moment % 4 == 0);
@@ -398,6 +409,26 @@ TEST_P(Lineage, JoiningPeerKeepsItsOwnStateIfTheRunEnds) {
     }
     EXPECT_GT(kept, 0U);
     EXPECT_EQ(refused != 0, is_large_path()) << "only a large state that has a file has no copy";
+}
+
+TEST_P(Lineage, PeerThatIsRemovedInItsLastRoundKeepsItsModel) {
+    Scene scene(settings());
+    scene.add({});
+    Peer &ending = scene.add({.at = milliseconds(10), .until = 42, .stops_at_end = seconds(15)});
+    scene.run();
+    scene.expect_all_trained(0);
+    EXPECT_THAT(scene.log, HasSubstr("finishes alone"));
+    EXPECT_EQ(ending.model.w.front(), ending.last.value);
+}
+
+TEST_P(Lineage, TimeToJoinAgainCountsFromEachRemoval) {
+    pcclTrainerConfig_t config = settings();
+    config.rejoin_ms = 5'000;
+    Scene scene(config);
+    scene.stop(scene.add({.until = 40, .min_peers = 2}), seconds(10), seconds(25));
+    scene.add({.at = seconds(30), .until = 40, .min_peers = 2});
+    scene.run();
+    scene.expect_all_trained(0);
 }
 
 TEST_P(Lineage, TrainerWithoutLinksJoinsAgain) {

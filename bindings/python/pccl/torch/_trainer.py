@@ -99,7 +99,7 @@ class TrainerStatus:
     @classmethod
     def _of(cls, events: int, *fields: Any) -> TrainerStatus:
         flags: dict[str, Any] = {name: bool(events & bit) for name, bit in _pccl.trainer_events.items()}
-        return cls(*fields[:-1], **flags, lineage=fields[-1])
+        return cls(*fields[:-1], **flags | {"lineage": fields[-1]})
 
 
 class _HookHandle:
@@ -621,6 +621,8 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
         if self._island is not None and kind is None and not self._has_left and self._leaves:
             self._island.meet_at_end()
+        if kind is None and self._is_training and not self._is_closed and not self.status.left:
+            self._trainer.note_finished()
         self.close()
         self._leave()
 
