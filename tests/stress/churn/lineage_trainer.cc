@@ -52,14 +52,17 @@ public:
         tools::require("pcclTrainerJoin", pcclTrainerJoin(trainer_.get()));
         say("joined", "");
         say("state", checked_state());
+        repeat_steps_of_round();
         for (;;) {
             end_if_asked();
-            for (float &value : parameters_)
-                value += 1.0F / kSteps;
+            make_steps(1);
             std::this_thread::sleep_for(std::chrono::milliseconds(options_.rest_ms) / kSteps);
             tools::require("pcclTrainerStep", pcclTrainerStep(trainer_.get(), nullptr));
             const pcclTrainerStatus_t now = status();
-            if ((now.events & PCCL_TRAINER_REJOINED) != 0) say("removed", "and has joined again");
+            if ((now.events & PCCL_TRAINER_REJOINED) != 0) {
+                say("removed", "and has joined again");
+                repeat_steps_of_round();
+            }
             if ((now.events & PCCL_TRAINER_DIVERGED) != 0) say("wrong", "the outer states have diverged");
             if ((now.events & (PCCL_TRAINER_OUTER_STEP | PCCL_TRAINER_REJOINED)) == 0) continue;
             say("state", checked_state());
@@ -81,6 +84,14 @@ private:
         tools::require("pcclTrainerGetStatus", pcclTrainerGetStatus(trainer_.get(), &now));
         return now;
     }
+
+    void make_steps(std::uint64_t steps) {
+        for (float &value : parameters_)
+            value += static_cast<float>(steps) / kSteps;
+    }
+
+    /// A checkpoint from within a round counts that round's inner steps, and does not contain them.
+    void repeat_steps_of_round() { make_steps(status().inner_steps % kSteps); }
 
     /// After k outer steps, heavy ball has added k - 1 + 2^-k to the first value.
     std::string checked_state() const {
