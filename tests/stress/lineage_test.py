@@ -128,7 +128,10 @@ class Run:
     def play(self):
         self.start()
         self.settle()
-        weights = {self.add_trainer: 3, self.end_trainer: 1, self.save_within_a_join: 2, self.outage: 3, self.restart_master: 1, self.restart_run: 1}
+        weights = {
+            self.add_trainer: 3, self.end_trainer: 1, self.save_within_a_join: 2,
+            self.outage: 3, self.restart_master: 1, self.restart_run: 1,
+        }
         for number, action in enumerate(self.random.choices(*zip(*weights.items(), strict=True), k=self.args.actions)):
             action()
             self.look(f"after action {number}, {action.__name__}")
@@ -141,7 +144,7 @@ def main():
     parser.add_argument("--build", type=pathlib.Path, required=True)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--actions", type=int, default=14)
-    parser.add_argument("--parameters", type=int, default=1_100_000, help="from 524288 on, a newcomer catches up in the background")
+    parser.add_argument("--parameters", type=int, default=1_100_000, help="from 524288 on, newcomers catch up")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="pccl-lineage-") as folder:
         run = Run(args, folder)

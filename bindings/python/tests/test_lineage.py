@@ -1,4 +1,4 @@
-"""A trained model is never lost (docs/concepts/lineage.md), and keeping it takes no memory. The simulator has the other faults."""
+"""A trained model is never lost (docs/concepts/lineage.md), and keeping it takes no memory."""
 
 import os
 import signal
@@ -56,7 +56,9 @@ def test_operator_ends_the_wait_and_the_member_keeps_its_state(tmp_path, count):
         try:
             lineage = trained.stdout.readline().strip()
             until(lambda: lineage in pccl.read_status(master)["summary"], 20)
-            fresh = pccl.torch.DiLoCo(torch.nn.ParameterList([torch.zeros(count)]), communicator=pccl.Communicator(master), sync_every=1)
+            fresh = pccl.torch.DiLoCo(
+                torch.nn.ParameterList([torch.zeros(count)]), communicator=pccl.Communicator(master), sync_every=1
+            )
             with pytest.raises(pccl.PCCLTimeoutError):
                 fresh.join(timeout=1)
             node.command("end_wait")
@@ -187,7 +189,8 @@ def test_checkpoints_and_forks_hold_no_copy_of_the_state(master, tmp_path):
 def test_founder_receives_in_place(master):
     source = """
         model = model_of(arguments[0])
-        diloco = pccl.torch.DiLoCo(model, communicator=pccl.Communicator(master), sync_every=1, min_peers=2, outer_optimizer="sgd")
+        diloco = pccl.torch.DiLoCo(model, communicator=pccl.Communicator(master), sync_every=1, min_peers=2,
+                                   outer_optimizer="sgd")
         before = memory("VmHWM")
         with diloco:
             print(memory("VmHWM") - before, model[0][0].item())

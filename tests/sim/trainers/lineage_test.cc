@@ -324,7 +324,7 @@ TEST_P(Lineage, NewcomersWithCheckpointsNeverVote) {
         scene.add({.until = 40});
         Peer &member = scene.add({.at = seconds(3), .loads = scene.checkpoint(0, 4), .until = 60, .step = milliseconds(500)});
         for (int i = 0; i < 2; ++i) {
-            const std::string file = scene.checkpoint(0, static_cast<std::uint64_t>(4 + newer));
+            const std::string file = scene.checkpoint(0, static_cast<std::uint64_t>(std::int64_t{4} + newer));
             scene.add({.at = milliseconds(3100 + i), .loads = file, .until = 60, .step = milliseconds(500)});
         }
         scene.add({.at = seconds(8), .until = 60, .step = milliseconds(500)});

@@ -75,7 +75,8 @@ class Outages(Chaos):
         if not super().calm():
             return False
         self.model.check(self.living(), f"{self.now():.1f} s")
-        self.look_until(lambda: all(self.model.held.get(trainer, 0) > best for trainer in self.living()), f"passed outer step {best}")
+        held = self.model.held
+        self.look_until(lambda: all(held.get(trainer, 0) > best for trainer in self.living()), f"passed outer step {best}")
         return not self.hangs
 
     def look_until(self, condition, what):

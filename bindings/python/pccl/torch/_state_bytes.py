@@ -1,4 +1,4 @@
-"""A trainer's state as a tensor of bytes that lives in a temporary file, so that it takes no memory that the system cannot reclaim."""
+"""A trainer's state as a tensor of bytes in a temporary file, so that the system can reclaim its memory."""
 
 from __future__ import annotations
 
@@ -38,12 +38,13 @@ def _group_on_hosts(_world: Any) -> Any:
 
 
 def gather(state: dict[str, Any]) -> list[dict[str, Any]]:
-    """Gives the first process the `Participant` states of all, and the others an empty list. Their bytes pass through it in pieces."""
+    """Gives the first process the `Participant` states of all, and the others an empty list. The bytes move in pieces."""
     group, is_first = _group_on_hosts(dist.group.WORLD), dist.get_rank() == 0
     method = dict(state["method"])
     content = method.pop("pccl", None)
     parts: list[Any] = [None] * dist.get_world_size()
-    dist.gather_object((state | {"method": method}, 0 if content is None else content.numel()), parts if is_first else None, group=group)
+    own = (state | {"method": method}, 0 if content is None else content.numel())
+    dist.gather_object(own, parts if is_first else None, group=group)
     if not is_first:
         for piece in () if content is None else content.split(_PIECE_BYTES):
             dist.send(piece, 0, group=group)
