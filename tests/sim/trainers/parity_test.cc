@@ -6,6 +6,7 @@
 #include <bit>
 #include <cmath>
 #include <limits>
+#include <utility>
 
 #include <gtest/gtest.h>
 
@@ -232,6 +233,15 @@ private:
     const pcclTrainerConfig_t &config_;
 };
 
+/// True if no other peer had trained in the victim's last round, or in the one before, whose average can still be in flight.
+bool victim_trained_alone(const Run &run, const Script &script) {
+    bool last = false, before = false;
+    for (const auto &[step, given] : run.contributions) {
+        if (given.contains(static_cast<int>(script.victim))) before = std::exchange(last, given.size() == 1);
+    }
+    return last || before;
+}
+
 void expect_parity(const Run &run, const Script &script, const pcclTrainerConfig_t &config) {
     SCOPED_TRACE("seed " + std::to_string(script.seed) + ", newcomer after " + std::to_string(script.newcomer.count()) +
                  " ms, peer " + std::to_string(script.victim) + " killed after message " + std::to_string(script.killed_after));
@@ -257,8 +267,10 @@ void expect_parity(const Run &run, const Script &script, const pcclTrainerConfig
     const std::uint64_t fragments = config.method == pcclMethodStreamingDiLoCo ? config.fragments : 1;
     const std::uint64_t rounds = fragments * kSteps / config.sync_every;
     const std::uint64_t untold = config.newcomers == pcclNewcomersResync && script.victim < kPeers ? 1 : 0;
+    // With a large state, the only member admits newcomers before it sends its round, which is lost with it.
+    const std::uint64_t unsent = is_large_path() && victim_trained_alone(run, script) ? 1 : 0;
     const std::uint64_t can_be_lost =
-        untold + (script.spoils && script.victim < kPeers ? fragments : 0);  // if the others are lost
+        std::max(untold, unsent) + (script.spoils && script.victim < kPeers ? fragments : 0);  // if the others are lost
     const Log *first = nullptr;
     for (const auto &[id, log] : run.logs) {
         if (static_cast<std::size_t>(id) == script.victim) continue;
