@@ -51,6 +51,7 @@ struct Run {
     std::uint64_t messages = 0, digest = 0;
     std::string misuse;
     bool ended = false;
+    bool spoiled = false;  ///< false: the peer that spoils has not made that step, because it was admitted later
 
     std::uint64_t rounds_with_others(int id) const {
         return static_cast<std::uint64_t>(
@@ -83,6 +84,7 @@ public:
             process.spend(kInnerStep);
             train::descend(w_, id_, trainer_->status().inner_steps);
             spoiled_ = spoils_ && trainer_->status().inner_steps + 1 == kSpoiledStep;
+            run_.spoiled |= spoiled_;
             if (spoiled_) std::ranges::fill(w_, std::numeric_limits<float>::infinity());
             step();
         }
@@ -277,7 +279,7 @@ void expect_parity(const Run &run, const Script &script, const pcclTrainerConfig
         EXPECT_TRUE(log.outcome) << "peer " << id << ": " << log.outcome.what();
         EXPECT_EQ(log.events & PCCL_TRAINER_DIVERGED, 0U) << "peer " << id;
         EXPECT_TRUE(std::ranges::all_of(log.final, [](float x) { return std::isfinite(x); })) << "peer " << id;
-        if (script.spoils && script.victim == kPeers) {
+        if (script.spoils && script.victim == kPeers && (run.spoiled || !is_large_path())) {
             EXPECT_NE(log.events & PCCL_TRAINER_NON_FINITE, 0U)
                 << "peer " << id << " has no event for the contribution that is not finite";
         }
