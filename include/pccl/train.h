@@ -8,6 +8,7 @@
  *
  *     pcclTrainerConfig_t config;
  *     pcclTrainerConfigInit(&config, pcclMethodDiLoCo);
+ *     config.outer_optimizer = pcclOuterAuto;
  *     config.sync_every = 100;
  *     pcclTrainer_t *trainer = NULL;
  *     pcclCreateTrainer(&config, communicator, parameters, parameter_count, &trainer);
@@ -70,7 +71,12 @@ typedef enum pcclMethod_t {
 typedef enum pcclOuterOptimizer_t {
     pcclOuterSgd = 0,       /**< p -= h g */
     pcclOuterHeavyBall = 1, /**< v = u v + g; p -= h v */
-    pcclOuterNesterov = 2   /**< v = u v + g; p -= h (g + u v) */
+    pcclOuterNesterov = 2,  /**< v = u v + g; p -= h (g + u v) */
+    /** The recommended choice for every method that averages. Nesterov's step with h and u chosen in each round, from the number
+     * of peers, the round and the sizes of the pseudo-gradients. With three or more peers, a contribution that is far larger than
+     * the others is left out. `outer_learning_rate`, `outer_momentum`, `mixing`, `error_decay`, the penalty and `clip_momentum`
+     * have no effect. docs/training/auto.md has the rule. */
+    pcclOuterAuto = 3
 } pcclOuterOptimizer_t;
 
 /** The state that a newcomer receives if an average is in flight when it is admitted (pcclMethodAsyncDiLoCo,
@@ -326,6 +332,11 @@ typedef struct pcclTrainerStatus_t {
     /** Equal for all states that descend from one beginning of a run, through joins and checkpoints. Messages show it with seven
      * hexadecimal digits. 0: no run has had this state, or its checkpoint is of a release before 2.2.0. */
     uint64_t lineage;
+    /** pcclOuterAuto: averages that lack a contribution because it was far larger than the others. */
+    uint64_t outlier_rounds;
+    /** The peer that was left out of the last such average, as the number that logs show; the largest number if there were
+     * several. 0 before the first. */
+    uint64_t outlier_peer;
 } pcclTrainerStatus_t;
 
 #define PCCL_TRAINER_OUTER_STEP 1U     /**< the outer parameters have changed */
@@ -343,6 +354,8 @@ typedef struct pcclTrainerStatus_t {
 #define PCCL_TRAINER_LEFT 128U
 /** Rounds were made without this program, because it was late (`quorum`). Its steps since its last contribution are not lost. */
 #define PCCL_TRAINER_MISSED_ROUND 256U
+/** A contribution was left out because it was far larger than the others (pcclOuterAuto). See `outlier_peer`. */
+#define PCCL_TRAINER_OUTLIER 512U
 
 /** An opaque handle. Owned by the caller from pcclCreateTrainer to pcclDestroyTrainer. */
 typedef struct pcclTrainer_t pcclTrainer_t;

@@ -1,4 +1,4 @@
-// The tags of the trainers' own operations, and the name that they publish. Lower tags belong to callers.
+// The tags of the trainers' own operations, and the names that they publish. Lower tags belong to callers.
 #pragma once
 
 #include <cstdint>
@@ -10,10 +10,12 @@ inline constexpr std::uint64_t kBarrier = std::uint64_t{1} << 63U;
 inline constexpr std::uint64_t kFinalNotice = kBarrier + 13, kFinalModel = kBarrier + 14, kAttendance = kBarrier + 15;
 /// Each fragment has kPerAverage tags from here on. Gossip uses the first ones for its messages.
 inline constexpr std::uint64_t kRounds = kBarrier + 16, kPerAverage = 8;
+/// Among the tags of an average: its summary's sums, a sharded step's reduce-scatter, and the norms of pcclOuterAuto.
+inline constexpr std::uint64_t kSummary = 1, kScatter = 4, kSizes = 7;
 /// Of the Python package (pccl/torch/_sync_training.py).
 inline constexpr std::uint64_t kSameStep = kBarrier - 2;
 
-inline constexpr const char *kOuterStep = "outer step";
+inline constexpr const char *kOuterStep = "outer step", *kOutlierRounds = "rounds left out as an outlier";
 
 /// For people; "": the tag is a caller's.
 inline std::string purpose_of(std::uint64_t tag) {
@@ -29,6 +31,7 @@ inline std::string purpose_of(std::uint64_t tag) {
     case 3: return "the trainers find the holders of the outer state" + of;
     case 5: return "new parameters" + of;
     case 6: return "check for an overflow of the outer step" + of;
+    case kSizes: return "sizes of the updates" + of;
     default: return "average of the updates" + of;
     }
 }

@@ -14,6 +14,10 @@
 
 namespace pccl::device {
 
+/// A sum of squares has one order on all processors. Element i of a run of kSquareRun elements is added to the run's lane
+/// i mod kSquareLanes, in float32. The lanes of a run, and then the runs, are added in their order, in double precision.
+constexpr std::size_t kSquareRun = 65536, kSquareLanes = 64;
+
 /// One operation on `count` elements. The fields that an operation does not name are not used. All buffers are distinct.
 struct OuterCall {
     enum class Op : std::uint8_t {
@@ -27,7 +31,8 @@ struct OuterCall {
         heavy_ball,  ///< momentum = by momentum + gradient; state -= rate momentum
         nesterov,    ///< momentum = by momentum + gradient; state -= rate (gradient + by momentum)
         multiply,    ///< state *= by
-        divide       ///< state /= by
+        divide,      ///< state /= by
+        squares      ///< state = the sums of squares, by lane, of the `summed` elements of `gradient`
     };
     Op op = Op::load;
     op::Type type = op::Type::f32;  ///< of `parameters`: f32, f16 or bf16
@@ -38,6 +43,7 @@ struct OuterCall {
     const float *gradient = nullptr;
     float rate = 0.0F, by = 0.0F;
     std::size_t count = 0;
+    std::size_t summed = 0;
 };
 
 PCCL_ELEMENT inline float widen_half(std::uint16_t h) {
@@ -92,6 +98,16 @@ PCCL_ELEMENT inline float rounded(op::Type type, float value) {
     return type == op::Type::f16 ? widen_half(narrow_half(value)) : widen_bfloat(narrow_bfloat(value));
 }
 
+PCCL_ELEMENT inline float lane_of_squares(const OuterCall &c, std::size_t lane) {
+    const std::size_t first = lane / kSquareLanes * kSquareRun;
+    float sum = 0.0F;
+    for (std::size_t i = first + lane % kSquareLanes; i < first + kSquareRun && i < c.summed; i += kSquareLanes) {
+        const float square = c.gradient[i] * c.gradient[i];
+        sum = sum + square;
+    }
+    return sum;
+}
+
 PCCL_ELEMENT inline void outer_element(const OuterCall &c, std::size_t i) {
     switch (c.op) {
     case OuterCall::Op::zero: c.state[i] = 0.0F; return;
@@ -129,6 +145,7 @@ PCCL_ELEMENT inline void outer_element(const OuterCall &c, std::size_t i) {
     }
     case OuterCall::Op::multiply: c.state[i] = c.state[i] * c.by; return;
     case OuterCall::Op::divide: c.state[i] = c.state[i] / c.by; return;
+    case OuterCall::Op::squares: c.state[i] = lane_of_squares(c, i); return;
     }
 }
 

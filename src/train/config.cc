@@ -5,6 +5,7 @@
 #include <array>
 #include <cmath>
 #include <cstring>
+#include <utility>
 
 #include "base/arguments.h"
 #include "train/stability.h"
@@ -12,7 +13,7 @@
 namespace pccl::train {
 namespace {
 
-constexpr std::array kOptimizers = {"SGD", "heavy ball", "Nesterov"};
+constexpr std::array kOptimizers = {"SGD", "heavy ball", "Nesterov", "auto"};
 constexpr std::array kNewcomers = {"drain", "share pending", "resync"};
 constexpr std::array kNonFinite = {"left out", "a failure"};
 constexpr int kPatterns = 3, kPenalties = 3;
@@ -162,6 +163,28 @@ std::string describe_outer(const pcclTrainerConfig_t &c) {
            (c.optimize_topology ? ", optimizes the topology" : "") + (c.island_consensus ? ", of islands" : "");
 }
 
+/// The settings that pcclOuterAuto replaces.
+constexpr std::array<std::pair<const char *, float pcclTrainerConfig_t::*>, 6> kChosenByAuto{{
+    {"outer_learning_rate", &pcclTrainerConfig_t::outer_learning_rate},
+    {"outer_momentum", &pcclTrainerConfig_t::outer_momentum},
+    {"mixing", &pcclTrainerConfig_t::mixing},
+    {"error_decay", &pcclTrainerConfig_t::error_decay},
+    {"penalty", &pcclTrainerConfig_t::penalty},
+    {"clip_momentum", &pcclTrainerConfig_t::clip_momentum},
+}};
+
+std::string unused_with_auto(const pcclTrainerConfig_t &c) {
+    pcclTrainerConfig_t usual;
+    set_defaults(usual, c.method);
+    std::string names = c.penalty_mode != usual.penalty_mode ? "`penalty_mode`" : "";
+    for (const auto &[name, field] : kChosenByAuto) {
+        if (c.*field != usual.*field) names += (names.empty() ? "`" : ", `") + std::string(name) + "`";
+    }
+    if (names.empty()) return "";
+    return "the outer optimizer \"auto\" chooses its own step, and does not use " + names +
+           ". Leave the defaults, or select another `outer_optimizer`";
+}
+
 std::string describe_exchange(const pcclTrainerConfig_t &c) {
     const MethodTraits &method = traits_of(c);
     std::string text = std::string(method.name) + " every " + std::to_string(c.sync_every) + " steps";
@@ -177,8 +200,22 @@ std::string describe(const pcclTrainerConfig_t &c) {
     return "pccl.trainer: " + (traits_of(c).is_gossip() ? describe_exchange(c) : describe_outer(c));
 }
 
+std::string advice(const pcclTrainerConfig_t &c) {
+    const MethodTraits &method = traits_of(c);
+    if (method.exchange != ModelExchange::averages || method.is_automatic()) return "";
+    pcclTrainerConfig_t usual;
+    set_defaults(usual, c.method);
+    if (c.outer_optimizer != usual.outer_optimizer || c.outer_learning_rate != usual.outer_learning_rate ||
+        c.outer_momentum != usual.outer_momentum)
+        return "";
+    return std::string(method.name) +
+           " has the outer settings of its paper, with which several peers can train a worse model than one. "
+           "outer_optimizer=\"auto\" (pcclOuterAuto) needs no tuning";
+}
+
 std::string warning(const pcclTrainerConfig_t &c) {
     const MethodTraits &method = traits_of(c);
+    if (method.is_automatic()) return unused_with_auto(c);
     const StabilityModel model = method.stability ? method.stability(c) : StabilityModel{};
     if (!model.checked || stable(c.outer_optimizer, model.rate, c.outer_momentum, model.fresh)) return "";
     const double scale = c.outer_learning_rate > 0.0F ? model.rate / c.outer_learning_rate : 1.0;

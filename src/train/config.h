@@ -38,7 +38,10 @@ Status read_config(const pcclTrainerConfig_t *config, pcclTrainerConfig_t &out);
 /// The settings that must be the same at all peers, as text of at most 1000 bytes.
 std::string describe(const pcclTrainerConfig_t &config);
 
-/// A warning about settings with which training is likely to diverge; "" if there is none.
+/// A line that recommends pcclOuterAuto to a program that has left the outer settings at their defaults; otherwise "".
+std::string advice(const pcclTrainerConfig_t &config);
+
+/// A warning about settings that have no effect, or with which training is likely to diverge; "" if there is none.
 std::string warning(const pcclTrainerConfig_t &config);
 
 }  // namespace train

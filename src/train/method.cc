@@ -76,8 +76,9 @@ void set_co2_defaults(pcclTrainerConfig_t &c) {
 }
 
 Status check_co2(const pcclTrainerConfig_t &c) {
-    if (c.outer_optimizer != pcclOuterHeavyBall) {
-        return invalid("invalid configuration: pcclMethodCO2 needs pcclOuterHeavyBall; set `outer_optimizer` to it");
+    if (c.outer_optimizer != pcclOuterHeavyBall && c.outer_optimizer != pcclOuterAuto) {
+        return invalid("invalid configuration: pcclMethodCO2 needs pcclOuterHeavyBall or pcclOuterAuto; set `outer_optimizer` to "
+                       "one of them");
     }
     if (!finite_in(c.penalty, 1.0F, 1e6F))
         return invalid("invalid configuration: `penalty` is " + number(c.penalty) + ", not 1 to 1e6");
@@ -193,6 +194,20 @@ constexpr bool rows_are_in_order() {
 }
 static_assert(rows_are_in_order());
 
+/// pcclOuterAuto keeps what a method sends and when. No merge of it drops a peer's inner steps.
+constexpr std::array kAutomaticMethods = [] {
+    std::array rows = kMethods;
+    for (MethodTraits &row : rows) {
+        if (row.exchange != ModelExchange::averages) continue;
+        row.outer_step = OuterStep::automatic;
+        row.stability = nullptr;
+        if (row.schedule == Schedule::delayed) row.merge = Merge::overlay;
+        if (row.schedule == Schedule::overlapped) row.merge = Merge::carry;
+        if (row.sends == Sends::largest) row.merge = Merge::keep_unsent;
+    }
+    return rows;
+}();
+
 }  // namespace
 
 const MethodTraits *find_method(const pcclMethod_t &method) {
@@ -200,7 +215,10 @@ const MethodTraits *find_method(const pcclMethod_t &method) {
                                                                 : nullptr;
 }
 
-const MethodTraits &traits_of(const pcclTrainerConfig_t &config) { return kMethods[static_cast<std::size_t>(config.method)]; }
+const MethodTraits &traits_of(const pcclTrainerConfig_t &config) {
+    const bool automatic = raw_number(config.outer_optimizer) == pcclOuterAuto;
+    return (automatic ? kAutomaticMethods : kMethods)[static_cast<std::size_t>(config.method)];
+}
 
 bool repairs(const pcclTrainerConfig_t &config) { return config.reduce && config.reduce->on_peer_loss == pcclLossPolicyRepair; }
 
@@ -215,7 +233,7 @@ Buffers buffers_of(const pcclTrainerConfig_t &config) {
     out.in_place = method.schedule == Schedule::synchronous && !config.sharded && (method.is_sparse() || !repairs(config));
     out.one_fragment = method.is_overlapped() && config.overlap_steps <= config.sync_every / config.fragments;
     out.overlay = method.merge == Merge::overlay;
-    out.overlay_momentum = out.overlay && config.outer_optimizer != pcclOuterSgd;
+    out.overlay_momentum = out.overlay && config.outer_optimizer != pcclOuterSgd && !method.is_automatic();
     out.residual = out.next_residual = method.is_sparse() || (config.reduce && config.reduce->error_feedback);
     out.left = config.quorum != 0;
     return out;

@@ -32,15 +32,18 @@ enum class Schedule : std::uint8_t {
 
 /// How the outer step is computed from an average.
 enum class OuterStep : std::uint8_t {
-    plain,     ///< the configured outer optimizer
-    penalized  ///< heavy ball with clipped momentum; the average is divided by a penalty for staleness
+    plain,      ///< the configured outer optimizer
+    penalized,  ///< heavy ball with clipped momentum; the average is divided by a penalty for staleness
+    automatic   ///< pcclOuterAuto (compute/auto_rule.h)
 };
 
 /// The new values of the caller's parameters after an outer step.
 enum class Merge : std::uint8_t {
-    replace,  ///< the outer parameters
-    mix,      ///< a weighted mean of the peer's own parameters and the outer parameters
-    overlay   ///< the outer parameters, moved by this peer's own newest contribution
+    replace,     ///< the outer parameters
+    mix,         ///< a weighted mean of the peer's own parameters and the outer parameters
+    overlay,     ///< the outer parameters, moved by this peer's own newest contribution
+    carry,       ///< the outer parameters, moved by the inner steps since this peer's contribution
+    keep_unsent  ///< the outer parameters, moved by the part of this peer's contribution that it has not sent
 };
 
 /// The parts of a pseudo-gradient that a peer sends.
@@ -73,6 +76,7 @@ struct MethodTraits {
     /// NULL: the method is not checked for stability.
     StabilityModel (*stability)(const pcclTrainerConfig_t &) = nullptr;
 
+    bool is_automatic() const { return outer_step == OuterStep::automatic; }
     bool is_local() const { return exchange == ModelExchange::none; }
     bool is_gossip() const { return exchange == ModelExchange::models || exchange == ModelExchange::sums; }
     bool is_sparse() const { return sends == Sends::largest; }
@@ -83,7 +87,7 @@ struct MethodTraits {
 /// The row of a method; NULL if it does not exist. `method` may hold any number.
 const MethodTraits *find_method(const pcclMethod_t &method);
 
-/// The row of a method that read_config() has accepted.
+/// The row of a method that read_config() has accepted. With pcclOuterAuto it has that optimizer's step and merge.
 const MethodTraits &traits_of(const pcclTrainerConfig_t &config);
 
 /// Whether averages continue without a lost member.

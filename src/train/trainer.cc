@@ -91,6 +91,8 @@ Status Trainer::make(const pcclTrainerConfig_t &config, std::unique_ptr<Collecti
     PCCL_TRY(made->open());
     out = std::move(made);
     if (const std::string words = warning(config); !words.empty()) pcclLogWarning(words.c_str());
+    static std::atomic<bool> advised{false};  // one line for each process
+    if (const std::string words = advice(config); !words.empty() && !advised.exchange(true)) pcclLogWarning(words.c_str());
     return {};
 }
 
@@ -563,7 +565,7 @@ std::string Trainer::signature() const {
     }
     return std::string(method_.name) + " every " + std::to_string(config_.sync_every) + (config_.weighted ? ", weighted" : "") +
            (config_.sharded ? ", sharded" : "") + (state_.residual ? ", residual" : "") + (state_.left ? ", quorum" : "") +
-           (config_.communication_share != 0.0F ? ", adaptive" : "") +
+           (config_.communication_share != 0.0F ? ", adaptive" : "") + (method_.is_automatic() ? ", auto" : "") +
            (method_.is_overlapped() && !state_.one_fragment ? ", long overlap" : "") + ", " +
            std::to_string(layout_.fragments.size()) + " fragments, layout " +
            std::to_string(XXH3_64bits(places.data(), places.size()));

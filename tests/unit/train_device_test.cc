@@ -234,7 +234,13 @@ TEST_P(TrainerOnDevice, HasTheBitsOfTheHost) {
     EXPECT_EQ(train(GetParam(), Where::everything), expected) << "outer state on the device";
 }
 
+void automatic(pcclTrainerConfig_t &c) { c.outer_optimizer = pcclOuterAuto; }
+
 const Case kCases[] = {
+    {"Auto", pcclMethodDiLoCo, automatic, pcclFloat, {9, 200'001, 77}},
+    {"AutoCO2", pcclMethodCO2, automatic},
+    {"AutoStreaming", pcclMethodStreamingDiLoCo, automatic, pcclBFloat16},
+    {"AutoSparse", pcclMethodSparse, automatic},
     {"DiLoCo", pcclMethodDiLoCo},
     {"DiLoCoOfHalves", pcclMethodDiLoCo, [](pcclTrainerConfig_t &c) { c.outer_optimizer = pcclOuterHeavyBall; }, pcclFloat16},
     {"DiLoCoOfBfloats", pcclMethodDiLoCo, [](pcclTrainerConfig_t &c) { c.outer_optimizer = pcclOuterSgd; }, pcclBFloat16},

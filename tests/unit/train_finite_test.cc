@@ -34,8 +34,12 @@ void sharded_resynchronizes(pcclTrainerConfig_t &c) {
     resynchronizes(c);
 }
 void overlaps(pcclTrainerConfig_t &c) { c.overlap_steps = 2; }
+void automatic(pcclTrainerConfig_t &c) { c.outer_optimizer = pcclOuterAuto; }
 
 const std::vector<Case> kCases = {
+    {"auto", pcclMethodDiLoCo, automatic},
+    {"async with auto", pcclMethodAsyncDiLoCo, automatic},
+    {"streaming with auto", pcclMethodStreamingDiLoCo, automatic},
     {"DiLoCo", pcclMethodDiLoCo},
     {"sharded DiLoCo", pcclMethodDiLoCo, sharded},
     {"weighted DiLoCo", pcclMethodDiLoCo, weighted},

@@ -31,8 +31,8 @@ std::vector<float> values(std::mt19937_64 &random, int exponent) {
 
 /// The first element that is not finite after the step.
 std::size_t overflow_of_step(const OuterRule &rule, std::vector<float> p, std::vector<float> v, const std::vector<float> &g,
-                             double penalty) {
-    static_cast<void>(rule.step(p.data(), rule.has_momentum() ? v.data() : nullptr, g.data(), penalty, kElements));
+                             const StepFactors &factors) {
+    static_cast<void>(rule.step(p.data(), rule.has_momentum() ? v.data() : nullptr, g.data(), factors, kElements));
     for (std::size_t i = 0; i < kElements; ++i)
         if (!std::isfinite(p[i]) || (rule.has_momentum() && !std::isfinite(v[i]))) return i;
     return kElements;
@@ -50,11 +50,13 @@ TEST(OuterRule, FindsTheFirstOverflowOfItsStep) {
             for (const float rate : {0.7F, 1e6F}) {
                 config.outer_learning_rate = rate;
                 const OuterRule rule(config);
+                const StepFactors factors{1.5, rate, 0.99F};
                 for (int exponent = 90; exponent <= 128; exponent += 2) {
                     const auto p = values(random, exponent), v = values(random, exponent), g = values(random, exponent);
-                    const std::size_t expected = overflow_of_step(rule, p, v, g, 1.5);
-                    EXPECT_EQ(rule.first_overflow(p.data(), rule.has_momentum() ? v.data() : nullptr, g.data(), 1.5, kElements),
-                              expected)
+                    const std::size_t expected = overflow_of_step(rule, p, v, g, factors);
+                    EXPECT_EQ(
+                        rule.first_overflow(p.data(), rule.has_momentum() ? v.data() : nullptr, g.data(), factors, kElements),
+                        expected)
                         << "method " << method << ", optimizer " << optimizer << ", rate " << rate << ", exponent " << exponent;
                     overflows += expected != kElements ? 1 : 0;
                 }

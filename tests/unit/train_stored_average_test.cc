@@ -102,10 +102,11 @@ struct Stepped {
         average.reset(gradient.data(), gradient.size());
     }
     const Fragment &fragment() const { return layout.fragments.back(); }
+    StepFactors factors() const { return {2.0, config.outer_learning_rate, config.outer_momentum}; }
     std::size_t step(double &squares) {
         average.reset(gradient.data(), gradient.size());
         average.scan({0, gradient.size()});
-        return HostStep{OuterRule(config), state, fragment(), average, 2.0, &parameters}.make(squares);
+        return HostStep{OuterRule(config), state, fragment(), average, factors(), &parameters}.make(squares);
     }
 };
 
@@ -116,7 +117,7 @@ TEST(HostStep, HasTheBitsAndTheDigestOfSeparatePasses) {
         Floats p = s.gradient, v(count, 0.0F);
         double squares = 0.0;
         ASSERT_EQ(s.step(squares), count);
-        EXPECT_EQ(squares, OuterRule(s.config).step(p.data(), v.data(), s.gradient.data(), 2.0, count));
+        EXPECT_EQ(squares, OuterRule(s.config).step(p.data(), v.data(), s.gradient.data(), s.factors(), count));
         EXPECT_TRUE(std::equal(p.begin(), p.end(), s.state.parameters + s.fragment().first));
         EXPECT_TRUE(std::equal(v.begin(), v.end(), s.state.momentum + s.fragment().first));
         std::vector<std::uint16_t> narrowed(count);

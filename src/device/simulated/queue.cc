@@ -221,7 +221,7 @@ void SimulatedQueue::scatter(float *data, std::size_t count, const Entries &entr
 void SimulatedQueue::outer(const OuterCall &call) {
     const auto range = [&](const void *address, std::size_t size) { return Range{address, address ? call.count * size : 0}; };
     launch({range(call.parameters, op::size_of(call.type)), range(call.state, 4), range(call.momentum, 4), range(call.start, 4),
-            range(call.gradient, 4)},
+            call.summed != 0 ? Range{call.gradient, call.summed * 4} : range(call.gradient, 4)},
            [call](Addresses at) {
                OuterCall here = call;
                here.parameters = at[0];

@@ -8,6 +8,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/float_mode.h"
 #include "train/average/average_streams.h"
 
 namespace pccl::train {
@@ -132,11 +133,17 @@ void Averager::check(Contribution &c) const {
     c.stale = c.not_finite != kAllFinite && streak_ + 1 >= stale_after_;
 }
 
-Status Averager::attempt_until_done(const Contribution &c, Average &out) {
+void Averager::measure(Contribution &c) {
+    if (!c.plan || c.missing() || (c.weighted && c.weight == 0.0)) return;
+    c.movement = Movement(std::sqrt(c.difference ? c.difference->squares() : arithmetic_.squares(c.send, c.count)), c.steps);
+}
+
+Status Averager::attempt_until_done(Contribution &c, Average &out) {
     for (;;) {
         PCCL_TRY(arithmetic_.wait());
         Status outcome = reducer_.attempt(c, out);
         if (outcome.code() != pcclRankConnectionLost || stop_ || interrupted_) return outcome;
+        if (out.outliers.own && !std::exchange(c.outlier, true)) weigh(c);
         if (c.refill) c.refill();
     }
 }
@@ -148,7 +155,9 @@ Average Averager::carry_out(Contribution c) {
             weigh(c);
         };
     }
+    const FloatMode mode;
     Average out;
+    measure(c);
     weigh(c);
     check(c);
     out.outcome = attempt_until_done(c, out);
@@ -156,6 +165,10 @@ Average Averager::carry_out(Contribution c) {
         if (c.refill) c.refill();
         check(c);
         out.outcome = attempt_until_done(c, out);
+    }
+    if (out.outcome && c.plan && !out.nothing && !out.factors) {
+        out.measures.average_square = c.result->squares(arithmetic_);
+        out.factors = c.plan(out.measures);
     }
     if (!c.late) streak_ = c.not_finite == kAllFinite ? 0 : streak_ + 1;
     if (out.outcome) out.outcome = arithmetic_.wait();

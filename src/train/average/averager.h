@@ -13,7 +13,9 @@
 #include <cstddef>
 #include <cstdint>
 #include <deque>
+#include <functional>
 #include <memory>
+#include <optional>
 #include <utility>
 #include <vector>
 
@@ -22,6 +24,7 @@
 #include "train/average/stored_average.h"
 #include "train/compute/arithmetic.h"
 #include "train/compute/difference.h"
+#include "train/compute/step_factors.h"
 #include "train/run/collectives.h"
 #include "train/run/worker.h"
 
@@ -56,10 +59,24 @@ struct Contribution {
     bool optimistic = false;
     std::function<void(const Average &)> arrived;  ///< called on the worker; or empty
 
-    bool missing() const { return late || not_finite != kAllFinite; }
+    /// pcclOuterAuto: chooses the step for the average, on the worker. If it is set, outliers are left out (outliers.h).
+    std::function<StepFactors(const AverageMeasures &)> plan;
+    std::uint64_t steps = 1;  ///< inner steps in the pseudo-gradient
+    Movement movement;        ///< with `plan`; the averager measures it
+    bool outlier = false;     ///< the members have voted to leave it out
+
+    bool missing() const { return late || outlier || not_finite != kAllFinite; }
 };
 
 constexpr std::uint64_t kTagsPerAverage = 8;
+
+/// Contributions that were left out because they were far larger than the others.
+struct Outliers {
+    std::uint32_t count = 0;
+    std::uint64_t peer = 0;  ///< the largest of their numbers
+    double ratio = 0.0;      ///< the largest norm, as a multiple of the others'
+    bool own = false;        ///< this peer's is one of them
+};
 
 struct Average {
     Status outcome;
@@ -82,7 +99,11 @@ struct Average {
     /// The shortest `average_s` and the longest `step_s` of all contributions: waiting for others lengthens both. 0: not known.
     double average_s = 0.0, step_s = 0.0;
 
-    std::uint32_t missing() const { return left_out + late + entering; }
+    Outliers outliers;
+    AverageMeasures measures;            ///< with Contribution::plan
+    std::optional<StepFactors> factors;  ///< its result, if there is an average
+
+    std::uint32_t missing() const { return left_out + late + entering + outliers.count; }
 };
 
 /// Operations that are launched at the same time and have one outcome.
@@ -96,6 +117,7 @@ public:
     Status run(Average &out);
     /// Members that took part in the operations after the first.
     std::uint32_t members() const { return members_; }
+    Collectives &collectives() const { return collectives_; }
 
 private:
     Collectives &collectives_;
@@ -157,7 +179,8 @@ private:
     Average carry_out(Contribution c);
     void weigh(Contribution &c);
     void check(Contribution &c) const;
-    Status attempt_until_done(const Contribution &c, Average &out);
+    void measure(Contribution &c);
+    Status attempt_until_done(Contribution &c, Average &out);
 
     Collectives &collectives_;
     Reducer &reducer_;

@@ -1,6 +1,7 @@
 // See train/average/contribution_summary.h.
 #include "train/average/contribution_summary.h"
 
+#include "base/trainer_tags.h"
 #include "train/average/averager.h"
 
 namespace pccl::train {
@@ -11,23 +12,32 @@ std::uint64_t microseconds(double seconds) { return static_cast<std::uint64_t>(s
 }  // namespace
 
 ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t self, std::vector<std::uint64_t> extra)
-    : verify_(c.verify), own_left_out_(c.not_finite != kAllFinite), own_stale_(c.stale), words_(kWords), given_{} {
+    : verify_(c.verify), own_left_out_(c.not_finite != kAllFinite), own_stale_(c.stale), measures_(c.plan != nullptr),
+      weighted_(c.weighted), movement_(c.missing() ? Movement() : c.movement), vote_tag_(c.tag + trainer_tags::kSizes),
+      first_extra_(measures_ ? kWords : kLargest), words_(first_extra_), given_{} {
     words_[kDigest] = c.digest;
     words_[kComplement] = ~c.digest;
     words_[kNonFinite] = own_left_out_ ? NonFiniteElement(self, c.not_finite).word() : 0;
     words_[kAverageTime] = c.average_s > 0.0 ? ~microseconds(c.average_s) : 0;  // the maximum of complements is the minimum
     words_[kStepTime] = microseconds(c.step_s);
     words_[kContinues] = c.last ? 0 : 1;
+    if (measures_) {
+        words_[kLargest] = movement_.word();
+        words_[kSmallest] = movement_ ? ~movement_.word() : 0;
+        words_[kOutlier] = c.outlier ? self : 0;
+    }
     words_.insert(words_.end(), extra.begin(), extra.end());
     highest_.resize(words_.size());
     given_[kCounts] = c.missing() ? 0.0 : 1.0;
     given_[kWeight] = c.missing() ? 0.0 : static_cast<double>(static_cast<float>(c.weight));
     given_[kStale] = own_stale_ ? 1.0 : 0.0;
     given_[c.entering ? kEntering : kLate] = c.late ? 1.0 : 0.0;
+    given_[kSquares] = (weighted_ ? given_[kWeight] : 1.0) * movement_.norm() * movement_.norm();
+    given_[kOutliers] = c.outlier ? 1.0 : 0.0;
 }
 
 void ContributionSummary::add_to(OperationBatch &ops, std::uint64_t tag) {
-    ops.add({given_.data(), sums_.data(), describe_reduce(given_.size(), pcclSum, tag, pcclDouble)});
+    ops.add({given_.data(), sums_.data(), describe_reduce(measures_ ? kSums : kSquares, pcclSum, tag, pcclDouble)});
     ops.add({words_.data(), highest_.data(), describe_reduce(words_.size(), pcclMax, tag + 1, pcclUint64)});
 }
 
@@ -42,14 +52,37 @@ Result<std::uint32_t> ContributionSummary::run(OperationBatch &ops, Average &out
     }
     const std::uint32_t members = alone ? 1 : ops.members();
     count(members, out);
+    if (measures_ && OutlierVote::is_needed(out.counted, Movement(~highest_[kSmallest]), Movement(highest_[kLargest])))
+        PCCL_TRY(vote(ops.collectives(), members, out));
     return members;
+}
+
+Status ContributionSummary::vote(Collectives &collectives, std::uint32_t members, Average &out) const {
+    const OutlierVote vote(movement_, Movement(highest_[kLargest]));
+    const OutlierVote::Ballot own = vote.ballot();
+    OutlierVote::Ballot sums{};
+    OperationBatch ops(collectives);
+    ops.add({own.data(), sums.data(), describe_reduce(own.size(), pcclSum, vote_tag_, pcclDouble)});
+    const std::uint32_t world = out.world;
+    Status outcome = ops.run(out);
+    out.world = world;
+    if (outcome.code() == pcclTooFewPeers || (outcome && ops.members() != members))
+        return Error{pcclRankConnectionLost, "a peer was lost while the contributions were compared"};
+    if (!outcome || !OutlierVote::finds_outlier(sums)) return outcome;
+    out.outliers.ratio = std::max(out.outliers.ratio, vote.ratio(sums));
+    out.outliers.own |= vote.excludes_this_peer(sums);
+    return Error{pcclRankConnectionLost, "the average was not repeated after a contribution was left out"};
 }
 
 void ContributionSummary::count(std::uint32_t members, Average &out) const {
     out.counted = static_cast<std::uint32_t>(sums_[kCounts]);
     out.late = static_cast<std::uint32_t>(sums_[kLate]);
     out.entering = static_cast<std::uint32_t>(sums_[kEntering]);
-    out.left_out = members - out.counted - out.late - out.entering;
+    out.outliers.count = static_cast<std::uint32_t>(sums_[kOutliers]);
+    out.outliers.peer = measures_ ? highest_[kOutlier] : 0;
+    out.measures = {out.counted, sums_[kSquares] / sums_[weighted_ ? kWeight : kCounts]};
+    out.factors.reset();
+    out.left_out = members - out.counted - out.late - out.entering - out.outliers.count;
     out.non_finite = NonFiniteElement(highest_[kNonFinite]);
     out.own_left_out = own_left_out_;
     const auto stale = static_cast<std::uint32_t>(sums_[kStale]);

@@ -10,9 +10,11 @@
 #include <vector>
 
 #include "base/result.h"
+#include "train/average/outliers.h"
 
 namespace pccl::train {
 
+class Collectives;
 class OperationBatch;
 struct Average;
 struct Contribution;
@@ -46,19 +48,25 @@ public:
     /// Adds the two reductions, with `tag` and `tag` + 1. This object must outlive them.
     void add_to(OperationBatch &ops, std::uint64_t tag);
     /// Runs the operations and writes the results of the reductions to `out`. Returns the number of members that took part. If
-    /// no other member is left, this is 1, and the results are this member's own values.
+    /// no other member is left, this is 1, and the results are this member's own values. If the members find an outlier, all get
+    /// pcclRankConnectionLost, so that they repeat the average.
     Result<std::uint32_t> run(OperationBatch &ops, Average &out);
 
-    std::uint64_t extra(std::size_t i) const { return highest_[kWords + i]; }
+    std::uint64_t extra(std::size_t i) const { return highest_[first_extra_ + i]; }
     double weights() const { return sums_[kWeight]; }
 
 private:
     void count(std::uint32_t members, Average &out) const;
+    Status vote(Collectives &collectives, std::uint32_t members, Average &out) const;
 
-    enum Word { kDigest, kComplement, kNonFinite, kAverageTime, kStepTime, kContinues, kWords };
-    enum Sum { kCounts, kWeight, kStale, kLate, kEntering, kSums };
+    // The words from kLargest on, and the sums from kSquares on, are sent only with Contribution::plan.
+    enum Word { kDigest, kComplement, kNonFinite, kAverageTime, kStepTime, kContinues, kLargest, kSmallest, kOutlier, kWords };
+    enum Sum { kCounts, kWeight, kStale, kLate, kEntering, kSquares, kOutliers, kSums };
 
-    bool verify_, own_left_out_, own_stale_;
+    bool verify_, own_left_out_, own_stale_, measures_, weighted_;
+    Movement movement_;
+    std::uint64_t vote_tag_;
+    std::size_t first_extra_;
     std::vector<std::uint64_t> words_, highest_;
     std::array<double, kSums> given_, sums_{};
 };

@@ -3,6 +3,8 @@
 
 #include <algorithm>
 
+#include "base/trainer_tags.h"
+#include "train/compute/squares.h"
 #include "train/compute/vector.h"
 
 namespace pccl::train {
@@ -88,6 +90,24 @@ std::uint64_t ShardedStep::overflow_word(const pcclShard_t &shard) const {
     return step == next_.size() ? 0 : shard.first + step + 1;
 }
 
+/// Adds up the squares of the members' shards of the average, and chooses the step.
+Status ShardedStep::plan(const Contribution &c, bool alone, Average &out) {
+    const double own = sum_of_squares(gradient_.data(), gradient_.size());
+    if (alone) {
+        out.measures = {1, own, own};
+    } else {
+        const std::uint32_t world = out.world;
+        OperationBatch ops(collectives_);
+        ops.add({&own, &out.measures.average_square, describe_reduce(1, pcclSum, c.tag + trainer_tags::kSizes, pcclDouble)});
+        Status outcome = ops.run(out);
+        if (outcome.code() == pcclTooFewPeers || (outcome && out.world != world))
+            return Error{pcclRankConnectionLost, "a peer was lost while the outer step was being chosen"};
+        PCCL_TRY(outcome);
+    }
+    out.factors = c.plan(out.measures);
+    return {};
+}
+
 Status ShardedStep::attempt(const Contribution &c, Average &out) {
     c.result->reset(c.recv, c.count);
     pcclShard_t shard{};
@@ -101,7 +121,7 @@ Status ShardedStep::attempt(const Contribution &c, Average &out) {
         divided_ = true;
     }
     gradient_.resize(shard.elements);
-    auto what = describe_reduce(c.count, pcclAvg, c.tag + 4, pcclFloat);
+    auto what = describe_reduce(c.count, pcclAvg, c.tag + trainer_tags::kScatter, pcclFloat);
     what.quantization_options = c.quantization;
     OperationBatch scatter(collectives_);
     scatter.add(
@@ -128,10 +148,11 @@ Status ShardedStep::attempt(const Contribution &c, Average &out) {
         multiply(gradient_.data(), static_cast<float>(shard.world_size) / static_cast<float>(out.counted), gradient_.size());
     }
 
+    if (c.plan) PCCL_TRY(plan(c, alone, out));
     next_.assign(parameters_ + shard.first, parameters_ + shard.first + shard.elements);
     next_momentum_ = momentum_;
-    static_cast<void>(rule_.step(next_.data(), rule_.has_momentum() ? next_momentum_.data() : nullptr, gradient_.data(), penalty_,
-                                 shard.elements));
+    static_cast<void>(rule_.step(next_.data(), rule_.has_momentum() ? next_momentum_.data() : nullptr, gradient_.data(),
+                                 out.factors.value_or(factors_), shard.elements));
     const std::uint64_t overflow = overflow_word(shard);
     std::uint64_t any_overflow = overflow;
     if (alone) {

@@ -35,8 +35,8 @@ public:
     bool fits(const OwnState &own, std::size_t count) const;
     Status resume(const OwnState &own);
 
-    /// Sets the divisor of the average in the next step. Must not be called during a step.
-    void set_penalty(double penalty) { penalty_ = penalty; }
+    /// Sets the factors of the next step, for contributions without a plan. Must not be called during a step.
+    void set_factors(const StepFactors &factors) { factors_ = factors; }
 
     /// `c.recv` gets the parameters after the step.
     Status attempt(const Contribution &c, Average &out) override;
@@ -48,13 +48,14 @@ private:
     Status agree(const Contribution &c, const pcclShard_t &shard, bool &divide, Average &out);
     Status redivide_momentum(const Contribution &c, const pcclShard_t &shard, Average &out);
 
+    Status plan(const Contribution &c, bool alone, Average &out);
     Status divide_by_holders(const Contribution &c, Average &out);
     std::uint64_t overflow_word(const pcclShard_t &shard) const;
 
     Collectives &collectives_;
     const OuterRule &rule_;
     const float *parameters_;
-    double penalty_ = 1.0;
+    StepFactors factors_;
     bool divided_ = false;  ///< `momentum_` belongs to `shard_`
     bool resumed_ = false;  ///< `momentum_` of a member comes from a checkpoint, which another member can have loaded too
     pcclShard_t shard_{};

@@ -2,6 +2,7 @@
 #include "train/average/sparse_average.h"
 
 #include "train/average/average_streams.h"
+#include "train/method.h"
 
 namespace pccl::train {
 namespace {
@@ -15,7 +16,8 @@ pcclSparseValues_t values_of(std::uint32_t bits) {
 /// The mean of all is over the peers that contribute, whose number the summary of the contributions gives.
 SparseAverage::SparseAverage(Collectives &collectives, Arithmetic &arithmetic, const pcclTrainerConfig_t &config,
                              AverageStreams *streams)
-    : collectives_(collectives), arithmetic_(arithmetic), decay_(config.error_decay), streams_(streams) {
+    : collectives_(collectives), arithmetic_(arithmetic),
+      decay_(traits_of(config).merge == Merge::keep_unsent ? 0.0F : config.error_decay), streams_(streams) {
     descriptor_.keep = config.sparse_keep;
     descriptor_.values = values_of(config.sparse_bits);
     descriptor_.merge = config.sparse_mean == pcclMeanOfSenders ? pcclSparseMeanOfSenders : pcclSparseSum;

@@ -14,6 +14,7 @@
 #include "kernel/sparse.h"
 #include "train/bytes.h"
 #include "train/compute/arithmetic.h"
+#include "train/compute/squares.h"
 #include "train/compute/vector.h"
 
 namespace pccl::train {
@@ -144,6 +145,12 @@ std::size_t StoredAverage::first_not_finite(Arithmetic &arithmetic) const {
         if (first != n) return i + first;
     }
     return count_;
+}
+
+double StoredAverage::squares(Arithmetic &arithmetic) const {
+    if (chunks_.empty()) return arithmetic.squares(memory_, count_);
+    return sum_of_squares(count_,
+                          [this](std::size_t first, std::size_t count, float *scratch) { return read(first, count, scratch); });
 }
 
 std::pair<op::Span, std::span<const std::byte>> StoredAverage::run_at(std::size_t first, std::size_t most) const {

@@ -39,6 +39,8 @@ public:
     bool is_small() const;
     /// The first element that is not finite; the count if all are finite.
     std::size_t first_not_finite(Arithmetic &arithmetic) const;
+    /// The sum of the squares of its elements.
+    double squares(Arithmetic &arithmetic) const;
     /// Returns `count` elements from `first` on. They are in `scratch`, or in the average's own memory.
     const float *read(std::size_t first, std::size_t count, float *scratch) const;
     /// As read(), from any memory into host memory.

@@ -44,7 +44,7 @@ struct CatchUpAnswer {
     std::uint64_t changed = kNoFragment;      ///< the only fragment in which this mark differs from the one before
     std::uint64_t average_bytes = 0;          ///< the size of that fragment's average
     std::uint64_t checksum = 0;               ///< step: of the piece afterwards
-    double penalty = 1.0;                     ///< step: as in OuterRule::step()
+    std::uint64_t factors = 0;                ///< step: OuterRule::pack()
     std::uint64_t lineage = 0, founding = 0;  ///< of the state, as in Lineage
 };
 

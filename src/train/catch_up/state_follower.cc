@@ -223,7 +223,7 @@ std::uint64_t StateFollower::store(const CatchUpAnswer &head, std::span<const st
         gradient_.resize(piece.bytes / sizeof(float));
         if (!StoredAverage::decode(rest, piece.offset / sizeof(float), gradient_)) return kNoMark;
         rest = pieces_.read(piece, content_);
-        StatePieces::step(*owner_.rule, piece, content_, gradient_.data(), head.penalty);
+        StatePieces::step(*owner_.rule, piece, content_, gradient_.data(), owner_.rule->unpack(head.factors));
     }
     if (rest.size() != piece.size || kernel::checksum(rest.data(), rest.size()) != head.checksum) return kNoMark;
     if (first_written_.empty()) first_written_ = pieces_.name_of(piece);

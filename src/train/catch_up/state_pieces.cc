@@ -62,9 +62,9 @@ Status StatePieces::write(const Piece &piece, std::span<const std::byte> content
 }
 
 void StatePieces::step(const OuterRule &rule, const Piece &piece, std::vector<float> &content, const float *average,
-                       double penalty) {
+                       const StepFactors &factors) {
     const std::size_t count = piece.bytes / sizeof(float);
-    static_cast<void>(rule.step(content.data(), piece.size != piece.bytes ? &content[count] : nullptr, average, penalty, count));
+    static_cast<void>(rule.step(content.data(), piece.size != piece.bytes ? &content[count] : nullptr, average, factors, count));
 }
 
 }  // namespace pccl::train

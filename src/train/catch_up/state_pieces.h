@@ -50,7 +50,7 @@ public:
     Status write(const Piece &piece, std::span<const std::byte> content) const;
     /// Makes the outer step on the content of a piece.
     static void step(const OuterRule &rule, const Piece &piece, std::vector<float> &content, const float *average,
-                     double penalty);
+                     const StepFactors &factors);
 
 private:
     std::vector<Region> regions_;

@@ -48,21 +48,21 @@ void StateSource::launching(std::size_t fragment, bool of_all) {
     }
 }
 
-void StateSource::count(std::size_t fragment, const StoredAverage &average, double penalty, bool pending) {
-    steps_[fragment] = {&average, pending, ++latest_.mark, penalty};
+void StateSource::count(std::size_t fragment, const StoredAverage &average, const StepFactors &factors, bool pending) {
+    steps_[fragment] = {&average, pending, ++latest_.mark, factors};
     latest_.changed = fragment;
     latest_.average_bytes = average.bytes();
 }
 
-void StateSource::arrived(std::size_t fragment, const StoredAverage *average, double penalty) {
+void StateSource::arrived(std::size_t fragment, const StoredAverage *average, const StepFactors &factors) {
     const std::lock_guard lock(mutex_);
     --in_flight_;
-    if (average) count(fragment, *average, penalty, true);
+    if (average) count(fragment, *average, factors, true);
 }
 
-void StateSource::applied(std::size_t fragment, const StoredAverage &average, double penalty) {
+void StateSource::applied(std::size_t fragment, const StoredAverage &average, const StepFactors &factors) {
     const std::lock_guard lock(mutex_);
-    if (!std::exchange(steps_[fragment].pending, false)) count(fragment, average, penalty, false);
+    if (!std::exchange(steps_[fragment].pending, false)) count(fragment, average, factors, false);
 }
 
 void StateSource::dropped(std::size_t fragment) {
@@ -139,10 +139,10 @@ std::vector<std::byte> StateSource::answer_piece(const CatchUpAsk &ask, CatchUpA
     if (step.pending && !content.empty()) {
         gradient_.resize(count);
         if (!step.average->copy(first, count, rule_ ? gradient_.data() : content_.data())) content = {};
-        if (rule_) StatePieces::step(*rule_, piece, content_, gradient_.data(), step.penalty);
+        if (rule_) StatePieces::step(*rule_, piece, content_, gradient_.data(), step.factors);
     }
     head.checksum = kernel::checksum(content.data(), content.size());
-    head.penalty = step.penalty;
+    if (rule_) head.factors = rule_->pack(step.factors);
     // Fragments take turns, so a mark this near contains the fragment's step before.
     const bool one_behind = ask.mark < step.mark && step.mark - ask.mark <= steps_.size();
     if (!content.empty() && head.checksum != ask.checksum)

@@ -50,9 +50,9 @@ public:
     /// fragment's.
     void launching(std::size_t fragment, bool of_all);
     /// `average` NULL: there is none to apply.
-    void arrived(std::size_t fragment, const StoredAverage *average, double penalty);
+    void arrived(std::size_t fragment, const StoredAverage *average, const StepFactors &factors);
     /// The fragment's average is now part of the state. Only while paused, as the next two.
-    void applied(std::size_t fragment, const StoredAverage &average, double penalty);
+    void applied(std::size_t fragment, const StoredAverage &average, const StepFactors &factors);
     /// The fragment's average will never be applied.
     void dropped(std::size_t fragment);
     /// A synchronization has given all members the state with this mark. With `anew`, the stored averages are dropped.
@@ -69,7 +69,7 @@ private:
         const StoredAverage *average = nullptr;  ///< NULL: not available
         bool pending = false;                    ///< not applied yet
         std::uint64_t mark = 0;                  ///< the first that contains it
-        double penalty = 1.0;
+        StepFactors factors;
     };
     struct Follower {
         CatchUpAsk last;
@@ -79,7 +79,7 @@ private:
     void work();
     std::vector<std::byte> answer(PeerId from, std::span<const std::byte> note);
     std::vector<std::byte> answer_piece(const CatchUpAsk &ask, CatchUpAnswer head);
-    void count(std::size_t fragment, const StoredAverage &average, double penalty, bool pending);
+    void count(std::size_t fragment, const StoredAverage &average, const StepFactors &factors, bool pending);
     void forget_absent();
 
     wire::FetchCalls &calls_;

@@ -5,6 +5,7 @@
 #include <array>
 
 #include "train/compute/device_arithmetic.h"
+#include "train/compute/squares.h"
 #include "train/compute/vector.h"
 #include "train/state/parameter_access.h"
 
@@ -42,14 +43,15 @@ public:
         train::overlay(x, q, p, d, rate, momentum, count);
     }
     std::size_t first_not_finite(const float *x, std::size_t count) override { return train::first_not_finite(x, count); }
+    double squares(const float *x, std::size_t count) override { return sum_of_squares(x, count); }
     float value(const float *x) override { return *x; }
     void set_value(float *x, float value) override { *x = value; }
 
-    std::size_t step(const OuterRule &rule, float *p, float *v, const float *g, double penalty, std::size_t count,
+    std::size_t step(const OuterRule &rule, float *p, float *v, const float *g, const StepFactors &factors, std::size_t count,
                      double &squares) override {
         // The check comes before the step, because the step must change all elements or none.
-        const std::size_t overflow = rule.first_overflow(p, v, g, penalty, count);
-        if (overflow == count) squares = rule.step(p, v, g, penalty, count);
+        const std::size_t overflow = rule.first_overflow(p, v, g, factors, count);
+        if (overflow == count) squares = rule.step(p, v, g, factors, count);
         return overflow;
     }
     std::uint64_t digest(const OuterState &state) override { return state.digest(); }

@@ -46,13 +46,15 @@ public:
     /// q = momentum q + d; x = p - rate (d + momentum q)
     virtual void overlay(float *x, float *q, const float *p, const float *d, float rate, float momentum, std::size_t count) = 0;
     virtual std::size_t first_not_finite(const float *x, std::size_t count) = 0;
+    /// The sum of the squares, as in train/compute/squares.h.
+    virtual double squares(const float *x, std::size_t count) = 0;
     virtual float value(const float *x) = 0;
     virtual void set_value(float *x, float value) = 0;
 
     /// The step of the outer optimizer, if all new values are finite. Otherwise changes nothing and returns the first element
     /// that would not be finite; `count` after a step. `squares`: see OuterRule::step().
-    virtual std::size_t step(const OuterRule &rule, float *p, float *v, const float *g, double penalty, std::size_t count,
-                             double &squares) = 0;
+    virtual std::size_t step(const OuterRule &rule, float *p, float *v, const float *g, const StepFactors &factors,
+                             std::size_t count, double &squares) = 0;
     /// OuterState::digest()
     virtual std::uint64_t digest(const OuterState &state) = 0;
 

@@ -8,6 +8,7 @@
 
 #include "device/allocation.h"
 #include "device/copy.h"
+#include "train/compute/squares.h"
 
 namespace pccl::train {
 namespace {
@@ -69,10 +70,11 @@ public:
                        .count = count});
     }
     std::size_t first_not_finite(const float *x, std::size_t count) override { return first_not_finite_of(x, nullptr, count); }
+    double squares(const float *x, std::size_t count) override;
     float value(const float *x) override;
     void set_value(float *x, float value) override;
 
-    std::size_t step(const OuterRule &rule, float *p, float *v, const float *g, double penalty, std::size_t count,
+    std::size_t step(const OuterRule &rule, float *p, float *v, const float *g, const StepFactors &factors, std::size_t count,
                      double &squares) override;
     std::uint64_t digest(const OuterState &state) override;
     Status wait() override {
@@ -147,6 +149,14 @@ std::size_t DeviceArithmetic::first_not_finite(const Fragment &fragment) {
     return fragment.count;
 }
 
+double DeviceArithmetic::squares(const float *x, std::size_t count) {
+    const std::size_t lanes = (count + device::kSquareRun - 1) / device::kSquareRun * device::kSquareLanes;
+    auto *const sums = reinterpret_cast<float *>(results(lanes / 2));
+    if (!sums || count == 0) return 0.0;
+    queue_->outer({.op = OuterCall::Op::squares, .state = sums, .gradient = x, .count = lanes, .summed = count});
+    return wait() ? sum_of_lanes({sums, lanes}) : 0.0;
+}
+
 float DeviceArithmetic::value(const float *x) {
     std::uint64_t *const word = results(1);
     if (!word) return 0.0F;
@@ -176,13 +186,13 @@ bool DeviceArithmetic::make_trial() {
 }
 
 /// The step is first made on copies, because it must change all elements or none.
-std::size_t DeviceArithmetic::step(const OuterRule &rule, float *p, float *v, const float *g, double, std::size_t count,
-                                   double &squares) {
+std::size_t DeviceArithmetic::step(const OuterRule &rule, float *p, float *v, const float *g, const StepFactors &factors,
+                                   std::size_t count, double &squares) {
     squares = 0.0;
     if (!make_trial()) return count;
-    const pcclTrainerConfig_t &config = rule.config();
-    constexpr std::array kSteps = {OuterCall::Op::sgd, OuterCall::Op::heavy_ball, OuterCall::Op::nesterov};
-    OuterCall call{.op = kSteps[config.outer_optimizer], .rate = config.outer_learning_rate, .by = config.outer_momentum};
+    constexpr std::array kSteps = {OuterCall::Op::sgd, OuterCall::Op::heavy_ball, OuterCall::Op::nesterov,
+                                   OuterCall::Op::nesterov};
+    OuterCall call{.op = kSteps[rule.config().outer_optimizer], .rate = factors.rate, .by = factors.momentum};
     auto *const trial_p = reinterpret_cast<float *>(trial_.get());
     float *const trial_v = v ? trial_p + kTrial : nullptr;
     for (std::size_t i = 0; i < count; i += kTrial) {

@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <array>
 
+#include "train/compute/squares.h"
 #include "train/compute/vector.h"
 #include "train/state/layout.h"
 
@@ -22,6 +23,13 @@ struct Difference {
         for_each_segment(fragment, flat, count, [&](const Segment &part) {
             const Parameter &p = parameters[part.parameter];
             difference(p.type, start + part.flat, p.at(part.first), out + (part.flat - flat), part.count);
+        });
+    }
+
+    double squares() const {
+        return sum_of_squares(fragment.count, [this](std::size_t first, std::size_t count, float *scratch) {
+            read(first, count, scratch);
+            return scratch;
         });
     }
 

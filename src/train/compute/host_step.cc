@@ -22,7 +22,7 @@ std::size_t first_overflow(const HostStep &s) {
         const std::size_t flat = s.fragment.first + i, n = std::min(kStepBlock, s.fragment.count - i);
         const std::size_t first =
             s.rule.first_overflow(s.state.parameters + flat, s.state.momentum ? s.state.momentum + flat : nullptr,
-                                  s.average.read(i, n, scratch.data()), s.penalty, n);
+                                  s.average.read(i, n, scratch.data()), s.factors, n);
         if (first != n) return i + first;
     }
     return s.fragment.count;
@@ -59,7 +59,7 @@ bool step_chunk(const HostStep &s, std::size_t chunk, SumOfSquares &moved) {
     for (std::size_t flat = begin; flat < end; flat += kStepBlock) {
         const std::size_t n = std::min(kStepBlock, end - flat);
         float *const p = s.state.parameters + flat, *const v = s.state.momentum ? s.state.momentum + flat : nullptr;
-        s.rule.step(p, v, s.average.read(flat - s.fragment.first, n, scratch.data()), s.penalty, n, moved);
+        s.rule.step(p, v, s.average.read(flat - s.fragment.first, n, scratch.data()), s.factors, n, moved);
         if (s.parameters) publish_block(s, flat, n);
         small = small && all_below(p, kSmallMagnitude, n) && (!v || all_below(v, kSmallMagnitude, n));
         if (hashes_blocks) hash(of_parameters, p, flat + n == end, s.state.survey.parameters);
@@ -73,7 +73,7 @@ bool step_chunk(const HostStep &s, std::size_t chunk, SumOfSquares &moved) {
 
 std::size_t HostStep::make(double &squares) const {
     state.take_survey();
-    const bool safe = state.keeps_survey && state.survey.small && average.is_small() && rule.is_tame(penalty);
+    const bool safe = state.keeps_survey && state.survey.small && average.is_small() && OuterRule::is_tame(factors);
     if (const std::size_t overflow = safe ? fragment.count : first_overflow(*this); overflow != fragment.count) return overflow;
 
     const std::size_t first = fragment.first / kSurveyChunk,

@@ -16,7 +16,7 @@ struct HostStep {
     OuterState &state;
     const Fragment &fragment;
     const StoredAverage &average;
-    double penalty;
+    StepFactors factors;
     const std::vector<Parameter> *parameters;  ///< in host memory; they get the new values. NULL: none do
 
     /// As Arithmetic::step().

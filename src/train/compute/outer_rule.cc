@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <array>
+#include <bit>
 #include <cmath>
 
 #include "base/float_mode.h"
@@ -10,17 +11,18 @@
 
 namespace pccl::train {
 
-double OuterRule::step(float *p, float *v, const float *g, double penalty, std::size_t count) const {
+double OuterRule::step(float *p, float *v, const float *g, const StepFactors &factors, std::size_t count) const {
     const FloatMode mode;
     SumOfSquares moved;
-    step(p, v, g, penalty, count, moved);
+    step(p, v, g, factors, count, moved);
     return moved.total();
 }
 
-void OuterRule::step(float *p, float *v, const float *g, double penalty, std::size_t count, SumOfSquares &moved) const {
-    const float rate = config_.outer_learning_rate, momentum = config_.outer_momentum;
+void OuterRule::step(float *p, float *v, const float *g, const StepFactors &factors, std::size_t count,
+                     SumOfSquares &moved) const {
+    const float rate = factors.rate, momentum = factors.momentum;
     if (penalized_)
-        clipped_heavy_ball(p, v, g, rate, momentum, static_cast<float>(penalty), config_.clip_momentum, count, moved);
+        clipped_heavy_ball(p, v, g, rate, momentum, static_cast<float>(factors.penalty), config_.clip_momentum, count, moved);
     else if (config_.outer_optimizer == pcclOuterSgd)
         sgd(p, g, rate, count);
     else if (config_.outer_optimizer == pcclOuterHeavyBall)
@@ -31,27 +33,44 @@ void OuterRule::step(float *p, float *v, const float *g, double penalty, std::si
 
 /// With magnitudes below 2^96, a step cannot overflow: the new momentum is below 2^96 + 2^96 = 2^97, and a parameter changes by
 /// at most 2^20 (2^96 + 2^97) < 2^118.
-bool OuterRule::is_tame(double penalty) const {
-    return std::abs(config_.outer_learning_rate) <= 0x1p20F && std::abs(config_.outer_momentum) <= 1.0F && penalty >= 1.0;
+bool OuterRule::is_tame(const StepFactors &factors) {
+    return std::abs(factors.rate) <= 0x1p20F && std::abs(factors.momentum) <= 1.0F && factors.penalty >= 1.0;
 }
 
-bool OuterRule::is_safe(const float *p, const float *v, const float *g, double penalty, std::size_t count) const {
-    return is_tame(penalty) && all_below(g, kSmallMagnitude, count) && all_below(p, kSmallMagnitude, count) &&
+bool OuterRule::is_safe(const float *p, const float *v, const float *g, const StepFactors &factors, std::size_t count) {
+    return is_tame(factors) && all_below(g, kSmallMagnitude, count) && all_below(p, kSmallMagnitude, count) &&
            (!v || all_below(v, kSmallMagnitude, count));
 }
 
-std::size_t OuterRule::first_overflow(const float *p, const float *v, const float *g, double penalty, std::size_t count) const {
-    if (is_safe(p, v, g, penalty, count)) return count;
+std::size_t OuterRule::first_overflow(const float *p, const float *v, const float *g, const StepFactors &factors,
+                                      std::size_t count) const {
+    if (is_safe(p, v, g, factors, count)) return count;
     std::array<float, 1024> parameters, momentum;
     for (std::size_t i = 0; i < count; i += parameters.size()) {
         const std::size_t n = std::min(parameters.size(), count - i);
         std::copy_n(p + i, n, parameters.data());
         if (v) std::copy_n(v + i, n, momentum.data());
-        static_cast<void>(step(parameters.data(), v ? momentum.data() : nullptr, g + i, penalty, n));
+        static_cast<void>(step(parameters.data(), v ? momentum.data() : nullptr, g + i, factors, n));
         const std::size_t first = std::min(first_not_finite(parameters.data(), n), v ? first_not_finite(momentum.data(), n) : n);
         if (first != n) return i + first;
     }
     return count;
+}
+
+StepFactors OuterRule::factors(const Counters &counters) const {
+    return {penalty(counters), config_.outer_learning_rate, config_.outer_momentum};
+}
+
+std::uint64_t OuterRule::pack(const StepFactors &factors) const {
+    if (config_.outer_optimizer != pcclOuterAuto) return std::bit_cast<std::uint64_t>(factors.penalty);
+    return std::bit_cast<std::uint64_t>(std::array{factors.rate, factors.momentum});
+}
+
+StepFactors OuterRule::unpack(std::uint64_t word) const {
+    if (config_.outer_optimizer != pcclOuterAuto)
+        return {std::bit_cast<double>(word), config_.outer_learning_rate, config_.outer_momentum};
+    const auto [rate, momentum] = std::bit_cast<std::array<float, 2>>(word);
+    return {.rate = rate, .momentum = momentum};
 }
 
 double OuterRule::penalty(const Counters &counters) const {

@@ -5,9 +5,11 @@
 #pragma once
 
 #include <cstddef>
+#include <cstdint>
 
 #include <pccl/train.h>
 
+#include "train/compute/step_factors.h"
 #include "train/compute/vector.h"
 #include "train/method.h"
 #include "train/state/outer_state.h"
@@ -24,24 +26,29 @@ public:
 
     /// Changes parameters `p` and momentum `v` (NULL if there is none) by the averaged pseudo-gradient `g`. With pcclMethodCO2
     /// returns the sum of the squares of p's changes.
-    double step(float *p, float *v, const float *g, double penalty, std::size_t count) const;
+    double step(float *p, float *v, const float *g, const StepFactors &factors, std::size_t count) const;
 
     /// As step(), for a part of a fragment. If measures_moves(), the squares are added to `moved`.
-    void step(float *p, float *v, const float *g, double penalty, std::size_t count, SumOfSquares &moved) const;
+    void step(float *p, float *v, const float *g, const StepFactors &factors, std::size_t count, SumOfSquares &moved) const;
     bool measures_moves() const { return penalized_; }
     /// True if no step overflows whose operands are all below kSmallMagnitude.
-    bool is_tame(double penalty) const;
+    static bool is_tame(const StepFactors &factors);
     /// The first element whose new parameter or momentum would not be finite; `count` if all would be finite. Changes nothing.
-    std::size_t first_overflow(const float *p, const float *v, const float *g, double penalty, std::size_t count) const;
+    std::size_t first_overflow(const float *p, const float *v, const float *g, const StepFactors &factors,
+                               std::size_t count) const;
 
-    /// The divisor of the next average: 1, except for pcclMethodCO2.
-    double penalty(const Counters &counters) const;
+    /// The factors of the next step, except for pcclOuterAuto (auto_rule.h).
+    StepFactors factors(const Counters &counters) const;
+    /// The factors that the configuration does not give, in one word, for a peer that repeats the step.
+    std::uint64_t pack(const StepFactors &factors) const;
+    StepFactors unpack(std::uint64_t word) const;
 
     /// Records how far the outer parameters have moved, for later penalties. `squares` is the sum of the squares of all changes.
     void moved(Counters &counters, double squares) const;
 
 private:
-    bool is_safe(const float *p, const float *v, const float *g, double penalty, std::size_t count) const;
+    double penalty(const Counters &counters) const;
+    static bool is_safe(const float *p, const float *v, const float *g, const StepFactors &factors, std::size_t count);
 
     const pcclTrainerConfig_t config_;
     const bool penalized_;

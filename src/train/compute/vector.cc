@@ -107,6 +107,15 @@ void overlay_here(float *x, float *q, const float *p, const float *delta, float 
     });
 }
 
+void add_squares_here(float *lanes, const float *x, std::size_t count) {
+    for (std::size_t first = 0; first < count; first += device::kSquareLanes) {
+        each(std::min(device::kSquareLanes, count - first), [=](auto d, std::size_t i) HWY_ATTR {
+            const auto value = hn::LoadU(d, x + first + i);
+            hn::StoreU(hn::Add(hn::LoadU(d, lanes + i), hn::Mul(value, value)), d, lanes + i);
+        });
+    }
+}
+
 /// The first of `count` elements whose exponent bits are at least `least`; `count` if there is none. It compares integers, so
 /// floating-point modes have no effect and nothing traps.
 std::size_t first_of_exponent_here(const float *x, std::int32_t least, std::size_t count) {
@@ -179,6 +188,7 @@ HWY_EXPORT(nesterov_here);
 HWY_EXPORT(clipped_heavy_ball_here);
 HWY_EXPORT(mix_here);
 HWY_EXPORT(overlay_here);
+HWY_EXPORT(add_squares_here);
 HWY_EXPORT(first_of_exponent_here);
 HWY_EXPORT(widen_here);
 HWY_EXPORT(narrow_here);
@@ -302,6 +312,11 @@ double squared_distance(const float *a, const float *b, std::size_t count) {
         sum.add(between.data(), n);
     }
     return sum.total();
+}
+
+void add_squares(float *lanes, const float *x, std::size_t count) {
+    const FloatMode mode;
+    HWY_DYNAMIC_DISPATCH(add_squares_here)(lanes, x, count);
 }
 
 void mix(float *x, const float *p, float own, std::size_t count) {

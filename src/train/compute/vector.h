@@ -51,6 +51,8 @@ void clipped_heavy_ball(float *p, float *v, const float *g, float rate, float mo
                         std::size_t count, SumOfSquares &moved);
 /// The sum of the squares of a - b.
 double squared_distance(const float *a, const float *b, std::size_t count);
+/// Adds the square of element i to lane i mod device::kSquareLanes.
+void add_squares(float *lanes, const float *x, std::size_t count);
 
 /// x = own x + (1 - own) p.
 void mix(float *x, const float *p, float own, std::size_t count);

@@ -91,6 +91,8 @@ Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
     if (interrupted_ && !was_interrupted) return interruption();
     std::vector<FlightRecord> records(layout_.fragments.size());
     if (state_.counters.held == Held::average) records.front().kind = kWithAverage;
+    std::vector<StepFactors> planned = planned_;
+    std::vector<std::uint64_t> outliers(records.size());
     complete = admission_.state() != Admission::State::receives_again;
     std::vector<std::pair<const Fragment *, ReadFragment>> residuals, arrived;
     for (std::size_t i = 0; i < flights_.size(); ++i) {
@@ -100,6 +102,8 @@ Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
         const std::size_t index = flights_[i].fragment;
         records[index] = {average.nothing ? kWithoutAverage : kWithAverage, flights_[i].apply_at, average.average_s,
                           average.step_s};
+        planned[index] = average.factors.value_or(StepFactors{});
+        outliers[index] = average.outliers.own ? 1 : 0;
         if (!replaces_residual(average)) continue;
         const Fragment &fragment = layout_.fragments[index];
         residuals.emplace_back(&fragment,
@@ -108,6 +112,15 @@ Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
                                });
     }
     own.put("flights", records.data(), records.size());
+    if (method_.is_automatic()) {
+        for (std::size_t i = 0; i < records.size(); ++i) {
+            if (records[i].kind != kWithAverage) planned[i] = {};  // members compare these bytes
+        }
+        own.put("factors", planned.data(), planned.size());
+        own.put("outliers", outliers.data(), outliers.size());
+    }
+    if (method_.merge == Merge::carry && !flights_.empty())
+        own.refer_to("pseudo-gradient", state_.pseudo_gradient, state_.average_size * sizeof(float));
     for (std::size_t i = 0; i < records.size() && complete; ++i) {
         if (records[i].kind == kWithAverage)
             arrived.emplace_back(&layout_.fragments[i], std::bind_front(&StoredAverage::copy, &averages_[i]));
@@ -122,11 +135,13 @@ bool OuterTrainer::fits(const OwnState &own) const {
     const auto fills = [&](const char *name, const float *buffer) {
         return buffer ? own.has_size(name, state_.size * sizeof(float)) : !own.has(name);
     };
-    const bool sizes = own.has_size("round", sizeof(RoundRecord)) &&
-                       own.has_size("fragments", fragments * sizeof(FragmentRecord)) &&
-                       own.has_size("flights", fragments * sizeof(FlightRecord)) && fills("start", state_.start) &&
-                       fills("overlay momentum", state_.start) && fills("left", state_.left) &&
-                       fills("residual", state_.residual) && fills("average", state_.average);
+    const bool sizes =
+        own.has_size("round", sizeof(RoundRecord)) && own.has_size("fragments", fragments * sizeof(FragmentRecord)) &&
+        own.has_size("flights", fragments * sizeof(FlightRecord)) && fills("start", state_.start) &&
+        fills("overlay momentum", state_.start) && fills("left", state_.left) && fills("residual", state_.residual) &&
+        fills("average", state_.average) && own.has_size("factors", fragments * sizeof(StepFactors)) &&
+        own.has_size("outliers", fragments * sizeof(std::uint64_t)) &&
+        own.has_size("pseudo-gradient", state_.average_size * sizeof(float));
     if (!sizes || (sharded_ && !sharded_->fits(own, layout_.fragments.front().count))) return false;
     const auto records = fragments_of(own, layout_);
     for (std::size_t i = 0; i < fragments; ++i) {
@@ -170,7 +185,14 @@ Status OuterTrainer::resume_flights(const OwnState *own) {
     shared_flights_.assign(layout_.fragments.size(), {});
     arithmetic_->zero(state_.average, state_.average_size);
     if (state_.residual) arithmetic_->copy(state_.residual, state_.next_residual, state_.size);  // for collect()
+    const bool carries = method_.merge == Merge::carry;
+    if (carries) arithmetic_->zero(state_.pseudo_gradient, state_.average_size);
     Status outcome = arithmetic_->wait();
+    if (own && carries && outcome) outcome = own->get_buffer("pseudo-gradient", state_.pseudo_gradient);
+    std::vector<std::uint64_t> outliers(planned_.size());
+    if (own) own->get("outliers", outliers.data());
+    std::ranges::fill(planned_, StepFactors{});
+    if (sends) own->get("factors", planned_.data());
     if (sends) own->get("flights", shared_flights_.data());
     for (std::size_t i = 0; i < layout_.fragments.size(); ++i) {
         const Fragment &fragment = layout_.fragments[i];
@@ -196,6 +218,8 @@ Status OuterTrainer::resume_flights(const OwnState *own) {
         average.nothing = records[flight.fragment].kind != kWithAverage;
         average.average_s = records[flight.fragment].average_s;
         average.step_s = records[flight.fragment].step_s;
+        if (method_.is_automatic()) average.factors = planned_[flight.fragment];
+        average.outliers.own = outliers[flight.fragment] != 0;
         averager_->restore(std::move(average));
     }
     return {};

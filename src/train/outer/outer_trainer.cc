@@ -8,7 +8,6 @@
 
 #include <pccl/extend.h>
 
-#include "base/arguments.h"
 #include "base/trainer_tags.h"
 #include "train/average/sparse_average.h"
 #include "train/compute/host_step.h"
@@ -27,7 +26,7 @@ constexpr std::uint32_t kStaleRounds = 3;  // a peer without a finite contributi
 
 OuterTrainer::OuterTrainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives,
                            std::vector<Parameter> parameters)
-    : Trainer(config, std::move(collectives), std::move(parameters)), rule_(config_) {}
+    : Trainer(config, std::move(collectives), std::move(parameters)), rule_(config_), auto_rule_(config_) {}
 
 OuterTrainer::~OuterTrainer() {
     interrupted_ = true;
@@ -51,6 +50,8 @@ Status OuterTrainer::open() {
     if (!averaging) return averaging.error();
     averaging_ = std::move(*averaging);
     averages_.resize(layout_.fragments.size());
+    planned_.resize(layout_.fragments.size());
+    contributed_at_.resize(layout_.fragments.size());
     health_ = StateHealth(layout_.fragments.size());
     if (place_.host() && !config_.sharded && (method_.is_sparse() || !collectives_->repairs()))
         streams_ = std::make_unique<AverageStreams>();
@@ -84,12 +85,20 @@ void OuterTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
         if (state_.counters.held != Held::average) {
             arithmetic_->zero(state_.average, state_.size);
             averages_.front().reset(state_.average, layout_.fragments.front().count);
+            planned_.front() = {};
         }
         averages_.front().expand();
     } else {
         info.name = "pccl.flights";
         info.data = shared_flights_.data();
         info.count = shared_flights_.size() * sizeof(FlightRecord);
+        info.datatype = pcclUint8;
+        tensors.push_back(info);
+    }
+    if (method_.is_automatic()) {
+        info.name = "pccl.pending_factors";
+        info.data = planned_.data();
+        info.count = planned_.size() * sizeof(StepFactors);
         info.datatype = pcclUint8;
         tensors.push_back(info);
     }
@@ -130,6 +139,7 @@ Status OuterTrainer::advance(bool end_round) {
 
 Status OuterTrainer::count_step(bool end_round) {
     ++round_steps_;
+    ++steps_made_;
     if (participation_.step(presence_ >= Presence::called)) PCCL_TRY(return_to_run());
     // A round was made after the program's last is_due(), so it has not prepared its parameters.
     if (participation_.is_late()) return {};
@@ -163,13 +173,14 @@ Status OuterTrainer::land() {
     };
     bool has_average = false;
     PCCL_TRY(collect(has_average));
+    if (flight.contributed && method_.merge == Merge::carry) return carry(fragment, has_average);
     if (!is_absent() && !flight.contributed) remember();
     const bool replaces = flight.contributed && method_.merge == Merge::replace;
     bool published = false;
     if (has_average) PCCL_TRY(apply(fragment, replaces ? &published : nullptr));
     if (published) return {};
     if (!is_absent()) {
-        flight.contributed ? merge(fragment) : follow(fragment);
+        flight.contributed ? merge(fragment) : follow(fragment, state_.left);
     } else if (flight.contributed) {
         remember();
         participation_.leave_unmerged(flight.fragment);
@@ -206,7 +217,10 @@ Status OuterTrainer::begin_delayed(std::size_t index) {
     const Fragment &fragment = layout_.fragments[index];
     bool has_average = state_.counters.held == Held::average && admission_.state() != Admission::State::receives_again;
     state_.counters.held = Held::nothing;
-    if (!flights_.empty()) PCCL_TRY(collect(has_average));
+    if (!flights_.empty()) {
+        PCCL_TRY(collect(has_average));
+        if (health_.was_outlier()) publish(fragment, state_.start);  // this round began at the outlier, so its steps are dropped
+    }
     take_pseudo_gradient(fragment);
     bool published = false;
     if (has_average) PCCL_TRY(apply(fragment, state_.start || admission_.synchronizes_again() ? nullptr : &published));
@@ -277,10 +291,15 @@ Contribution OuterTrainer::buffers_for(std::size_t index) {
     else if (c.send == c.recv)
         c.refill = [this, &fragment, out = c.send] { static_cast<void>(averaging_->subtract(fragment, state_.parameters, out)); };
     c.optimistic = c.send == c.recv && !method_.is_sparse() && state_.size * sizeof(float) >= collectives_->large_state_bytes();
+    if (method_.is_automatic()) {
+        c.plan = [this, index, counters = state_.counters](const AverageMeasures &measures) {
+            return auto_rule_.factors(counters, index, measures);
+        };
+    }
     if (source_) {
         c.arrived = [source = source_.get(), index, result = c.result,
-                     penalty = rule_.penalty(state_.counters)](const Average &average) {
-            source->arrived(index, average.outcome && !average.nothing ? result : nullptr, penalty);
+                     fixed = rule_.factors(state_.counters)](const Average &average) {
+            source->arrived(index, average.outcome && !average.nothing ? result : nullptr, average.factors.value_or(fixed));
         };
     }
     return c;
@@ -298,13 +317,17 @@ Status OuterTrainer::launch(std::size_t index, bool entering) {
     if (c.last && round_steps_ == 0 && !weight_given_) c.weight = last_weight_;  // a further fragment with the same steps
     c.late = is_absent() || entering;
     c.entering = entering;
+    c.steps = std::max(round_steps_, steps_made_ - contributed_at_[index]);
     c.average_s = average_s_;
     c.step_s = is_absent() ? 0.0 : steps_s_ / static_cast<double>(std::max<std::uint64_t>(round_steps_, 1));
     c.not_finite = c.late ? kAllFinite : health_.not_finite();
     c.verify = config_.verify_every != 0 && state_.counters.outer_steps % config_.verify_every == 0;
     if (c.verify) status_.digest = c.digest = arithmetic_->digest(state_);
     PCCL_TRY(arithmetic_->wait());  // the averager's thread uses the pseudo-gradient from here on
-    if (sharded_) sharded_->set_penalty(status_.penalty = rule_.penalty(state_.counters));
+    if (sharded_) {
+        sharded_->set_factors(rule_.factors(state_.counters));
+        status_.penalty = rule_.factors(state_.counters).penalty;
+    }
     announce_arrival();
     averager_->launch(c);
     flights_.push_back(
@@ -312,6 +335,7 @@ Status OuterTrainer::launch(std::size_t index, bool entering) {
     round_start_ = collectives_->clock().now();
     if (is_absent()) return {};
     last_weight_ = c.weight;
+    contributed_at_[index] = steps_made_;
     steps_s_ = 0.0;
     forget_round();
     return {};
@@ -349,6 +373,8 @@ Status OuterTrainer::collect(bool &has_average) {
     using Stale = StateHealth::Stale;
     health_.note({average.own_stale ? Stale::this_peer : average.stale ? Stale::others : Stale::nobody, average.diverged});
     has_average = !average.nothing;
+    planned_[index_of(fragment)] = average.factors.value_or(StepFactors{});
+    note_outliers(fragment, average.outliers);
     participation_.set_others_continue(average.continues);
     if (replaces_residual(average) && streams_ && state_.pseudo_gradient == state_.average)
         streams_->commit_residual(average.world);
@@ -363,45 +389,8 @@ bool OuterTrainer::replaces_residual(const Average &average) const {
     return state_.next_residual && !average.nothing && rounded;
 }
 
-/// Counts and logs contributions and averages that are not finite. All members have the same information.
-Status OuterTrainer::note_contributions(const Fragment &fragment, const Average &average) {
-    status_.left_out = average.own_left_out;
-    if (average.step_overflow != kAllFinite) return note_step_overflow(fragment, average.step_overflow);
-    const bool overflows = average.overflow != kAllFinite;
-    if (average.left_out == 0 && !overflows) return {};
-    std::string words;
-    std::uint64_t peer = 0;
-    std::size_t element = average.overflow;
-    if (average.left_out != 0) {
-        peer = average.non_finite.peer();
-        element = average.non_finite.element();
-        words = "the contribution of peer " + std::to_string(peer) +
-                (average.own_left_out && peer == collectives_->self() ? " (this one)" : "") +
-                " is not finite: " + words_of(fragment, element) + " is infinite or not a number. ";
-        if (average.left_out > 1)
-            words += "In total, " + std::to_string(average.left_out) + " contributions are not finite" +
-                     (average.own_left_out && peer != collectives_->self() ? ", including this peer's. " : ". ");
-        if (config_.non_finite == pcclNonFiniteFail)
-            words += "The round fails because `non_finite` is pcclNonFiniteFail";
-        else if (average.counted == 0)
-            words += "No outer step is made";
-        else
-            words += "The average contains the other " + std::to_string(average.counted);
-    } else {
-        words = "the average is not finite although all contributions are: " + words_of(fragment, element) +
-                " overflows. No outer step is made";
-    }
-    note_not_finite(peer, element < fragment.count ? place_in(fragment, element).parameter : SIZE_MAX, words);
-    return config_.non_finite == pcclNonFiniteFail ? invalid(words) : Status{};
-}
-
-/// The state and the average are bit-identical at all members, so all members call this.
-Status OuterTrainer::note_step_overflow(const Fragment &fragment, std::size_t element) {
-    const std::string words =
-        "the outer step is not finite although the average is: " + words_of(fragment, element) +
-        " or its momentum overflows. The step is not applied. Use a smaller outer_learning_rate or outer_momentum";
-    note_not_finite(0, place_in(fragment, element).parameter, words);
-    return config_.non_finite == pcclNonFiniteFail ? invalid(words) : Status{};
+StepFactors OuterTrainer::factors_of(std::size_t fragment) const {
+    return method_.is_automatic() ? planned_[fragment] : rule_.factors(state_.counters);
 }
 
 Status OuterTrainer::apply(const Fragment &fragment, bool *published) {
@@ -410,67 +399,29 @@ Status OuterTrainer::apply(const Fragment &fragment, bool *published) {
     float *p = state_.parameters + fragment.first;
     double squares = 0.0;
     std::size_t overflow = fragment.count;
-    if (!sharded_) status_.penalty = rule_.penalty(state_.counters);
+    const StepFactors factors = factors_of(index_of(fragment));
+    if (!sharded_) status_.penalty = factors.penalty;
     if (sharded_) {  // the gathered values are the parameters after the step
         squares = squared_distance(average.expand(), p, fragment.count);
         std::copy_n(average.expand(), fragment.count, p);
     } else if (place_.host()) {
         const bool publishes = published && !is_absent() && are_on_host(parameters_);
-        overflow = HostStep{rule_, state_, fragment, average, status_.penalty, publishes ? &parameters_ : nullptr}.make(squares);
+        overflow = HostStep{rule_, state_, fragment, average, factors, publishes ? &parameters_ : nullptr}.make(squares);
         if (publishes) *published = overflow == fragment.count;
     } else {
         float *momentum = state_.momentum ? state_.momentum + fragment.first : nullptr;
-        overflow = arithmetic_->step(rule_, p, momentum, average.expand(), status_.penalty, fragment.count, squares);
+        overflow = arithmetic_->step(rule_, p, momentum, average.expand(), factors, fragment.count, squares);
         if (source_) PCCL_TRY(arithmetic_->wait());
     }
     if (source_ && overflow != fragment.count) source_->dropped(index_of(fragment));
     if (overflow != fragment.count) return note_step_overflow(fragment, overflow);
-    if (source_) source_->applied(index_of(fragment), average, status_.penalty);
+    if (source_) source_->applied(index_of(fragment), average, factors);
     if (method_.outer_step == OuterStep::penalized) rule_.moved(state_.counters, squares);
+    if (method_.is_automatic()) AutoRule::applied(state_.counters, index_of(fragment), factors);
     ++state_.counters.outer_steps;
     membership_->changed();
     status_.events |= PCCL_TRAINER_OUTER_STEP;
     return {};
-}
-
-/// Called when parameters of the fragment to merge are not finite. The next inner step would spread that to all fragments, so all
-/// fragments take the outer parameters. The other fragments are in the middle of a round, which is lost.
-void OuterTrainer::heal(const Fragment &merged) {
-    pcclLogWarning("parameters of this peer are infinite or not a number. They are replaced by the outer parameters");
-    for (const Fragment &other : layout_.fragments) {
-        const std::size_t first = &other == &merged ? kAllFinite : not_finite_in(other);
-        if (first == kAllFinite) continue;
-        health_.set_replaced(index_of(other), first);
-        publish(other);
-    }
-    publish(merged);
-}
-
-/// The first parameter that is not finite, as an element of the fragment.
-std::size_t OuterTrainer::not_finite_in(const Fragment &fragment) const {
-    const std::size_t first = arithmetic_->first_not_finite(fragment);
-    return first == fragment.count ? kAllFinite : first;
-}
-
-/// Sets the caller's parameters after the outer step of a fragment, for methods without a delay of a round.
-void OuterTrainer::merge(const Fragment &fragment) {
-    const bool mixes = method_.merge == Merge::mix;
-    const float own = mixes ? config_.mixing : 0.0F;
-    if (mixes && not_finite_in(fragment) != kAllFinite) return heal(fragment);
-    if (own == 0.0F) return publish(fragment);
-    arithmetic_->mix(fragment, state_.parameters, own);
-}
-
-/// Sets the start of the next round: the outer parameters or, in eager DiLoCo, the outer parameters moved by this peer's share of
-/// the average in flight.
-void OuterTrainer::restart(const Fragment &fragment) {
-    if (!state_.start) return publish(fragment);
-    const auto peers = static_cast<float>(std::max<std::uint32_t>(membership_->world(), 1));
-    const float momentum = config_.outer_optimizer == pcclOuterSgd ? 0.0F : config_.outer_momentum;
-    float *const own = pseudo_gradient_of(fragment);  // without momentum it is its own momentum, and does not change
-    arithmetic_->overlay(state_.start + fragment.first, state_.overlay_momentum ? state_.overlay_momentum + fragment.first : own,
-                         state_.parameters + fragment.first, own, config_.outer_learning_rate / peers, momentum, fragment.count);
-    publish(fragment, state_.start);
 }
 
 /// Admits newcomers and repairs states. All members do this at the same point of the run.
@@ -555,6 +506,7 @@ Status OuterTrainer::on_synchronized(const SyncResult &result) {
 /// The program gets the outer parameters next, and its round begins there.
 void OuterTrainer::restart_from_outer_state() {
     health_.parameters_renewed();
+    std::ranges::fill(contributed_at_, steps_made_);
     if (!state_.start) return;
     arithmetic_->copy(state_.parameters, state_.start, state_.size);
     if (state_.overlay_momentum) arithmetic_->zero(state_.overlay_momentum, state_.size);
@@ -675,21 +627,8 @@ Status OuterTrainer::return_to_run() {
     for (const std::size_t index : participation_.take_unmerged())
         arithmetic_->mix(layout_.fragments[index], state_.left, config_.mixing);
     for (const Fragment &fragment : layout_.fragments)
-        follow(fragment);
+        follow(fragment, state_.left);
     return {};
-}
-
-/// Moves the program's parameters as far as the start point has moved from `left`, so that its own steps stay in them.
-void OuterTrainer::follow(const Fragment &fragment) {
-    const float *start = state_.start ? state_.start : state_.parameters;
-    const std::size_t first = arithmetic_->subtract(fragment, state_.left, state_.left + fragment.first);
-    if (first != fragment.count) {
-        health_.set_replaced(index_of(fragment), first);
-        return arithmetic_->store(fragment, start);
-    }
-    float *const left = state_.left + fragment.first;
-    arithmetic_->overlay(left, left, start + fragment.first, left, 1.0F, 0.0F, fragment.count);  // start - left
-    arithmetic_->store(fragment, state_.left);
 }
 
 }  // namespace pccl::train

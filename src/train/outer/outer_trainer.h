@@ -26,6 +26,7 @@
 #include "train/average/sharded_step.h"
 #include "train/catch_up/state_follower.h"
 #include "train/catch_up/state_source.h"
+#include "train/compute/auto_rule.h"
 #include "train/compute/outer_rule.h"
 #include "train/outer/admission.h"
 #include "train/outer/attendance.h"
@@ -95,16 +96,11 @@ private:
         return static_cast<std::size_t>(&fragment - layout_.fragments.data());
     }
     void take_pseudo_gradient(const Fragment &fragment);
-    Status note_contributions(const Fragment &fragment, const Average &average);
-    std::size_t not_finite_in(const Fragment &fragment) const;
-    void heal(const Fragment &merged);
     Contribution buffers_for(std::size_t fragment);
     Status launch(std::size_t fragment, bool entering = false);
     /// `published`: if it is not NULL, the step may write the new outer parameters to the program's, and then sets it.
     Status apply(const Fragment &fragment, bool *published = nullptr);
-    Status note_step_overflow(const Fragment &fragment, std::size_t element);
-    void merge(const Fragment &fragment);
-    void restart(const Fragment &fragment);
+    StepFactors factors_of(std::size_t fragment) const;
     bool delayed() const;
     bool is_called() const;
     bool has_schedule() const;
@@ -113,8 +109,21 @@ private:
     Status miss_round();
     Status leave_for_newcomers();
     Status return_to_run();
-    void follow(const Fragment &fragment);
     bool replaces_residual(const Average &average) const;
+
+    // In outer_merge.cc.
+    void merge(const Fragment &fragment);
+    Status carry(const Fragment &fragment, bool has_average);
+    void keep_unsent(const Fragment &fragment);
+    void restart(const Fragment &fragment);
+    void follow(const Fragment &fragment, float *from);
+    void heal(const Fragment &merged);
+    std::size_t not_finite_in(const Fragment &fragment) const;
+
+    // In outer_faults.cc.
+    Status note_contributions(const Fragment &fragment, const Average &average);
+    void note_outliers(const Fragment &fragment, const Outliers &outliers);
+    Status note_step_overflow(const Fragment &fragment, std::size_t element);
 
     // In outer_admission.cc.
     Status enter() override;
@@ -142,22 +151,27 @@ private:
     Status resume_flights(const OwnState *own);
 
     const OuterRule rule_;
-    std::optional<Rounds> rounds_;             ///< has a value after open()
-    std::unique_ptr<Arithmetic> averaging_;    ///< of the averager's thread
-    std::vector<StoredAverage> averages_;      ///< by fragment
-    std::optional<Difference> difference_;     ///< of the average in flight
-    std::unique_ptr<AverageStreams> streams_;  ///< or NULL
-    std::unique_ptr<ShardedStep> sharded_;     ///< or NULL
-    std::unique_ptr<Reducer> whole_;           ///< or NULL
-    std::unique_ptr<Averager> averager_;       ///< uses sharded_ or whole_
-    std::deque<Flight> flights_;               ///< in order of launch
-    std::uint64_t round_steps_ = 0;            ///< inner steps made here since the last contribution
+    const AutoRule auto_rule_;
+    std::optional<Rounds> rounds_;               ///< has a value after open()
+    std::unique_ptr<Arithmetic> averaging_;      ///< of the averager's thread
+    std::vector<StoredAverage> averages_;        ///< by fragment
+    std::vector<StepFactors> planned_;           ///< by fragment: pcclOuterAuto's step for the average that has arrived
+    std::optional<Difference> difference_;       ///< of the average in flight
+    std::unique_ptr<AverageStreams> streams_;    ///< or NULL
+    std::unique_ptr<ShardedStep> sharded_;       ///< or NULL
+    std::unique_ptr<Reducer> whole_;             ///< or NULL
+    std::unique_ptr<Averager> averager_;         ///< uses sharded_ or whole_
+    std::deque<Flight> flights_;                 ///< in order of launch
+    std::uint64_t round_steps_ = 0;              ///< inner steps made here since the last contribution
+    std::uint64_t steps_made_ = 0;               ///< by this program
+    std::vector<std::uint64_t> contributed_at_;  ///< by fragment: `steps_made_` at its last contribution
     Clock::Time round_start_;
     Clock::Time left_at_;               ///< the end of the program's last call
     double steps_s_ = 0.0;              ///< time of the inner steps since the last contribution
     double average_s_ = 0.0;            ///< time of the last average
     std::uint64_t quiet_at_ = 0;        ///< the inner step at which the run began or ended, with no steps to average
     double last_weight_ = 0.0;          ///< of the last contribution
+    std::uint64_t own_outliers_ = 0;    ///< contributions of this peer that were outliers
     std::uint32_t launched_world_ = 0;  ///< of the last average
 
     Admission admission_;

@@ -42,6 +42,9 @@ public:
         PCCL_ASSERT(not_finite_ == kAllFinite);
         not_finite_ = element;
     }
+    /// Whether this peer's contribution to the last average was an outlier. Its parameters are then of no use.
+    bool was_outlier() const { return was_outlier_; }
+    void set_outlier(bool outlier) { was_outlier_ = outlier; }
     /// The program has the outer parameters.
     void parameters_renewed() { std::ranges::fill(replaced_, kAllFinite); }
     /// This peer is out of the run.
@@ -50,6 +53,7 @@ public:
 private:
     Damage damage_;
     std::size_t not_finite_ = kAllFinite;
+    bool was_outlier_ = false;
     std::vector<std::size_t> replaced_;  ///< by fragment
 };
 

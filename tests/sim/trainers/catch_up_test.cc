@@ -136,7 +136,8 @@ TEST_P(CatchUp, OnlyTheCountersAreSentAtTheAdmission) {
         // With equal steps at all peers, a newcomer that counted as zeros would slow the run down.
         Scene alone(settings(), seed, 0);
         alone.run();
-        const bool is_linear = GetParam().method <= pcclMethodEagerDiLoCo && !settings().sharded;
+        const bool is_linear =
+            GetParam().method <= pcclMethodEagerDiLoCo && !settings().sharded && settings().outer_optimizer != pcclOuterAuto;
         EXPECT_TRUE(!is_linear || std::abs(newcomer.b[0] / alone.programs[0].b[0] - 1.0F) < 1e-4F) << newcomer.b[0];
     }
 }
@@ -170,7 +171,10 @@ INSTANTIATE_TEST_SUITE_P(
     Methods, CatchUp,
     testing::Values(Case{"DiLoCo", pcclMethodDiLoCo}, Case{"Async", pcclMethodAsyncDiLoCo}, Case{"Eager", pcclMethodEagerDiLoCo},
                     Case{"CO2", pcclMethodCO2, pcclNewcomersResync}, Case{"Streaming", pcclMethodStreamingDiLoCo},
-                    Case{"Sparse", pcclMethodSparse},
+                    Case{"Sparse", pcclMethodSparse}, Case{"Auto", pcclMethodDiLoCo, pcclNewcomersDrain, automatic},
+                    Case{"AsyncAuto", pcclMethodAsyncDiLoCo, pcclNewcomersDrain, automatic},
+                    Case{"StreamingAuto", pcclMethodStreamingDiLoCo, pcclNewcomersDrain, automatic},
+                    Case{"SparseAuto", pcclMethodSparse, pcclNewcomersDrain, automatic},
                     Case{"Weighted", pcclMethodDiLoCo, pcclNewcomersDrain, [](pcclTrainerConfig_t &c) { c.weighted = true; }},
                     Case{"Sharded", pcclMethodAsyncDiLoCo, pcclNewcomersDrain, [](pcclTrainerConfig_t &c) { c.sharded = true; }},
                     Case{"Quorum", pcclMethodDiLoCo, pcclNewcomersDrain, [](pcclTrainerConfig_t &c) { c.quorum = 2; }}),

@@ -1,5 +1,6 @@
 #include "sim/trainers/collectives.h"
 
+#include "base/trainer_tags.h"
 #include "sim/trainers/fetch.h"
 #include "unit/train_streamed.h"
 
@@ -141,8 +142,9 @@ Status SimulatedCollectives::await(std::uint64_t tag, train::ReduceReport &repor
     const auto result = simulation_.result(done.call, pending->reduce.descriptor);
     std::ranges::copy(result, static_cast<std::byte *>(pending->reduce.recv));
     // A sharded step ends without its reduce-scatter if the summary counts no contribution.
-    const bool is_summary = pending->reduce.descriptor.src_descriptor.datatype == pcclDouble && !result.empty();
-    if (is_summary && *static_cast<const double *>(pending->reduce.recv) == 0.0) to_repeat_.erase(tag + 3);
+    const bool is_summary = tag >= trainer_tags::kRounds && tag % trainer_tags::kPerAverage == trainer_tags::kSummary;
+    if (is_summary && *static_cast<const double *>(pending->reduce.recv) == 0.0)
+        to_repeat_.erase(tag - trainer_tags::kSummary + trainer_tags::kScatter);
     if (const auto &reduce = pending->reduce; reduce.sparse)
         train::sparse_input(*reduce.sparse, static_cast<const float *>(reduce.send), reduce.residual).write_residual();
     report = {simulation_.took_part(done.call), result.size(), result.size()};

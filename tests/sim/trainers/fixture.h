@@ -19,8 +19,14 @@ struct Case {
     pcclMethod_t method;
     pcclNewcomers_t newcomers = pcclNewcomersDrain;
     void (*configure)(pcclTrainerConfig_t &) = [](pcclTrainerConfig_t &) {};
-    bool spoils = false;  ///< one contribution is not finite
+    bool spoils = false;  ///< one contribution is not finite; with pcclOuterAuto, it is an outlier
 };
+
+inline void automatic(pcclTrainerConfig_t &config) { config.outer_optimizer = pcclOuterAuto; }
+inline void automatic_and_sharded(pcclTrainerConfig_t &config) {
+    automatic(config);
+    config.sharded = true;
+}
 
 /// The number of seeds, which vary delays and the start of background threads.
 inline std::uint64_t seeds() {

@@ -175,7 +175,8 @@ protected:
     /// With other methods, the outer parameters do not move by the mean of the contributions.
     static bool counts_steps() {
         const auto method = config().method;
-        return !config().weighted && method != pcclMethodEagerDiLoCo && method != pcclMethodCO2;
+        return !config().weighted && method != pcclMethodEagerDiLoCo && method != pcclMethodCO2 &&
+               config().outer_optimizer != pcclOuterAuto;
     }
     static pcclTrainerConfig_t config() {
         auto config = defaults(4);
@@ -265,6 +266,7 @@ INSTANTIATE_TEST_SUITE_P(Methods, Late,
                                          Case{"WeightedDiLoCo", pcclMethodDiLoCo, pcclNewcomersDrain, weighted},
                                          Case{"ShardedDiLoCo", pcclMethodDiLoCo, pcclNewcomersDrain, sharded},
                                          Case{"Sparse", pcclMethodSparse, pcclNewcomersDrain, sends_all},
+                                         Case{"AsyncAuto", pcclMethodAsyncDiLoCo, pcclNewcomersDrain, automatic},
                                          Case{"Async", pcclMethodAsyncDiLoCo}, Case{"Eager", pcclMethodEagerDiLoCo},
                                          Case{"CO2", pcclMethodCO2, pcclNewcomersDrain, heavy_ball}),
                          [](const auto &of) { return of.param.name; });

@@ -210,7 +210,9 @@ private:
         const Sighting before = std::exchange(peer.last, sighting_of(peer));
         rules_.see_call(before, peer.last, events);
         const std::string path = checkpoint(peer.last.origin(), peer.last.outer_steps);
-        if (peer.outcome && peer.last.outer_steps <= 16 && !std::filesystem::exists(path)) EXPECT_TRUE(peer.trainer->save(path));
+        if (peer.outcome && peer.last.outer_steps <= 16 && !std::filesystem::exists(path)) {
+            EXPECT_TRUE(peer.trainer->save(path));
+        }
     }
 
     const pcclTrainerConfig_t config_;

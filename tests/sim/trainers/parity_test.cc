@@ -31,6 +31,8 @@ constexpr std::uint64_t kNever = ~std::uint64_t{0};
 constexpr int kSpoiled = 1;                     // a peer whose parameters are not finite
 const std::uint64_t kSpoiledStep = kSteps - 4;  // after this inner step
 
+constexpr float kOutlier = 1e6F;
+
 /// The contribution of a peer to an average: its parameters at the start of the round, less those at the end.
 struct Contribution {
     double weight = 1.0;
@@ -51,7 +53,8 @@ struct Run {
     std::uint64_t messages = 0, digest = 0;
     std::string misuse;
     bool ended = false;
-    bool spoiled = false;  ///< false: the peer that spoils has not made that step, because it was admitted later
+    bool spoiled = false;       ///< false: the peer that spoils has not made that step, because it was admitted later
+    std::size_t witnesses = 0;  ///< peers that have made that step
 
     std::uint64_t rounds_with_others(int id) const {
         return static_cast<std::uint64_t>(
@@ -85,7 +88,10 @@ public:
             train::descend(w_, id_, trainer_->status().inner_steps);
             spoiled_ = spoils_ && trainer_->status().inner_steps + 1 == kSpoiledStep;
             run_.spoiled |= spoiled_;
-            if (spoiled_) std::ranges::fill(w_, std::numeric_limits<float>::infinity());
+            run_.witnesses += trainer_->status().inner_steps + 1 == kSpoiledStep ? 1 : 0;
+            if (spoiled_)
+                std::ranges::fill(w_,
+                                  config_.outer_optimizer == pcclOuterAuto ? kOutlier : std::numeric_limits<float>::infinity());
             step();
         }
         if (log_.outcome) log_.outcome = trainer_->finish();
@@ -174,7 +180,7 @@ public:
     bool possible() const {
         const bool known = config_.method != pcclMethodStreamingDiLoCo && config_.method != pcclMethodCO2;
         const bool whole = config_.method != pcclMethodSparse || config_.sparse_bits == 32;
-        return known && whole && config_.outer_optimizer != pcclOuterNesterov;
+        return known && whole && config_.outer_optimizer != pcclOuterNesterov && config_.outer_optimizer != pcclOuterAuto;
     }
 
     /// The check for a peer that saw this round and the previous ones.
@@ -279,7 +285,12 @@ void expect_parity(const Run &run, const Script &script, const pcclTrainerConfig
         EXPECT_TRUE(log.outcome) << "peer " << id << ": " << log.outcome.what();
         EXPECT_EQ(log.events & PCCL_TRAINER_DIVERGED, 0U) << "peer " << id;
         EXPECT_TRUE(std::ranges::all_of(log.final, [](float x) { return std::isfinite(x); })) << "peer " << id;
-        if (script.spoils && script.victim == kPeers && (run.spoiled || !is_large_path())) {
+        if (config.outer_optimizer == pcclOuterAuto) {
+            if (script.spoils && script.victim == kPeers && run.witnesses == kPeers) {
+                EXPECT_NE(log.events & PCCL_TRAINER_OUTLIER, 0U) << "peer " << id << " has no event for the outlier";
+                EXPECT_LT(std::abs(log.final.front()) + std::abs(log.final.back()), 100.0F) << "the outlier is in the model";
+            }
+        } else if (script.spoils && script.victim == kPeers && (run.spoiled || !is_large_path())) {
             EXPECT_NE(log.events & PCCL_TRAINER_NON_FINITE, 0U)
                 << "peer " << id << " has no event for the contribution that is not finite";
         }
@@ -388,6 +399,10 @@ void sends_few(pcclTrainerConfig_t &config) {
     config.sparse_keep = 2;
     config.sparse_mean = pcclMeanOfSenders;
 }
+void automatic_and_overlapped(pcclTrainerConfig_t &config) {
+    automatic(config);
+    overlapped(config);
+}
 void clipped(pcclTrainerConfig_t &config) { config.clip_momentum = 0.05F; }
 void clipped_and_sharded(pcclTrainerConfig_t &config) {
     clipped(config);
@@ -416,7 +431,13 @@ INSTANTIATE_TEST_SUITE_P(
                     Case{"SpoiledShardedDiLoCo", pcclMethodDiLoCo, pcclNewcomersDrain, sharded_heavy_ball, true},
                     Case{"SpoiledOverlappedStreaming", pcclMethodStreamingDiLoCo, pcclNewcomersDrain, overlapped, true},
                     Case{"SpoiledEager", pcclMethodEagerDiLoCo, pcclNewcomersSharePending, unchanged, true},
-                    Case{"SpoiledShardedCO2", pcclMethodCO2, pcclNewcomersResync, clipped_and_sharded, true}),
+                    Case{"SpoiledShardedCO2", pcclMethodCO2, pcclNewcomersResync, clipped_and_sharded, true},
+                    Case{"SpoiledAuto", pcclMethodDiLoCo, pcclNewcomersDrain, automatic, true},
+                    Case{"SpoiledShardedAuto", pcclMethodDiLoCo, pcclNewcomersDrain, automatic_and_sharded, true},
+                    Case{"SpoiledStreamingAuto", pcclMethodStreamingDiLoCo, pcclNewcomersDrain, automatic_and_overlapped, true},
+                    Case{"SpoiledSparseAuto", pcclMethodSparse, pcclNewcomersDrain, automatic, true},
+                    Case{"SpoiledSharingAuto", pcclMethodAsyncDiLoCo, pcclNewcomersSharePending, automatic, true},
+                    Case{"ResyncingShardedAuto", pcclMethodCO2, pcclNewcomersResync, automatic_and_sharded}),
     [](const auto &of) { return of.param.name; });
 
 }  // namespace

@@ -1,0 +1,74 @@
+// Reports of contributions that were left out, and of steps that were not made: the status, the log and the run's page.
+#include <string>
+
+#include <pccl/extend.h>
+
+#include "base/arguments.h"
+#include "base/trainer_tags.h"
+#include "base/units.h"
+#include "train/outer/outer_trainer.h"
+
+namespace pccl::train {
+
+/// Counts and logs contributions and averages that are not finite. All members have the same information.
+Status OuterTrainer::note_contributions(const Fragment &fragment, const Average &average) {
+    status_.left_out = average.own_left_out || average.outliers.own;
+    if (average.step_overflow != kAllFinite) return note_step_overflow(fragment, average.step_overflow);
+    const bool overflows = average.overflow != kAllFinite;
+    if (average.left_out == 0 && !overflows) return {};
+    std::string words;
+    std::uint64_t peer = 0;
+    std::size_t element = average.overflow;
+    if (average.left_out != 0) {
+        peer = average.non_finite.peer();
+        element = average.non_finite.element();
+        words = "the contribution of peer " + std::to_string(peer) +
+                (average.own_left_out && peer == collectives_->self() ? " (this one)" : "") +
+                " is not finite: " + words_of(fragment, element) + " is infinite or not a number. ";
+        if (average.left_out > 1)
+            words += "In total, " + std::to_string(average.left_out) + " contributions are not finite" +
+                     (average.own_left_out && peer != collectives_->self() ? ", including this peer's. " : ". ");
+        if (config_.non_finite == pcclNonFiniteFail)
+            words += "The round fails because `non_finite` is pcclNonFiniteFail";
+        else if (average.counted == 0)
+            words += "No outer step is made";
+        else
+            words += "The average contains the other " + std::to_string(average.counted);
+    } else {
+        words = "the average is not finite although all contributions are: " + words_of(fragment, element) +
+                " overflows. No outer step is made";
+    }
+    note_not_finite(peer, element < fragment.count ? place_in(fragment, element).parameter : SIZE_MAX, words);
+    return config_.non_finite == pcclNonFiniteFail ? invalid(words) : Status{};
+}
+
+void OuterTrainer::note_outliers(const Fragment &fragment, const Outliers &outliers) {
+    health_.set_outlier(outliers.own);
+    if (outliers.count == 0) return;
+    ++status_.outlier_rounds;
+    status_.outlier_peer = outliers.peer;
+    status_.events |= PCCL_TRAINER_OUTLIER;
+    if (outliers.own) collectives_->show(trainer_tags::kOutlierRounds, static_cast<double>(++own_outliers_));
+    const bool is_named = outliers.peer == collectives_->self();
+    std::string words = "the contribution of peer " + std::to_string(outliers.peer) + (is_named ? " (this one)" : "");
+    if (layout_.fragments.size() > 1) words += " to fragment " + std::to_string(index_of(fragment));
+    if (outliers.count == 1) {
+        words += " is left out: it is ";
+    } else {
+        words += " and " + std::to_string(outliers.count - 1) + " more are left out" +
+                 (outliers.own && !is_named ? ", including this peer's" : "") + ": they are up to ";
+    }
+    words += short_number(outliers.ratio) + " times as large as the others. Check the peer's learning rate, data and hardware";
+    pcclLogWarning(words.c_str());
+}
+
+/// The state and the average are bit-identical at all members, so all members call this.
+Status OuterTrainer::note_step_overflow(const Fragment &fragment, std::size_t element) {
+    const std::string words =
+        "the outer step is not finite although the average is: " + words_of(fragment, element) +
+        " or its momentum overflows. The step is not applied. Use a smaller outer_learning_rate or outer_momentum";
+    note_not_finite(0, place_in(fragment, element).parameter, words);
+    return config_.non_finite == pcclNonFiniteFail ? invalid(words) : Status{};
+}
+
+}  // namespace pccl::train
