@@ -249,6 +249,7 @@ class OuterOptimizer(_Enum):
     SGD = 0
     HEAVY_BALL = 1
     NESTEROV = 2
+    AUTO = 3
 
 
 class Newcomers(_Enum):

@@ -133,6 +133,7 @@ nb::dict constants() {
     PCCL_PYTHON_VALUE(pcclOuterSgd);
     PCCL_PYTHON_VALUE(pcclOuterHeavyBall);
     PCCL_PYTHON_VALUE(pcclOuterNesterov);
+    PCCL_PYTHON_VALUE(pcclOuterAuto);
     PCCL_PYTHON_VALUE(pcclNewcomersDrain);
     PCCL_PYTHON_VALUE(pcclNewcomersSharePending);
     PCCL_PYTHON_VALUE(pcclNewcomersResync);

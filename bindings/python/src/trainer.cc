@@ -307,7 +307,7 @@ nb::tuple Trainer::to_tuple(const pcclTrainerStatus_t &s) const {
                           s.communicating_s, s.blocked_s, s.digest, s.penalty, s.push_weight, s.models_sent, s.models_undelivered,
                           s.models_received, s.models_refused, s.non_finite_rounds, s.non_finite_peer,
                           named ? nb::object(nb::str(names_[s.non_finite_tensor].c_str())) : nb::none(), s.left_out, s.late,
-                          s.rounds_missed, s.lineage);
+                          s.rounds_missed, s.lineage, s.outlier_rounds, s.outlier_peer);
 }
 
 template <class F> nb::tuple Trainer::reporting(const char *function, std::optional<double> timeout, F call) {
@@ -395,6 +395,7 @@ void bind_trainer(nb::module_ &module) {
     events["non_finite"] = PCCL_TRAINER_NON_FINITE;
     events["left"] = PCCL_TRAINER_LEFT;
     events["missed_round"] = PCCL_TRAINER_MISSED_ROUND;
+    events["outlier"] = PCCL_TRAINER_OUTLIER;
     module.attr("trainer_events") = events;
 }
 

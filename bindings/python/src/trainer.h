@@ -34,7 +34,7 @@ public:
     void join(std::optional<double> timeout);
     /// (events, world_size, contributors, outer_steps, inner_steps, tx_bytes, rx_bytes, communicating_s, blocked_s, digest,
     /// penalty, push_weight, models_sent, models_undelivered, models_received, models_refused, non_finite_rounds,
-    /// non_finite_peer, name of the tensor or None, left_out, late, rounds_missed).
+    /// non_finite_peer, name of the tensor or None, left_out, late, rounds_missed, lineage, outlier_rounds, outlier_peer).
     nb::tuple step(std::optional<double> timeout);
     nb::tuple end_round(std::optional<double> timeout);
     nb::tuple finish(std::optional<double> timeout, bool last_round);

@@ -15,7 +15,11 @@ from pccl import PCCLError
 from stepping import AVERAGING, GOSSIPING, Peer, run
 from world import all_at_once
 
-ALL = AVERAGING | GOSSIPING | {"Local": (methods.Local, {})}
+AUTOMATIC = {
+    f"{name}-auto": (AVERAGING[name][0], AVERAGING[name][1] | {"outer_optimizer": "auto"})
+    for name in ("DiLoCo", "Async-pending", "CO2-sharded", "Streaming", "Sparse")
+}
+ALL = AVERAGING | AUTOMATIC | GOSSIPING | {"Local": (methods.Local, {})}
 SAMPLE = pathlib.Path(__file__).with_name("samples") / "exact-2.checkpoint"
 END = 21
 Saved = dict[str, Any]
@@ -58,7 +62,7 @@ def test_resumed_run_has_the_bits_of_the_unbroken_run(master: str, name: str, co
     def resume(step: int, peer: Peer) -> tuple[bytes, float]:
         return complete(peer, states[peer.number][step])
 
-    for step in states[0] if name in ("Async-resync", "Streaming", "PushSum") else [15]:
+    for step in states[0] if name in ("Async-resync", "Streaming", "Streaming-auto", "PushSum") else [15]:
         assert run(master, ALL[name], functools.partial(resume, step), count) == unbroken, step
 
 
@@ -69,7 +73,7 @@ def test_single_peer_resumes_with_its_bits(master: str, name: str) -> None:
         assert complete(Peer(master, ALL[name]), state)[0] == bits
 
 
-@pytest.mark.parametrize("name", ["Async", "Async-pending", "Eager", "Streaming", "CO2-sharded", "PushSum"])
+@pytest.mark.parametrize("name", ["Async", "Async-pending", "Eager", "Streaming", "CO2-sharded", "PushSum", *AUTOMATIC])
 def test_peer_without_a_state_joins_the_resumed_run(master: str, name: str) -> None:
     [(states, _)] = run(master, ALL[name], saving, count=1)
 

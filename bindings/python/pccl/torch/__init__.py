@@ -2,7 +2,7 @@
 
     import pccl, pccl.torch
 
-    diloco = pccl.torch.DiLoCo(model, communicator=pccl.Communicator(), sync_every=100)
+    diloco = pccl.torch.DiLoCo(model, communicator=pccl.Communicator(), outer_optimizer="auto", sync_every=100)
     with diloco:                              # joins the run and receives the run's parameters
         for batch in data:
             loss(model(batch)).backward()

@@ -11,7 +11,7 @@ from ._trainer import Trainer, TrainerStatus
 class Callback:
     """The part that the callbacks of all frameworks share."""
 
-    def __init__(self, method: type[Trainer], **settings: Any) -> None:
+    def __init__(self, method: type[Trainer] | None = None, **settings: Any) -> None:
         self._method, self.settings = check_method(method), settings
         self.participant: Participant | None = None
         """The part in the present run, or in the last one."""
@@ -30,14 +30,14 @@ class Callback:
         return self.participant.status if self.participant else None
 
 
-def transformers_callback(method: type[Trainer], **settings: Any) -> Any:
+def transformers_callback(method: type[Trainer] | None = None, **settings: Any) -> Any:
     """Returns `TransformersCallback(method, **settings)`."""
     from ._transformers import TransformersCallback
 
     return TransformersCallback(method, **settings)
 
 
-def lightning_callback(method: type[Trainer], **settings: Any) -> Any:
+def lightning_callback(method: type[Trainer] | None = None, **settings: Any) -> Any:
     """Returns `LightningCallback(method, **settings)`."""
     from ._lightning import LightningCallback
 

@@ -43,7 +43,7 @@ class Island(OfThisProcess):
     `torch.distributed.init_process_group`:
 
         with pccl.torch.Island() as island:
-            with pccl.torch.DiLoCo(fully_shard(model), island=island, sync_every=100) as diloco:
+            with pccl.torch.DiLoCo(fully_shard(model), island=island, outer_optimizer="auto") as diloco:
                 ...
 
     `master` is the run's. The island is all processes of torch.distributed: shards of one model, or as `mesh` says, which has one

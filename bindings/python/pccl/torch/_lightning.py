@@ -29,14 +29,14 @@ class LightningCallback(Callback, _lightning.Callback):  # type: ignore[misc]
     """Makes a `lightning.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
     Args:
-        method: The class of a training method, such as `DiLoCo`.
+        method: The class of a training method, such as `DiLoCo`. Default: DiLoCo with `outer_optimizer="auto"`.
         settings: Those of `Participant` and of the method, such as `master` and `sync_every`.
 
     Example:
-        trainer = lightning.Trainer(..., callbacks=[pccl.torch.LightningCallback(DiLoCo, sync_every=100)])
+        trainer = lightning.Trainer(..., callbacks=[pccl.torch.LightningCallback(sync_every=100)])
     """
 
-    def __init__(self, method: Any, **settings: Any) -> None:
+    def __init__(self, method: Any = None, **settings: Any) -> None:
         super().__init__(method, **settings)
         self._loaded: list[dict[str, Any]] = []
         self._global_step = 0

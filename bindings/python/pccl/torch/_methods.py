@@ -201,7 +201,7 @@ class AsyncDiLoCo(Trainer):
 @accepting_old_settings
 @with_documented_settings
 class EagerDiLoCo(Trainer):
-    """AsyncDiLoCo in which each peer trains with its own newest contribution at once. The outer optimizer is SGD or Nesterov.
+    """AsyncDiLoCo in which each peer trains with its own newest contribution at once. The outer optimizer is not the heavy ball.
     Kale et al. 2025."""
 
     _METHOD = Method.EAGER_DILOCO
@@ -307,6 +307,7 @@ class CO2(Trainer):
         sync_every: int = 100,
         outer_lr: float = 1.0,
         outer_momentum: float = 0.2,
+        outer_optimizer: OuterOptimizer | str = OuterOptimizer.HEAVY_BALL,
         newcomers: Newcomers | str = Newcomers.DRAIN,
         penalty_mode: Penalty | str = Penalty.GAP_AWARE,
         penalty: float = 1.0,

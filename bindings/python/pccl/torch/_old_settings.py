@@ -8,7 +8,8 @@ import warnings
 from collections.abc import Container
 from typing import Any, TypeVar
 
-from .._arguments import integer
+from .._arguments import integer, parse_enum
+from .._enums import OuterOptimizer
 from .._old_names import attach, rename
 from ._settings import SETTINGS
 from ._trainer import Trainer
@@ -17,6 +18,7 @@ _Method = TypeVar("_Method", bound=Trainer)
 
 _RENAMED = {"fault": "on_peer_loss", "outer_learning_rate": "outer_lr"}
 _MILLISECONDS = {"round_ms": "round_s", "rejoin_ms": "rejoin_s", "exchange_wait_ms": "exchange_wait_s"}
+_OPTIMIZERS_OF_CO2 = (OuterOptimizer.HEAVY_BALL, OuterOptimizer.AUTO)
 _KNOWN = frozenset(_RENAMED).union(_MILLISECONDS, SETTINGS)
 
 
@@ -25,6 +27,14 @@ def _drop_foreign(own: Container[str], settings: dict[str, Any]) -> dict[str, An
     present = _RENAMED | _MILLISECONDS
     names = [name for name in settings if name in _KNOWN and present.get(name, name) not in own]
     return {name: value for name in names if (value := settings.pop(name)) is not None}
+
+
+def _suits_co2(optimizer: Any) -> bool:
+    """The first releases ignored any outer optimizer of CO2."""
+    try:
+        return optimizer is None or parse_enum(OuterOptimizer, optimizer, "outer_optimizer") in _OPTIMIZERS_OF_CO2
+    except (TypeError, ValueError):
+        return False
 
 
 def _translate(settings: dict[str, Any]) -> None:
@@ -50,6 +60,8 @@ def accepting_old_settings(method: type[_Method]) -> type[_Method]:
     @functools.wraps(construct)
     def accepting(self: _Method, *arguments: Any, **settings: Any) -> None:
         foreign = _drop_foreign(own, settings)
+        if method.__name__ == "CO2" and not _suits_co2(settings.get("outer_optimizer")):
+            foreign["outer_optimizer"] = settings.pop("outer_optimizer")
         _translate(settings)
         if foreign:
             what = "has no effect: it is a setting" if len(foreign) == 1 else "have no effect: they are settings"

@@ -16,7 +16,7 @@ from .._errors import PCCLError
 from . import _entry, _random, _schedule
 from ._data_order import DataOrder
 from ._island import Island
-from ._methods import Local
+from ._methods import DiLoCo, Local
 from ._trainer import Trainer, TrainerStatus
 
 if TYPE_CHECKING:
@@ -31,7 +31,14 @@ def _listed(things: Any) -> list[Any]:
     return [] if things is None else list(things) if isinstance(things, list | tuple) else [things]
 
 
+def _recommended(model: torch.nn.Module, **settings: Any) -> Trainer:
+    return DiLoCo(model, **{"outer_optimizer": "auto", **settings})
+
+
 def check_method(method: Any) -> type[Trainer]:
+    """None stands for DiLoCo with `outer_optimizer="auto"`."""
+    if method is None:
+        method = _recommended
     if not callable(method):
         raise TypeError(f"invalid argument: method is {shown(method)}. Pass the class of a method, such as pccl.torch.DiLoCo")
     return method  # type: ignore[no-any-return]
@@ -41,7 +48,7 @@ class Participant:
     """A program's part in one run: it has the run's step, learning rate and final model, and batches of its own.
 
     Args:
-        method: The class of a training method, such as `DiLoCo`.
+        method: The class of a training method, such as `DiLoCo`. It can be left out: DiLoCo with `outer_optimizer="auto"`.
         model: The module. The processes of torch.distributed, if there are several, join as one island.
         optimizer: The inner optimizer, or a list of them.
         scheduler: A scheduler of learning rates that steps with the optimizer, or a list. It is moved to the run's step.
@@ -55,7 +62,7 @@ class Participant:
         settings: The settings of the method, such as `sync_every`.
 
     Example:
-        with pccl.torch.Participant(DiLoCo, model, optimizer=optimizer, loader=loader, total_steps=1000) as peer:
+        with pccl.torch.Participant(model, optimizer=optimizer, loader=loader, total_steps=1000) as peer:
             for batch in peer.batches():
                 loss = train(model, batch)
                 peer.step(loss)
@@ -63,8 +70,8 @@ class Participant:
 
     def __init__(
         self,
-        method: type[Trainer],
-        model: torch.nn.Module,
+        method: type[Trainer] | torch.nn.Module | None = None,
+        model: torch.nn.Module | None = None,
         *,
         optimizer: Any = None,
         scheduler: Any = None,
@@ -77,13 +84,18 @@ class Participant:
         warmup_steps: int = 10,
         **settings: Any,
     ) -> None:
+        if model is None:
+            if not isinstance(method, torch.nn.Module):
+                raise TypeError("invalid argument: the model is missing. Call Participant(model) or Participant(method, model)")
+            method, model = None, method
+        make = check_method(method)
         self._optimizers, self._schedulers, self._loaders = _listed(optimizer), _listed(scheduler), _listed(loader)
         self.total_steps = None if total_steps is None else integer(total_steps, "total_steps")
         self._varies, self._warmup_steps = flag(vary_data, "vary_data"), integer(warmup_steps, "warmup_steps")
-        self._entry = None if check_method(method) is Local else _entry.way_in(model, master, communicator, island)
+        self._entry = None if make is Local else _entry.way_in(model, master, communicator, island)
         self._owns_island = isinstance(self._entry, Island) and self._entry is not island
         way: dict[str, Any] = {"island" if isinstance(self._entry, Island) else "communicator": self._entry}
-        self.method: Trainer = method(model, **way, **settings)
+        self.method: Trainer = make(model, **way, **settings)
         """The method's trainer."""
         self.steps = 0
         """The run's step: the number of inner steps that it has made."""

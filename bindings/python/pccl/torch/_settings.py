@@ -28,7 +28,9 @@ SETTINGS = {
     "sync_every": Setting("sync_every", "Inner steps per outer step."),
     "outer_lr": Setting("outer_learning_rate", "Learning rate of the outer optimizer."),
     "outer_momentum": Setting("outer_momentum", "Momentum of the outer optimizer, 0 to below 1."),
-    "outer_optimizer": Setting("outer_optimizer", 'The outer optimizer: "sgd", "heavy_ball" or "nesterov".'),
+    "outer_optimizer": Setting(
+        "outer_optimizer", '"auto" (recommended: it chooses rate and momentum), "sgd", "heavy_ball" or "nesterov".'
+    ),
     "weighted": Setting("weighted", "Contributions count by `add_weight` (without it by their inner steps) instead of equally."),
     "round_s": Setting("round_ms", "Seconds after which a round ends before `sync_every` steps. Needs `weighted`. 0: never."),
     "quorum": Setting(

@@ -95,11 +95,18 @@ class TrainerStatus:
     """Rounds were made without this program, because it was late (`quorum`). Its steps are part of its next contribution."""
     lineage: int = 0
     """Equal for all states that descend from one beginning of a run, through joins and checkpoints. 0: no run has had this state."""
+    outlier_rounds: int = 0
+    """Averages that lack a contribution because it was far larger than the others (`outer_optimizer="auto"`)."""
+    outlier_peer: int = 0
+    """The peer that was left out of the last such average, by its number in logs. 0: none."""
+    outlier: bool = False
+    """A contribution was left out because it was far larger than the others."""
 
     @classmethod
     def _of(cls, events: int, *fields: Any) -> TrainerStatus:
         flags: dict[str, Any] = {name: bool(events & bit) for name, bit in _pccl.trainer_events.items()}
-        return cls(*fields[:-1], **flags | {"lineage": fields[-1]})
+        later = dict(zip(("lineage", "outlier_rounds", "outlier_peer"), fields[-3:]))  # these follow the flags
+        return cls(*fields[:-3], **flags | later)
 
 
 class _HookHandle:

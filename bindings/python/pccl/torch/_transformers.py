@@ -68,14 +68,14 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     """Makes a `transformers.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
     Args:
-        method: The class of a training method, such as `DiLoCo`.
+        method: The class of a training method, such as `DiLoCo`. Default: DiLoCo with `outer_optimizer="auto"`.
         settings: Those of `Participant` and of the method, such as `master` and `sync_every`.
 
     Example:
-        trainer = transformers.Trainer(..., callbacks=[pccl.torch.TransformersCallback(DiLoCo, sync_every=100)])
+        trainer = transformers.Trainer(..., callbacks=[pccl.torch.TransformersCallback(sync_every=100)])
     """
 
-    def __init__(self, method: Any, **settings: Any) -> None:
+    def __init__(self, method: Any = None, **settings: Any) -> None:
         super().__init__(method, **settings)
         self._trainer: Any = None
         self._training = contextlib.ExitStack()

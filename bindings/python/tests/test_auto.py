@@ -1,0 +1,77 @@
+"""outer_optimizer="auto" with real peers: its gain, outliers, and the ways to get it."""
+
+from __future__ import annotations
+
+import json
+import os
+import pathlib
+import re
+import subprocess
+import sys
+import urllib.request
+
+import pccl
+import pccl.torch as methods
+import pytest
+import torch
+from stepping import ROUNDED, Peer, run
+from world import until
+
+GAIN = pathlib.Path(__file__).parents[3] / "bench/gain.py"
+AUTO = {"outer_optimizer": "auto"}
+
+
+def test_four_peers_train_a_better_model():
+    command = [sys.executable, GAIN, "autoencoder", "DiLoCo", "plain-average", "--steps", "450"]
+    printed = subprocess.run(command, capture_output=True, text=True, check=True, timeout=110).stdout
+    auto, plain = map(float, re.findall(r"gain (\S+);", printed))
+    assert auto > max(0.6, plain + 0.1), printed
+
+
+@pytest.mark.parametrize(("size", "settings"), [(100, {}), (1_200_000, {}), (1_200_000, ROUNDED), (100, {"on_peer_loss": "repair"})])
+def test_outlier_is_left_out_and_shown(capfd, size, settings):
+    def shown():
+        with urllib.request.urlopen(f"{node.url.rstrip('/')}/api/v1/status") as answer:
+            members = json.load(answer)["members"]
+        return [member["peer"] for member in members if member["published"].get("rounds left out as an outlier") == 1]
+
+    def live(peer):
+        weights = torch.zeros(size, requires_grad=True)
+        way = {"communicator": pccl.Communicator(node.join_string), "sync_every": 1, "min_peers": 3}
+        with methods.DiLoCo([weights], **way, **AUTO, **settings) as trainer:
+            weights.data += 1000.0 if peer.number == 1 else 1.0
+            status = trainer.step(timeout=30)
+            assert status.outlier and status.outlier_rounds == 1 and status.left_out == (peer.number == 1)
+            assert torch.allclose(weights, torch.tensor(0.7), atol=0.01)
+            until(lambda: shown() == [status.outlier_peer])
+            assert not trainer.step(timeout=30).outlier
+        return status.outlier_peer
+
+    with pccl.MasterNode("127.0.0.1:0", http="127.0.0.1:0", daemon=True) as node:
+        node.run()
+        [number] = set(run(node.join_string, (methods.Local, {}), live, 3))
+    assert f"the contribution of peer {number} (this one) is left out: it is 1000 times" in capfd.readouterr().err
+
+
+def test_participant_without_a_method_has_auto(master):
+    model = torch.nn.Linear(2, 1, bias=False)
+    with methods.Participant(model, master=master, sync_every=1) as peer:
+        expected = model.weight.data.add_(1.0).clone()
+        assert peer.step().outer_step and isinstance(peer.method, methods.DiLoCo)
+        assert torch.allclose(model.weight, expected), "only this rule leaves the step of a single peer as it is"
+    with pytest.raises(TypeError, match="the model is missing"):
+        methods.Participant(methods.DiLoCo)
+
+
+def test_co2_ignores_other_optimizers_as_its_first_releases_did(master):
+    with pytest.warns(UserWarning, match="outer_optimizer has no effect"):
+        Peer(master, (methods.CO2, {"outer_optimizer": "nesterov"})).trainer.close()
+
+
+def test_one_line_recommends_auto_to_a_program_with_the_defaults():
+    make = "pccl.torch.DiLoCo(torch.nn.Linear(1, 1), communicator=pccl.Communicator('127.0.0.1:1'), **{}).close()"
+    steps = [make.format(AUTO), make.format({"outer_lr": 0.5}), "print('defaults', file=sys.stderr, flush=True)"]
+    program = "; ".join(["import sys, torch, pccl.torch", *steps, make.format({}), make.format({})])
+    environment = os.environ | {"PCCL_LOG_LEVEL": "WARN"}
+    log = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True).stderr
+    assert [part.count('"auto"') for part in log.split("defaults\n")] == [0, 1], log
