@@ -142,7 +142,7 @@ demo-torch: deps python ## train a small GPT with PyTorch and compare with one p
 	cmake --build --preset release --parallel $(JOBS) --target pccl-master pccl-python
 	$(BUILD)/venv/bin/python examples/diloco/demo_torch.py --build $(BUILD) $(DEMO)
 
-demo-finetune: deps python ## fine-tune SmolLM2 with Transformers at three peers, kill one and add one; DEMO="--full --text FILE --model NAME"
+demo-finetune: deps python ## fine-tune SmolLM2 with Transformers at three peers, kill one and add one, and compare with one process; DEMO="--full --text FILE --model NAME"
 	@cmake/install-debian-packages.sh cmake/debian-packages-demo-torch.txt
 	cmake --preset release
 	cmake --build --preset release --parallel $(JOBS) --target pccl-python

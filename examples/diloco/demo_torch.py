@@ -49,11 +49,17 @@ class TorchDemo(Demo):
         """Windows per process. The share of a peer does not depend on its number of processes."""
         return self.options.batch // self.islands
 
+    def outer_settings(self):
+        rate, momentum = self.options.outer_lr, self.options.outer_momentum
+        if rate is None and momentum is None:
+            return []
+        return ["--outer-lr", 1.0 if rate is None else rate, "--outer-momentum", 0.3 if momentum is None else momentum]
+
     def start_trainer(self, shard):
         number = len(self.trainers) + 1
         command = self.command(
             "--master", self.master.address, "--shard", f"{shard}/{self.TRAINERS}", "--steps", self.options.steps * self.options.inner,
-            "--min-peers", demo.MIN_PEERS, "--seed", self.options.seed, "--outer-lr", self.options.outer_lr, "--outer-momentum", self.options.outer_momentum,
+            "--min-peers", demo.MIN_PEERS, "--seed", self.options.seed, *self.outer_settings(),
         )  # fmt: skip
         if not self.options.fsdp:
             self.trainers.append(Trainer(number, self.start(f"trainer {number}", command)))
@@ -119,8 +125,8 @@ def parse_arguments():
     add("--steps", type=int, default=24, help="outer steps (default: %(default)s)")
     add("--inner", type=int, default=40, help="inner steps per outer step (default: %(default)s)")
     add("--batch", type=int, default=16, help="windows per step and peer (default: %(default)s)")
-    add("--outer-lr", type=float, default=1.0, help="(default: %(default)s)")
-    add("--outer-momentum", type=float, default=0.3, help="(default: %(default)s)")
+    add("--outer-lr", type=float, help="selects Nesterov's outer optimizer instead of auto (default then: 1)")
+    add("--outer-momentum", type=float, help="also selects it (default then: 0.3)")
     add("--seed", type=int, default=1, help="(default: %(default)s)")
     add("--alone", action=argparse.BooleanOptionalAction, default=True, help="train one process for comparison (default: yes)")
     add("--timeout", type=float, default=120.0, help="fail after this many seconds without a report (default: %(default)s)")

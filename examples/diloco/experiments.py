@@ -31,6 +31,7 @@ sys.path.insert(0, str(ROOT / "tests" / "netlab"))
 SEEDS = (1, 2, 3)
 MODEL = {"hidden": 64, "batch": 32, "rate": 1e-3, "inner": 25, "steps": 40}
 METHODS = ("ddp", "diloco", "async", "eager", "streaming", "co2")
+PUBLISHED = {"diloco": "nesterov", "streaming": "nesterov", "async": "sgd", "eager": "sgd", "sparse": "sgd", "co2": "heavy-ball"}  # outer optimizers
 EVEN = {"pattern": "even"}  # fragments of equal size, although the model has one large tensor and three small ones
 GRAPHS = {"ring": {}, "random": {"degree": 4}, "exponential": {}, "barabasi-albert": {"degree": 2}}
 GOSSIP = {"inner": 10, "steps": 50, "test-images": 1000}  # short rounds, because models are mixed often and all peers test them
@@ -55,6 +56,15 @@ def of_methods():
             yield run("alone", 1, {**settings("local"), "shard": f"1/{peers}"}, seed, split)
     for seed in SEEDS:
         yield run("one", 1, settings("local"), seed)
+
+
+def of_auto():
+    """The methods with the outer optimizer auto, and DiLoCo with it in more or fewer rounds. All other groups have the settings of the papers."""
+    for split, seed in itertools.product(("random", "sorted"), SEEDS):
+        for peers, method in itertools.product((4, 8), figures.WITH_AUTO):
+            yield run("auto", peers, settings(method, outer="auto"), seed, split)
+        for inner in (5, 10, 50, 100):
+            yield run("auto", 4, settings("diloco", outer="auto", inner=inner, steps=1000 // inner), seed, split)
 
 
 def of_stability():
@@ -162,7 +172,7 @@ def of_language():
     return language.plan(SEEDS)
 
 
-GROUPS = {"methods": of_methods, "stability": of_stability, "rounds": of_rounds, "co2": of_co2, "compression": of_compression, "sparse": of_sparse,
+GROUPS = {"methods": of_methods, "auto": of_auto, "stability": of_stability, "rounds": of_rounds, "co2": of_co2, "compression": of_compression, "sparse": of_sparse,
           "churn": of_churn, "time": of_time, "rates": of_rates, "overlap": of_overlap, "gossip": of_gossip, "losses": of_losses,
           "language": of_language, "language-4": lambda: language.plan_hundredth(SEEDS, 4),
           "language-8": lambda: language.plan_hundredth(SEEDS, 8)}  # fmt: skip
@@ -209,6 +219,8 @@ def one_run(spec, build, data, folder):
 
     peers = spec["peers"]
     options = {"data": data, **spec["options"]}
+    if options["method"] in PUBLISHED:
+        options.setdefault("outer", PUBLISHED[options["method"]])
     options.setdefault("min-peers", peers - 1 if spec["churn"] else peers)
     shards = [options.pop("shard")] if "shard" in options else [f"{i + 1}/{peers}" for i in range(peers)]
     lab = Lab(hosts=peers + 1, **spec["path"]) if spec["path"] else None

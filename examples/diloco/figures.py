@@ -9,6 +9,7 @@ from language import FEWEST, FEWEST_MUON
 NAMES = {"ddp": "data-parallel", "diloco": "DiLoCo", "async": "async", "eager": "eager", "streaming": "streaming", "co2": "CO2",
          "one": "one process, all data", "alone": "one process, its shard alone"}  # fmt: skip
 METHODS = ("ddp", "diloco", "async", "eager", "streaming", "co2")
+WITH_AUTO = {"diloco": "DiLoCo", "streaming": "streaming", "async": "async, eager, CO2", "sparse": "sparse"}
 
 
 def mean(values):
@@ -52,22 +53,25 @@ def table(head, rows):
     return "\n".join(lines + ["| " + " | ".join(row) + " |" for row in rows])
 
 
+def conditions_table(runs, rows):
+    """`rows` have a name, a group and options. One process and data-parallel training come first."""
+    conditions = [(split, peers) for split in ("random", "sorted") for peers in (4, 8)]
+    cells = [["alone, on one shard", *(percent(runs.of("alone", split=split, shard=f"1/{peers}")) for split, peers in conditions), "0"],
+             ["alone, on all data", *[percent(runs.of("one", split="random"))] * len(conditions), "0"]]  # fmt: skip
+    for words, group, same in [("data-parallel", "methods", {"method": "ddp"}), *rows]:
+        sent = mean([r["result"]["sent_mb"] for r in runs.of(group, split="random", peers=4, **same)])
+        cells.append([words, *(percent(runs.of(group, split=split, peers=peers, **same)) for split, peers in conditions), f"{sent or 0:.1f}"])
+    return table(["", "4 peers, random", "8 peers, random", "4 peers, sorted", "8 peers, sorted", "MB sent by each of 4 peers"], cells)
+
+
 def methods(runs):
-    rows = []
-    for name in ("ddp", "diloco", "streaming", "async", "eager", "co2", "alone", "one"):
-        cells = []
-        for split in ("random", "sorted"):
-            for peers in (4, 8):
-                if name == "one":
-                    found = runs.of("one", split="random") if split == "random" and peers == 4 else []
-                elif name == "alone":
-                    found = runs.of("alone", split=split, shard=f"1/{peers}")
-                else:
-                    found = runs.of("methods", method=name, split=split, peers=peers)
-                cells.append(percent(found))
-        sent = mean([r["result"]["sent_mb"] for r in runs.of("methods", method=name, split="random", peers=4)])
-        rows.append([NAMES[name], *cells, f"{sent:.1f}" if sent else "0"])
-    return table(["", "4 peers, random", "8 peers, random", "4 peers, sorted", "8 peers, sorted", "MB sent by each of 4 peers"], rows)
+    return conditions_table(runs, [(NAMES[name], "methods", {"method": name}) for name in ("diloco", "streaming", "async", "eager", "co2")])
+
+
+def auto(runs):
+    rows = [(words, "auto", {"method": name, "inner": 25}) for name, words in WITH_AUTO.items()]
+    rows += [(f"DiLoCo, rounds of {inner}", "auto", {"method": "diloco", "inner": inner}) for inner in (5, 10, 50, 100)]
+    return conditions_table(runs, [*rows, ("DiLoCo as published", "methods", {"method": "diloco"})])
 
 
 def largest_stable_rate(nesterov, momentum, fresh):
@@ -425,6 +429,7 @@ def sparse_curves(runs, **conditions):
 
 LEGEND = """All tables of experiments.md, which describes the model and the data. `make experiments` writes this file.
 Numbers without a unit are test accuracies in percent. Unless a table says otherwise, it has four peers.
+Only the table auto has that outer optimizer. The others have the outer settings of the methods' papers.
 
 stability      the bound is that of a quadratic of which a round removes everything
 churn          steps of 8 ms; a peer is killed in rounds 10, 20 and 30, and another one is started
@@ -438,7 +443,7 @@ language_time  seconds, computed from the curves with AdamW: steps of 40 ms, plu
 graph_losses   percent of the survivors or of all links, in 100 Barabási–Albert graphs of 50 peers with two neighbours
                lack messages: have lost a neighbour; cut off: are outside the largest connected part
 """
-TABLES = {"methods": (methods,), "rounds": (rounds,), "stability": (stability,), "co2": (co2,), "compression": (compression,), "sparse": (sparse,), "churn": (churn,), "time": (time,),
+TABLES = {"auto": (auto,), "methods": (methods,), "rounds": (rounds,), "stability": (stability,), "co2": (co2,), "compression": (compression,), "sparse": (sparse,), "churn": (churn,), "time": (time,),
           "rates": (rates,), "overlap": (overlap,), "gossip": (gossip, gossip_sorted, distances), "losses": (losses,),
           "language": (language, language_hundredth, language_time)}  # fmt: skip
 

@@ -81,7 +81,7 @@ def plan_hundredth(seeds, peers):
 def one_run(spec, build, text, folder):
     """A summary of the first trainer's report. All trainers end with the same parameters; only the first one measures the loss precisely."""
     peers = spec["peers"]
-    settings = {**spec["options"], "text": text, "min-peers": peers}
+    settings = {**spec["options"], "text": text, "min-peers": peers, "outer": "sgd" if spec["options"]["method"] == "sparse" else "nesterov"}
     with Fleet(build, settings, folder, program=[*python_of(build), SCRIPT]) as fleet:
         for i in range(peers):
             fleet.start(f"{i + 1}/{peers}", **({"windows": 1} if i else {}))

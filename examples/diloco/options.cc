@@ -30,7 +30,7 @@ const Names<Method> kMethods{{"diloco", {pcclMethodDiLoCo, false}},     {"async"
                              {"pushsum", {pcclMethodPushSum, false}},   {"ddp", {pcclMethodDiLoCo, true}},
                              {"local", {pcclMethodLocal, false}},       {"sparse", {pcclMethodSparse, false}}};
 const Names<pcclOuterOptimizer_t> kOptimizers{
-    {"sgd", pcclOuterSgd}, {"heavy-ball", pcclOuterHeavyBall}, {"nesterov", pcclOuterNesterov}};
+    {"sgd", pcclOuterSgd}, {"heavy-ball", pcclOuterHeavyBall}, {"nesterov", pcclOuterNesterov}, {"auto", pcclOuterAuto}};
 const Names<pcclNewcomers_t> kNewcomers{
     {"drain", pcclNewcomersDrain}, {"share", pcclNewcomersSharePending}, {"resync", pcclNewcomersResync}};
 const Names<pcclSparseMean_t> kMeans{{"all", pcclMeanOfAll}, {"senders", pcclMeanOfSenders}};
@@ -149,7 +149,10 @@ void add_method_options(CLI::App &app, Given &given) {
         ->check(CLI::IsMember(kMethods))
         ->capture_default_str();
     app.add_option("--inner", given.inner, "Inner steps in a round")->check(CLI::Range(1, 1'000'000))->capture_default_str();
-    app.add_option("--outer", given.outer, "Outer optimizer: sgd, heavy-ball or nesterov")->check(CLI::IsMember(kOptimizers));
+    app.add_option("--outer", given.outer,
+                   "Outer optimizer: auto, sgd, heavy-ball or nesterov. Default: auto, or that of the method's paper if one of "
+                   "its settings is given")
+        ->check(CLI::IsMember(kOptimizers));
     app.add_option("--outer-rate", given.rate, "Learning rate of the outer optimizer");
     app.add_option("--momentum", given.momentum, "Momentum of the outer optimizer");
     app.add_option("--newcomers", given.newcomers,
@@ -247,6 +250,9 @@ void apply(const Given &given, Options &options) {
     if (method.average_gradients) {
         config.outer_optimizer = pcclOuterSgd;
         config.outer_learning_rate = 1.0F;
+    } else if (!given.rate && !given.momentum && !given.mixing && !given.penalty && !given.clip &&
+               !(given.decay && method.method == pcclMethodSparse)) {
+        config.outer_optimizer = pcclOuterAuto;
     }
     config.sync_every = given.inner;
     if (given.outer) config.outer_optimizer = kOptimizers.at(*given.outer);

@@ -137,6 +137,8 @@ class Peer:
     def make_trainer(self, mesh):
         options = self.options
         settings = {"sync_every": options.sync_every, "outer_lr": options.outer_lr, "outer_momentum": options.outer_momentum, "min_peers": options.min_peers}
+        is_tuned = options.outer_lr is not None or options.outer_momentum is not None or (options.method == "sparse" and options.decay is not None)
+        settings["outer_optimizer"] = options.outer or (None if is_tuned else "auto")
         if options.method == "local":
             return pccl.torch.Local(self.model)
         if options.fsdp:
@@ -296,6 +298,7 @@ def parse_arguments():
     add("--method", choices=METHODS, default="diloco", help="training method; local: no communication (default: %(default)s)")
     add("--steps", type=int, default=3000, help="inner steps of the run (default: %(default)s)")
     add("--sync-every", type=int, default=50, help="inner steps per outer step (default: %(default)s)")
+    add("--outer", choices=("auto", "sgd", "heavy_ball", "nesterov"), help="outer optimizer (default: auto, or the method's if one of its settings is given)")
     add("--outer-lr", type=float, help="learning rate of the outer optimizer (default: the method's)")
     add("--outer-momentum", type=float, help="momentum of the outer optimizer (default: the method's)")
     add("--min-peers", type=int, default=1, help="number of peers to wait for (default: %(default)s)")

@@ -1,4 +1,7 @@
-"""Runs finetune.py with three peers on this machine, kills one, and starts another. Further arguments go to finetune.py."""
+"""Runs finetune.py with three peers on this machine, kills one, and starts another. Then one process trains alone.
+
+Further arguments go to finetune.py.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +23,7 @@ SETTINGS = ["--steps", "60", "--sync-every", "4", "--batch", "2", "--length", "6
 KILL_AT_OUTER_STEP = 2
 LOG = re.compile(r"\{'loss': '?([\d.]+).*'pccl/world_size': '?(\d+).*'pccl/outer_step': '?(\d+)")
 RESULT = re.compile(r"held-out loss .*, digest (\w+)")
+LOSS = re.compile(r"held-out loss \S+ -> (\S+)")
 
 
 class Peers:
@@ -76,11 +80,23 @@ def follow(peers: Peers) -> dict[str, str]:
     return digests
 
 
+def compare(folder: pathlib.Path, arguments: list[str]) -> None:
+    """Makes the steps of one peer without PCCL, and prints both losses."""
+    print("One process makes the same number of steps alone.", flush=True)
+    with contextlib.ExitStack() as stack:
+        alone = Peers(stack, "", folder, [*arguments, "--alone"])
+        alone.start("alone")
+        follow(alone)
+    together, single = (LOSS.findall(alone.log_of(name).read_text())[-1] for name in ("a", "alone"))
+    print(f"Held-out loss: {together} with three peers, {single} alone.")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
     parser.add_argument("--text", default="/usr/share/games/fortunes/songs-poems", help="default: of Debian's package fortunes")
     parser.add_argument("--out", type=pathlib.Path, default=pathlib.Path("build/demo-finetune"), help="for logs and models")
     parser.add_argument("--full", action="store_true", help="train all weights instead of LoRA adapters")
+    parser.add_argument("--alone", action=argparse.BooleanOptionalAction, default=True, help="also train alone (default: yes)")
     options, more = parser.parse_known_args()
     options.out.mkdir(parents=True, exist_ok=True)
     # With three peers at least, the survivors wait for the new one, however long it takes to load the model.
@@ -95,6 +111,8 @@ def main() -> None:
     if sorted(digests) != ["a", "b", "d"] or len(set(digests.values())) != 1:
         sys.exit(f"the peers do not have one model: their digests are {digests}")
     print(f"Peers a, b and d have the same model, with the digest {digests['a']}. It is in {options.out / 'a'}.")
+    if options.alone:
+        compare(options.out, arguments)
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ parser.add_argument("--lora", action="store_true", help="train adapters instead 
 parser.add_argument("--steps", type=int, default=200, help="steps of the run")
 parser.add_argument("--sync-every", type=int, default=20, help="steps between two averages")
 parser.add_argument("--min-peers", type=int, default=1, help="peers to wait for")
+parser.add_argument("--alone", action="store_true", help="train without PCCL, for comparison")
 parser.add_argument("--batch", type=int, default=4, help="sequences in a step")
 parser.add_argument("--length", type=int, default=128, help="tokens in a sequence")
 parser.add_argument("--held-out", type=int, default=16, help="sequences that are held out")
@@ -38,7 +39,7 @@ rows = [{"input_ids": row, "labels": row} for row in torch.split(tokens, options
 if len(rows) < options.held_out + options.batch:
     sys.exit(f"{options.text} is too short: it has {len(tokens)} tokens. Use a longer text, or a smaller --length or --held-out")
 
-callback = pccl.torch.TransformersCallback(pccl.torch.DiLoCo, sync_every=options.sync_every, min_peers=options.min_peers)
+callback = pccl.torch.TransformersCallback(sync_every=options.sync_every, min_peers=options.min_peers)
 trainer = transformers.Trainer(
     model,
     transformers.TrainingArguments(
@@ -54,7 +55,7 @@ trainer = transformers.Trainer(
     train_dataset=rows[: -options.held_out],
     eval_dataset=rows[-options.held_out :],
     processing_class=tokenizer,
-    callbacks=[callback],
+    callbacks=[] if options.alone else [callback],
 )
 before = trainer.evaluate()["eval_loss"]
 try:
@@ -63,5 +64,6 @@ except pccl.PCCLError as error:
     sys.exit(str(error))
 after = trainer.evaluate()["eval_loss"]
 trainer.save_model()
-assert callback.status is not None
-print(f"held-out loss {before:.4f} -> {after:.4f} at step {callback.status.inner_steps}, digest {callback.status.digest:016x}")
+status = callback.status
+where = f"at step {status.inner_steps}, digest {status.digest:016x}" if status else f"at step {options.steps}, alone"
+print(f"held-out loss {before:.4f} -> {after:.4f} {where}")
