@@ -75,7 +75,8 @@ typedef enum pcclOuterOptimizer_t {
     /** The recommended choice for every method that averages. Nesterov's step with h and u chosen in each round, from the number
      * of peers, the round and the sizes of the pseudo-gradients. With three or more peers, a contribution that is far larger than
      * the others is left out. `outer_learning_rate`, `outer_momentum`, `mixing`, `error_decay`, the penalty and `clip_momentum`
-     * have no effect. docs/training/auto.md has the rule. */
+     * have no effect. The parts of an island choose their steps separately, so no tensor may belong to several parts.
+     * docs/training/auto.md has the rule. */
     pcclOuterAuto = 3
 } pcclOuterOptimizer_t;
 

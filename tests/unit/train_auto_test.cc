@@ -161,6 +161,17 @@ TEST(Outlier, PeersThatHardlyMoveExcludeNobody) {
     }
 }
 
+TEST(Outlier, PeerThatHasNotMovedJoinsAMajority) {
+    const auto inner = [](Values &w, int id, std::uint64_t) { w[0] += id == 0 ? 0.0F : id == 1 ? 1.0F : 1000.0F; };
+    EXPECT_EQ(run(kVariants.front(), 3, 10, inner).at(0).status.outlier_peer, 3U);
+}
+
+TEST(Auto, MomentumEndsWhenNoPeerMoves) {
+    const auto inner = [](Values &w, int, std::uint64_t step) { w[0] += step < 220 ? 1.0F : 0.0F; };
+    const auto outer = run(kVariants.front(), 3, 260, inner).at(0).outer;
+    EXPECT_EQ(outer.at(26), outer.at(22));
+}
+
 TEST(Outlier, MoreStepsExplainALargerNorm) {
     const auto is_far_below = [](Movement own, Movement largest) {
         return OutlierVote(own, largest).ballot()[OutlierVote::kFarBelow] == 1.0;

@@ -135,7 +135,11 @@ void Averager::check(Contribution &c) const {
 
 void Averager::measure(Contribution &c) {
     if (!c.plan || c.missing() || (c.weighted && c.weight == 0.0)) return;
-    c.movement = Movement(std::sqrt(c.difference ? c.difference->squares() : arithmetic_.squares(c.send, c.count)), c.steps);
+    const double squares = c.difference ? c.difference->squares() : arithmetic_.squares(c.send, c.count);
+    c.movement = Movement(std::sqrt(squares), c.steps);
+    if (std::isfinite(squares) || !c.difference) return;
+    // An optimistic average would take an infinity for an outlier.
+    if (const std::size_t first = c.difference->first_not_finite(1.0F); first != c.count) c.not_finite = first;
 }
 
 Status Averager::attempt_until_done(Contribution &c, Average &out) {

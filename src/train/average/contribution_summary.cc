@@ -68,7 +68,7 @@ Status ContributionSummary::vote(Collectives &collectives, std::uint32_t members
     out.world = world;
     if (outcome.code() == pcclTooFewPeers || (outcome && ops.members() != members))
         return Error{pcclRankConnectionLost, "a peer was lost while the contributions were compared"};
-    if (!outcome || !OutlierVote::finds_outlier(sums)) return outcome;
+    if (!outcome || !OutlierVote::finds_outlier(out.counted, sums)) return outcome;
     out.outliers.ratio = std::max(out.outliers.ratio, vote.ratio(sums));
     out.outliers.own |= vote.excludes_this_peer(sums);
     return Error{pcclRankConnectionLost, "the average was not repeated after a contribution was left out"};

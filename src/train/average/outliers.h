@@ -28,7 +28,7 @@ public:
         if (bits != 0) word_ = bits << 32U | std::clamp<std::uint64_t>(steps, 1, UINT32_MAX);
     }
 
-    /// False for a peer that has not moved. It has no vote.
+    /// False for a peer that has not moved.
     explicit operator bool() const { return word_ != 0; }
     std::uint64_t word() const { return word_; }
     double norm() const { return std::bit_cast<float>(static_cast<std::uint32_t>(word_ >> 32U)); }
@@ -42,7 +42,7 @@ private:
 
 class OutlierVote {
 public:
-    enum Sum { kVoters, kFarBelow, kTheirNorms, kSums };
+    enum Sum { kMoved, kFarBelow, kTheirNorms, kSums };
     using Ballot = std::array<double, kSums>;
 
     OutlierVote(Movement own, Movement largest) : own_(own), largest_(largest) {}
@@ -55,7 +55,10 @@ public:
         if (!own_) return {};
         return is_far_below() ? Ballot{1.0, 1.0, own_.norm_beside(largest_)} : Ballot{1.0, 0.0, 0.0};
     }
-    static bool finds_outlier(const Ballot &sums) { return sums[kFarBelow] >= 2 && 2 * sums[kFarBelow] > sums[kVoters]; }
+    /// Peers that have not moved join a majority, but they alone show no usual norm.
+    static bool finds_outlier(std::uint32_t contributions, const Ballot &sums) {
+        return sums[kFarBelow] >= 1 && 2 * (sums[kFarBelow] + contributions - sums[kMoved]) > contributions;
+    }
     /// With an outlier: the largest norm as a multiple of the majority's mean, and whether this peer is left out.
     double ratio(const Ballot &sums) const { return largest_.norm() / usual(sums); }
     bool excludes_this_peer(const Ballot &sums) const {

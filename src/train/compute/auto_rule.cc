@@ -67,7 +67,7 @@ StepFactors AutoRule::factors(const Counters &counters, std::size_t fragment, co
     const double agreement = share(measures.average_square, measures.peer_square);
     const double rate = std::min(tuning.rate / std::sqrt(agreement), largest_rate(measures.peers));
     out.rate = coarse(rate * (1.0 + (head_start_ - 1.0) * (1.0 - risen)));
-    out.momentum = coarse(full * risen * shrunk);
+    out.momentum = out.size == 0.0 ? 0.0F : coarse(full * risen * shrunk);
     return out;
 }
 

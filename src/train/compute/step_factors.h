@@ -9,7 +9,7 @@ namespace pccl::train {
 struct StepFactors {
     double penalty = 1.0;  ///< the divisor of the average (pcclMethodCO2)
     float rate = 0.0F, momentum = 0.0F;
-    double size = 0.0;  ///< pcclOuterAuto: the root mean square of the norms of the contributions; 0: not known
+    double size = 0.0;  ///< pcclOuterAuto: the root mean square of the norms of the contributions; 0 if it is not finite
 };
 
 struct AverageMeasures {
