@@ -8,13 +8,16 @@ import pathlib
 import re
 import subprocess
 import sys
+import types
 import urllib.request
 
 import pccl
 import pccl.torch as methods
 import pytest
 import torch
+from pccl.torch._trainer import _check_parts_are_disjoint
 from stepping import ROUNDED, Peer, run
+from torch.distributed.tensor import Replicate, Shard
 from world import until
 
 GAIN = pathlib.Path(__file__).parents[3] / "bench/gain.py"
@@ -51,6 +54,29 @@ def test_outlier_is_left_out_and_shown(capfd, size, settings):
         node.run()
         [number] = set(run(node.join_string, (methods.Local, {}), live, 3))
     assert f"the contribution of peer {number} (this one) is left out: it is 1000 times" in capfd.readouterr().err
+
+
+def test_infinity_in_a_large_state_is_no_outlier(master):
+    def live(peer):
+        weights = torch.zeros(1_200_000, requires_grad=True)
+        with methods.DiLoCo([weights], communicator=pccl.Communicator(master), sync_every=1, min_peers=3, **AUTO) as trainer:
+            weights.data += torch.inf if peer.number == 1 else 1.0
+            status = trainer.step(timeout=30)
+        return status.non_finite, status.outlier
+
+    assert run(master, (methods.Local, {}), live, 3) == [(True, False)] * 3
+
+
+def test_parameter_in_several_parts_of_an_island_is_refused():
+    def mirror(name, *placements):
+        mesh = types.SimpleNamespace(size=lambda _: 2)
+        return types.SimpleNamespace(name=name, tensor=types.SimpleNamespace(placements=placements, device_mesh=mesh))
+
+    _check_parts_are_disjoint([mirror("a", Replicate(), Shard(0)), mirror("b", Shard(0))], 2)
+    _check_parts_are_disjoint([mirror("a"), mirror("b")], 2)
+    for copied in (mirror("b"), mirror("b", Replicate())):
+        with pytest.raises(ValueError, match="same elements of parameter 'b'"):
+            _check_parts_are_disjoint([mirror("a", Shard(0)), copied], 2)
 
 
 def test_participant_without_a_method_has_auto(master):

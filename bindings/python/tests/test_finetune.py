@@ -55,3 +55,4 @@ def test_demo_survives_a_kill_and_a_join(folder, tmp_path):
     arguments = ["--text", folder / "text", "--model", folder / "model", "--out", tmp_path, *SMALL, "--steps", "400"]
     done = subprocess.run([sys.executable, EXAMPLE / "demo.py", *arguments], capture_output=True, text=True, timeout=170)
     assert done.returncode == 0 and "is killed" in done.stdout and "have the same model" in done.stdout, done
+    assert re.search(r"Held-out loss: [\d.]+ with three peers, [\d.]+ alone", done.stdout), done

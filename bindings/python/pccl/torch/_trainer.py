@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import abc
 import contextlib
+import math
 import os
 import re
 from collections.abc import Callable
@@ -17,7 +18,7 @@ from .. import _pccl
 from .._arguments import OfThisProcess, flag, integer, number, optional_instance, path as path_of, seconds
 from .._communicator import Communicator
 from .._descriptors import QuantizationOptions, reduce_spec
-from .._enums import Attribute, LossPolicy, Method, ReduceAlgorithm, ReduceOp, Result
+from .._enums import Attribute, LossPolicy, Method, OuterOptimizer, ReduceAlgorithm, ReduceOp, Result
 from .._errors import PCCLError
 from .._serving import _tell
 from .._tensors import view
@@ -140,6 +141,21 @@ def _with_remedy(error: PCCLError) -> PCCLError:
     return PCCLError(error.result, error.func_name, f"{error.message}, or set {remedy} at every peer")
 
 
+def _check_parts_are_disjoint(trained: list[Mirror], parts: int) -> None:
+    """With "auto", each part of an island chooses its step from its own norms, so copies of one tensor would drift apart."""
+
+    def shards(tensor: Any) -> int:
+        placements = getattr(tensor, "placements", ())
+        return math.prod(tensor.device_mesh.size(i) for i, placement in enumerate(placements) if not placement.is_replicate())
+
+    copied = [mirror.name for mirror in trained if shards(mirror.tensor) < parts]
+    if copied and any(shards(mirror.tensor) > 1 for mirror in trained):
+        raise ValueError(
+            f"invalid argument: several parts of the island hold the same elements of parameter '{copied[0]}', which the outer optimizer "
+            '"auto" would move apart. Shard or freeze that parameter, or set outer_optimizer="nesterov"'
+        )
+
+
 @dataclass(frozen=True)
 class ModelOptions:
     """How a trainer follows the program's model: parameters of every method."""
@@ -228,6 +244,11 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         self._has_joined = self._has_left = self._is_closed = False
         self._is_training = False  # from `join` to `finish`
         given = library_settings(settings)
+        is_auto = given.get("outer_optimizer") == OuterOptimizer.AUTO
+        # Between outer steps, the parameters then never equal the outer ones.
+        self._keeps_own_steps = self._METHOD in (Method.EAGER_DILOCO, Method.STREAMING_DILOCO) or (is_auto and self._METHOD != Method.DILOCO)
+        if is_auto and island is not None:
+            _check_parts_are_disjoint(self._model.trained, island.parts)
         if not self._leads:
             given.pop("quorum", None)  # its trainer makes no rounds
         given["reduce"] = wire.reduce_spec()
@@ -444,7 +465,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     def outer_parameters(self) -> dict[str, torch.Tensor]:
         """Copies of the outer parameters (in an island: of this process's parts), float32, in host memory, for evaluation and export. Names
         leave out the parts that wrappers add."""
-        if not self._leads and self._is_training and not self._status.left and self._METHOD in (Method.EAGER_DILOCO, Method.STREAMING_DILOCO):
+        if not self._leads and self._is_training and not self._status.left and self._keeps_own_steps:
             raise RuntimeError("a replica that follows does not have the outer parameters of this method during training. Ask the first replica, or call finish first")
         self._fetch_local()
         out = {}
