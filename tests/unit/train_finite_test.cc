@@ -208,6 +208,7 @@ Inner step_overflows() {
 
 TEST(NotFinite, OuterStepThatOverflowsIsNotApplied) {
     for (const Case &c : kCases) {
+        if (c.also == automatic) continue;  // it takes no rate
         SCOPED_TRACE(c.name);
         LocalTraining training(c.method);
         set_up(training, c);
@@ -226,6 +227,7 @@ TEST(NotFinite, OuterStepThatOverflowsFailsAllPeersIfConfigured) {
     for (const Case &c : kCases) {
         if (c.method == pcclMethodEagerDiLoCo)
             continue;  // its start point overflows first, so the message names the contribution
+        if (c.also == automatic) continue;
         SCOPED_TRACE(c.name);
         LocalTraining training(c.method);
         set_up(training, c);
