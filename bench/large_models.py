@@ -4,8 +4,9 @@
   build/venv/bin/python bench/large_models.py step 125 DiLoCo reduce gloo     they take turns, with two peers on this machine
   build/venv/bin/python bench/large_models.py join 25 AsyncDiLoCo:int8        three hosts with 100 Mbit/s each; needs root
 
-A contestant is a class of pccl.torch, optionally with ":int8" or ":int8+feedback". "reduce" is an all-reduce of as many float32
-alone, and "gloo" is DiLoCo's outer step in plain PyTorch over Gloo. Inner steps are synthetic. PYTHONPATH must have build/python.
+A contestant is a class of pccl.torch, optionally with ":int8" or ":int8+feedback", and then "/auto" for that outer optimizer.
+"reduce" is an all-reduce of as many float32 alone, and "gloo" is DiLoCo's outer step in plain PyTorch over Gloo.
+Inner steps are synthetic. PYTHONPATH must have build/python.
 """
 
 import argparse
@@ -46,9 +47,10 @@ def model_of(millions: int, dtype: str, seed: int) -> torch.nn.ParameterList:
 
 
 def trainer_of(name: str, model: torch.nn.Module, address: str, sync_every: int) -> Any:
-    method, _, wire = name.partition(":")
+    method, _, wire = name.removesuffix("/auto").partition(":")
     bits = pccl.QuantizationOptions(pccl.DataType.INT8, pccl.QuantizationAlgorithm.BLOCK_SCALE)
     settings = {"quantization": bits, "error_feedback": wire.endswith("+feedback")} if wire else {}
+    settings |= {"outer_optimizer": "auto"} if name.endswith("/auto") else {}
     communicator = pccl.Communicator(address)
     return getattr(pccl.torch, method)(model, communicator=communicator, sync_every=sync_every, min_peers=2, **settings)
 

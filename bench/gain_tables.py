@@ -1,0 +1,76 @@
+#!/usr/bin/env python3
+"""Writes the gains in docs/training/gain.json, which gain.py --results fills, between the marks of experiments.md."""
+
+from __future__ import annotations
+
+import json
+import pathlib
+import re
+import statistics
+
+from gain import ALONE, PARALLEL, Losses, Run
+
+DOCS = pathlib.Path(__file__).resolve().parents[1] / "docs/training"
+SEEDS = range(3)
+Column = tuple[str, int, int, int, str]  # task, peers, steps, sync_every, trouble
+
+TASKS: dict[str, Column] = {
+    "GPT, 40 rounds": ("gpt", 4, 1000, 25, ""),
+    "GPT, 160 rounds": ("gpt", 4, 4000, 25, ""),
+    "fine-tuning": ("finetune", 3, 60, 4, ""),
+    "images": ("images", 4, 600, 20, ""),
+    "autoencoder": ("autoencoder", 4, 600, 15, ""),
+}
+CONDITIONS: dict[str, Column] = {
+    "2 peers": ("gpt", 2, 1000, 25, ""),
+    "8 peers": ("gpt", 8, 1000, 25, ""),
+    "rounds of 100 steps": ("gpt", 4, 1000, 100, ""),
+    "a peer is replaced every tenth round": ("gpt", 4, 1000, 25, "churn"),
+    "a peer has 1000 times its rate for a round": ("gpt", 4, 1000, 25, "fault"),
+}
+ROWS = {
+    "DiLoCo": "DiLoCo",
+    "8-bit": "DiLoCo, 8 bits",
+    "4-bit": "DiLoCo, 4 bits",
+    "streaming": "streaming",
+    "sparse": "sparse",
+    "async": "async, eager, CO2",
+    "plain-average": "*plain average*",
+    "published-DiLoCo": "*DiLoCo as published*",
+    "gossip": "*gossip*",
+}
+
+
+def table(columns: dict[str, Column], path: pathlib.Path) -> str:
+    known, losses = json.loads(path.read_text()), Losses(path)
+
+    def runs(method: str, column: Column) -> list[Run]:
+        task, peers, steps, sync_every, trouble = column
+        planned = [Run(task, method, peers, steps, sync_every, seed, trouble) for seed in SEEDS]
+        return [run for run in planned if run.key() in known]
+
+    def loss(method: str, column: Column) -> str:
+        values = [losses.of(run.baseline(method)) for run in runs("DiLoCo", column)]
+        return f"{statistics.fmean(values):.3f}" if values else "–"
+
+    def gain(method: str, column: Column) -> str:
+        values = [losses.gain(run) for run in runs(method, column)]
+        return f"{statistics.fmean(values):.2f}{'' if len(values) == len(SEEDS) else ' ¹²'[len(values)]}" if values else "–"
+
+    rows = [["", *columns], ["---", *["---:"] * len(columns)]]
+    rows += [[f"{name}: loss", *(loss(name, column) for column in columns.values())] for name in (ALONE, PARALLEL)]
+    gains = [[words, *(gain(method, column) for column in columns.values())] for method, words in ROWS.items()]
+    return "".join(f"| {' | '.join(row)} |\n" for row in rows + [row for row in gains if set(row[1:]) != {"–"}])
+
+
+def main() -> None:
+    page = DOCS / "experiments.md"
+    text = page.read_text()
+    for name, columns in (("gain", TASKS), ("conditions", CONDITIONS)):
+        marks = rf"(?<=<!-- measured: {name} -->\n).*?(?=<!-- end -->)"
+        text = re.sub(marks, table(columns, DOCS / "gain.json"), text, flags=re.DOTALL)
+    page.write_text(text)
+
+
+if __name__ == "__main__":
+    main()
