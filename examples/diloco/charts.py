@@ -18,11 +18,6 @@ Curves = dict[str, list[tuple[float, float]]]
 WAYS = {
     "ddp": ("data-parallel", figure.GREY),
     "diloco": ("DiLoCo", figure.GREEN),
-    "async": ("async", figure.BLUE),
-    "eager": ("eager", figure.VIOLET),
-    "streaming": ("streaming", figure.ORANGE),
-    "co2": ("CO2", figure.RED),
-    "sparse": ("sparse", figure.BLUE),
     "4bit": ("4 bits", figure.BLUE),
     "2bit": ("2 bits", figure.VIOLET),
     "256": ("sparse 256", figure.ORANGE),
@@ -35,7 +30,6 @@ WAYS = {
 ACCURACY = {"ylabel": "test accuracy", "ylim": (0.2, 0.9)}
 LOSS = {"ylabel": "held-out loss, nats", "ylim": (3.6, 6.0)}
 DISTANCE = {"ylabel": "distance of models from their mean", "yscale": "log", "ylim": (1e-3, 10)}
-SPLITS = {"random": "shards at random", "sorted": "shards sorted by label"}
 FAULTS = ("no fault", "one slow program", "a hang every minute", "a kill every minute", "all three")
 
 
@@ -70,21 +64,6 @@ def goodput(rows: list[list[str]]) -> str:
 
 def _of_methods(runs: Any) -> Iterator[tuple[str, str]]:
     sent = "megabytes sent by each peer"
-    if runs.of("methods"):
-        panels = {words: figures.curves(runs, "methods", 1, split=split, peers=4) for split, words in SPLITS.items()}
-        yield "volume", chart("Accuracy by megabytes sent, 4 peers", sent, ACCURACY, panels)
-    if runs.of("time"):
-        panels = {f"{peers} peers": figures.curves(runs, "time", 2, peers=peers) for peers in (4, 8)}
-        yield "time", chart("Accuracy by time: steps of 10 ms, 100 Mbit/s and 50 ms between peers", "seconds", ACCURACY, panels)
-    if runs.of("sparse"):
-        panels = {words: figures.sparse_curves(runs, split=split, peers=8) for split, words in SPLITS.items()}
-        yield "sparse", chart("Accuracy by megabytes sent, 8 peers; sparse with the mean of the senders", sent, ACCURACY, panels)
-    if timed := runs.of("rates"):
-        panels = {f"{rate} Mbit/s": {} for rate in figures.RATES}
-        for one in timed:
-            rate = one["run"]["path"]["rate"].removesuffix("mbit")
-            panels[f"{rate} Mbit/s"][one["run"]["options"]["method"]] = figures.mean_curve([one], 2)
-        yield "rates", chart("Accuracy by time at four rates, 4 peers", "seconds", ACCURACY, panels)
     if runs.of("language"):
         panels = {f"inner optimizer {words}": figures.language_curves(runs, words.lower()) for words in ("AdamW", "Muon")}
         yield "language", chart("A language model: loss on held-out text by megabytes sent, 4 peers", sent, LOSS, panels)

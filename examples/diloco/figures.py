@@ -410,23 +410,6 @@ def gossip_curves(runs, values, **conditions):
     return out
 
 
-def mean_curve(found, column):
-    """The means over these runs of the sent bytes (column 1) or the time (column 2), and of the accuracy."""
-    return [(mean(p[column] for p in points), mean(p[3] for p in points)) for points in zip(*(r["result"]["curve"] for r in found))]
-
-
-def curves(runs, group, column, **conditions):
-    """The mean curve of each method."""
-    return {method: mean_curve(found, column) for method in METHODS if (found := runs.of(group, method=method, **conditions))}
-
-
-def sparse_curves(runs, **conditions):
-    ways = {"4bit": {"quantize": "i4-block"}, "2bit": {"quantize": "u2-block"}}
-    ways |= {f"{keep}": {"keep": keep, "mean": "senders", "decay": None} for keep in (256, 64)}
-    dense = mean_curve(runs.of("methods", method="diloco", **conditions), 1)
-    return {"diloco": dense} | {way: mean_curve(runs.of("sparse", **same, **conditions), 1) for way, same in ways.items()}
-
-
 LEGEND = """All tables of experiments.md, which describes the model and the data. `make experiments` writes this file.
 Numbers without a unit are test accuracies in percent. Unless a table says otherwise, it has four peers.
 Only the table auto has that outer optimizer. The others have the outer settings of the methods' papers.
