@@ -70,7 +70,7 @@ ENUMS = {
     pccl.SparseValues: {"FLOAT": "pcclSparseFloat", "FLOAT16": "pcclSparseFloat16", "FOUR_BITS": "pcclSparse4Bits", "TWO_BITS": "pcclSparse2Bits"},
     pccl.SparseMerge: {"SUM": "pcclSparseSum", "MEAN_OF_ALL": "pcclSparseMeanOfAll", "MEAN_OF_SENDERS": "pcclSparseMeanOfSenders"},
     _enums.Mean: {"ALL": "pcclMeanOfAll", "SENDERS": "pcclMeanOfSenders"},
-    _enums.OuterOptimizer: {"SGD": "pcclOuterSgd", "HEAVY_BALL": "pcclOuterHeavyBall", "NESTEROV": "pcclOuterNesterov"},
+    _enums.OuterOptimizer: {"SGD": "pcclOuterSgd", "HEAVY_BALL": "pcclOuterHeavyBall", "NESTEROV": "pcclOuterNesterov", "AUTO": "pcclOuterAuto"},
     _enums.Newcomers: {"DRAIN": "pcclNewcomersDrain", "SHARE_PENDING": "pcclNewcomersSharePending", "RESYNC": "pcclNewcomersResync"},
     _enums.Fragments: {"STRIDED": "pcclFragmentsStrided", "SEQUENTIAL": "pcclFragmentsSequential", "EVEN": "pcclFragmentsEven"},
     _enums.Penalty: {"NONE": "pcclPenaltyNone", "CONSTANT": "pcclPenaltyConstant", "GAP_AWARE": "pcclPenaltyGapAware"},

@@ -76,7 +76,7 @@ def test_every_setting_of_the_library_is_in_a_signature():
     ("method", "name"),
     [
         (methods.DiLoCo, "newcomers"), (methods.DiLoCo, "fragments"), (methods.StreamingDiLoCo, "weighted"), (methods.EagerDiLoCo, "sharded"),
-        (methods.CO2, "outer_optimizer"), (methods.Gossip, "quantization"), (methods.PushSum, "own_weight"), (methods.Local, "sync_every"),
+        (methods.CO2, "mixing"), (methods.Gossip, "quantization"), (methods.PushSum, "own_weight"), (methods.Local, "sync_every"),
     ],
 )
 def test_setting_of_another_method_has_no_effect(communicator, method, name):
