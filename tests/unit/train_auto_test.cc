@@ -185,8 +185,8 @@ TEST(Outlier, MoreStepsExplainALargerNorm) {
 }
 
 TEST(Auto, SumOfSquaresHasTheBitsOfADevice) {
-    std::mt19937_64 random(1);
     for (const std::size_t count : {0U, 1U, 63U, 4097U, 65536U, 9'000'001U}) {
+        std::mt19937_64 random(count);
         Values x(count), lanes((count + device::kSquareRun - 1) / device::kSquareRun * device::kSquareLanes);
         double exact = 0.0;
         for (float &value : x) {

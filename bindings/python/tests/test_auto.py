@@ -22,6 +22,7 @@ from world import until
 
 GAIN = pathlib.Path(__file__).parents[3] / "bench/gain.py"
 AUTO = {"outer_optimizer": "auto"}
+LARGE = 1_200_000
 
 
 def test_four_peers_train_a_better_model():
@@ -31,7 +32,7 @@ def test_four_peers_train_a_better_model():
     assert auto > max(0.6, plain + 0.1), printed
 
 
-@pytest.mark.parametrize(("size", "settings"), [(100, {}), (1_200_000, {}), (1_200_000, ROUNDED), (100, {"on_peer_loss": "repair"})])
+@pytest.mark.parametrize(("size", "settings"), [(100, {}), (LARGE, {}), (LARGE, ROUNDED), (100, {"on_peer_loss": "repair"})])
 def test_outlier_is_left_out_and_shown(capfd, size, settings):
     def shown():
         with urllib.request.urlopen(f"{node.url.rstrip('/')}/api/v1/status") as answer:
@@ -58,7 +59,7 @@ def test_outlier_is_left_out_and_shown(capfd, size, settings):
 
 def test_infinity_in_a_large_state_is_no_outlier(master):
     def live(peer):
-        weights = torch.zeros(1_200_000, requires_grad=True)
+        weights = torch.zeros(LARGE, requires_grad=True)
         with methods.DiLoCo([weights], communicator=pccl.Communicator(master), sync_every=1, min_peers=3, **AUTO) as trainer:
             weights.data += torch.inf if peer.number == 1 else 1.0
             status = trainer.step(timeout=30)

@@ -87,7 +87,8 @@ class Participant:
         if model is None:
             if not isinstance(method, torch.nn.Module):
                 raise TypeError("invalid argument: the model is missing. Call Participant(model) or Participant(method, model)")
-            method, model = None, method
+            model = method
+            method = None
         make = check_method(method)
         self._optimizers, self._schedulers, self._loaders = _listed(optimizer), _listed(scheduler), _listed(loader)
         self.total_steps = None if total_steps is None else integer(total_steps, "total_steps")
