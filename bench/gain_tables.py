@@ -68,7 +68,7 @@ def main() -> None:
     text = page.read_text()
     for name, columns in (("gain", TASKS), ("conditions", CONDITIONS)):
         marks = rf"(?<=<!-- measured: {name} -->\n).*?(?=<!-- end -->)"
-        text = re.sub(marks, table(columns, DOCS / "gain.json"), text, flags=re.DOTALL)
+        text = re.sub(marks, table(columns, DOCS / "gain.json"), text, count=1, flags=re.DOTALL)
     page.write_text(text)
 
 
