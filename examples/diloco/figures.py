@@ -8,7 +8,6 @@ from language import FEWEST, FEWEST_MUON
 
 NAMES = {"ddp": "data-parallel", "diloco": "DiLoCo", "async": "async", "eager": "eager", "streaming": "streaming", "co2": "CO2",
          "one": "one process, all data", "alone": "one process, its shard alone"}  # fmt: skip
-METHODS = ("ddp", "diloco", "async", "eager", "streaming", "co2")
 WITH_AUTO = {"diloco": "DiLoCo", "streaming": "streaming", "async": "async, eager, CO2", "sparse": "sparse"}
 
 
