@@ -2,7 +2,10 @@
 
 import copy
 import datetime
+import fractions
+from concurrent.futures import ThreadPoolExecutor
 
+import numpy
 import pccl
 import pccl.torch
 import pytest
@@ -97,6 +100,54 @@ def join_late(number, master, port, kind, size, late):
 def test_newcomer_continues_the_training_of_the_run(master, kind, size):
     store = dist.TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
     succeed(2 * size, join_late, master, store.port, kind, size, processes().Event())
+
+
+def admit(master, member, newcomer):
+    """Both are (model, optimizer, scheduler). The member is at step 5. Returns the future of the newcomer's step."""
+
+    def sync(communicator, training, step):
+        return pccl.torch.sync_training(communicator, *training[:2], step, scheduler=training[2])
+
+    with ThreadPoolExecutor() as pool, pccl.Communicator(master) as first, pccl.Communicator(master) as second:
+        assert sync(first, member, 5) == 5
+        joined = pool.submit(sync, second, newcomer, 0)
+        while not joined.done():
+            assert sync(first, member, 5) == 5
+            if len(first.members()) == 2:
+                joined.exception(30)
+        return joined
+
+
+def training(steps, dtype=torch.float32):
+    model = torch.nn.Linear(3, 2, dtype=dtype)
+    optimizer = torch.optim.SGD(model.parameters(), lr=numpy.cos(1.0), momentum=0.9)
+    scheduler = torch.optim.lr_scheduler.MultiStepLR(optimizer, numpy.array([1, 9]))
+    for _ in range(steps):
+        descend(lambda x: model(x).sum(), optimizer, scheduler, torch.ones(3, dtype=dtype))
+    return model, optimizer, scheduler
+
+
+def test_newcomer_receives_numbers_of_numpy(master):
+    member, newcomer = training(5), training(0)
+    assert admit(master, member, newcomer).result() == 5
+    assert newcomer[2].state_dict() == member[2].state_dict()
+    assert newcomer[1].param_groups[0]["lr"] == member[1].param_groups[0]["lr"]
+
+
+def test_optimizer_state_keeps_its_type_and_bits(master):
+    member, newcomer = training(5, torch.bfloat16), training(0, torch.bfloat16)
+    for entry in member[1].state.values():
+        entry.update(momentum_buffer=entry["momentum_buffer"].float() / 7, scale=torch.tensor(1 / 3))
+    assert admit(master, member, newcomer).result() == 5
+    torch.testing.assert_close(newcomer[1].state_dict()["state"], member[1].state_dict()["state"], rtol=0, atol=0)
+
+
+@pytest.mark.parametrize(("value", "words"), [(fractions.Fraction(1, 3), "fractions.Fraction"), (lambda: 0, "pickle")])
+def test_state_that_cannot_be_sent_fails_only_the_newcomer(master, value, words):
+    member = training(5)
+    member[2].extra = value
+    with pytest.raises(pccl.PCCLError, match=f"cannot be received.*{words}"):
+        admit(master, member, training(0)).result()
 
 
 def differ(number, master, kind):

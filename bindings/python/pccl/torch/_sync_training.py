@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import copy
 import io
+import pickle
+import re
 import weakref
 from typing import Any
 
@@ -32,9 +35,11 @@ def sync_training(
     Every peer calls it before its first step, and then before the same steps as the others. It connects the communicator and
     admits peers that wait. A newcomer receives the parameters, the buffers, and the states of the optimizer and the scheduler.
     Peers that begin a run together take those of the peer with the highest `step`. Without a newcomer, it costs two round trips.
+    A newcomer that cannot take the state of the optimizer or the scheduler closes its communicator, and the members continue.
 
     Raises:
-        PCCLError: INVALID_USAGE if this peer's model differs in names, shapes or types from the run's.
+        PCCLError: INVALID_USAGE if this peer's model differs in names, shapes or types from the run's. Also at a newcomer,
+            if the run's optimizer or scheduler keeps objects other than tensors, numbers, strings and containers of them.
     """
     instance(communicator, Communicator, "communicator")
     step = integer(step, "step", 0, _LAST_STEP)
@@ -71,11 +76,10 @@ def _share_if_needed(communicator: Communicator, model: Any, optimizer: Any, sch
             description = _from_one_peer(greatest, _describe(optimizer, scheduler, step) if claim == best else b"")
             if description is None:
                 continue
-            run = torch.load(io.BytesIO(description), map_location="cpu", weights_only=True)
             if not holds:
-                _adopt(run, optimizer, scheduler)
+                _adopt_or_leave(communicator, description, optimizer, scheduler)
             revision = _share_tensors(communicator, _tensors_of(model, optimizer), holds, revision + 1 if holds else 0)
-            step = run["step"]
+            step = (best >> _RANK_BITS) % (2 * _LAST_STEP)
             break
         except PCCLError as error:
             if error.result != Result.RANK_CONNECTION_LOST or attempt == ATTEMPTS:
@@ -98,31 +102,85 @@ def _is_large(value: Any) -> bool:
     return isinstance(value, torch.Tensor) and value.ndim > 0
 
 
+def _plain(value: Any) -> Any:
+    """A copy with Python's numbers in place of NumPy's, which `torch.load(weights_only=True)` refuses."""
+    if type(value).__module__ == "numpy" and getattr(value, "ndim", None) == 0:
+        return value.item()
+    if type(value) in (list, tuple):
+        return type(value)(map(_plain, value))
+    if isinstance(value, dict):
+        same_kind = copy.copy(value)  # MultiStepLR needs its Counter
+        same_kind.clear()
+        for key, one in value.items():
+            same_kind[_plain(key)] = _plain(one)
+        return same_kind
+    return value
+
+
 def _describe(optimizer: Any, scheduler: Any, step: int) -> bytes:
-    """Everything but the large tensors, for which it has shapes and types."""
+    """Everything but the large tensors, for which it has shapes and types. Or the reason why that cannot be written."""
+    file = io.BytesIO()
+    try:
+        torch.save(_plain(_small_state(optimizer, scheduler, step)), file)
+    except Exception as error:  # a member must not fail because of a newcomer
+        torch.save({"failure": f"{type(error).__name__}: {error}"}, file := io.BytesIO())
+    return file.getvalue()
+
+
+def _small_state(optimizer: Any, scheduler: Any, step: int) -> dict[str, Any]:
     state = optimizer.state_dict()
     entries = state["state"].items()
-    run = {
+    return {
         "step": step,
         "groups": state["param_groups"],
         "small": {number: {key: value for key, value in entry.items() if not _is_large(value)} for number, entry in entries},
         "large": [(n, key, tuple(one.shape), one.dtype) for n, entry in entries for key, one in entry.items() if _is_large(one)],
         "scheduler": scheduler and scheduler.state_dict(),
     }
-    torch.save(run, file := io.BytesIO())
-    return file.getvalue()
 
 
 def _parameters_of(optimizer: Any) -> list[torch.Tensor]:
     return [parameter for group in optimizer.param_groups for parameter in group["params"]]
 
 
+def _read(description: bytes) -> dict[str, Any]:
+    """Never runs code of the sender."""
+    try:
+        run: dict[str, Any] = torch.load(io.BytesIO(description), map_location="cpu", weights_only=True)
+    except pickle.UnpicklingError as error:
+        refused = re.search(r"GLOBAL ([\w.]+)", str(error))
+        run = {"failure": f"it contains {refused[1] if refused else 'an object'}, which is not safe to load"}
+    if "failure" in run:
+        raise PCCLError(
+            Result.INVALID_USAGE,
+            "sync_training",
+            f"the state of the run's optimizer and scheduler cannot be received: {run['failure']}. Keep only tensors, numbers, "
+            "strings, lists and dictionaries in their state_dict()",
+        )
+    return run
+
+
+def _adopt_or_leave(communicator: Communicator, description: bytes, optimizer: Any, scheduler: Any) -> None:
+    try:
+        _adopt(_read(description), optimizer, scheduler)
+    except Exception:
+        communicator.close()  # or the members would wait for this peer
+        raise
+
+
 def _adopt(run: dict[str, Any], optimizer: Any, scheduler: Any) -> None:
     parameters, state = _parameters_of(optimizer), run["small"]
+    # load_state_dict() casts tensors to the type of their parameter, but the members can have float32 state for 16-bit ones.
+    exact = [(number, key, one) for number, entry in state.items() for key, one in entry.items() if torch.is_tensor(one)]
     for number, key, shape, dtype in run["large"]:
         like = parameters[number]  # a sharded parameter has sharded state
         state[number][key] = torch.zeros_like(like, dtype=dtype) if like.shape == shape else torch.zeros(shape, dtype=dtype)
+        exact.append((number, key, state[number][key]))
     optimizer.load_state_dict({"state": state, "param_groups": run["groups"]})
+    for number, key, tensor in exact:
+        entry = optimizer.state[parameters[number]]
+        if torch.is_tensor(entry.get(key)) and entry[key].dtype != tensor.dtype:
+            entry[key] = tensor.to(entry[key].device)
     if scheduler is not None and run["scheduler"] is not None:
         scheduler.load_state_dict(run["scheduler"])
 
