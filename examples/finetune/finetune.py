@@ -1,6 +1,7 @@
 """Fine-tunes a language model on a text file, as one peer of a run. Start it on each machine, at any time."""
 
 import argparse
+import codecs
 import pathlib
 import sys
 
@@ -10,7 +11,7 @@ import transformers
 import pccl.torch
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-parser.add_argument("text", type=pathlib.Path, help="a file in UTF-8; its end is held out")
+parser.add_argument("text", type=pathlib.Path, help="a file in UTF-8 or UTF-16; its end is held out")
 parser.add_argument("--model", default="HuggingFaceTB/SmolLM2-135M-Instruct", help="a name on the Hugging Face hub, or a folder")
 parser.add_argument("--lora", action="store_true", help="train adapters instead of all weights")
 parser.add_argument("--steps", type=int, default=200, help="steps of the run")
@@ -24,11 +25,20 @@ parser.add_argument("--out", default="finetuned", help="the folder for the resul
 options = parser.parse_args()
 
 try:
-    text = options.text.read_text(encoding="utf-8-sig")
+    data = options.text.read_bytes()
+    text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
+    if "\0" in text:  # UTF-32, and UTF-16 without a byte order mark, can decode without an error
+        raise UnicodeError("it has null characters")
+except OSError as error:
+    sys.exit(f"cannot read {options.text}: {error.strerror}")
+except UnicodeError as error:
+    sys.exit(f"cannot read {options.text}: {error}. Save it as UTF-8, or convert it with `iconv -f ITS_ENCODING -t UTF-8`")
+text = text.replace("\r\n", "\n").replace("\r", "\n")
+try:
     tokenizer = transformers.AutoTokenizer.from_pretrained(options.model)
     model = transformers.AutoModelForCausalLM.from_pretrained(options.model, dtype=torch.float32)
 except (OSError, ValueError) as error:
-    sys.exit(f"cannot load {options.text} and {options.model}: {error}")
+    sys.exit(f"cannot load the model {options.model}: {error}\nPass --model a name on the Hugging Face hub, or a model's folder")
 if options.lora:
     import peft
 
@@ -54,6 +64,7 @@ trainer = transformers.Trainer(
     ),
     train_dataset=rows[: -options.held_out],
     eval_dataset=rows[-options.held_out :],
+    data_collator=transformers.default_data_collator,  # all rows have one length, so no padding token is needed
     processing_class=tokenizer,
     callbacks=[] if options.alone else [callback],
 )
