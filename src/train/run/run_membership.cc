@@ -14,6 +14,28 @@ constexpr auto kPoll = std::chrono::milliseconds(20);       // while waiting for
 constexpr auto kRetry = std::chrono::milliseconds(250);     // while the master cannot be reached
 constexpr auto kAskAgain = std::chrono::milliseconds(250);  // while lost members may return
 constexpr auto kIslandConnects = std::chrono::seconds(4);
+constexpr auto kSilentWait = std::chrono::seconds(2);  // peers that start together need no warning
+
+/// Warns once in each wait for `min_peers`, because a silent peer looks as if it hangs.
+class QuorumWarning {
+public:
+    void update(Clock &clock, std::uint64_t present, std::uint32_t needed) {
+        if (present >= needed) {
+            waits_ = has_warned_ = false;
+            return;
+        }
+        if (!std::exchange(waits_, true)) since_ = clock.now();
+        if (clock.now() - since_ < kSilentWait || std::exchange(has_warned_, true)) return;
+        const std::string text = "this peer waits for more members: the run has " + std::to_string(present) + " of the " +
+                                 std::to_string(needed) + " that `min_peers` requires. Start more peers with the same master";
+        pcclLogWarning(text.c_str());
+    }
+
+private:
+    Clock::Time since_;
+    bool waits_ = false;
+    bool has_warned_ = false;
+};
 
 }  // namespace
 
@@ -135,6 +157,7 @@ Status RunMembership::count_members() {
 
 Status RunMembership::await_quorum(SyncResult &result) {
     const bool joins = newcomer_;
+    QuorumWarning warning;
     for (bool first = true, has_told = false;; first = false) {
         if (interrupted_) return interruption();
         auto outcome = count_members();
@@ -143,6 +166,7 @@ Status RunMembership::await_quorum(SyncResult &result) {
         std::uint64_t islands = world_;
         PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::world, islands));
         hooks_.on_quorum(islands >= options_.min_peers);
+        warning.update(collectives_.clock(), islands, options_.min_peers);
         if (islands < options_.min_peers) {
             // The pause gives the others time to see the newcomers, and avoids a busy loop.
             if (!first) collectives_.clock().pause(kPoll);

@@ -272,6 +272,18 @@ TEST_P(Lineage, WaitingPeerIsToldWhy) {
     EXPECT_THAT(scene.log, HasSubstr("this peer waits: lost members may return with the trained state (peer 1; lineage"));
 }
 
+TEST_P(Lineage, LongWaitForMinPeersIsLoggedOnce) {
+    const std::string warning = "this peer waits for more members: the run has 1 of the 2 that `min_peers` requires";
+    for (const seconds wait : {seconds(1), seconds(7)}) {
+        Scene scene(settings());
+        scene.add({.until = 16, .min_peers = 2});
+        scene.add({.at = wait, .until = 16, .min_peers = 2});
+        scene.run();
+        EXPECT_EQ(scene.log.find(warning) != std::string::npos, wait > seconds(2)) << scene.log;
+        EXPECT_EQ(scene.log.find(warning), scene.log.rfind(warning)) << scene.log;
+    }
+}
+
 TEST_P(Lineage, MemberThatReturnsTooLateKeepsItsState) {
     for (const bool by_operator : {false, true}) {
         Scene scene(settings());
