@@ -34,6 +34,11 @@ Status Gpu::usable() {
     cudaDeviceProp properties{};
     if (const cudaError_t error = cudaGetDeviceProperties(&properties, number_); error != cudaSuccess)
         return failed("GPU " + std::to_string(number_) + " does not answer", error, "Check it with nvidia-smi");
+    if (10 * properties.major + properties.minor >= kLeastCapability && properties.memoryPoolsSupported == 0) {
+        return Error{pcclInvalidArgument, "GPU " + std::to_string(number_) + " (" + properties.name +
+                                              ") has no memory pools (cudaMallocAsync), as is usual for a virtual GPU, and PCCL "
+                                              "needs them. Use a whole GPU, or tensors in host memory"};
+    }
     capability_ = 10 * properties.major + properties.minor;
     if (capability_ >= kLeastCapability) return {};
     return Error{pcclInvalidArgument, "GPU " + std::to_string(number_) + " (" + properties.name + ") has compute capability " +

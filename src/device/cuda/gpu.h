@@ -29,7 +29,7 @@ public:
     explicit Gpu(int number);
 
     int number() const { return number_; }
-    /// Error: it is too old for the kernels. Makes no context.
+    /// Error: it is too old for the kernels, or has no memory pools. Makes no context.
     Status usable();
 
     /// Uses a stream of its own. cudaMalloc() and cudaFree() would wait for all work of the device.
