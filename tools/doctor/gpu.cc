@@ -1,6 +1,8 @@
 // See gpu.h.
 #include "doctor/gpu.h"
 
+#include <dlfcn.h>
+
 #include <array>
 #include <cstdlib>
 #include <filesystem>
@@ -25,12 +27,17 @@ Status add_on(device::Driver &driver, int number) {
     return Error{pcclInternalError, "a kernel has computed a wrong sum"};
 }
 
+/// WSL2 and some sandboxes have the driver's library without its files in /proc. The library stays loaded for the check.
+bool has_nvidia_driver() {
+    std::error_code none;
+    return std::filesystem::exists("/proc/driver/nvidia/version", none) || dlopen("libcuda.so.1", RTLD_LAZY | RTLD_LOCAL);
+}
+
 }  // namespace
 
 std::vector<Finding> check_gpus() {
     const char *const named = std::getenv("PCCL_CUDA_LIBRARY");
-    std::error_code none;
-    if (!(named && *named) && !std::filesystem::exists("/proc/driver/nvidia/version", none)) return {};
+    if (!(named && *named) && !has_nvidia_driver()) return {};
     constexpr const char *kOtherwise = "until then, trainers copy through the host, and other calls need tensors in host memory";
     std::string why;
     device::Driver *const driver = device::driver(&why);

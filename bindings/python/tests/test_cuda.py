@@ -224,3 +224,5 @@ def test_doctor_runs_a_kernel_on_each_gpu(master):
 
     assert doctor().count("a kernel has run on GPU") == 2
     assert "compute capability 7.0" in doctor(EMULATOR_MAJOR="7")
+    assert "has no memory pools" in doctor(EMULATOR_POOLS="0")
+    assert doctor(PCCL_CUDA_LIBRARY="", LD_LIBRARY_PATH=str(FOLDER)).count("a kernel has run on GPU") == 2  # as under WSL2
