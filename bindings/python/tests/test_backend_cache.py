@@ -3,6 +3,7 @@
 import importlib.util
 import os
 import pathlib
+import subprocess
 import tempfile
 
 import pccl
@@ -56,6 +57,41 @@ def test_open_temporary_folder_is_not_used(places, tmp_path):
     with pytest.warns(UserWarning, match="other users can write"):
         assert cache.private_folder("key") is None
     assert not places[1].exists()
+
+
+@pytest.fixture
+def volumes(places, tmp_path):
+    """Both places are in folders with the mode of Kubernetes' emptyDir."""
+    for name in ("cache", "tmp"):
+        (tmp_path / name).mkdir(exist_ok=True)
+        (tmp_path / name).chmod(0o777)
+    return places
+
+
+def test_folder_in_an_open_volume_cannot_be_replaced(volumes, tmp_path):
+    folder = cache.private_folder("key")
+    (folder / "library.so").write_text("built")
+    assert cache.private_folder("key").samefile(volumes[0])
+    volumes[0].parent.rename(tmp_path / "cache/moved")
+    volumes[0].mkdir(parents=True)
+    (volumes[0] / "library.so").write_text("replaced")
+    assert subprocess.check_output(["cat", folder / "library.so"], pass_fds=cache.descriptors_of(folder)) == b"built"
+
+
+@pytest.mark.parametrize("fault", ["..", ".", "library.so", "link", "owner"])
+def test_changeable_folder_in_an_open_volume_is_not_used(volumes, tmp_path, fault):
+    (cache.private_folder("key") / "library.so").touch()
+    place = volumes[0].parent
+    if fault == "link":
+        place.symlink_to(place.rename(tmp_path / "cache/moved"))
+    elif fault != "owner":
+        (volumes[0] / fault).chmod(0o777)
+    elif os.geteuid() == 0:
+        os.chown(place, 4711, 0)
+    else:
+        pytest.skip("only root can give a file away")
+    with pytest.warns(UserWarning, match=f"is not kept in {place}"):
+        assert cache.private_folder("key").samefile(volumes[1])
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")

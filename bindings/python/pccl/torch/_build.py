@@ -23,7 +23,7 @@ import time
 from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, ThreadPoolExecutor, wait
 from types import ModuleType
 
-from ._cache import private_folder
+from ._cache import descriptors_of, private_folder
 
 _HERE = pathlib.Path(__file__).resolve().parent
 _SOURCES = _HERE / "_backend"
@@ -140,25 +140,25 @@ def _compile(sources: list[pathlib.Path], program: pathlib.Path, flags: list[str
             for unit, out in zip(units, objects)
         ]
         commands.append([*compiler, *flags, str(program), "-o", masters, str(_PACKAGE / _LIBRARY), "-pthread", f"-Wl,-rpath,{_PACKAGE}"])
-        _run_all(commands, f'pccl: building the "pccl" backend for PyTorch {torch.__version__}, once')
+        _run_all(commands, folder, f'pccl: building the "pccl" backend for PyTorch {torch.__version__}, once')
         built = os.path.join(folder, library.name)
         _run([
             *compiler, "-shared", "-o", built, *objects, "-L", str(_of_torch("lib", "libtorch_python.so")), "-ltorch_python", "-ltorch", "-ltorch_cpu", "-lc10",
             str(_PACKAGE / _LIBRARY),
-        ])
+        ], folder)
         for file in (masters, built):
             os.chmod(file, 0o700)  # whatever the umask permits
         os.replace(masters, library.with_name(_PROGRAM))
         os.replace(built, library)
 
 
-def _run_all(commands: list[list[str]], title: str) -> None:
+def _run_all(commands: list[list[str]], folder: str, title: str) -> None:
     """Runs the commands at the same time, as far as there are cores. Writes the progress to stderr: each second to a terminal, else every 15 s."""
     terminal = sys.stderr.isatty()
     begin = time.monotonic()
     print(f"{title}: about a minute", end="" if terminal else "\n", file=sys.stderr, flush=True)
     with ThreadPoolExecutor(max_workers=len(os.sched_getaffinity(0))) as pool:
-        running = {pool.submit(_run, command) for command in commands}
+        running = {pool.submit(_run, command, folder) for command in commands}
         try:
             while running:
                 done, running = wait(running, timeout=1 if terminal else 15, return_when=FIRST_COMPLETED if terminal else ALL_COMPLETED)
@@ -175,9 +175,11 @@ def _run_all(commands: list[list[str]], title: str) -> None:
                 print(file=sys.stderr)
 
 
-def _run(command: list[str]) -> None:
+def _run(command: list[str], folder: str) -> None:
+    """The compiler's temporary files become code too, so they are kept in the private folder."""
+    environment, descriptors = {**os.environ, "TMPDIR": folder}, descriptors_of(pathlib.Path(folder))
     try:
-        done = subprocess.run(command, capture_output=True, text=True)
+        done = subprocess.run(command, capture_output=True, text=True, env=environment, pass_fds=descriptors)
     except OSError as error:
         raise BuildError(f'the "pccl" backend of torch.distributed cannot be built: {error}. Set CXX to a C++ compiler') from None
     if done.returncode != 0:

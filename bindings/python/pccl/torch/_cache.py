@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import grp
 import os
 import pathlib
@@ -11,9 +12,16 @@ import tempfile
 import warnings
 from collections.abc import Iterator
 
+_DESCRIPTORS = pathlib.Path("/proc/self/fd")
+
 
 def private_folder(name: str) -> pathlib.Path | None:
-    """Makes or finds a writable folder with this name. Warns of each place that is unsafe, and returns None if none is left."""
+    """Makes or finds a writable folder with this name. Warns of each place that is unsafe, and returns None if none is left.
+
+    If all places are below folders that others can change, as Kubernetes' emptyDir volumes are, the path leads through a descriptor
+    of this process. A child process needs `descriptors_of()` to use it.
+    """
+    found, unsafe = None, {}
     for place in _places():
         try:
             # Without links in the path, nobody can redirect it after the check.
@@ -22,13 +30,40 @@ def private_folder(name: str) -> pathlib.Path | None:
         except (OSError, RuntimeError):
             continue
         if reason:
-            warnings.warn(
-                f'the "pccl" backend of torch.distributed is not kept in {place}: {reason}. Correct that, or set XDG_CACHE_HOME '
-                "to a folder of your own",
-                stacklevel=2,
-            )
+            unsafe[place] = reason
         elif os.access(folder, os.W_OK):
-            return folder
+            found = folder
+            break
+    for place, reason in unsafe.items():
+        if found is None and (found := _held_open(place, name)):
+            break
+        warnings.warn(
+            f'the "pccl" backend of torch.distributed is not kept in {place}: {reason}. Correct that, or set XDG_CACHE_HOME '
+            "to a folder of your own",
+            stacklevel=2,
+        )
+    return found
+
+
+def descriptors_of(path: pathlib.Path) -> tuple[int, ...]:
+    """The descriptors that a child process must inherit to use a path below a result of `private_folder()`."""
+    return (int(path.relative_to(_DESCRIPTORS).parts[0]),) if path.is_relative_to(_DESCRIPTORS) else ()
+
+
+def _held_open(place: pathlib.Path, name: str) -> pathlib.Path | None:
+    """Another user can rename the place, but cannot redirect a descriptor. That stays open as long as the process lives."""
+    try:
+        place.mkdir(mode=0o700, parents=True, exist_ok=True)
+        descriptor = os.open(place, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    except OSError:
+        return None
+    with contextlib.suppress(OSError):
+        status, folder = os.fstat(descriptor), _DESCRIPTORS / str(descriptor) / name
+        if status.st_uid == os.geteuid() and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+            folder.mkdir(mode=0o700, exist_ok=True)
+            if not _exposure(folder) and not any(map(_exposure, folder.iterdir())) and os.access(folder, os.W_OK):
+                return folder
+    os.close(descriptor)
     return None
 
 
