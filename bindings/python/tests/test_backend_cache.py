@@ -105,3 +105,13 @@ def test_folder_of_another_user_or_group_is_not_used(places, user, group, words)
     os.chown(folder, user, group)
     with pytest.warns(UserWarning, match=words):
         assert cache.private_folder("key") == places[1]
+
+
+@pytest.mark.filterwarnings("default")
+@pytest.mark.parametrize("version", ["2.4.1+cpu", "2.10.0a0+git1234567"])
+def test_old_pytorch_is_refused_before_a_folder_is_made(places, monkeypatch, version):
+    torch, build = pytest.importorskip("torch"), importlib.import_module("pccl.torch._build")
+    monkeypatch.setattr(torch, "__version__", version)
+    with pytest.raises(build.BuildError, match="needs PyTorch 2.11 or newer, not 2"):
+        build.load()
+    assert not places[0].parent.exists()

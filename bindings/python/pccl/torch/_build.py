@@ -39,6 +39,7 @@ class BuildError(ImportError):
 
 def load() -> ModuleType:
     """The module of the backend, which is built first if the cache does not have it. Raises BuildError."""
+    _check_version()
     library = _cached()
     ctypes.CDLL(str(_PACKAGE / _LIBRARY))  # found by its name when the module is loaded
     loader = importlib.machinery.ExtensionFileLoader(_MODULE, str(library))
@@ -49,6 +50,16 @@ def load() -> ModuleType:
     module.set_master_program(str(library.with_name(_PROGRAM)))
     sys.modules[_MODULE] = module
     return module
+
+
+def _check_version() -> None:
+    """The sources need c10::Stream::native_handle()."""
+    import torch
+
+    if tuple(int(number) for number in torch.__version__.split(".")[:2]) < (2, 11):
+        raise BuildError(
+            f'the "pccl" backend of torch.distributed needs PyTorch 2.11 or newer, not {torch.__version__}. Upgrade PyTorch'
+        )
 
 
 def _cached() -> pathlib.Path:

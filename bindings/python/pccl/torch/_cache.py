@@ -18,8 +18,8 @@ _DESCRIPTORS = pathlib.Path("/proc/self/fd")
 def private_folder(name: str) -> pathlib.Path | None:
     """Makes or finds a writable folder with this name. Warns of each place that is unsafe, and returns None if none is left.
 
-    If all places are below folders that others can change, as Kubernetes' emptyDir volumes are, the path leads through a descriptor
-    of this process. A child process needs `descriptors_of()` to use it.
+    If all places are below folders that others can change, as Kubernetes' emptyDir volumes are, the path leads through
+    a descriptor of this process. A child process needs `descriptors_of()` to use it.
     """
     found, unsafe = None, {}
     for place in _places():
