@@ -51,8 +51,13 @@ TEST(Lookup, EachOfSeveralLookupsIsAnswered) {
 
 TEST(Resolve, EndsAtItsDeadline) {
     int asked = 0;
-    // The deadline has already passed, so no answer can arrive in time.
-    EXPECT_FALSE(resolve("localhost", Duration(0), [&] { return ++asked > 0; }));
+    // The deadline has already passed, so the call does not wait. The look-up's thread can have answered even so.
+    const auto at_once = resolve("localhost", Duration(0), [&] { return ++asked > 0; });
+    EXPECT_EQ(asked, 0);
+    if (at_once)
+        EXPECT_EQ(to_string(*at_once), "127.0.0.1");
+    else
+        EXPECT_NE(at_once.error().what.find("no answer from the name server"), std::string::npos);
     const auto ip = resolve("localhost");
     ASSERT_TRUE(ip);
     EXPECT_EQ(to_string(*ip), "127.0.0.1");
