@@ -7,11 +7,12 @@ that cannot be made in a run raises an error that names the tensor.
 
 from __future__ import annotations
 
+import contextvars
 import functools
 import hashlib
 import warnings
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Union
 
 import torch
@@ -27,7 +28,7 @@ Choice = Union[bool, str, Callable[[str], bool]]
 _WRAPPERS = frozenset(("_orig_mod", "_fsdp_wrapped_module", "_checkpoint_wrapped_module"))
 
 _UNSHARE = "Register it with persistent=False if it is a cache, or leave it out with share_buffers"
-_TRAIN_FROM_START = "Pass model.named_parameters() to the trainer to include it from the start"
+_TRAIN_FROM_START = "Pass model.named_parameters() to the trainer to include it from the start (with a callback: give it to the optimizer from the start)"
 
 _NARROW = (torch.float16, torch.bfloat16)
 _REAL = (*_NARROW, torch.float32, torch.float64)
@@ -160,13 +161,14 @@ class Mirror:
         """The model's buffer no longer fits `memory`, which keeps the last content that did."""
         self.memory = self._staging() if self.staged else self.local
         self.replace: Callable[[torch.Tensor, torch.Tensor], None] = lambda old, new: None
-        self._copied: tuple[int, int] | None = None  # version and address of a frozen tensor when it was copied
 
     def _check(self) -> None:
         what = f"{'buffer' if self.kind == 'buffer' else 'parameter'} '{self.name}'"
         leave_out = {"buffer": ", or leave it out with share_buffers", "frozen": ", or set share_frozen=False"}.get(self.kind, "")
         if not isinstance(self.tensor, torch.Tensor):
             raise TypeError(f"invalid argument: {what} is a {type(self.tensor).__name__}. Pass tensors, (name, tensor) pairs or a module")
+        if hasattr(self.tensor, "ds_tensor"):
+            raise ValueError(f"invalid argument: {what} has no elements between its uses, as under DeepSpeed's ZeRO-3, so it cannot be averaged. Use FSDP2")
         if torch.nn.parameter.is_lazy(self.tensor):
             raise ValueError(f"invalid argument: {what} is not initialized. Run the model once before you make a trainer")
         if self.tensor.device.type == "meta":
@@ -246,14 +248,9 @@ class Mirror:
             self.memory, self.staged = self.local, False
             return relocate(self.key, self.library_view())
         if not self.staged or self.memory.dtype != self.dtype:
-            self.memory, self.staged, self._copied = self._staging(), True, None
+            self.memory, self.staged = self._staging(), True
             relocate(self.key, self.library_view())
-        if self.kind == "frozen":  # constant: once is enough
-            now = (0 if self.tensor.is_inference() else self.tensor._version, self.local.data_ptr())
-            if now == self._copied:
-                return
-            self._copied = now
-        self.memory.copy_(self.local)
+        self.memory.copy_(self.local)  # also a frozen tensor: nothing shows that the program has written to its `data`
 
     def put(self) -> None:
         """Copies `memory` to the tensor, unless both are the same memory."""
@@ -264,8 +261,6 @@ class Mirror:
                 self.local.copy_(self.memory)
             else:
                 self._put_overlapping()
-        if self.kind == "frozen":
-            self._copied = (0 if self.tensor.is_inference() else self.tensor._version, self.local.data_ptr())
 
     def _put_overlapping(self) -> None:
         """Writes `memory` into an expanded view. If elements that share memory get different values, replaces the view in its module."""
@@ -313,6 +308,25 @@ class _Wanted:
         return f"options: share_buffers={buffers}, share_frozen={self.frozen}"
 
 
+@dataclass
+class Additions:
+    """The tensors and calls that a `Participant` adds to the module of its trainer."""
+
+    outside: list[tuple[str, torch.Tensor]] = field(default_factory=list)
+    """Trained parameters that the module does not have."""
+    thawing: list[torch.Tensor] = field(default_factory=list)
+    """Frozen parameters of the module that are averaged."""
+    record: torch.Tensor | None = None
+    """Newcomers receive it as they receive a buffer."""
+    before: Callable[[], None] = lambda: None
+    after: Callable[[], None] = lambda: None
+    """Called before the library reads the tensors, and after it may have written them."""
+
+
+ADDITIONS: contextvars.ContextVar[Additions | None] = contextvars.ContextVar("additions", default=None)
+"""Set while a participant calls the constructor of its method, which can be the program's own function."""
+
+
 class Model:
     """The tensors that a trainer was given."""
 
@@ -327,8 +341,12 @@ class Model:
             share_buffers = share_frozen = False
         self._wanted = _Wanted(share_buffers, share_frozen)
         self._own: set[str] = set()  # frozen parameters that are not shared
+        self._additions = ADDITIONS.get() or Additions()
+        self._thawing: set[str] = set()
         if isinstance(parameters, torch.nn.Module):
-            tensors = _tensors_of(parameters)
+            thawing = {id(tensor) for tensor in self._additions.thawing}
+            self._thawing = {item.name for item in _tensors_of(parameters) if id(item.tensor) in thawing} if thawing else set()
+            tensors = self._look_up(parameters)
             found = [item for item in tensors if self._wanted.has(item)]
             self._own = {item.name for item in tensors if item.kind == "frozen" and not self._wanted.has(item)}
             self._persistent = {item.name for item in found if item.persistent}
@@ -343,6 +361,9 @@ class Model:
         if not any(mirror.kind == "trained" for mirror in mirrors):
             raise ValueError("invalid argument: parameters has nothing to train, because no tensor requires a gradient. Set requires_grad for those to train")
         self._all = {mirror.name: mirror for mirror in mirrors}
+        known = {id(mirror.tensor) for mirror in mirrors}
+        self._outside = [Mirror(name, "trained", tensor) for name, tensor in self._additions.outside if id(tensor) not in known]
+        mirrors += self._outside
         self._lines = [mirror.line() for mirror in mirrors]
         if share_frozen == "compare":
             for i, mirror in enumerate(mirrors):
@@ -357,10 +378,20 @@ class Model:
         self.given = [m for m in full if m.kind == "buffer" or (m.kind == "frozen" and share_frozen is True)]
         for mirror in self.given:
             mirror.replace = self._replace_buffer
-        self._now_frozen: set[str] = set()
+        if self._additions.record is not None:
+            self.given.append(Mirror("the program's record", "buffer", self._additions.record))
+        self._now_frozen = set(self._thawing)
         self._warned: set[str] = set()
         self._glances: list[tuple[dict[str, Any], str, torch.Tensor, bool, torch.dtype]] = []
         self._prepare_glances()
+
+    def _look_up(self, root: torch.nn.Module) -> list[_Found]:
+        return [item._replace(kind="trained") if item.name in self._thawing else item for item in _tensors_of(root)]
+
+    def persistent_buffers(self) -> list[torch.Tensor]:
+        """The shared buffers that a `state_dict` of the module has."""
+        buffers = [mirror for mirror in self._all.values() if mirror.kind == "buffer" and not mirror.detached]
+        return [local_part(mirror.tensor) for mirror in buffers if mirror.name in self._persistent and mirror.local.numel() and not _overlaps(local_part(mirror.tensor))]
 
     def _replace_buffer(self, old: torch.Tensor, new: torch.Tensor) -> None:
         """Replaces a buffer in every module that has it."""
@@ -393,7 +424,9 @@ class Model:
             for mirror in self._all.values():
                 mirror.follow(mirror.tensor)
             return
-        found = {item.name: item for item in _tensors_of(self.root)}
+        for mirror in self._outside:
+            mirror.follow(mirror.tensor)
+        found = {item.name: item for item in self._look_up(self.root)}
         for name, mirror in self._all.items():
             item = found.pop(name, None)
             if mirror.kind == "buffer" and (item is None or (item.kind == "buffer" and mirror.is_outgrown_by(item.tensor))):
@@ -444,6 +477,7 @@ class Model:
 
     def fetch(self, relocate: Callable[[str, _pccl.View], None]) -> None:
         """Updates the copies of all tensors, and waits until the GPUs have written the others. Call `refresh` first."""
+        self._additions.before()
         for mirror in self.trained + self.given:
             mirror.fetch(relocate)
         _await_devices(mirror.memory for mirror in self.trained + self.given)
@@ -452,6 +486,7 @@ class Model:
         """Copies the new values to the trained tensors and, if `given_too`, to the buffers and frozen parameters that newcomers receive."""
         for mirror in self.trained + (self.given if given_too else []):
             mirror.put()
+        self._additions.after()
 
 
 def _as_what(item: _Found) -> str:
