@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import torch
@@ -11,19 +11,21 @@ import torch
 from ._masters import layers_of
 
 
-def advance(scheduler: Any, steps: int) -> None:
-    """Moves a scheduler as that many calls of `step` would. One that follows a metric stays as it is."""
+def advance(scheduler: Any, steps: int, step: Callable[[], object] | None = None) -> None:
+    """Moves a scheduler as that many calls of `step` would, which is its own by default. One that follows a metric stays."""
     if hasattr(scheduler, "split_batches") and hasattr(scheduler, "scheduler"):  # Accelerate steps once for each process
         in_processes = scheduler.step_with_optimizer and not scheduler.split_batches and torch.distributed.is_initialized()
         return advance(scheduler.scheduler, steps * (torch.distributed.get_world_size() if in_processes else 1))
     if steps == 0 or hasattr(scheduler, "patience"):
         return
-    if steps < 0:
-        scheduler.last_epoch, steps = scheduler.last_epoch + steps - 1, 1
+    if steps < 0 and hasattr(scheduler, "last_epoch"):  # most schedulers compute a rate from the one before
+        scheduler.last_epoch, steps = -1, max(scheduler.last_epoch + steps, 0) + 1
+        for group in scheduler.optimizer.param_groups:
+            group["lr"] = group.get("initial_lr", group["lr"])
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", r".*lr_scheduler\.step\(\)")  # PyTorch expects a step of the optimizer first
         for _ in range(steps):
-            scheduler.step()
+            (step or scheduler.step)()
 
 
 class WarmUp:

@@ -1,0 +1,18 @@
+"""The oldest frameworks that `Participant` and the callbacks work with. docs/start/install.md has the table."""
+
+from __future__ import annotations
+
+import re
+
+_OLDEST = {"PyTorch": (2, 4), "Transformers": (4, 46), "Lightning": (2, 4)}
+
+
+def numbers_of(version: str) -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", version)[:2]))
+
+
+def require(name: str, version: str) -> None:
+    """Raises ImportError if this version of a framework is too old."""
+    oldest = _OLDEST[name]
+    if numbers_of(version) < oldest:
+        raise ImportError(f"pccl.torch needs {name} {oldest[0]}.{oldest[1]} or newer, and {version} is installed. Upgrade it")
