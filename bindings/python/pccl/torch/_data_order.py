@@ -1,7 +1,8 @@
-"""Gives each peer another order of the same data loader.
+"""Gives each peer the program's own batches, from another place in their order.
 
-A peer begins each epoch at a place of its own in the order that the program's sampler has chosen, and wraps around. Every sample
-that the program wants is still seen once in each epoch, so this also suits subsets, weights, and data that is divided already.
+A peer begins each epoch at a batch of its own, and wraps around. No batch is cut or changed, so this also suits subsets, weights,
+groups of related rows, and data that is divided already. A proxy stands in for the loader's source of batches. It has no
+attribute of its own except `set_epoch`, and passes reads and writes on.
 """
 
 from __future__ import annotations
@@ -18,42 +19,54 @@ from torch.utils.data import DataLoader, IterableDataset
 _GOLDEN, _SPREAD = (5**0.5 - 1) / 2, 8
 _MOST_SKIPPED = 20_000
 """An iterable dataset can only be skipped by reading it, and the members wait for a peer that reads."""
+_MOST_INDICES = 1_000_000
+"""A peer keeps the indices of the batches that it has postponed: at most this many, or one for each sample of the data set."""
 
 
-class _Turned:
-    """Stands for a sampler or a dataset, `inner`. An item is what `inner` yields, and a batch has `per_batch` of them."""
+def _with_epochs(source: Any) -> list[Any]:
+    """The source and the samplers inside it, as far as they have `set_epoch`."""
+    found = []
+    while source is not None:
+        found += [source] if hasattr(source, "set_epoch") else []
+        source = getattr(source, "batch_sampler", None) if hasattr(source, "num_processes") else getattr(source, "sampler", None)
+    return found
 
-    def __init__(self, inner: Any, per_batch: int, stream: int) -> None:
-        self.inner, self.per_batch, self.start = inner, per_batch, stream * _GOLDEN % 1
+
+class _Turn:
+    """The order in which one peer reads `inner`."""
+
+    def __init__(self, inner: Any) -> None:
+        self.inner = inner
+        self.start = 0.0
+        """The peer's place in the window, from 0 to 1."""
+        self.window, self.per_step = 0, 1
+        """The batches over which the peers' places are spread, and those of one step."""
         self.epoch: int | None = None
         self.skip = 0
         """Batches that the next iteration leaves out."""
-        self.ahead = (0, 0)
-        """Epochs and batches by which the data is ahead of the epoch that the program sets."""
         self.when_begun: Callable[[], None] | None = None
 
-    def _begin(self) -> None:
+    def begin(self) -> None:
         action, self.when_begun = self.when_begun, None
         if action is not None:
             action()
 
-    def __getattr__(self, name: str) -> Any:
-        if name == "inner" or name.startswith("__"):
-            raise AttributeError(name)
-        return getattr(self.inner, name)
+    def first_of(self, batches: int) -> int:
+        """The batches of a step stay together, if there are enough steps."""
+        first = int(self.start * batches)
+        return first - first % self.per_step if batches >= _SPREAD * self.per_step else first
 
-    def __len__(self) -> int:
-        return len(self.inner)
-
-    def set_epoch(self, epoch: int) -> None:
-        self.epoch = epoch
-        if hasattr(self.inner, "set_epoch"):
-            self.inner.set_epoch(epoch)
+    def items(self) -> Iterator[Any]:
+        raise NotImplementedError
 
 
-class _TurnedSampler(_Turned):
-    def __init__(self, inner: Any, per_batch: int, stream: int) -> None:
-        super().__init__(inner, per_batch, stream)
+class _SamplerTurn(_Turn):
+    """`inner` yields the indices of one batch at a time."""
+
+    def __init__(self, inner: Any) -> None:
+        super().__init__(inner)
+        self.ahead = (0, 0)
+        """Epochs and batches by which the data is ahead of the epoch that the program sets."""
         self.drawn: tuple[int | None, list[torch.Tensor]] | None = None
         """The last epoch, and the states of the generators from which its order was drawn."""
         self.replays = False
@@ -61,8 +74,12 @@ class _TurnedSampler(_Turned):
         """The generator that the loader has got for its iterators, if it has got one."""
 
     def generators(self) -> list[torch.Generator]:
-        own = getattr(self.inner, "generator", None)
-        is_drawn_from = isinstance(own, torch.Generator) and not hasattr(self.inner, "set_epoch")
+        source = self.inner
+        while hasattr(source, "num_processes") and hasattr(source, "batch_sampler"):  # Accelerate deals batches to processes
+            source = source.batch_sampler
+        source = source.sampler if isinstance(source, torch.utils.data.BatchSampler) and hasattr(source, "sampler") else source
+        own = getattr(source, "generator", None)
+        is_drawn_from = isinstance(own, torch.Generator) and not hasattr(source, "set_epoch")
         return [torch.default_generator, *([own] if own and is_drawn_from else []), *self.private]
 
     def exchange(self, states: list[torch.Tensor]) -> list[torch.Tensor]:
@@ -72,145 +89,212 @@ class _TurnedSampler(_Turned):
             generator.set_state(state.cpu())
         return before
 
-    def __iter__(self) -> Iterator[Any]:
-        self._begin()
-        replays, self.replays = self.replays, False
+    def items(self) -> Iterator[Any]:
+        self.begin()
+        replays, self.replays, skip, self.skip = self.replays, False, self.skip, 0
+        order = itertools.islice(self._order(), skip, None)
         if replays and self.drawn is not None and self.drawn[0] == self.epoch:
             present = self.exchange(self.drawn[1])
-            order = self._order()
+            first = list(itertools.islice(order, 1))
             self.exchange(present)
+            yield from first
         else:
             self.drawn = self.epoch, self.exchange([])
-            order = self._order()
-        skip, self.skip = self.skip, 0
-        yield from order[skip * self.per_batch :]
+        yield from order
 
-    def _order(self) -> list[Any]:
-        epochs, lead = self.ahead[0], self.ahead[1] * self.per_batch
-        order = self._draw(epochs)
-        return order[lead:] + self._draw(epochs + 1)[:lead] if lead else order
+    def _order(self) -> Iterator[Any]:
+        epochs, lead = self.ahead
+        yield from itertools.islice(self._draw(epochs), lead, None)
+        yield from itertools.islice(self._draw(epochs + 1), lead)
 
-    def _draw(self, later: int) -> list[Any]:
-        if self.epoch is not None and hasattr(self.inner, "set_epoch"):
-            self.inner.set_epoch(self.epoch + later)
-        order = list(self.inner)
-        first = int(self.start * len(order))
-        return order[first:] + order[:first]
+    def _draw(self, later: int) -> Iterator[Any]:
+        if self.epoch is not None and self.ahead != (0, 0):
+            for sampler in _with_epochs(self.inner):
+                sampler.set_epoch(self.epoch + later)
+        batches = iter(self.inner)
+        # A batch sampler can fill one list again and again.
+        head = [one.copy() if type(one) is list else one for one in itertools.islice(batches, self.window if self.start else 0)]
+        first = self.first_of(len(head))
+        yield from itertools.islice(head, first, None)
+        del head[first:]
+        yield from itertools.islice(batches, None)  # a bare iterator of the program would be closed with this one
+        yield from head
 
 
-class _TurnedDataset(_Turned, IterableDataset[Any]):
-    def __init__(self, inner: Any, per_batch: int, stream: int, window: int) -> None:
-        super().__init__(inner, per_batch, stream)
-        self.window = window
-        """The number of items over which the peers' starts are spread."""
+class _StreamTurn(_Turn):
+    """`inner` yields samples, of which each worker of the loader joins `per_batch` to a batch."""
 
-    def __iter__(self) -> Iterator[Any]:
-        self._begin()
+    def __init__(self, inner: Any, per_batch: int) -> None:
+        super().__init__(inner)
+        self.per_batch = per_batch
+        self.has_own_place = False
+        """The next iteration continues at a place that the loader has restored."""
+
+    def items(self) -> Iterator[Any]:
+        self.begin()
         worker = torch.utils.data.get_worker_info()
         number, workers = (worker.id, worker.num_workers) if worker else (0, 1)
         skip, self.skip = len(range(number, self.skip, workers)), 0
-        return itertools.islice(self._items(int(self.start * self.window / workers)), skip * self.per_batch, None)
+        has_own_place, self.has_own_place = self.has_own_place, False
+        first = 0 if has_own_place else self.first_of(self.window // workers) * self.per_batch
+        return itertools.islice(self._turned(first) if first else self.inner, skip * self.per_batch, None)
 
-    def _items(self, first: int) -> Iterator[Any]:
-        items = iter(self.inner)
-        length = sum(1 for _ in itertools.islice(items, first))
-        if length < first:  # the dataset is shorter than the window
-            first = int(self.start * length)
-            items = itertools.islice(self.inner, first, None)
-        yield from items
+    def _turned(self, first: int) -> Iterator[Any]:
+        samples = iter(self.inner)
+        length = sum(1 for _ in itertools.islice(samples, first))
+        batch = list(itertools.islice(samples, self.per_batch))
+        if len(batch) < self.per_batch:  # the data set is shorter than the window
+            first = self.first_of(length // self.per_batch) * self.per_batch
+            samples = itertools.islice(self.inner, first, None)
+            batch = list(itertools.islice(samples, self.per_batch))
+        while len(batch) == self.per_batch:
+            yield from batch
+            batch = list(itertools.islice(samples, self.per_batch))
         yield from itertools.islice(self.inner, first) if first else ()
+        yield from batch  # a short batch must be the last, or the loader would fill it from the next
 
 
-def _source_of(loader: DataLoader[Any]) -> tuple[Any, str, int]:
-    """The object and its attribute that decide the order, and how many of its items make a batch."""
-    owner: Any = loader
-    if isinstance(loader.dataset, IterableDataset):
-        return loader, "dataset", loader.batch_size or 1
-    name, per_batch = "sampler" if loader.batch_sampler is None else "batch_sampler", 1
-    while True:
-        source = getattr(owner, name)
-        if hasattr(source, "num_processes") and hasattr(source, "batch_sampler"):  # Accelerate deals batches to processes
-            owner, name = source, "batch_sampler"
-            per_batch *= 1 if source.split_batches else source.num_processes
-        elif type(source) is torch.utils.data.BatchSampler:
-            owner, name, per_batch = source, "sampler", per_batch * source.batch_size
-        else:
-            return owner, name, per_batch
+class _Proxy:
+    _pccl_turn: _Turn
+
+    def __init__(self, turn: _Turn) -> None:
+        object.__setattr__(self, "_pccl_turn", turn)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type[Any]:
+        return type(self._pccl_turn.inner)
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        return _proxy_of, (self._pccl_turn,)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._pccl_turn.inner, name)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        setattr(self._pccl_turn.inner, name, value)
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._pccl_turn.items()
+
+    def set_epoch(self, epoch: int) -> None:
+        turn = self._pccl_turn
+        turn.epoch = epoch
+        if hasattr(turn.inner, "set_epoch"):
+            turn.inner.set_epoch(epoch)
+
+
+class _SizedProxy(_Proxy):
+    def __len__(self) -> int:
+        return len(self._pccl_turn.inner)
+
+
+def _proxy_of(turn: _Turn) -> _Proxy:
+    return _SizedProxy(turn) if isinstance(turn.inner, Sized) else _Proxy(turn)
+
+
+def restores_place(loader: Any) -> bool:
+    """Whether the loader has a state of its own, as torchdata's StatefulDataLoader."""
+    return hasattr(getattr(loader, "base_dataloader", loader), "load_state_dict")
 
 
 class DataOrder:
-    """Changes the order of a loader until `close`. `batches` is how many the peer will train on, if that is known."""
+    """Changes the order of a loader until `close`. `batches` is how many the peer will train on, if that is known.
+    A loader that has an order already keeps its place and what it has drawn."""
 
-    def __init__(self, loader: Any, stream: int, batches: int | None) -> None:
-        self._loader = getattr(loader, "base_dataloader", loader)  # Accelerate's wrapper
-        self.source: _Turned | None = None
+    def __init__(self, loader: Any, stream: int, batches: int | None = None, per_step: int = 1) -> None:
+        self._loader = loader = getattr(loader, "base_dataloader", loader)  # Accelerate's wrapper
+        self.turn: _Turn | None = None
         self._states: list[torch.Tensor] = []
-        if isinstance(self._loader, DataLoader):
-            self._owner, self._name, per_batch = _source_of(self._loader)
-            inner = getattr(self._owner, self._name)
-            if self._name == "dataset":
-                self.source = _TurnedDataset(inner, per_batch, stream, self._window(stream, batches and batches * per_batch))
-            elif isinstance(inner, Sized):
-                self.source = _TurnedSampler(inner, per_batch, stream)
-                if stream and self._loader.generator is None:
-                    # Each iterator draws a seed. A newcomer's epochs begin at other steps than they do after it has resumed,
-                    # so that draw must not change the numbers of dropout.
-                    self._loader.generator = torch.Generator().manual_seed((torch.initial_seed() + stream) % 2**63)
-                    self.source.private = [self._loader.generator]
-        if self.source is not None:
-            self._install(self.source)
-        elif stream:
-            _warn(f"the order of a {type(loader).__name__} without a sampler that has a length cannot be changed")
+        if not isinstance(loader, DataLoader):
+            if stream:
+                _warn(f"the order of a {type(loader).__name__} cannot be changed")
+            return
+        if not stream and restores_place(loader):
+            return
+        is_stream = isinstance(loader.dataset, IterableDataset)
+        self._name = "dataset" if is_stream else "sampler" if loader.batch_sampler is None else "batch_sampler"
+        source = getattr(loader, self._name)
+        per_batch = loader.batch_size or (1 if is_stream else getattr(source, "batch_size", None) or 1)
+        if issubclass(type(source), _Proxy):
+            self.turn = turn = source._pccl_turn
+        else:
+            self.turn = turn = _StreamTurn(source, per_batch) if is_stream else _SamplerTurn(source)
+            self._install(_proxy_of(turn))
+        turn.start, turn.per_step = stream * _GOLDEN % 1, per_step
+        if not isinstance(turn, _SamplerTurn):
+            turn.window = self._window(stream, batches, per_batch)
+            if stream:
+                loader._iterator = None  # persistent workers have a copy of the turn
+            return
+        turn.window = max(_MOST_INDICES, len(loader.dataset) if isinstance(loader.dataset, Sized) else 0) // per_batch + 1
+        if stream and loader.generator is None:
+            # Each iterator draws a seed. A newcomer's epochs begin at other steps than they do after it has resumed, so that
+            # draw must not change the numbers of dropout.
+            loader.generator = torch.Generator().manual_seed((torch.initial_seed() + stream) % 2**63)
+            turn.private = [loader.generator]
 
     @staticmethod
-    def _window(stream: int, samples: int | None) -> int:
-        if samples and samples * _SPREAD <= _MOST_SKIPPED:
-            return samples * _SPREAD
+    def _window(stream: int, batches: int | None, per_batch: int) -> int:
+        if batches and batches * per_batch * _SPREAD <= _MOST_SKIPPED:
+            return batches * _SPREAD
         if stream:
             _warn(f"peers begin at most {_MOST_SKIPPED} samples apart in an iterable dataset")
-        return _MOST_SKIPPED
+        return max(_MOST_SKIPPED // per_batch, _SPREAD)
 
     def _install(self, source: Any) -> None:
-        object.__setattr__(self._owner, self._name, source)  # DataLoader refuses a plain assignment
+        object.__setattr__(self._loader, self._name, source)  # DataLoader refuses a plain assignment
         self._loader._iterator = None  # persistent workers have a copy
 
     def move_to(self, epoch: int, batch: int = 0) -> None:
         """The next iteration continues this epoch after `batch` batches."""
-        if self.source is not None:
-            self.source.set_epoch(epoch)
-            self.source.skip = batch
+        if self.turn is not None:
+            self.turn.epoch, self.turn.skip = epoch, batch
+            for source in _with_epochs(self.turn.inner):
+                source.set_epoch(epoch)
+            if batch:
+                self._loader._iterator = None
+
+    def note_epoch(self, epoch: int) -> None:
+        """For a program that sets its samplers' epochs itself."""
+        if self.turn is not None:
+            self.turn.epoch = epoch
 
     def when_begun(self, action: Callable[[], None]) -> None:
         """Calls `action` when the next iteration reads its first item, if it does so in this process."""
-        if self.source is not None and not (self._name == "dataset" and self._loader.num_workers):
-            self.source.when_begun = action
+        if self.turn is not None and not (self._name == "dataset" and self._loader.num_workers):
+            self.turn.when_begun = action
 
-    def run_ahead(self, epochs: int, batches: int) -> None:
+    def run_ahead(self, batches: int) -> None:
         """For a program that counts its epochs from an earlier step than the run."""
-        if self.source is not None:
-            self.source.ahead = epochs, batches
+        if isinstance(self.turn, _SamplerTurn):
+            try:
+                self.turn.ahead = divmod(batches, len(self.turn.inner))
+            except TypeError:  # an endless sampler has no epochs
+                return
 
     def state_dict(self) -> dict[str, Any]:
-        if not isinstance(self.source, _TurnedSampler):
+        if not isinstance(self.turn, _SamplerTurn):
             return {}
-        return {"drawn": self.source.drawn, "present": self.source.exchange([])}
+        return {"drawn": self.turn.drawn, "present": self.turn.exchange([])}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
-        if state and isinstance(self.source, _TurnedSampler):
-            self.source.drawn, self.source.replays = state["drawn"], True
+        if isinstance(self.turn, _StreamTurn):
+            self.turn.has_own_place = restores_place(self._loader) and hasattr(self.turn.inner, "load_state_dict")
+        elif state and isinstance(self.turn, _SamplerTurn):
+            self.turn.drawn, self.turn.replays = state["drawn"], True
             self._states = state["present"]
             self.restore_generators()
 
     def restore_generators(self) -> None:
-        if isinstance(self.source, _TurnedSampler):
-            self.source.exchange(self._states)
+        if isinstance(self.turn, _SamplerTurn):
+            self.turn.exchange(self._states)
 
     def close(self) -> None:
-        if isinstance(self.source, _TurnedSampler) and self.source.private:
-            self._loader.generator = None
-        if self.source is not None:
-            self._install(self.source.inner)
-            self.source = None
+        if isinstance(self.turn, _SamplerTurn) and self.turn.private:
+            self._loader.generator, self.turn.private = None, []
+        if self.turn is not None:
+            self._install(self.turn.inner)
+            self.turn = None
 
 
 def _warn(cause: str) -> None:

@@ -19,6 +19,7 @@ from typing import Any
 
 import torch
 
+from . import _versions
 from ._callbacks import Callback
 from ._participant import Participant
 
@@ -76,15 +77,17 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     """
 
     def __init__(self, method: Any = None, **settings: Any) -> None:
+        _versions.require("Transformers", _transformers.__version__)
         super().__init__(method, **settings)
         self._trainer: Any = None
+        self._missed = 0
         self._training = contextlib.ExitStack()
         self._lock = threading.Lock()
 
     def on_train_begin(self, args: Any, state: Any, control: Any, model: Any = None, **parts: Any) -> None:
         self._end(self._training)  # auto_find_batch_size begins again at once after a failure
         frame = _training_frame()
-        self._trainer = frame and frame.f_locals["self"]
+        self._trainer, self._missed = frame and frame.f_locals["self"], 0
         checkpoint = frame and frame.f_locals.get("resume_from_checkpoint")
         self.participant = peer = self.make_participant(
             model,
@@ -138,6 +141,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         assert self.participant is not None
         missed = self.participant.steps - state.global_step
         state.global_step += missed
+        self._missed += missed
         for mark in ("_globalstep_last_logged", "_initial_global_step"):
             if missed and hasattr(self._trainer, mark):
                 setattr(self._trainer, mark, getattr(self._trainer, mark) + missed)
@@ -151,6 +155,9 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             assert self.participant is not None
             if "train_runtime" in logs:  # training has ended, and load_best_model_at_end will replace the parameters
                 self.participant.finish()
+            if "train_loss" in logs and not hasattr(self._trainer, "_initial_global_step"):  # 4.x divides by the run's step
+                step = self._trainer.state.global_step
+                logs["train_loss"] *= step / max(1, step - self._missed)
             if "loss" in logs:
                 self.participant.publish("loss", logs["loss"])
             if "loss" in logs or "train_runtime" in logs:

@@ -1,0 +1,121 @@
+"""A peer has the program's own batches: the first one in the program's order, and the others from other places in it."""
+
+import itertools
+import pickle
+
+import pccl.torch
+import pytest
+import torch
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from pccl.torch._data_order import DataOrder
+from torch.utils import data
+
+
+class Numbers(data.IterableDataset):
+    def __init__(self, rows):
+        self.start, self.end = 0, rows
+
+    def __iter__(self):
+        return iter(range(self.start, self.end))
+
+
+def divide(number):
+    own = data.get_worker_info().dataset
+    own.start, own.end = (0, own.end // 2) if number == 0 else (own.end // 2, own.end)
+
+
+class Buckets:
+    """Batches of several sizes, in an order that depends on the epoch."""
+
+    def __init__(self, rows):
+        self.rows, self.epoch = rows, 0
+
+    def set_epoch(self, epoch):
+        self.epoch = epoch
+
+    def __iter__(self):
+        order = iter(torch.randperm(self.rows, generator=torch.Generator().manual_seed(self.epoch)).tolist())
+        return itertools.takewhile(bool, (list(itertools.islice(order, 1 + i % 3)) for i in itertools.count()))
+
+
+def make_loader(kind, rows, size, drop_last, workers):
+    options = {"num_workers": workers, "multiprocessing_context": "fork" if workers else None}
+    if kind == "buckets":
+        return data.DataLoader(range(rows), batch_sampler=Buckets(rows), **options)
+    if kind == "stream":
+        return data.DataLoader(Numbers(rows), size, drop_last=drop_last, worker_init_fn=divide, **options)
+    seeded = torch.Generator().manual_seed(1)
+    sampler = data.RandomSampler(range(rows), generator=seeded) if kind == "shuffled" else None
+    return data.DataLoader(range(rows), size, sampler=sampler, drop_last=drop_last, **options)
+
+
+def epochs_of(loader, count):
+    seen = []
+    for epoch in range(count):
+        if isinstance(loader.batch_sampler, Buckets):
+            loader.batch_sampler.set_epoch(epoch)
+        seen.append([batch.tolist() for batch in loader])
+    return seen
+
+
+@settings(max_examples=40, deadline=None, derandomize=True, database=None)
+@given(
+    kind=st.sampled_from(["plain", "shuffled", "buckets", "stream"]),
+    rows=st.integers(60, 120),
+    size=st.integers(1, 5),
+    drop_last=st.booleans(),
+    workers=st.sampled_from([0, 0, 0, 0, 2]),
+    epochs=st.integers(1, 2),
+)
+def test_peers_have_the_same_batches_from_other_places(kind, rows, size, drop_last, workers, epochs):
+    expected, firsts = epochs_of(make_loader(kind, rows, size, drop_last, workers), epochs), set()
+    for stream in range(3):
+        loader = make_loader(kind, rows, size, drop_last, workers)
+        sources = loader.dataset, loader.batch_sampler
+        order = DataOrder(loader, stream, batches=100)
+        seen = epochs_of(loader, epochs)
+        order.close()
+        assert seen == expected if stream == 0 else list(map(sorted, seen)) == list(map(sorted, expected))
+        assert loader.dataset is sources[0] and loader.batch_sampler is sources[1] and loader.generator is None
+        firsts.add(tuple(seen[0][0]))
+    assert len(firsts) == 3
+
+
+@pytest.mark.parametrize(("stream", "most"), [(0, 8), (1, 1_000_100)])
+def test_endless_sampler_is_read_up_to_a_bound(stream, most):
+    drawn = itertools.count()
+    loader = data.DataLoader(range(10), 4, sampler=(number % 10 for number in drawn))
+    DataOrder(loader, stream)
+    assert len(next(iter(loader))) == 4 and next(drawn) <= most
+
+
+def test_data_set_keeps_its_attributes_and_can_go_to_a_worker():
+    numbers = Numbers(8)
+    loader = data.DataLoader(numbers, 2)
+    DataOrder(loader, 1, batches=4)
+    loader.dataset.start = 2
+    assert numbers.start == loader.dataset.start == 2 and isinstance(loader.dataset, Numbers)
+    assert not hasattr(loader.dataset, "__len__") and list(pickle.loads(pickle.dumps(loader.dataset))) == list(loader.dataset)
+
+
+def resumed_batches(vary_data, saved):
+    torch.manual_seed(bool(saved))
+    loader, seen, state = data.DataLoader(range(20), 2, shuffle=True), [], None
+    source = loader.batch_sampler
+    peer = pccl.torch.Participant(pccl.torch.Local, torch.nn.Linear(1, 1), loader=loader, total_steps=14, vary_data=vary_data)
+    if saved:
+        peer.load_state_dict(saved)
+    with peer:
+        assert vary_data or loader.batch_sampler is source
+        for batch in peer.batches():
+            seen.append((batch.tolist(), torch.rand(()).item()))
+            peer.step()
+            state = peer.state_dict() if peer.steps == 6 else state
+    return seen, state
+
+
+@pytest.mark.parametrize("vary_data", [True, False])
+def test_resumed_loop_continues_its_epoch(vary_data):
+    unbroken, state = resumed_batches(vary_data, None)
+    assert resumed_batches(vary_data, state)[0] == unbroken[6:]

@@ -1,0 +1,121 @@
+"""A participant averages what the optimizers train, and a newcomer takes its schedule from the run."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pccl
+import pccl.torch
+import pytest
+import torch
+from pccl.torch import _schedule
+from world import until
+
+
+def both(body):
+    with ThreadPoolExecutor(2) as pool:
+        return [one.result(60) for one in [pool.submit(body, rank) for rank in range(2)]]
+
+
+class WithIterate(torch.optim.SGD):
+    """Writes the parameters from a copy of its own, as a schedule-free optimizer does."""
+
+    def train(self):
+        return self
+
+    eval = train
+
+    @torch.no_grad()
+    def step(self):
+        for one in self.param_groups[0]["params"]:
+            one.copy_(self.state[one].setdefault("z", one.clone()).sub_(one.grad))
+
+
+def test_all_that_the_optimizer_holds_ends_equal_with_the_buffers(master):
+    def train(rank):
+        model = torch.nn.Sequential(torch.nn.Linear(2, 2).requires_grad_(False), torch.nn.BatchNorm1d(2))
+        head = torch.nn.Linear(2, 3)
+        optimizer = torch.optim.SGD([*model.parameters(), *head.parameters()], lr=0.1)
+        with pccl.torch.Participant(model, optimizer=optimizer, master=master, total_steps=6, sync_every=4, min_peers=2) as peer:
+            first = model[0].weight.clone()
+            while not peer.done:
+                model[0].requires_grad_(peer.steps >= 2)
+                head(model(torch.randn(4, 2) + rank)).pow(3).mean().backward()
+                optimizer.step()
+                optimizer.zero_grad()
+                peer.step()
+        assert not torch.equal(first, model[0].weight)
+        return [one.tolist() for one in (*model.state_dict().values(), *head.parameters())]
+
+    a, b = both(train)
+    assert a == b
+
+
+def test_outer_step_reaches_the_copy_of_an_optimizer(master):
+    def train(rank):
+        model, seen = torch.nn.ParameterList([torch.zeros(1)]), []
+        optimizer, plain = WithIterate(model.parameters()), {"outer_optimizer": "sgd", "outer_lr": 1.0}
+        with pccl.torch.Participant(model, optimizer=optimizer, master=master, sync_every=1, min_peers=2, **plain) as peer:
+            for _ in range(3):
+                model[0].grad = torch.tensor([-1.0 - 2 * rank])
+                optimizer.step()
+                peer.step()
+                seen.append((model[0].item(), optimizer.state[model[0]]["z"].item()))
+        return seen
+
+    assert both(train) == [[(2, 2), (4, 4), (6, 6)]] * 2
+
+
+def follow_plateau(master, late, rank, total_steps):
+    model, rates = torch.nn.Linear(1, 1), {}
+    optimizer = torch.optim.SGD(model.parameters(), lr=1.0)
+    scheduler = torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer, factor=0.5, patience=2)
+    parts = {"optimizer": optimizer, "scheduler": scheduler, "total_steps": total_steps}
+    assert rank == 0 or late.wait(30)
+    with pccl.torch.Participant(model, master=master, sync_every=2, **parts) as peer:
+        while not peer.done:
+            rates[peer.steps] = optimizer.param_groups[0]["lr"]
+            scheduler.step(1.0)
+            if rank == 0 and peer.steps == 8:
+                late.set()
+                until(lambda: pccl.read_status(master)["newcomers"])
+            peer.step()
+    return rates
+
+
+def test_newcomer_has_the_state_of_a_scheduler_that_follows_a_metric(master):
+    late = threading.Event()
+    member, newcomer = both(lambda rank: follow_plateau(master, late, rank, 24))
+    assert 8 < min(newcomer) and newcomer.items() <= member.items() and max(newcomer.values()) < 1
+
+
+def test_newcomer_with_another_length_is_refused_and_the_member_ends(master):
+    late = threading.Event()
+
+    def train(rank):
+        if rank == 0:
+            return max(follow_plateau(master, late, 0, 24))
+        with pytest.raises(ValueError, match="would end after 30 steps, and the run ends after 24 steps"):
+            follow_plateau(master, late, 1, 30)
+
+    assert both(train) == [23, None]
+
+
+def test_schedule_goes_back():
+    optimizer = torch.optim.SGD(torch.nn.Linear(1, 1).parameters(), lr=1.0)
+    scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 3, 0.5)
+    _schedule.advance(scheduler, 10)
+    _schedule.advance(scheduler, -6)
+    assert (scheduler.last_epoch, optimizer.param_groups[0]["lr"]) == (4, 0.5)
+
+
+def test_parameters_of_zero_3_are_refused(master):
+    model = torch.nn.Linear(2, 2)
+    model.weight.ds_tensor, model.weight.data = model.weight.data, torch.empty(0)
+    with pytest.raises(ValueError, match="'weight' has no elements between its uses"):
+        pccl.torch.Participant(model, master=master)
+
+
+def test_older_pytorch_is_named(master, monkeypatch):
+    monkeypatch.setattr(torch, "__version__", "2.3.1+cpu")
+    with pytest.raises(ImportError, match=r"needs PyTorch 2\.4 or newer, and 2\.3\.1"):
+        pccl.torch.Participant(torch.nn.Linear(1, 1), master=master)
