@@ -2,6 +2,7 @@
 
 The thread of the backward pass hands over buckets. One thread launches a parcel when its buckets are there, while earlier parcels
 travel. Another one waits for the parcels in order, so that all peers repeat failed averages in one order.
+Both queue their work for a GPU on the stream on which DDP has called the hook.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from .._operations import AsyncReduceHandle
 from ._parcels import Bucket, Packed, Place, parcels_of
 from ._reduction import Reduction
 from ._same_model import SameModel
+from ._streams import Streams
 
 
 class _Plan:
@@ -35,6 +37,7 @@ class _Step:
     def __init__(self) -> None:
         self.buckets: list[Bucket] = []
         self.places: dict[int, Place] = {}
+        self.streams = Streams()
         self.launched = 0
         self.error: Exception | None = None
 
@@ -54,6 +57,7 @@ class BucketAverage:
         if (size := dist.get_world_size(self._group)) > 1:
             work: Any = dist.all_reduce(bucket.buffer.div_(size), group=self._group, async_op=True)
             bucket.reduced = work.get_future()
+        step.streams.include(bucket.buffer)
         step.buckets.append(bucket)
         step.places.update(bucket.places)
         if given.is_last() and not self._has_plan(step):
@@ -94,16 +98,22 @@ class BucketAverage:
     def _run(self, step: _Step, launch: Callable[[], Callable[[], None]]) -> None:
         """Calls `launch`, and then the function that it returns. Every operation is awaited, even after an error."""
 
+        def start() -> Callable[[], None]:
+            step.streams.make_current()
+            return launch()
+
         def finish(launched: Future[Callable[[], None]]) -> None:
             try:
+                step.streams.make_current()
                 launched.result()()
             except Exception as error:
                 step.error = step.error or error
 
-        self._finisher.submit(finish, self._launcher.submit(launch))
+        self._finisher.submit(finish, self._launcher.submit(start))
 
     @staticmethod
     def _conclude(step: _Step) -> None:
+        """A future records the current stream when it is completed. `_run` has set this thread's streams for the step."""
         for bucket in step.buckets:
             if step.error is None:
                 bucket.result.set_result(bucket.buffer)

@@ -22,7 +22,9 @@ class Bucket:
     def __init__(self, bucket: Any) -> None:
         self.buffer: torch.Tensor = bucket.buffer()
         self.parameters: list[torch.Tensor] = bucket.parameters()
-        self.result: torch.futures.Future[torch.Tensor] = torch.futures.Future()
+        # A future orders the streams of its consumers only on the devices that it names.
+        devices: list[int | str | torch.device] = [self.buffer.device] if self.buffer.is_cuda else []
+        self.result: torch.futures.Future[torch.Tensor] = torch.futures.Future(devices=devices)
         self.reduced: Any = None
         """The future of the average inside the process group, if that has several processes."""
         ends = list(itertools.accumulate(gradient.numel() for gradient in bucket.gradients()))
