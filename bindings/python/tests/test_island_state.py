@@ -5,6 +5,7 @@ from __future__ import annotations
 import pathlib
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pccl.torch as methods
 import pytest
@@ -56,11 +57,46 @@ def process(master: str, meeting: str, rank: int) -> None:
     dist.destroy_process_group()
 
 
+def replica(master: str, meeting: str, rank: int) -> None:
+    torch.set_num_threads(1)
+    torch.manual_seed(rank)
+    dist.init_process_group("gloo", init_method="file://" + meeting, rank=rank, world_size=2)
+    mesh: Any = SimpleNamespace(ndim=2, mesh=torch.arange(2).reshape(2, 1))
+    choices: list[dict[str, Any]] = [{}, {"fragment_pattern": "even"}, {"outer_optimizer": "auto"}, {"quorum": 1}]
+    for settings in choices:
+        model = torch.nn.ParameterList([torch.rand(400_001), torch.rand(7).bfloat16(), torch.rand(3, 5).t(), torch.rand(())])
+        with (
+            methods.Island(master, mesh=mesh) as island,
+            methods.StreamingDiLoCo(model, island=island, sync_every=8, fragments=2, **settings) as trainer,
+            mock.patch.object(island, "share", wraps=island.share) as share,
+        ):
+            for step in range(1, 18):
+                for parameter in model:
+                    parameter.data.add_(0.1 * torch.sin(parameter.data + step))
+                model[0].data[20_000:20_002].mul_(-1 if rank and step == 2 else 1)  # a replica that drifts
+                if trainer.step().outer_step:
+                    own = torch.cat([parameter.detach().float().flatten() for parameter in model])
+                    both = [torch.empty_like(own) for _ in range(2)]
+                    dist.all_gather(both, own)
+                    assert torch.equal(*both), (settings, step)
+            assert trainer.status.outer_steps == 4
+            assert sum(call.args[0].nbytes for call in share.mock_calls) < 2.2 * model[0].nbytes, settings
+            trainer.finish()
+        assert torch.equal(trainer.outer_parameters()["0"], model[0])
+    dist.destroy_process_group()
+
+
 def test_island_resumes_exactly_and_trains_again(master: str, tmp_path: pathlib.Path) -> None:
+    run_two(process, master, tmp_path)
+
+
+def test_streaming_replicas_get_only_the_differences(master: str, tmp_path: pathlib.Path) -> None:
+    run_two(replica, master, tmp_path)
+
+
+def run_two(target: Any, master: str, tmp_path: pathlib.Path) -> None:
     context = torch_processes()
-    processes = [
-        context.Process(target=process, args=(master, str(tmp_path / "meeting"), rank), daemon=True) for rank in range(2)
-    ]
+    processes = [context.Process(target=target, args=(master, str(tmp_path / "meeting"), rank), daemon=True) for rank in range(2)]
     for one in processes:
         one.start()
     try:

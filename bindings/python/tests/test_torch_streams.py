@@ -4,7 +4,9 @@ import contextlib
 import ctypes
 import importlib.util
 import pathlib
+import types
 import warnings
+from unittest import mock
 
 import pccl
 import pytest
@@ -123,3 +125,91 @@ def lacks_memory(emulator, rank, master):
 
 def test_call_gets_the_memory_that_the_cache_of_pytorch_holds(master):
     run(lacks_memory, 2, master, EMULATOR_MEMORY_MIB="250")
+
+
+def averages_buckets(emulator, rank, master, store):
+    import pccl.torch
+    import torch
+    import torch.distributed as dist
+
+    class Future(torch.futures.Future[torch.futures.T]):
+        """The stand-in has no events. A future that names the device waits for the stream on which it is completed instead."""
+
+        def __init__(self, devices=None):
+            super().__init__()
+            self.devices = devices
+
+        def set_result(self, result):
+            if self.devices == [result.device]:
+                torch.accelerator.current_stream().synchronize()
+            super().set_result(result)
+
+    dist.init_process_group("gloo", f"file://{store}{rank}", world_size=1, rank=0)
+    parameters = [torch.zeros(64).to("standin") for _ in range(2)]
+    zeros, own = (torch.full((64,), value).to("standin") for value in (0.0, 1.0 + 2 * rank))
+    with contextlib.closing(pccl.Communicator(master)) as member:
+        member.connect()
+        while member.get_attribute(pccl.Attribute.GLOBAL_WORLD_SIZE) < 2:
+            member.update_topology()
+        hook = pccl.torch.ddp_hook(member)
+        torch.futures.Future = Future
+        for _ in range(3):  # the first two steps also compare the parameters, which waits for the stream
+            buffers, futures = [zeros.cpu().to("standin") for _ in parameters], []
+            with torch.Stream("standin"):
+                for index, buffer in enumerate(buffers):  # both form one parcel, which is packed and unpacked
+                    for values in [zeros] * 10 + [own]:
+                        buffer.copy_(values)
+                    answers = {"index": index, "is_last": index == 1, "buffer": buffer}
+                    answers |= {"parameters": [parameters[index]], "gradients": [buffer]}
+                    futures.append(hook(None, mock.Mock(**{f"{name}.return_value": one for name, one in answers.items()})))
+            emulator.emulator_content.restype = ctypes.c_void_p
+            for future in reversed(futures):
+                first = emulator.emulator_content(ctypes.c_void_p(future.wait().data_ptr()))
+                assert list((ctypes.c_float * 64).from_address(first)) == [2] * 64
+    dist.destroy_process_group()
+
+
+def test_ddp_hook_works_on_the_stream_of_its_caller(master, tmp_path):
+    run(averages_buckets, 2, master, tmp_path / "store")
+
+
+def follows(emulator, rank, master, store):
+    import pccl.torch
+    import torch
+    import torch.distributed as dist
+
+    dist.init_process_group("gloo", f"file://{store}", world_size=2, rank=rank)
+    world, on_host = dist.group.WORLD, dist.broadcast
+
+    def on_any_device(tensor, *arguments, **named):
+        """Gloo does not know the stand-in. As with its CUDA tensors, the result is valid on the current stream only."""
+        values = tensor.cpu()
+        work = on_host(values, *arguments, **named)
+        if tensor.is_cuda:
+            work.wait()
+            tensor.copy_(values.to("standin"))
+        return work
+
+    weights = [torch.nn.Parameter(torch.full((1000,), float(rank)).to("standin")) for _ in range(2)]
+    weights.append(torch.nn.Parameter(torch.full((500,), float(rank))))
+    mesh = types.SimpleNamespace(ndim=2, mesh=torch.arange(2).reshape(2, 1))
+    settings = {"sync_every": 3, "fragments": 3, "overlap_steps": 0, "outer_lr": 0.5, "outer_momentum": 0.0, "mixing": 0.0}
+    with (
+        torch.Stream("standin"),
+        mock.patch.object(dist, "broadcast", wraps=on_any_device) as broadcast,
+        pccl.torch.Island(master, mesh=mesh) as island,
+        pccl.torch.StreamingDiLoCo(weights, island=island, **settings) as trainer,
+    ):
+        broadcast.reset_mock()
+        for _ in range(3):
+            for weight in weights:
+                weight.data.copy_(weight.detach().cpu() + 2)
+            trainer.step()
+        sent = sorted((call.args[0].nbytes, call.args[0].is_cuda, call.kwargs["group"] is world) for call in broadcast.mock_calls)
+        assert sent[-3:] == [(2000, False, False), (4000, True, True), (4000, True, True)] and sent[-4][0] < 2000, sent
+        assert sorted(value for weight in weights for value in weight.detach().cpu().unique().tolist()) == [3, 4, 5]
+    dist.destroy_process_group()
+
+
+def test_replicas_get_the_changed_fragment_on_the_device(master, tmp_path):
+    run(follows, 2, master, tmp_path / "store")

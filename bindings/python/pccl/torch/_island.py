@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import itertools
 import os
 import secrets
 import time
@@ -23,6 +24,7 @@ from .._closing import keywords_of
 from .._communicator import Communicator
 from .._enums import Attribute, Compression, LocalLinks
 from .._errors import PCCLError
+from ._differences import checksums, ranges_of
 
 if TYPE_CHECKING:
     from torch.distributed.device_mesh import DeviceMesh
@@ -103,6 +105,7 @@ class Island(OfThisProcess):
         # All processes make all groups, in the same order.
         self._replicas = [self._group_of(grid[:, part]) for part in range(self.parts if self.replicas > 1 else 0)]
         self._leader = int(grid[0, self.part])
+        self._gpus = self._group_for_gpus(mesh)
         chosen = torch.tensor([secrets.randbits(62) + 1], device="cpu")
         self._settle(dist.broadcast(chosen, int(grid[0, 0]), group=self._all, async_op=True), self.timeout)
         self.communicator: Optional[Communicator] = None
@@ -118,6 +121,15 @@ class Island(OfThisProcess):
     @staticmethod
     def _group_of(ranks: torch.Tensor) -> Any:
         return dist.new_group(ranks.tolist(), backend="gloo", timeout=_FOR_EVER)
+
+    def _group_for_gpus(self, mesh: DeviceMesh | None) -> Any:
+        """The program's own group of this part's replicas, if it accepts tensors on a GPU. A second one would take GPU memory."""
+        if self.replicas == 1:
+            return None
+        group = dist.group.WORLD if self.parts == 1 else None
+        if group is None and mesh is not None and hasattr(mesh, "get_group"):
+            group = mesh.get_group(0)
+        return group if group is not None and "cuda:" in dist.get_backend_config(group) else None
 
     # ---------------------------------------------------------------------------------------------------------------- together
 
@@ -157,6 +169,33 @@ class Island(OfThisProcess):
         self._settle(dist.broadcast(on_host, self._leader, group=self._replicas[self.part], async_op=True))
         if on_host is not tensor and self.replica != 0:
             tensor.copy_(on_host)
+
+    def _share_all(self, tensors: list[torch.Tensor]) -> None:
+        """As `share`, for contiguous tensors. A tensor that all replicas have on a GPU travels from GPU to GPU."""
+        direct = [self._gpus is not None and tensor.is_cuda for tensor in tensors]
+        if self._gpus is not None and tensors:  # a process whose GPU the library cannot use has copies in host memory
+            direct = self._least_of_replicas(torch.tensor(direct, dtype=torch.int64, device="cpu")).bool().tolist()
+        on_gpus = list(itertools.compress(tensors, direct))
+        for work in [dist.broadcast(tensor, self._leader, group=self._gpus, async_op=True) for tensor in on_gpus]:
+            self._settle(work)
+        for device in {tensor.device for tensor in on_gpus}:  # the library reads them on streams of its own
+            torch.cuda.current_stream(device).synchronize()
+        for tensor, is_direct in zip(tensors, direct, strict=True):
+            if not is_direct:
+                self.share(tensor)
+
+    def _differing(self, tensors: list[torch.Tensor]) -> list[torch.Tensor]:
+        """Views of the ranges of `tensors` that are not equal in all replicas. All replicas call it, and get the same ranges."""
+        sums = [checksums(tensor) for tensor in tensors]
+        own = torch.cat([one.cpu() for one in sums])
+        bounds = self._least_of_replicas(torch.stack([own, ~own]))
+        differs = iter((bounds[0] != ~bounds[1]).tolist())
+        marks = [list(itertools.islice(differs, len(one))) for one in sums]
+        return [part for tensor, marked in zip(tensors, marks, strict=True) for part in ranges_of(tensor, marked)]
+
+    def _least_of_replicas(self, values: torch.Tensor) -> torch.Tensor:
+        self._settle(dist.all_reduce(values, op=dist.ReduceOp.MIN, group=self._replicas[self.part], async_op=True))
+        return values
 
     def share_object(self, thing: Any) -> Any:
         """Broadcasts the first replica's object, which pickle must be able to copy."""

@@ -355,7 +355,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         watch = self._masters.watch
         if not self._leads:  # the first replica watches for all
             status = self._call(call)
-            if status.outer_step or status.state_received:
+            if status.left or ((status.outer_step or status.state_received) and not self._keeps_own_steps):
                 self._remember_parameters()
             if not self._rested:
                 self._masters.tell()
@@ -577,8 +577,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         if word != _IDLE:
             self._island.share_object(status)
         if word == _CHANGED:
-            for mirror in self._shared_now(status):
-                self._island.share(mirror.wire())
+            self._share_tensors(status)
 
     def _remember_parameters(self) -> None:
         """A replica that follows keeps the parameters that it has received as its outer parameters."""
@@ -586,8 +585,15 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
             self._trainer.join(None)
             self._trainer.finish(None)
 
-    def _shared_now(self, status: TrainerStatus) -> list[Mirror]:
-        return self._model.trained + (self._model.given if status.state_received else [])
+    def _share_tensors(self, status: TrainerStatus) -> None:
+        """Gives all replicas the bits of the first one. All replicas call it."""
+        assert self._island is not None
+        tensors = [mirror.wire() for mirror in self._model.trained]
+        if status.state_received:
+            tensors += [mirror.wire() for mirror in self._model.given]
+        elif self._METHOD == Method.STREAMING_DILOCO:  # most of its calls change one fragment or none
+            tensors = self._island._differing(tensors)
+        self._island._share_all(tensors)
 
     def _follow(self) -> TrainerStatus:
         """Receives the result of a call and the parameters from the first replica."""
@@ -610,8 +616,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         self._model.refresh()
         self._model.fetch(self._trainer.relocate)
         status: TrainerStatus = self._island.share_object(None)
-        for mirror in self._shared_now(status):
-            self._island.share(mirror.wire())
+        self._share_tensors(status)
         self._model.put(status.state_received)
         self._status = status
         return status
