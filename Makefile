@@ -13,7 +13,7 @@ PARTS_OF_DEPS = cmake/install-debian-packages.sh cmake/debian-packages.txt tools
 COMPILE = cmake --build --preset release --parallel $(JOBS) --target
 quoted = $(subst ','\'',$(1))
 AGAIN = $(MAKE) --no-print-directory
-.PHONY: _torch _product help deps python build ready lint test test-rest test-emulator test-slow test-bare check-release netlab demo demo-torch demo-finetune experiments test-torch test-page test-ha test-aarch64 test-clusters test-packages test-readme test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench format tidy commits install clean
+.PHONY: _torch _product help deps python build ready lint test test-rest test-emulator test-slow test-bare check-release netlab demo demo-torch demo-finetune experiments test-torch test-frameworks test-page test-ha test-aarch64 test-clusters test-packages test-readme test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench format tidy commits install clean
 
 help: ## show this list
 	@echo "make <target>, where the targets are:"
@@ -79,6 +79,11 @@ netlab: deps ## test the emulated network itself, as root and on an idle machine
 test-torch: deps python ## run PyTorch's own tests of process groups on PCCL, with two releases of PyTorch (downloads several GB)
 	@$(MAKE) --no-print-directory build
 	bindings/python/tests/torch_releases.sh $(BUILD)
+
+test-frameworks: deps python ## test the callbacks with the oldest and the newest frameworks, and in TRL, sentence-transformers, timm and diffusers (downloads several GB)
+	cmake --preset release
+	$(COMPILE) pccl-master pccl-python
+	bindings/python/tests/framework_releases.sh $(BUILD)
 
 test-page: deps python ## test the status page with a browser and with Prometheus, which are installed if they are missing
 	@cmake/install-debian-packages.sh cmake/debian-packages-page.txt

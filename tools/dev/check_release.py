@@ -29,6 +29,7 @@ PARTS = {
     "netlab": Part("netlab", "faults of an emulated wide area", needs_root=True),
     "etcd": Part("test-ha", "several masters with a real etcd"),
     "torch": Part("test-torch", "PyTorch's suite on both backends"),
+    "trainers": Part("test-frameworks", "the callbacks with old and new frameworks, and in other people's programs"),
     "emulator": Part("test-emulator", "the CUDA code on the emulator; fails without nvcc"),
     "packages": Part("test-packages", "Debian packages and the wheel on an empty system", needs_root=True),
     "readme": Part("test-readme", "the first commands of README.md on an empty system", needs_root=True),
