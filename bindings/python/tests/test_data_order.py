@@ -99,9 +99,9 @@ def test_data_set_keeps_its_attributes_and_can_go_to_a_worker():
     assert not hasattr(loader.dataset, "__len__") and list(pickle.loads(pickle.dumps(loader.dataset))) == list(loader.dataset)
 
 
-def resumed_batches(vary_data, saved):
+def resumed_batches(vary_data, step, generator, saved):
     torch.manual_seed(bool(saved))
-    loader, seen, state = data.DataLoader(range(20), 2, shuffle=True), [], None
+    loader, seen, state = data.DataLoader(range(10), 2, shuffle=True, generator=generator), [], None
     source = loader.batch_sampler
     peer = pccl.torch.Participant(pccl.torch.Local, torch.nn.Linear(1, 1), loader=loader, total_steps=14, vary_data=vary_data)
     if saved:
@@ -111,11 +111,13 @@ def resumed_batches(vary_data, saved):
         for batch in peer.batches():
             seen.append((batch.tolist(), torch.rand(()).item()))
             peer.step()
-            state = peer.state_dict() if peer.steps == 6 else state
+            state = peer.state_dict() if peer.steps == step else state
     return seen, state
 
 
 @pytest.mark.parametrize("vary_data", [True, False])
-def test_resumed_loop_continues_its_epoch(vary_data):
-    unbroken, state = resumed_batches(vary_data, None)
-    assert resumed_batches(vary_data, state)[0] == unbroken[6:]
+@pytest.mark.parametrize("step", [5, 7])
+@pytest.mark.parametrize("make_generator", [lambda: None, torch.Generator], ids=["global", "own"])
+def test_resumed_loop_continues_its_epoch(vary_data, step, make_generator):
+    unbroken, state = resumed_batches(vary_data, step, make_generator(), None)
+    assert resumed_batches(vary_data, step, make_generator(), state)[0] == unbroken[step:]

@@ -11,6 +11,7 @@ import pccl.torch
 import pytest
 import torch
 from frameworks import PROGRAMS, RATE, ROWS, WithLightning, WithTransformers, in_processes, processes
+from lightning.pytorch.callbacks import BackboneFinetuning
 from world import free_port, until
 
 every_framework = pytest.mark.parametrize("kind", PROGRAMS.values(), ids=PROGRAMS)
@@ -90,7 +91,7 @@ def test_newcomer_follows_the_schedule_and_ends_with_the_run(run, tmp_path, kind
     assert joined in (16, 20) and first["rates"] == pytest.approx([RATE * (1 - step / 40) for step in range(30)])
     assert late["rates"] == pytest.approx([rate * min(1, (i + 1) / 4) for i, rate in enumerate(first["rates"][joined:])])
     if kind is WithTransformers:
-        assert late["logs"][0]["loss"] == pytest.approx(sum(late["losses"][:2]) / 2)
+        assert late["logs"][0]["loss"] == pytest.approx(sum(late["losses"][:2]) / 2, abs=1e-4)  # 4.x rounds it
     if not options:
         with new_run() as again:
             more.update(steps=30)
@@ -236,6 +237,8 @@ def in_island(number, ports, kind, folder, settings, options, resume):
     ("framework", "sharded"), [("transformers", False), ("lightning", False), ("lightning", True), ("accelerate", True)]
 )
 def test_processes_become_an_island_and_resume(tmp_path, framework, sharded):
+    if torch.__version__ < "2.6" and (sharded or framework == "transformers"):
+        pytest.skip("this PyTorch has no public FSDP2, and cannot load Transformers' checkpoints of several CPU processes")
     results = []
     for resume in (None, 3):
         with new_run() as run:
@@ -272,3 +275,23 @@ def test_notice_of_pccl_run_ends_training(run, tmp_path, monkeypatch, kind):
 
     program = kind(tmp_path, run.at, steps=30, after=notice)
     assert program.train() == 8 and program.participant.status.left
+
+
+def unfreeze_late(number, folder, settings, late):
+    def wait_for_newcomer(step, participant):
+        if number == 0 and step == 21:
+            late.set()
+            until(lambda: pccl.read_status(settings["master"])["newcomers"])
+
+    program = WithLightning(folder / str(number), settings, steps=36, after=wait_for_newcomer)
+    program.module.backbone, before = program.net.layers[0], program.weights()[0]
+    program.module.configure_optimizers = lambda: torch.optim.SGD(program.net.layers[2].parameters(), lr=RATE)
+    program.module.configure_callbacks = lambda: BackboneFinetuning(1)
+    assert number == 0 or late.wait(60)
+    program.train()
+    return program.weights(), program.weights()[0] != before, len(program.trainer.optimizers[0].param_groups)
+
+
+def test_newcomer_unfreezes_what_the_run_has_unfrozen(run, tmp_path):
+    first, late = in_processes(2, unfreeze_late, tmp_path, run.at, processes().Event())
+    assert first == late and first[1:] == (True, 2)

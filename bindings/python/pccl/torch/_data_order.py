@@ -17,6 +17,7 @@ from torch.utils.data import DataLoader, IterableDataset
 
 # Multiples of the golden ratio are evenly spread, however many there are. Five of them are an eighth apart.
 _GOLDEN, _SPREAD = (5**0.5 - 1) / 2, 8
+_SEEDS_PER_STEP = 1_000_003
 _MOST_SKIPPED = 20_000
 """An iterable dataset can only be skipped by reading it, and the members wait for a peer that reads."""
 _MOST_INDICES = 1_000_000
@@ -96,6 +97,9 @@ class _SamplerTurn(_Turn):
         if replays and self.drawn is not None and self.drawn[0] == self.epoch:
             present = self.exchange(self.drawn[1])
             first = list(itertools.islice(order, 1))
+            # The sampler's own generator has now drawn as much as it had then, and possibly the rest of an epoch that was over.
+            own = slice(1, len(present) - len(self.private))
+            present[own] = self.exchange([])[own]
             self.exchange(present)
             yield from first
         else:
@@ -199,9 +203,9 @@ def restores_place(loader: Any) -> bool:
 
 class DataOrder:
     """Changes the order of a loader until `close`. `batches` is how many the peer will train on, if that is known.
-    A loader that has an order already keeps its place and what it has drawn."""
+    `step` gives a loader that is made again other random numbers. A loader that has an order keeps what it has drawn."""
 
-    def __init__(self, loader: Any, stream: int, batches: int | None = None, per_step: int = 1) -> None:
+    def __init__(self, loader: Any, stream: int, batches: int | None = None, per_step: int = 1, step: int = 0) -> None:
         self._loader = loader = getattr(loader, "base_dataloader", loader)  # Accelerate's wrapper
         self.turn: _Turn | None = None
         self._states: list[torch.Tensor] = []
@@ -230,7 +234,7 @@ class DataOrder:
         if stream and loader.generator is None:
             # Each iterator draws a seed. A newcomer's epochs begin at other steps than they do after it has resumed, so that
             # draw must not change the numbers of dropout.
-            loader.generator = torch.Generator().manual_seed((torch.initial_seed() + stream) % 2**63)
+            loader.generator = torch.Generator().manual_seed((torch.initial_seed() + stream + step * _SEEDS_PER_STEP) % 2**63)
             turn.private = [loader.generator]
 
     @staticmethod

@@ -35,10 +35,20 @@ def _optimizer_steps(trainer: Any) -> int:
     return 1 if trainer.lightning_module.automatic_optimization else max(1, len(trainer.optimizers))
 
 
+def _has_restart_stages(loop: Any) -> bool:
+    """From Lightning 2.5 on, the loop knows at which point of an epoch its checkpoint was written."""
+    return hasattr(loop, "reset_restart_stage")
+
+
 def _counters(trainer: Any) -> dict[str, int]:
     progress = trainer.fit_loop.epoch_loop.batch_progress
     epoch, batch = (trainer.current_epoch + 1, 0) if progress.is_last_batch else (trainer.current_epoch, progress.current.ready)
     return {"global_step": trainer.global_step, "epoch": epoch, "batch": batch}
+
+
+def _unfreezers(trainer: Any) -> list[Any]:
+    kinds = tuple(package.callbacks.BaseFinetuning for package in _PACKAGES)
+    return [callback for callback in trainer.callbacks if isinstance(callback, kinds)]
 
 
 def _advance(trainer: Any, scheduler: Any, steps: int) -> None:
@@ -94,7 +104,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     def _on_new_loaders(self, loop: Any) -> None:
         loaders = list(loop._combined_loader.flattened)
         if self.participant is not None and self.participant.in_run:
-            self.participant._arrange_data(loaders)
+            self.participant._arrange_data(loaders, self.participant.steps)
             orders = self.participant._orders
         else:  # these only note what is drawn, so that a first peer keeps the iterators that Lightning makes now
             orders = [DataOrder(loader, 0) for loader in loaders]
@@ -117,8 +127,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         total = trainer.estimated_stepping_batches
         if total == trainer.max_steps:
             total = math.ceil(total / per_step)
-        finetuning = tuple(package.callbacks.BaseFinetuning for package in _PACKAGES)
-        token = UNFREEZES.set(any(isinstance(callback, finetuning) for callback in trainer.callbacks))
+        token = UNFREEZES.set(bool(_unfreezers(trainer)))
         loaders = list(loop._combined_loader.flattened)
         try:
             self.participant = peer = self.make_participant(
@@ -138,7 +147,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         # At max_steps, Lightning counts the epoch as ended although it will continue after its last batch.
         has_ended = loop.epoch_progress.total.processed == loop.epoch_progress.total.started
         is_cut = loaded and has_ended and 0 < batch < trainer.num_training_batches
-        if peer.steps != step or is_cut:
+        repeats_batch = loaded and batch == trainer.num_training_batches and not _has_restart_stages(loop)
+        if peer.steps != step or is_cut or repeats_batch:
             batch = self._move_to(trainer, step)
         self._global_step = trainer.global_step
         # Lightning has made its iterator already, and would repeat the first batches of an epoch that it resumes.
@@ -211,16 +221,18 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         loop, per_batch = trainer.fit_loop, trainer.accumulate_grad_batches
         step, scheduled_at, run = self.participant.steps, self.participant._scheduled_at, self.participant._record.run
         counters = run.get("counters") or {}
-        self._skip_steps(trainer, scheduled_at, step, counted_at=own_step)
-        if counters and step != own_step:
-            self._set_global_step(trainer, counters["global_step"] + (step - run["step"]) * _optimizer_steps(trainer))
         batches = trainer.num_training_batches
         if batches == math.inf:
             epoch, in_epoch = (counters["epoch"], counters["batch"] // per_batch) if counters else (0, step)
             scheduled_epoch = trainer.current_epoch if scheduled_at == own_step else epoch
         else:
             epoch, in_epoch = divmod(step, per_epoch := math.ceil(batches / per_batch))
-            scheduled_epoch = trainer.current_epoch if scheduled_at == own_step else scheduled_at // per_epoch
+            scheduled_epoch = scheduled_at // per_epoch
+        if step > own_step and _unfreezers(trainer):
+            self._unfreeze_until(trainer, epoch)
+        self._skip_steps(trainer, scheduled_at, step, counted_at=own_step)
+        if counters and step != own_step:
+            self._set_global_step(trainer, counters["global_step"] + (step - run["step"]) * _optimizer_steps(trainer))
         for config in trainer.lr_scheduler_configs:
             if config.interval == "epoch" and trainer.lightning_module.automatic_optimization:
                 _advance(trainer, config.scheduler, epoch // config.frequency - scheduled_epoch // config.frequency)
@@ -230,11 +242,22 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         _set(progress.total, step * per_batch if batches == math.inf else epoch * batches + in_epoch * per_batch)
         _set(progress.current, in_epoch * per_batch)
         progress.is_last_batch = False
-        loop.epoch_loop._restarting = in_epoch > 0  # only a loop that restarts keeps its place in the epoch
-        if hasattr(loop, "reset_restart_stage"):  # from Lightning 2.5 on
+        # Only a loop that restarts keeps its place in the epoch, and in Lightning 2.4 its iterators.
+        loop.epoch_loop._restarting = in_epoch > 0 or not _has_restart_stages(loop)
+        if _has_restart_stages(loop):
             loop.reset_restart_stage()
             loop.epoch_loop.update_restart_stage()
         return int(in_epoch * per_batch)
+
+    def _unfreeze_until(self, trainer: Any, epoch: int) -> None:
+        """Unfreezes what the epochs before `epoch` have unfrozen in the run. The new groups of parameters get the run's rates."""
+        assert self.participant is not None
+        progress = trainer.fit_loop.epoch_progress.current
+        for missed in range(progress.started, epoch):
+            _set(progress, missed)
+            for callback in _unfreezers(trainer):
+                callback.on_train_epoch_start(trainer, trainer.lightning_module)
+        self.participant._record.adopt()
 
     def _skip_steps(self, trainer: Any, first: int, last: int, counted_at: int | None = None) -> None:
         """Moves the schedulers from step `first` to `last`, and the counters from `counted_at`, which is `first` by default."""

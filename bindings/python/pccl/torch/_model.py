@@ -160,7 +160,13 @@ class Mirror:
         self.detached = False
         """The model's buffer no longer fits `memory`, which keeps the last content that did."""
         self.memory = self._staging() if self.staged else self.local
+        self.dormant = False
+        """A trained tensor that is still frozen. The library works on a copy, so that no average changes the tensor."""
         self.replace: Callable[[torch.Tensor, torch.Tensor], None] = lambda old, new: None
+
+    def lie_dormant(self) -> None:
+        self.dormant = True
+        self.memory = self.memory.copy_(self.local) if self.staged else self.local.clone()
 
     def _check(self) -> None:
         what = f"{'buffer' if self.kind == 'buffer' else 'parameter'} '{self.name}'"
@@ -237,11 +243,12 @@ class Mirror:
         self.detached = False
 
     def _needs_no_copy(self) -> bool:
-        return self.detached or (self.local.data_ptr() == self.memory.data_ptr() and self.memory.dtype == self.dtype and self._is_usable())
+        return self.detached or self.dormant or (self.local.data_ptr() == self.memory.data_ptr() and self.memory.dtype == self.dtype and self._is_usable())
 
     def fetch(self, relocate: Callable[[str, _pccl.View], None]) -> None:
         """Updates `memory` with the tensor's values. An optimizer, FSDP or the program may have moved the tensor."""
         self.local = local_part(self.tensor)
+        self.dormant = self.dormant and not self.tensor.requires_grad
         if self._needs_no_copy():
             return
         if self._is_usable():
@@ -315,7 +322,7 @@ class Additions:
     outside: list[tuple[str, torch.Tensor]] = field(default_factory=list)
     """Trained parameters that the module does not have."""
     thawing: list[torch.Tensor] = field(default_factory=list)
-    """Frozen parameters of the module that are averaged."""
+    """Frozen parameters of the module that are averaged once they require a gradient."""
     record: torch.Tensor | None = None
     """Newcomers receive it as they receive a buffer."""
     before: Callable[[], None] = lambda: None
@@ -378,6 +385,11 @@ class Model:
         self.given = [m for m in full if m.kind == "buffer" or (m.kind == "frozen" and share_frozen is True)]
         for mirror in self.given:
             mirror.replace = self._replace_buffer
+        # Newcomers receive the present values of a dormant tensor, which the program can change, as those of a buffer.
+        self._twins = [(m, Mirror(m.name, "buffer", m.tensor)) for m in self.trained if m.name in self._thawing]
+        for mirror, twin in self._twins:
+            mirror.lie_dormant()
+            self.given.append(twin)
         if self._additions.record is not None:
             self.given.append(Mirror("the program's record", "buffer", self._additions.record))
         self._now_frozen = set(self._thawing)
@@ -447,6 +459,8 @@ class Model:
                 self._warn_frozen(name)
             mirror.holder, mirror.attribute = item.holder, item.attribute
             mirror.follow(item.tensor)
+        for mirror, twin in self._twins:
+            twin.follow(mirror.tensor)
         for item in found.values():
             if item.kind == "trained" and item.name in self._own:
                 self._warn_once(item.name, f"parameter '{item.name}' requires a gradient now. It is neither averaged nor saved. {_TRAIN_FROM_START}")
@@ -484,7 +498,7 @@ class Model:
 
     def put(self, given_too: bool) -> None:
         """Copies the new values to the trained tensors and, if `given_too`, to the buffers and frozen parameters that newcomers receive."""
-        for mirror in self.trained + (self.given if given_too else []):
+        for mirror in (self.given if given_too else []) + self.trained:
             mirror.put()
         self._additions.after()
 

@@ -155,6 +155,8 @@ class Participant:
             self.method.start_at(self.steps)
         self._record.step, self._batches_per_step = self.steps, batches_per_step
         self._iterates = _trained.Iterates(self._optimizers)
+        for copy, kept in zip(self._iterates.copies(), saved.get("iterates", []), strict=False):
+            copy.copy_(kept)
         self._additions.before, self._additions.after = self._before_outer_step, self._iterates.carry
         try:
             self.method.__enter__()
@@ -178,13 +180,13 @@ class Participant:
             self.leave()
             raise
 
-    def _arrange_data(self, loaders: list[Any]) -> None:
+    def _arrange_data(self, loaders: list[Any], step: int = 0) -> None:
         """Also for a program that has made its loaders again."""
         for order in self._orders:
             order.close()
         self._loaders, per_step = loaders, self._batches_per_step
         batches = None if self.total_steps is None else self.total_steps * per_step
-        self._orders = [DataOrder(loader, self.stream, batches, per_step) for loader in loaders] if self._varies else []
+        self._orders = [DataOrder(loader, self.stream, batches, per_step, step) for loader in loaders] if self._varies else []
         for order, state in zip(self._orders, self._saved["orders"] if self._saved else [], strict=False):
             order.load_state_dict(state)
 
@@ -248,6 +250,8 @@ class Participant:
             if hasattr(loader, "set_epoch"):
                 loader.set_epoch(epoch)
             for count, batch in enumerate(self._epoch_of(loader, epoch, first), first + 1):
+                if batch is None and first and count == first + 1:  # Accelerate 1.1 yields this if nothing of the epoch is left
+                    break
                 self._position = epoch, count
                 yield batch
                 if self.done:
@@ -264,11 +268,15 @@ class Participant:
             if source is not None and hasattr(source, "set_epoch"):
                 source.set_epoch(epoch)
         saved, self._saved = self._saved or {}, None
+        owners = loader, getattr(loader, "sampler", None), getattr(getattr(loader, "batch_sampler", None), "sampler", None)
+        generators = [one for owner in owners if isinstance(one := getattr(owner, "generator", None), torch.Generator)]
         if first and saved.get("epoch_random"):
             _random.restore(saved["epoch_random"])
+            for generator, state in zip(generators, saved["epoch_random"]["generators"], strict=False):
+                generator.set_state(state.cpu())
         elif saved:
             _random.restore(saved["random"])
-        self._epoch_random = _random.state()
+        self._epoch_random = _random.state() | {"generators": [generator.get_state() for generator in generators]}
         batches: Iterator[Any] = iter(loader)
         for _ in itertools.islice(batches, first):
             pass
@@ -346,7 +354,8 @@ class Participant:
             return
         try:
             if not self.status.left:
-                self._last_state = self.state_dict() if keep_state else None
+                if keep_state:  # the optimizer's own checkpoint will have its copies as they are after the average
+                    self._last_state = self.state_dict() | {"iterates": [one.clone() for one in self._iterates.copies()]}
                 self._finish_method()
         except BaseException:
             self.leave()

@@ -14,6 +14,8 @@ from typing import Any
 
 import torch
 
+from ._schedule import steps_per_step
+
 _BYTES, _MOST_UNPACKED = 16 << 10, 16 << 20
 _SCHEDULED = ("lr", "initial_lr", "momentum", "betas")
 """The entries of a parameter group that schedulers set. Others can belong to the optimizer's state, which stays at its peer."""
@@ -52,7 +54,8 @@ def _overlaid(own: Any, theirs: Any) -> Any:
 
 
 def _kind(scheduler: Any) -> str:
-    return type(getattr(scheduler, "scheduler", scheduler)).__name__
+    """Schedulers of one kind have the same state at the same step."""
+    return f"{type(getattr(scheduler, 'scheduler', scheduler)).__name__} {steps_per_step(scheduler)}"
 
 
 class Record:

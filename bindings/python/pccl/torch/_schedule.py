@@ -11,11 +11,16 @@ import torch
 from ._masters import layers_of
 
 
+def steps_per_step(scheduler: Any) -> int:
+    """Accelerate steps the scheduler that it wraps once for each process."""
+    in_processes = getattr(scheduler, "step_with_optimizer", False) and not getattr(scheduler, "split_batches", True)
+    return torch.distributed.get_world_size() if in_processes and torch.distributed.is_initialized() else 1
+
+
 def advance(scheduler: Any, steps: int, step: Callable[[], object] | None = None) -> None:
     """Moves a scheduler as that many calls of `step` would, which is its own by default. One that follows a metric stays."""
-    if hasattr(scheduler, "split_batches") and hasattr(scheduler, "scheduler"):  # Accelerate steps once for each process
-        in_processes = scheduler.step_with_optimizer and not scheduler.split_batches and torch.distributed.is_initialized()
-        return advance(scheduler.scheduler, steps * (torch.distributed.get_world_size() if in_processes else 1))
+    if hasattr(scheduler, "split_batches") and hasattr(scheduler, "scheduler"):
+        return advance(scheduler.scheduler, steps * steps_per_step(scheduler))
     if steps == 0 or hasattr(scheduler, "patience"):
         return
     if steps < 0 and hasattr(scheduler, "last_epoch"):  # most schedulers compute a rate from the one before

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import warnings
+from collections import Counter
 from typing import Any
 
 import torch
@@ -23,10 +25,12 @@ def outside(model: torch.nn.Module, optimizers: list[Any]) -> list[tuple[str, to
     """The parameters of the optimizers that the module does not have. Masters of the module's parameters are not among them."""
     own, held = {id(one): one for one in model.parameters()}, held_by([one for one in optimizers if masters_of(one) is None])
     stepped = {id(one) for one in held}
-    mastered = {one.numel() for key, one in own.items() if one.requires_grad and key not in stepped}
-    others = [one for one in held if id(one) not in own and one.requires_grad and one.numel() not in mastered]
-    if not stepped & own.keys():
+    unheld = Counter(one.numel() for key, one in own.items() if one.requires_grad and key not in stepped)
+    others = [one for one in held if id(one) not in own and one.requires_grad]
+    if unheld and (not stepped & own.keys() or unheld == Counter(one.numel() for one in others)):
         return []
+    if any(one.dtype not in _AVERAGED for one in others):
+        warnings.warn("parameters of the optimizer outside the module are averaged only if they have 16 or 32 bits", stacklevel=3)
     return [(f"optimizer parameter {number}", one) for number, one in enumerate(others) if one.dtype in _AVERAGED]
 
 

@@ -112,6 +112,12 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             peer.finish()
             control.should_training_stop = True
 
+    def on_epoch_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        frame = _training_frame()  # older releases of Accelerate do not tell a batch sampler the epoch
+        if frame is not None and self.participant is not None and "epoch" in frame.f_locals:
+            for order in self.participant._orders:
+                order.note_epoch(frame.f_locals["epoch"])
+
     def on_pre_optimizer_step(self, args: Any, state: Any, control: Any, model: Any = None, **_: Any) -> None:
         if self.participant is not None and not self.participant.in_run:
             model.zero_grad(set_to_none=True)
