@@ -6,6 +6,7 @@ import pathlib
 import shutil
 
 import accelerate
+import lightning
 import pccl
 import pccl.torch
 import pytest
@@ -295,3 +296,15 @@ def unfreeze_late(number, folder, settings, late):
 def test_newcomer_unfreezes_what_the_run_has_unfrozen(run, tmp_path):
     first, late = in_processes(2, unfreeze_late, tmp_path, run.at, processes().Event())
     assert first == late and first[1:] == (True, 2)
+
+
+def test_first_peer_of_lightning_has_the_batches_of_the_program_alone(run, tmp_path):
+    """The loader shuffles with the global generator, from which dropout and each new iterator draw too."""
+    seen = []
+    for has_callback in (False, True):
+        program = WithLightning(tmp_path, run.at, steps=23, options={"reload_dataloaders_every_n_epochs": 2})
+        if not has_callback:
+            program.callback = type("Nothing", (lightning.Callback,), {"participant": None})()
+        program.train()
+        seen.append(program.net.seen)
+    assert seen[0] == seen[1] and len(seen[0]) == 23

@@ -94,12 +94,12 @@ def _includes() -> pathlib.Path:
 
 
 def _flags() -> list[str]:
-    import torch
+    from ._torch_private import cxx11_abi
 
     root = _of_torch("include", "torch/csrc/distributed/c10d/Backend.hpp")
     return [
         "-std=c++20", "-O2", "-fPIC", "-fvisibility=hidden", "-w", f"-DPCCL_TORCH_MODULE={_MODULE}",
-        f"-D_GLIBCXX_USE_CXX11_ABI={int(torch._C._GLIBCXX_USE_CXX11_ABI)}", "-I", str(_includes()),
+        f"-D_GLIBCXX_USE_CXX11_ABI={cxx11_abi()}", "-I", str(_includes()),
         "-isystem", str(root), "-isystem", str(root / "torch/csrc/api/include"), "-isystem", sysconfig.get_paths()["include"],
     ]
 

@@ -15,6 +15,8 @@ from typing import Any
 import torch
 from torch.utils.data import DataLoader, IterableDataset
 
+from ._torch_private import forget_workers
+
 # Multiples of the golden ratio are evenly spread, however many there are. Five of them are an eighth apart.
 _GOLDEN, _SPREAD = (5**0.5 - 1) / 2, 8
 _SEEDS_PER_STEP = 1_000_003
@@ -228,7 +230,7 @@ class DataOrder:
         if not isinstance(turn, _SamplerTurn):
             turn.window = self._window(stream, batches, per_batch)
             if stream:
-                loader._iterator = None  # persistent workers have a copy of the turn
+                forget_workers(loader)  # persistent workers have a copy of the turn
             return
         turn.window = max(_MOST_INDICES, len(loader.dataset) if isinstance(loader.dataset, Sized) else 0) // per_batch + 1
         if stream and loader.generator is None:
@@ -247,7 +249,7 @@ class DataOrder:
 
     def _install(self, source: Any) -> None:
         object.__setattr__(self._loader, self._name, source)  # DataLoader refuses a plain assignment
-        self._loader._iterator = None  # persistent workers have a copy
+        forget_workers(self._loader)  # persistent workers have a copy
 
     def move_to(self, epoch: int, batch: int = 0) -> None:
         """The next iteration continues this epoch after `batch` batches."""
@@ -256,7 +258,7 @@ class DataOrder:
             for source in _with_epochs(self.turn.inner):
                 source.set_epoch(epoch)
             if batch:
-                self._loader._iterator = None
+                forget_workers(self._loader)
 
     def note_epoch(self, epoch: int) -> None:
         """For a program that sets its samplers' epochs itself."""

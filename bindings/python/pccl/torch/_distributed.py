@@ -18,6 +18,7 @@ from ._accelerate import accept_name
 from ._build import BuildError, load
 from ._succession import give_signs
 
+from ._torch_private import group_tables
 _module: ModuleType | None = None
 _NAMES_OF_ONE_START = 1_000_000
 
@@ -63,7 +64,7 @@ def _create(options: Any, settings: Any) -> Any:
     give_signs()
     if not dist.is_initialized() and (membership := made.membership()):
         # PyTorch names a group's keys by this count. After a restart, a subgroup with Gloo would read the addresses of the last start.
-        dist.distributed_c10d._world.group_count += membership.predecessors * _NAMES_OF_ONE_START
+        group_tables().group_count += membership.predecessors * _NAMES_OF_ONE_START
     return backend.complete(made, options.process_group) if hasattr(backend, "complete") else made
 
 

@@ -14,6 +14,7 @@ from .._communicator import Communicator
 from .._errors import PCCLError
 from ._island import Island
 
+from ._torch_private import is_flat_fsdp
 _STREAM_TAG = 2**63 - 1
 _STREAM_WAIT_S = 5.0
 _STREAMS_PER_STEP = 1009
@@ -51,7 +52,7 @@ def _mesh_of(model: torch.nn.Module) -> Any:
     """The processes as (replicas, shards). None: each has another part of the model."""
     sharded: list[Any] = [parameter for parameter in model.parameters() if hasattr(parameter, "device_mesh")]
     if not sharded:
-        wrapped: list[Any] = [module for module in model.modules() if hasattr(module, "_flat_param")]
+        wrapped: list[Any] = [module for module in model.modules() if is_flat_fsdp(module)]
         is_flat = any(module.sharding_strategy.name != "NO_SHARD" for module in wrapped)
         return None if is_flat else SimpleNamespace(ndim=2, mesh=torch.arange(processes(), device="cpu").reshape(-1, 1))
     mesh = sharded[0].device_mesh

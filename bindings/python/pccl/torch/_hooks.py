@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import sys
-import traceback
 import zlib
 from collections.abc import Callable
 from typing import Any
 
 import torch
 import torch.distributed as dist
-from torch._C._distributed_c10d import GradBucket
+from torch.distributed import GradBucket  # type: ignore[attr-defined,unused-ignore]
 
 from .._arguments import flag, instance, integer, optional_instance, parse_enum
 from .._communicator import Communicator
@@ -20,6 +18,7 @@ from ._ddp_average import BucketAverage
 from ._reduction import Reduction
 from ._same_model import SameModel
 
+from ._torch_private import name_in_fsdp, reduced_by_fsdp
 _LAST_TAG = 2**63 - 3
 
 
@@ -85,8 +84,8 @@ def fsdp_all_reduce_hook(
     same_model = _same_model(communicator, number)
 
     def hook(reduce_output: torch.Tensor) -> None:
-        reduced = _reduced_by_fsdp()
-        identity = zlib.crc32(repr([(one._param_fqn, one.sharded_size) for one in reduced]).encode())
+        reduced = reduced_by_fsdp()
+        identity = zlib.crc32(repr([(name_in_fsdp(one), one.sharded_size) for one in reduced]).encode())
         check = reduced and same_model.begin([one.sharded_param for one in reduced], identity)
         try:
             average.finish(average.launch(reduce_output, number), reduce_output, number)
@@ -95,8 +94,3 @@ def fsdp_all_reduce_hook(
                 check()
 
     return hook
-
-
-def _reduced_by_fsdp() -> Any:
-    """The parameters whose gradients the hook has got. FSDP does not pass them, so they are taken from its call."""
-    return next((frame.f_locals["fsdp_params"] for frame, _ in traceback.walk_stack(sys._getframe(1)) if "fsdp_params" in frame.f_code.co_varnames), [])

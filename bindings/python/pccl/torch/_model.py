@@ -22,6 +22,7 @@ from .._enums import DataType
 from .._tensors import view
 from ._arguments import Parameters, check_dense, named_tensors
 
+from ._torch_private import buffers_of, children_of, has_overlap, is_persistent, parameters_of
 Choice = Union[bool, str, Callable[[str], bool]]
 
 # Names under which torch.compile, FSDP and activation checkpointing insert a module. Names of tensors leave them out.
@@ -65,7 +66,7 @@ def _await_devices(tensors: Iterable[torch.Tensor]) -> None:
 
 def _overlaps(tensor: torch.Tensor) -> bool:
     """Whether elements share memory, as in an expanded view."""
-    return any(step == 0 and size > 1 for size, step in zip(tensor.shape, tensor.stride())) or torch._debug_has_internal_overlap(tensor) == 1
+    return any(step == 0 and size > 1 for size, step in zip(tensor.shape, tensor.stride())) or has_overlap(tensor)
 
 
 class _Found(NamedTuple):
@@ -82,7 +83,7 @@ class _Found(NamedTuple):
 
 def _is_transparent(module: torch.nn.Module) -> bool:
     """Whether the module is a wrapper like DistributedDataParallel, which contains only a child named `module`."""
-    return list(module._modules) == ["module"] and not module._parameters and not module._buffers
+    return list(children_of(module)) == ["module"] and not parameters_of(module) and not buffers_of(module)
 
 
 def _modules(root: torch.nn.Module) -> Iterator[tuple[str, str, torch.nn.Module]]:
@@ -96,7 +97,7 @@ def _modules(root: torch.nn.Module) -> Iterator[tuple[str, str, torch.nn.Module]
         seen.add(id(module))
         yield name, full, module
         transparent = _is_transparent(module)
-        for step, child in reversed(module._modules.items()):
+        for step, child in reversed(children_of(module).items()):
             if child is not None:
                 hidden = step in _WRAPPERS or (transparent and step == "module")
                 todo.append((name if hidden else f"{name}{step}.", f"{full}{step}.", child))
@@ -107,15 +108,15 @@ def _tensors_of(root: torch.nn.Module) -> list[_Found]:
     found: list[_Found] = []
     seen: set[int] = set()
     for name, full, module in _modules(root):
-        for attribute, parameter in module._parameters.items():
+        for attribute, parameter in parameters_of(module).items():
             if parameter is not None and id(parameter) not in seen:
                 seen.add(id(parameter))
                 kind = "trained" if parameter.requires_grad else "frozen"
                 found.append(_Found(name + attribute, full + attribute, kind, module, attribute, parameter, True))
-        for attribute, buffer in module._buffers.items():
+        for attribute, buffer in buffers_of(module).items():
             if buffer is not None and id(buffer) not in seen:
                 seen.add(id(buffer))
-                persistent = attribute not in module._non_persistent_buffers_set
+                persistent = is_persistent(module, attribute)
                 found.append(_Found(name + attribute, full + attribute, "buffer", module, attribute, buffer, persistent))
     count: dict[str, int] = {}
     for item in found:
@@ -409,9 +410,9 @@ class Model:
         """Replaces a buffer in every module that has it."""
         assert self.root is not None
         for _, _, module in _modules(self.root):
-            for name, buffer in module._buffers.items():
+            for name, buffer in buffers_of(module).items():
                 if buffer is old:
-                    module._buffers[name] = new
+                    buffers_of(module)[name] = new
 
     def definition(self) -> list[str]:
         """The lines that peers compare."""
@@ -426,7 +427,7 @@ class Model:
 
     def _prepare_glances(self) -> None:
         self._glances = [
-            (mirror.holder._parameters, mirror.attribute, mirror.tensor, mirror.kind == "trained", mirror.tensor.dtype)
+            (parameters_of(mirror.holder), mirror.attribute, mirror.tensor, mirror.kind == "trained", mirror.tensor.dtype)
             for mirror in self._all.values() if mirror.holder is not None and mirror.kind != "buffer" and mirror.name not in self._now_frozen
         ]
 

@@ -15,6 +15,7 @@ import torch.distributed as dist
 from .._arguments import seconds
 from ._succession import LOSS_SECONDS, Succession, backend_of, close, give_signs, store_of
 
+from ._torch_private import default_group, group_tables
 _ATTEMPTS = 3
 """How often `reconfigure` tries to form a group with the same members."""
 _attempted: set[str] = set()
@@ -30,7 +31,7 @@ def _backend(group: dist.ProcessGroup) -> Any:
 
 def survivors(group: dist.ProcessGroup | None = None) -> list[int]:
     """The ranks of a process group that have not been lost. None: the default group. If the group's master is lost, this takes up to 10 s."""
-    group = group or dist.distributed_c10d._get_default_group()
+    group = group or default_group()
     backend = _backend(group)
     ranks, membership = list(backend.survivors()), backend.membership()
     if membership is None or not membership.why_cut_off():
@@ -42,7 +43,7 @@ def survivors(group: dist.ProcessGroup | None = None) -> list[int]:
 
 def reconfigure_handle(group: dist.ProcessGroup | None = None) -> str:
     """Names this process in `reconfigure`."""
-    return str(_backend(group or dist.distributed_c10d._get_default_group()).handle())
+    return str(_backend(group or default_group()).handle())
 
 
 def reconfigure(
@@ -63,7 +64,7 @@ def reconfigure(
     With PyTorch 2.14 and newer the group keeps its identity, and so do models that were wrapped with it. Before that, the default group is
     destroyed, and a new one is made: wrap models again. Returns the group.
     """
-    group = group or dist.distributed_c10d._get_default_group()
+    group = group or default_group()
     backend = _backend(group)
     limit = seconds(timeout)
     limit = backend.options._timeout.total_seconds() if limit is None else limit
@@ -77,7 +78,7 @@ def reconfigure(
         if membership is not None:
             close(store, membership, members)
         if group is dist.group.WORLD:  # PyTorch names new groups by this count, and the members can have different ones
-            dist.distributed_c10d._world.group_count = _number([*members, str(uuid)]) >> 16
+            group_tables().group_count = _number([*members, str(uuid)]) >> 16
         return group
     if membership is None:  # a group of one
         return form([own], _number([own, str(time.monotonic_ns())]), deadline, None)
@@ -165,7 +166,7 @@ def _in_place(group: dist.ProcessGroup) -> _Form:
 
 def _renumber(group: dist.ProcessGroup, new: dict[int, int]) -> None:
     """Updates PyTorch's tables from ranks of the default group to ranks of each group. `new` has the new rank of each old one that stays."""
-    tables = dist.distributed_c10d._world.pg_group_ranks
+    tables = group_tables().pg_group_ranks
     if group is dist.group.WORLD:
         for other, table in list(tables.items()):
             tables[other] = {new[rank]: inner for rank, inner in table.items() if rank in new}
@@ -180,7 +181,7 @@ def _replacement(group: dist.ProcessGroup) -> _Form:
 
     from ._distributed import module
 
-    if group is not c10d._get_default_group():
+    if group is not default_group():
         raise ValueError("invalid argument: before PyTorch 2.14, only the default process group can be reconfigured. Make a new group with torch.distributed.new_group")
     backend = _backend(group)
     store, own, timeout = store_of(group), backend.handle(), backend.options._timeout
@@ -198,7 +199,7 @@ def _replacement(group: dist.ProcessGroup) -> _Form:
             "pccl", store=c10d.PrefixStore(prefix, store), rank=handles.index(own), world_size=len(handles), timeout=_left(deadline),
             pg_options=options,
         )
-        group = c10d._get_default_group()
+        group = default_group()
         _backend(group).options._timeout = timeout
         return group
 

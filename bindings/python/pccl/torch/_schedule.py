@@ -10,6 +10,7 @@ import torch
 
 from ._masters import layers_of
 
+from ._torch_private import has_step_hooks
 
 def steps_per_step(scheduler: Any) -> int:
     """Accelerate steps the scheduler that it wraps once for each process."""
@@ -42,7 +43,7 @@ class WarmUp:
         self._rates: list[tuple[dict[str, Any], Any]] = []
         self._hooks = []
         for optimizer in optimizers:
-            hooked = [layer for layer in layers_of(optimizer) if hasattr(layer, "_optimizer_step_pre_hooks")]
+            hooked = [layer for layer in layers_of(optimizer) if has_step_hooks(layer)]
             for layer in hooked[-1:]:
                 self._hooks += [layer.register_step_pre_hook(self._lower), layer.register_step_post_hook(self._restore)]
 

@@ -23,6 +23,8 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from ._torch_private import group_tables
+
 LOSS_SECONDS = 2.0
 """How long a proposal waits for the master to report a loss. A collective can fail earlier, because its connection closed."""
 SILENCE_SECONDS = 10.0
@@ -103,7 +105,7 @@ class _Signs:
             self._give(dict(self._broken()) | self.reconfiguring)
 
     def _broken(self) -> Iterator[tuple[str, Any]]:
-        for group, (name, _) in dist.distributed_c10d._world.pg_map.copy().items():
+        for group, (name, _) in group_tables().pg_map.copy().items():
             with contextlib.suppress(RuntimeError, AttributeError):  # the group uses "pccl" for another device
                 if "pccl" in name and len((backend := backend_of(group)).survivors()) < backend.size():
                     yield backend.handle(), store_of(group)

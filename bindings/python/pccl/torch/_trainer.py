@@ -28,6 +28,7 @@ from ._island import Island, IslandError
 from ._masters import Masters, hook_of, layers_of, masters_of
 from ._model import Choice, Mirror, Model
 
+from ._torch_private import has_step_hooks
 if TYPE_CHECKING:
     from typing_extensions import Self
 
@@ -417,7 +418,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
             self.step()
 
         for layer in layers_of(optimizer):
-            if hasattr(layer, "_optimizer_step_post_hooks") and isinstance(layer, torch.optim.Optimizer):
+            if has_step_hooks(layer) and isinstance(layer, torch.optim.Optimizer):
                 break
             if masters_of(layer) is not None and masters_of(getattr(layer, "optimizer", None)) is None:
                 raise TypeError(

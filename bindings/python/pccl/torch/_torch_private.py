@@ -1,0 +1,72 @@
+"""The private names of PyTorch that this package uses. A new release of PyTorch can change each of them.
+
+Only the backends of torch.distributed (_backend/ and _fallback/) use others, because they derive from its internal classes.
+"""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+
+def children_of(module: torch.nn.Module) -> dict[str, Any]:
+    return module._modules
+
+
+def parameters_of(module: torch.nn.Module) -> dict[str, Any]:
+    """The module's own dictionary, which shows later changes."""
+    return module._parameters
+
+
+def buffers_of(module: torch.nn.Module) -> dict[str, Any]:
+    """The module's own dictionary, which can be written."""
+    return module._buffers
+
+
+def is_persistent(module: torch.nn.Module, buffer: str) -> bool:
+    return buffer not in module._non_persistent_buffers_set
+
+
+def has_overlap(tensor: torch.Tensor) -> bool:
+    return torch._debug_has_internal_overlap(tensor) == 1
+
+
+def has_step_hooks(optimizer: Any) -> bool:
+    """A wrapper can derive from Optimizer without calling its constructor."""
+    return hasattr(optimizer, "_optimizer_step_post_hooks")
+
+
+def forget_workers(loader: Any) -> None:
+    """The next iteration starts new workers. Persistent ones have a copy of the data set."""
+    loader._iterator = None
+
+
+def is_flat_fsdp(module: torch.nn.Module) -> bool:
+    return hasattr(module, "_flat_param")
+
+
+def reduced_by_fsdp() -> Any:
+    """The parameters whose gradients an all-reduce hook has got. FSDP does not pass them, so they are taken from its call."""
+    frames = (frame for frame, _ in traceback.walk_stack(sys._getframe(1)))
+    return next((frame.f_locals["fsdp_params"] for frame in frames if "fsdp_params" in frame.f_code.co_varnames), [])
+
+
+def name_in_fsdp(parameter: Any) -> Any:
+    return parameter._param_fqn
+
+
+def default_group() -> Any:
+    return dist.distributed_c10d._get_default_group()
+
+
+def group_tables() -> Any:
+    """The tables of all process groups: `group_count`, `pg_map` and `pg_group_ranks`."""
+    return dist.distributed_c10d._world
+
+
+def cxx11_abi() -> int:
+    return int(torch._C._GLIBCXX_USE_CXX11_ABI)
