@@ -13,8 +13,8 @@ import torch.distributed as dist
 from .._communicator import Communicator
 from .._errors import PCCLError
 from ._island import Island
-
 from ._torch_private import is_flat_fsdp
+
 _STREAM_TAG = 2**63 - 1
 _STREAM_WAIT_S = 5.0
 _STREAMS_PER_STEP = 1009

@@ -9,8 +9,8 @@ from typing import Any
 import torch
 
 from ._masters import layers_of
-
 from ._torch_private import has_step_hooks
+
 
 def steps_per_step(scheduler: Any) -> int:
     """Accelerate steps the scheduler that it wraps once for each process."""
