@@ -59,6 +59,8 @@ def main():
         os.environ["PCCL_TEST_BRIEF"] = "1"
 
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # hundreds of processes import the same modules
+    for name in [name for name in os.environ if name.lower() in ("https_proxy", "all_proxy")]:
+        del os.environ[name]  # peers that tests keep from their master would ask the proxy
 
     # A shell starts a job in the background with SIGINT ignored. The tests of Ctrl-C would inherit that.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
