@@ -75,7 +75,7 @@ struct Options {
     bool insecure = false;
     std::string certificate, key, client_authority;
     std::string certificate_lifetime = "1h";
-    std::string listen = "0.0.0.0:48148";
+    std::string listen = ":48148";
     std::string log_level = "INFO";
     std::string heartbeat_timeout = "10s";
     std::string misuse_grace = "10s";
@@ -269,7 +269,8 @@ int serve(const Options &options) {
         tell("--listen " + listen.error().what);
         return kExitFailure;
     }
-    const std::string address = to_string(*listen);
+    const std::string address =
+        pccl::api::names_no_host(options.listen) ? ":" + std::to_string(listen->port) : to_string(*listen);
     pcclMasterConfig_t config;
     static_cast<void>(pcclMasterConfigInit(&config));
     config.listen_address = address.c_str();
@@ -354,7 +355,7 @@ int main(int argc, char **argv) {
     CLI::App app{"Keeps the membership of one run of PCCL peers. It cannot read their data.", "pccl-master"};
     app.footer(kExamples);
     app.set_version_flag("--version", "pccl-master " + library_version());
-    app.add_option("--listen", options.listen, "HOST:PORT, :PORT or [IPv6]:PORT; port 0 chooses a free port")
+    app.add_option("--listen", options.listen, "HOST:PORT, [IPv6]:PORT, or :PORT for IPv4 and IPv6; port 0 chooses a free port")
         ->type_name("ADDRESS")
         ->capture_default_str();
     app.add_option("--log-level", options.log_level, "lowest level that is logged; default: PCCL_LOG_LEVEL, otherwise INFO")

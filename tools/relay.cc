@@ -25,14 +25,14 @@ Exit status: 0 after SIGINT or SIGTERM, 1 if it cannot serve, 64 for an error in
 )";
 
 int serve(int argc, char **argv) {
-    std::string master, listen = "0.0.0.0:" + std::to_string(PCCL_RELAY_PORT), advertise, certificate, key, authority;
+    std::string master, listen = ":" + std::to_string(PCCL_RELAY_PORT), advertise, certificate, key, authority;
     std::uint32_t mbit_per_s = 0;
     CLI::App app{"Forwards the connections of PCCL peers that cannot reach each other.", "pccl-relay"};
     app.footer(kRelayHelp);
     app.set_version_flag("--version", "pccl-relay " + pccl::tools::library_version());
     app.add_option("--master", master, "address of the master; default: that in PCCL_MASTER or PCCL_MASTER_FILE")
         ->type_name("ADDRESS");
-    app.add_option("--listen", listen, "HOST:PORT or [IPv6]:PORT; port 0 chooses a free port")
+    app.add_option("--listen", listen, "HOST:PORT, [IPv6]:PORT, or :PORT for IPv4 and IPv6; port 0 chooses a free port")
         ->type_name("ADDRESS")
         ->capture_default_str();
     app.add_option("--advertise", advertise, "host or host:port at which peers reach it; default: as the master sees it")

@@ -20,8 +20,8 @@ PCCL_EXPORT pcclResult_t pcclCreateMaster(ccoip_socket_address_t listen_address,
 /** All settings of a master. Set the defaults with pcclMasterConfigInit, then change fields. */
 typedef struct pcclMasterConfig_t {
     size_t struct_size; /**< sizeof(pcclMasterConfig_t), set by pcclMasterConfigInit */
-    /** "host:port", "[v6]:port", "[v6%zone]:port" or "port"; default "0.0.0.0:48148". On a host without IPv4, 0.0.0.0 means
-     * [::]. The look-up of a name takes at most 15 s. */
+    /** "host:port", "[v6]:port", "[v6%zone]:port" or ":port" for all addresses of IPv4 and IPv6; default ":48148". On a host
+     * without IPv4, 0.0.0.0 means [::]. The look-up of a name takes at most 15 s. */
     const char *listen_address;
     uint32_t heartbeat_timeout_ms; /**< a peer that is silent for longer is removed; at least 100, default 10000 */
     /** Calls that can never meet fail after this time (three times this time if a thread that is not blocked might still make

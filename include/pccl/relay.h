@@ -21,7 +21,7 @@ typedef struct pcclRelay_t pcclRelay_t;
  * @param[in] config          The master's join string and the settings of security, as for a communicator. `advertise_address`
  *                            is the address at which peers reach the relay; NULL: the one that the master sees. Other fields are
  *                            ignored. NULL: the defaults, so that PCCL_MASTER is used.
- * @param[in] listen_address  As in pcclMasterConfig_t. NULL: all IPv4 addresses, and PCCL_RELAY_PORT.
+ * @param[in] listen_address  As in pcclMasterConfig_t. NULL: all addresses of IPv4 and IPv6, and PCCL_RELAY_PORT.
  * @param[in] mbit_per_s      Limit of all forwarded bytes together; 0: none.
  * @param[out] relay_out      Owned by the caller, who passes it to pcclDestroyRelay.
  * @param[out] port_out       The port on which it listens. NULL if not wanted.

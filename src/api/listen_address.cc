@@ -9,6 +9,10 @@
 
 namespace pccl::api {
 
+bool names_no_host(const std::string &text) {
+    return text.find_first_not_of("0123456789", text.starts_with(':') ? 1 : 0) == std::string::npos;
+}
+
 Result<SocketAddress> parse_listen_address(const std::string &text, const std::function<bool()> &stop) {
     const bool bare_port = !text.empty() && std::all_of(text.begin(), text.end(), [](char c) { return c >= '0' && c <= '9'; });
     const auto split = parse_host_port(bare_port ? ':' + text : text);

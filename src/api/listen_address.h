@@ -13,4 +13,7 @@ namespace pccl::api {
 /// names are resolved, which blocks as resolve() does. An error is pcclInvalidArgument and quotes the text.
 Result<SocketAddress> parse_listen_address(const std::string &text, const std::function<bool()> &stop = {});
 
+/// True if the text has only a port. A master or a relay then listens on IPv4 and IPv6.
+bool names_no_host(const std::string &text);
+
 }  // namespace pccl::api

@@ -130,6 +130,7 @@ pcclResult_t pcclCreateMasterWithConfig(const pcclMasterConfig_t *config, pcclMa
         if (!listen) return fail(listen.error());
         master::ServerOptions options;
         options.listen = *listen;
+        options.both_families = names_no_host(read->listen_address);
         auto security = security_of(*read);
         if (!security) return fail(security.error());
         options.security = std::move(*security);

@@ -60,6 +60,7 @@ Result<Target> target_of(const pcclCommConfig_t &config) {
         security.key_file = config.key_file;
         security.authority_file = config.authority_file;
     }
+    security.proxy = Proxy::of_environment();
     const auto text = join_string(config);
     if (!text) return text.error();
     if (!text->empty()) {

@@ -7,7 +7,7 @@
 namespace pccl {
 
 void Growing<pcclMasterConfig_t>::set_defaults(pcclMasterConfig_t &config) {
-    config.listen_address = "0.0.0.0:48148";
+    config.listen_address = ":48148";
     static_assert(CCOIP_PROTOCOL_PORT_MASTER == 48148);
     config.heartbeat_timeout_ms = 10000;
     config.misuse_grace_ms = 10000;

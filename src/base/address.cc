@@ -156,6 +156,19 @@ Result<IpAddress> parse_ip(std::string_view text) {
     return *ip;
 }
 
+bool IpAddress::is_private() const {
+    return shares_prefix({false, {10}}, 8) || shares_prefix({false, {172, 16}}, 12) || shares_prefix({false, {192, 168}}, 16) ||
+           shares_prefix({false, {169, 254}}, 16) || shares_prefix({true, {0xfc}}, 7) || is_shared_space();
+}
+
+bool IpAddress::shares_prefix(const IpAddress &other, unsigned bits) const {
+    if (v6 != other.v6 || bits > (v6 ? 128U : 32U)) return false;
+    for (unsigned bit = 0; bit < bits; ++bit) {
+        if (((octets.at(bit / 8) ^ other.octets.at(bit / 8)) & (0x80U >> (bit % 8))) != 0) return false;
+    }
+    return true;
+}
+
 std::string to_string(const IpAddress &ip) {
     std::array<char, INET6_ADDRSTRLEN> text{};
     inet_ntop(ip.v6 ? AF_INET6 : AF_INET, ip.octets.data(), text.data(), text.size());

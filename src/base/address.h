@@ -28,6 +28,12 @@ struct IpAddress {
     }
     /// fe80::/10: valid only with a zone.
     bool link_local() const { return v6 && octets[0] == 0xfe && (octets[1] & 0xc0) == 0x80; }
+    /// True if both are of one family, and their first `bits` are equal.
+    bool shares_prefix(const IpAddress &other, unsigned bits) const;
+    /// 100.64.0.0/10 of RFC 6598.
+    bool is_shared_space() const { return shares_prefix({false, {100, 64}}, 10); }
+    /// The internet has no route to it: RFC 1918, 3927, 4193 and 6598.
+    bool is_private() const;
 };
 
 struct SocketAddress {

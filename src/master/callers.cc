@@ -10,6 +10,8 @@ namespace {
 
 /// Descriptors reserved for the rest of the process.
 constexpr std::size_t kSpareFiles = 64;
+/// A limit below this is reached by a run of a few dozen peers.
+constexpr std::size_t kFewFiles = 1024;
 
 }  // namespace
 
@@ -17,7 +19,8 @@ std::size_t connection_limit(std::size_t wanted) {
     const std::size_t files = raise_file_limit();
     const std::size_t possible = files > 2 * kSpareFiles ? files - kSpareFiles : files / 2;
     if (wanted > possible)
-        PCCL_LOG_INFO("at most %zu connections: the limit of open files is %zu. Raise it with ulimit -n", possible, files);
+        log(files < kFewFiles ? LogLevel::warn : LogLevel::info,
+            "at most %zu connections: the limit of open files is %zu. Raise it with ulimit -n", possible, files);
     return std::max<std::size_t>(1, std::min(wanted, possible));
 }
 

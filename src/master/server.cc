@@ -695,7 +695,7 @@ Server::Server(std::unique_ptr<Service> service) : service_(std::move(service)) 
 Server::~Server() = default;
 
 Result<std::unique_ptr<Server>> Server::create(const ServerOptions &options) {
-    auto socket = bind_to(options.listen);
+    auto socket = options.both_families ? bind_to_both(options.listen) : bind_to(options.listen);
     if (!socket) return socket.error();
     std::unique_ptr<Journal> journal;
     if (!options.journal.empty()) {

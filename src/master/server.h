@@ -22,7 +22,8 @@ struct OwnRelay {
 };
 
 struct ServerOptions {
-    SocketAddress listen;  ///< port 0: any free one. An unspecified IPv6 address accepts IPv4 connections, too
+    SocketAddress listen;        ///< port 0: any free one. An unspecified IPv6 address accepts IPv4 connections, too
+    bool both_families = false;  ///< 0.0.0.0 accepts IPv6 connections, too
     protocol::MasterOptions protocol;
     Security security;
     std::vector<HostPort> advertise;  ///< the addresses in the join string; none, an empty host or port 0: chosen

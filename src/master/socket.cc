@@ -107,6 +107,11 @@ Result<Fd> bind_to(const SocketAddress &address) {
     return socket;
 }
 
+Result<Fd> bind_to_both(const SocketAddress &address) {
+    auto both = bind_to({{.v6 = true}, address.port});
+    return both ? std::move(both) : bind_to(address);
+}
+
 Status listen_on(const Fd &socket) {
     if (::listen(socket.get(), kBacklog) != 0) return cannot_listen(local_address(socket));
     return {};

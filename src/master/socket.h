@@ -14,6 +14,8 @@ namespace pccl::master {
 /// while connections of an earlier process are in TIME_WAIT. Error: pcclMasterConnectionFailed with the address, the system's
 /// reason, and the process that holds the port.
 Result<Fd> bind_to(const SocketAddress &address);
+/// As bind_to(), for an unspecified address: accepts IPv6 as well, if the system can.
+Result<Fd> bind_to_both(const SocketAddress &address);
 /// Connections are refused before this call. Error: as bind_to().
 Status listen_on(const Fd &socket);
 

@@ -1,6 +1,7 @@
 // See net/interfaces.h.
 #include "net/interfaces.h"
 
+#include <bit>
 #include <cstring>
 #include <memory>
 
@@ -8,6 +9,7 @@
 #include <net/if.h>
 #include <netinet/in.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 #include "base/read_file.h"
 
@@ -51,17 +53,35 @@ bool is_of_this_host(const IpAddress &ip) {
     return interface_of(ip) != 0;
 }
 
-std::vector<IpAddress> own_addresses() {
-    std::vector<IpAddress> found;
+std::vector<OwnNetwork> own_networks() {
+    std::vector<OwnNetwork> found;
     const Interfaces all = interfaces();
     for (const ifaddrs *entry = all.get(); entry; entry = entry->ifa_next) {
         if (!entry->ifa_addr || (entry->ifa_flags & IFF_RUNNING) == 0) continue;
-        IpAddress ip{.v6 = entry->ifa_addr->sa_family == AF_INET6};
-        if (!ip.v6 && entry->ifa_addr->sa_family != AF_INET) continue;
-        const std::size_t at = ip.v6 ? offsetof(sockaddr_in6, sin6_addr) : offsetof(sockaddr_in, sin_addr);
-        std::memcpy(ip.octets.data(), reinterpret_cast<const char *>(entry->ifa_addr) + at, ip.v6 ? 16 : 4);
-        if (!ip.loopback() && !ip.link_local()) found.push_back(ip);
+        const bool v6 = entry->ifa_addr->sa_family == AF_INET6;
+        if (!v6 && entry->ifa_addr->sa_family != AF_INET) continue;
+        const auto read = [v6](const sockaddr *address) {
+            IpAddress ip{.v6 = v6};
+            const std::size_t at = v6 ? offsetof(sockaddr_in6, sin6_addr) : offsetof(sockaddr_in, sin_addr);
+            if (address) std::memcpy(ip.octets.data(), reinterpret_cast<const char *>(address) + at, v6 ? 16 : 4);
+            return ip;
+        };
+        OwnNetwork network{read(entry->ifa_addr)};
+        if (network.ip.loopback() || network.ip.link_local()) continue;
+        for (const std::uint8_t octet : read(entry->ifa_netmask).octets)
+            network.bits = static_cast<std::uint8_t>(network.bits + std::popcount(octet));
+        // A TAP device, as ZeroTier has, looks like Ethernet except for that file.
+        network.tunnel = (entry->ifa_flags & IFF_POINTOPOINT) != 0 ||
+                         ::access((std::string("/sys/class/net/") + entry->ifa_name + "/tun_flags").c_str(), F_OK) == 0;
+        found.push_back(network);
     }
+    return found;
+}
+
+std::vector<IpAddress> own_addresses() {
+    std::vector<IpAddress> found;
+    for (const OwnNetwork &network : own_networks())
+        found.push_back(network.ip);
     return found;
 }
 

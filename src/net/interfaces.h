@@ -17,6 +17,14 @@ bool is_of_this_host(const IpAddress &ip);
 /// Returns the addresses of the interfaces that are up, without loopback and link-local ones.
 std::vector<IpAddress> own_addresses();
 
+struct OwnNetwork {
+    IpAddress ip;
+    std::uint8_t bits = 0;  ///< of the prefix
+    bool tunnel = false;    ///< a program or the kernel wraps its packets, as a VPN does
+};
+/// As own_addresses(), with the network of each.
+std::vector<OwnNetwork> own_networks();
+
 /// Returns a number that is equal for the processes that share their interfaces, and is not 0.
 std::uint64_t host_number();
 

@@ -479,7 +479,7 @@ void Runtime::on_link_up(Link &link) {
 
 void Runtime::on_link_down(Link &link, const std::string &why) {
     links_.recorder().note("no connection to " + to_string(link.other()) + ": " + why);
-    feed(LinkEvent{link.other(), link.attempt(), false, why, 0});
+    feed(LinkEvent{link.other(), link.attempt(), false, why, 0, link.way(), link.fault()});
 }
 
 void Runtime::op_finished(const OpId &op) { feed(OpFinished{op}); }

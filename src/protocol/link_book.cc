@@ -18,8 +18,6 @@ constexpr int kUnsteadyBreaks = 2;
 constexpr Duration kFirstTrial = std::chrono::seconds(10), kLastTrial = std::chrono::minutes(5);
 /// For the search of a ring. A relay is shared, so a ring should have as few relayed links as it can.
 constexpr double kRelayedMbit = 1e-3;
-/// After this long without a break, earlier breaks no longer count.
-constexpr Duration kForgiveAfter = std::chrono::minutes(10);
 
 }  // namespace
 
@@ -45,7 +43,8 @@ LinkBook::Attempt LinkBook::open(PeerId a, PeerId b, PeerId dialler) {
     return {a, b, dialler, entry.attempt};
 }
 
-LinkBook::Change LinkBook::report(Time now, PeerId from, const wire::LinkReport &report, bool is_last_try) {
+LinkBook::Change LinkBook::report(Time now, PeerId from, const wire::LinkReport &report, bool is_last_try,
+                                  const PathMemory::Relays &relays) {
     const auto found = links_.find(std::minmax(from, report.other));
     if (found == links_.end() || found->second.attempt != report.attempt) return {};
     Link &entry = found->second;
@@ -64,18 +63,23 @@ LinkBook::Change LinkBook::report(Time now, PeerId from, const wire::LinkReport 
             const bool was_relayed = std::exchange(entry.way, report.way) == wire::Way::relayed;
             if (was_relayed != entry.relayed()) entry.mbit_forth = entry.mbit_back = 0;
             if (!entry.relayed()) entry.search = {};
-            entry.trial.next = now + std::max(entry.trial.interval, kFirstTrial);
+            entry.paths.came_up(now);
+            entry.trial.next = std::max(now + std::max(entry.trial.interval, kFirstTrial), entry.paths.no_trial_before());
         }
         return {Change::Kind::up, was_up, {}};
     }
-    entry.why = report.why;
     if (was_up) {
         if (now - entry.broke_at > kForgiveAfter) entry.breaks = 0;
         ++entry.breaks;
         entry.broke_at = now;
     }
     Change change{Change::Kind::failed, was_up, {}};
-    if (entry.tries < kMaxTries && entry.breaks < kMaxBreaks && !(is_last_try && entry.breaks == 0)) {
+    const bool relayed = was_up ? entry.relayed() : report.way == wire::Way::relayed;
+    const bool has_other_path =
+        entry.paths.learn(now, {report.fault, relayed, entry.search.relay, was_up ? entry.breaks : 0, report.why}, relays);
+    entry.why = entry.paths.results();
+    if (has_other_path) entry.tries = std::min(entry.tries, kMaxTries - 1);
+    if (entry.tries < kMaxTries && entry.breaks < kMaxBreaks && (has_other_path || !is_last_try || entry.breaks > 0)) {
         // A link that had been up can be dialled from this side. One that never was is dialled from the other side: a firewall
         // may reject only one direction.
         const PeerId other_side = entry.dialler == from ? report.other : from;
@@ -109,6 +113,7 @@ std::vector<LinkBook::Attempt> LinkBook::begin_trials(Time now) {
 bool LinkBook::end_trial(PeerId a, PeerId b, std::uint32_t attempt) {
     if (!search(a, b, attempt)) return false;
     link(a, b).trial.open = false;
+    link(a, b).paths.trial_passed();
     return true;
 }
 
@@ -117,6 +122,7 @@ std::vector<LinkBook::Attempt> LinkBook::retry_down(Time now, Duration long_enou
     for (auto &[ids, entry] : links_) {
         if (entry.state != State::down || now - entry.down_since < long_enough) continue;
         entry.tries = 0;
+        entry.paths.start_over();
         entry.breaks = std::min(entry.breaks, kMaxBreaks - 1);  // allows one more break
         attempts.push_back(open(ids.first, ids.second, entry.dialler));
     }
@@ -130,6 +136,7 @@ std::optional<LinkBook::Attempt> LinkBook::reopen(PeerId a, PeerId b, Time freez
     Link &entry = found->second;
     if (entry.down_since >= freeze_began) return std::nullopt;  // it was tried during this freeze
     entry.tries = 0;
+    entry.paths.start_over();
     return open(a, b, entry.dialler);
 }
 

@@ -1,9 +1,9 @@
 // The master's record of the links between peers (link_plan.h chooses the pairs): the current attempt of each, its dialler, its
 // failures and its bandwidth.
 //
-// Guarantee: a pair that could not be linked is dialled from the other side, and then left down, so that a ring around it is
-// found. A link that is down is tried again after a minute. A link that broke repeatedly within ten minutes is part of a ring
-// only if no ring exists without it. The same holds for a relayed link.
+// Guarantee: a pair that could not be linked tries its other paths (path_memory.h) and the other side as dialler, and is then
+// left down, so that a ring around it is found. A link that is down is tried again after a minute. A link that broke repeatedly
+// within ten minutes is part of a ring only if no ring exists without it. The same holds for a relayed link.
 //
 // Invariants, for every link: `tries` <= kMaxTries and `breaks` <= kMaxBreaks; an `up` link was reported up by both ends, has no
 // failed tries and no reason to be down; a `dialing` link was not reported up by both ends. The attempts of a pair have growing
@@ -20,6 +20,7 @@
 
 #include "base/ids.h"
 #include "base/time.h"
+#include "protocol/path_memory.h"
 #include "protocol/sites.h"
 #include "topology/ring.h"
 #include "topology/sparse_ring.h"
@@ -67,6 +68,7 @@ public:
         wire::Way way = wire::Way::direct;         ///< while it is up
         Search search;
         Trial trial;
+        PathMemory paths;
 
         bool relayed() const { return state == State::up && way == wire::Way::relayed; }
     };
@@ -96,13 +98,16 @@ public:
         std::optional<Attempt> retry;  ///< failed: the next attempt. None: the link stays down
     };
     /// `is_last_try`: if a link that has never broken could not be made, it stays down.
-    Change report(Time now, PeerId from, const wire::LinkReport &report, bool is_last_try = false);
+    Change report(Time now, PeerId from, const wire::LinkReport &report, bool is_last_try = false,
+                  const PathMemory::Relays &relays = {});
+    /// As PathMemory::learn_rate(). The link must exist.
+    bool learn_rate(PeerId a, PeerId b, double mbit_per_s) { return link(a, b).paths.learn_rate(mbit_per_s); }
 
     /// Null: the pair is not in this attempt or trial.
     Search *search(PeerId a, PeerId b, std::uint32_t attempt);
     /// Starts a trial for the relayed links that have waited for long enough. The interval of a pair doubles each time.
     std::vector<Attempt> begin_trials(Time now);
-    /// False: the pair is not in this trial.
+    /// The trial has found a direct path. False: the pair is not in this trial.
     bool end_trial(PeerId a, PeerId b, std::uint32_t attempt);
 
     /// Starts an attempt for every link that has been down for long enough.

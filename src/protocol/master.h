@@ -214,8 +214,10 @@ private:
         Duration retry{}, rest{};
     };
     struct Relay {
-        SocketAddress address;  ///< as in wire::UseRelay
+        SocketAddress address;  ///< for people
         Time last_heard;
+        wire::OfferRelay offer;
+        IpAddress seen;
     };
     struct SyncState {
         bool pulling = false;
@@ -334,10 +336,14 @@ private:
     std::string relay_name(ConnId conn) const;
     void lose_relay(ConnId conn, const std::string &why);
     void watch_relays();
+    PathMemory::Relays relay_numbers() const;
+    ConnId choose_relay(const LinkBook::Pair &pair) const;
     void order_relay(const LinkBook::Pair &pair);
     void begin_trials();
     void on_trial(const Peer &peer, const wire::LinkReport &report);
     void renew_link(PeerId a, PeerId b);
+    void choose_network(const Peer &peer, const wire::LinkRate &rate);
+    std::string failed_paths(PeerId id) const;
 
     // master_changes.cc: a new view between two operations
     void on(Peer &peer, const wire::LinkRate &rate);

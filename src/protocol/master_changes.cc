@@ -33,6 +33,7 @@ void Master::on(Peer &peer, const wire::LinkRate &rate) {
     rates_.report(now_, peer.id, rate.to, rate.kbit_per_s / 1000.0);
     groups_.at(peer.group).change.has_new_rates = true;
     look_for_changes(now_ + kGatherRates);
+    choose_network(peer, rate);
 }
 
 bool Master::learns(const std::vector<PeerId> &ids) const {

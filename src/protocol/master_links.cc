@@ -73,12 +73,13 @@ bool Master::link_more(const std::vector<PeerId> &ids) {
 void Master::on(Peer &peer, const wire::LinkReport &reported) {
     if (wire::is_trial(reported.attempt)) return on_trial(peer, reported);
     wire::LinkReport report = reported;
-    const bool needs_relay =
-        !report.up && links_.search(peer.id, report.other, report.attempt) && lacks_relay(peer, peers_.at(report.other));
+    const bool drops_large = report.fault == wire::PathFault::large_packets;
+    const bool needs_relay = !report.up && !drops_large && links_.search(peer.id, report.other, report.attempt) &&
+                             lacks_relay(peer, peers_.at(report.other));
     if (needs_relay)
         report.why += ". Both machines are behind NAT. Start the master with --relay, or forward a port to one of them";
     const GroupId group = peer.group;  // newcomers_changed() can remove the peer
-    const auto change = links_.report(now_, peer.id, report, needs_relay);
+    const auto change = links_.report(now_, peer.id, report, needs_relay, relay_numbers());
     if (change.kind == LinkBook::Change::Kind::stale) return;
     const LinkBook::Link &link = *links_.find(peer.id, report.other);
     if (change.retry || link.state != LinkBook::State::dialing) link_queue_.end(peer.id, report.other, now_);
@@ -90,6 +91,13 @@ void Master::on(Peer &peer, const wire::LinkReport &reported) {
     const std::string why = "the link between " + to_string(peer.id) + " and " + to_string(report.other) +
                             (change.was_up ? " broke: " : " could not be made: ") + report.why;
     log(change.was_up ? LogLevel::warn : LogLevel::info, why);
+    if (drops_large) {
+        log(LogLevel::warn,
+            "a path between " + to_string(peer.id) + " and " + to_string(report.other) +
+                " drops large packets without a notice, so their link takes small segments or a relay. Lower the MTU of their "
+                "interfaces, or run `sysctl -w net.ipv4.tcp_mtu_probing=1` on both",
+            Event::remark);
+    }
     const Peer *other = member(report.other);
     if (change.retry) {
         open_link(*change.retry);
@@ -97,8 +105,8 @@ void Master::on(Peer &peer, const wire::LinkReport &reported) {
         log(LogLevel::warn,
             to_string(peer.id) + " and " + to_string(report.other) + " cannot reach each other: they will not be neighbours");
         if (link.wanted != Time{}) {
-            send(peer, wire::NoLink{report.other, report.why});
-            send(peers_.at(report.other), wire::NoLink{peer.id, report.why});
+            send(peer, wire::NoLink{report.other, link.why});
+            send(peers_.at(report.other), wire::NoLink{peer.id, link.why});
         }
     }
     if (change.was_up && peer.member && other) begin_freeze(group, why);
@@ -322,14 +330,7 @@ void Master::refuse_unreachable() {
     }
     for (const PeerId id : unreachable) {
         if (!peers_.contains(id)) continue;  // removed by the removal of the one before, which calls refresh_ready()
-        std::string down;
-        for (const auto &[other, link] : links_.of(id)) {
-            if (member(other) && link->state == LinkBook::State::down)
-                down += (down.empty() ? "" : ", ") + to_string(other) + " (" + link->why + ")";
-        }
-        remove(id, pcclRankConnectionFailed,
-               to_string(id) + " cannot join: no ring includes it; no link to " + down +
-                   "; check its firewall, or advertise an address that the others can reach");
+        remove(id, pcclRankConnectionFailed, to_string(id) + " cannot join: no ring includes it" + failed_paths(id));
     }
 }
 

@@ -1,5 +1,6 @@
 // Paths between peers behind routers: simultaneous opens, relays, and trials of a direct path for relayed pairs.
 #include <algorithm>
+#include <tuple>
 
 #include "protocol/master.h"
 
@@ -7,8 +8,10 @@ namespace pccl::protocol {
 namespace {
 
 constexpr std::size_t kMaxRelays = 64;
-/// Without a relay, two hosts behind routers have tried everything after this time.
+/// Two hosts behind routers have tried everything after this time, unless they wait for a relay.
 constexpr std::uint32_t kHiddenLimitMs = 3500;
+/// After this many relays have failed, a pair takes the master's own, which every peer reaches.
+constexpr std::size_t kBeforeOwnRelay = 2;
 constexpr std::uint32_t kLongestRoundTripUs = 2'000'000;
 
 }  // namespace
@@ -21,14 +24,44 @@ bool Master::lacks_relay(const Peer &a, const Peer &b) const {
 void Master::order_link(const LinkBook::Attempt &attempt) {
     const Secret token = random_();
     const Peer &a = peers_.at(attempt.first), &b = peers_.at(attempt.second);
+    const LinkBook::Link &link = *links_.find(a.id, b.id);
+    const PathMemory::Relays relays = relay_numbers();
+    const bool is_trial = wire::is_trial(attempt.number);
+    bool has_relay = link.paths.needs_relay() && !relays.empty() && links_.search(a.id, b.id, attempt.number) && !is_trial;
     // After a break the attempt has its whole time, in which a relay can come back.
-    const bool is_brief = lacks_relay(a, b) && links_.find(a.id, b.id)->breaks == 0;
+    const bool is_brief = has_relay ? link.paths.untried(relays) > 1 : lacks_relay(a, b) && link.breaks == 0;
     for (const auto &[from, to] : {std::pair(&a, &b), std::pair(&b, &a)}) {
         wire::OpenLink order{to->id, attempt.number, from->id == attempt.dialler, {}, std::max(a.lanes, b.lanes), token};
-        describe_path(from->location, to->location, order);
+        describe_path(from->location, to->location, order, link.paths.prefers_spare_lan());
+        link.paths.describe(order.search, relays, is_trial);
+        has_relay = has_relay && order.search.both;
         if (is_brief) order.search.limit_ms = kHiddenLimitMs;
         send(*from, std::move(order));
     }
+    if (has_relay) order_relay(std::minmax(a.id, b.id));
+}
+
+/// A slow link between hosts that share a second LAN tries that one, and keeps the faster of the two.
+void Master::choose_network(const Peer &peer, const wire::LinkRate &rate) {
+    if (has_spare_lan(peer.location, peers_.at(rate.to).location) &&
+        links_.learn_rate(peer.id, rate.to, rate.kbit_per_s / 1000.0))
+        renew_link(peer.id, rate.to);
+}
+
+/// The end of the reason why no ring includes a peer: each path of its links with its result, and what to do.
+std::string Master::failed_paths(PeerId id) const {
+    std::string down;
+    bool has_tried_relay = false;
+    for (const auto &[other, link] : links_.of(id)) {
+        if (!peers_.at(other).member || link->state != LinkBook::State::down) continue;
+        has_tried_relay = has_tried_relay || std::ranges::any_of(link->paths.failed_relays(),
+                                                                 [](std::uint64_t relay) { return relay != kOwnRelay.value; });
+        if (down.size() < wire::kMaxText / 2) down += (down.empty() ? "" : ", ") + to_string(other) + " (" + link->why + ")";
+    }
+    return "; no link to " + down +
+           (has_tried_relay ? "; give each relay an address that all peers can reach with pccl-relay --advertise, or start the "
+                              "master with --relay"
+                            : "; check its firewall, or advertise an address that the others can reach");
 }
 
 /// Each end waits for as long as the message to the other one takes longer. A SYN that arrives before the other router has sent
@@ -58,9 +91,10 @@ void Master::on_relay(ConnId conn, const wire::OfferRelay &offer) {
     if (relays_.size() >= kMaxRelays)
         return refuse(conn, pcclMasterConnectionFailed, "the run has " + std::to_string(kMaxRelays) + " relays already");
     SocketAddress address = offer.advertised;
-    if (const IpAddress seen = new_connections_.at(conn).from.ip; address.ip.unspecified() && !seen.loopback()) address.ip = seen;
+    const IpAddress seen = new_connections_.at(conn).from.ip;
+    if (address.ip.unspecified() && !seen.loopback()) address.ip = seen;
     new_connections_.erase(conn);
-    relays_[conn] = {address, now_};
+    relays_[conn] = {address, now_, offer, seen};
     const auto interval_ms = static_cast<std::uint32_t>(options_.heartbeat_interval.count() / 1000);
     effects_->push_back(SendToPeer{conn, wire::RelayAccepted{interval_ms}});
     log(LogLevel::info, relay_name(conn) + " is ready", conn == kOwnRelay ? Event::none : Event::remark);
@@ -76,7 +110,7 @@ std::string Master::relay_name(ConnId conn) const {
     return conn == kOwnRelay ? "the master's relay" : "the relay at " + pccl::to_string(relays_.at(conn).address);
 }
 
-/// Its links break by themselves, if it is really gone.
+/// It can have lost only the master, so its links stay for as long as their ends hear each other.
 void Master::lose_relay(ConnId conn, const std::string &why) {
     log(LogLevel::warn, relay_name(conn) + " was lost: " + why, Event::remark);
     relays_.erase(conn);
@@ -101,23 +135,55 @@ void Master::on(Peer &peer, const wire::NeedRelay &need) {
     if (!relays_.empty()) order_relay(std::minmax(peer.id, need.other));
 }
 
-/// Takes the relay with the fewest links. A pair that has failed takes the next one, because it may not reach that relay.
-void Master::order_relay(const LinkBook::Pair &pair) {
-    std::map<std::uint64_t, std::size_t> load;
+PathMemory::Relays Master::relay_numbers() const {
+    PathMemory::Relays numbers;
+    for (const auto &[conn, relay] : relays_)
+        numbers.push_back(conn.value);
+    return numbers;
+}
+
+/// Takes a relay that has not failed for this pair, then one that has not failed for either peer, then that with the fewest
+/// links.
+ConnId Master::choose_relay(const LinkBook::Pair &pair) const {
+    std::map<std::uint64_t, std::size_t> load, doubts;
     for (const auto &[ends, link] : links_.all())
         ++load[link.search.relay];
+    for (const PeerId id : {pair.first, pair.second}) {
+        std::set<std::uint64_t> doubted;
+        for (const auto &[other, link] : links_.of(id))
+            doubted.insert(link->paths.failed_relays().begin(), link->paths.failed_relays().end());
+        for (const auto &[other, link] : links_.of(id)) {
+            if (link->relayed()) doubted.erase(link->search.relay);
+        }
+        for (const std::uint64_t relay : doubted)
+            ++doubts[relay];
+    }
+    const PathMemory::Relays &failed = links_.find(pair.first, pair.second)->paths.failed_relays();
+    const auto rank = [&](const auto &entry) {
+        const std::uint64_t relay = entry.first.value;
+        const auto found = std::ranges::find(failed, relay);
+        return std::tuple(found == failed.end() ? 0 : 1 + (found - failed.begin()),
+                          failed.size() >= kBeforeOwnRelay && entry.first != kOwnRelay, doubts[relay], load[relay]);
+    };
+    return std::ranges::min_element(relays_, {}, rank)->first;
+}
+
+void Master::order_relay(const LinkBook::Pair &pair) {
+    const ConnId conn = choose_relay(pair);
     const LinkBook::Link &link = *links_.find(pair.first, pair.second);
     LinkBook::Search &search = *links_.search(pair.first, pair.second, link.attempt);
-    auto relay = std::ranges::min_element(relays_, {}, [&](const auto &entry) { return load[entry.first.value]; });
-    if (link.tries > 1 && ++relay == relays_.end()) relay = relays_.begin();
     search.needs_relay = false;
-    search.relay = relay->first.value;
+    search.relay = conn.value;
     const PeerId other = link.dialler == pair.first ? pair.second : pair.first;
     const wire::Permit permit{next_permit_++, link.dialler, other, random_(), random_()};
-    effects_->push_back(SendToPeer{relay->first, permit});
-    const SocketAddress &address = relay->second.address;
-    send(peers_.at(permit.first), wire::UseRelay{permit.second, link.attempt, address, permit.number, permit.first_key});
-    send(peers_.at(permit.second), wire::UseRelay{permit.first, link.attempt, address, permit.number, permit.second_key});
+    effects_->push_back(SendToPeer{conn, permit});
+    const auto order = [&](PeerId from, PeerId to, const Secret &key) {
+        wire::UseRelay use{to, link.attempt, {}, permit.number, key};
+        describe_relay(peers_.at(from).location, relays_.at(conn).offer, relays_.at(conn).seen, use);
+        send(peers_.at(from), std::move(use));
+    };
+    order(permit.first, permit.second, permit.first_key);
+    order(permit.second, permit.first, permit.second_key);
 }
 
 // -------------------------------------------------------------------------------------------------------------------- trials --

@@ -104,7 +104,8 @@ bool Master::try_install(GroupId id, Group &group) {
         const PeerId worst =
             *std::ranges::min_element(worse, [&](PeerId a, PeerId b) { return std::pair(links(a), b) < std::pair(links(b), a); });
         remove(worst, pcclRankConnectionFailed,
-               to_string(worst) + " was removed: its links to other peers broke and no ring includes it", Loss::cut_off);
+               to_string(worst) + " was removed: its links to other peers broke and no ring includes it" + failed_paths(worst),
+               Loss::cut_off);
         return true;
     }
     set_ring(group, *ring);

@@ -108,6 +108,7 @@ struct LinkEvent {
     std::string why;
     std::uint32_t round_trip_us = 0;
     wire::Way way = wire::Way::direct;
+    wire::PathFault fault = wire::PathFault::none;
 };
 /// This peer holds the whole result of the operation.
 struct OpFinished {

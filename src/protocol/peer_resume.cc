@@ -184,7 +184,7 @@ void Peer::resend() {
 }
 
 void Peer::on_link_event(const LinkEvent &in) {
-    const wire::LinkReport report{in.other, in.attempt, in.up, in.round_trip_us, in.why, in.way};
+    const wire::LinkReport report{in.other, in.attempt, in.up, in.round_trip_us, in.why, in.way, in.fault};
     const auto link = links_.find(in.other);
     if (link != links_.end() && link->second.attempt == in.attempt) {
         link->second.up = in.up;

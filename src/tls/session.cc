@@ -144,7 +144,7 @@ std::string Session::queued_error(const std::string &fallback) const {
     // "sslv3 alert ..." and "tlsv1 alert ..." are OpenSSL's words for what the other end sent, in any version.
     const std::string_view reason = text;
     if (const auto alert = reason.find("alert "); alert != std::string_view::npos)
-        return "the other end refused the handshake: " + std::string(reason.substr(alert + 6));
+        return kRefusedByOtherEnd + std::string(reason.substr(alert + 6));
     return fallback + ": " + std::string(reason);
 }
 

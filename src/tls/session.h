@@ -16,6 +16,9 @@
 
 namespace pccl::tls {
 
+/// The beginning of the reason why a handshake has failed, if the other end has sent an alert.
+inline constexpr const char *kRefusedByOtherEnd = "the other end refused the handshake: ";
+
 /// A secret of the two ends of a link, from the handshake of its first lane. The other lanes resume with it, without signatures.
 using LinkSecret = std::array<std::uint8_t, 32>;
 

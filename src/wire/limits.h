@@ -30,6 +30,9 @@ inline constexpr std::size_t kMaxViewRanges = 262144;  ///< ranges of final elem
 inline constexpr std::size_t kMaxInterfaces = 8;                   ///< addresses of a peer's own
 inline constexpr std::size_t kMaxCandidates = kMaxInterfaces + 4;  ///< addresses at which a peer is tried
 inline constexpr std::size_t kPunchPorts = 4;                      ///< of each end; any two give a lane
+inline constexpr std::size_t kMaxHostName = 255;                   ///< bytes
+inline constexpr std::size_t kProofBytes = 9216;                   ///< fill a packet, even a jumbo frame
+inline constexpr int kSmallSegmentBytes = 1000;                    ///< pass several tunnels inside each other
 
 /// Data lanes.
 inline constexpr std::size_t kMaxLanes = 64;

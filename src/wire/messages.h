@@ -88,9 +88,10 @@ struct LinkReport {
     std::uint32_t round_trip_us = 0;  ///< measured by the first connection's handshake; 0: not known
     std::string why;
     Way way = Way::direct;
+    PathFault fault = PathFault::none;
 };
 template <class V> void visit(V &v, LinkReport &m) {
-    v(m.other, m.attempt, m.up, m.round_trip_us, bounded(m.why, kMaxText), m.way);
+    v(m.other, m.attempt, m.up, m.round_trip_us, bounded(m.why, kMaxText), m.way, m.fault);
 }
 
 /// The vote to admit newcomers. `call` numbers this peer's calls, so that a late answer is not taken for that of the next call.

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstdint>
+#include <string>
 #include <vector>
 
 #include "base/address.h"
@@ -24,20 +25,38 @@ constexpr const char *name_of(Way way) {
     return kNames.at(static_cast<std::size_t>(way));
 }
 
+/// What the failure of a link shows about its path.
+enum class PathFault : std::uint8_t {
+    none = 0,       ///< nothing: the connection was refused, reset or closed
+    silent,         ///< the other peer has stopped answering
+    large_packets,  ///< the handshake has passed, and the proof (Search::proves) has not
+};
+template <> struct EnumLimit<PathFault> { static constexpr unsigned value = 3; };
+
 /// An attempt with this bit in its number is a trial: it shows whether a relayed pair has a direct path now, and carries no data.
 inline constexpr std::uint32_t kTrial = 1U << 31U;
 constexpr bool is_trial(std::uint32_t attempt) { return (attempt & kTrial) != 0; }
 
+/// The network of an interface.
+struct Network {
+    std::uint8_t bits = 0;  ///< of its prefix
+    bool tunnel = false;    ///< a VPN, for example
+};
+template <class V> void visit(V &v, Network &m) { v(m.bits, m.tunnel); }
+
 /// The facts about its own addresses that a peer knows.
 struct Reach {
-    std::uint64_t host = 0;             ///< equal for processes that share their network interfaces; 0: not known
-    std::uint16_t port = 0;             ///< of the listener
-    IpAddress local;                    ///< of the connection to the master
-    bool beside_master = false;         ///< the master runs on this host
-    std::vector<IpAddress> interfaces;  ///< on which it listens, without loopback and link-local addresses
+    std::uint64_t host = 0;              ///< equal for processes that share their network interfaces; 0: not known
+    std::uint16_t port = 0;              ///< of the listener
+    IpAddress local;                     ///< of the connection to the master
+    bool beside_master = false;          ///< the master runs on this host
+    std::vector<IpAddress> interfaces;   ///< on which it listens, without loopback and link-local addresses
+    std::vector<Network> networks = {};  ///< of `interfaces`
+    bool proxied = false;                ///< it reaches the master through a proxy
 };
 template <class V> void visit(V &v, Reach &m) {
-    v(m.host, m.port, m.local, m.beside_master, bounded(m.interfaces, kMaxInterfaces));
+    v(m.host, m.port, m.local, m.beside_master, bounded(m.interfaces, kMaxInterfaces), bounded(m.networks, kMaxInterfaces),
+      m.proxied);
 }
 
 /// The part of an OpenLink for peers on different hosts. An unspecified ip means that of the master.
@@ -48,9 +67,14 @@ struct Search {
     std::uint32_t dial_after_ms = 0;   ///< before the first address is dialled
     std::uint32_t punch_after_ms = 0;  ///< before PunchOffer; 0: a simultaneous open cannot work
     std::uint32_t limit_ms = 0;        ///< the attempt ends after this time at the latest; 0: as the peer's settings say
+    bool forwarded = false;       ///< a program can stand between the ends, as a relay does: its acknowledgements prove nothing
+    bool proves = false;          ///< the first link_hello and its answer are padded to kProofBytes
+    bool small_segments = false;  ///< TCP segments have at most kSmallSegmentBytes
+    bool only_relay = false;      ///< no address is dialled; UseRelay follows
 };
 template <class V> void visit(V &v, Search &m) {
-    v(m.both, m.preferred, bounded(m.more, kMaxCandidates), m.dial_after_ms, m.punch_after_ms, m.limit_ms);
+    v(m.both, m.preferred, bounded(m.more, kMaxCandidates), m.dial_after_ms, m.punch_after_ms, m.limit_ms, m.forwarded, m.proves,
+      m.small_segments, m.only_relay);
 }
 
 /// To the master: the sender is ready for a simultaneous open.
@@ -98,17 +122,25 @@ struct UseRelay {
     std::uint32_t attempt = 0;
     SocketAddress relay;  ///< an unspecified ip, or port 0, means that of the master
     std::uint64_t permit = 0;
-    Secret key{};  ///< of this end
+    Secret key{};                          ///< of this end
+    std::vector<SocketAddress> more = {};  ///< further addresses of the relay
+    std::string name = {};                 ///< its host name, which each peer resolves; the port is that of `relay`
 };
-template <class V> void visit(V &v, UseRelay &m) { v(m.other, m.attempt, m.relay, m.permit, m.key); }
+template <class V> void visit(V &v, UseRelay &m) {
+    v(m.other, m.attempt, m.relay, m.permit, m.key, bounded(m.more, kMaxCandidates), bounded(m.name, kMaxHostName));
+}
 
 /// The first message of a relay. The master answers with RelayAccepted.
 struct OfferRelay {
     std::uint32_t magic = 0;  ///< as in Hello
     std::uint16_t version = 0;
-    SocketAddress advertised;  ///< unspecified ip: the address that the master sees
+    SocketAddress advertised;                ///< unspecified ip: the address that the master sees
+    std::string name = {};                   ///< from which the relay has resolved `advertised`
+    std::vector<IpAddress> interfaces = {};  ///< on which it listens, unless it advertises an address
 };
-template <class V> void visit(V &v, OfferRelay &m) { v(m.magic, m.version, m.advertised); }
+template <class V> void visit(V &v, OfferRelay &m) {
+    v(m.magic, m.version, m.advertised, bounded(m.name, kMaxHostName), bounded(m.interfaces, kMaxInterfaces));
+}
 
 struct RelayAccepted {
     std::uint32_t heartbeat_interval_ms = 0;

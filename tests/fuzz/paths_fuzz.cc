@@ -70,7 +70,14 @@ private:
         case 3: return wire::Paused{input_.mostly(client.pause), input_.mostly<std::uint64_t>(1), !input_.one_in(4)};
         case 4: return wire::Frozen{client.freeze, {}};
         case 5: return wire::VoteUpdate{1};
-        default: return wire::LinkReport{other, attempt, !input_.one_in(8), 0, "", static_cast<wire::Way>(input_.below(4))};
+        default:
+            return wire::LinkReport{other,
+                                    attempt,
+                                    !input_.one_in(8),
+                                    0,
+                                    "",
+                                    static_cast<wire::Way>(input_.below(4)),
+                                    static_cast<wire::PathFault>(input_.below(3))};
         }
     }
 

@@ -17,6 +17,7 @@ namespace pccl::peer {
 class SilentOwner final : public LinkOwner, public PathServices {
     void tell_master(const wire::ToMaster &) override {}
     SocketAddress completed(SocketAddress address) const override { return address; }
+    Destination destination_of(const wire::UseRelay &) const override { return {}; }
     std::shared_ptr<MappedPorts> mapped_ports() override { return nullptr; }
     void take(Socket, const Route &) override {}
     void on_link_up(Link &) override {}

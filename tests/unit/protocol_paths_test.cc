@@ -1,4 +1,6 @@
 // Candidate addresses, simultaneous opens, relays, learned rates, and the pause before a new view.
+#include <random>
+
 #include "collective/algorithm.h"
 #include "protocol_master.h"
 
@@ -11,12 +13,13 @@ Location located(std::uint64_t host, const char *seen, const char *local, std::i
     Location location{{{}, 48149}, address_of(seen), {host, 48149, address_of(local), false, {}}};
     if (!location.reach.local.loopback()) location.reach.interfaces.push_back(location.reach.local);
     std::ranges::transform(others, std::back_inserter(location.reach.interfaces), address_of);
+    location.reach.networks.assign(location.reach.interfaces.size(), {24, false});
     return location;
 }
 
-std::string candidates(const Location &from, const Location &to) {
+std::string candidates(const Location &from, const Location &to, bool spare_lan = false) {
     wire::OpenLink link;
-    describe_path(from, to, link);
+    describe_path(from, to, link, spare_lan);
     std::string text = (link.search.preferred ? "!" : "") + to_string(link.address);
     for (const SocketAddress &address : link.search.more)
         text += " " + to_string(address);
@@ -44,6 +47,82 @@ TEST(Candidates, GiveNoLoopbackAddressToAnotherHost) {
 
 TEST(Candidates, HostsBehindOneRouterDiffer) {
     EXPECT_NE(located(1, "203.0.113.1", "10.0.0.2").host(), located(2, "203.0.113.1", "10.0.0.3").host());
+}
+
+TEST(Candidates, PublicHostDialsOnlyItsOwnPrivateNetworks) {
+    const Location server = located(1, "198.51.100.3", "198.51.100.3", {"10.0.0.3"});
+    EXPECT_EQ(candidates(server, located(2, "203.0.113.1", "192.168.1.2", {"10.0.1.2", "fd00::2"})), "203.0.113.1:48149");
+    EXPECT_EQ(candidates(server, located(2, "203.0.113.1", "10.0.0.2")), "10.0.0.2:48149 203.0.113.1:48149");
+    EXPECT_EQ(candidates(server, located(2, "192.168.1.2", "192.168.1.2")), "0.0.0.0:48149");
+    EXPECT_EQ(candidates(server, located(2, "198.51.100.4", "198.51.100.4", {"10.0.1.4", "172.17.0.1"})),
+              "!198.51.100.4:48149 10.0.1.4:48149");
+}
+
+TEST(Candidates, LanComesBeforeATunnel) {
+    Location from = located(1, "10.8.0.1", "10.8.0.1", {"192.168.1.1"});
+    const Location to = located(2, "10.8.0.2", "10.8.0.2", {"192.168.1.2"});
+    EXPECT_EQ(candidates(from, to), "!10.8.0.2:48149 192.168.1.2:48149");
+    EXPECT_TRUE(has_spare_lan(from, to));
+    EXPECT_EQ(candidates(from, to, true), "!192.168.1.2:48149 10.8.0.2:48149");
+    from.reach.networks[0].tunnel = true;
+    EXPECT_EQ(candidates(from, to), "!192.168.1.2:48149 10.8.0.2:48149");
+    EXPECT_FALSE(has_spare_lan(from, to));
+}
+
+TEST(Candidates, ProxyIsNotDialled) {
+    Location proxied = located(2, "203.0.113.1", "10.5.0.2");
+    proxied.reach.proxied = true;
+    wire::OpenLink link;
+    describe_path(located(1, "203.0.113.9", "10.0.0.2"), proxied, link);
+    EXPECT_EQ(to_string(link.address), "10.5.0.2:48149");
+    EXPECT_TRUE(link.search.more.empty() && link.search.punch_after_ms == 0);
+}
+
+TEST(Candidates, RelayHasAllItsAddresses) {
+    const auto addresses = [](const wire::OfferRelay &offer, const char *seen) {
+        wire::UseRelay order;
+        describe_relay(located(1, "198.51.100.3", "198.51.100.3"), offer, address_of(seen), order);
+        std::string text = order.name + " " + to_string(order.relay);
+        for (const SocketAddress &address : order.more)
+            text += " " + to_string(address);
+        return text;
+    };
+    const std::vector own{address_of("203.0.113.7"), address_of("172.17.0.1")};
+    EXPECT_EQ(addresses({0, 0, {{}, 7}, "", own}, "2001:db8::7"), " [2001:db8::7]:7 203.0.113.7:7");
+    EXPECT_EQ(addresses({0, 0, {{}, 7}, "", {}}, "172.17.0.3"), " 0.0.0.0:7");
+    EXPECT_EQ(addresses({0, 0, {address_of("172.31.0.2"), 7}, "relay.example", {}}, "203.0.113.7"),
+              "relay.example 203.0.113.7:7");
+}
+
+TEST(PathMemory, SlowLinkKeepsTheFasterOfTwoLans) {
+    for (const double spare : {5.0, 900.0}) {
+        PathMemory paths;
+        EXPECT_TRUE(paths.learn_rate(10) && paths.prefers_spare_lan());
+        EXPECT_FALSE(paths.learn_rate(9));  // of the link that has not moved yet
+        paths.came_up(Time{1s});
+        EXPECT_EQ(paths.learn_rate(spare), spare < 10);
+        paths.came_up(Time{2s});
+        EXPECT_FALSE(paths.learn_rate(1));
+        EXPECT_EQ(paths.prefers_spare_lan(), spare > 10);
+    }
+    PathMemory fast;
+    EXPECT_FALSE(fast.learn_rate(900) || fast.learn_rate(10));
+}
+
+TEST(PathMemory, RunsOutOfPaths) {
+    const PathMemory::Relays relays{1, 2, 3};
+    for (std::uint32_t seed = 1; seed < 200; ++seed) {
+        std::minstd_rand random(seed);
+        PathMemory paths;
+        std::size_t others = 0;
+        for (int i = 0; i < 100; ++i) {
+            const PathMemory::Failure failure{static_cast<wire::PathFault>(random() % 3), random() % 2 == 0, 1 + random() % 3,
+                                              static_cast<int>(random() % 5), "why"};
+            others += paths.learn(Time{1s * i}, failure, relays);
+        }
+        EXPECT_LE(others, 2 + relays.size()) << "seed " << seed;
+        EXPECT_EQ(paths.results(), "why");
+    }
 }
 
 class Routers : public MasterTest {
@@ -120,6 +199,23 @@ TEST_F(Routers, RelayServesAPairThatHasWaitedForIt) {
     EXPECT_EQ(received<wire::CloseLink>(relay).at(0).other, PeerId{2});
     pass(11s, {relay});
     EXPECT_TRUE(closed_.contains(relay));
+}
+
+TEST_F(Routers, PairTakesTheMastersRelayAfterTwoOthers) {
+    for (int i = 0; i < 5; ++i)
+        add_relay();
+    step(Connected{kOwnRelay, {}});
+    send(kOwnRelay, wire::OfferRelay{wire::kMagic, wire::kVersion, {}});
+    const ConnId a = join_hidden();
+    join_hidden();
+    send(a, wire::NeedRelay{PeerId{2}, 1});
+    for (std::uint32_t attempt = 1; attempt <= 6; ++attempt) {
+        EXPECT_EQ(received<wire::Permit>(kOwnRelay).size(), attempt > 2 ? 1U : 0U);
+        down(a, 2, attempt);
+    }
+    EXPECT_EQ(received<wire::UseRelay>(a).size(), 6U);
+    for (std::uint64_t relay = 1; relay <= 5; ++relay)
+        EXPECT_EQ(received<wire::Permit>(ConnId{relay}).size(), 1U);
 }
 
 TEST_F(Routers, PeerWhoseConnectionIsResetGetsSixHeartbeats) {

@@ -43,6 +43,10 @@ def report_event(event: str, address: str | None = None, *, token_file: str | os
     _pccl.report_event(optional_text(address, "address"), optional_path(token_file, "token_file"), text(event, "event"))
 
 
+class _Default(str):
+    """An address that the caller has not passed. A caller's own 0.0.0.0 stays IPv4 only."""
+
+
 class MasterNode(OfThisProcess):
     """The master of a run. It keeps the membership; tensors never pass through it.
 
@@ -51,7 +55,8 @@ class MasterNode(OfThisProcess):
     does not stay after an uncaught exception, after `os._exit`, or in an interactive session.
 
     Args:
-        listen_address: "ip:port", "[ipv6%interface]:port" or "host:port". Port 0 takes any free port (see `port`).
+        listen_address: "ip:port", "[ipv6%interface]:port", "host:port", or ":port" for IPv4 and IPv6, which the default also
+            accepts. Port 0 takes any free port (see `port`).
         journal: A file from which another process continues the run if this one ends. None: the run ends with its master.
         heartbeat_timeout: Seconds after which a silent peer is removed. None: 10.
         misuse_grace: Seconds after which callers fail that can never meet. None: 10.
@@ -73,7 +78,7 @@ class MasterNode(OfThisProcess):
 
     def __init__(
         self,
-        listen_address: str = "0.0.0.0:48148",
+        listen_address: str = _Default("0.0.0.0:48148"),
         *,
         journal: str | os.PathLike[str] | None = None,
         heartbeat_timeout: float | None = None,
@@ -97,7 +102,8 @@ class MasterNode(OfThisProcess):
         self.daemon = flag(daemon, "daemon")
         try:
             self._master = _pccl.Master(
-                listen_address, optional_path(journal, "journal"), seconds(heartbeat_timeout, "heartbeat_timeout"),
+                ":48148" if isinstance(listen_address, _Default) else listen_address,
+                optional_path(journal, "journal"), seconds(heartbeat_timeout, "heartbeat_timeout"),
                 seconds(misuse_grace, "misuse_grace"), seconds(recovery_window, "recovery_window"), seconds(straggler_after, "straggler_after"),
                 seconds(remove_stragglers_after, "remove_stragglers_after"),
                 None if max_connections is None else integer(max_connections, "max_connections", 0, (1 << 32) - 1),

@@ -1,4 +1,4 @@
-"""The master as a program: `python -m pccl.master --listen-address 0.0.0.0:48148`, or `pccl_master`.
+"""The master as a program: `python -m pccl.master --listen-address :48148`, or `pccl_master`.
 
 It takes the options of `pccl-master` that concern one run, and ends in the same way: status 0 after SIGINT or SIGTERM, 1 if it cannot
 serve, 64 for a mistake in the command line.
@@ -43,8 +43,8 @@ def _parser() -> argparse.ArgumentParser:
         "this user on this machine do not need the string. It ends on SIGINT (Ctrl-C) or SIGTERM.",
     )
     parser.add_argument(
-        "--listen-address", "--listen", metavar="ADDRESS", default="0.0.0.0:48148",
-        help="IP:PORT, HOST:PORT or [IPv6]:PORT; port 0 takes any free port (default: %(default)s)",
+        "--listen-address", "--listen", metavar="ADDRESS", default=":48148",
+        help="HOST:PORT, [IPv6]:PORT, or :PORT for IPv4 and IPv6; port 0 takes any free port (default: %(default)s)",
     )
     parser.add_argument(
         "--journal", metavar="FILE", help="file from which a restarted master continues its run; new:FILE begins a new run (default: none)"

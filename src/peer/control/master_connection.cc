@@ -3,13 +3,12 @@
 
 #include <algorithm>
 #include <cerrno>
-#include <cstring>
+#include <utility>
 
 #include <asio/post.hpp>
 
-#include "net/descriptors.h"
+#include "base/log.h"
 #include "net/interfaces.h"
-#include "net/outgoing.h"
 #include "peer/link/endpoint.h"
 #include "wire/channel.h"
 
@@ -25,6 +24,9 @@ constexpr int kReadsAtOnce = 4;
 /// A connection from which nothing has come for longer may be dead. Masters send a heartbeat every second.
 constexpr Duration kSilent = std::chrono::milliseconds(2500);
 
+/// The head start of the direct path. A lost SYN is sent again after a second.
+constexpr Duration kProxyAfter = std::chrono::milliseconds(1500);
+
 /// The connections of an event loop to which channels can be added.
 class MasterConnections final : public asio::execution_context::service {
 public:
@@ -32,6 +34,7 @@ public:
     explicit MasterConnections(asio::execution_context &io) : asio::execution_context::service(io) {}
 
     std::vector<std::weak_ptr<MasterConnection>> all;
+    std::map<std::string, bool> was_proxied;  ///< the last connection, by the address of the master
 
     static asio::execution_context::id id;
 
@@ -72,7 +75,7 @@ bool MasterConnection::can_be_shared(Time now, Duration timeout) const {
 }
 
 MasterConnection::MasterConnection(asio::io_context &io, const HostPort &master, const Security &security)
-    : master_(master), security_(security), where_(to_string(master)), socket_(io), timer_(io), turn_(io) {}
+    : io_(io), master_(master), security_(security), where_(to_string(master)), socket_(io), timer_(io), turn_(io) {}
 
 // ------------------------------------------------------------------------------------------------------------------ channels --
 
@@ -119,90 +122,69 @@ void MasterConnection::dial(Duration timeout) {
     if (closed_) return;
     timer_.expires_after(timeout);
     timer_.async_wait([self = shared_from_this(), timeout](const asio::error_code &error) {
-        if (error || self->open_) return;
-        if (self->lookup_)
-            return self->fail("cannot resolve the master's address " + self->where_ + ": no answer from the name server within " +
-                              to_string(timeout) + ". Check the name, or give an IP address");
-        self->fail("no answer from the master at " + self->where_ + " within " + to_string(timeout));
+        if (!error && !self->open_ && !self->closed_) self->fail_to_reach(timeout);
     });
-    targets_ = {SocketAddress{{}, master_.port}};
-    if (const auto ip = parse_ip(master_.host)) {
-        targets_.front().ip = *ip;
-        return dial_next("");
+    Destination master{master_, {}, security_.proxy, std::min(kProxyAfter, timeout / 3)};
+    const auto &earlier = MasterConnections::of(io_).was_proxied;
+    if (const auto last = earlier.find(where_); last != earlier.end()) {
+        master.proxy_after = last->second ? Duration(0) : timeout / 2;
+        master.proxy_if_refused = last->second;
     }
-    find(master_.host);
+    // close() ends the callbacks, and precedes the end of this object. Control messages are few, so small segments cost nothing,
+    // and they pass a tunnel that drops large packets.
+    approach_ = std::make_shared<Approach>(
+        io_, SocketOptions{"", true}, std::move(master),
+        Approach::Callbacks{[this](Socket socket, const Entrance &entrance) { dialled(std::move(socket), entrance); },
+                            [this] { fail_to_reach({}); }});
+    approach_->start();
 }
 
-/// The resolver calls back on its own thread, so the result is posted to this one.
-void MasterConnection::find(const std::string &host) {
-    lookup_.emplace(host, [self = shared_from_this()](const Result<Lookup::Addresses> &result) {
-        asio::post(self->socket_.get_executor(), [self, result] {
-            if (self->closed_) return;
-            self->lookup_.reset();
-            if (!result) return self->fail("cannot resolve the master's address " + self->where_ + ": " + result.error().what);
-            const std::uint16_t port = self->targets_.front().port;
-            self->targets_.clear();
-            for (const IpAddress &ip : *result)
-                self->targets_.push_back({ip, port});
-            self->dial_next("");
-        });
-    });
+/// `waited`: the timeout, if it has passed.
+void MasterConnection::fail_to_reach(std::optional<Duration> waited) {
+    const auto keep = shared_from_this();
+    const std::string results = approach_->results(), within = waited ? " within " + to_string(*waited) : "";
+    const std::string unresolved = "cannot resolve the master's address " + where_ + ": " + results;
+    if (!approach_->has_proxy() && approach_->resolves())
+        return fail(unresolved + within + ". Check the name, or give an IP address");
+    if (!approach_->has_proxy() && !approach_->unresolved().empty()) return fail(unresolved);
+    if (!waited) return fail("cannot connect to the master at " + where_ + ": " + results + "; is pccl-master running there?");
+    fail("no answer from the master at " + where_ + within + (results == "no answer" ? "" : " (" + results + ")"));
 }
 
-void MasterConnection::dial_next(const std::string &last) {
-    if (targets_.empty())
-        return fail("cannot connect to the master at " + where_ + ": " + last + "; is pccl-master running there?");
-    const SocketAddress target = targets_.front();
-    targets_.pop_front();
-    Fd fd = open_stream(target.ip.v6);
-    if (!fd) return dial_next(std::strerror(errno));
-    keep_off_target_port(fd, target);
-    const auto endpoint = to_endpoint(target);
-    asio::error_code error;
-    socket_.assign(endpoint.protocol(), fd.get(), error);
-    if (error) return dial_next(error.message());
-    fd.release();
-    ++attempt_;
-    if (!targets_.empty()) {
-        turn_.expires_after((timer_.expiry() - std::chrono::steady_clock::now()) / (targets_.size() + 1));
-        turn_.async_wait([self = shared_from_this(), attempt = attempt_](const asio::error_code &cancelled) {
-            if (cancelled || self->open_ || self->closed_ || attempt != self->attempt_) return;
-            asio::error_code ignored;
-            self->socket_.close(ignored);  // which ends the attempt
-        });
-    }
-    socket_.async_connect(endpoint,
-                          [self = shared_from_this(), target](const asio::error_code &failed) { self->dialled(target, failed); });
-}
-
-void MasterConnection::dialled(const SocketAddress &target, const asio::error_code &error) {
-    if (closed_) return;
-    turn_.cancel();
-    asio::error_code ignored;
-    if (error) {
-        socket_.close(ignored);
-        return dial_next(error == asio::error::operation_aborted ? "no answer from " + to_string(target) : error.message());
-    }
-    if (const int failed = Stream(socket_.native_handle()).check_dialled(); failed != 0) {
-        socket_.close(ignored);
-        return dial_next(std::strerror(failed));
-    }
-    target_ = target;
+void MasterConnection::dialled(Socket socket, const Entrance &entrance) {
+    const auto keep = shared_from_this();
+    socket_ = std::move(socket);
+    entrance_ = entrance;
     const auto first = channels_.begin()->second;
-    auto session = first->session(target);
+    auto session = first->session(target());
     if (!session) return fail("cannot join the master at " + where_ + ": " + session.error().what);
+    asio::error_code ignored;
     socket_.non_blocking(true, ignored);
     socket_.set_option(asio::ip::tcp::no_delay(true), ignored);
     session_ = session->get();
     stream_ = Stream(socket_.native_handle(), std::move(*session));
+    turn_.expires_after((timer_.expiry() - std::chrono::steady_clock::now()) / 2);
+    turn_.async_wait([self = shared_from_this()](const asio::error_code &error) {
+        if (!error && !self->open_ && !self->closed_) self->turn_to_proxy("the TLS handshake does not end");
+    });
     greet();
 }
 
+/// Some firewalls accept every connection, and then reset it or stay silent. False: no proxy is left to try.
+bool MasterConnection::turn_to_proxy(const std::string &why) {
+    if (entrance_.proxied() || !approach_->turn_to_proxy(why)) return false;
+    asio::error_code ignored;
+    turn_.cancel();
+    socket_.close(ignored);
+    return true;
+}
+
 void MasterConnection::greet() {
-    if (closed_) return;
+    if (closed_ || !socket_.is_open()) return;
     const StreamResult result = stream_.handshake();
     if (result.done()) return opened();
     if (result.state != StreamResult::State::would_block) {
+        if (turn_to_proxy("the TLS handshake failed: " + stream_.reason(result))) return;
         const bool ended = result.error != EPROTO;
         return fail("the TLS handshake with the master at " + where_ + " failed: " + stream_.reason(result) +
                     (session_ && session_->not_tls() ? not_tls_advice()
@@ -222,6 +204,10 @@ std::string MasterConnection::not_tls_advice() const {
 
 void MasterConnection::opened() {
     timer_.cancel();
+    turn_.cancel();
+    const bool was_proxied = std::exchange(MasterConnections::of(io_).was_proxied[where_], entrance_.proxied());
+    if (entrance_.proxied() && !was_proxied)
+        PCCL_LOG_INFO("the master at %s is reached through %s", where_.c_str(), security_.proxy.name().c_str());
     heard_ = monotonic_now();
     open_ = true;
     each_channel([](Channel &channel) { channel.opened(); });
@@ -339,7 +325,7 @@ void MasterConnection::close() {
     asio::error_code ignored;
     timer_.cancel();
     turn_.cancel();
-    lookup_.reset();
+    if (approach_) approach_->close();
     socket_.shutdown(asio::ip::tcp::socket::shutdown_both, ignored);
     socket_.close(ignored);
 }

@@ -2,7 +2,6 @@
 // have the same master and the same right to join: each has a channel of it (control.h). I/O thread only.
 #pragma once
 
-#include <deque>
 #include <map>
 #include <memory>
 #include <optional>
@@ -14,8 +13,8 @@
 
 #include "base/address.h"
 #include "base/time.h"
-#include "net/lookup.h"
 #include "net/stream.h"
+#include "peer/link/approach.h"
 #include "peer/link/options.h"
 #include "tls/session.h"
 #include "wire/messages.h"
@@ -42,7 +41,7 @@ public:
 class MasterConnection : public std::enable_shared_from_this<MasterConnection> {
 public:
     /// A connection of this event loop to that master, or one whose making has just begun; otherwise makes a new one within
-    /// `timeout`. The addresses of a name are tried in turn; each gets an equal part of the time that remains.
+    /// `timeout`.
     static std::shared_ptr<MasterConnection> get(asio::io_context &io, const HostPort &master, const Security &security,
                                                  Duration timeout);
     MasterConnection(asio::io_context &io, const HostPort &master, const Security &security);
@@ -58,7 +57,8 @@ public:
     /// "host:port", for error texts.
     const std::string &where() const { return where_; }
     /// While open: the address that was dialled.
-    const SocketAddress &target() const { return target_; }
+    const SocketAddress &target() const { return entrance_.address; }
+    const Entrance &entrance() const { return entrance_; }
     /// While open: the address of this end.
     IpAddress local() const;
     /// While open: the interface through which the master is reached. It serves as the zone of other hosts' link-local addresses.
@@ -70,9 +70,9 @@ public:
 private:
     bool can_be_shared(Time now, Duration timeout) const;
     void dial(Duration timeout);
-    void find(const std::string &host);
-    void dial_next(const std::string &last);
-    void dialled(const SocketAddress &target, const asio::error_code &error);
+    void fail_to_reach(std::optional<Duration> waited);
+    void dialled(Socket socket, const Entrance &entrance);
+    bool turn_to_proxy(const std::string &why);
     void greet();
     void opened();
     std::string not_tls_advice() const;
@@ -84,17 +84,16 @@ private:
     void close();
     template <class F> void each_channel(F &&call);
 
+    asio::io_context &io_;
     const HostPort master_;
     const Security security_;
     const std::string where_;
-    std::optional<Lookup> lookup_;
-    std::deque<SocketAddress> targets_;  ///< addresses that are not tried yet
-    SocketAddress target_;
+    std::shared_ptr<Approach> approach_;
+    Entrance entrance_;
     asio::ip::tcp::socket socket_;
     Stream stream_;                    ///< over `socket_`, once it is connected
     tls::Session *session_ = nullptr;  ///< of `stream_`; null over plain TCP
     asio::steady_timer timer_, turn_;
-    std::uint64_t attempt_ = 0;     ///< number of the attempt to connect; timers of earlier ones are ignored
     Time heard_ = monotonic_now();  ///< the time of the last bytes, or of the beginning
     bool heard_any_ = false;
     bool open_ = false;

@@ -85,7 +85,7 @@ void MasterContact::control_up() {
     }
     up_since_ = monotonic_now();
     const MasterConnection &connection = control_->connection();
-    protocol::MasterUp up{links_.locate(connection.local(), connection.target(), connection.zone())};
+    protocol::MasterUp up{links_.locate(connection.local(), connection.entrance(), connection.zone())};
     request_certificate(false);
     feed_(std::move(up));
 }

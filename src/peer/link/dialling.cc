@@ -38,7 +38,8 @@ void Sockets::connect(const SocketAddress &to, Done done, std::optional<std::uin
     asio::error_code error(fd ? 0 : errno, asio::error::get_system_category());
     if (fd) {
         if (!from_port) keep_off_target_port(fd, to);
-        tune_before_connecting(fd.get(), congestion_control_);
+        tune_before_connecting(fd.get(), options_.congestion_control);
+        if (options_.small_segments && !to.ip.loopback()) use_small_segments(fd.get());
         socket->assign(endpoint.protocol(), fd.get(), error);
         if (!error) fd.release();
     }

@@ -29,10 +29,15 @@ struct Route {
 /// The lanes of a link whose peers have asked for `asked`; 0: for no number.
 std::size_t lanes_for(std::uint32_t asked, Duration round_trip);
 
+struct SocketOptions {
+    std::string congestion_control;
+    bool small_segments = false;
+};
+
 /// Sockets that are being connected. Its end ends their operations.
 class Sockets {
 public:
-    Sockets(asio::io_context &io, std::string congestion_control) : io_(io), congestion_control_(std::move(congestion_control)) {}
+    Sockets(asio::io_context &io, SocketOptions options) : io_(io), options_(std::move(options)) {}
     Sockets(const Sockets &) = delete;
     Sockets &operator=(const Sockets &) = delete;
     ~Sockets() { close(); }
@@ -43,10 +48,11 @@ public:
     /// Closes those that their user has not moved away. There are no callbacks for them after this.
     void close();
     asio::io_context &loop() const { return io_; }
+    const SocketOptions &options() const { return options_; }
 
 private:
     asio::io_context &io_;
-    const std::string congestion_control_;
+    const SocketOptions options_;
     std::vector<std::weak_ptr<Socket>> all_;
     std::shared_ptr<bool> wanted_ = std::make_shared<bool>(true);
 };

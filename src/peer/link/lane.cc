@@ -23,6 +23,9 @@ using wire::kFrameHeaderBytes;
 namespace {
 
 constexpr Duration kCloseOffAfter = std::chrono::seconds(1);
+constexpr int kHeartbeatsPerLimit = 10;
+/// The sender needs two looks to find that a lane is idle, and the receiver one to find the heartbeat.
+constexpr Duration kLateHeartbeat = std::chrono::milliseconds(750);
 
 std::byte *drain_buffer(std::size_t size) {
     thread_local std::unique_ptr<std::byte[]> buffer(new std::byte[size]);
@@ -561,10 +564,11 @@ std::optional<TcpHealth> Lane::health() {
     return local_health_->health(monotonic_now(), round_trip_, acknowledged_bytes(outstanding_bytes()));
 }
 
-void Lane::close_off(Time now) {
+void Lane::close_off(Time now, std::optional<Duration> heartbeat) {
     if (write_job_) return;
     if (std::exchange(last_written_, written_bytes()) != written_) wrote_at_ = now;
-    if (!stream_.security() || written_ == closed_off_ || waiting_to_write_ || now - wrote_at_ < kCloseOffAfter) return;
+    const bool closes_off = stream_.security() && written_ != closed_off_ && now - wrote_at_ >= kCloseOffAfter;
+    if (waiting_to_write_ || !(closes_off || (heartbeat && now - wrote_at_ >= *heartbeat))) return;
     OutFrame empty;
     empty.header.kind = wire::FrameKind::op_open;  // of epoch 0, which every receiver ignores
     empty.header.header_checksum = kernel::checksum(&empty.header, wire::kHeaderChecked);
@@ -573,8 +577,14 @@ void Lane::close_off(Time now) {
     kick();
 }
 
-void Lane::watch(Time now, Duration limit) {
-    if (!closed_) close_off(now);
+void Lane::watch(Time now, Duration limit, bool forwarded) {
+    const Duration heartbeat = limit / kHeartbeatsPerLimit;
+    if (!closed_) close_off(now, forwarded ? std::optional(heartbeat) : std::nullopt);
+    if (!closed_ && forwarded) {
+        silence_.observe(now, read_, held_ ? 0 : 1);
+        unheard_ = silence_.stalled() >= limit + heartbeat + kLateHeartbeat;
+        if (unheard_) return fail("nothing has come from the other peer for " + to_string(silence_.stalled()));
+    }
     if (closed_ || written_ == at_rest_) return;
     if (local_health_) local_health_->observe(now, written_);
     const std::uint64_t outstanding = outstanding_bytes();

@@ -155,7 +155,11 @@ public:
     /// removed the last record, the receiver notices it by the number of the next one. The lane fails if outstanding bytes were
     /// not acknowledged for `limit`. A stopped process does not count as silent: its kernel still acknowledges. The kernel of a
     /// receiver that does not read answers window probes.
-    void watch(Time now, Duration limit);
+    /// `forwarded`: the acknowledgements come from a program between the ends. An idle lane then sends empty frames as
+    /// heartbeats, and fails if nothing arrives for a little more than `limit`, so that the master removes a stopped peer first.
+    void watch(Time now, Duration limit, bool forwarded = false);
+    /// True if the other end had stopped answering when the lane ended.
+    bool was_silent() const { return unheard_ || stall_.stalled() >= kSuspectStall; }
     void give_up_after(Duration limit) {
         if (!closed_) peer::give_up_after(socket_.native_handle(), limit);
     }
@@ -174,6 +178,7 @@ private:
     static constexpr std::size_t kGather = 8;              ///< frames per system call
     static constexpr std::size_t kGatherBytes = 64 << 10;  ///< bytes beyond which no further frame is added to a system call
     static constexpr std::size_t kTiny = 1 << 10;
+    static constexpr Duration kSuspectStall = std::chrono::seconds(1);
 
     void wait_readable();
     void wait_writable();
@@ -210,7 +215,7 @@ private:
         const std::uint64_t written = written_;
         return written - std::min(written, outstanding);
     }
-    void close_off(Time now);
+    void close_off(Time now, std::optional<Duration> heartbeat);
     void shut();
     void fail(const std::string &why);
     void fail(const StreamResult &result);
@@ -272,7 +277,8 @@ private:
     std::size_t sent_ = 0;                               ///< bytes of them; less than the first has, except after a write
     std::atomic<std::uint64_t> written_ = 0, read_ = 0;  ///< the loop reads them while a job counts
     std::uint64_t delivered_ = 0;
-    StallWatch stall_;
+    StallWatch stall_, silence_;  ///< of the acknowledgements, and of the arriving bytes
+    bool unheard_ = false;
     std::uint64_t at_rest_ = 0;                        ///< `written_` when no bytes were outstanding
     std::uint64_t last_written_ = 0, closed_off_ = 0;  ///< `written_` at the last look, and after the last empty frame
     Time wrote_at_;                                    ///< when `last_written_` changed

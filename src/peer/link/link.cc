@@ -67,7 +67,7 @@ Link::Link(asio::io_context &io, LinkOwner &owner, PathServices &services, const
     : io_(io), owner_(owner), consumers_(consumers), recorder_(recorder), services_(services), how_(how),
       hello_(hello), route_{wire::Way::direct, services.completed(how.address)}, lanes_asked_(how.lanes), leads_(how.dial),
       dials_(how.dial), tries_locally_(options.local_links), options_(options), credentials_(credentials), choice_(choice),
-      dead_after_(dead_after), timer_(io), local_retry_(io), compressor_(options.compression) {}
+      dead_after_(dead_after), timer_(io), local_retry_(io), proof_timer_(io), compressor_(options.compression) {}
 
 std::uint64_t Link::read_bytes() const {
     std::uint64_t bytes = 0;
@@ -140,8 +140,9 @@ void Link::judge_compression(Time now) {
 /// from a receiver that was stopped for a while.
 void Link::watch(Time now) {
     watched_ = now;
+    const bool forwarded = way() == wire::Way::relayed || (way() == wire::Way::direct && how_.search.forwarded);
     for (const auto &lane : lanes_)
-        lane->watch(now, dead_after_);
+        lane->watch(now, dead_after_, forwarded);
 }
 
 wire::LinkProgress Link::progress() {
@@ -349,6 +350,7 @@ void Link::close() {
     closed_ = true;
     timer_.cancel();
     local_retry_.cancel();
+    proof_timer_.cancel();
     for (const auto &lane : lanes_)
         lane->close();
     for (const auto &lane : greeting_)
@@ -370,7 +372,9 @@ void Link::fail(const std::string &why) {
 
 Intake Link::on_header(Lane &lane, const FrameHeader &header) {
     if (header.kind == FrameKind::link_accept) {
-        if (header.bytes != 0 || (up_ && !dials_)) return Intake::reject("an unexpected link_accept");
+        const bool is_proof = how_.search.proves && header.bytes == wire::kProofBytes;
+        if ((header.bytes != 0 && !is_proof) || (up_ && !dials_)) return Intake::reject("an unexpected link_accept");
+        if (is_proof) return Intake::take(Buffer(new std::byte[wire::kProofBytes]));
         on_accept(lane);
         return {};
     }
@@ -405,6 +409,7 @@ std::size_t Link::number_of(const Lane &lane) const {
 }
 
 void Link::on_sent(Lane &lane, const OutFrame &frame) {
+    if (frame.header.kind == FrameKind::op_open && frame.header.epoch == 0) return;  // heartbeats would fill the recorder
     recorder_.frame(TraceEvent::Kind::sent, frame.header, other(), number_of(lane), frame.taken);
 }
 
@@ -412,6 +417,10 @@ bool Link::on_frame(Lane &lane, const FrameHeader &header, std::byte *payload, c
     recorder_.frame(TraceEvent::Kind::received, header, other(), number_of(lane), lane.frame_began());
     if (header.kind == FrameKind::ask_again) {
         on_asked_again(payload);
+        return true;
+    }
+    if (header.kind == FrameKind::link_accept) {
+        on_accept(lane);
         return true;
     }
     FrameConsumer &consumer = *consumers_.of(header.kind);
@@ -463,6 +472,7 @@ bool Link::next_frame(Lane &lane, OutFrame &frame) {
         wire::Bytes payload;
         wire::Writer write(payload);
         if (greeting) write(hello_);
+        if (how_.search.proves && (greeting ? !up_ : &lane == lanes_.front().get())) payload.resize(wire::kProofBytes);
         FrameHeader header;
         header.kind = greeting ? FrameKind::link_hello : FrameKind::link_accept;
         frame = small_frame(header, payload);

@@ -7,6 +7,9 @@
 // Both ends can look for a path at the same time (path_finder.h). Each has at most one link_hello without an answer. The end that
 // the master has named (`leads`) takes the other's hello only while it has none of its own pending, so both choose the same
 // connection. The end whose hello was taken dials the further lanes.
+//
+// A link lives only while the other peer answers. On a direct connection, the acknowledgements of TCP show that. Where a relay or
+// another program stands between the ends, both send heartbeats on every lane.
 #pragma once
 
 #include <deque>
@@ -81,7 +84,7 @@ public:
     bool may_be_dialled() const { return !leads_ || how_.search.both; }
     bool adopts() const { return up_ ? !dials_ : !leads_ || greeting_.empty(); }
     /// Adds a connection whose hello matched. `secret`: of its handshake; nullopt over plain TCP.
-    void adopt(const std::shared_ptr<Lane> &lane, const std::optional<tls::LinkSecret> &secret, wire::Way way);
+    void adopt(const std::shared_ptr<Lane> &lane, const std::optional<tls::LinkSecret> &secret, const Route &route);
     /// The name by which further lanes resume the handshake of the first one.
     std::string name() const;
     /// The secret with which they do; nullopt before the first lane is up, and over plain TCP.
@@ -92,6 +95,8 @@ public:
     bool dials() const { return dials_; }
     bool up() const { return up_; }
     wire::Way way() const { return local() ? wire::Way::memory : route_.way; }
+    /// What its failure shows about the path.
+    wire::PathFault fault() const { return fault_; }
     /// Mbit/s that calls have reached, if that is news.
     std::optional<double> take_rate(Time now) { return rate_meter_.take(now); }
     const wire::LinkHello &hello() const { return hello_; }
@@ -157,6 +162,8 @@ private:
     void await_first_lane(Duration limit, Duration waited);
     void found(PathFinder::Found found);
     void offer_next();
+    void await_proof(const std::shared_ptr<Lane> &lane);
+    void drop_greeting(Lane &lane);
     void measure_rate();
     void dialled(const std::shared_ptr<Lane> &lane);
     void on_accept(Lane &lane);
@@ -192,7 +199,9 @@ private:
     Duration dead_after_;
     Time watched_{};
     std::uint32_t looks_ = 0, backlogged_ = 0;  ///< ticks with something to send; those of them in which a lane was backlogged
-    asio::steady_timer timer_, local_retry_;
+    asio::steady_timer timer_, local_retry_, proof_timer_;
+    Time up_since_;
+    wire::PathFault fault_ = wire::PathFault::none;
     std::size_t links_on_uplink_ = 1;  ///< the most of any producer, when the last one was added
     int dialled_locally_ = 0;          ///< times that the other peer was on this host and did not listen
     Duration round_trip_{};

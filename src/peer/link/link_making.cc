@@ -16,6 +16,11 @@ constexpr int kLocalDials = 10;
 constexpr Duration kLocalRetry = std::chrono::milliseconds(2);
 /// An attempt in which a host has answered at last gets this much more time.
 constexpr Duration kLateAnswer = std::chrono::milliseconds(2500);
+/// A proof that has no answer after this time and these round trips has failed.
+constexpr Duration kProofLimit = std::chrono::seconds(2);
+constexpr int kProofRoundTrips = 4;
+
+Duration proof_limit(const Lane &lane) { return kProofLimit + kProofRoundTrips * lane.round_trip(); }
 
 }  // namespace
 
@@ -92,7 +97,32 @@ void Link::offer_next() {
     found_.pop_front();
     route_ = next.route;
     secret_ = next.secret;
-    dialled(std::make_shared<Lane>(std::move(next.connection), *this));
+    const auto lane = std::make_shared<Lane>(std::move(next.connection), *this);
+    if (how_.search.proves) await_proof(lane);
+    dialled(lane);
+}
+
+/// Another connection gets its turn only if the other end cannot have taken this one.
+void Link::await_proof(const std::shared_ptr<Lane> &lane) {
+    proof_timer_.expires_after(proof_limit(*lane));
+    proof_timer_.async_wait([self = shared_from_this(), weak = std::weak_ptr(lane)](const asio::error_code &error) {
+        const auto offered = weak.lock();
+        if (error || self->up_ || self->closed_ || std::ranges::count(self->greeting_, offered) == 0) return;
+        const std::string failure = "the path to " + to_string(self->route_.address) +
+                                    " carries small packets and no large ones" +
+                                    (self->how_.search.small_segments ? ", even with small segments" : "");
+        self->fault_ = wire::PathFault::large_packets;
+        if (self->found_.empty() || offered->outstanding_bytes() == 0) return self->fail(failure);
+        self->finder_->note(failure);
+        offered->close();
+        self->drop_greeting(*offered);
+        self->offer_next();
+    });
+}
+
+void Link::drop_greeting(Lane &lane) {
+    std::erase(greeting_due_, &lane);
+    std::erase_if(greeting_, [&](const auto &each) { return each.get() == &lane; });
 }
 
 void Link::dialled(const std::shared_ptr<Lane> &lane) {
@@ -104,7 +134,7 @@ void Link::dialled(const std::shared_ptr<Lane> &lane) {
     lane->kick();  // sends the hello
 }
 
-void Link::adopt(const std::shared_ptr<Lane> &lane, const std::optional<tls::LinkSecret> &secret, wire::Way way) {
+void Link::adopt(const std::shared_ptr<Lane> &lane, const std::optional<tls::LinkSecret> &secret, const Route &route) {
     if (lanes_.size() >= wire::kMaxLanes) return lane->close();
     if (!up_) {
         for (const auto &own : std::exchange(greeting_, {}))
@@ -120,7 +150,8 @@ void Link::adopt(const std::shared_ptr<Lane> &lane, const std::optional<tls::Lin
     if (!up_) {
         secret_ = secret;
         dials_ = false;
-        route_.way = way;
+        route_.way = route.way;
+        if (how_.search.both && !lane->local()) route_.address = route.address;
         came_up(*lane);
         owner_.on_link_up(*this);
     }
@@ -149,6 +180,9 @@ void Link::on_accept(Lane &lane) {
 
 void Link::came_up(const Lane &lane) {
     up_ = true;
+    up_since_ = monotonic_now();
+    fault_ = wire::PathFault::none;
+    proof_timer_.cancel();
     timer_.cancel();
     local_retry_.cancel();
     tries_locally_ = lane.local();
@@ -160,10 +194,14 @@ void Link::came_up(const Lane &lane) {
 void Link::on_lane_down(Lane &lane, const std::string &why) {
     const std::string failure = "the connection with " + to_string(route_.address) + " failed: " + why;
     const auto greeting = std::ranges::find_if(greeting_, [&](const auto &l) { return l.get() == &lane; });
+    if (greeting == greeting_.end() && lane.was_silent()) {
+        // The other end closes a connection on which the answer to its proof has not arrived.
+        const bool is_proof = how_.search.proves && !dials_ && monotonic_now() - up_since_ < 2 * proof_limit(lane);
+        fault_ = is_proof ? wire::PathFault::large_packets : wire::PathFault::silent;
+    }
     if (greeting == greeting_.end() || !(up_ || lane.local() || how_.search.both)) return fail(failure);
     const bool was_local = lane.local();
-    std::erase(greeting_due_, &lane);
-    greeting_.erase(greeting);
+    drop_greeting(lane);
     if (up_) return;
     tries_locally_ = false;
     if (was_local) return dial_lane();

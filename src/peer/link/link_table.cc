@@ -24,6 +24,8 @@ namespace {
 
 constexpr std::size_t kMaxPending = 512;
 constexpr int kAcceptsAtOnce = 64;
+/// For a peer that reaches the master without the proxy. A lost SYN is sent again after a second.
+constexpr Duration kProxyForRelayAfter = std::chrono::milliseconds(1250);
 
 }  // namespace
 
@@ -166,6 +168,8 @@ void LinkTable::take(asio::ip::tcp::socket socket, const Route &route) {
     make_room();
     asio::error_code ignored;
     const auto remote = socket.remote_endpoint(ignored);
+    Route complete = route;
+    if (!ignored && route.way == wire::Way::direct) complete.address = {to_ip(remote.address()), remote.port()};
     const std::string from = ignored ? "an unknown address" : to_string(SocketAddress{to_ip(remote.address()), remote.port()});
     pending_.push_back({std::make_shared<asio::ip::tcp::socket>(std::move(socket)),
                         nullptr,
@@ -176,7 +180,7 @@ void LinkTable::take(asio::ip::tcp::socket socket, const Route &route) {
                         {},
                         {},
                         nullptr,
-                        route});
+                        complete});
     if (credentials_.ready()) greet(std::prev(pending_.end()));
 }
 
@@ -231,7 +235,11 @@ void LinkTable::greeted(Greeting &greeting, Duration round_trip, const std::stri
         pending->secret = session->link_secret();
     }
     if (!problem.empty()) {
-        log_refusal(pending->remote, problem);
+        // A search can reach the wrong peer. The end that has refused the certificate reports it if it finds no other path.
+        if (problem.starts_with(tls::kRefusedByOtherEnd))
+            PCCL_LOG_INFO("connection from %s closed: %s", pending->remote.c_str(), problem.c_str());
+        else
+            log_refusal(pending->remote, problem);
         greeting.close();
         pending_.erase(pending);
         return;
@@ -281,28 +289,47 @@ void LinkTable::set_identity(const Secret &run, PeerId self, Duration dead_after
     dead_after_ = dead_after;
 }
 
-wire::Reach LinkTable::locate(const IpAddress &local, const SocketAddress &master, std::uint32_t zone) {
+wire::Reach LinkTable::locate(const IpAddress &local, const Entrance &master, std::uint32_t zone) {
     master_ = master;
+    if (!master.proxied() && master.address.ip.unspecified()) master_.address.ip = local;  // 0.0.0.0 leads to this host
     zone_ = zone;
-    wire::Reach reach{host_number(), port_, local, is_of_this_host(master.ip), own_addresses()};
+    std::vector<OwnNetwork> own = own_networks();
     if (const auto only = parse_ip(options_.listen_host); only && !only->unspecified())
-        std::erase_if(reach.interfaces, [&](const IpAddress &ip) { return ip != *only; });
-    std::stable_partition(reach.interfaces.begin(), reach.interfaces.end(), [&](const IpAddress &ip) { return ip == local; });
-    reach.interfaces.resize(std::min(reach.interfaces.size(), wire::kMaxInterfaces));
+        std::erase_if(own, [&](const OwnNetwork &network) { return network.ip != *only; });
+    std::ranges::stable_partition(own, [&](const OwnNetwork &network) { return network.ip == local; });
+    own.resize(std::min(own.size(), wire::kMaxInterfaces));
+    wire::Reach reach{host_number(), port_, local, is_of_this_host(master.address.ip), {}, {}, master.proxied()};
+    for (const OwnNetwork &network : own) {
+        reach.interfaces.push_back(network.ip);
+        reach.networks.push_back({network.bits, network.tunnel});
+    }
     return reach;
 }
 
 SocketAddress LinkTable::completed(SocketAddress address) const {
-    if (address.ip.unspecified()) address.ip = master_.ip;
-    if (address.port == 0) address.port = master_.port;
+    if (address.ip.unspecified()) address.ip = master_.address.ip;
+    if (address.port == 0) address.port = master_.address.port;
     if (address.ip.link_local()) address.ip.zone = listen_zone_ != 0 ? listen_zone_ : zone_;
     return address;
+}
+
+Destination LinkTable::destination_of(const wire::UseRelay &order) const {
+    const SocketAddress first = completed(order.relay);
+    Destination relay{{order.name, first.port}, {first}};
+    for (const SocketAddress &address : order.more)
+        relay.addresses.push_back(completed(address));
+    // The proxy knows the master by its name.
+    const auto is_unknown = [](const SocketAddress &address) { return address.ip.unspecified(); };
+    if (std::erase_if(relay.addresses, is_unknown) > 0 && order.name.empty()) relay.name.host = master_.asked.host;
+    if (master_.proxied() || first != master_.address) relay.proxy = options_.security.proxy;
+    if (!master_.proxied()) relay.proxy_after = kProxyForRelayAfter;
+    return relay;
 }
 
 std::shared_ptr<MappedPorts> LinkTable::mapped_ports() {
     if (auto known = mapped_ports_.lock(); known && known->is_fresh()) return known;
     auto ports = std::make_shared<MappedPorts>(io_);
-    ports->ask(master_);
+    ports->ask(master_.address);
     mapped_ports_ = ports;
     return ports;
 }
@@ -404,7 +431,7 @@ Intake LinkTable::on_header(Lane &lane, const FrameHeader &header) {
     const auto pending = find(lane);
     if (pending == pending_.end()) return Intake::reject("a connection that was closed");
     if (pending->hello) return Intake::hold();
-    if (header.kind != FrameKind::link_hello || header.bytes > wire::kMaxLinkHelloBytes) {
+    if (header.kind != FrameKind::link_hello || (header.bytes > wire::kMaxLinkHelloBytes && header.bytes != wire::kProofBytes)) {
         return Intake::reject("a first frame that is not a link_hello");
     }
     pending->payload = Buffer(new std::byte[header.bytes]);
@@ -417,7 +444,7 @@ bool LinkTable::on_frame(Lane &lane, const FrameHeader &header, std::byte *paylo
     wire::LinkHello hello;
     wire::Reader read(std::span(payload, header.bytes));
     read(hello);
-    if (!read.finished()) {
+    if (header.bytes == wire::kProofBytes ? !read.ok() : !read.finished()) {
         log_refusal(lane.remote(), "a malformed hello");
         lane.close();
         pending_.erase(pending);
@@ -449,7 +476,7 @@ bool LinkTable::assign(std::list<Pending>::iterator pending) {
         taken.lane->close();
         return false;
     }
-    link->adopt(taken.lane, taken.secret, taken.route.way);
+    link->adopt(taken.lane, taken.secret, taken.route);
     return true;
 }
 

@@ -45,7 +45,7 @@ public:
     /// The connection to the master has come up, from `local` to `master`. Returns what the master needs to know for links.
     /// `zone`: the interface through which other peers' link-local addresses are dialled, unless listen_address names one; 0:
     /// unknown.
-    wire::Reach locate(const IpAddress &local, const SocketAddress &master, std::uint32_t zone);
+    wire::Reach locate(const IpAddress &local, const Entrance &master, std::uint32_t zone);
     const Secret &run() const { return run_; }
     PeerId self() const { return self_; }
     /// This peer's certificate has arrived: begins the handshakes that waited for it.
@@ -113,6 +113,7 @@ private:
 
     void tell_master(const wire::ToMaster &message) override { owner_.send_to_master(message); }
     SocketAddress completed(SocketAddress address) const override;
+    Destination destination_of(const wire::UseRelay &order) const override;
     std::shared_ptr<MappedPorts> mapped_ports() override;
     void take(asio::ip::tcp::socket socket, const Route &route) override;
     void drop_trial(PeerId other);
@@ -153,7 +154,7 @@ private:
     Duration dead_after_ = std::chrono::seconds(10);
     std::map<PeerId, std::shared_ptr<Link>> links_;
     std::map<PeerId, std::shared_ptr<Link>> trials_;  ///< the consumers do not know them
-    SocketAddress master_;
+    Entrance master_;
     std::weak_ptr<MappedPorts> mapped_ports_;
     std::list<Pending> pending_;  ///< oldest first
     LogQuota refusals_;

@@ -9,6 +9,7 @@
 #include "base/address.h"
 #include "base/ids.h"
 #include "base/time.h"
+#include "net/proxy.h"
 #include "peer/link/compression_gate.h"
 #include "peer/link/worker_choice.h"
 #include "peer/memory/pinned_memory.h"
@@ -16,12 +17,13 @@
 
 namespace pccl::peer {
 
-/// How a peer proves its right to join, and recognizes its master.
+/// How a peer reaches its master, recognizes it, and proves its right to join.
 struct Security {
     bool insecure = false;                ///< plain TCP
     std::optional<tls::JoinString> join;  ///< of the configuration or the environment
     /// The operator's own PKI: PEM files, read at each connection to the master. All three or none.
     std::string certificate_file, key_file, authority_file;
+    Proxy proxy;  ///< for the master and relays, if the direct path fails
     friend bool operator==(const Security &, const Security &) = default;
 };
 

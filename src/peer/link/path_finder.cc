@@ -27,7 +27,7 @@ std::string advice_for(const SocketAddress &address) {
 PathFinder::PathFinder(asio::io_context &io, PathServices &services, std::string congestion_control, wire::OpenLink how,
                        Callbacks callbacks)
     : services_(services), congestion_control_(std::move(congestion_control)), how_(std::move(how)),
-      callbacks_(std::move(callbacks)), sockets_(io, congestion_control_), timer_(io) {}
+      callbacks_(std::move(callbacks)), sockets_(io, {congestion_control_, how_.search.small_segments}), timer_(io) {}
 
 void PathFinder::start() {
     const wire::Search &search = how_.search;
@@ -35,8 +35,8 @@ void PathFinder::start() {
     began_ = monotonic_now();
     untried_.assign(search.more.begin(), search.more.end());
     untried_.push_front(how_.address);
-    dial_at_ = std::chrono::milliseconds(search.dial_after_ms);
-    if (search.punch_after_ms > 0) punch_at_ = std::chrono::milliseconds(search.punch_after_ms);
+    if (!search.only_relay) dial_at_ = std::chrono::milliseconds(search.dial_after_ms);
+    if (!search.only_relay && search.punch_after_ms > 0) punch_at_ = std::chrono::milliseconds(search.punch_after_ms);
     if (how_.dial && !wire::is_trial(how_.attempt)) relay_at_ = kRelayAfter;
     advance();
 }
@@ -57,7 +57,8 @@ void PathFinder::advance() {
     };
     if (is_due(dial_at_)) {
         const bool has_head_start = how_.search.preferred && untried_.size() > how_.search.more.size();
-        dial(services_.completed(untried_.front()));
+        // Behind a proxy, the address of the master can be unknown.
+        if (const SocketAddress address = services_.completed(untried_.front()); !address.ip.unspecified()) dial(address);
         untried_.pop_front();
         if (!untried_.empty()) dial_at_ = passed + (has_head_start ? kHeadStart : Duration(0));
     }
@@ -95,10 +96,12 @@ std::string PathFinder::why(Duration waited) const {
     std::string all;
     for (const SocketAddress &address : unanswered_)
         all += (all.empty() ? "" : " or ") + to_string(address);
-    if (all.empty() && failures_.empty()) all = to_string(how_.address);
+    if (all.empty() && failures_.empty() && shaking_.empty() && !how_.search.only_relay) all = to_string(how_.address);
     if (!all.empty()) all = "no answer from " + all + " within " + to_string(waited);
     const auto add = [&](const std::string &part) { all += (all.empty() ? "" : "; ") + part; };
     std::ranges::for_each(failures_, add);
+    for (const auto &[greeting, address] : shaking_)
+        add(to_string(address) + " accepts a connection and does not finish its handshake");
     for (const auto &meeting : {punching_, relaying_}) {
         if (meeting) add(meeting->why());
     }
@@ -126,16 +129,15 @@ Meeting::Found PathFinder::meeting_callback() {
 void PathFinder::on(const wire::Punch &order) {
     if (!ports_ || punching_ || settled_) return;
     if (relay_at_) relay_at_ = std::min(*relay_at_, monotonic_now() - began_ + kForPunch + Duration(order.round_trip_us));
-    const auto punching = std::make_shared<Punching>(sockets_.loop(), congestion_control_, ports_, meeting_callback());
+    const auto punching = std::make_shared<Punching>(sockets_.loop(), sockets_.options(), ports_, meeting_callback());
     punching_ = punching;
     punching->start(order, how_);
 }
 
 void PathFinder::on(const wire::UseRelay &order) {
     if (relaying_ || settled_ || closed_) return;
-    wire::UseRelay complete = order;
-    complete.relay = services_.completed(order.relay);
-    const auto relaying = std::make_shared<Relaying>(sockets_.loop(), congestion_control_, complete, how_, meeting_callback());
+    const auto relaying = std::make_shared<Relaying>(sockets_.loop(), sockets_.options(), order, services_.destination_of(order),
+                                                     how_, meeting_callback());
     relaying_ = relaying;
     relaying->start();
 }
@@ -160,12 +162,12 @@ void PathFinder::greet(Socket socket, const Route &route) {
     const auto greeting = std::make_shared<Greeting>(
         std::move(socket), std::move(*session),
         [self = shared_from_this(), measured](Greeting &g, const std::string &why) { self->greeted(g, measured, why); });
-    shaking_.push_back(greeting);
+    shaking_.emplace_back(greeting, route.address);
     greeting->start();
 }
 
 void PathFinder::greeted(Greeting &greeting, const Route &route, const std::string &why) {
-    std::erase_if(shaking_, [&](const auto &g) { return g.get() == &greeting; });
+    std::erase_if(shaking_, [&](const auto &g) { return g.first.get() == &greeting; });
     if (!why.empty()) return failed("the handshake with " + to_string(route.address) + " failed: " + why);
     // The kernel has no measurement of a SYN that was sent twice, as that of a simultaneous open often is.
     const Duration round_trip = route.round_trip > Duration(0)
@@ -190,7 +192,7 @@ void PathFinder::close() {
     closed_ = true;
     settle(wire::Way::direct);
     timer_.cancel();
-    for (const auto &greeting : std::exchange(shaking_, {}))
+    for (const auto &[greeting, address] : std::exchange(shaking_, {}))
         greeting->close();
     asio::error_code ignored;
     for (const SocketPtr &socket : std::exchange(unused_, {}))

@@ -8,6 +8,7 @@
 #include <deque>
 #include <optional>
 
+#include "peer/link/approach.h"
 #include "peer/link/connection.h"
 #include "peer/link/dialling.h"
 #include "peer/link/greeting.h"
@@ -23,6 +24,7 @@ public:
     virtual void tell_master(const wire::ToMaster &message) = 0;
     /// Completes an address from the master: the master's own ip and port, and the zone.
     virtual SocketAddress completed(SocketAddress address) const = 0;
+    virtual Destination destination_of(const wire::UseRelay &order) const = 0;
     virtual std::shared_ptr<MappedPorts> mapped_ports() = 0;
     /// Treats the connection as one that the listener has accepted.
     virtual void take(Socket socket, const Route &route) = 0;
@@ -82,7 +84,7 @@ private:
     std::deque<SocketAddress> untried_;
     std::vector<SocketAddress> unanswered_;
     std::vector<std::string> failures_;
-    std::vector<std::shared_ptr<Greeting>> shaking_;
+    std::vector<std::pair<std::shared_ptr<Greeting>, SocketAddress>> shaking_;
     std::vector<SocketPtr> unused_;  ///< of meetings, on which the other end may begin a handshake
     std::shared_ptr<MappedPorts> ports_;
     std::shared_ptr<Meeting> punching_, relaying_;

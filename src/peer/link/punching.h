@@ -16,7 +16,7 @@ namespace pccl::peer {
 /// The links that begin at about the same time share one.
 class MappedPorts : public std::enable_shared_from_this<MappedPorts> {
 public:
-    explicit MappedPorts(asio::io_context &io) : sockets_(io, "") {}
+    explicit MappedPorts(asio::io_context &io) : sockets_(io, {}) {}
     void ask(const SocketAddress &master);
     /// Calls `ready` once all ports are known, which may be at once or never.
     void then(std::function<void()> ready);
@@ -41,8 +41,8 @@ private:
 
 class Punching final : public Meeting, public std::enable_shared_from_this<Punching> {
 public:
-    Punching(asio::io_context &io, const std::string &congestion_control, std::shared_ptr<MappedPorts> ports, Found found)
-        : sockets_(io, congestion_control), timer_(io), ports_(std::move(ports)), found_(std::move(found)) {}
+    Punching(asio::io_context &io, const SocketOptions &options, std::shared_ptr<MappedPorts> ports, Found found)
+        : sockets_(io, options), timer_(io), ports_(std::move(ports)), found_(std::move(found)) {}
 
     /// `how`: the order of the link.
     void start(const wire::Punch &order, const wire::OpenLink &how);

@@ -11,19 +11,32 @@ namespace pccl::peer {
 constexpr std::uint32_t kRelayedLanes = 2;
 
 bool Relaying::passes(const std::string &why) {
-    if (!why.empty()) why_ = why;
+    const bool has_ended = why == asio::error_code(asio::error::eof).message();
+    if (!why.empty()) why_ = has_ended ? "it has closed the connection; its log says why" : why;
     return found_ && why.empty();
 }
 
-void Relaying::open(std::uint8_t lane) {
-    sockets_.connect(order_.relay, [self = shared_from_this(), lane](const SocketPtr &socket, const std::string &failure) {
-        if (!self->passes(failure)) return;
-        const auto knock = std::as_bytes(std::span(wire::kAskRelay));
-        const auto answered = [self, socket, lane](const wire::Bytes &nonce, const std::string &why) {
-            if (self->passes(why)) self->claim(socket, lane, nonce);
-        };
-        exchange(socket, {knock.begin(), knock.end()}, sizeof(wire::Nonce), answered);
-    });
+std::string Relaying::why() const {
+    const std::string where = relay_.name.host.empty() ? to_string(relay_.addresses.front()) : to_string(relay_.name);
+    return "the relay at " + where + ": " + (why_.empty() ? approaches_.front()->results() : why_);
+}
+
+std::shared_ptr<Approach> Relaying::approach(std::uint8_t lane) {
+    const auto reached = [weak = weak_from_this(), lane](Socket socket, const Entrance &entrance) {
+        if (const auto self = weak.lock()) self->knock(std::make_shared<Socket>(std::move(socket)), lane, entrance);
+    };
+    return approaches_.emplace_back(std::make_shared<Approach>(io_, options_, relay_, Approach::Callbacks{reached, [] {}}));
+}
+
+void Relaying::knock(const SocketPtr &socket, std::uint8_t lane, const Entrance &entrance) {
+    sockets_.push_back(socket);
+    entrance_ = entrance;
+    if (lane == 0) why_ = "it accepts a connection and does not answer";
+    const auto knock = std::as_bytes(std::span(wire::kAskRelay));
+    const auto answered = [self = shared_from_this(), socket, lane](const wire::Bytes &nonce, const std::string &why) {
+        if (self->passes(why)) self->claim(socket, lane, nonce);
+    };
+    exchange(socket, {knock.begin(), knock.end()}, sizeof(wire::Nonce), answered);
 }
 
 void Relaying::claim(const SocketPtr &socket, std::uint8_t lane, const wire::Bytes &nonce) {
@@ -41,15 +54,20 @@ void Relaying::claim(const SocketPtr &socket, std::uint8_t lane, const wire::Byt
         const Duration round_trip(round_trip_us);
         const std::size_t lanes = lanes_for(self->lanes_asked_ > 0 ? self->lanes_asked_ : kRelayedLanes, round_trip);
         for (std::size_t next = 1; lane == 0 && next < lanes; ++next)
-            self->open(static_cast<std::uint8_t>(next));
-        Found(self->found_)(std::move(*socket), {wire::Way::relayed, self->order_.relay, round_trip});
+            self->approach(static_cast<std::uint8_t>(next))->repeat(self->entrance_);
+        Found(self->found_)(std::move(*socket), {wire::Way::relayed, self->entrance_.address, round_trip});
     };
     exchange(socket, std::move(bytes), sizeof(std::uint32_t), joined);
 }
 
 void Relaying::close() {
     found_ = {};
-    sockets_.close();
+    for (const auto &each : approaches_)
+        each->close();
+    asio::error_code ignored;
+    for (const auto &known : sockets_) {
+        if (const SocketPtr socket = known.lock()) socket->close(ignored);
+    }
 }
 
 }  // namespace pccl::peer

@@ -3,34 +3,39 @@
 // Both ends open the further lanes when the relay has joined the first one.
 #pragma once
 
-#include "peer/link/dialling.h"
+#include "peer/link/approach.h"
 
 namespace pccl::peer {
 
 class Relaying final : public Meeting, public std::enable_shared_from_this<Relaying> {
 public:
-    /// `order.relay` must be complete.
-    Relaying(asio::io_context &io, const std::string &congestion_control, const wire::UseRelay &order, const wire::OpenLink &how,
+    Relaying(asio::io_context &io, SocketOptions options, wire::UseRelay order, Destination relay, const wire::OpenLink &how,
              Found found)
-        : sockets_(io, congestion_control), order_(order), second_(!how.dial), lanes_asked_(how.lanes), found_(std::move(found)) {
-    }
+        : io_(io), options_(std::move(options)), order_(std::move(order)), relay_(std::move(relay)), second_(!how.dial),
+          lanes_asked_(how.lanes), found_(std::move(found)) {}
 
-    void start() { open(0); }
+    void start() { approach(0)->start(); }
     void close() override;
-    std::string why() const override { return "the relay at " + to_string(order_.relay) + ": " + why_; }
+    std::string why() const override;
 
 private:
-    void open(std::uint8_t lane);
+    std::shared_ptr<Approach> approach(std::uint8_t lane);
+    void knock(const SocketPtr &socket, std::uint8_t lane, const Entrance &entrance);
     void claim(const SocketPtr &socket, std::uint8_t lane, const wire::Bytes &nonce);
     /// False: the lane does not continue.
     bool passes(const std::string &why);
 
-    Sockets sockets_;
+    asio::io_context &io_;
+    const SocketOptions options_;
     const wire::UseRelay order_;
+    const Destination relay_;
     const bool second_;
     const std::uint32_t lanes_asked_;
     Found found_;
-    std::string why_ = "no answer";
+    std::vector<std::shared_ptr<Approach>> approaches_;  ///< one for each lane
+    std::vector<std::weak_ptr<Socket>> sockets_;
+    Entrance entrance_;  ///< of the first lane
+    std::string why_;    ///< "": the relay has not been reached
 };
 
 }  // namespace pccl::peer

@@ -14,6 +14,7 @@
 
 #include "base/read_file.h"
 #include "net/descriptors.h"
+#include "wire/limits.h"
 
 namespace pccl::peer {
 
@@ -67,6 +68,10 @@ void tune_before_connecting(int socket, const std::string &congestion_control) {
         (void)set_congestion_control(socket, congestion_control);
     else if (!set_congestion_control(socket, "cubic"))
         (void)set_congestion_control(socket, "reno");
+}
+
+void use_small_segments(int socket) {
+    ::setsockopt(socket, IPPROTO_TCP, TCP_MAXSEG, &wire::kSmallSegmentBytes, sizeof wire::kSmallSegmentBytes);
 }
 
 Duration tune_connected(int socket, const std::string &congestion_control, Duration least) {

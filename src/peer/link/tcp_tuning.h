@@ -25,6 +25,9 @@ Status check_congestion_control(const std::string &name);
 /// the connection's life when another one takes over, and inside one machine pacing costs a third of the throughput.
 void tune_before_connecting(asio::ip::tcp::socket::native_handle_type socket, const std::string &congestion_control);
 
+/// For a socket that will connect: limits the segments of both directions to wire::kSmallSegmentBytes.
+void use_small_segments(asio::ip::tcp::socket::native_handle_type socket);
+
 /// For an established connection. Returns its round trip as the handshake measured it, or `least` if that is more; 0 if unknown.
 /// An idle connection sends probes, so that routers do not forget it.
 ///

@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/threads.h"
+#include "peer/link/endpoint.h"
 #include "peer/link/tcp_health.h"
 #include "peer/link/tcp_tuning.h"
 #include "tls/secrets.h"
@@ -59,7 +60,8 @@ void Relay::greet(Fd socket) {
     socket.release();
     if (callers_.size() >= most_callers_) {
         const auto unproven = std::ranges::find(callers_, false, &Caller::proven);
-        refuse(CallerPtr(unproven == callers_.end() ? callers_.front() : *unproven), "another connection needs its place");
+        refuse(CallerPtr(unproven == callers_.end() ? callers_.front() : *unproven),
+               "another connection needs its place. If peers are refused, raise the limit of open files with ulimit -n");
     }
     callers_.push_back(caller);
     exchange(caller->socket, {}, sizeof wire::kAskRelay, [this, caller](const wire::Bytes &knock, const std::string &why) {
@@ -104,7 +106,8 @@ void Relay::join(Permitted &permitted, const CallerPtr &one, const CallerPtr &ot
     // The last quarter is kept for first lanes, without which there is no link.
     if (pipes_ >= (one->claim->lane == 0 ? most_pipes_ : most_pipes_ * 3 / 4)) {
         for (const CallerPtr &caller : {one, other})
-            refuse(caller, "the relay carries " + std::to_string(pipes_) + " lanes. Start another one");
+            refuse(caller, "the relay carries " + std::to_string(pipes_) +
+                               " lanes, and each takes two open files. Raise their limit with ulimit -n, or start another relay");
         return;
     }
     Duration round_trip{};
@@ -127,7 +130,7 @@ void Relay::join(Permitted &permitted, const CallerPtr &one, const CallerPtr &ot
 
 void Relay::refuse(const CallerPtr &caller, const std::string &why) {
     asio::error_code error;
-    const std::string from = caller->socket->remote_endpoint(error).address().to_string();
+    const std::string from = to_string(to_ip(caller->socket->remote_endpoint(error).address()));
     if (refusals_.admit(monotonic_now())) PCCL_LOG_WARN("the relay refuses a connection from %s: %s", from.c_str(), why.c_str());
     caller->socket->close(error);
     callers_.remove(caller);

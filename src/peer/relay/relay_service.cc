@@ -30,8 +30,8 @@ private:
 /// Everything after start() runs on the relay's thread.
 class LoneRelay final : public MastersRelay, ControlHost {
 public:
-    LoneRelay(const Limits &limits, Fd listener, Options options, const SocketAddress &advertised)
-        : MastersRelay(limits), options_(std::move(options)), offer_{wire::kMagic, wire::kVersion, advertised},
+    LoneRelay(const Limits &limits, Fd listener, Options options, wire::OfferRelay offer)
+        : MastersRelay(limits), options_(std::move(options)), offer_(std::move(offer)),
           listener_(relay().loop(), asio::ip::tcp::v6(), listener.release()) {}
     LoneRelay(const LoneRelay &) = delete;
     LoneRelay &operator=(const LoneRelay &) = delete;
@@ -133,8 +133,8 @@ private:
 std::unique_ptr<RelayService> RelayService::of_master(const Limits &limits) { return std::make_unique<MastersRelay>(limits); }
 
 Result<std::unique_ptr<RelayService>> RelayService::alone(const Limits &limits, Fd listener, const Options &options,
-                                                          const SocketAddress &advertised) {
-    auto relay = std::make_unique<LoneRelay>(limits, std::move(listener), options, advertised);
+                                                          const wire::OfferRelay &offer) {
+    auto relay = std::make_unique<LoneRelay>(limits, std::move(listener), options, offer);
     PCCL_TRY(relay->start());
     return std::unique_ptr<RelayService>(std::move(relay));
 }

@@ -22,9 +22,9 @@ public:
     /// Its master passes it connections and orders.
     static std::unique_ptr<RelayService> of_master(const Limits &limits);
     /// Accepts connections of `listener`, and returns when the master of `options` has accepted it. If it loses the master later,
-    /// it connects again. `advertised`: as in wire::OfferRelay.
+    /// it connects again.
     static Result<std::unique_ptr<RelayService>> alone(const Limits &limits, Fd listener, const Options &options,
-                                                       const SocketAddress &advertised);
+                                                       const wire::OfferRelay &offer);
 
     virtual ~RelayService() = default;
     virtual void take(Fd socket) = 0;
