@@ -180,6 +180,9 @@ void Cluster::run_at_node(Node &node, EventQueue::Action action) {
 // ---------------------------------------------------------------------------------------------------------------------- peers --
 
 void Cluster::step(Node &node, const protocol::PeerInput &input) {
+    if (const auto *received = std::get_if<protocol::FromMaster>(&input)) {
+        if (const auto *order = std::get_if<wire::UseRelay>(&received->message)) data_->use_relay(node, *order);
+    }
     protocol::PeerEffects effects;
     node.peer->step(queue_.now(), input, effects);
     for (auto &effect : effects) {
@@ -495,9 +498,9 @@ void Cluster::carry_out(const std::shared_ptr<Leader> &leader) {
                 return queue_.after(rng_.between(Duration(0), kLease / 2), [this, leader] { resume(leader); });
             }
         }
-        if (auto *send = std::get_if<protocol::SendToPeer>(&effect))
+        if (auto *send = std::get_if<protocol::SendToPeer>(&effect); send && send->conn.value < kFirstRelay)
             send_down(*conns_.at(send->conn.value - 1), std::move(send->message));
-        if (auto *close = std::get_if<protocol::CloseConnection>(&effect))
+        if (auto *close = std::get_if<protocol::CloseConnection>(&effect); close && close->conn.value < kFirstRelay)
             close_down(*conns_.at(close->conn.value - 1), close->why);
         if (auto *note = std::get_if<protocol::Log>(&effect))
             observe([&](Observer &o) { o.on_master_note(note->level, note->text); });

@@ -122,6 +122,11 @@ public:
     /// arrived, for a moment, until it notices that or wants to write to the journal.
     void pause_master(Duration time);
     void command(wire::RunCommand command) { step_master(leader_, protocol::Commanded{command, "an operator"}); }
+    /// Connections above this number are those of relays, which ignore the master's messages.
+    static constexpr std::uint64_t kFirstRelay = std::uint64_t{1} << 32;
+    void feed_master(protocol::MasterInput input) { step_master(leader_, std::move(input)); }
+    /// For messages that a peer's shell sends by itself.
+    void tell_master(Node &node, const wire::ToMaster &message) { send_up(node, message); }
     bool master_is_up() const { return leader_ != nullptr; }
 
     EventQueue &queue() { return queue_; }

@@ -12,6 +12,8 @@ using protocol::LinkEvent;
 namespace {
 
 constexpr Duration kDialLimit = std::chrono::seconds(8);  ///< a link that is not up by then has failed
+constexpr Duration kRelayAfter = std::chrono::seconds(2), kProofLimit = std::chrono::seconds(2);
+constexpr Duration kUnheard = std::chrono::seconds(12);  ///< a relayed link without a heartbeat for this long breaks
 constexpr Duration kPullRetry = std::chrono::milliseconds(500);
 constexpr Duration kLinkRetry = std::chrono::milliseconds(100);  ///< until a requested link is up
 constexpr Duration kSilence = std::chrono::seconds(10);          ///< a link without an acknowledgement for this long breaks
@@ -52,32 +54,49 @@ void DataPlane::report(Node &node, PeerId other, std::uint32_t attempt, bool is_
     cluster_.at_node(node, delay, [this, &node, other, attempt, is_up, why] {
         const Side *mine = side(node, other);
         if (!mine || mine->attempt != attempt || (is_up && mine->state == Side::State::dead)) return;
-        notify(node, {other, attempt, is_up, why, 0});
+        notify(node, {other, attempt, is_up, why, 0, mine->relayed ? wire::Way::relayed : wire::Way::direct});
     });
 }
 
 /// The node notices after `delay` that its side of a link does not work.
-void DataPlane::lose_side(Node &node, PeerId other, std::uint32_t attempt, const char *why, Duration delay) {
+void DataPlane::lose_side(Node &node, PeerId other, std::uint32_t attempt, const char *why, Duration delay,
+                          wire::PathFault fault) {
     const Side *now = side(node, other);
     if (!now) return;
     // A process can join again meanwhile, and its new link to the same peer can have the same attempt number.
-    cluster_.at_node(node, delay, [this, &node, other, attempt, token = now->token, why] {
+    cluster_.at_node(node, delay, [this, &node, other, attempt, token = now->token, why, fault] {
         Side *mine = side(node, other);
         if (!mine || mine->attempt != attempt || mine->token != token || mine->state == Side::State::dead) return;
         mine->state = Side::State::dead;
-        notify(node, {other, attempt, false, why, 0});
+        notify(node, {other, attempt, false, why, 0, {}, fault});
     });
 }
 
 void DataPlane::make_link(Node &node, const wire::OpenLink &link) {
+    if ((link.attempt & wire::kTrial) != 0) {  // no direct path appears beside a relayed one
+        const LinkEvent failed{link.other, link.attempt, false, "nothing came of it in time", 0};
+        return cluster_.at_node(node, kDialLimit, [this, &node, failed] { notify(node, failed); });
+    }
     drop_link(node, link.other);
     Node *other = cluster_.owner(link.other);
-    of(node).links[link.other] = {Side::State::waiting, link.attempt, link.dial, link.token, other->index, false};
-    cluster_.at_node(node, kDialLimit, [this, &node, peer = link.other, attempt = link.attempt] {
-        const Side *mine = side(node, peer);
-        if (mine && mine->state != Side::State::up) lose_side(node, peer, attempt, "nothing came of it in time", Duration(0));
-    });
+    of(node).links[link.other] = {Side::State::waiting, link.attempt, link.dial, link.token, other->index, false, link.search};
+    const bool is_brief = !relays_.empty() && link.search.limit_ms > 0;
+    cluster_.at_node(node, is_brief ? std::chrono::milliseconds(link.search.limit_ms) : kDialLimit,
+                     [this, &node, peer = link.other, attempt = link.attempt] {
+                         const Side *mine = side(node, peer);
+                         if (!mine || mine->state == Side::State::up) return;
+                         lose_side(node, peer, attempt, mine->relay ? mine->relay->failure.c_str() : "nothing came of it in time",
+                                   Duration(0));
+                     });
     if (!link.dial) return try_match(node, link.other);
+    if (!relays_.empty()) {
+        cluster_.at_node(node, kRelayAfter, [this, &node, need = wire::NeedRelay{link.other, link.attempt}] {
+            const Side *mine = side(node, need.other);
+            if (mine && mine->attempt == need.attempt && mine->state == Side::State::waiting && !mine->relay)
+                cluster_.tell_master(node, need);
+        });
+    }
+    if (link.search.only_relay) return;
     cluster_.at_node(node, cluster_.delay(),
                      [this, &node, peer = link.other, attempt = link.attempt] { dialled(node, peer, attempt); });
 }
@@ -89,8 +108,51 @@ void DataPlane::dialled(Node &node, PeerId other, std::uint32_t attempt) {
     if (!reachable(node, callee)) return lose_side(node, other, attempt, "no route to host", cluster_.delay());
     if (!paths_.connects(node.index, callee.index, cluster_.queue().now())) return;  // until the limit
     if (!callee.alive) return lose_side(node, other, attempt, "connection refused", cluster_.delay());
+    const auto drops_large = [&](const Node &from, const Node &to) {
+        return paths_.loss(from.index, to.index, cluster_.queue().now()) == Paths::Loss::large;
+    };
+    if (mine->search.proves && !mine->search.small_segments && (drops_large(node, callee) || drops_large(callee, node))) {
+        return lose_side(node, other, attempt, "the proof has not passed", kProofLimit - cluster_.delay() * 2,
+                         wire::PathFault::large_packets);
+    }
     mine->state = Side::State::dialled;
     try_match(callee, node.peer->id());
+}
+
+void DataPlane::use_relay(Node &node, const wire::UseRelay &order) {
+    Node &other = *cluster_.owner(order.other);
+    Side *mine = side(node, order.other), *theirs = side(other, node.peer->id());
+    if (!mine || mine->attempt != order.attempt) return;
+    const Relays::Relay &relay = relays_.of(order);
+    mine->relay = &relay;
+    if (!theirs || theirs->token != mine->token || theirs->relay != &relay || !relay.serves(node) || !relay.serves(other)) return;
+    if (mine->state != Side::State::waiting || theirs->state != Side::State::waiting) return;
+    mine->relayed = theirs->relayed = true;
+    (mine->dial ? mine : theirs)->state = Side::State::dialled;
+    mine->dial ? try_match(other, node.peer->id()) : try_match(node, order.other);
+}
+
+void DataPlane::freeze(Relays::Relay &relay) {
+    relay.frozen = true;
+    cluster_.observe([&](Observer &o) { o.on_world_event("relay " + relay.name + " is stopped"); });
+    for (auto &node : cluster_.nodes()) {
+        for (const auto &[other, mine] : of(*node).links) {
+            if (mine.relayed && mine.relay == &relay)
+                lose_side(*node, other, mine.attempt, "nothing has come for 12 s", kUnheard, wire::PathFault::silent);
+        }
+    }
+}
+
+bool DataPlane::avoids_loss(const Node &node, const Side &mine) const {
+    const Time now = cluster_.queue().now();
+    const Paths::Loss worst = std::max(paths_.loss(node.index, mine.other, now), paths_.loss(mine.other, node.index, now));
+    return mine.relayed || (mine.search.small_segments && worst == Paths::Loss::large);
+}
+
+bool DataPlane::path_well(Node &a, const Node &b) {
+    const Side *mine = side(a, b.peer->id());
+    if (mine && avoids_loss(a, *mine)) return !mine->relayed || !mine->relay->frozen;
+    return paths_.well(a.index, b.index, cluster_.queue().now());
 }
 
 /// A connection of `caller` arrives with the hello that `named` sends for its link. The certificate is the caller's own.
@@ -126,7 +188,7 @@ void DataPlane::try_match(Node &acceptor, PeerId dialler) {
             Side *own = side(caller, me);
             if (!own || own->attempt != attempt || own->state != Side::State::dialled) return;
             own->state = Side::State::up;
-            notify(caller, {me, attempt, true, "", 0});
+            notify(caller, {me, attempt, true, "", 0, own->relayed ? wire::Way::relayed : wire::Way::direct});
         });
     });
 }
@@ -173,7 +235,9 @@ void DataPlane::lose_path(Node &from, Node &to, Paths::Loss what, Duration time)
     paths_.lose(from.index, to.index, what, queue.now(), for_good ? Paths::kNever : queue.now() + time);
     cluster_.observe([&](Observer &o) {
         o.on_world_event("the path from " + from.name + " to " + to.name + " loses " +
-                         (what == Paths::Loss::all ? "everything" : "what is large") +
+                         (what == Paths::Loss::all    ? "everything"
+                          : what == Paths::Loss::bulk ? "what is large"
+                                                      : "packets of full size") +
                          (for_good ? " for good" : " for " + to_string(time)));
         o.on_path_lost(from, to);
     });
@@ -194,6 +258,7 @@ void DataPlane::await_acknowledgement(Node &node, PeerId other) {
     Side *mine = side(node, other);
     const Time sent = cluster_.queue().now();
     if (!mine || mine->state != Side::State::up || mine->unacknowledged || paths_.well(node.index, mine->other, sent)) return;
+    if (avoids_loss(node, *mine)) return;
     mine->unacknowledged = true;
     cluster_.at_node(node, kSilence, [this, &node, other, attempt = mine->attempt, sent] {
         Side *own = side(node, other);
@@ -202,7 +267,7 @@ void DataPlane::await_acknowledgement(Node &node, PeerId other) {
         // If the path was good in between, the data arrived; data sent since then may not have arrived.
         if (!paths_.bad_since(node.index, own->other, sent, cluster_.queue().now())) return await_acknowledgement(node, other);
         Node &far = *cluster_.nodes()[own->other];
-        lose_side(node, other, attempt, "nothing was acknowledged for 10 s", Duration(0));
+        lose_side(node, other, attempt, "nothing was acknowledged for 10 s", Duration(0), wire::PathFault::silent);
         if (far.alive && delivers_closing(node, far))
             lose_side(far, node.peer->id(), attempt, "connection reset", cluster_.delay());
     });
@@ -565,7 +630,8 @@ void DataPlane::deliver(const Link &link, const EventQueue::Action &arrives) {
         return cluster_.at_node(receiver, cluster_.delay(), [this, link, arrives] { deliver(link, arrives); });
     if (mine->state != Side::State::up) return;
     const Time now = cluster_.queue().now();
-    if (!paths_.carries(link.sender->index, receiver.index, now)) {
+    if (mine->relayed && mine->relay->frozen) return;
+    if (!avoids_loss(receiver, *mine) && !paths_.carries(link.sender->index, receiver.index, now)) {
         // TCP retransmits it until it arrives.
         await_acknowledgement(*link.sender, link.to);
         const Time heals = paths_.heals(link.sender->index, receiver.index);

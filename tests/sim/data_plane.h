@@ -12,6 +12,7 @@
 
 #include "cluster.h"
 #include "paths.h"
+#include "relays.h"
 
 namespace pccl::sim {
 
@@ -20,7 +21,7 @@ inline constexpr std::uint64_t kStaleShard = ~std::uint64_t{0};
 
 class DataPlane {
 public:
-    explicit DataPlane(Cluster &cluster) : cluster_(cluster) {}
+    explicit DataPlane(Cluster &cluster) : cluster_(cluster), relays_(cluster) {}
 
     /// Whether `from` can dial `to`. All nodes can dial each other by default.
     void set_reachable(std::size_t from, std::size_t to, bool can) { unreachable_[{from, to}] = !can; }
@@ -33,7 +34,9 @@ public:
     /// For this time, data that `from` sends to `to` does not arrive.
     void lose_path(Node &from, Node &to, Paths::Loss what, Duration time);
     static constexpr Duration kForGood = Duration::max();
-    bool path_well(const Node &a, const Node &b) const { return paths_.well(a.index, b.index, cluster_.queue().now()); }
+    bool path_well(Node &a, const Node &b);
+    Relays &relays() { return relays_; }
+    void freeze(Relays::Relay &relay);
     /// All pairs of nodes that have a link.
     std::vector<std::pair<Node *, Node *>> live_links();
 
@@ -43,6 +46,7 @@ public:
 
     // Called for the effects of a peer's state machine.
     void make_link(Node &node, const wire::OpenLink &link);
+    void use_relay(Node &node, const wire::UseRelay &order);
     void drop_link(Node &node, PeerId other);
     void drop_all(Node &node);
     void start_epoch(Node &node, const protocol::StartEpoch &epoch);
@@ -88,6 +92,9 @@ private:
         Secret token{};
         std::size_t other = 0;        ///< node index
         bool unacknowledged = false;  ///< sent data is not acknowledged; a check is scheduled
+        wire::Search search = {};
+        const Relays::Relay *relay = nullptr;  ///< that the master has ordered
+        bool relayed = false;
     };
     bool takes_lane(Node &acceptor, const Side &mine, Node &caller, PeerId named, const Side &theirs);
     /// A member's value of an element or, if `took_part` is not empty, the result of the element.
@@ -151,7 +158,9 @@ private:
     Side *side(Node &node, PeerId other);
     void notify(Node &node, const protocol::LinkEvent &event);
     void report(Node &node, PeerId other, std::uint32_t attempt, bool is_up, const char *why, Duration delay);
-    void lose_side(Node &node, PeerId other, std::uint32_t attempt, const char *why, Duration delay);
+    void lose_side(Node &node, PeerId other, std::uint32_t attempt, const char *why, Duration delay, wire::PathFault fault = {});
+    /// True if the loss of the direct path does not affect this link.
+    bool avoids_loss(const Node &node, const Side &mine) const;
     void dialled(Node &node, PeerId other, std::uint32_t attempt);
     void try_match(Node &acceptor, PeerId dialler);
     void accept(Node &node, const OpId &id, const Contribution &contribution);
@@ -187,6 +196,7 @@ private:
     std::deque<NodeData> data_;  // stable addresses
     std::map<std::pair<std::size_t, std::size_t>, bool> unreachable_;
     Paths paths_;
+    Relays relays_;
     std::map<CallId, Announced> announced_;
     std::map<CallId, std::pair<OpId, std::uint64_t>> results_;
 };

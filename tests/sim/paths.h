@@ -14,7 +14,8 @@ namespace pccl::sim {
 
 class Paths {
 public:
-    enum class Loss { none, bulk, all };
+    /// `large`: only packets of full size. `bulk`: whatever follows the first bytes of a connection.
+    enum class Loss { none, large, bulk, all };
     static constexpr Time kNever{Duration::max()};  ///< the time at which such a path heals
 
     /// A path that is already bad stays bad at least as long as before.

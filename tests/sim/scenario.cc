@@ -44,7 +44,7 @@ public:
         if (words.empty()) throw std::runtime_error("a command is empty");
         const std::string verb = words.front();
         words.erase(words.begin());
-        if (!(plain(verb, words) || calls(verb, words) || faults(verb, words)))
+        if (!(plain(verb, words) || calls(verb, words) || faults(verb, words) || paths(verb, words)))
             throw std::runtime_error("unknown command: " + line);
         for (const auto &violation : verdict_.violations)
             out_ += "VIOLATED " + violation + "\n";
@@ -144,6 +144,23 @@ private:
         return true;
     }
 
+    bool paths(const std::string &verb, const Words &words) {
+        DataPlane &data = cluster_.data();
+        if (verb == "relay") {
+            data.relays().add(words.at(0));
+        } else if (verb == "stop") {
+            data.freeze(data.relays().named(words.at(0)));
+        } else if (verb == "block") {
+            data.relays().named(words.at(1)).blocked.insert(node(words.at(0)).index);
+        } else if (verb == "tunnel" || verb == "wall") {
+            const Paths::Loss loss = verb == "wall" ? Paths::Loss::all : Paths::Loss::large;
+            data.lose_path(node(words.at(0)), node(words.at(1)), loss, DataPlane::kForGood);
+        } else {
+            return false;
+        }
+        return true;
+    }
+
     Node &node(const std::string &name) {
         const auto found = nodes_.find(name);
         if (found == nodes_.end()) throw std::runtime_error("unknown process: " + name);
@@ -170,7 +187,7 @@ private:
 }  // namespace
 
 std::string run_scenario(const std::string &text) {
-    Scenario scenario(text.find("\n> forget ") != std::string::npos);
+    Scenario scenario(text.find("\n> forget ") != std::string::npos || text.find("\n> relay ") != std::string::npos);
     std::istringstream in(text);
     for (std::string line; std::getline(in, line);) {
         if (line.starts_with("> "))

@@ -12,6 +12,10 @@
 //   part a b                  a cannot dial b
 //   break a b                 the link between a and b breaks
 //   swallow a b               bulk data from a to b is lost from now on
+//   tunnel a b                packets of full size from a to b are lost from now on
+//   wall a b                  all packets between a and b are lost from now on
+//   relay r                   starts a relay "r". With this command, or with `forget`, each process is behind a router of its own
+//   stop r | block a r        the process of the relay r stops; the firewall of a drops its packets to r
 //   modify a tag=TAG          the program of a writes to the buffer of its open operation with that tag
 //   modify a tensor=INDEX     the program of a writes to a tensor that it has offered
 //   restart 200ms [N]         the process of the master dies, or dies after N effects of its next step that has more; a new one

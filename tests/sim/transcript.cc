@@ -73,7 +73,11 @@ struct Describe {
     std::string operator()(const wire::Hello &m) { return " group=" + text(std::uint64_t{m.group.value}); }
     std::string operator()(const wire::Heartbeat &) { return ""; }
     std::string operator()(const wire::LinkReport &m) {
-        return " " + text(m.other) + " attempt=" + text(std::uint64_t{m.attempt}) + (m.up ? " up" : " down") + because(m.why);
+        return " " + text(m.other) + " attempt=" + text(std::uint64_t{m.attempt}) +
+               (!m.up                         ? " down"
+                : m.way == wire::Way::relayed ? " up relayed"
+                                              : " up") +
+               because(m.why);
     }
     std::string operator()(const wire::VoteUpdate &m) { return " call=" + text(std::uint64_t{m.call}); }
     std::string operator()(const wire::AskPending &m) { return " " + text(m.generation) + "/" + text(m.k); }
@@ -100,7 +104,9 @@ struct Describe {
     std::string operator()(const wire::PunchOffer &m) { return " " + text(m.other); }
     std::string operator()(const wire::Punch &m) { return " " + text(m.other); }
     std::string operator()(const wire::NeedRelay &m) { return " " + text(m.other); }
-    std::string operator()(const wire::UseRelay &m) { return " " + text(m.other); }
+    std::string operator()(const wire::UseRelay &m) {
+        return " " + text(m.other) + " relay=" + text(std::uint64_t{m.relay.port});
+    }
     std::string operator()(const wire::OfferRelay &) { return ""; }
     std::string operator()(const wire::RelayAccepted &) { return ""; }
     std::string operator()(const wire::Permit &m) { return " " + text(m.first) + " " + text(m.second); }
@@ -150,7 +156,8 @@ struct Describe {
     std::string operator()(const wire::Welcome &m) { return " you=" + text(m.you); }
     std::string operator()(const wire::Removed &m) { return std::string(" ") + text(m.code) + because(m.why); }
     std::string operator()(const wire::OpenLink &m) {
-        return " " + text(m.other) + " attempt=" + text(std::uint64_t{m.attempt}) + (m.dial ? " dial" : " accept");
+        return " " + text(m.other) + " attempt=" + text(std::uint64_t{m.attempt}) + (m.dial ? " dial" : " accept") +
+               (m.search.small_segments ? " small-segments" : "") + (m.search.only_relay ? " only-relay" : "");
     }
     std::string operator()(const wire::Notice &m) { return because(m.why); }
     std::string operator()(const wire::Neighbours &m) {
