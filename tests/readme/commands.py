@@ -25,7 +25,7 @@ def serves(session, command):
     """A master that takes peers."""
     session.stop_master()
     listen = f"127.0.0.1:{session.port}"
-    command = command.replace("0.0.0.0:48148", listen) if "--listen" in command else f"{command} --listen {listen}"
+    command = command.replace("0.0.0.0:48148", listen).replace(" :48148", f" {listen}") if "--listen" in command else f"{command} --listen {listen}"
     session.master = Child(["bash", "-c", f"exec {command} --token-file join"], cwd=session.folder, env=session.environment)
     session.master.name = command
     session.master.find("listening on", 10)
