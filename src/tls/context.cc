@@ -3,6 +3,7 @@
 
 #include <cstring>
 
+#include "tls/groups.h"
 #include "tls/session_callbacks.h"
 
 namespace pccl::tls {
@@ -48,9 +49,10 @@ Result<std::shared_ptr<const Context>> Context::create(Kind kind, const Identity
     SSL_CTX *const native = context->context_.get();
     if (!native) return failed("cannot create a context");
     const bool set = SSL_CTX_set_min_proto_version(native, TLS1_3_VERSION) == 1 &&
-                     SSL_CTX_set_ciphersuites(native, "TLS_AES_128_GCM_SHA256") == 1 &&
-                     SSL_CTX_set1_groups_list(native, "X25519:P-256") == 1 && SSL_CTX_set_num_tickets(native, 0) == 1;
+                     SSL_CTX_set_ciphersuites(native, "TLS_AES_128_GCM_SHA256") == 1 && SSL_CTX_set_num_tickets(native, 0) == 1;
     if (!set) return failed("TLS 1.3 is not available");
+    if (!offer_groups(native, {"X25519", "P-256"}))
+        return Error{pcclInternalError, "TLS: OpenSSL has neither X25519 nor P-256. Check the providers in its openssl.cnf"};
     SSL_CTX_set_session_cache_mode(native, SSL_SESS_CACHE_OFF);
     SSL_CTX_set_mode(native, SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER);
     // A master has thousands of idle connections. A lane keeps its 34 KiB, or it would allocate them for each record.

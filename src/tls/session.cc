@@ -134,6 +134,7 @@ StreamSecurity::Handshake Session::handshake(std::span<const std::byte> arrived,
     shaken_ = result == 1 && finish();
     if (shaken_) rest_.assign(rest.begin(), rest.end());
     if (!shaken_ && why_.empty()) why_ = queued_error("the handshake failed");
+    ERR_clear_error();  // the queue belongs to the thread, which serves other connections too
     return shaken_ ? Handshake::done : Handshake::failed;
 }
 
@@ -279,9 +280,9 @@ StreamSecurity::Opened Session::open(std::span<std::byte> in, std::span<const io
 /// Does without SSL_get_error(), which would need the thread's queue of errors to be cleared before each record.
 StreamSecurity::Opened Session::not_opened(std::size_t consumed) {
     if (wire_.starved) return {Opened::State::needs_input, consumed, 0};
-    const int reason = ERR_GET_REASON(ERR_peek_last_error());
     const bool alerted = (SSL_get_shutdown(ssl_.get()) & SSL_RECEIVED_SHUTDOWN) != 0;
-    if (alerted && reason < SSL_AD_REASON_OFFSET) return {Opened::State::ended, consumed, 0};
+    // The queue can hold errors of others. A fatal alert puts the session back "in init", and the alert of a clean end does not.
+    if (alerted && SSL_in_init(ssl_.get()) == 0) return {Opened::State::ended, consumed, 0};
     if (alerted) {
         why_ = queued_error("the other end refused the connection");
     } else {

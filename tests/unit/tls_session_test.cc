@@ -4,6 +4,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include "tls/groups.h"
 #include "unit/tls_fixture.h"
 
 namespace pccl::tls {
@@ -141,6 +142,22 @@ TEST_F(TlsHandshake, DetectsThatTheOtherEndDoesNotUseTls) {
         EXPECT_EQ(session->why(), "the other end does not use TLS");
         EXPECT_TRUE(answer.empty());
     }
+}
+
+TEST_F(TlsHandshake, LeavesNoErrorInTheThreadAfterAFailure) {
+    const auto dialler = dial_peer(1, 3), acceptor = Session::accept(run.lanes_of(2));
+    dialler_refuses(*dialler, *acceptor);
+    EXPECT_EQ(ERR_peek_error(), 0U);
+}
+
+/// As under the FIPS provider, which lacks the first group. The other end prefers X25519, and has to try again.
+TEST_F(TlsHandshake, UsesTheGroupsThatOpenSslHas) {
+    const auto limited = run.lanes_of(2);
+    EXPECT_FALSE(offer_groups(limited->native(), {"NoSuchGroup"}));
+    ASSERT_TRUE(offer_groups(limited->native(), {"NoSuchGroup", "P-256"}));
+    EXPECT_EQ(ERR_peek_error(), 0U);
+    const auto dialler = dial_peer(1, 2), acceptor = Session::accept(limited);
+    EXPECT_TRUE(shake(*dialler, *acceptor).done()) << dialler->why() << "; " << acceptor->why();
 }
 
 TEST_F(TlsHandshake, ChecksTheHostInACertificateOfAnOperator) {
@@ -299,7 +316,9 @@ TEST_P(TlsRecords, EndWithAnAlertThatIsNoFailure) {
     auto records = sealed(*here, data);
     std::array<std::byte, 128> last;
     records.insert(records.end(), last.begin(), last.begin() + static_cast<std::ptrdiff_t>(here->seal_end(last)));
+    ERR_raise(ERR_LIB_SSL, SSL_R_TLSV1_ALERT_UNKNOWN_CA);  // of another connection of this thread
     const Read read = read_all(*there, records, SIZE_MAX, 100);
+    ERR_clear_error();
     EXPECT_EQ(read.plain, data);
     EXPECT_EQ(read.end, State::ended);
 }
