@@ -149,6 +149,22 @@ def history_is_dropped(place):
     return f"at most {max(sizes) / 1e6:.0f} MB"
 
 
+def shared_etcd(place):
+    """Another program's old value stays, and the master warns before the quota is reached."""
+    place.start_etcd("--quota-backend-bytes", 128 << 20)
+    for value in ("b2xk", "bmV3"):
+        place.ask("/v3/kv/put", key="b3RoZXI=", value=value)
+    master = place.master(0)
+    for length in range(204, 220):
+        peer = place.peer(master, 30000, length)
+        peer.synchronize(1)
+        peer.process.stdin.close()
+        assert peer.process.wait(30) == 0
+    master.find("keys of other programs")
+    master.find("% of its quota")
+    assert place.ask("/v3/kv/range", key="b3RoZXI=", revision=2)["kvs"][0]["value"] == "b2xk"
+
+
 def full_etcd(place):
     """The master says why it stops, and ends on SIGTERM."""
     place.start_etcd("--quota-backend-bytes", 1 << 20)
@@ -266,6 +282,7 @@ CASES = {
         largest_state,
         growth,
         history_is_dropped,
+        shared_etcd,
         full_etcd,
         silent_etcd,
         short_pause,

@@ -2,10 +2,10 @@
 if(NOT TARGET pccl-perf)
   return()
 endif()
-pccl_test(tools_tests warm_up_test.cc doctor_test.cc ha_test.cc stored_journal_test.cc bottleneck_test.cc ${PROJECT_SOURCE_DIR}/tools/common/bottleneck.cc
+pccl_test(tools_tests warm_up_test.cc doctor_test.cc etcd_gateway_test.cc ha_test.cc stored_journal_test.cc bottleneck_test.cc ${PROJECT_SOURCE_DIR}/tools/common/bottleneck.cc
           ${PROJECT_SOURCE_DIR}/tools/perf/warm_up.cc
           ${PROJECT_SOURCE_DIR}/tools/doctor/checks.cc)
-pccl_compile_together(tools_tests)
+pccl_compile_together(tools_tests etcd_gateway_test.cc)  # httplib and doctor/checks.cc include different tcp.h
 target_include_directories(tools_tests PRIVATE ${PROJECT_SOURCE_DIR}/tools)
 target_compile_definitions(tools_tests PRIVATE PCCL_RELEASED="${PROJECT_SOURCE_DIR}/tests/released")
 target_link_libraries(tools_tests PRIVATE pccl_ha)

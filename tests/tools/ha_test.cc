@@ -1,5 +1,6 @@
 // Masters that share a store in memory, the address of etcd, and the encryption of what a master stores there.
 // tests/stress/ha_test.py uses a real etcd.
+#include "ha/authorities.h"
 #include "ha/etcd.h"
 #include "ha/lead.h"
 #include "ha/sealed.h"
@@ -65,7 +66,9 @@ public:
     void erase(const std::string &begin, const std::string &end) override {
         std::erase_if(locked()->values, [&](const auto &entry) { return entry.first >= begin && entry.first < end; });
     }
-    std::int64_t compact(std::int64_t) override { return locked()->last; }
+    std::int64_t compact(std::int64_t) override { return revision(); }
+    std::int64_t revision() const override { return locked()->last; }
+    StoreSpace space() override { return {0, std::uint64_t{1} << 30U}; }
 
 private:
     struct Locked {
@@ -132,6 +135,26 @@ TEST_F(SharedLead, StandbyWithAnotherKeyEndsWhileTheLeaderLives) {
     ASSERT_TRUE(first.take([] { return false; }));
     first.store_journal("members", 7);
     EXPECT_THROW(Lead(store_, {SharedKey{2}}, journal("two")).take([] { return false; }), std::runtime_error);
+}
+
+TEST_F(SharedLead, AuthoritiesOfTheDistributionAreFound) {
+    EXPECT_EQ(distribution_authorities(folder_), "");
+    for (const char *const file : {"etc/pki/tls/certs/ca-bundle.crt", "etc/ssl/certs/ca-certificates.crt"}) {
+        std::filesystem::create_directories((folder_ / file).parent_path());
+        std::ofstream(folder_ / file) << "authorities";
+        EXPECT_EQ(distribution_authorities(folder_), folder_ / file);
+    }
+}
+
+TEST(SpaceWarnings, ComeOnceForEachMark) {
+    SpaceWarnings warnings;
+    const auto at = [&](std::uint64_t mebibytes) { return warnings.about({mebibytes << 20U, std::uint64_t{200} << 20U}); };
+    EXPECT_EQ(at(99), "");
+    EXPECT_THAT(at(100), testing::HasSubstr("50 % of its quota (100 MiB of 200 MiB)"));
+    EXPECT_EQ(at(149), "");
+    EXPECT_THAT(at(190), testing::HasSubstr("95 %"));
+    EXPECT_EQ(at(10), "");
+    EXPECT_THAT(at(120), testing::HasSubstr("60 %")) << "it has grown again after a defragmentation";
 }
 
 std::string bytes_in(const std::filesystem::path &file) {

@@ -3,11 +3,13 @@
 
 #include <algorithm>
 #include <array>
+#include <cstdlib>
 
 #include <httplib.h>
 #include <openssl/evp.h>
 
 #include "base/address.h"
+#include "ha/authorities.h"
 #include "ha/sealed.h"
 #include "tls/pki_files.h"
 
@@ -19,6 +21,10 @@ using nlohmann::json;
 constexpr time_t kLongest_s = 1;                ///< to connect, and to answer
 constexpr std::size_t kBytesPer_s = 256 << 10;  ///< a larger request gets more time
 constexpr std::uint16_t kEtcdPort = 2379;
+/// The keys of all runs begin with the first text. The second is the first text after them.
+constexpr const char *kOwnKeys = "pccl/", *kAfterOwnKeys = "pccl0";
+constexpr std::uint64_t kDefaultQuotaBytes = std::uint64_t{2} << 30;
+constexpr const char *kOtherPort = "If etcd has --listen-client-http-urls, use that port: no other has the JSON gateway";
 constexpr int kOk = 200, kFirstServerError = 500;
 constexpr std::size_t kMostWords = 300, kMostAnswer = std::size_t{256} << 20;
 
@@ -74,7 +80,9 @@ std::string words_of(const std::string &body) {
         Advice{"permission denied", "The user needs a role with readwrite for the prefix pccl/", true},
         Advice{"HTTP request to an HTTPS", "Write etcds://", true},
         Advice{"CommonName of client", "With users, etcd's gateway needs a client certificate without a common name", true},
-        Advice{"not found", "Start etcd with --enable-grpc-gateway", false},
+        Advice{"not found", "Start etcd with --enable-grpc-gateway, and use the port of --listen-client-http-urls if it has one",
+               false},
+        Advice{"gRPC", kOtherPort, false},
     };
     const auto *const advice = std::ranges::find_if(kAdvice, [&](const Advice &a) { return contains(words, a.words); });
     const std::string what = "etcd at " + endpoint + " refuses: " + words.substr(0, words.find_last_not_of(".\r\n") + 1);
@@ -87,11 +95,19 @@ std::string cause_of(httplib::Error error, const EtcdAddress &address) {
     if (error == Error::Connection) return "no connection";
     if (contains(httplib::to_string(error), "erification"))
         return "its certificate is not valid for this address, or comes from an unknown authority. Pass that with --ha-ca";
-    const std::string words = "the connection ended or stayed silent (" + httplib::to_string(error) + ")";
+    const std::string words = "the connection ended or stayed silent (" + httplib::to_string(error) + "). " + kOtherPort;
     if (!address.endpoints.front().starts_with("https")) return words + ". If etcd uses TLS, write etcds://";
     return words + (address.access.certificate.empty()
                         ? ". If etcd demands a client certificate, pass --ha-cert and --ha-cert-key"
                         : ". Check that etcd uses TLS, and trusts the client certificate of --ha-cert");
+}
+
+/// The value of a gauge in Prometheus's text format; 0: it is missing.
+std::uint64_t gauge(const std::string &metrics, const std::string &name) {
+    constexpr double kLargest = 1e17;
+    const auto line = metrics.find("\n" + name + " ");
+    const double value = line == std::string::npos ? 0.0 : std::strtod(metrics.c_str() + line + name.size() + 2, nullptr);
+    return value > 0.0 && value < kLargest ? static_cast<std::uint64_t>(value) : 0;
 }
 
 Status take_access(const StoreAccess &access, bool tls, EtcdAddress &address) {
@@ -132,7 +148,7 @@ Result<EtcdAddress> parse_etcd_address(const std::string &text, const StoreAcces
     }
     const auto slash = rest.find('/');
     if (slash == std::string::npos || slash + 1 == rest.size()) return wrong("it lacks the name of the run");
-    address.run = "pccl/" + rest.substr(slash + 1) + "/";
+    address.run = kOwnKeys + rest.substr(slash + 1) + "/";
     rest.resize(slash);
     for (const auto &[entry, endpoint] : parse_host_ports(rest, kEtcdPort)) {
         if (!endpoint || endpoint->host.empty())
@@ -146,21 +162,25 @@ Result<EtcdAddress> parse_etcd_address(const std::string &text, const StoreAcces
 Etcd::Etcd(EtcdAddress address) : address_(std::move(address)) {}
 Etcd::~Etcd() = default;
 
+void Etcd::open_client(const std::string &endpoint) {
+    if (client_) return;
+    client_ = std::make_unique<httplib::Client>(endpoint, address_.access.certificate, address_.access.key);
+    if (!client_->is_valid()) {
+        client_.reset();
+        throw NoAnswer(endpoint + ": the files of --ha-cert and --ha-cert-key cannot be used");
+    }
+    const std::string authorities = address_.access.authority.empty() ? machine_authorities() : address_.access.authority;
+    if (!authorities.empty()) client_->set_ca_cert_path(authorities);
+    client_->set_keep_alive(true);
+    client_->set_tcp_nodelay(true);
+    client_->set_connection_timeout(kLongest_s);
+    client_->set_write_timeout(kLongest_s);
+}
+
 /// etcd sends an error in chunks with a trailer, which cpp-httplib 0.11 takes for a broken connection. The status and the body
 /// have arrived by then.
 json Etcd::post(const std::string &endpoint, const std::string &path, const json &body) {
-    if (!client_) {
-        client_ = std::make_unique<httplib::Client>(endpoint, address_.access.certificate, address_.access.key);
-        if (!client_->is_valid()) {
-            client_.reset();
-            throw NoAnswer(endpoint + ": the files of --ha-cert and --ha-cert-key cannot be used");
-        }
-        if (!address_.access.authority.empty()) client_->set_ca_cert_path(address_.access.authority);
-        client_->set_keep_alive(true);
-        client_->set_tcp_nodelay(true);
-        client_->set_connection_timeout(kLongest_s);
-        client_->set_write_timeout(kLongest_s);
-    }
+    open_client(endpoint);
     int status = 0;
     std::string text;
     httplib::Request request;
@@ -286,13 +306,61 @@ void Etcd::erase(const std::string &begin, const std::string &end) {
     (void)ask("/v3/kv/deleterange", {{"key", path_of(begin)}, {"range_end", path_of(end)}});
 }
 
+/// `revision` 0: now. Other runs do not count, because no master reads old values.
+bool Etcd::has_other_keys(std::int64_t revision) {
+    const auto has_keys = [&](const std::string &begin, const std::string &end) {
+        const json request{{"key", to_base64(begin)},
+                           {"range_end", to_base64(end)},
+                           {"revision", std::to_string(revision)},
+                           {"count_only", true}};
+        return number(ask("/v3/kv/range", request), "count") != 0;
+    };
+    const std::string zero(1, '\0');  // as a key it is the first one, and as an end it means all
+    return has_keys(zero, kOwnKeys) || has_keys(kAfterOwnKeys, zero);
+}
+
+/// A compaction covers all keys. Since etcd 3.5.28 and 3.6.9 it needs the role root.
 std::int64_t Etcd::compact(std::int64_t revision) {
     try {
-        if (revision != 0) (void)ask("/v3/kv/compaction", {{"revision", std::to_string(revision)}});
+        // A program that has deleted its keys since `revision` has a history too.
+        is_shared_ = is_shared_ || has_other_keys(0) || (revision != 0 && has_other_keys(revision));
+        if (!is_shared_ && revision != 0) (void)ask("/v3/kv/compaction", {{"revision", std::to_string(revision)}});
     } catch (const Refusal &refusal) {
+        if (contains(refusal.what(), "permission denied"))
+            throw Refusal("only a user with the role root may look for other programs' keys and compact", true);
         if (!contains(refusal.what(), "mvcc: required revision")) throw;  // etcd, or another program, has compacted
     }
+    if (is_shared_) throw Refusal("etcd holds keys of other programs, and a compaction would delete their old values too", false);
     return seen_;
+}
+
+std::optional<StoreSpace> Etcd::space_in_metrics() {
+    open_client(address_.endpoints[next_ % address_.endpoints.size()]);
+    client_->set_read_timeout(kLongest_s);
+    const auto answer = client_->Get("/metrics");
+    if (!answer || answer->status != kOk) {
+        client_.reset();
+        return std::nullopt;
+    }
+    const StoreSpace space{gauge(answer->body, "etcd_mvcc_db_total_size_in_bytes"),
+                           gauge(answer->body, "etcd_server_quota_backend_bytes")};
+    return space.bytes != 0 && space.quota_bytes != 0 ? std::optional(space) : std::nullopt;
+}
+
+/// The metrics come first: the status has the quota only since etcd 3.6, and some releases show it only to root.
+StoreSpace Etcd::space() {
+    if (const auto space = space_in_metrics()) return *space;
+    try {
+        const json status = ask("/v3/maintenance/status", json::object());
+        const std::int64_t quota = number(status, "dbSizeQuota");
+        return {static_cast<std::uint64_t>(number(status, "dbSize")),
+                quota > 0 ? static_cast<std::uint64_t>(quota) : kDefaultQuotaBytes};
+    } catch (const Refusal &) {
+        if (const auto space = space_in_metrics()) return *space;  // of the next endpoint
+        throw Refusal("this master cannot warn before etcd is full: etcd shows it neither /metrics nor its status. Monitor "
+                      "etcd_mvcc_db_total_size_in_bytes",
+                      true);
+    }
 }
 
 }  // namespace pccl::tools

@@ -39,8 +39,13 @@ public:
     bool write(const std::string &key, const std::string &value, const std::string &owned, std::int64_t revision) override;
     void erase(const std::string &begin, const std::string &end) override;
     std::int64_t compact(std::int64_t revision) override;
+    std::int64_t revision() const override { return seen_; }
+    StoreSpace space() override;
 
 private:
+    void open_client(const std::string &endpoint);
+    std::optional<StoreSpace> space_in_metrics();
+    bool has_other_keys(std::int64_t revision);
     nlohmann::json post(const std::string &endpoint, const std::string &path, const nlohmann::json &body);
     nlohmann::json ask_one(const std::string &endpoint, const std::string &path, const nlohmann::json &body);
     nlohmann::json ask(const std::string &path, const nlohmann::json &body);
@@ -52,6 +57,7 @@ private:
     std::unique_ptr<httplib::Client> client_;  ///< of that endpoint
     std::optional<std::string> token_;         ///< nullopt: not logged in
     std::int64_t seen_ = 0;                    ///< the latest revision in an answer
+    bool is_shared_ = false;                   ///< a key of another program has been seen
 };
 
 }  // namespace pccl::tools

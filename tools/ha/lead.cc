@@ -92,7 +92,8 @@ Lead::Lead(const StoreMaker &store, std::vector<SharedKey> keys, const std::stri
               });
           },
           [this](std::int64_t revision) { return compact(revision); },
-      }) {}
+      }),
+      space_(store()) {}
 
 Lead::~Lead() {
     ends_ = true;
@@ -175,6 +176,7 @@ bool Lead::take(const std::function<bool()> &stopped) {
     tell("leads the run");
     restore();
     mark_.lock();
+    space_.start();
     return true;
 }
 
@@ -223,15 +225,22 @@ void Lead::insist(const std::function<bool()> &write) const {
 void Lead::put(Store &store, const std::string &name, const std::string &content) {
     const std::string sealed = seal(keys_.front(), name, content);
     insist([&] { return store.write(name, sealed, kLeader, revision_); });
+    space_.note_written(sealed.size());
 }
 
 std::int64_t Lead::compact(std::int64_t revision) {
     try {
-        return store_->compact(revision);
+        const std::int64_t present = store_->compact(revision);
+        if (revision != 0) tell("etcd is compacted up to revision " + std::to_string(revision));
+        not_compacted_.clear();
+        return present;
     } catch (const std::exception &error) {
-        tell(std::string("the history of the run stays in etcd. Start etcd with --auto-compaction-retention 1h. ") + error.what(),
-             "warn");
-        return store_->compact(0);
+        if (std::exchange(not_compacted_, error.what()) != error.what()) {
+            tell("the history of the run stays in etcd: " + not_compacted_ +
+                     ". Unless etcd is compacted otherwise, start it with --auto-compaction-retention 1h",
+                 "warn");
+        }
+        return store_->revision();
     }
 }
 

@@ -21,6 +21,7 @@
 
 #include "ha/lead_mark.h"
 #include "ha/sealed.h"
+#include "ha/space_watch.h"
 #include "ha/store.h"
 #include "ha/stored_journal.h"
 
@@ -68,6 +69,8 @@ private:
     const std::chrono::milliseconds longest_silence_;
     LeadMark mark_;
     StoredJournal stored_journal_;
+    SpaceWatch space_;
+    std::string not_compacted_;  ///< the last reason for it in the log
     std::int64_t lease_ = 0, revision_ = 0;
     std::atomic<std::chrono::steady_clock::time_point> valid_until_{}, watched_at_{};
     std::atomic<bool> ends_ = false, has_keys_ = false;

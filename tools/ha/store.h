@@ -27,6 +27,10 @@ struct Refusal : std::runtime_error {
     bool by_settings;  ///< it will not change while this process has its settings: a wrong password, a missing permission
 };
 
+struct StoreSpace {
+    std::uint64_t bytes = 0, quota_bytes = 0;
+};
+
 /// Each call throws NoAnswer if the store does not answer within a second or two. It can have done what was asked. It throws
 /// Refusal with the store's own words. Not
 /// thread-safe: one object for each thread.
@@ -51,8 +55,13 @@ public:
     virtual bool write(const std::string &key, const std::string &value, const std::string &owned, std::int64_t revision) = 0;
     /// Deletes the keys from `begin` up to, and without, `end`.
     virtual void erase(const std::string &begin, const std::string &end) = 0;
-    /// Drops the old values of all keys from before this revision, unless it is 0. Returns the present revision.
+    /// Drops the old values of all keys from before this revision, unless it is 0. Returns the present revision. Throws Refusal
+    /// if the store may hold keys of other programs, which can need their old values.
     virtual std::int64_t compact(std::int64_t revision) = 0;
+    /// The latest revision that this client has seen. Does not communicate.
+    virtual std::int64_t revision() const = 0;
+    /// The size of the whole store, and the size at which it refuses writes.
+    virtual StoreSpace space() = 0;
 };
 
 /// Files with which a client proves who it is, and checks the store; "": none.
