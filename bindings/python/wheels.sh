@@ -77,6 +77,7 @@ else
         environment "$CONDA_TARGET" "$platform" 'openssl>=3.1,<4' 'libsqlite!=3.53.4' libuv zstd ncurses zlib  # 3.1 uses VAES; 3.53.4 for ARM needs ICU
         highway "$CONDA_TARGET"
         CONDA_LIBRARIES="$build/conda/$CONDA_TARGET"
+        "$build/venv/bin/python" "$root/bindings/python/relocate.py" "$CONDA_LIBRARIES"
         mkdir -p "$CONDA_LIBRARIES/static"
         ln -sf "$("$CONDA_TOOLS/bin/$CONDA_TARGET-conda-linux-gnu-g++" -print-file-name=libstdc++.a)" "$CONDA_LIBRARIES/static/"
         AUDITWHEEL_LD_LIBRARY_PATH="$CONDA_LIBRARIES/lib"
