@@ -163,6 +163,8 @@ typedef enum pcclNonFinite_t {
  * calls this function, on the thread that is inside a call of the trainer. All processes of an island meet in it, and call it in
  * the same order.
  *
+ * Under `pccl-run`, it is also called about twice a second, at the same steps in all processes.
+ *
  * With `quorum`, it is called at every step, and by a thread of the trainer between steps, one call at a time. It then needs a
  * channel that the program does not use. It must return an error once the island ends, because pcclDestroyTrainer waits for it.
  *
@@ -350,8 +352,8 @@ typedef struct pcclTrainerStatus_t {
 /** A non-finite contribution was left out, or a non-finite average was not applied. See `non_finite_rounds` and the fields after
  * it. */
 #define PCCL_TRAINER_NON_FINITE 64U
-/** An operator has asked this peer to leave. It has made this outer step, holds the outer parameters, and has left the run: end
- * the program. */
+/** An operator or `pccl-run` has asked this peer to leave. It holds the outer parameters, and has left the run: end the program.
+ * It leaves after an outer step, or within a round if its machine goes away before that step. */
 #define PCCL_TRAINER_LEFT 128U
 /** Rounds were made without this program, because it was late (`quorum`). Its steps since its last contribution are not lost. */
 #define PCCL_TRAINER_MISSED_ROUND 256U

@@ -242,6 +242,7 @@ Status Trainer::join() {
     const FloatMode mode;  // for values that must be equal at all peers: norms, penalties, averages of weights
     if (closed_) return closed_error();
     if (joined_) return Error{pcclInvalidUsage, "the trainer has joined already"};
+    deadline_.stop();
     interrupted_ = departed_ = false;
     status_.events = 0;
     if (method_.is_local()) {
@@ -259,9 +260,15 @@ Status Trainer::join() {
     if (std::exchange(has_failed_, false) && ever_joined_ && consensus_.is_single_process() && collectives_->connected())
         PCCL_TRY(collectives_->disconnect());
     consensus_.begin();
+    watch_deadline();
     Status outcome = enter();
     if (outcome) outcome = check_parts_agree();
-    return leave(consensus_.conclude(std::move(outcome)));
+    if (outcome) outcome = agree_to_watch_deadline();
+    outcome = leave(consensus_.conclude(std::move(outcome)));
+    if (outcome) return outcome;
+    deadline_.stop();
+    if (!deadline_.has_passed()) return outcome;
+    return Error{pcclInvalidUsage, "this peer has not joined the run, because its machine goes away. End the program"};
 }
 
 /// Each group of an island elects its part of the model by itself.
@@ -407,9 +414,19 @@ Status Trainer::step(bool end_round) {
         return Error{pcclInvalidUsage, "pcclTrainerEndRound cannot be combined with `quorum`, which ends rounds. Call "
                                        "pcclTrainerStep instead, or clear `quorum`"};
     status_.events = 0;
+    const bool may_write = !std::exchange(departure_.program_rests, false) || end_round;
+    deadline_.step_begins();
+    if (may_write) look_at_deadline();
+    const Status outcome = make_step(end_round);
+    deadline_.step_ends((status_.events & PCCL_TRAINER_OUTER_STEP) != 0);
+    return !outcome && deadline_.has_passed() ? depart_at_deadline(may_write) : outcome;
+}
+
+Status Trainer::make_step(bool end_round) {
     PCCL_TRY(leave(attend()));
     PCCL_TRY(leave(await_host_parameters(parameters_, config_.stream)));
-    const bool together = end_round || is_known_due();  // otherwise this step contains nothing that an island must agree on
+    const bool is_due_anyway = end_round || is_known_due();
+    const bool together = is_due_anyway || departure_.is_next;  // otherwise an island need not agree on this step's outcome
     // The other events of missed rounds belong to the step that changes the parameters.
     status_.events = together ? std::exchange(missed_events_, 0U) : missed_events_ & PCCL_TRAINER_MISSED_ROUND;
     const Busy busy(*this);
@@ -417,10 +434,12 @@ Status Trainer::step(bool end_round) {
     if (outcome && together) outcome = arithmetic_->wait();
     if (status_.events & PCCL_TRAINER_OUTER_STEP)
         collectives_->show(trainer_tags::kOuterStep, static_cast<double>(state_.counters.outer_steps));
-    if (!together) return leave(std::move(outcome));
-    bool leaves = may_depart() && collectives_->leave_requested();
+    if (!together) return leave(outcome ? ask_island_about_deadline() : std::move(outcome));
+    const bool within_round = !is_due_anyway || !may_depart();
+    bool leaves =
+        departure_.is_next || (may_depart() && collectives_->leave_requested()) || deadline_.comes_before(steps_to_outer_step());
     outcome = leave(consensus_.conclude(std::move(outcome), leaves));
-    return outcome && leaves ? depart() : outcome;
+    return outcome && leaves ? depart(within_round) : outcome;
 }
 
 Status Trainer::without_program(const std::function<Status()> &round) {
@@ -432,15 +451,6 @@ Status Trainer::without_program(const std::function<Status()> &round) {
     missed_events_ |= std::exchange(status_.events, events);
     status_.blocked_s = blocked;  // the program did not wait
     return outcome;
-}
-
-/// Ends training as finish() does, and leaves the run, so that the others do not wait for this peer.
-Status Trainer::depart() {
-    PCCL_TRY(end_training());
-    departed_ = true;
-    status_.events |= PCCL_TRAINER_LEFT;
-    pcclLogWarning("this peer has left the run after an outer step, because an operator asked it to");
-    return collectives_->disconnect();
 }
 
 Status Trainer::advance_or_rejoin(bool end_round) {
@@ -462,9 +472,11 @@ Status Trainer::finish(bool last_round) {
     if (!joined_)
         return Error{pcclInvalidUsage, "this peer is not in the run, so there is nothing to finish. Call pcclTrainerJoin first"};
     status_.events = 0;
-    PCCL_TRY(leave(attend()));
+    Status outcome = attend();
+    if (!outcome) return deadline_.has_passed() ? depart_at_deadline(true) : leave(std::move(outcome));
     const Busy busy(*this);
-    Status outcome = end_training(last_round);
+    outcome = end_training(last_round);
+    if (!outcome && deadline_.has_passed()) return depart_at_deadline(true);
     if (is_cut_off(outcome) && config_.rejoin_ms != 0 && !interrupted_) {  // the others may have ended, so it does not join again
         pcclLogWarning(("this peer is out of the run, and finishes alone with its last outer step: " + outcome.what()).c_str());
         abandon();
@@ -481,6 +493,7 @@ void Trainer::note_finished() {
 
 void Trainer::close() {
     if (std::exchange(closed_, true)) return;
+    deadline_.stop();
     interrupted_ = true;
     stop();
     membership_->close();
@@ -503,6 +516,7 @@ Status Trainer::start_at(std::uint64_t inner_steps) {
 Status Trainer::end_training(bool last_round) {
     Status outcome = consensus_.conclude(last_round ? conclude_with_last_round() : conclude());
     joined_ = false;
+    if (outcome) deadline_.stop();
     if (outcome) membership_->retire();
     if (outcome) method_.is_local() ? take_parameters() : publish_all();
     return outcome ? arithmetic_->wait() : outcome;

@@ -20,6 +20,7 @@
 #include "train/method.h"
 #include "train/run/collectives.h"
 #include "train/run/island_consensus.h"
+#include "train/run/leave_deadline.h"
 #include "train/run/run_membership.h"
 #include "train/state/layout.h"
 #include "train/state/outer_state.h"
@@ -75,6 +76,8 @@ public:
     Status check_process() const;
     pcclTrainerStatus_t status() const;
     /// True if the next step may read and write the parameters. The step keeps to the last answer.
+    bool next_step_is_due();
+    /// As next_step_is_due(), without regard to a deadline for leaving the run.
     virtual bool is_due() { return true; }
 
     /// While it exists, the program uses the trainer, and no round is made without it (attendance.h). For all functions above
@@ -128,6 +131,8 @@ protected:
     virtual bool is_known_due() const { return true; }
     /// False if an operator's request to leave has to wait for the end of the round.
     virtual bool may_depart() const { return true; }
+    /// The inner steps until the next outer step, including the one that makes it.
+    virtual std::uint64_t steps_to_outer_step() const { return 1; }
     /// True while a round is made that leaves the program's parameters alone.
     virtual bool is_absent() const { return false; }
     virtual void begin_use() const {}
@@ -179,6 +184,7 @@ private:
     Status open_on_host(OuterState &host) const;
     std::string not_finite_in_state() const;
     Status leave(Status outcome);
+    Status make_step(bool end_round);
     Status advance_or_rejoin(bool end_round);
     Status end_training(bool last_round = false);
     Status write(const std::string &path, const OwnState *own) const;
@@ -192,7 +198,20 @@ private:
     Status join_guarded(SyncResult &result, bool usable);
     Result<bool> restore_own_state() override;
     Status rebuild_outer_state();
-    Status depart();
+
+    // In trainer_departure.cc.
+    void watch_deadline();
+    Status agree_to_watch_deadline();
+    void look_at_deadline();
+    Status ask_island_about_deadline();
+    Status depart(bool within_round);
+    Status depart_at_deadline(bool may_write);
+
+    struct Departure {
+        bool is_next = false;                 ///< the next step leaves the run, in all processes of an island
+        bool program_rests = false;           ///< the program has learnt that the next step leaves its parameters alone
+        std::uint64_t steps_to_question = 0;  ///< of an island about its deadline; 0: none of its processes can have one
+    };
 
     std::string description_, state_file_;
     std::vector<std::string> definition_;  ///< names of the shared state
@@ -209,6 +228,8 @@ private:
     bool departed_ = false;              ///< an operator has asked this peer to leave, and it has left
     std::atomic<bool> busy_{false};      ///< a call that may block is running
     std::atomic<std::thread::id> busy_thread_;
+    Departure departure_;
+    LeaveDeadline deadline_;  ///< last, because its thread uses the other members
 
     friend class Busy;
 };

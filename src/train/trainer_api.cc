@@ -166,7 +166,7 @@ pcclResult_t pcclTrainerStartAt(pcclTrainer_t *trainer, uint64_t inner_steps) {
 pcclResult_t pcclTrainerIsDue(const pcclTrainer_t *trainer, bool *due_out) {
     return with(trainer, [&](Trainer &t) -> Status {
         if (!due_out) return invalid("due_out is NULL");
-        *due_out = t.is_due();
+        *due_out = t.next_step_is_due();
         return {};
     });
 }

@@ -308,3 +308,16 @@ def test_first_peer_of_lightning_has_the_batches_of_the_program_alone(run, tmp_p
         program.train()
         seen.append(program.net.seen)
     assert seen[0] == seen[1] and len(seen[0]) == 23
+
+
+@every_framework
+def test_deadline_of_a_notice_ends_training_within_a_round(run, tmp_path, monkeypatch, kind):
+    monkeypatch.setenv("PCCL_LEAVE_FILE", str(tmp_path / "leave"))
+
+    def notice(step, participant):
+        if step == 5:
+            (tmp_path / "leave").write_text("leave\nby 0\n")
+            until(lambda: not pccl.read_status(run.at["master"])["members"])
+
+    program = kind(tmp_path, run.at, steps=30, after=notice)
+    assert program.train() < 8 and program.participant.status.left

@@ -71,6 +71,9 @@ private:
     Status attend() override;
     bool is_known_due() const override;
     bool may_depart() const override { return !attendance_ || round_steps_ == 0; }
+    std::uint64_t steps_to_outer_step() const override {
+        return rounds_->end(state_.counters.inner_steps + 1) - state_.counters.inner_steps;
+    }
     bool is_absent() const override { return participation_.is_absent(); }
     void begin_use() const override;
     void end_use() const override;

@@ -1,6 +1,7 @@
 // See train/run/collectives.h.
 #include "train/run/collectives.h"
 
+#include <cstdlib>
 #include <cstring>
 
 #include "api/trainer_calls.h"
@@ -22,6 +23,7 @@ public:
         pcclReduceOptionsInit(&options_);
         if (options) std::memcpy(&options_, options, std::min(options->struct_size, sizeof options_));
         options_.struct_size = sizeof options_;
+        if (const char *const file = std::getenv("PCCL_LEAVE_FILE")) leave_file_ = file;
     }
 
     bool connected() override {
@@ -105,6 +107,7 @@ public:
         bool requested = false;
         return pcclIsLeaveRequested(comm_, &requested) == pcclSuccess && requested;
     }
+    std::string leave_file() override { return leave_file_; }
     void finished() override {
         if (comm_) api::finish_training(comm_);
     }
@@ -118,6 +121,7 @@ private:
     std::unique_ptr<PointToPoint> point_to_point_;
     pcclReduceOptions_t options_{};
     api::KnownChecksums known_;
+    std::string leave_file_;
 };
 
 }  // namespace

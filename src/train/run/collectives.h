@@ -5,6 +5,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <string>
 
 #include <pccl/collectives.h>
 #include <pccl/pccl.h>
@@ -47,7 +48,8 @@ struct ReduceReport {
     std::uint64_t rx_bytes = 0;
 };
 
-/// Each function does the same as the call of that name in pccl.h. launch, await and abort are thread-safe.
+/// Each function does the same as the call of that name in pccl.h. connected, launch, await, abort and disconnect are
+/// thread-safe.
 class Collectives {
 public:
     virtual ~Collectives() = default;
@@ -70,6 +72,8 @@ public:
     virtual void abort() = 0;
     /// An operator has asked this peer to leave the run.
     virtual bool leave_requested() { return false; }
+    /// The file that can name a deadline for that (base/leave_file.h); "": there is none.
+    virtual std::string leave_file() { return {}; }
     /// Tells the master that this peer has trained to the end.
     virtual void finished() {}
     virtual Status disconnect() { return {}; }

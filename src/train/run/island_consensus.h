@@ -27,7 +27,8 @@ public:
         size,
         catching_up,
         founding,
-        step
+        step,
+        deadline
     };
 
     IslandConsensus(pcclIslandConsensus_t agree, void *context) : agree_(agree), context_(context) {}

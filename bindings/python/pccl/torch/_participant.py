@@ -366,10 +366,10 @@ class Participant:
         method = self.method
         leaves, method._leaves = method._leaves, False
         try:
-            method.finish(last_round=True)
+            has_left = method.finish(last_round=True).left
             tensors = method._model.persistent_buffers() + self._iterates.copies()
             is_last = self.total_steps is not None and self.steps >= self.total_steps
-            if self._entry is not None:
+            if self._entry is not None and not has_left:
                 _ending.make_equal(self._entry, tensors, self.steps, _WAIT_AT_END_S if is_last else _WAIT_AT_EARLY_END_S)
         finally:
             method._leaves = leaves

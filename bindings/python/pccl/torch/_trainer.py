@@ -92,7 +92,7 @@ class TrainerStatus:
     non_finite: bool
     """A contribution was not finite and was left out, or an average was not and was not applied."""
     left: bool
-    """An operator has asked this peer to leave. It holds the outer parameters and has left the run: end the program."""
+    """An operator or `pccl-run` has asked this peer to leave. It holds the outer parameters and has left the run: end the program."""
     missed_round: bool
     """Rounds were made without this program, because it was late (`quorum`). Its steps are part of its next contribution."""
     lineage: int = 0
@@ -573,7 +573,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     def _lead(self, status: TrainerStatus, rests: bool) -> None:
         """Sends the other replicas the result of a call and the parameters."""
         assert self._island is not None
-        word = _CHANGED if not rests else _STATUS_ONLY if status.missed_round else _IDLE
+        word = _CHANGED if not rests else _STATUS_ONLY if status.missed_round or status.left else _IDLE
         self._island.share(torch.tensor([word], device="cpu"))
         if word != _IDLE:
             self._island.share_object(status)

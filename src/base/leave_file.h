@@ -1,0 +1,28 @@
+// The content of the file with which pccl-run asks a peer to leave the run (PCCL_LEAVE_FILE).
+//
+// The file's existence is the request. A line "by MS" adds the time at which the peer must have left, in milliseconds of Unix
+// time. Writers replace the file as a whole, because a part of that number would be a time in the past.
+#pragma once
+
+#include <chrono>
+#include <cstdint>
+#include <istream>
+#include <optional>
+#include <string>
+
+namespace pccl {
+
+using LeaveTime = std::chrono::sys_time<std::chrono::milliseconds>;
+
+inline std::string leave_file_text(LeaveTime by) { return "leave\nby " + std::to_string(by.time_since_epoch().count()) + "\n"; }
+
+/// Nullopt: the request has no deadline.
+inline std::optional<LeaveTime> read_leave_time(std::istream &file) {
+    constexpr std::int64_t kLatest_ms = std::int64_t{1} << 43U;  // the year 2248; later times overflow as nanoseconds
+    std::string request, key;
+    std::int64_t time_ms = 0;
+    if (!(file >> request >> key >> time_ms) || key != "by" || time_ms < 0 || time_ms > kLatest_ms) return std::nullopt;
+    return LeaveTime(std::chrono::milliseconds(time_ms));
+}
+
+}  // namespace pccl

@@ -1,0 +1,91 @@
+// How a Trainer leaves the run on request: after an outer step, or within a round if its machine goes away before that.
+//
+// Guarantee: the inner steps of a round that has not ended reach no average. The members see a peer that has left, not a lost
+// one.
+#include "train/trainer.h"
+
+#include <algorithm>
+#include <chrono>
+#include <utility>
+
+#include <pccl/extend.h>
+
+namespace pccl::train {
+namespace {
+
+/// Between two outer steps, the processes of an island ask each other about this often whether they must leave.
+constexpr std::chrono::milliseconds kIslandAsksEvery{500};
+
+}  // namespace
+
+void Trainer::watch_deadline() {
+    departure_ = {};
+    deadline_.watch(collectives_->leave_file(), [this] {
+        interrupted_ = true;  // the trainer must not join again
+        if (busy_ || collectives_->connected()) static_cast<void>(collectives_->disconnect());
+    });
+}
+
+/// One machine of an island can run under pccl-run while the others do not.
+Status Trainer::agree_to_watch_deadline() {
+    if (consensus_.is_single_process()) return {};
+    bool watched = deadline_.is_watched();
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::deadline, watched));
+    departure_.steps_to_question = watched ? 1 : 0;
+    return {};
+}
+
+bool Trainer::next_step_is_due() {
+    look_at_deadline();
+    const bool due = is_due() || departure_.is_next || (joined_ && deadline_.has_passed());
+    departure_.program_rests = !due;
+    return due;
+}
+
+/// Before a step. A single process needs no agreement, so it can leave in that step.
+void Trainer::look_at_deadline() {
+    if (!deadline_.is_watched() || !joined_ || !consensus_.is_single_process()) return;
+    if (deadline_.comes_before(steps_to_outer_step())) departure_.is_next = true;
+}
+
+/// After a step in which the island has agreed on nothing else. The smallest value wins: 1 to leave at the next step, and
+/// otherwise one more than the number of steps until the next question.
+Status Trainer::ask_island_about_deadline() {
+    if (departure_.steps_to_question == 0 || --departure_.steps_to_question != 0) return {};
+    std::uint64_t value = deadline_.comes_before(steps_to_outer_step()) ? 1 : 1 + deadline_.steps_in(kIslandAsksEvery);
+    PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::deadline, value));
+    departure_.is_next = value == 1;
+    departure_.steps_to_question = std::max<std::uint64_t>(value - 1, 1);
+    return {};
+}
+
+/// Ends training as finish() does, and leaves the run, so that the others do not wait for this peer.
+Status Trainer::depart(bool within_round) {
+    PCCL_TRY(end_training());
+    departed_ = true;
+    status_.events |= PCCL_TRAINER_LEFT;
+    pcclLogWarning(within_round ? "this peer has left the run within a round, because its machine goes away before the round "
+                                  "ends. Its inner steps since the last outer step are discarded"
+                                : "this peer has left the run after an outer step, because it was asked to");
+    return collectives_->disconnect();
+}
+
+/// The deadline has ended a call, or has come between two calls. The outer state is that of the last complete outer step.
+Status Trainer::depart_at_deadline(bool may_write) {
+    deadline_.stop();
+    PCCL_TRY(collectives_->disconnect());
+    abandon();
+    interrupted_ = joined_ = has_failed_ = false;
+    departed_ = true;
+    status_.events |= PCCL_TRAINER_LEFT;
+    pcclLogWarning("this peer has left the run at its deadline, because its machine goes away. Its inner steps since the last "
+                   "outer step are discarded");
+    if (!may_write) return {};
+    set_world_size(1);
+    PCCL_TRY(conclude());
+    membership_->retire();
+    publish_all();
+    return arithmetic_->wait();
+}
+
+}  // namespace pccl::train
