@@ -23,6 +23,7 @@
 #include <CLI/CLI.hpp>
 
 #include "base/fd.h"
+#include "base/leave_file.h"
 #include "base/time.h"
 #include "common/child.h"
 #include "common/command_line.h"
@@ -44,9 +45,9 @@ A program that fails is started again, after a delay that doubles with each fail
 not started again.
 
 On SIGTERM, and when --notice reports that the machine will go away, the program is asked to leave the run: a trainer does so after
-its next outer step, and other programs see it in `leave_requested` (pcclIsLeaveRequested). If it still runs when the time of --grace
-is over, or at a second SIGTERM, it is killed. systemd and Slurm send SIGTERM to all processes at once; a peer takes it for the same
-request. Processes that the program leaves behind are ended.
+its next outer step, or within the round if that step would come too late. Other programs see the request in `leave_requested`
+(pcclIsLeaveRequested). If the program still runs when the time of --grace is over, or at a second SIGTERM, it is killed. systemd and
+Slurm send SIGTERM to all processes at once; a peer takes it for the same request. Processes that the program leaves behind are ended.
 
 Examples:
   PCCL_MASTER=pccl://10.0.0.1:48148/K1... pccl-run python train.py --lr 0.1
@@ -60,11 +61,13 @@ constexpr milliseconds kLook{200}, kLookForOrphans{20};
 constexpr seconds kOrphanGrace{3};
 /// A program that ran for this long has not failed at its start.
 constexpr seconds kSettled{60};
+/// A program gets this time to save and to end after it has left the run, but at most a third of the time until its deadline.
+constexpr seconds kTimeToEnd{10};
 constexpr std::uint32_t kReportLimit_ms = 3000;
 
 struct Options {
     std::string master, token_file, notice;
-    std::string delay = "1s", longest_delay = "1m", grace = "2m", notice_every = "5s";
+    std::string delay = "1s", longest_delay = "1m", grace = "2m", notice_every = "1s";
     int failures = 10;
     bool quiet = false;
     std::vector<std::string> command;
@@ -98,7 +101,13 @@ public:
     }
     LeaveFile(const LeaveFile &) = delete;
     LeaveFile &operator=(const LeaveFile &) = delete;
-    void create() const { std::ofstream(path()) << "leave\n"; }
+    /// Creates or replaces the file. The peer has this time to leave.
+    void write(Clock::duration time) const {
+        const auto by = std::chrono::time_point_cast<milliseconds>(std::chrono::system_clock::now() + time);
+        std::ofstream(path() + ".new") << pccl::leave_file_text(by);
+        std::error_code ignored;  // the grace still ends the program
+        std::filesystem::rename(path() + ".new", path(), ignored);
+    }
 
 private:
     std::string path() const { return folder_ + "/leave"; }
@@ -172,7 +181,9 @@ private:
 
     /// Begins the grace when the program must leave.
     bool grace_is_over() {
-        if (!leaving() && (ends > 0 || noticed()))
+        const bool goes_away = noticed();  // also after SIGTERM: a cloud shuts the machine down as it gives notice
+        if (goes_away) leave_before(std::min(notice_.deadline(), Clock::now() + duration(options_.grace)));
+        if (!leaving() && (ends > 0 || goes_away))
             leave(ends > 0 ? "this machine ends it (SIGTERM)" : "this machine will go away");
         return leaves_at_ && (ends > 1 || Clock::now() - *leaves_at_ >= duration(options_.grace));
     }
@@ -210,9 +221,16 @@ private:
         return given;
     }
 
+    void leave_before(Clock::time_point deadline) {
+        if (deadline >= deadline_) return;
+        deadline_ = deadline;
+        const Clock::duration left = std::max(deadline - Clock::now(), Clock::duration::zero());
+        leave_file_.write(left - std::min<Clock::duration>(left / 3, kTimeToEnd));
+    }
+
     void leave(const std::string &why) {
         leaves_at_ = Clock::now();
-        leave_file_.create();
+        leave_before(*leaves_at_ + duration(options_.grace));
         report(program() + " is asked to leave the run, because " + why);
     }
 
@@ -235,6 +253,7 @@ private:
     const Options &options_;
     LeaveFile leave_file_;
     std::optional<Clock::time_point> leaves_at_;
+    Clock::time_point deadline_ = Clock::time_point::max();  ///< of the program
     Notice notice_;
     int interrupts_passed_ = 0;
 };

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <array>
 #include <cstdlib>
+#include <ctime>
 #include <stdexcept>
 
 #include <httplib.h>
@@ -13,7 +14,11 @@ namespace pccl::tools {
 namespace {
 
 constexpr time_t kLongest_s = 2;
-constexpr int kOk = 200, kNotFound = 404;
+constexpr int kOk = 200, kUnauthorized = 401, kNotFound = 404;
+constexpr std::chrono::seconds kAwsWarning{120};
+
+using nlohmann::json;
+using Answer = std::optional<CloudNotice>;
 
 const std::string &body_of(const httplib::Result &answer) {
     if (!answer) throw std::runtime_error("no answer (" + httplib::to_string(answer.error()) + ")");
@@ -21,37 +26,57 @@ const std::string &body_of(const httplib::Result &answer) {
     return answer->body;
 }
 
+/// The time in UTC that a field of an object has; nullopt if it has none in this format.
+std::optional<std::chrono::system_clock::time_point> time_in(const json &object, const char *field, const char *format) {
+    constexpr int kLastYear = 2200 - 1900;  // later times overflow as nanoseconds
+    if (!object.contains(field) || !object.at(field).is_string()) return std::nullopt;
+    std::tm time{};
+    if (!::strptime(object.at(field).get_ref<const std::string &>().c_str(), format, &time)) return std::nullopt;
+    if (time.tm_year < 0 || time.tm_year > kLastYear) return std::nullopt;
+    return std::chrono::system_clock::from_time_t(::timegm(&time));
+}
+
 /// https://docs.aws.amazon.com/AWSEC2/latest/UserGuide/spot-instance-termination-notices.html
-bool aws(httplib::Client &service) {
+/// The answer with a token does not reach a container if the instance has the hop limit 1. AWS's clients then ask without one.
+Answer aws(httplib::Client &service) {
     const auto token = service.Put("/latest/api/token", {{"X-aws-ec2-metadata-token-ttl-seconds", "60"}}, "", "text/plain");
-    const auto action =
-        service.Get("/latest/meta-data/spot/instance-action", httplib::Headers{{"X-aws-ec2-metadata-token", body_of(token)}});
-    return !(action && action->status == kNotFound) && !body_of(action).empty();
+    httplib::Headers headers;
+    if (token && token->status == kOk) headers.emplace("X-aws-ec2-metadata-token", token->body);
+    const auto action = service.Get("/latest/meta-data/spot/instance-action", headers);
+    if (!token && action && action->status == kUnauthorized) {
+        throw std::runtime_error(
+            "it demands a token, and its answer with the token does not arrive. In a container, raise the hop "
+            "limit: aws ec2 modify-instance-metadata-options --http-put-response-hop-limit 2");
+    }
+    if ((action && action->status == kNotFound) || body_of(action).empty()) return std::nullopt;
+    return CloudNotice{kAwsWarning, time_in(json::parse(action->body, nullptr, false), "time", "%Y-%m-%dT%H:%M:%SZ")};
 }
 
 /// https://cloud.google.com/compute/docs/instances/create-use-spot#detect-preemption
-bool gcp(httplib::Client &service) {
+Answer gcp(httplib::Client &service) {
     const httplib::Headers headers{{"Metadata-Flavor", "Google"}};
-    return body_of(service.Get("/computeMetadata/v1/instance/preempted", headers)).starts_with("TRUE");
+    if (!body_of(service.Get("/computeMetadata/v1/instance/preempted", headers)).starts_with("TRUE")) return std::nullopt;
+    return CloudNotice{kShortestWarning, std::nullopt};
 }
 
 /// https://learn.microsoft.com/azure/virtual-machines/linux/scheduled-events: all machines of a scale set receive an event.
-bool azure(httplib::Client &service) {
-    using nlohmann::json;
+Answer azure(httplib::Client &service) {
     const httplib::Headers headers{{"Metadata", "true"}};
     const json answer = json::parse(body_of(service.Get("/metadata/scheduledevents?api-version=2020-07-01", headers)));
-    return std::ranges::any_of(answer.at("Events"), [&](const json &event) {
-        if (event.at("EventType") != "Preempt" && event.at("EventType") != "Terminate") return false;
+    for (const json &event : answer.at("Events")) {
+        if (event.at("EventType") != "Preempt" && event.at("EventType") != "Terminate") continue;
         const std::string own =
             body_of(service.Get("/metadata/instance/compute/name?api-version=2021-02-01&format=text", headers));
-        return std::ranges::any_of(event.at("Resources"), [&](const json &name) { return name == own; });
-    });
+        if (std::ranges::any_of(event.at("Resources"), [&](const json &name) { return name == own; }))
+            return CloudNotice{kShortestWarning, time_in(event, "NotBefore", "%a, %d %b %Y %H:%M:%S GMT")};
+    }
+    return std::nullopt;
 }
 
 struct Cloud {
     std::string_view name;
     const char *service;
-    bool (*gives_notice)(httplib::Client &service);
+    Answer (*ask)(httplib::Client &service);
 };
 constexpr std::array kClouds{
     Cloud{"aws", "http://169.254.169.254", aws},
@@ -63,7 +88,7 @@ constexpr std::array kClouds{
 
 bool is_cloud(std::string_view name) { return std::ranges::find(kClouds, name, &Cloud::name) != kClouds.end(); }
 
-bool cloud_gives_notice(std::string_view name) {
+std::optional<CloudNotice> notice_of_cloud(std::string_view name) {
     const Cloud &cloud = *std::ranges::find(kClouds, name, &Cloud::name);
     const char *const other = std::getenv("METADATA_URL");
     const std::string address = other && *other ? other : cloud.service;
@@ -72,7 +97,7 @@ bool cloud_gives_notice(std::string_view name) {
         service.set_connection_timeout(kLongest_s);
         service.set_read_timeout(kLongest_s);
         service.set_write_timeout(kLongest_s);
-        return cloud.gives_notice(service);
+        return cloud.ask(service);
     } catch (const std::exception &error) {
         throw std::runtime_error("the metadata service of " + std::string(name) + " at " + address + ": " + error.what());
     }

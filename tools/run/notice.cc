@@ -1,40 +1,58 @@
 // See notice.h.
 #include "run/notice.h"
 
+#include <algorithm>
 #include <thread>
 
 #include <sys/wait.h>
 
 #include "base/threads.h"
-#include "run/clouds.h"
 
 namespace pccl::tools {
 
 using Clock = std::chrono::steady_clock;
 
+void Notice::take(const std::optional<CloudNotice> &notice) {
+    causes_.clear();
+    given_ = notice.has_value();
+    if (!notice) {
+        none_at_ = asked_at_;
+        return;
+    }
+    // The notice can be as old as the last answer without one.
+    deadline_ = none_at_.value_or(asked_at_) + notice->warning;
+    if (notice->ends_at) deadline_ = std::min(deadline_, Clock::now() + (*notice->ends_at - std::chrono::system_clock::now()));
+}
+
+void Notice::fail(const std::string &problem) {
+    constexpr std::size_t kMostCauses = 8;  // a cause can quote the answer, and so differ each time
+    if (causes_.size() < kMostCauses && causes_.insert(problem).second) problem_ = "--notice: " + problem;
+}
+
 void Notice::take_answer() {
-    std::string problem;
     if (answer_.valid() && answer_.wait_for(std::chrono::seconds(0)) == std::future_status::ready) {
         try {
-            given_ = answer_.get();
+            take(answer_.get());
         } catch (const std::exception &error) {
-            problem = error.what();
+            fail(error.what());
         }
     } else if (const auto status = command_.wait(std::chrono::milliseconds(0))) {
-        given_ = *status == 0;
-        if (could_not_start(*status)) problem = "the shell cannot run '" + source_ + "'. Pass aws, azure, gcp or a command";
+        if (could_not_start(*status))
+            fail("the shell cannot run '" + source_ + "'. Pass aws, azure, gcp or a command");
+        else
+            take(*status == 0 ? std::optional(CloudNotice{kShortestWarning, std::nullopt}) : std::nullopt);
         command_ = {};
     }
-    if (!problem.empty() && !std::exchange(fails_, true)) problem_ = "--notice: " + problem;
 }
 
 bool Notice::given() {
     if (source_.empty() || given_) return given_;
     take_answer();
     if (given_ || answer_.valid() || command_.pid() > 0 || Clock::now() < next_) return given_;
-    next_ = Clock::now() + interval_;
+    asked_at_ = Clock::now();
+    next_ = asked_at_ + interval_;
     if (is_cloud(source_)) {
-        std::packaged_task<bool()> ask([name = source_] { return cloud_gives_notice(name); });
+        std::packaged_task<std::optional<CloudNotice>()> ask([name = source_] { return notice_of_cloud(name); });
         answer_ = ask.get_future();
         start_without_signals(std::move(ask)).detach();  // a name server must not delay the end of the process
     } else {
@@ -46,7 +64,7 @@ bool Notice::given() {
 bool Notice::can_work() {
     given();
     if (command_.wait(std::chrono::seconds(1))) take_answer();
-    return !fails_;
+    return causes_.empty();
 }
 
 }  // namespace pccl::tools

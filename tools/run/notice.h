@@ -3,10 +3,13 @@
 
 #include <chrono>
 #include <future>
+#include <optional>
+#include <set>
 #include <string>
 #include <utility>
 
 #include "common/child.h"
+#include "run/clouds.h"
 
 namespace pccl::tools {
 
@@ -17,22 +20,28 @@ public:
 
     /// Does not block. Asks again when the interval has passed.
     bool given();
+    /// The earliest time at which the machine can end. Valid once given() is true.
+    std::chrono::steady_clock::time_point deadline() const { return deadline_; }
     /// Waits a moment for the first answer. False: the shell cannot run the command.
     bool can_work();
-    /// Why no notice could be seen, once; otherwise "".
+    /// Why no notice can be seen, once for each outage and cause; otherwise "".
     std::string take_problem() { return std::exchange(problem_, {}); }
     pid_t pid() const { return command_.pid(); }
 
 private:
     void take_answer();
+    void take(const std::optional<CloudNotice> &notice);
+    void fail(const std::string &problem);
 
     const std::string source_;
     const std::chrono::milliseconds interval_;
-    std::chrono::steady_clock::time_point next_;
+    std::chrono::steady_clock::time_point next_, asked_at_, deadline_;
+    std::optional<std::chrono::steady_clock::time_point> none_at_;  ///< when the last question without a notice was asked
     Child command_;
-    std::future<bool> answer_;
+    std::future<std::optional<CloudNotice>> answer_;
     std::string problem_;
-    bool given_ = false, fails_ = false;
+    std::set<std::string> causes_;  ///< of the failures since the last answer
+    bool given_ = false;
 };
 
 }  // namespace pccl::tools
