@@ -84,6 +84,7 @@ struct Options {
     bool no_journal = false;
     std::string straggler_after = "10s";
     std::string remove_stragglers_after;  ///< empty: never
+    bool refuse_slow_newcomers = false;
     std::uint32_t max_connections = 8192;
     std::string http;  ///< empty: a port of this machine that is free
     bool no_http = false;
@@ -279,6 +280,7 @@ int serve(const Options &options) {
     config.straggler_after_ms = milliseconds_of(options.straggler_after);
     if (!options.remove_stragglers_after.empty())
         config.remove_stragglers_after_ms = milliseconds_of(options.remove_stragglers_after);
+    config.refuse_slow_newcomers = options.refuse_slow_newcomers ? 1 : 0;
     config.max_connections = options.max_connections;
     config.recovery_window_ms = milliseconds_of(options.recovery_window);
     config.relay = options.relay ? 1 : 0;
@@ -387,6 +389,8 @@ int main(int argc, char **argv) {
     app.add_option("--remove-stragglers-after", options.remove_stragglers_after, "and remove it after this time; default: never")
         ->type_name("DURATION")
         ->check(check_duration);
+    app.add_flag("--refuse-slow-newcomers", options.refuse_slow_newcomers,
+                 "refuse a newcomer that cannot catch up, or whose state transfer holds the members for --straggler-after");
     app.add_option("--max-connections", options.max_connections,
                    "limit of open connections, from peers and unauthenticated clients together")
         ->type_name("COUNT")

@@ -63,6 +63,9 @@ typedef struct pcclMasterConfig_t {
      * on a thread of its own. Default 0. */
     uint32_t relay;
     uint32_t relay_mbit_per_s; /**< limit of all relayed bytes together; default 0: none */
+    /** 1: a newcomer is refused with pcclInvalidUsage if it cannot catch up in the background, or if the members have waited
+     * `straggler_after_ms` while it receives the shared state. Default 0: the members wait for it. */
+    uint32_t refuse_slow_newcomers;
 } pcclMasterConfig_t;
 
 /** Sets every field to its default.

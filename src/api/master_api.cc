@@ -152,6 +152,7 @@ pcclResult_t pcclCreateMasterWithConfig(const pcclMasterConfig_t *config, pcclMa
         // Otherwise a straggler would be removed before the log names it.
         if (read->remove_stragglers_after_ms != 0)
             protocol.straggler_after = std::min(protocol.straggler_after, protocol.remove_stragglers_after);
+        protocol.refuse_slow_newcomers = read->refuse_slow_newcomers != 0;
         options.max_connections = read->max_connections;
         options.end_when_empty = read->end_when_empty;
         if (read->relay != 0) add_relay(read->relay_mbit_per_s, options);

@@ -40,6 +40,10 @@ void finish_training(const pcclComm_t *comm) {
     if (comm->runtime.check_connected()) mutable_of(comm)->runtime.finish_training();
 }
 
+void show_min_peers(const pcclComm_t *comm, std::uint32_t members) {
+    if (!comm->runtime.forked()) mutable_of(comm)->runtime.show_min_peers(members);
+}
+
 bool copy_if_readable(void *to, const void *from, std::size_t bytes) {
     if (!device::place_of(from).host()) return static_cast<bool>(device::copy_now(to, from, bytes));
     return peer::copy_carefully(static_cast<std::byte *>(to), static_cast<const std::byte *>(from), bytes);

@@ -35,6 +35,8 @@ pcclResult_t synchronize_known(const pcclComm_t *comm, pcclSharedState_t *state,
                                pcclSharedStateSyncInfo_t *info, const KnownChecksums &known, TrainerSync &trainer);
 /// Tells the master that the run has finished. Does not block.
 void finish_training(const pcclComm_t *comm);
+/// Shows in the status that this peer waits until the run has this many members; 0: it does not. Does not block.
+void show_min_peers(const pcclComm_t *comm, std::uint32_t members);
 
 /// As pcclReceive for a message of any size, without a copy.
 pcclResult_t take_message(const pcclComm_t *comm, std::uint64_t tag, std::uint32_t timeout_ms, std::shared_ptr<std::byte[]> &data,

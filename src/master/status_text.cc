@@ -62,6 +62,8 @@ json to_json(const PeerStatus &peer) {
                 {"leaving", report.leaving},
                 {"lacks_state", peer.lacks_state}};
     if (!peer.waits.empty()) out["waits"] = peer.waits;
+    if (const wire::PullProgress &pull = report.pull; pull.total != 0)
+        out["state_transfer"] = {{"done_bytes", pull.done}, {"total_bytes", pull.total}, {"bytes_per_s", pull.bytes_per_s}};
     return out;
 }
 
@@ -212,8 +214,8 @@ std::string metrics_text(const RunStatus &status, const MasterFacts &facts) {
                             RunStatus::Health::recovering, RunStatus::Health::stalled})
         health.add(std::string("state=\"") + name_of(each) + "\"", each == status.health ? 1 : 0);
     Family problems(out, "pccl_problems", "gauge", "Present problems, by kind.");
-    for (const auto kind : {Finding::Kind::hung, Finding::Kind::dead_path, Finding::Kind::straggler, Finding::Kind::slow_link,
-                            Finding::Kind::no_progress}) {
+    for (int i = 0; i < Finding::kKinds; ++i) {
+        const auto kind = static_cast<Finding::Kind>(i);
         const auto count = std::ranges::count(status.problems, kind, &Finding::kind);
         problems.add(std::string("kind=\"") + name_of(kind) + "\"", static_cast<double>(count));
     }

@@ -308,11 +308,16 @@ void Runtime::tick() {
 
 void Runtime::report_self(Time now) {
     if (!master_.welcomed() || !self_report_.due(now)) return;
+    const wire::PullProgress pull = transfer_.progress();
     MovedBytes moving;
     for (const auto &[id, call] : calls_) {
         moving.sent += call->reduce.tx_bytes;
         moving.received += call->reduce.rx_bytes;
+        if (!call->sync) continue;
+        moving.sent += call->sync->tx_bytes;
+        moving.received += std::max(call->sync->rx_bytes, pull.done);
     }
+    self_report_.set_pull(pull);
     if (auto report = self_report_.take(now, moving)) {
         links_.for_each([&](Link &link) {
             if (!link.up() || report->paths.size() >= wire::kMaxReported) return;

@@ -130,6 +130,7 @@ public:
 
     /// Shows a value in the status of the run.
     Status publish(const std::string &name, double value) { return self_report_.publish(name, value); }
+    void show_min_peers(std::uint32_t members) { self_report_.set_min_peers(members); }
     void abort();
     /// The number of calls of abort(). A caller that retries after losses stops when it changes.
     std::uint64_t aborts() const { return aborts_; }

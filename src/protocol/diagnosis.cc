@@ -5,6 +5,8 @@
 #include <iterator>
 #include <set>
 
+#include "base/units.h"
+
 namespace pccl::protocol {
 namespace {
 
@@ -34,7 +36,7 @@ std::string join(const std::vector<PeerId> &peers) {
 std::string seconds(Duration d) { return to_string(Duration(d.count() / 100000 * 100000)); }
 Duration ms(std::uint32_t value) { return std::chrono::milliseconds(value); }
 std::string percent(double share) { return std::to_string(static_cast<int>(share * 100 + 0.5)) + " %"; }
-std::string mbit(std::uint64_t bytes_per_s) { return std::to_string(bytes_per_s * 8 / 1000000) + " Mbit/s"; }
+std::string mbit(std::uint64_t bytes_per_s) { return short_number(static_cast<double>(bytes_per_s) * 8 / 1e6) + " Mbit/s"; }
 
 const Snapshot::Member *member(const Snapshot &snapshot, PeerId id) {
     const auto found = std::ranges::lower_bound(snapshot.members, id, {}, &Snapshot::Member::id);
@@ -286,6 +288,11 @@ void Diagnosis::find_idle(Time now, const Snapshot &snapshot, const Thresholds &
     }
 }
 
+bool Alarms::is_active(const Finding &finding) const {
+    const auto found = alarms_.find({finding.kind, finding.who, finding.other});
+    return found != alarms_.end() && found->second.active;
+}
+
 std::vector<Alarms::Line> Alarms::update(Time now, const std::vector<Finding> &findings) {
     std::vector<Line> lines;
     std::set<std::tuple<Finding::Kind, PeerId, PeerId>> active;
@@ -295,21 +302,22 @@ std::vector<Alarms::Line> Alarms::update(Time now, const std::vector<Finding> &f
         const auto [at, fresh] = alarms_.try_emplace(key);
         Alarm &alarm = at->second;
         if (fresh) alarm = {now, now, kFirstRepeat, false, false, {}};
-        if (!alarm.active) alarm.since = now;
+        if (!alarm.active) alarm.since = finding.is_fault() ? now : now + -finding.lasting;
         alarm.active = true;
         if (now < alarm.next) continue;
         alarm.what = finding.what;
         alarm.logged = true;
         alarm.next = now + alarm.interval;
         alarm.interval = std::min(2 * alarm.interval, kLongestRepeat);
-        lines.push_back({finding.who, finding.what + ": " + finding.evidence});
+        lines.push_back({finding.who, finding.what + ": " + finding.evidence, finding.kind});
     }
     for (auto it = alarms_.begin(); it != alarms_.end();) {
         const auto current = it++;
         Alarm &alarm = current->second;
         if (active.contains(current->first)) continue;
         if (alarm.logged)
-            lines.push_back({std::get<1>(current->first), "over after " + seconds(now - alarm.since) + ": " + alarm.what});
+            lines.push_back({std::get<1>(current->first), "over after " + seconds(now - alarm.since) + ": " + alarm.what,
+                             std::get<0>(current->first)});
         alarm.active = alarm.logged = false;
         if (now - alarm.next > alarm.interval) alarms_.erase(current);  // a new occurrence is logged at once
     }

@@ -48,12 +48,30 @@ struct Thresholds {
 };
 
 struct Finding {
-    enum class Kind { hung, dead_path, straggler, slow_link, no_progress } kind;
-    PeerId who;
-    PeerId other;  ///< the other end of a path
+    /// The kinds from `state_transfer` on are waits without a fault (master_waits.cc).
+    enum class Kind {
+        hung,
+        dead_path,
+        straggler,
+        slow_link,
+        no_progress,
+        state_transfer,
+        view_change,
+        probes,
+        min_peers,
+        recovery,
+        slow_peer,
+        call
+    } kind;
+    static constexpr int kKinds = static_cast<int>(Kind::call) + 1;
+
+    PeerId who;    ///< 0: no peer of the run is the cause
+    PeerId other;  ///< the other end of a path, or a member that waits for `min_peers`
     Duration lasting{};
     std::string what;  ///< the condition that begins and ends: "peer 3 holds the others up"
     std::string evidence;
+
+    bool is_fault() const { return kind < Kind::state_transfer; }
 };
 
 class Diagnosis {
@@ -108,8 +126,11 @@ public:
     struct Line {
         PeerId about;
         std::string text;
+        Finding::Kind kind{};
     };
     std::vector<Line> update(Time now, const std::vector<Finding> &findings);
+    /// True if the last update() had this finding.
+    bool is_active(const Finding &finding) const;
 
 private:
     struct Alarm {

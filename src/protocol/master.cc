@@ -135,6 +135,7 @@ void Master::on_message(const Received &input) {
         peer.last_heard = now_;
         if (peer.replay) peer.replay->note_received(input.message);
         if (const auto *report = std::get_if<wire::PeerReport>(&input.message)) return reports_.report(now_, peer.id, *report);
+        if (refuse_if_behind(peer, input.message)) return;
         return recovery_ ? during_recovery(peer, input.message) : on_peer_message(peer, input.message);
     }
     if (const auto relay = relays_.find(input.conn); relay != relays_.end()) relay->second.last_heard = now_;
@@ -309,7 +310,7 @@ void Master::on_tick() {
     if (now_ >= next_heartbeat_) {
         next_heartbeat_ = now_ + options_.heartbeat_interval;
         send_heartbeats();
-        if (!recovery_) diagnose();
+        diagnose();
         if (!recovery_) begin_trials();
     }
     if (recovery_) return;

@@ -60,6 +60,8 @@ struct MasterOptions {
     Duration misuse_grace = std::chrono::seconds(10);
     Duration straggler_after = std::chrono::seconds(10);  ///< a member that keeps half of the others waiting for longer is logged
     Duration remove_stragglers_after{};                   ///< such a member is removed after this; 0: never
+    /// A newcomer is refused if it cannot catch up, or if it has pulled the shared state for `straggler_after`.
+    bool refuse_slow_newcomers = false;
     Duration hello_timeout = wire::kHelloTimeout;
     Duration probe_duration = std::chrono::milliseconds(250);
     Duration probe_timeout = std::chrono::seconds(10);
@@ -174,6 +176,7 @@ private:
         Time joined;                 ///< when it came, or came back to a restarted master
         Time last_heard;             ///< when bytes last arrived from it
         wire::OfferState offer;      ///< valid while its call is sync_shared_state
+        Time pulls_since;            ///< when it got its last SyncPlan with tensors
         std::uint64_t clock_us = 0;  ///< of its last heartbeat
         Time clock_arrived;
         std::optional<Heir> heir;  ///< set while it trains the group's state
@@ -407,6 +410,28 @@ private:
     void add_operations(Snapshot &snapshot, const std::vector<PeerId> &members) const;
     Snapshot snapshot() const;
     void diagnose();
+    void announce(const std::vector<Finding> &findings);
+
+    // master_waits.cc: waits that have no fault as their cause
+    std::string label(PeerId id) const;
+    std::string labels(const std::vector<PeerId> &ids) const;
+    Duration time_in_call(const std::vector<PeerId> &ids) const;
+    std::string pull_text(PeerId id) const;
+    Finding transfer_wait(const Group &group) const;
+    std::optional<Finding> view_wait(const Group &group) const;
+    std::optional<Finding> quorum_wait(const Group &group) const;
+    std::optional<Finding> slow_peer_wait(const Group &group, const Snapshot &snapshot) const;
+    Finding probe_wait() const;
+    Finding recovery_wait() const;
+    Finding call_wait(const Snapshot::Wait &wait) const;
+    std::vector<Finding> waits(const Snapshot &snapshot) const;
+
+    // master_refusal.cc: newcomers that are too slow
+    bool may_refuse(const Peer &newcomer) const;
+    bool refuse_if_behind(const Peer &peer, const wire::ToMaster &message);
+    void refuse_slow_receivers();
+    void refuse_slow(PeerId id, const std::string &why);
+    bool refuse_again(ConnId conn, const wire::Resume &resume);
 
     // master_graph.cc: neighbours for gossip
     void on(Peer &peer, const wire::SetGraph &asked);
@@ -499,8 +524,9 @@ private:
     Diagnosis diagnosis_;
     PeerReports reports_;  ///< only of peers in peers_
     Alarms alarms_;
-    Time next_check_;    ///< of all invariants, in a large run
-    Time next_silence_;  ///< no peer can exceed the heartbeat timeout before this time
+    std::map<PeerId, std::pair<Secret, std::string>> too_slow_;  ///< the last refused newcomers, with the reasons
+    Time next_check_;                                            ///< of all invariants, in a large run
+    Time next_silence_;                                          ///< no peer can exceed the heartbeat timeout before this time
 
     wire::CallOutcome run_outcome_;  ///< of the last call of the whole run
     std::uint64_t starts_ = 0;

@@ -1,5 +1,5 @@
-// Members that delay others (diagnosis.h): the master logs them, sends a Notice to their group and, if so configured, removes
-// them.
+// Members that delay others (diagnosis.h, master_waits.cc): the master logs them, sends a Notice to the members that wait and, if
+// so configured, removes them.
 #include "protocol/master.h"
 
 #include <algorithm>
@@ -7,6 +7,13 @@
 namespace pccl::protocol {
 
 using wire::Call;
+
+namespace {
+
+/// Shorter waits are a normal part of a run.
+constexpr Duration kWaitIsLoggedAfter = std::chrono::seconds(5);
+
+}  // namespace
 
 void Master::on(Peer &peer, const wire::ProgressReport &report) { diagnosis_.report(now_, peer.id, report); }
 
@@ -53,8 +60,9 @@ Snapshot Master::snapshot() const {
         members[peer.group].push_back(id);
         all.push_back(id);
         const bool waits = calls_.of(id).call != Call::none || calls_.of(id).blocked == wire::Blocked::all;
-        snapshot.members.push_back(
-            {id, peer.group, to_string(id) + " at " + pccl::to_string(peer.address), now_ - peer.last_heard, waits});
+        std::string name = to_string(id) + " at " + pccl::to_string(peer.address);
+        if (const auto &report = reports_.of(id); report.name != report.host) name += " (" + report.name + ")";
+        snapshot.members.push_back({id, peer.group, std::move(name), now_ - peer.last_heard, waits});
     }
     for (const Call call : {Call::update_topology, Call::optimize_topology})
         add_call(snapshot, call, all);
@@ -66,18 +74,41 @@ Snapshot Master::snapshot() const {
     return snapshot;
 }
 
-/// Runs once per heartbeat. Costs little while no member waits.
-void Master::diagnose() {
-    const Snapshot now = snapshot();
-    const Duration half = options_.heartbeat_timeout / 2;
-    const auto findings = diagnosis_.findings(now_, now, {half, half, options_.straggler_after, options_.straggler_after});
+/// Logs the findings that begin, last or end, and sends the lines to the members that they concern.
+void Master::announce(const std::vector<Finding> &findings) {
     for (const auto &line : alarms_.update(now_, findings)) {
-        log(LogLevel::warn, line.text, Event::stalled, line.about);
+        const bool is_quorum = line.kind == Finding::Kind::min_peers;
+        log(LogLevel::warn, line.text, is_quorum ? Event::state : Event::stalled, line.about);
+        if (is_quorum) continue;  // trainers log it themselves
         const auto about = peers_.find(line.about);
         for (const auto &[id, peer] : peers_) {
-            if (peer.member && (about == peers_.end() || peer.group == about->second.group)) send(peer, wire::Notice{line.text});
+            const bool waits = recovery_ ? recovery_->is_settled(id)
+                                         : about == peers_.end() || peer.group == about->second.group ||
+                                               CallBoard::needs_whole_run(calls_.of(id).call);
+            if (peer.member && waits) send(peer, wire::Notice{line.text.substr(0, wire::kMaxText)});
         }
     }
+}
+
+/// Runs once per heartbeat. Costs little while no member waits.
+void Master::diagnose() {
+    if (recovery_) {
+        if (const Finding wait = recovery_wait(); wait.lasting >= kWaitIsLoggedAfter) announce({wait});
+        return;
+    }
+    const Snapshot now = snapshot();
+    const Duration half = options_.heartbeat_timeout / 2;
+    auto findings = diagnosis_.findings(now_, now, {half, half, options_.straggler_after, options_.straggler_after});
+    const bool has_fault = !findings.empty();
+    for (Finding &wait : waits(now)) {
+        // A straggler, and calls that can never meet, get the first line.
+        const Duration least =
+            wait.kind == Finding::Kind::call ? options_.straggler_after + 2 * options_.heartbeat_interval : kWaitIsLoggedAfter;
+        const bool is_explained = has_fault && wait.kind >= Finding::Kind::slow_peer;
+        if (wait.lasting >= least && (!is_explained || alarms_.is_active(wait))) findings.push_back(std::move(wait));
+    }
+    announce(findings);
+    refuse_slow_receivers();
     if (options_.remove_stragglers_after == Duration(0)) return;
     for (const Finding &finding : findings) {
         if (finding.kind != Finding::Kind::straggler || finding.lasting < options_.remove_stragglers_after) continue;

@@ -139,28 +139,26 @@ void Master::on_resume(ConnId conn, const wire::Resume &resume) {
         new_connections_.erase(conn);
         return effects_->push_back(CloseConnection{conn, "another master leads the run"});  // the peer looks for it
     }
-    const auto again = "; call pcclConnect to join again";
+    if (refuse_again(conn, resume)) return;
     const auto found = peers_.find(resume.peer);
     const bool known = knows(resume);
     if (!known && !resume.member) return on_hello(conn, resume.hello);
     if (known && continue_connection(found->second, conn, resume)) return;
     if (resume.run != run_) {
         return refuse(conn, pcclMasterConnectionFailed,
-                      to_string(resume.peer) + " belongs to another run: another master uses this address now" + again);
+                      to_string(resume.peer) + " belongs to another run: another master uses this address now");
     }
     // Writes the journal before the refusal: a master that was paused and no longer leads the run cannot write it, and ends. The
     // member then reaches the one that leads.
     if (!known || !recovery_ || resume.view > view_) changed_ = true;
     if (!known || !recovery_) {
         return refuse(conn, pcclMasterConnectionFailed,
-                      to_string(resume.peer) + " is not a member of this run any more: it was away for too long, or was removed" +
-                          again);
+                      to_string(resume.peer) + " is not a member of this run any more: it was away for too long, or was removed");
     }
     if (resume.view > view_) {
         return refuse(conn, pcclMasterConnectionFailed,
                       to_string(resume.peer) + " has view " + std::to_string(resume.view.value) +
-                          ", and the journal ends at view " + std::to_string(view_.value) + ": the journal is out of date" +
-                          again);
+                          ", and the journal ends at view " + std::to_string(view_.value) + ": the journal is out of date");
     }
     Peer &peer = found->second;
     if (peer.conn != ConnId{}) {  // the end of its last connection has not been noticed yet

@@ -15,6 +15,7 @@ namespace {
 /// The status names the member that delays others before the log does: a person who looks wants to know at once.
 constexpr Thresholds kEarly{std::chrono::milliseconds(2500), std::chrono::milliseconds(1500), std::chrono::milliseconds(2000),
                             std::chrono::milliseconds(2500)};
+constexpr Duration kWaitIsShownAfter = std::chrono::seconds(2);
 /// Larger runs show only the links between neighbours in the ring.
 constexpr std::size_t kAllLinksOf = 32;
 constexpr std::size_t kNamed = 4;  ///< peers in the summary
@@ -67,7 +68,10 @@ const char *name_of(RunStatus::Health health) {
 }
 
 const char *name_of(Finding::Kind kind) {
-    static constexpr const char *kNames[] = {"hung", "dead_path", "straggler", "slow_link", "no_progress"};
+    static constexpr const char *kNames[] = {"hung",        "dead_path",      "straggler",   "slow_link",
+                                             "no_progress", "state_transfer", "view_change", "probes",
+                                             "min_peers",   "recovery",       "slow_peer",   "call"};
+    static_assert(std::size(kNames) == Finding::kKinds);
     return kNames[static_cast<std::size_t>(kind)];
 }
 
@@ -201,6 +205,11 @@ RunStatus Master::status(Time now) const {
         status.relays.push_back(conn == kOwnRelay ? "master" : pccl::to_string(relay.address));
     const Snapshot snapshot = this->snapshot();
     if (!recovery_) status.problems = diagnosis_.early_findings(now, snapshot, kEarly);
+    const bool has_fault = !status.problems.empty();
+    for (Finding &wait : recovery_ ? std::vector{recovery_wait()} : waits(snapshot)) {
+        const bool is_explained = has_fault && wait.kind >= Finding::Kind::slow_peer;
+        if (wait.lasting >= kWaitIsShownAfter && !is_explained) status.problems.push_back(std::move(wait));
+    }
     std::tie(status.health, status.summary) = summary_of(status, snapshot);
     return status;
 }
@@ -210,11 +219,9 @@ std::pair<RunStatus::Health, std::string> Master::summary_of(const RunStatus &st
     using Health = RunStatus::Health;
     const std::size_t count = status.members.size();
     if (recovery_) {
-        const auto back = std::ranges::count_if(peers_, [&](const auto &entry) { return recovery_->is_settled(entry.first); });
-        return {Health::recovering,
-                "The master has restarted: " + std::to_string(back) + " of " + members_text(peers_.size()) + " have come back."};
+        return {Health::recovering, sentence("the master has restarted: " + recovery_wait().evidence)};
     }
-    if (!status.problems.empty()) {
+    if (!status.problems.empty() && status.problems.front().is_fault()) {
         const Finding &worst = status.problems.front();
         const bool slow = worst.kind == Finding::Kind::slow_link;
         return {slow ? Health::waiting : Health::stalled, sentence(worst.what + ": " + worst.evidence)};
@@ -223,6 +230,8 @@ std::pair<RunStatus::Health, std::string> Master::summary_of(const RunStatus &st
         const std::string awaited = awaited_text(absentee.heir.group, now_);
         if (!awaited.empty()) return {count == 0 ? Health::idle : Health::waiting, sentence(awaited)};
     }
+    if (!status.problems.empty())
+        return {Health::waiting, sentence(status.problems.front().what + ": " + status.problems.front().evidence)};
     if (count == 0) {
         if (status.newcomers.empty()) return {Health::idle, "No peer has joined yet."};
         const PeerStatus &first = status.newcomers.front();

@@ -82,6 +82,7 @@ void Master::plan_pull(SyncState &sync, PeerId id, LinkBook::Trust trust) {
         indices.push_back(tensor.index);
     }
     send(peers_.at(id), wire::SyncPlan{sync.id, calls_.of(id).number, receiver.in_place, std::move(receiver.pull)});
+    peers_.at(id).pulls_since = now_;
     sync.awaiting[id] = std::move(indices);
     sync.unplanned.erase(waiting);
 }

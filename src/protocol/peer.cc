@@ -502,7 +502,7 @@ void Peer::on(const wire::SyncCommit &m) {
     effects_->push_back(std::move(done));
 }
 
-void Peer::on(const wire::Notice &m) { effects_->push_back(Log{LogLevel::debug, "notice of the master: " + m.why}); }
+void Peer::on(const wire::Notice &m) { effects_->push_back(Log{LogLevel::warn, "notice of the master: " + m.why}); }
 
 void Peer::on(const wire::LeaveRequest &m) { effects_->push_back(Log{LogLevel::warn, m.why}); }
 

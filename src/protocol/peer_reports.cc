@@ -36,6 +36,7 @@ void PeerReports::report(Time now, PeerId from, const wire::PeerReport &report) 
     add(totals_.duration_us, last.duration_us, report.duration_us);
     for (std::size_t i = 0; i < std::min(report.durations.size(), totals_.durations.size()); ++i)
         add(totals_.durations[i], i < last.durations.size() ? last.durations[i] : 0, report.durations[i]);
+    if (last.min_peers == 0) entry.quorum_since = now;
     entry.last = report;
     entry.at = now;
 }
@@ -44,6 +45,10 @@ const wire::PeerReport &PeerReports::of(PeerId id) const {
     static const wire::PeerReport kNone;
     const auto found = entries_.find(id);
     return found == entries_.end() ? kNone : found->second.last;
+}
+
+Duration PeerReports::quorum_wait(Time now, PeerId id) const {
+    return of(id).min_peers == 0 ? Duration{} : now - entries_.at(id).quorum_since;
 }
 
 Rates PeerReports::rates(Time now, PeerId id) const {

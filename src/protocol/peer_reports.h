@@ -1,7 +1,7 @@
 // Keeps the last report of each peer about itself, and its rates between the last two, for the status of the run.
 //
-// Invariant: no decision of the master depends on a report, so a wrong one only shows wrong numbers. Pure. The master's thread
-// runs it.
+// Invariant: a wrong report only shows wrong numbers, or spares a slow newcomer its refusal (master_refusal.cc). Pure. The
+// master's thread runs it.
 #pragma once
 
 #include <array>
@@ -33,11 +33,13 @@ public:
     const Totals &totals() const { return totals_; }
     /// 0 if its counters have not changed for a few seconds.
     Rates rates(Time now, PeerId id) const;
+    /// How long the peer has reported a wait for `min_peers`; 0 if it reports none.
+    Duration quorum_wait(Time now, PeerId id) const;
 
 private:
     struct Entry {
         wire::PeerReport last;
-        Time at;
+        Time at, quorum_since;
         Rates rates;
     };
     std::map<PeerId, Entry> entries_;

@@ -35,6 +35,7 @@ public:
     bool rounds_left() const { return !rounds_.empty(); }
     /// Probes of the current round that have not been reported.
     bool outstanding() const { return !outstanding_.empty(); }
+    const std::set<Probe> &outstanding_probes() const { return outstanding_; }
     /// The number of the current round; later rounds have smaller numbers.
     std::uint64_t round() const { return rounds_.size(); }
     /// When the current round ends at the latest; none if no probe is outstanding.

@@ -457,7 +457,7 @@ Status Trainer::advance_or_rejoin(bool end_round) {
     if (interrupted_) return interruption();
     Status outcome = advance(end_round);
     if (is_cut_off(outcome) && config_.rejoin_ms != 0 && !interrupted_) {
-        pcclLogWarning(("this peer is out of the run and joins again: " + outcome.what()).c_str());
+        pcclLogWarning(("this peer is out of the run and joins again: " + cause_of_cut_off(outcome)).c_str());
         abandon();
         outcome = enter();
         if (outcome) status_.events |= PCCL_TRAINER_REJOINED;
@@ -478,7 +478,8 @@ Status Trainer::finish(bool last_round) {
     outcome = end_training(last_round);
     if (!outcome && deadline_.has_passed()) return depart_at_deadline(true);
     if (is_cut_off(outcome) && config_.rejoin_ms != 0 && !interrupted_) {  // the others may have ended, so it does not join again
-        pcclLogWarning(("this peer is out of the run, and finishes alone with its last outer step: " + outcome.what()).c_str());
+        pcclLogWarning(
+            ("this peer is out of the run, and finishes alone with its last outer step: " + cause_of_cut_off(outcome)).c_str());
         abandon();
         set_world_size(1);
         outcome = end_training();

@@ -46,6 +46,10 @@ public:
     /// While `holds` is set, the master does not admit this peer to a group that has members. `done` and `total` are bytes, for
     /// displays; `total` is 0 when the peer no longer fetches. Answers are accepted only while it does.
     virtual void hold_admission(bool holds, std::uint64_t done, std::uint64_t total) = 0;
+    /// Ends the hold and the fetching, because this peer cannot catch up. The master then admits or refuses it.
+    virtual void fall_behind(std::uint64_t bytes_per_s, std::uint64_t needed_per_s) = 0;
+    /// Grows by the bytes that arrive while this peer fetches, including those of incomplete answers.
+    virtual std::uint64_t arrived_bytes() = 0;
     /// The peers to which a link is up. The number changes when the link is replaced.
     virtual std::map<PeerId, std::uint32_t> linked() = 0;
     virtual void ask(PeerId to, std::vector<std::byte> content) = 0;

@@ -374,8 +374,17 @@ struct PathReport {
 };
 template <class V> void visit(V &v, PathReport &m) { v(m.other, m.round_trip_us, m.retransmitted, m.bytes_per_s); }
 
-/// The sender as the run's status shows it. Sent after Welcome, and at most once a second when a field has changed. The master
-/// decides nothing by it. Counters begin at 0 when the communicator is made.
+/// How far a peer has come with the tensors of its SyncPlan, in bytes. All 0: it pulls nothing.
+struct PullProgress {
+    std::uint64_t done = 0, total = 0;
+    std::uint64_t bytes_per_s = 0;  ///< that arrived on its links in the last seconds
+
+    friend bool operator==(const PullProgress &, const PullProgress &) = default;
+};
+template <class V> void visit(V &v, PullProgress &m) { v(m.done, m.total, m.bytes_per_s); }
+
+/// The sender as the run's status shows it. Sent after Welcome, and at most once a second when a field has changed. Counters
+/// begin at 0 when the communicator is made.
 struct PeerReport {
     std::string name, host, version;
     std::uint64_t operations = 0;          ///< that have succeeded
@@ -388,11 +397,13 @@ struct PeerReport {
     std::string trace;     ///< the file of its last trace; "": none
     bool leaving = false;  ///< it has received LeaveRequest
     std::vector<PathReport> paths;
+    PullProgress pull = {};
+    std::uint32_t min_peers = 0;  ///< its trainer waits until this many members have the state; 0: it does not
 };
 template <class V> void visit(V &v, PeerReport &m) {
     v(bounded(m.name, kMaxLabel), bounded(m.host, kMaxLabel), bounded(m.version, kMaxLabel), m.operations, m.sent, m.received,
       m.communicating_us, m.duration_us, bounded(m.durations, kDurationBuckets), bounded(m.published, kMaxPublished),
-      bounded(m.device, kMaxLabel), bounded(m.trace, kMaxText), m.leaving, bounded(m.paths, kMaxReported));
+      bounded(m.device, kMaxLabel), bounded(m.trace, kMaxText), m.leaving, bounded(m.paths, kMaxReported), m.pull, m.min_peers);
 }
 
 /// The parts of the status of a run.
@@ -443,10 +454,13 @@ template <class V> void visit(V &v, RequestLink &m) { v(m.other); }
 struct CatchUp {
     bool holds = false;                 ///< it must not be admitted yet
     std::uint64_t done = 0, total = 0;  ///< bytes of the state; `total` is 0 if it does not fetch
+    bool falls_behind = false;          ///< it has stopped, because it does not gain on the members
+    /// If it falls behind: the rate at which it receives, and the rate of the members' averages.
+    std::uint64_t bytes_per_s = 0, needed_per_s = 0;
 
     friend bool operator==(const CatchUp &, const CatchUp &) = default;
 };
-template <class V> void visit(V &v, CatchUp &m) { v(m.holds, m.done, m.total); }
+template <class V> void visit(V &v, CatchUp &m) { v(m.holds, m.done, m.total, m.falls_behind, m.bytes_per_s, m.needed_per_s); }
 
 using ToMaster = std::variant<Hello, Heartbeat, LinkReport, VoteUpdate, AskPending, VoteOptimize, ProbeReport, OpFault, Frozen,
                               OfferState, SyncDone, Abort, Waiting, Leave, Resume, RecoveryReport, ProgressReport, SetGraph,

@@ -35,10 +35,10 @@ protected:
         secret.fill(static_cast<std::uint8_t>(id + 100));
         return secret;
     }
-    void start() {
+    void start(Duration window = 5s) {
         MasterOptions options;
         options.journal = true;
-        options.recovery_window = 5s;
+        options.recovery_window = window;
         master_.emplace(
             options, [] { return Secret{}; }, record_);
         step(MasterTick{});
@@ -132,6 +132,18 @@ TEST_F(RecoveryTest, EarlierMasterSendsMembersToTheLaterOne) {
     EXPECT_EQ(received<wire::Welcome>(come_back(later)).size(), 1U);
 }
 
+TEST_F(RecoveryTest, MissingMemberIsNamedToThoseThatAreBack) {
+    start(20s);
+    const ConnId back = recover(1, account_of(1));
+    for (int second = 0; second < 7; ++second) {
+        now_ = now_ + 1s;
+        step(MasterTick{});
+    }
+    EXPECT_THAT(master_->status(now_).summary, HasSubstr("1 of 2 members have come back. It waits up to 13s more for peer 2"));
+    ASSERT_EQ(received<wire::Notice>(back).size(), 1U);
+    EXPECT_THAT(received<wire::Notice>(back)[0].why, HasSubstr("15s more for peer 2"));
+}
+
 TEST_F(RecoveryTest, LateMemberIsRefusedWithAReason) {
     start();
     recover(1, account_of(1));
@@ -139,7 +151,7 @@ TEST_F(RecoveryTest, LateMemberIsRefusedWithAReason) {
     step(MasterTick{});
     const ConnId late = come_back(resume_of(2));
     ASSERT_EQ(received<wire::Removed>(late).size(), 1U);
-    EXPECT_THAT(received<wire::Removed>(late)[0].why, HasSubstr("call pcclConnect to join again"));
+    EXPECT_THAT(received<wire::Removed>(late)[0].why, testing::EndsWith("it was away for too long, or was removed"));
 }
 
 TEST_F(RecoveryTest, MissingMemberIsLostWithAFreezeAndAView) {

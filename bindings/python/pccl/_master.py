@@ -74,6 +74,7 @@ class MasterNode(OfThisProcess):
         daemon: The master never keeps the process alive, and ends when its last reference is dropped.
         relay: The master also forwards the encrypted data of peers that find no direct path to each other.
         relay_mbit_per_s: Limit of all forwarded data together. 0: none.
+        refuse_slow_newcomers: Refuse a newcomer that cannot catch up, or whose state transfer holds the members for `straggler_after`.
     """
 
     def __init__(
@@ -97,6 +98,7 @@ class MasterNode(OfThisProcess):
         daemon: bool = False,
         relay: bool = False,
         relay_mbit_per_s: int = 0,
+        refuse_slow_newcomers: bool = False,
     ) -> None:
         self.listen_address = text(listen_address, "listen_address")
         self.daemon = flag(daemon, "daemon")
@@ -111,6 +113,7 @@ class MasterNode(OfThisProcess):
                 optional_path(key_file, "key_file"), optional_path(client_authority_file, "client_authority_file"),
                 seconds(certificate_lifetime, "certificate_lifetime"), relay=flag(relay, "relay"),
                 relay_mbit_per_s=integer(relay_mbit_per_s, "relay_mbit_per_s", 0, (1 << 32) - 1),
+                refuse_slow_newcomers=flag(refuse_slow_newcomers, "refuse_slow_newcomers"),
             )
         except PCCLError as error:
             if not _serving.holds_port_of(listen_address):

@@ -57,6 +57,10 @@ def _parser() -> argparse.ArgumentParser:
         ("remove-stragglers-after", "remove such a peer after this (default: never)"),
     ):
         parser.add_argument(f"--{name}", metavar="DURATION", type=_duration, help=meaning)
+    parser.add_argument(
+        "--refuse-slow-newcomers", action="store_true",
+        help="refuse a newcomer that cannot catch up, or whose state transfer holds the members for --straggler-after",
+    )
     parser.add_argument("--advertise", metavar="HOST", help="host or host:port in the join string (default: this machine's address)")
     parser.add_argument("--relay", action="store_true", help="also forward the encrypted data of peers that find no direct path to each other")
     parser.add_argument("--relay-rate", metavar="MBIT", type=int, default=0, help="forward at most this many Mbit/s (default: no limit)")
@@ -85,6 +89,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             recovery_window=options.recovery_window,
             straggler_after=options.straggler_after,
             remove_stragglers_after=options.remove_stragglers_after,
+            refuse_slow_newcomers=options.refuse_slow_newcomers,
             advertise_address=options.advertise,
             insecure=options.insecure,
             relay=options.relay,

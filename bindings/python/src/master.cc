@@ -197,7 +197,7 @@ void make_master(Master *self, const std::string &listen_address, const std::opt
                  const std::optional<std::string> &advertise_address, bool insecure,
                  const std::optional<std::string> &certificate_file, const std::optional<std::string> &key_file,
                  const std::optional<std::string> &client_authority_file, std::optional<double> certificate_lifetime,
-                 bool end_when_empty, bool relay, std::uint32_t relay_mbit_per_s) {
+                 bool end_when_empty, bool relay, std::uint32_t relay_mbit_per_s, bool refuse_slow_newcomers) {
     pcclMasterConfig_t config;
     (void)pcclMasterConfigInit(&config);
     config.listen_address = listen_address.c_str();
@@ -208,6 +208,7 @@ void make_master(Master *self, const std::string &listen_address, const std::opt
     config.end_when_empty = end_when_empty;
     config.relay = relay;
     config.relay_mbit_per_s = relay_mbit_per_s;
+    config.refuse_slow_newcomers = refuse_slow_newcomers ? 1 : 0;
     config.certificate_file = text(certificate_file);
     config.key_file = text(key_file);
     config.client_authority_file = text(client_authority_file);
@@ -230,7 +231,7 @@ void bind_master(nb::module_ &module) {
              nb::arg("remove_stragglers_after").none(), nb::arg("max_connections").none(), nb::arg("advertise_address").none(),
              nb::arg("insecure"), nb::arg("certificate_file").none(), nb::arg("key_file").none(),
              nb::arg("client_authority_file").none(), nb::arg("certificate_lifetime").none(), nb::arg("end_when_empty") = false,
-             nb::arg("relay") = false, nb::arg("relay_mbit_per_s") = 0)
+             nb::arg("relay") = false, nb::arg("relay_mbit_per_s") = 0, nb::arg("refuse_slow_newcomers") = false)
         .def("run", &Master::run)
         .def("interrupt", &Master::interrupt)
         .def("close", &Master::close)

@@ -77,6 +77,25 @@ def test_drained_trainer_leaves_after_its_outer_step_and_the_other_continues(mas
     assert any(text.endswith(" left") for text in texts), "a drained peer is not a lost one"
 
 
+def test_status_shows_a_trainer_that_waits_for_min_peers() -> None:
+    torch = pytest.importorskip("torch")
+    methods = pytest.importorskip("pccl.torch")
+    with pccl.MasterNode("127.0.0.1:0", daemon=True, refuse_slow_newcomers=True) as node:
+        node.run()
+        trainers = [
+            methods.DiLoCo(torch.nn.Linear(3, 3), communicator=pccl.Communicator(node.join_string, name=name), min_peers=2) for name in "ab"
+        ]
+        first = threading.Thread(target=trainers[0].join, daemon=True)
+        first.start()
+        until(lambda: node.status()["problems"])
+        status = node.status()
+        trainers[1].join()
+        first.join(10)
+        assert (status["health"], status["problems"][0]["kind"]) == ("waiting", "min_peers")
+        assert "peer 1 (a) has 1 of the 2" in status["summary"]
+        until(lambda: not node.status()["problems"])
+
+
 def test_program_without_trainer_sees_the_request_and_can_return(master):
     (member,) = connected(master, ["alpha"])
     assert not member.leave_requested

@@ -63,6 +63,8 @@ void SelfReport::moved(std::uint64_t sent, std::uint64_t received) {
 std::optional<wire::PeerReport> SelfReport::take(Time now, const MovedBytes &moving) {
     if (!due(now)) return std::nullopt;
     next_ = now + kInterval;
+    changed_ = changed_ || moving.sent != moving_.sent || moving.received != moving_.received;
+    moving_ = moving;
     if (open_ > 0) {
         report_.communicating_us += static_cast<std::uint64_t>((now - std::exchange(busy_since_, now)).count());
         changed_ = true;
@@ -77,6 +79,7 @@ std::optional<wire::PeerReport> SelfReport::take(Time now, const MovedBytes &mov
             report_.device = facts_.device;
             report_.trace = facts_.trace;
             report_.leaving = facts_.leaving;
+            report_.min_peers = facts_.min_peers;
         }
     }
     if (!std::exchange(changed_, false) && std::exchange(sent_, true)) return std::nullopt;

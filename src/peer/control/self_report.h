@@ -8,6 +8,7 @@
 #include <mutex>
 #include <optional>
 #include <string>
+#include <utility>
 
 #include "base/result.h"
 #include "base/time.h"
@@ -31,7 +32,10 @@ public:
     void set_trace(const std::string &path) { set(&wire::PeerReport::trace, path); }
     /// An operator has asked this peer to leave, or it has joined again.
     void set_leaving(bool leaving) { set(&wire::PeerReport::leaving, leaving); }
+    /// Any thread. As wire::PeerReport::min_peers.
+    void set_min_peers(std::uint32_t members) { set(&wire::PeerReport::min_peers, members); }
 
+    void set_pull(const wire::PullProgress &pull) { changed_ = std::exchange(report_.pull, pull) != pull || changed_; }
     void operation_began(Time now);
     void operation_ended(Time now, Time began, bool succeeded);
     /// Bytes of a call that has ended.
@@ -57,6 +61,7 @@ private:
     std::size_t open_ = 0;  ///< operations in flight
     Time busy_since_;       ///< while `open_` > 0; the time before it is in the report
     Time next_;
+    MovedBytes moving_;  ///< as in the last take()
     bool changed_ = false, sent_ = false;
 
     std::mutex mutex_;  ///< for the rest

@@ -32,6 +32,17 @@ void FetchTransfer::hold_admission(bool holds, std::uint64_t done, std::uint64_t
     host_.run_on_io_thread([this, state = wire::CatchUp{holds, done, total}] { host_.hold_changed(state); });
 }
 
+void FetchTransfer::fall_behind(std::uint64_t bytes_per_s, std::uint64_t needed_per_s) {
+    open(answers_, false);
+    host_.run_on_io_thread(
+        [this, state = wire::CatchUp{false, 0, 0, true, bytes_per_s, needed_per_s}] { host_.hold_changed(state); });
+}
+
+std::uint64_t FetchTransfer::arrived_bytes() {
+    const std::lock_guard lock(mutex_);
+    return arrivals_.bytes();
+}
+
 std::map<PeerId, std::uint32_t> FetchTransfer::linked() {
     const std::lock_guard lock(mutex_);
     return linked_;
@@ -130,8 +141,9 @@ void FetchTransfer::link_down(PeerId other) {
     linked_.erase(other);
 }
 
-/// Sends the answers that have waited for operations.
-void FetchTransfer::tick(Time /*now*/) {
+/// Counts arrivals, and sends the answers that have waited for operations.
+void FetchTransfer::tick(Time now) {
+    if (const std::lock_guard lock(mutex_); answers_.open) arrivals_.look(links_, now);
     for (auto entry = outboxes_.begin(); entry != outboxes_.end();) {
         Link *const link = links_.up(entry->first);
         if (link && !entry->second.frames.empty()) {

@@ -11,6 +11,7 @@
 #include <mutex>
 
 #include "peer/link/link_table.h"
+#include "peer/transfer/arrival_meter.h"
 #include "wire/fetch_calls.h"
 
 namespace pccl::peer {
@@ -30,6 +31,8 @@ public:
     FetchTransfer(FetchHost &host, LinkTable &links) : host_(host), links_(links) {}
 
     void hold_admission(bool holds, std::uint64_t done, std::uint64_t total) override;
+    void fall_behind(std::uint64_t bytes_per_s, std::uint64_t needed_per_s) override;
+    std::uint64_t arrived_bytes() override;
     std::map<PeerId, std::uint32_t> linked() override;
     void ask(PeerId to, std::vector<std::byte> content) override;
     bool next_answer(std::uint32_t timeout_ms, wire::FetchNote &out) override { return take(answers_, timeout_ms, out); }
@@ -77,6 +80,7 @@ private:
     std::condition_variable changed_;
     Inbox trainer_asks_, offer_asks_, answers_;
     std::map<PeerId, std::uint32_t> linked_;
+    ArrivalMeter arrivals_;
     std::uint32_t links_made_ = 0;
 };
 

@@ -246,6 +246,11 @@ void StateTransfer::pull(const wire::SyncPlan &plan) {
     sync_ = plan.sync;
     spoiled_ = false;
     in_place_ = plan.in_place;
+    if (!pulling_) {
+        arrivals_ = {};
+        arrivals_.look(links_, monotonic_now());
+        earlier_bytes_ = session_->rx_bytes;
+    }
     pulling_ = !plan.pull.empty();
     pulled_ = false;
     tensors_.clear();
@@ -279,6 +284,17 @@ std::uint64_t StateTransfer::missing_bytes() const {
             add(chunk);
     }
     return bytes;
+}
+
+wire::PullProgress StateTransfer::progress() const {
+    if (!pulling_) return {};
+    const std::uint64_t whole = session_->rx_bytes - earlier_bytes_, total = whole + missing_bytes();
+    std::uint64_t arriving = 0;
+    for (const auto &[id, holder] : holders_) {
+        for (const auto &[chunk, sent] : holder.requested)
+            arriving += sent.arriving ? session_->tensors[chunk.tensor].chunk_bytes(chunk.chunk) : 0;
+    }
+    return {std::clamp(arrivals_.bytes(), whole, whole + arriving), total, arrivals_.bytes_per_s()};
 }
 
 /// Keeps the requests of an earlier plan whose chunks are still wanted and whose holder still serves them. All requests of a
@@ -356,6 +372,7 @@ void StateTransfer::tick(Time now) {
     ticked_ = now;
     fetch_from_devices();  // copies that a lost peer held are free
     if (!pulling_) return;
+    arrivals_.look(links_, now);
     bool changed = false;
     for (auto &[id, holder] : holders_) {
         const Link *link = links_.up(id);

@@ -26,6 +26,7 @@
 #include "kernel/hash.h"
 #include "peer/link/link_table.h"
 #include "peer/memory/buffer_view.h"
+#include "peer/transfer/arrival_meter.h"
 #include "peer/transfer/ask_window.h"
 #include "peer/transfer/device_tensors.h"
 #include "wire/messages.h"
@@ -87,6 +88,8 @@ public:
     void pull(const wire::SyncPlan &plan);
     /// Bytes that this peer still has to receive for the present plan, as far as it knows.
     std::uint64_t missing_bytes() const;
+    /// As missing_bytes(), for the status of the run. It includes parts of chunks.
+    wire::PullProgress progress() const;
     /// Ends the session. Its memory is not accessed afterwards. Chunks staged for another plan than `sync` are dropped.
     void end(std::uint64_t sync);
 
@@ -191,6 +194,8 @@ private:
     std::map<PeerId, Holder> holders_;
     std::set<PeerId> far_;
     Time ticked_{};
+    ArrivalMeter arrivals_;            ///< since this peer began to pull
+    std::uint64_t earlier_bytes_ = 0;  ///< that the session had received by then
 };
 
 }  // namespace pccl::peer

@@ -46,6 +46,7 @@ struct CatchUpAnswer {
     std::uint64_t checksum = 0;               ///< step: of the piece afterwards
     std::uint64_t factors = 0;                ///< step: OuterRule::pack()
     std::uint64_t lineage = 0, founding = 0;  ///< of the state, as in Lineage
+    std::uint64_t averages_per_s = 0;         ///< bytes of the member's last averages per second; 0: not known
 };
 
 }  // namespace pccl::train

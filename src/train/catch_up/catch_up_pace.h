@@ -6,11 +6,6 @@
 
 #include <algorithm>
 #include <cstdint>
-#include <optional>
-#include <string>
-
-#include "base/units.h"
-#include "train/run/clock.h"
 
 namespace pccl::train {
 
@@ -23,10 +18,9 @@ public:
 
     /// The members have made `steps` outer steps with averages of `average_bytes` each. Before them, `current_bytes` of the
     /// newcomer's pieces had the members' mark; `was_current`: all had.
-    void advanced(Clock::Time now, std::uint64_t steps, std::uint64_t average_bytes, std::uint64_t current_bytes,
-                  bool was_current) {
-        if (was_current || !since_) {  // it has not used the whole round
-            since_ = now;
+    void advanced(std::uint64_t steps, std::uint64_t average_bytes, std::uint64_t current_bytes, bool was_current) {
+        if (was_current || !has_begun_) {  // it has not used the whole round
+            has_begun_ = true;
             steps_ = stagnant_ = 0;
             received_ = needed_ = 0;
         } else {
@@ -41,18 +35,11 @@ public:
         return stagnant_ >= patience_ || (steps_ >= patience_ && static_cast<double>(received_) < needed_);
     }
 
-    /// Both rates, after falls_behind().
-    std::string rates(Clock::Time now) const {
-        const double seconds = std::max(std::chrono::duration<double>(now - since_.value_or(now)).count(), 1e-6);
-        return "it receives " + rate_text(static_cast<double>(received_) / seconds) +
-               " in the time between the members' averages, and following them takes " + rate_text(needed_ / seconds);
-    }
-
 private:
     static constexpr std::uint64_t kRounds = 3;
 
     const std::uint64_t patience_;
-    std::optional<Clock::Time> since_;
+    bool has_begun_ = false;
     std::uint64_t steps_ = 0, stagnant_ = 0;
     std::uint64_t received_ = 0, best_ = 0;
     double needed_ = 0.0;

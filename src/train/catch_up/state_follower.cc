@@ -5,6 +5,7 @@
 
 #include <algorithm>
 
+#include "base/units.h"
 #include "kernel/hash.h"
 #include "train/average/stored_average.h"
 #include "train/bytes.h"
@@ -62,13 +63,7 @@ bool StateFollower::may_replace_own(const CatchUpAnswer &head) const {
 }
 
 void StateFollower::work() {
-    for (Clock::Time now = clock_.now(); !stop_ && !is_unserved(now); now = clock_.now()) {
-        if (pace_->falls_behind()) {
-            pcclLogWarning(("this peer cannot catch up in the background: " + pace_->rates(now) +
-                            ". The members will wait while it receives the state. Longer rounds or quantization avoid that")
-                               .c_str());
-            break;
-        }
+    for (Clock::Time now = clock_.now(); !stop_ && !is_unserved(now) && !pace_->falls_behind(); now = clock_.now()) {
         look_at_sources(now);
         request_pieces(now);
         wire::FetchNote note;
@@ -78,7 +73,20 @@ void StateFollower::work() {
     phase_ = CatchUpAsk::stopped;
     for (const auto &[id, source] : sources_)
         send(id, kNoPiece);
+    if (!stop_ && pace_->falls_behind()) return give_up(clock_.now());
     calls_.hold_admission(false, 0, 0);
+}
+
+void StateFollower::give_up(Clock::Time now) {
+    const double seconds = std::max(std::chrono::duration<double>(now - behind_since_).count(), 1e-6);
+    const double rate = static_cast<double>(calls_.arrived_bytes() - arrived_before_) / seconds;
+    pcclLogWarning(("this peer cannot catch up in the background: it receives " + rate_text(rate) +
+                    " in the time between the members' averages, and following them takes " +
+                    rate_text(static_cast<double>(needed_per_s_)) +
+                    ". If the master admits it, the members will wait while it receives the state. Longer rounds or quantization "
+                    "avoid that")
+                       .c_str());
+    calls_.fall_behind(static_cast<std::uint64_t>(rate), needed_per_s_);
 }
 
 /// True if the members do not serve, or if none answers.
@@ -178,6 +186,7 @@ void StateFollower::take_answer(const wire::FetchNote &note) {
         return;
     }
     servers_.insert(note.from);
+    if (head.averages_per_s != 0) needed_per_s_ = head.averages_per_s;
     if (head.piece == kNoPiece && source.polled) {
         source.round_trip = std::min(source.round_trip, clock_.now() - *source.polled);
         source.polled.reset();
@@ -252,8 +261,11 @@ void StateFollower::follow_mark(const CatchUpAnswer &head) {
         if (!is_changed && has(i) && newest == mark_ + 1) marks_[i] = newest;
     }
     if (has_change) step_share_ = std::min(static_cast<double>(head.average_bytes) / static_cast<double>(changed), 1.0);
-    if (mark_ != kNoMark)
-        pace_->advanced(clock_.now(), newest > mark_ ? newest - mark_ : 1, head.average_bytes, current, is_current());
+    if (mark_ == kNoMark || is_current()) {
+        behind_since_ = clock_.now();
+        arrived_before_ = calls_.arrived_bytes();
+    }
+    if (mark_ != kNoMark) pace_->advanced(newest > mark_ ? newest - mark_ : 1, head.average_bytes, current, is_current());
     mark_ = newest;
     list_missing();
 }

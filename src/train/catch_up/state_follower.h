@@ -64,6 +64,7 @@ private:
     };
 
     void work();
+    void give_up(Clock::Time now);
     void look_at_sources(Clock::Time now);
     bool may_replace_own(const CatchUpAnswer &head) const;
     void withdraw(Source &source);
@@ -99,6 +100,9 @@ private:
     double step_share_ = 1.0;  ///< the size of a step over that of its piece
     CatchUpAsk::Phase phase_ = CatchUpAsk::fetching;
     std::optional<CatchUpPace> pace_;
+    Clock::Time behind_since_;          ///< when it learned the first mark, or the first one after it was current
+    std::uint64_t arrived_before_ = 0;  ///< FetchCalls::arrived_bytes() at that time
+    std::uint64_t needed_per_s_ = 0;    ///< the last CatchUpAnswer::averages_per_s
     std::optional<Clock::Time> unanswered_since_;
     Clock::Time next_report_;
     std::vector<float> content_, gradient_;

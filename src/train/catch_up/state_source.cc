@@ -12,6 +12,7 @@ namespace {
 constexpr std::uint32_t kIdleMs = 10'000;
 /// A newcomer that has been silent for this time delays no admission.
 constexpr std::chrono::seconds kFollowerSilence{10};
+constexpr std::size_t kPaceRounds = 3;
 
 }  // namespace
 
@@ -52,6 +53,18 @@ void StateSource::count(std::size_t fragment, const StoredAverage &average, cons
     steps_[fragment] = {&average, pending, ++latest_.mark, factors};
     latest_.changed = fragment;
     latest_.average_bytes = average.bytes();
+    measure_pace(average.bytes());
+}
+
+/// A newcomer cannot measure the members' pace, because on a slow path their marks arrive late and in bursts.
+void StateSource::measure_pace(std::uint64_t average_bytes) {
+    counted_.emplace_back(clock_.now(), average_bytes);
+    if (counted_.size() > kPaceRounds * steps_.size() + 1) counted_.pop_front();
+    const double seconds = std::chrono::duration<double>(counted_.back().first - counted_.front().first).count();
+    double bytes = 0;
+    for (std::size_t i = 1; i < counted_.size(); ++i)
+        bytes += static_cast<double>(counted_[i].second);
+    latest_.averages_per_s = seconds > 0 ? static_cast<std::uint64_t>(bytes / seconds) : 0;
 }
 
 void StateSource::arrived(std::size_t fragment, const StoredAverage *average, const StepFactors &factors) {
@@ -74,7 +87,7 @@ void StateSource::dropped(std::size_t fragment) {
 void StateSource::synchronized(Lineage lineage, std::uint64_t mark, bool anew) {
     const std::lock_guard lock(mutex_);
     if (!anew && mark == latest_.mark && lineage.founding == latest_.founding) return;
-    latest_ = {.mark = mark, .lineage = lineage.id, .founding = lineage.founding};
+    latest_ = {.mark = mark, .lineage = lineage.id, .founding = lineage.founding, .averages_per_s = latest_.averages_per_s};
     std::ranges::fill(steps_, Step{});
 }
 

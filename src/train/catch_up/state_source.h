@@ -8,6 +8,7 @@
 #pragma once
 
 #include <atomic>
+#include <deque>
 #include <map>
 #include <memory>
 #include <mutex>
@@ -80,6 +81,7 @@ private:
     std::vector<std::byte> answer(PeerId from, std::span<const std::byte> note);
     std::vector<std::byte> answer_piece(const CatchUpAsk &ask, CatchUpAnswer head);
     void count(std::size_t fragment, const StoredAverage &average, const StepFactors &factors, bool pending);
+    void measure_pace(std::uint64_t average_bytes);
     void forget_absent();
 
     wire::FetchCalls &calls_;
@@ -94,6 +96,7 @@ private:
     unsigned pauses_ = 0, in_flight_ = 0;
     CatchUpAnswer latest_;  ///< the mark, and the change that led to it
     std::vector<Step> steps_;
+    std::deque<std::pair<Clock::Time, std::uint64_t>> counted_;  ///< the times and sizes of the last averages
     std::map<PeerId, Follower> followers_;
 
     const std::unique_ptr<Worker> worker_;

@@ -61,6 +61,7 @@ public:
     }
 
     void lend_checksums(const void *data, std::vector<std::uint64_t> &list) override { known_[data] = &list; }
+    void show_min_peers(std::uint32_t members) override { api::show_min_peers(comm_, members); }
     wire::FetchCalls *fetch_calls() override { return comm_ ? &api::fetch_calls_of(comm_) : nullptr; }
 
     Status shard(std::size_t count, pcclShard_t &out) override {

@@ -79,6 +79,8 @@ public:
     virtual Status disconnect() { return {}; }
     /// Shows a number in the status of the run.
     virtual void show(const char * /*name*/, double /*value*/) {}
+    /// Shows in the status that this peer waits for this many members; 0: it does not.
+    virtual void show_min_peers(std::uint32_t /*members*/) {}
     /// The next synchronization may use these checksums of the tensor at `data` (kernel::chunk_checksums) unless they are empty.
     /// They are emptied if the tensor may change.
     virtual void lend_checksums(const void * /*data*/, std::vector<std::uint64_t> &list) { list.clear(); }

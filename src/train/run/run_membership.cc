@@ -16,14 +16,24 @@ constexpr auto kAskAgain = std::chrono::milliseconds(250);  // while lost member
 constexpr auto kIslandConnects = std::chrono::seconds(4);
 constexpr auto kSilentWait = std::chrono::seconds(2);  // peers that start together need no warning
 
-/// Warns once in each wait for `min_peers`, because a silent peer looks as if it hangs.
+/// Warns once in each wait for `min_peers`, because a silent peer looks as if it hangs. The master knows of the wait until this
+/// object ends, so that it refuses no slow newcomer that the members need.
 class QuorumWarning {
 public:
-    void update(Clock &clock, std::uint64_t present, std::uint32_t needed) {
+    explicit QuorumWarning(Collectives &collectives) : collectives_(collectives) {}
+    ~QuorumWarning() {
+        if (is_shown_) collectives_.show_min_peers(0);
+    }
+    QuorumWarning(const QuorumWarning &) = delete;
+    QuorumWarning &operator=(const QuorumWarning &) = delete;
+
+    void update(std::uint64_t present, std::uint32_t needed) {
+        Clock &clock = collectives_.clock();
         if (present >= needed) {
             waits_ = has_warned_ = false;
             return;
         }
+        if (!std::exchange(is_shown_, true)) collectives_.show_min_peers(needed);
         if (!std::exchange(waits_, true)) since_ = clock.now();
         if (clock.now() - since_ < kSilentWait || std::exchange(has_warned_, true)) return;
         const std::string text = "this peer waits for more members: the run has " + std::to_string(present) + " of the " +
@@ -32,7 +42,9 @@ public:
     }
 
 private:
+    Collectives &collectives_;
     Clock::Time since_;
+    bool is_shown_ = false;
     bool waits_ = false;
     bool has_warned_ = false;
 };
@@ -157,7 +169,7 @@ Status RunMembership::count_members() {
 
 Status RunMembership::await_quorum(SyncResult &result) {
     const bool joins = newcomer_;
-    QuorumWarning warning;
+    QuorumWarning warning(collectives_);
     for (bool first = true, has_told = false;; first = false) {
         if (interrupted_) return interruption();
         auto outcome = count_members();
@@ -166,7 +178,7 @@ Status RunMembership::await_quorum(SyncResult &result) {
         std::uint64_t islands = world_;
         PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::world, islands));
         hooks_.on_quorum(islands >= options_.min_peers);
-        warning.update(collectives_.clock(), islands, options_.min_peers);
+        warning.update(islands, options_.min_peers);
         if (islands < options_.min_peers) {
             // The pause gives the others time to see the newcomers, and avoids a busy loop.
             if (!first) collectives_.clock().pause(kPoll);

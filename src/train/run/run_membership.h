@@ -26,6 +26,12 @@ inline bool is_cut_off(const Status &outcome) {
     return outcome.code() == pcclMasterConnectionFailed || outcome.code() == pcclRankConnectionFailed;
 }
 
+/// The text of such an outcome without the advice to connect, which a trainer does by itself.
+inline std::string cause_of_cut_off(const Status &outcome) {
+    const std::string &what = outcome.what();
+    return what.substr(0, what.rfind("; call pcclConnect to join"));
+}
+
 struct RunMembershipOptions {
     std::uint32_t min_peers = 1;
     std::chrono::milliseconds rejoin{600'000};

@@ -73,8 +73,9 @@ struct Scene {
     TrainerSimulation simulation;
     const Time start = simulation.now();
 
-    Scene(const pcclTrainerConfig_t &config, std::uint64_t seed, std::size_t newcomers, double rate = kRate)
-        : simulation(seed, {}, milliseconds(1)) {
+    Scene(const pcclTrainerConfig_t &config, std::uint64_t seed, std::size_t newcomers, double rate = kRate,
+          bool refuses_slow = false)
+        : simulation(seed, {}, milliseconds(1), refuses_slow) {
         for (std::size_t i = 0; i < 2 + newcomers; ++i) {
             Program &program = programs.emplace_back(i < 2 ? 1.0F : 7.0F);
             const Duration at = i < 2 ? milliseconds(10 * i) : kArrival + milliseconds(130 * (i - 2));
@@ -198,6 +199,27 @@ TEST(CatchUpEnds, SlowNewcomerLearnsTheRatesAndJoins) {
     EXPECT_NE(log.find("cannot catch up in the background: it receives 1"), std::string::npos) << log;
     EXPECT_NE(log.find("following them takes 6"), std::string::npos) << log;
     EXPECT_LT(scene.programs[2].at_join.inner_steps, 40U);
+}
+
+TEST(CatchUpEnds, RefusedNewcomerEndsAndStallsNobody) {
+    pcclTrainerConfig_t config = diloco();
+    config.rejoin_ms = 60'000;
+    Scene scene(config, 1, 1, 7'500, true);
+    scene.run();
+    const Status &outcome = scene.programs[2].outcome;
+    EXPECT_EQ(outcome.code(), pcclInvalidUsage);
+    EXPECT_NE(outcome.what().find("It receives 1"), std::string::npos) << outcome.what();
+    EXPECT_NE(outcome.what().find("following the members takes 6"), std::string::npos) << outcome.what();
+    scene.killed.insert(2);
+    scene.expect_equal_survivors();
+    EXPECT_LT(scene.programs[0].longest_step, kStep + kStep / 2);
+}
+
+TEST(CatchUpEnds, NewcomerThatCatchesUpIsNotRefused) {
+    Scene scene(diloco(), 1, 1, kRate, true);
+    scene.run();
+    scene.expect_equal_survivors();
+    EXPECT_EQ(scene.programs[2].status.contributors, 3U);
 }
 
 /// The members make another round before the master offers the newcomer, and its pieces of that round are delayed.

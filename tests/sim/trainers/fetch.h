@@ -30,6 +30,12 @@ public:
         // At once, because the input must precede a Connect that this thread makes next.
         simulation_.cluster_.step(process_.node_, protocol::HoldAdmission{{holds, done, total}});
     }
+    void fall_behind(std::uint64_t bytes_per_s, std::uint64_t needed_per_s) override {
+        set_open(answers_, false);
+        if (process_.dead()) return;
+        simulation_.cluster_.step(process_.node_, protocol::HoldAdmission{{false, 0, 0, true, bytes_per_s, needed_per_s}});
+    }
+    std::uint64_t arrived_bytes() override { return arrived_; }
     std::map<PeerId, std::uint32_t> linked() override {
         std::erase_if(linked_, [&](const auto &entry) { return !simulation_.cluster_.data().up(process_.node_, entry.first); });
         return linked_;
@@ -82,6 +88,7 @@ private:
 
     void receive(Inbox SimulatedFetch::*which, const wire::FetchNote &note) {
         Inbox &inbox = this->*which;
+        arrived_ += note.size;
         if (inbox.open) inbox.notes.push_back(note);
         if (inbox.open && inbox.waiting) simulation_.wake(process_, *inbox.waiting);
         const bool is_member = process_.node_.peer->view() != ViewNumber{};
@@ -109,6 +116,7 @@ private:
     TrainerSimulation::Process &process_;
     const double bytes_per_s_;
     Time idle_at_;
+    std::uint64_t arrived_ = 0;
     Inbox asks_, answers_;
     std::map<PeerId, std::uint32_t> linked_;
     std::uint32_t links_ = 0;

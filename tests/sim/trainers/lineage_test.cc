@@ -450,6 +450,8 @@ TEST_P(Lineage, TrainerWithoutLinksJoinsAgain) {
     Peer &a = scene.add({.until = 1200}), &b = scene.add({.at = milliseconds(10), .until = 1200});
     scene.at(seconds(2), [&] { scene.simulation.block_link(*a.process, *b.process, seconds(40)); });
     scene.run();
+    EXPECT_THAT(scene.log, HasSubstr("this peer is out of the run and joins again"));
+    EXPECT_EQ(scene.log.find("call pcclConnect"), std::string::npos) << scene.log;
     scene.expect_all_trained(0);
     EXPECT_THAT(scene.log, HasSubstr("no ring includes it"));
     EXPECT_NE(b.events & PCCL_TRAINER_REJOINED, 0U);

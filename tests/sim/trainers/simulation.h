@@ -44,9 +44,9 @@ class SimulatedFetch;
 
 class TrainerSimulation : public Observer, public Mail::Witness {
 public:
-    /// A thread may be stopped for up to `stop` before it begins a reduction.
-    TrainerSimulation(std::uint64_t seed, const NetworkOptions &network, Duration stop)
-        : cluster_(seed, network, {.journal = true, .links = {}}), stop_(stop) {
+    /// A thread may be stopped for up to `stop` before it begins a reduction. `refuses_slow`: the master refuses slow newcomers.
+    TrainerSimulation(std::uint64_t seed, const NetworkOptions &network, Duration stop, bool refuses_slow = false)
+        : cluster_(seed, network, {.refuse_slow_newcomers = refuses_slow, .journal = true, .links = {}}), stop_(stop) {
         cluster_.watch(*this);
     }
     /// All peers are lost, so that their threads end.
