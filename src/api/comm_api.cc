@@ -60,6 +60,14 @@ Status check(const pcclSharedState_t &state) {
     std::vector<std::string_view> names;
     for (std::size_t i = 0; i < state.count; ++i)
         names.emplace_back(state.infos[i].name);
+    std::size_t offer_bytes = 0;
+    for (const std::string_view name : names)
+        offer_bytes += name.size() + wire::kOfferBytesPerTensor;
+    if (offer_bytes > wire::kMaxOfferBytes) {
+        return invalid("the names of the shared state, and " + std::to_string(wire::kOfferBytesPerTensor) +
+                       " bytes for each tensor, take " + std::to_string(offer_bytes) + " bytes, and the limit is " +
+                       std::to_string(wire::kMaxOfferBytes) + ". Use shorter names or fewer tensors");
+    }
     std::ranges::sort(names);
     const auto twice = std::ranges::adjacent_find(names);
     if (twice != names.end())

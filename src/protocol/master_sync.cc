@@ -65,6 +65,9 @@ bool Master::try_sync(GroupId id, Group &group) {
     return true;
 }
 
+/// Of all tensors together, so that the plan fits into a message.
+constexpr std::size_t kSourcesInPlan = wire::kMaxControlBytes / 2 / sizeof(PeerId);
+
 /// Sends a plan to a receiver that waits for one, if it has a link of this trust to a holder of each tensor that it lacks.
 void Master::plan_pull(SyncState &sync, PeerId id, LinkBook::Trust trust) {
     const auto waiting = sync.unplanned.find(id);
@@ -76,9 +79,14 @@ void Master::plan_pull(SyncState &sync, PeerId id, LinkBook::Trust trust) {
     }
     Receiver &receiver = waiting->second;
     std::vector<std::uint32_t> indices;
+    const std::size_t most = kSourcesInPlan / std::max<std::size_t>(receiver.pull.size(), 1);
     for (auto &tensor : receiver.pull) {
         tensor.sources = holders_of(linked, tensor.index);
         if (tensor.sources.empty()) return;
+        if (const std::size_t all = tensor.sources.size(); all > most) {  // each receiver gets other ones
+            std::ranges::rotate(tensor.sources, tensor.sources.begin() + static_cast<std::ptrdiff_t>(id.value * most % all));
+            tensor.sources.resize(most);
+        }
         indices.push_back(tensor.index);
     }
     send(peers_.at(id), wire::SyncPlan{sync.id, calls_.of(id).number, receiver.in_place, std::move(receiver.pull)});

@@ -12,6 +12,7 @@ namespace pccl::peer {
 
 using wire::FrameHeader;
 using wire::FrameKind;
+using Urgency = WantedChunks::Urgency;
 
 namespace {
 
@@ -73,7 +74,7 @@ void StateTransfer::end(std::uint64_t sync) {
     servers_.clear();
     on_devices_.clear();
     tensors_.clear();
-    todo_.clear();
+    todo_ = {};
     holders_.clear();
     pulling_ = pulled_ = spoiled_ = false;
     session_.reset();
@@ -236,13 +237,11 @@ void StateTransfer::pull(const wire::SyncPlan &plan) {
     if (!session_) return;
     // A tensor whose elected content is the same in the new plan keeps its list and its requests.
     std::map<std::uint32_t, Tensor> kept;
-    if (in_place_ == plan.in_place) kept.swap(tensors_);
-    std::erase_if(kept, [&](const auto &entry) {
-        const auto same = [&](const wire::PullTensor &tensor) {
-            return tensor.index == entry.first && tensor.hash == entry.second.plan.hash;
-        };
-        return !entry.second.listed || std::ranges::none_of(plan.pull, same);
-    });
+    for (const wire::PullTensor &tensor : plan.pull) {
+        auto known = tensors_.extract(tensor.index);
+        if (known && in_place_ == plan.in_place && known.mapped().listed && known.mapped().plan.hash == tensor.hash)
+            kept.insert(std::move(known));
+    }
     sync_ = plan.sync;
     spoiled_ = false;
     in_place_ = plan.in_place;
@@ -254,6 +253,7 @@ void StateTransfer::pull(const wire::SyncPlan &plan) {
     pulling_ = !plan.pull.empty();
     pulled_ = false;
     tensors_.clear();
+    sources_.clear();
     for (const auto &tensor : plan.pull) {
         if (tensor.index >= session_->tensors.size()) {
             pulling_ = false;
@@ -263,7 +263,9 @@ void StateTransfer::pull(const wire::SyncPlan &plan) {
         if (known != kept.end()) tensors_[tensor.index] = known->second;
         tensors_[tensor.index].plan = tensor;
         tensors_[tensor.index].excluded.clear();
+        sources_.insert(tensor.sources.begin(), tensor.sources.end());
     }
+    unlisted_ = tensors_.size() - kept.size();
     keep_requests(kept);
     // A tensor that an earlier plan replaced and this plan does not pull has its offered content elected again.
     std::erase_if(session_->staged, [&](const auto &entry) { return !tensors_.contains(entry.first); });
@@ -271,6 +273,7 @@ void StateTransfer::pull(const wire::SyncPlan &plan) {
         if (!tensor.listed) request_list(tensor);
     }
     if (pulling_) request_chunks();
+    send_requests();
     check_done();
 }
 
@@ -278,7 +281,7 @@ std::uint64_t StateTransfer::missing_bytes() const {
     std::uint64_t bytes = 0;
     const auto add = [&](const ChunkId &chunk) { bytes += session_->tensors[chunk.tensor].chunk_bytes(chunk.chunk); };
     if (!pulling_) return 0;
-    std::ranges::for_each(todo_, add);
+    bytes = todo_.bytes();
     for (const auto &[id, holder] : holders_) {
         for (const auto &[chunk, sent] : holder.requested)
             add(chunk);
@@ -303,12 +306,15 @@ void StateTransfer::keep_requests(const std::map<std::uint32_t, Tensor> &kept) {
     const auto unwanted = [&](PeerId holder, ChunkId chunk) {
         return !kept.contains(chunk.tensor) || !can_serve(tensors_.at(chunk.tensor), holder);
     };
-    std::erase_if(todo_, [&](const ChunkId &chunk) { return !kept.contains(chunk.tensor); });
+    WantedChunks earlier = std::exchange(todo_, {});
+    while (const auto chunk = earlier.take([](ChunkId) { return true; })) {
+        if (kept.contains(chunk->tensor)) want(*chunk, Urgency::last);
+    }
     for (auto &[id, holder] : holders_) {
         if (std::ranges::none_of(holder.requested, [&, from = id](const auto &sent) { return unwanted(from, sent.first); }))
             continue;
         std::erase_if(holder.requested, [&](const auto &sent) {
-            if (kept.contains(sent.first.tensor)) todo_.push_front(sent.first);
+            if (kept.contains(sent.first.tensor)) want(sent.first, Urgency::first);
             return true;
         });
         if (Link *link = links_.up(id)) link->detach(this);
@@ -326,6 +332,17 @@ OutFrame StateTransfer::request(FrameKind kind, const Tensor &tensor, std::uint3
     return small_frame(header, wire::Bytes(hash, hash + tensor.plan.hash.size()));
 }
 
+void StateTransfer::want(ChunkId chunk, Urgency urgency) {
+    todo_.add(chunk, session_->tensors[chunk.tensor].chunk_bytes(chunk.chunk), tensors_.at(chunk.tensor).plan.sources, urgency);
+}
+
+void StateTransfer::send_requests() {
+    for (const PeerId id : sources_) {
+        if (Link *link = links_.up(id)) link->kick();
+    }
+}
+
+/// send_requests() must follow.
 void StateTransfer::request_list(Tensor &tensor) {
     // Each tensor begins with another holder, so that a state of many tensors loads all holders.
     const std::size_t n = tensor.plan.sources.size();
@@ -334,7 +351,7 @@ void StateTransfer::request_list(Tensor &tensor) {
         if (!may_request(tensor, holder)) continue;
         tensor.list_from = holder;
         if (holders_[holder].requested.empty()) holders_[holder].heard = monotonic_now();
-        links_.up(holder)->send_urgent(request(FrameKind::state_ask_list, tensor, 0));
+        links_.up(holder)->queue_urgent(request(FrameKind::state_ask_list, tensor, 0));
         return;
     }
     // A holder whose link broke reconnects, or the master sends another plan. A holder that refused stays excluded.
@@ -351,7 +368,10 @@ void StateTransfer::exclude(Tensor &tensor, PeerId holder, const std::string &wh
     PCCL_LOG_WARN("shared state: %s %s tensor %u", to_string(holder).c_str(), why.c_str(), tensor.plan.index);
     tensor.excluded.insert(holder);
     requeue(holder);
-    if (!tensor.listed) return request_list(tensor);
+    if (!tensor.listed) {
+        request_list(tensor);
+        return send_requests();
+    }
     const bool any_left = std::ranges::any_of(tensor.plan.sources, [&](PeerId s) { return !tensor.excluded.contains(s); });
     if (any_left) return request_chunks();
     give_up(tensor, "sent all chunks of");
@@ -361,7 +381,7 @@ void StateTransfer::exclude(Tensor &tensor, PeerId holder, const std::string &wh
 void StateTransfer::requeue(PeerId id) {
     Holder &holder = holders_[id];
     for (const auto &[chunk, sent] : holder.requested)
-        todo_.push_front(chunk);
+        want(chunk, Urgency::first);
     holder.requested.clear();
     if (Link *link = links_.up(id)) link->detach(this);
 }
@@ -389,8 +409,8 @@ void StateTransfer::tick(Time now) {
 /// Returns false if nothing is requested from the holder, or if no other holder can serve its requests.
 bool StateTransfer::fell_silent(PeerId id, Holder &holder) {
     const auto owes_list = [&](const Tensor &tensor) { return !tensor.listed && tensor.list_from == id; };
-    if (holder.requested.empty() && std::ranges::none_of(tensors_, [&](const auto &entry) { return owes_list(entry.second); }))
-        return false;
+    const auto is_owed = [&](const auto &entry) { return owes_list(entry.second); };
+    if (holder.requested.empty() && (unlisted_ == 0 || std::ranges::none_of(tensors_, is_owed))) return false;
     holder.silent = true;
     const auto others_can_serve = [&](const auto &entry) {
         return can_serve(entry.second, id) && !may_request(entry.second, id);
@@ -402,6 +422,7 @@ bool StateTransfer::fell_silent(PeerId id, Holder &holder) {
     for (auto &[index, tensor] : tensors_) {
         if (pulling_ && owes_list(tensor)) request_list(tensor);
     }
+    send_requests();
     return true;
 }
 
@@ -430,6 +451,7 @@ void StateTransfer::take_list(Tensor &tensor, PeerId from, const FrameHeader &he
     if (kernel::content_hash(tensor.list).bytes != tensor.plan.hash)
         return exclude(tensor, from, "sent a list with the wrong hash for");
     tensor.listed = true;
+    --unlisted_;
     if (const auto staged = session_->staged.find(tensor.plan.index); staged != session_->staged.end()) {
         // Chunks staged for an earlier plan are kept if this plan needs them with the same content.
         std::erase_if(staged->second.chunks, [&](const auto &held) {
@@ -437,7 +459,7 @@ void StateTransfer::take_list(Tensor &tensor, PeerId from, const FrameHeader &he
         });
     }
     for (std::uint32_t chunk = 0; chunk < tensor.list.size(); ++chunk) {
-        if (is_needed(tensor, chunk)) todo_.push_back({tensor.plan.index, chunk});
+        if (is_needed(tensor, chunk)) want({tensor.plan.index, chunk}, Urgency::last);
     }
     request_chunks();
     check_done();
@@ -462,24 +484,23 @@ bool StateTransfer::may_request(const Tensor &tensor, PeerId id) {
 bool StateTransfer::request_one(PeerId id, Time now) {
     Holder &holder = holders_[id];
     if (holder.requested.size() >= holder.window.size()) return false;
-    const auto chunk = std::ranges::find_if(todo_, [&](const ChunkId &c) { return may_request(tensors_.at(c.tensor), id); });
-    if (chunk == todo_.end()) return false;
+    const auto chunk = todo_.take([&](ChunkId first) { return may_request(tensors_.at(first.tensor), id); });
+    if (!chunk) return false;
     if (holder.requested.empty()) holder.heard = now;
     holder.requested[*chunk] = {holder.window.ask(now), sync_, false, false};
     links_.up(id)->send_urgent(request(FrameKind::state_ask_chunk, tensors_.at(chunk->tensor), chunk->chunk));
-    todo_.erase(chunk);
     return true;
 }
 
 /// Requests chunks from the holders in turn, so that a small number of chunks is spread over all of them.
 void StateTransfer::request_chunks() {
     if (todo_.empty()) return;
-    std::set<PeerId> able;
-    for (const auto &[index, tensor] : tensors_)
-        able.insert(tensor.plan.sources.begin(), tensor.plan.sources.end());
     const Time now = monotonic_now();
-    while (!todo_.empty() && !able.empty())
-        std::erase_if(able, [&](PeerId id) { return !links_.up(id) || !request_one(id, now); });
+    for (bool asked = true; asked && !todo_.empty();) {
+        asked = false;
+        for (const PeerId id : sources_)
+            asked = (links_.up(id) && request_one(id, now)) || asked;
+    }
 }
 
 std::byte *StateTransfer::destination(ChunkId chunk) {
@@ -515,7 +536,7 @@ void StateTransfer::take_chunk(PeerId from, const FrameHeader &header, const std
     session_->rx_bytes += header.bytes;
     if (kernel::checksum(payload, header.bytes) != tensor.list[chunk.chunk]) {
         if (sent.mapped().doubted || !links_.up(from)) {
-            todo_.push_back(chunk);
+            want(chunk, Urgency::last);
             return exclude(tensor, from, "sent a chunk with the wrong checksum for");
         }
         holder.requested[chunk] = {holder.window.ask(now), sync_, true, false};
@@ -531,12 +552,9 @@ void StateTransfer::take_chunk(PeerId from, const FrameHeader &header, const std
 }
 
 void StateTransfer::check_done() {
-    if (!pulling_ || !todo_.empty()) return;
+    if (!pulling_ || !todo_.empty() || unlisted_ > 0) return;
     for (const auto &[id, holder] : holders_) {
         if (!holder.requested.empty()) return;
-    }
-    for (const auto &[index, tensor] : tensors_) {
-        if (!tensor.listed) return;
     }
     pulling_ = false;
     pulled_ = true;
@@ -614,6 +632,7 @@ void StateTransfer::link_down(PeerId other) {
     for (auto &[index, tensor] : tensors_) {
         if (pulling_ && !tensor.listed && tensor.list_from == other) request_list(tensor);
     }
+    send_requests();
     if (pulling_) request_chunks();
 }
 

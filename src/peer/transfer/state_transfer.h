@@ -29,6 +29,7 @@
 #include "peer/transfer/arrival_meter.h"
 #include "peer/transfer/ask_window.h"
 #include "peer/transfer/device_tensors.h"
+#include "peer/transfer/wanted_chunks.h"
 #include "wire/messages.h"
 
 namespace pccl::peer {
@@ -126,10 +127,6 @@ private:
         PeerId list_from;
         bool listed = false;  ///< `list` has been received and verified
     };
-    struct ChunkId {
-        std::uint32_t tensor, chunk;
-        friend auto operator<=>(const ChunkId &, const ChunkId &) = default;
-    };
     struct ChunkRequest {
         AskWindow::Ticket ticket;
         std::uint64_t sync;     ///< the plan under which it was sent
@@ -158,9 +155,11 @@ private:
     bool is_unchanged(std::uint32_t tensor, std::uint32_t chunk, const kernel::ContentHash &hash, std::uint64_t checksum);
     void spoil(std::uint32_t tensor, const char *what);
     void request_list(Tensor &tensor);
+    void send_requests();
     void take_list(Tensor &tensor, PeerId from, const wire::FrameHeader &header, const std::byte *payload);
     void take_chunk(PeerId from, const wire::FrameHeader &header, const std::byte *payload);
     void exclude(Tensor &tensor, PeerId holder, const std::string &why);
+    void want(ChunkId chunk, WantedChunks::Urgency urgency);
     void requeue(PeerId holder);
     bool fell_silent(PeerId id, Holder &holder);
     void keep_requests(const std::map<std::uint32_t, Tensor> &kept);
@@ -190,7 +189,9 @@ private:
         false;  ///< the program has changed an offered tensor: the synchronization is about to fail, and nothing is served
     std::uint64_t sync_ = 0;
     std::map<std::uint32_t, Tensor> tensors_;
-    std::deque<ChunkId> todo_;  ///< chunks to request
+    std::size_t unlisted_ = 0;  ///< of `tensors_`
+    std::set<PeerId> sources_;  ///< of any of them
+    WantedChunks todo_;
     std::map<PeerId, Holder> holders_;
     std::set<PeerId> far_;
     Time ticked_{};
