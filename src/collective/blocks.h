@@ -9,6 +9,8 @@
 
 #include <algorithm>
 #include <cstddef>
+#include <map>
+#include <tuple>
 #include <utility>
 #include <vector>
 
@@ -61,12 +63,18 @@ private:
 /// The order of shards: how many members precede each member of the ring. Members in `order` come first, in this order; the
 /// others follow in the order of their ids.
 inline std::vector<std::size_t> places_in(const std::vector<PeerId> &order, const std::vector<PeerId> &ring) {
-    const auto place = [&](PeerId member) { return std::pair(std::ranges::find(order, member) - order.begin(), member); };
-    std::vector<std::size_t> places;
+    std::map<PeerId, std::size_t> ordered;
+    for (const PeerId member : order)
+        ordered.emplace(member, ordered.size());
+    std::vector<std::tuple<std::size_t, PeerId, std::size_t>> sorted;
     for (const PeerId member : ring) {
-        places.push_back(
-            static_cast<std::size_t>(std::ranges::count_if(ring, [&](PeerId other) { return place(other) < place(member); })));
+        const auto found = ordered.find(member);
+        sorted.emplace_back(found == ordered.end() ? order.size() : found->second, member, sorted.size());
     }
+    std::ranges::sort(sorted);
+    std::vector<std::size_t> places(ring.size());
+    for (std::size_t place = 0; place < sorted.size(); ++place)
+        places[std::get<2>(sorted[place])] = place;
     return places;
 }
 

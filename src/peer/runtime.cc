@@ -272,12 +272,12 @@ wire::Blocked Runtime::blocked() {
 
 void Runtime::examine(const std::vector<OpId> &ops) {
     ProgressReported examined{progress_reporter_.report(monotonic_now(), ops)};
-    for (auto &op : examined.progress.ops) {
-        const Operation *operation = engine_.find(op.op);
-        op.awaited = std::ranges::any_of(calls_, [&](const auto &entry) {
-            return &entry.second->reduce == &operation->request() && entry.second->awaited.load(std::memory_order_relaxed);
-        });
+    std::set<const ReduceRequest *> awaited;
+    for (const auto &[id, call] : calls_) {
+        if (call->awaited.load(std::memory_order_relaxed)) awaited.insert(&call->reduce);
     }
+    for (auto &op : examined.progress.ops)
+        op.awaited = awaited.contains(&engine_.find(op.op)->request());
     feed(std::move(examined));
 }
 
@@ -294,9 +294,13 @@ void Runtime::look_for_leave_file(Time now) {
 
 void Runtime::tick() {
     if (ends_) return end();
-    feed(PeerTick{blocked()});
-    post_ready_inputs();
     const Time now = monotonic_now();
+    if (now >= next_look_at_calls_) {
+        blocked_ = blocked();
+        next_look_at_calls_ = now + pause_after_work_on(calls_.size());
+    }
+    feed(PeerTick{blocked_});
+    post_ready_inputs();
     links_.tick(now, master_.up_since());
     look_for_leave_file(now);
     report_self(now);

@@ -244,6 +244,8 @@ private:
     std::string trace_wanted_;  ///< why a trace is written as soon as it may be; "": none is
     std::atomic<bool> leave_requested_{false};
     Time next_look_;  ///< for the leave file
+    wire::Blocked blocked_ = wire::Blocked::none;
+    Time next_look_at_calls_;
     std::atomic<bool> device_reported_{false};
 
     std::deque<protocol::PeerInput> inputs_;

@@ -19,6 +19,10 @@ constexpr Duration kRequestInterval = std::chrono::seconds(15);
 
 }  // namespace
 
+Duration pause_after_work_on(std::size_t operations) {
+    return std::chrono::microseconds(operations < kFewOperations ? 0 : 5 * operations);
+}
+
 Duration heartbeat_timeout(const wire::Welcome &welcome) {
     return std::chrono::milliseconds(std::clamp<std::uint32_t>(welcome.heartbeat_timeout_ms, 100, 3'600'000));
 }
@@ -31,7 +35,7 @@ void Peer::step(Time now, const PeerInput &input, PeerEffects &effects) {
     try {
         std::visit([&](const auto &in) { on(in); }, input);
         follow_pause();
-        if (!away() && std::exchange(waiting_stale_, false) && state_ == State::member) send(waiting());
+        if (waiting_stale_ && !away()) send_waiting();
     } catch (const BrokenInvariant &broken) {
         fail(broken.what());
     }
@@ -47,8 +51,8 @@ std::optional<Time> Peer::next_timeout() const {
     if (away()) next = std::min(next, down_since_ + away_limit());
     if (master_link_ == MasterLink::down) next = std::min(next, redial_at_);
     for (const auto &[id, op] : ops_) {
-        if (!op.reported) next = std::min(next, op.since + options_.report_after);
-        if (!op.finished()) next = std::min(next, std::max(op.since + options_.progress_after, next_progress_));
+        if (!op.reported) next = std::min(next, std::max(op.since + options_.report_after, next_look_));
+        if (!op.finished()) next = std::min(next, std::max({op.since + options_.progress_after, next_progress_, next_look_}));
     }
     return next;
 }
@@ -122,9 +126,8 @@ void Peer::on(const SetGraph &in) {
 }
 
 bool Peer::in_flight(Tag tag) const {
-    const auto same = [&](const auto &entry) { return entry.first.tag == tag; };
-    return std::ranges::any_of(ops_, same) || carried_.contains(tag) ||
-           std::ranges::any_of(held_, [&](const auto &h) { return h.tag == tag; });
+    const auto open = ops_.lower_bound({view_.epoch, tag, 0});
+    return (open != ops_.end() && open->first.tag == tag) || carried_.contains(tag) || held_.tags.contains(tag);
 }
 
 void Peer::on(const PostReduce &in) {
@@ -134,7 +137,7 @@ void Peer::on(const PostReduce &in) {
                         std::string(name_of(exclusive_->kind)) +
                             " is in progress on another thread: no all-reduce can run at the same time");
     }
-    if (ops_.size() + held_.size() >= wire::kMaxOpenOps) {
+    if (ops_.size() + held_.calls.size() >= wire::kMaxOpenOps) {
         return complete(in.call, pcclInvalidUsage,
                         std::to_string(wire::kMaxOpenOps) + " operations are in flight: await some of them first");
     }
@@ -307,15 +310,17 @@ void Peer::on(const PeerTick &in) {
     if (std::exchange(blocked_, in.blocked) != in.blocked) {
         waiting_stale_ = std::ranges::any_of(ops_, [](const auto &entry) { return entry.second.reported; });
     }
-    report_waiting();
-    if (now_ >= next_progress_) request_progress();
+    if (now_ >= next_look_) look_at_operations();
 }
 
 /// During a tag round no tag counts as new, so that the master holds no second round for the same tags.
 void Peer::send_heartbeat(bool reconnects) {
     new_tags_reported_ = new_tags_;
     if (!connected()) return;
-    wire::Heartbeat beat{view_.epoch, tag_round_ ? 0 : new_tags_, static_cast<std::uint64_t>(now_.since_origin.count())};
+    // A round takes time for each tag in use, so it waits for equally many new ones.
+    const std::size_t kept = forgotten_ ? forgotten_->keep.size() : 0;
+    const bool defers = tag_round_ || (kept > kTagsPerReport && new_tags_ < kept);
+    wire::Heartbeat beat{view_.epoch, defers ? 0 : new_tags_, static_cast<std::uint64_t>(now_.since_origin.count())};
     // Before the answer to Resume, the count can belong to a connection that this master has never had.
     beat.received = replay_ && master_link_ != MasterLink::resuming ? replay_->received() : 0;
     beat.reconnects = reconnects;
@@ -344,12 +349,21 @@ void Peer::on(const ProgressReported &in) {
     if (!progress.ops.empty()) send(std::move(progress));
 }
 
-void Peer::report_waiting() {
+void Peer::look_at_operations() {
     for (auto &[id, op] : ops_) {
         if (op.reported || now_ - op.since < options_.report_after) continue;
         op.reported = true;
         waiting_stale_ = true;
     }
+    if (now_ >= next_progress_) request_progress();
+    next_look_ = now_ + pause_after_work_on(ops_.size());
+}
+
+void Peer::send_waiting() {
+    if (now_ < next_waiting_ && ops_.size() >= kFewOperations) return;
+    waiting_stale_ = false;
+    next_waiting_ = now_ + 4 * pause_after_work_on(ops_.size());
+    if (state_ == State::member) send(waiting());
 }
 
 wire::Waiting Peer::waiting() const {
@@ -559,7 +573,7 @@ std::vector<CallId> Peer::take_calls() {
     }
     ops_.clear();
     carried_.clear();
-    held_.clear();
+    held_ = {};
     lost_.clear();
     questions_.clear();
     graph_calls_.clear();

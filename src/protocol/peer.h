@@ -267,6 +267,10 @@ using PeerEffects = std::vector<PeerEffect>;
 /// The timeout in a Welcome, within limits: invalid values must not make a peer spin or wait forever.
 Duration heartbeat_timeout(const wire::Welcome &welcome);
 
+inline constexpr std::size_t kFewOperations = 64;
+/// The pause after a pass over all open operations. It keeps the share of such passes in the processor time bounded.
+Duration pause_after_work_on(std::size_t operations);
+
 class Peer {
 public:
     explicit Peer(const PeerOptions &options) : options_(options) {}
@@ -361,6 +365,20 @@ private:
         CallId call;
         Tag tag;
         op::LossPolicy fault;
+    };
+
+    /// In the order in which they were made.
+    struct HeldCalls {
+        std::vector<HeldCall> calls;
+        std::set<Tag> tags;
+
+        void push_back(const HeldCall &call) {
+            calls.push_back(call);
+            tags.insert(call.tag);
+        }
+        auto begin() const { return calls.begin(); }
+        auto end() const { return calls.end(); }
+        bool empty() const { return calls.empty(); }
     };
 
     void on(const Connect &in);
@@ -466,7 +484,8 @@ private:
     bool calls_wait() const { return freeze_ || tag_round_ || pause_ || aborted_ || tags_.size() >= wire::kMaxTags; }
     void answer_freeze();
     static void add_pending_failures(TagState &state, std::uint32_t next_seq, const std::string &why);
-    void report_waiting();
+    void look_at_operations();
+    void send_waiting();
     void request_progress();
     void send_heartbeat(bool reconnects = false);
     bool reports_progress(const OpState &op) const { return !op.finished() && now_ - op.since >= options_.progress_after; }
@@ -507,6 +526,7 @@ private:
     wire::Reach reach_;
     Time next_heartbeat_;
     Time next_progress_;
+    Time next_look_, next_waiting_;  ///< with many open operations: of a look at all of them, and of a Waiting message
     Time master_heard_;
     ClockOffset clock_offset_;
 
@@ -532,7 +552,7 @@ private:
     bool waiting_stale_ = false;                   ///< the last Waiting message is out of date
     std::vector<LostCall> lost_;                   ///< calls ended by the freeze; they complete with the next view
     std::map<Tag, CarriedCall> carried_;           ///< calls that may continue in the next epoch; only during a freeze
-    std::deque<HeldCall> held_;                    ///< calls made while calls_wait(); they start after it
+    HeldCalls held_;                               ///< calls made while calls_wait(); they start after it
     std::uint32_t floor_ = 0;                      ///< number of the first operation with a tag that is not in `tags_`
     std::optional<std::uint64_t> tag_round_;       ///< a round in progress: no operation starts before its ForgetTags
     std::optional<wire::ForgetTags> forgotten_;    ///< the last one of this epoch

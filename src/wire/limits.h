@@ -26,6 +26,10 @@ inline constexpr std::size_t kMaxOpenOps = 65536;      ///< operations a member 
 inline constexpr std::size_t kMaxFinalRanges = 65536;  ///< ranges of final elements in one Frozen, of all its operations
 inline constexpr std::size_t kMaxViewRanges = 262144;  ///< ranges of final elements in one View, of all members
 
+/// The tensors of an OfferState: the bytes of each besides its name, and the bytes of all.
+inline constexpr std::size_t kOfferBytesPerTensor = 30;
+inline constexpr std::size_t kMaxOfferBytes = kMaxControlBytes - 64;
+
 /// Paths between peers.
 inline constexpr std::size_t kMaxInterfaces = 8;                   ///< addresses of a peer's own
 inline constexpr std::size_t kMaxCandidates = kMaxInterfaces + 4;  ///< addresses at which a peer is tried
@@ -45,8 +49,8 @@ inline constexpr std::size_t kMaxEagerBytes = std::size_t{16} << 20;
 /// Bytes of such frames that a receiver holds, per link. Frames of operations that failed before they were posted here are
 /// dropped with the epoch.
 inline constexpr std::size_t kMaxEagerHeld = 4 * kMaxEagerBytes;
-/// Frames that a receiver holds, per link, for operations that it has not posted.
-inline constexpr std::size_t kMaxEagerFrames = 65536;
+/// Frames that a receiver holds, per link, for operations that it has not posted: an opening and two more for each open one.
+inline constexpr std::size_t kMaxEagerFrames = 3 * kMaxOpenOps;
 
 /// Frames that a peer retransmits over one link until an operation ends. A link that damages more fails.
 inline constexpr std::size_t kMaxSentAgain = 64;

@@ -50,7 +50,9 @@ TEST(ProxyTalk, ConnectEndsWithTheHeadOfTheAnswer) {
 }
 
 TEST(ProxyTalk, RefusalNamesItsRemedy) {
-    const auto refusal = [](const std::string &answer) { return ProxyTalk(proxy_at("gate"), {"a", 7}).answer(answer).error().what; };
+    const auto refusal = [](const std::string &answer) {
+        return ProxyTalk(proxy_at("gate"), {"a", 7}).answer(answer).error().what;
+    };
     EXPECT_THAT(refusal("HTTP/1.1 407 x"), testing::HasSubstr("USER:PASSWORD@"));
     EXPECT_THAT(refusal("HTTP/1.1 403 x"), testing::HasSubstr("port 443"));
     EXPECT_EQ(refusal("SSH-2.0"), "it does not speak HTTP");

@@ -48,7 +48,8 @@ void Approach::add(const SocketAddress &address) {
     const std::string &name = destination_.name.host;
     // With a name that the proxy has to resolve, it is not asked for addresses.
     const bool is_named = !name.empty() && !parse_ip(name);
-    if (!is_named && destination_.proxy.serves(host) && !address.ip.unspecified() && !is_of_this_host(address.ip)) add_way(address, {host, address.port});
+    if (!is_named && destination_.proxy.serves(host) && !address.ip.unspecified() && !is_of_this_host(address.ip))
+        add_way(address, {host, address.port});
 }
 
 void Approach::resolved(const Result<Lookup::Addresses> &found) {
@@ -56,7 +57,8 @@ void Approach::resolved(const Result<Lookup::Addresses> &found) {
     if (!found) unresolved_ = found.error().what;
     Lookup::Addresses addresses = found ? *found : Lookup::Addresses{};
     std::ranges::stable_partition(addresses, [](const IpAddress &ip) { return !ip.v6; });
-    if (std::ranges::any_of(addresses, is_of_this_host) && !ways_.empty() && ways_.front().state == Way::State::untried) ways_.clear();
+    if (std::ranges::any_of(addresses, is_of_this_host) && !ways_.empty() && ways_.front().state == Way::State::untried)
+        ways_.clear();
     for (const IpAddress &ip : addresses)
         add({ip, destination_.name.port});
     for (const SocketAddress &address : destination_.addresses)
@@ -71,7 +73,9 @@ void Approach::advance() {
     bool is_open = resolves();  // a way before this one can still succeed
     for (const bool proxied : {false, true}) {
         Time &due = proxied ? next_proxied_ : next_direct_;
-        const auto is_refused = [](const Way &way) { return way.result == asio::error_code(asio::error::connection_refused).message(); };
+        const auto is_refused = [](const Way &way) {
+            return way.result == asio::error_code(asio::error::connection_refused).message();
+        };
         if (proxied && !destination_.proxy_if_refused && std::ranges::any_of(ways_, is_refused)) break;
         for (std::size_t i = 0; i < ways_.size(); ++i) {
             if (ways_[i].entrance.proxied() != proxied) continue;
@@ -94,10 +98,12 @@ void Approach::advance() {
 /// The result of a way arrives from the event loop.
 void Approach::begin(std::size_t way) {
     ways_[way].state = Way::State::pending;
-    if (ways_[way].entrance.proxied()) return asio::post(timer_.get_executor(), [self = shared_from_this(), way] { self->dial_proxy(way); });
-    sockets_.connect(ways_[way].entrance.address, [self = shared_from_this(), way](const SocketPtr &socket, const std::string &why) {
-        why.empty() ? self->reached(way, std::move(*socket)) : self->failed(way, why);
-    });
+    if (ways_[way].entrance.proxied())
+        return asio::post(timer_.get_executor(), [self = shared_from_this(), way] { self->dial_proxy(way); });
+    sockets_.connect(ways_[way].entrance.address,
+                     [self = shared_from_this(), way](const SocketPtr &socket, const std::string &why) {
+                         why.empty() ? self->reached(way, std::move(*socket)) : self->failed(way, why);
+                     });
 }
 
 void Approach::dial_proxy(std::size_t way) {
@@ -115,7 +121,8 @@ void Approach::dial_proxy(std::size_t way) {
     const auto give_up = [weak = weak_from_this(), way] {
         if (const auto self = weak.lock()) self->failed(way, self->ways_[way].to_proxy->results());
     };
-    const auto to_proxy = std::make_shared<Approach>(sockets_.loop(), sockets_.options(), Destination{proxy.address}, Callbacks{greet, give_up});
+    const auto to_proxy =
+        std::make_shared<Approach>(sockets_.loop(), sockets_.options(), Destination{proxy.address}, Callbacks{greet, give_up});
     ways_[way].to_proxy = to_proxy;
     to_proxy->start();
 }

@@ -274,14 +274,13 @@ std::size_t Link::eager_budget() const {
     return std::clamp(us * 3 / 2 * kBytesPerUs, wire::kEagerBytes, wire::kMaxEagerBytes);
 }
 
-void Link::send_urgent(OutFrame frame) {
+void Link::queue_urgent(OutFrame frame) {
     const std::size_t bytes = wire::kFrameHeaderBytes + frame.header.bytes;
     if (urgent_bytes_ + bytes > kMaxUrgentMiB << 20) {
         return fail_soon(std::to_string(kMaxUrgentMiB) + " MiB of replies are unread: the peer sends requests and does not read");
     }
     urgent_bytes_ += bytes;
     urgent_.push_back(std::move(frame));
-    kick();
 }
 
 void Link::check_held(Time now, Time master_up_since) {
@@ -301,19 +300,12 @@ void Link::fail_soon(std::string why) {
 }
 
 void Link::add_producer(Producer *producer) {
-    producers_.push_back(producer);
+    producers_.add(producer);
     if (round_trip_ < kLongPath) return;
-    std::size_t most = 1;
-    for (const Producer *each : producers_)
-        most = std::max(most, each->links_on_uplink());
+    const std::size_t most = producers_.links_on_uplink();
     if (std::exchange(links_on_uplink_, most) == most || !lane_choice_) return;
     rest_lanes();
     limit_lanes();
-}
-
-void Link::remove_producer(Producer *producer) {
-    std::erase(producers_, producer);
-    next_producer_ = 0;
 }
 
 void Link::kick() {
@@ -360,7 +352,7 @@ void Link::close() {
     urgent_.clear();
     urgent_bytes_ = 0;
     damaged_.clear();
-    producers_.clear();
+    producers_ = {};
 }
 
 void Link::fail(const std::string &why) {
@@ -486,15 +478,12 @@ bool Link::next_frame(Lane &lane, OutFrame &frame) {
         return true;
     }
     if (!paces_.empty() && holds_back(lane)) return false;
-    for (std::size_t i = 0; i < producers_.size(); ++i) {
-        Producer *producer = producers_[next_producer_++ % producers_.size()];
-        if (!producer->produce(*this, frame)) continue;
-        frame.brief = producer->brief();
-        if (!guarded()) complete_checksum(frame);
-        if (const std::size_t saved = compressor_.pack(frame)) producer->sent_smaller(saved);
-        return true;
-    }
-    return false;
+    Producer *const producer = producers_.next([&](Producer &each) { return each.produce(*this, frame); });
+    if (!producer) return false;
+    frame.brief = producer->brief();
+    if (!guarded()) complete_checksum(frame);
+    if (const std::size_t saved = compressor_.pack(frame)) producer->sent_smaller(saved);
+    return true;
 }
 
 }  // namespace pccl::peer

@@ -35,6 +35,7 @@
 #include "peer/link/options.h"
 #include "peer/link/pacer.h"
 #include "peer/link/path_finder.h"
+#include "peer/link/producers.h"
 #include "peer/link/rate_meter.h"
 #include "peer/trace/flight_recorder.h"
 #include "tls/session.h"
@@ -43,21 +44,6 @@
 namespace pccl::peer {
 
 class Credentials;
-class Link;
-
-/// A source of bulk data to send over one link.
-class Producer {
-public:
-    virtual ~Producer() = default;
-    /// Makes the next frame. False: there is none at present; call Link::kick() when there is.
-    virtual bool produce(Link &link, OutFrame &frame) = 0;
-    /// The link has compressed the frame that produce() just made, and saved this many bytes.
-    virtual void sent_smaller(std::size_t /*bytes*/) {}
-    /// The number of links, of any members, over which the operation sends through the uplink of this site at the same time.
-    virtual std::size_t links_on_uplink() const { return 1; }
-    /// True if its call is too short for workers.
-    virtual bool brief() const { return false; }
-};
 
 /// Learns when links come up and go down.
 class LinkOwner {
@@ -120,7 +106,12 @@ public:
     /// `master_up_since` is when the control connection came up.
     void check_held(Time now, Time master_up_since);
 
-    void send_urgent(OutFrame frame);
+    void send_urgent(OutFrame frame) {
+        queue_urgent(std::move(frame));
+        kick();
+    }
+    /// Leaves the kick() to the caller, so that many frames share system calls.
+    void queue_urgent(OutFrame frame);
     /// Sends a frame again that arrived with a wrong checksum. Only the library may write to `payload`. After kMaxSentAgain such
     /// frames the link fails.
     void send_again(const wire::FrameHeader &header, Buffer payload);
@@ -133,7 +124,8 @@ public:
     void give_up(std::string why) { fail_soon(std::move(why)); }
     /// Call kick() when the producer has a frame.
     void add_producer(Producer *producer);
-    void remove_producer(Producer *producer);
+    void remove_producer(Producer *producer) { producers_.remove(producer); }
+    void wake(Producer *producer) { producers_.wake(producer); }
     void kick();
     void resume();
     void detach(const void *owner);
@@ -252,8 +244,7 @@ private:
     std::vector<const Lane *> greeting_due_;       ///< lanes whose first frame, a hello or an accept, is not sent yet
     std::deque<OutFrame> urgent_;
     std::size_t urgent_bytes_ = 0;
-    std::vector<Producer *> producers_;
-    std::size_t next_producer_ = 0;
+    Producers producers_;
     std::size_t next_lane_ = 0;
 };
 

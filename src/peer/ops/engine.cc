@@ -93,6 +93,10 @@ std::set<PeerId> Engine::at_other_sites() const {
 
 std::string Engine::overlap(const ReduceRequest &request) const {
     if (request.overlaps_itself()) return "sendbuff and recvbuff overlap without being equal; pass equal or separate buffers";
+    const auto is_used = [this](ConstBufferView memory) { return read_.overlaps(memory) || written_.overlaps(memory); };
+    if (!is_used(request.recv) && !is_used(request.callers_next_residual) && !written_.overlaps(request.send) &&
+        !written_.overlaps(request.callers_residual))
+        return "";
     for (const auto &[id, op] : ops_) {
         if (request.overlaps(op->request())) {
             return "its buffers overlap those of the operation with tag " + std::to_string(id.tag.value) +
@@ -204,6 +208,12 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
     if (const Link *link = links_.up(ring_[(rank_ + 1) % ring_.size()])) request.lanes = link->lanes();
     std::vector<PeerId> partners;
     auto &op = *(ops_[id] = make_operation(id, request, spec_hash, partners));
+    read_.add(request.send);
+    read_.add(request.callers_residual);
+    written_.add(request.recv);
+    written_.add(request.callers_next_residual);
+    stir(op);
+    if (op.device()) on_devices_.insert(id);
     if (op.device()) op.device()->advanced = [this, id](const Status &status) { device_advanced(id, status); };
     if (!conflict.empty()) {
         op.reported = true;
@@ -277,7 +287,16 @@ void Engine::report_if_finished(Operation &op) {
     host_.op_finished(op.id());
 }
 
+/// Must precede each change of an operation that can give it a frame to send.
+void Engine::stir(Operation &op) {
+    if (stirred_) stirred_->stirred = false;
+    stirred_ = &op;
+    op.stirred = true;
+    if (std::exchange(op.dozes, false)) links_.for_each([&](Link &link) { link.wake(&op); });
+}
+
 void Engine::worker_advanced(Operation &op) {
+    stir(op);
     if (Link *successor = links_.up(ring_[(rank_ + 1) % ring_.size()])) successor->kick();
     report_if_finished(op);
 }
@@ -291,6 +310,7 @@ void Engine::device_advanced(const OpId &id, const Status &status) {
         return host_.op_broken(id, status.error().code,
                                described(id, op->spec()) + " at " + to_string(self_) + ": " + status.error().what, true);
     }
+    stir(*op);
     links_.for_each([](Link &link) { link.kick(); });
     report_if_finished(*op);
 }
@@ -302,9 +322,8 @@ void Engine::tick(Time now) {
         request_links();
     }
     std::vector<std::shared_ptr<DeviceSteps>> devices;  // an operation can end while its steps continue
-    for (const auto &[id, op] : ops_) {
-        if (op->device()) devices.push_back(op->device());
-    }
+    for (const OpId &id : on_devices_)
+        devices.push_back(ops_.at(id)->device());
     for (const auto &device : devices)
         device->look();
 }
@@ -350,7 +369,19 @@ void Engine::end(const protocol::EndOp &end) {
     if (const auto &residual = op->request().residual; residual && committed)
         residual->replace(std::move(op->request().next_residual));
     PCCL_ASSERT(op->work.is_idle());  // the caller may free its buffers now
-    ops_.erase(found);
+    forget(*op);
+}
+
+void Engine::forget(Operation &op) {
+    const ReduceRequest &request = op.request();
+    read_.remove(request.send);
+    read_.remove(request.callers_residual);
+    written_.remove(request.recv);
+    written_.remove(request.callers_next_residual);
+    if (stirred_ == &op) stirred_ = nullptr;
+    const OpId id = op.id();
+    on_devices_.erase(id);
+    ops_.erase(id);
 }
 
 void Engine::detach(Operation &op) {
@@ -386,13 +417,16 @@ std::vector<wire::CarriedOp> Engine::carry(const protocol::CarryOps &carry) {
         op.suspend_for_repair();
         note_repair(op.request());
         carried.push_back({id.tag, id.seq, op.request().finals});
-        ops_.erase(found);
+        forget(op);
     }
     return carried;
 }
 
 void Engine::clear(const Error &) {
     ops_.clear();
+    read_ = written_ = {};
+    stirred_ = nullptr;
+    on_devices_.clear();
     early_.clear();
     begun_.clear();
     floor_ = 0;
@@ -508,6 +542,7 @@ bool Engine::receive_chunk(Link &link, const FrameHeader &header, std::byte *pay
         PCCL_LOG_WARN("%s sent %s", to_string(link.other()).c_str(), why);
         return true;
     }
+    stir(op);
     op.posted_at(link);  // its chunks show that it has posted the operation, even if its op_open has not arrived
     op.silent.erase(link.other());
     op.arrived_packed = packed;
@@ -592,6 +627,7 @@ void Engine::compare(Operation &op, PeerId other, const OperationSpec &theirs) {
     if (theirs == expected) {
         Link *link = links_.up(other);
         if (!link) return;
+        stir(op);
         op.posted_at(*link);
         op.silent.erase(other);
         link->kick();

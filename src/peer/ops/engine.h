@@ -12,6 +12,7 @@
 #include "collective/algorithm.h"
 #include "collective/tree_plan.h"
 #include "peer/link/link_table.h"
+#include "peer/memory/range_set.h"
 #include "peer/ops/operation.h"
 #include "protocol/peer.h"
 
@@ -126,6 +127,8 @@ private:
     static void note_repair(ReduceRequest &request);
     void spoil(Operation &op, const char *buffer, const char *what);
     void detach(Operation &op);
+    void stir(Operation &op);
+    void forget(Operation &op);
     void report_if_finished(Operation &op);
     void worker_advanced(Operation &op);
     void device_advanced(const OpId &id, const Status &status);
@@ -147,6 +150,9 @@ private:
     bool near_ = false;                         ///< the partners of the operation started last are near
     std::map<Tag, wire::RepairedOp> repaired_;  ///< operations that the first operations of this epoch continue
     std::map<OpId, std::unique_ptr<Operation>> ops_;
+    RangeSet read_, written_;       ///< the buffers of `ops_`
+    Operation *stirred_ = nullptr;  ///< the one that does not doze
+    std::set<OpId> on_devices_;
     std::map<OpId, Early> early_;
     /// The opening of an operation that other members may not need, and its receivers.
     std::optional<std::pair<OpId, std::vector<PeerId>>> kept_opening_;

@@ -140,7 +140,14 @@ public:
         return std::max({request_.bytes(), request_.send.bytes(), request_.recv.bytes()}) < WorkerChoice::kLargeCall;
     }
 
+    bool falls_asleep() override {
+        dozes = dozes || !stirred;
+        return !stirred;
+    }
+
     ChunkWork work;
+    bool stirred = false;           ///< the engine's last event concerned it, so it can have new frames at any moment
+    bool dozes = false;             ///< at some link
     bool samples = false;           ///< all its chunks get sampled checksums
     bool samples_partials = false;  ///< its contributions and partial results do
     bool reported = false;          ///< the host knows that it has finished or failed

@@ -1,0 +1,47 @@
+// Ranges of memory, with a quick test for overlap. One thread.
+#pragma once
+
+#include <bit>
+#include <cstdint>
+#include <map>
+#include <tuple>
+
+#include "peer/memory/buffer_view.h"
+
+namespace pccl::peer {
+
+class RangeSet {
+public:
+    /// A range can be added several times.
+    void add(ConstBufferView range) {
+        if (range.bytes() > 0) ++counts_[key_of(range)];
+    }
+    void remove(ConstBufferView range) {
+        const auto found = counts_.find(key_of(range));
+        if (found != counts_.end() && --found->second == 0) counts_.erase(found);
+    }
+
+    /// Ranges are sorted by the magnitude of their length first, which bounds how far before `range` an overlap can begin.
+    bool overlaps(ConstBufferView range) const {
+        const std::uintptr_t begin = range.address(), end = begin + range.bytes();
+        for (auto at = counts_.begin(); begin != end && at != counts_.end();) {
+            const std::uintptr_t longest = std::get<0>(at->first);
+            at = counts_.lower_bound({longest, begin > longest ? begin - longest : 0, 0});
+            for (; at != counts_.end() && at->first < Key{longest, end, 0}; ++at) {
+                if (std::get<2>(at->first) > begin) return true;
+            }
+            at = counts_.upper_bound({longest, UINTPTR_MAX, UINTPTR_MAX});
+        }
+        return false;
+    }
+
+private:
+    using Key = std::tuple<std::uintptr_t, std::uintptr_t, std::uintptr_t>;  ///< the longest length of its magnitude, begin, end
+    static Key key_of(ConstBufferView range) {
+        return {std::bit_floor(range.bytes()) * 2 - 1, range.address(), range.address() + range.bytes()};
+    }
+
+    std::map<Key, std::size_t> counts_;
+};
+
+}  // namespace pccl::peer
