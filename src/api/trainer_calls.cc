@@ -20,7 +20,7 @@ Result<ParsedReduce> parse_average(const void *send, void *recv, const pcclReduc
     if (made) request.send = {};
     request.streams = streams;
     request.expendable = !request.use.place.host() && send == recv;
-    if (streams) streams->begin(request.spec.quantization, request.error_decay);
+    if (streams) request.error_decay = streams->begin(request.spec.quantization, request.error_decay);
     return parsed;
 }
 

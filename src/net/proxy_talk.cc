@@ -41,7 +41,8 @@ Result<std::string> ProxyTalk::begin() {
     }
     const std::string where = to_string(target_);
     const std::string login = "Proxy-Authorization: Basic " + in_base64(proxy_.user + ":" + proxy_.password) + "\r\n";
-    return "CONNECT " + where + " HTTP/1.1\r\nHost: " + where + "\r\nUser-Agent: pccl\r\n" + (proxy_.user.empty() ? "" : login) + "\r\n";
+    return "CONNECT " + where + " HTTP/1.1\r\nHost: " + where + "\r\nUser-Agent: pccl\r\n" + (proxy_.user.empty() ? "" : login) +
+           "\r\n";
 }
 
 Result<std::string> ProxyTalk::answer(std::string_view arrived) {
@@ -58,14 +59,16 @@ Result<std::string> ProxyTalk::answer(std::string_view arrived) {
 }
 
 Error ProxyTalk::needs_login() const {
-    return refusal(proxy_.user.empty() ? "it needs a user and a password. Write USER:PASSWORD@ before the host in " + proxy_.variable
-                                       : "it has not accepted the user and the password in " + proxy_.variable);
+    return refusal(proxy_.user.empty()
+                       ? "it needs a user and a password. Write USER:PASSWORD@ before the host in " + proxy_.variable
+                       : "it has not accepted the user and the password in " + proxy_.variable);
 }
 
 Result<std::string> ProxyTalk::read_http() {
     constexpr std::string_view kForm = "HTTP/1.# ###";
     for (std::size_t i = 0; i < std::min(kForm.size(), arrived_.size()); ++i) {
-        if (kForm[i] == '#' ? arrived_[i] < '0' || arrived_[i] > '9' : arrived_[i] != kForm[i]) return refusal("it does not speak HTTP");
+        if (kForm[i] == '#' ? arrived_[i] < '0' || arrived_[i] > '9' : arrived_[i] != kForm[i])
+            return refusal("it does not speak HTTP");
     }
     if (arrived_.size() < kForm.size()) return std::string();
     const std::string status = arrived_.substr(kForm.size() - 3, 3);
@@ -98,12 +101,18 @@ std::string ProxyTalk::socks_request() {
 }
 
 Result<std::string> ProxyTalk::read_socks_reply() {
-    constexpr std::array kReasons{"", "it has failed", "its rules do not permit the connection", "it cannot reach the network",
-                                  "it cannot reach the host", "the host has refused its connection"};
+    constexpr std::array kReasons{"",
+                                  "it has failed",
+                                  "its rules do not permit the connection",
+                                  "it cannot reach the network",
+                                  "it cannot reach the host",
+                                  "the host has refused its connection"};
     if (arrived_.size() < 5) return std::string();
     if (const auto code = static_cast<unsigned char>(arrived_[1]); code != 0)
         return refusal(code < kReasons.size() ? kReasons.at(code) : "it has answered " + std::to_string(code));
-    const std::size_t address = arrived_[3] == kSocksV4 ? 4 : arrived_[3] == kSocksV6 ? 16 : 1U + static_cast<unsigned char>(arrived_[4]);
+    const std::size_t address = arrived_[3] == kSocksV4   ? 4
+                                : arrived_[3] == kSocksV6 ? 16
+                                                          : 1U + static_cast<unsigned char>(arrived_[4]);
     if (arrived_.size() >= 6 + address) stage_ = Stage::done;
     return std::string();
 }

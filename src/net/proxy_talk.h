@@ -1,7 +1,7 @@
 // The request that makes a proxy forward a connection: CONNECT of RFC 9110, or SOCKS of RFC 1928 and 1929. It does no I/O.
 //
-// The proxy resolves names, because a host without a way out often has no name server for the outside either. The server behind the
-// proxy must not speak first. No error quotes the bytes of the proxy.
+// The proxy resolves names, because a host without a way out often has no name server for the outside either. The server behind
+// the proxy must not speak first. No error quotes the bytes of the proxy.
 #pragma once
 
 #include <cstdint>

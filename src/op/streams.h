@@ -26,8 +26,9 @@ public:
     virtual bool makes_input() const = 0;
     /// True if the input of an element is gone once its result has been written.
     virtual bool overwrites_input() const = 0;
-    /// The operation will be launched with these settings. `decay` is that of error feedback.
-    virtual void begin(Quantization how, double decay) = 0;
+    /// The operation will be launched with these settings. `decay` is that of error feedback. Returns the decay to use:
+    /// 0 if the input contains the residual.
+    virtual double begin(Quantization how, double decay) = 0;
     virtual void read(Span span, float *out) = 0;
 
     /// The receive buffer has the result of the span, which is still in the cache. Not all algorithms call this.

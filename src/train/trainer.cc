@@ -27,9 +27,14 @@
 #include "train/outer/outer_trainer.h"
 #include "train/state/memory_need.h"
 #include "train/state/parameter_access.h"
+#include "wire/limits.h"
 
 namespace pccl::train {
 namespace {
+
+/// The limits of a shared state, less the trainer's own tensors.
+constexpr std::size_t kOwnTensors = 8, kMaxShared = wire::kMaxTensors - kOwnTensors;
+constexpr std::size_t kMaxSharedNameBytes = wire::kMaxOfferBytes - 2 * wire::kMaxTensorName;
 
 pcclTensorInfo_t describe_tensor(const char *name, void *data, std::size_t count, pcclDataType_t type) {
     pcclTensorInfo_t info{};
@@ -126,8 +131,13 @@ Status Trainer::open() {
                 "`outer_state_device` is pcclDeviceCuda, and the parameters are in host memory. Use pcclDeviceCpu, or move "
                 "them to a device");
     }
-    for (const Parameter &parameter : parameters_)
+    for (const Parameter &parameter : parameters_) {
         PCCL_TRY(check_place(parameter));
+        parameter_names_.emplace(parameter.name, static_cast<std::size_t>(&parameter - parameters_.data()));
+    }
+    for (const Fragment &fragment : layout_.fragments)
+        segments_.insert(segments_.end(), fragment.segments.begin(), fragment.segments.end());
+    std::ranges::stable_sort(segments_, {}, &Segment::parameter);
     const Buffers buffers = buffers_of(config_);
     const bool allocates = place_.host() && state_file_.empty() && !config_.state_buffer;
     if (const auto available = allocates ? available_memory() : std::nullopt)
@@ -162,8 +172,13 @@ std::vector<pcclTensorInfo_t> Trainer::shared_state() {
     static std::uint8_t none = 0;
     std::vector<pcclTensorInfo_t> out;
     out.push_back(describe_tensor(description_.c_str(), &none, 1, pcclUint8));
-    for (const std::string &name : definition_)
-        out.push_back(describe_tensor(name.c_str(), &none, 1, pcclUint8));
+    // The caller's tensors can leave no room for all lines of the definition. Its last name has a hash of them.
+    std::size_t bytes = shared_name_bytes_;
+    for (std::size_t i = 0; i + 1 < definition_.size() && i + shared_.size() < kMaxShared; ++i) {
+        bytes += definition_[i].size() + wire::kOfferBytesPerTensor;
+        if (bytes <= kMaxSharedNameBytes) out.push_back(describe_tensor(definition_[i].c_str(), &none, 1, pcclUint8));
+    }
+    out.push_back(describe_tensor(definition_.back().c_str(), &none, 1, pcclUint8));
     const std::size_t first = out.size();
     out.push_back(describe_tensor("pccl.outer_parameters", state_.parameters, state_.size, pcclFloat));
     if (state_.momentum) out.push_back(describe_tensor("pccl.outer_momentum", state_.momentum, state_.size, pcclFloat));
@@ -189,17 +204,26 @@ Status Trainer::share(const pcclTensorInfo_t *tensors, std::size_t count) {
         return invalid(std::string("`quorum` with ") + method_.name +
                        " cannot be combined with shared tensors. Clear `quorum`, or use pcclMethodDiLoCo");
     }
+    const char *const fewer = ". Share fewer; in Python, `share_buffers` and `share_frozen` leave tensors out";
+    if (count > kMaxShared - shared_.size()) {
+        return invalid(std::to_string(shared_.size() + count) + " tensors would be shared, and the limit is " +
+                       std::to_string(kMaxShared) + fewer);
+    }
     for (std::size_t i = 0; i < count; ++i) {
         const std::string which = "tensors[" + std::to_string(i) + "]";
         if (!tensors[i].name || !*tensors[i].name) return invalid(which + " has no name");
         const std::string name = tensors[i].name;
         if (name.starts_with("pccl.")) return invalid(which + ": names that begin with pccl. are reserved for the trainer");
-        for (const auto &other : shared_names_)
-            if (*other == name) return invalid(which + ": '" + name + "' is shared already");
+        if (shared_names_.contains(name)) return invalid(which + ": '" + name + "' is shared already");
         if (!tensors[i].data || tensors[i].count == 0) return invalid(which + " ('" + name + "') has no data");
-        shared_names_.push_back(std::make_unique<std::string>(name));
-        shared_.push_back(tensors[i]);
-        shared_.back().name = shared_names_.back()->c_str();
+        const std::size_t bytes = shared_name_bytes_ + name.size() + wire::kOfferBytesPerTensor;
+        if (bytes > kMaxSharedNameBytes) {
+            return invalid("the names of the shared tensors, and " + std::to_string(wire::kOfferBytesPerTensor) +
+                           " bytes for each, exceed the limit of " + std::to_string(kMaxSharedNameBytes) + " bytes" + fewer);
+        }
+        shared_name_bytes_ = bytes;
+        const char *const kept = shared_names_.emplace(name, shared_.size()).first->first.c_str();
+        shared_.emplace_back(tensors[i]).name = kept;
     }
     return {};
 }
@@ -218,8 +242,8 @@ Status Trainer::define(const char *const *lines, std::size_t count) {
 
 Status Trainer::relocate(const std::string &name, void *data, std::optional<pcclDataType_t> type) {
     if (!data) return invalid("data is NULL");
-    for (Parameter &p : parameters_) {
-        if (p.name != name) continue;
+    if (const auto found = parameter_names_.find(name); found != parameter_names_.end()) {
+        Parameter &p = parameters_[found->second];
         Parameter moved = p;
         moved.data = data;
         moved.type = type.value_or(p.type);
@@ -229,9 +253,8 @@ Status Trainer::relocate(const std::string &name, void *data, std::optional<pccl
         p = std::move(moved);
         return {};
     }
-    for (pcclTensorInfo_t &shared : shared_) {
-        if (name != shared.name) continue;
-        shared.data = data;
+    if (const auto found = shared_names_.find(name); found != shared_names_.end()) {
+        shared_[found->second].data = data;
         on_relocated(name, data);
         return {};
     }
@@ -665,15 +688,13 @@ Status Trainer::outer_parameters(std::size_t index, float *out) const {
     // Every method reports the parameters of a checkpoint until the round in which it was saved has ended.
     const bool follows = trains_locally() && state_.counters.inner_steps >= loaded_until_;
     return safeguard_.read(state_, [&](const OuterState &whole) -> Status {
-        for (const Fragment &fragment : layout_.fragments) {
-            for (const Segment &segment : fragment.segments) {
-                if (segment.parameter != index) continue;
-                if (follows) {
-                    arithmetic_->load({segment.flat, segment.count, {segment}}, state_.parameters);
-                    PCCL_TRY(arithmetic_->wait());
-                }
-                PCCL_TRY(device::copy_now(out + segment.first, whole.parameters + segment.flat, segment.count * sizeof(float)));
+        const auto first = std::ranges::lower_bound(segments_, index, {}, &Segment::parameter);
+        for (const Segment &segment : std::span(first, std::ranges::upper_bound(segments_, index, {}, &Segment::parameter))) {
+            if (follows) {
+                arithmetic_->load({segment.flat, segment.count, {segment}}, state_.parameters);
+                PCCL_TRY(arithmetic_->wait());
             }
+            PCCL_TRY(device::copy_now(out + segment.first, whole.parameters + segment.flat, segment.count * sizeof(float)));
         }
         return {};
     });

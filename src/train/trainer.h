@@ -11,6 +11,7 @@
 #include <optional>
 #include <string>
 #include <thread>
+#include <unordered_map>
 #include <vector>
 
 #include <pccl/train.h>
@@ -217,7 +218,9 @@ private:
     std::vector<std::string> definition_;  ///< names of the shared state
     pcclReduceOptions_t reduce_{};
     std::vector<pcclTensorInfo_t> shared_;  ///< the caller's tensors; shared_names_ owns their names
-    std::vector<std::unique_ptr<std::string>> shared_names_;
+    std::unordered_map<std::string, std::size_t> shared_names_, parameter_names_;  ///< with their indices
+    std::size_t shared_name_bytes_ = 0;                                            ///< of `shared_` in an offer
+    std::vector<Segment> segments_;                                                ///< of all fragments, by parameter
     bool joined_ = false;
     bool ever_joined_ = false;
     bool closed_ = false;

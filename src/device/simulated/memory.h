@@ -44,7 +44,10 @@ public:
     std::byte *access(const void *address, std::size_t bytes) const;
 
     std::uint64_t figure(pccl_sim_figure_t which) const { return figures_[which].load(); }
-    void count_copy(pccl_sim_figure_t which, std::uint64_t bytes) { figures_[which] += bytes; }
+    void count_copy(bool to_host, std::uint64_t bytes) {
+        figures_[to_host ? pccl_sim_bytes_to_host : pccl_sim_bytes_to_device] += bytes;
+        ++figures_[to_host ? pccl_sim_copies_to_host : pccl_sim_copies_to_device];
+    }
     /// See pccl_sim_kill_at.
     void kill_at(const void *address) { fatal_ = address; }
     /// The bytes at that address, as far as they are in this range.
@@ -65,7 +68,7 @@ private:
 
     mutable std::mutex mutex_;
     Allocations allocations_;
-    std::array<std::atomic<std::uint64_t>, 5> figures_{};
+    std::array<std::atomic<std::uint64_t>, 7> figures_{};
     std::array<Failure, 3> failures_;
     std::atomic<const void *> fatal_{nullptr};
 };

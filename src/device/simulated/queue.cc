@@ -115,7 +115,7 @@ void SimulatedQueue::copy(void *to, const void *from, std::size_t bytes) {
                                                 describe(from, bytes) + " to " + describe(to, bytes) + " leaves its allocation"};
         }
         watch(std::array{Range{to, bytes}}, [&] { std::memmove(target, source, bytes); });
-        if (to_host != from_host) all.count_copy(to_host ? pccl_sim_bytes_to_host : pccl_sim_bytes_to_device, bytes);
+        if (to_host != from_host) all.count_copy(to_host, bytes);
         return {};
     });
     const bool pageable = (to_host && !all.is_pinned(to, bytes)) || (from_host && !all.is_pinned(from, bytes));

@@ -46,11 +46,13 @@ PCCL_SIM_EXPORT void pccl_sim_fail_next(pccl_sim_step_t step, int more);
 PCCL_SIM_EXPORT void pccl_sim_kill_at(const void *address);
 
 typedef enum pccl_sim_figure_t {
-    pccl_sim_device_bytes = 0,    /**< allocated on all devices now */
-    pccl_sim_pinned_bytes = 1,    /**< allocated as pinned host memory now */
-    pccl_sim_most_pinned = 2,     /**< the most that was allocated as pinned host memory at any time */
-    pccl_sim_bytes_to_device = 3, /**< copied from host memory to devices by PCCL's queues since the start */
-    pccl_sim_bytes_to_host = 4    /**< copied from devices to host memory by PCCL's queues since the start */
+    pccl_sim_device_bytes = 0,     /**< allocated on all devices now */
+    pccl_sim_pinned_bytes = 1,     /**< allocated as pinned host memory now */
+    pccl_sim_most_pinned = 2,      /**< the most that was allocated as pinned host memory at any time */
+    pccl_sim_bytes_to_device = 3,  /**< copied from host memory to devices by PCCL's queues since the start */
+    pccl_sim_bytes_to_host = 4,    /**< copied from devices to host memory by PCCL's queues since the start */
+    pccl_sim_copies_to_device = 5, /**< the number of those copies */
+    pccl_sim_copies_to_host = 6
 } pccl_sim_figure_t;
 PCCL_SIM_EXPORT uint64_t pccl_sim_figure(pccl_sim_figure_t figure);
 

@@ -19,6 +19,8 @@ using StreamBlock = std::array<float, kStreamBlock>;
 }  // namespace
 
 void AverageStreams::prepare(const Contribution &c, std::optional<float> sparse_decay) {
+    if (c.missing()) keep_residual();
+    if (c.is_streamed()) c.difference->streamed->rewind();
     c_ = c;
     sparse_decay_ = sparse_decay;
     rounded_.clear();
@@ -26,9 +28,18 @@ void AverageStreams::prepare(const Contribution &c, std::optional<float> sparse_
     sent_.clear();
 }
 
-void AverageStreams::begin(op::Quantization how, double decay) {
+double AverageStreams::begin(op::Quantization how, double decay) {
     how_ = how;
-    decay_ = decay;
+    if (!summed_ && c_.is_streamed() && c_.residual && !c_.missing() && how.algorithm != op::Quant::none)
+        summed_.emplace(c_.residual, c_.count, decay, [this](op::Span span, float *out) { read_contribution(span, out); });
+    return decay_ = summed_ ? 0.0 : decay;
+}
+
+void AverageStreams::keep_residual() {
+    if (!summed_) return;
+    c_.difference->streamed->rewind();
+    summed_->take_back();
+    summed_.reset();
 }
 
 void AverageStreams::read_contribution(op::Span span, float *out) const {
@@ -45,6 +56,7 @@ void AverageStreams::read_contribution(op::Span span, float *out) const {
 }
 
 void AverageStreams::read(op::Span span, float *out) {
+    if (summed_) return summed_->read(span, out);
     read_contribution(span, out);
     if (sparse_decay_) sgd(out, c_.residual + span.begin, -*sparse_decay_, span.count);
 }
@@ -96,6 +108,7 @@ void AverageStreams::commit_residual(std::uint32_t members) {
         at = chunk.span.begin + chunk.span.count;
     }
     std::copy(c_.next_residual + at, c_.next_residual + c_.count, c_.residual + at);
+    summed_.reset();
 }
 
 void AverageStreams::round_again(const Rounded &piece, std::uint32_t members) {

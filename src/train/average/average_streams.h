@@ -9,6 +9,7 @@
 
 #include "op/streams.h"
 #include "train/average/averager.h"
+#include "train/average/residual_with_input.h"
 
 namespace pccl::train {
 
@@ -23,10 +24,12 @@ public:
     /// Replaces the residual by the next one, after an attempt of `members` peers that has succeeded. The contribution must be
     /// unchanged.
     void commit_residual(std::uint32_t members);
+    /// The attempts have ended, and the residual stays as it was before them.
+    void keep_residual();
 
     bool makes_input() const override { return sparse_decay_ ? !c_.missing() : c_.difference || c_.send == c_.recv; }
     bool overwrites_input() const override { return !c_.difference && c_.send == c_.recv; }
-    void begin(op::Quantization how, double decay) override;
+    double begin(op::Quantization how, double decay) override;
     void read(op::Span span, float *out) override;
     void arrived(op::Span span) override { c_.result->scan(span); }
     const std::byte *arrived_packed(op::Span span, const std::byte *packed) override;
@@ -46,7 +49,8 @@ private:
     Contribution c_;
     op::Quantization how_;
     double decay_ = 1.0;
-    std::mutex mutex_;  ///< guards `rounded_` and `partial_bytes_` during an attempt
+    std::optional<ResidualWithInput> summed_;  ///< of a streamed difference, over all attempts
+    std::mutex mutex_;                         ///< guards `rounded_` and `partial_bytes_` during an attempt
     std::vector<Rounded> rounded_;
     std::size_t partial_bytes_ = 0;  ///< of all in `rounded_`
 

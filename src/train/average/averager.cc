@@ -26,6 +26,13 @@ std::size_t first_of(Arithmetic &arithmetic, const float *x, std::size_t count) 
     return first == count ? kAllFinite : first;
 }
 
+/// An element that is not finite makes no outlier: it spoils the optimistic average, and the next attempt leaves it out.
+Movement streamed_movement(const Contribution &c) {
+    const double squares = c.difference->squares();
+    const bool is_finite = std::isfinite(squares) || c.difference->first_not_finite(1.0F) == c.count;
+    return is_finite ? Movement(std::sqrt(squares), c.steps) : Movement();
+}
+
 }  // namespace
 
 pcclReduceDescriptor_t describe_reduce(std::size_t count, pcclRedOp_t op, std::uint64_t tag, pcclDataType_t type) {
@@ -42,22 +49,28 @@ Status OperationBatch::run(Average &out) {
     const auto note = [&worst](Status outcome) {
         if (severity(outcome.code()) > severity(worst.code())) worst = std::move(outcome);
     };
-    std::vector<std::uint64_t> launched;
-    for (const CollectiveOp &reduce : operations_) {
-        auto outcome = collectives_.launch(reduce);
-        if (outcome)
-            launched.push_back(reduce.descriptor.tag);
-        else
-            note(std::move(outcome));
-    }
     std::vector<std::uint32_t> worlds;
-    for (const std::uint64_t tag : launched) {
-        ReduceReport report;
-        note(collectives_.await(tag, report));
-        worlds.push_back(report.world);
-        out.tx_bytes += report.tx_bytes;
-        out.rx_bytes += report.rx_bytes;
-    }
+    const auto run_together = [&](std::span<const CollectiveOp> operations) {
+        std::vector<std::uint64_t> launched;
+        for (const CollectiveOp &reduce : operations) {
+            auto outcome = collectives_.launch(reduce);
+            if (outcome)
+                launched.push_back(reduce.descriptor.tag);
+            else
+                note(std::move(outcome));
+        }
+        for (const std::uint64_t tag : launched) {
+            ReduceReport report;
+            note(collectives_.await(tag, report));
+            worlds.push_back(report.world);
+            out.tx_bytes += report.tx_bytes;
+            out.rx_bytes += report.rx_bytes;
+        }
+    };
+    const std::size_t first = between_ ? 1 : 0;
+    run_together(std::span(operations_).first(first));
+    if (between_ && worst) between_();
+    run_together(std::span(operations_).subspan(first));
     if (!worst) return worst;
     out.world = worlds.front();
     members_ = worlds.back();
@@ -134,7 +147,7 @@ void Averager::check(Contribution &c) const {
 }
 
 void Averager::measure(Contribution &c) {
-    if (!c.plan || c.missing() || (c.weighted && c.weight == 0.0)) return;
+    if (!c.is_measured() || c.is_streamed()) return;  // an attempt measures what it streams
     const double squares = c.difference ? c.difference->squares() : arithmetic_.squares(c.send, c.count);
     c.movement = Movement(std::sqrt(squares), c.steps);
     if (std::isfinite(squares) || !c.difference) return;
@@ -209,6 +222,7 @@ Status WholeAverage::attempt(const Contribution &c, Average &out) {
              .streams = streams_,
              .expendable = c.send == c.recv});
     summary.add_to(ops, c.tag + 1);
+    if (c.is_streamed() && c.is_measured()) ops.after_first([&] { summary.set_movement(streamed_movement(c)); });
     const auto members = summary.run(ops, out);
     if (!members) return members.error();
     if (*members == 1) keep_own_contribution(c, what.count, was_alone, arithmetic_, streams_);

@@ -66,6 +66,8 @@ struct Contribution {
     bool outlier = false;     ///< the members have voted to leave it out
 
     bool missing() const { return late || outlier || not_finite != kAllFinite; }
+    bool is_streamed() const { return difference && difference->streamed; }
+    bool is_measured() const { return plan && !missing() && !(weighted && weight == 0.0); }
 };
 
 constexpr std::uint64_t kTagsPerAverage = 8;
@@ -111,6 +113,8 @@ class OperationBatch {
 public:
     explicit OperationBatch(Collectives &collectives) : collectives_(collectives) {}
     void add(const CollectiveOp &reduce) { operations_.push_back(reduce); }
+    /// The other operations are launched when the first has ended, and `between` has written their input.
+    void after_first(std::function<void()> between) { between_ = std::move(between); }
     /// Waits for all operations, including after a failure, and adds up their bytes. After pcclRankConnectionLost the caller
     /// repeats them, as all members do. `out.world` is the world size of the first operation. The other operations must have the
     /// same size, or a larger size if the first was repaired.
@@ -123,6 +127,7 @@ private:
     Collectives &collectives_;
     std::uint32_t members_ = 0;
     std::vector<CollectiveOp> operations_;
+    std::function<void()> between_;
 };
 
 pcclReduceDescriptor_t describe_reduce(std::size_t count, pcclRedOp_t op, std::uint64_t tag, pcclDataType_t type);

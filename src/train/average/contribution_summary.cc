@@ -13,27 +13,30 @@ std::uint64_t microseconds(double seconds) { return static_cast<std::uint64_t>(s
 
 ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t self, std::vector<std::uint64_t> extra)
     : verify_(c.verify), own_left_out_(c.not_finite != kAllFinite), own_stale_(c.stale), measures_(c.plan != nullptr),
-      weighted_(c.weighted), movement_(c.missing() ? Movement() : c.movement), vote_tag_(c.tag + trainer_tags::kSizes),
-      first_extra_(measures_ ? kWords : kLargest), words_(first_extra_), given_{} {
+      weighted_(c.weighted), vote_tag_(c.tag + trainer_tags::kSizes), first_extra_(measures_ ? kWords : kLargest),
+      words_(first_extra_), given_{} {
     words_[kDigest] = c.digest;
     words_[kComplement] = ~c.digest;
     words_[kNonFinite] = own_left_out_ ? NonFiniteElement(self, c.not_finite).word() : 0;
     words_[kAverageTime] = c.average_s > 0.0 ? ~microseconds(c.average_s) : 0;  // the maximum of complements is the minimum
     words_[kStepTime] = microseconds(c.step_s);
     words_[kContinues] = c.last ? 0 : 1;
-    if (measures_) {
-        words_[kLargest] = movement_.word();
-        words_[kSmallest] = movement_ ? ~movement_.word() : 0;
-        words_[kOutlier] = c.outlier ? self : 0;
-    }
+    if (measures_) words_[kOutlier] = c.outlier ? self : 0;
     words_.insert(words_.end(), extra.begin(), extra.end());
     highest_.resize(words_.size());
     given_[kCounts] = c.missing() ? 0.0 : 1.0;
     given_[kWeight] = c.missing() ? 0.0 : static_cast<double>(static_cast<float>(c.weight));
     given_[kStale] = own_stale_ ? 1.0 : 0.0;
     given_[c.entering ? kEntering : kLate] = c.late ? 1.0 : 0.0;
-    given_[kSquares] = (weighted_ ? given_[kWeight] : 1.0) * movement_.norm() * movement_.norm();
     given_[kOutliers] = c.outlier ? 1.0 : 0.0;
+    if (measures_ && !c.missing()) set_movement(c.movement);
+}
+
+void ContributionSummary::set_movement(Movement movement) {
+    movement_ = movement;
+    words_[kLargest] = movement_.word();
+    words_[kSmallest] = movement_ ? ~movement_.word() : 0;
+    given_[kSquares] = (weighted_ ? given_[kWeight] : 1.0) * movement_.norm() * movement_.norm();
 }
 
 void ContributionSummary::add_to(OperationBatch &ops, std::uint64_t tag) {

@@ -47,6 +47,8 @@ public:
     ContributionSummary(const Contribution &c, std::uint64_t self, std::vector<std::uint64_t> extra = {});
     /// Adds the two reductions, with `tag` and `tag` + 1. This object must outlive them.
     void add_to(OperationBatch &ops, std::uint64_t tag);
+    /// Replaces that of the contribution, before the reductions are launched.
+    void set_movement(Movement movement);
     /// Runs the operations and writes the results of the reductions to `out`. Returns the number of members that took part. If
     /// no other member is left, this is 1, and the results are this member's own values. If the members find an outlier, all get
     /// pcclRankConnectionLost, so that they repeat the average.

@@ -25,6 +25,8 @@ StatePieces::StatePieces(std::vector<Region> regions, std::size_t fragments, std
         total_ += region.bytes * (region.momentum ? 2 : 1);
         text += '\n' + region.name + ' ' + std::to_string(region.bytes) + (region.momentum ? " twice" : "");
     }
+    for (std::size_t i = fragments_; i < regions_.size(); ++i)
+        tensors_.emplace(regions_[i].name, i);
     schema_ = kernel::checksum(text.data(), text.size());
 }
 
@@ -36,9 +38,7 @@ StatePieces::Piece StatePieces::at(std::size_t index) const {
 }
 
 void StatePieces::relocate(const std::string &name, void *data) {
-    for (Region &region : std::span(regions_).subspan(fragments_)) {
-        if (region.name == name) region.data = data;
-    }
+    if (const auto found = tensors_.find(name); found != tensors_.end()) regions_[found->second].data = data;
 }
 
 std::span<const std::byte> StatePieces::read(const Piece &piece, std::vector<float> &content) const {

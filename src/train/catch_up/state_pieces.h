@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <span>
 #include <string>
+#include <unordered_map>
 #include <vector>
 
 #include "base/result.h"
@@ -54,6 +55,7 @@ public:
 
 private:
     std::vector<Region> regions_;
+    std::unordered_map<std::string, std::size_t> tensors_;  ///< their regions, by name
     std::vector<std::size_t> firsts_;
     std::size_t fragments_, piece_bytes_;
     std::uint64_t total_ = 0, schema_ = 0;

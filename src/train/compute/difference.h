@@ -1,4 +1,4 @@
-// A pseudo-gradient that is computed where it is needed: the outer parameters minus parameters in host memory.
+// A pseudo-gradient that is computed where it is needed: the outer parameters minus the parameters.
 //
 // Neither may change while it is used. Any thread.
 #pragma once
@@ -7,6 +7,7 @@
 #include <array>
 
 #include "train/compute/squares.h"
+#include "train/compute/streamed_difference.h"
 #include "train/compute/vector.h"
 #include "train/state/layout.h"
 
@@ -15,10 +16,12 @@ namespace pccl::train {
 struct Difference {
     const std::vector<Parameter> &parameters;
     const Fragment &fragment;
-    const float *start;  ///< element 0 of the flat state
+    const float *start;                      ///< element 0 of the flat state
+    StreamedDifference *streamed = nullptr;  ///< set if a parameter is on a device
 
     /// `first` is an element of the fragment.
     void read(std::size_t first, std::size_t count, float *out) const {
+        if (streamed) return streamed->read(first, count, out);
         const std::size_t flat = fragment.first + first;
         for_each_segment(fragment, flat, count, [&](const Segment &part) {
             const Parameter &p = parameters[part.parameter];
@@ -27,6 +30,7 @@ struct Difference {
     }
 
     double squares() const {
+        if (streamed) return streamed->squares();
         return sum_of_squares(fragment.count, [this](std::size_t first, std::size_t count, float *scratch) {
             read(first, count, scratch);
             return scratch;
@@ -36,6 +40,7 @@ struct Difference {
     /// The first element whose product with `weight` is not finite; `fragment.count` if there is none.
     std::size_t first_not_finite(float weight) const {
         std::array<float, 4096> block;  // NOLINT(*-member-init)
+        if (streamed) streamed->rewind();
         for (std::size_t i = 0; i < fragment.count; i += block.size()) {
             const std::size_t n = std::min(block.size(), fragment.count - i);
             read(i, n, block.data());

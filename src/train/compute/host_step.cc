@@ -56,11 +56,17 @@ bool step_chunk(const HostStep &s, std::size_t chunk, SumOfSquares &moved) {
             sum.add(block, kStepBlock * sizeof(float), nullptr, block + kStepBlock);
     };
     bool small = true;
+    std::size_t stored = begin;
+    static_assert(DeviceBus::kPiece % kStepBlock == 0);
     for (std::size_t flat = begin; flat < end; flat += kStepBlock) {
         const std::size_t n = std::min(kStepBlock, end - flat);
         float *const p = s.state.parameters + flat, *const v = s.state.momentum ? s.state.momentum + flat : nullptr;
         s.rule.step(p, v, s.average.read(flat - s.fragment.first, n, scratch.data()), s.factors, n, moved);
         if (s.parameters) publish_block(s, flat, n);
+        if (const std::size_t made = flat + n - stored; s.bus && (made == DeviceBus::kPiece || flat + n == end)) {
+            s.bus->store(s.fragment, stored, made, s.state.parameters + stored);
+            stored += made;
+        }
         small = small && all_below(p, kSmallMagnitude, n) && (!v || all_below(v, kSmallMagnitude, n));
         if (hashes_blocks) hash(of_parameters, p, flat + n == end, s.state.survey.parameters);
         if (hashes_blocks && v) hash(of_momentum, v, flat + n == end, s.state.survey.momentum);

@@ -7,6 +7,7 @@
 #pragma once
 
 #include "train/average/stored_average.h"
+#include "train/compute/device_bus.h"
 #include "train/compute/outer_rule.h"
 
 namespace pccl::train {
@@ -18,6 +19,7 @@ struct HostStep {
     const StoredAverage &average;
     StepFactors factors;
     const std::vector<Parameter> *parameters;  ///< in host memory; they get the new values. NULL: none do
+    DeviceBus *bus = nullptr;                  ///< in place of `parameters`, if one is on a device. The caller drains it
 
     /// As Arithmetic::step().
     std::size_t make(double &squares) const;

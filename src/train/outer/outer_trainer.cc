@@ -231,6 +231,17 @@ Status OuterTrainer::begin_delayed(std::size_t index) {
     return launch(index);
 }
 
+bool OuterTrainer::is_optimistic() const {
+    return state_.pseudo_gradient == state_.average && !method_.is_sparse() &&
+           state_.size * sizeof(float) >= collectives_->large_state_bytes();
+}
+
+/// Parameters on a device are streamed only if the average reads them once.
+bool OuterTrainer::computes_difference() const {
+    if (!streams_ || state_.pseudo_gradient != state_.average) return false;
+    return are_on_host(parameters_) || (is_optimistic() && membership_->world() > 1);
+}
+
 /// The memory of the fragment's last average will be overwritten. A launch must follow.
 void OuterTrainer::claim_average(std::size_t index) {
     if (source_) source_->launching(index, state_.one_fragment);
@@ -286,11 +297,15 @@ Contribution OuterTrainer::buffers_for(std::size_t index) {
         c.residual = state_.residual + fragment.first;
         c.next_residual = state_.next_residual + fragment.first;
     }
-    if (computes_difference())
-        c.difference = &difference_.emplace(Difference{parameters_, fragment, state_.parameters});
-    else if (c.send == c.recv)
+    streamed_.reset();
+    if (computes_difference()) {
+        StreamedDifference *const streamed =
+            are_on_host(parameters_) ? nullptr : &streamed_.emplace(bus_, fragment, state_.parameters);
+        c.difference = &difference_.emplace(Difference{parameters_, fragment, state_.parameters, streamed});
+    } else if (c.send == c.recv) {
         c.refill = [this, &fragment, out = c.send] { static_cast<void>(averaging_->subtract(fragment, state_.parameters, out)); };
-    c.optimistic = c.send == c.recv && !method_.is_sparse() && state_.size * sizeof(float) >= collectives_->large_state_bytes();
+    }
+    c.optimistic = is_optimistic();
     if (method_.is_automatic()) {
         c.plan = [this, index, counters = state_.counters](const AverageMeasures &measures) {
             return auto_rule_.factors(counters, index, measures);
@@ -324,6 +339,7 @@ Status OuterTrainer::launch(std::size_t index, bool entering) {
     c.verify = config_.verify_every != 0 && state_.counters.outer_steps % config_.verify_every == 0;
     if (c.verify) status_.digest = c.digest = arithmetic_->digest(state_);
     PCCL_TRY(arithmetic_->wait());  // the averager's thread uses the pseudo-gradient from here on
+    if (c.is_streamed() && !c.late) PCCL_TRY(bus_.begin());
     if (sharded_) {
         sharded_->set_factors(rule_.factors(state_.counters));
         status_.penalty = rule_.factors(state_.counters).penalty;
@@ -364,6 +380,8 @@ Status OuterTrainer::collect(bool &has_average) {
     status_.tx_bytes += average.tx_bytes;
     status_.rx_bytes += average.rx_bytes;
     status_.communicating_s += average.seconds;
+    if (streams_ && !(average.outcome && replaces_residual(average))) streams_->keep_residual();
+    if (Status copied = bus_.drain(); !copied && average.outcome) average.outcome = std::move(copied);
     if (!average.outcome) return average.outcome;
     set_world_size(average.world);
     status_.contributors = average.world - std::min(average.entering, average.world);
@@ -405,8 +423,10 @@ Status OuterTrainer::apply(const Fragment &fragment, bool *published) {
         squares = squared_distance(average.expand(), p, fragment.count);
         std::copy_n(average.expand(), fragment.count, p);
     } else if (place_.host()) {
-        const bool publishes = published && !is_absent() && are_on_host(parameters_);
-        overflow = HostStep{rule_, state_, fragment, average, factors, publishes ? &parameters_ : nullptr}.make(squares);
+        const bool publishes = published && !is_absent(), streams = publishes && !are_on_host(parameters_);
+        if (streams) PCCL_TRY(bus_.begin());
+        const auto *const on_host = publishes && !streams ? &parameters_ : nullptr;
+        overflow = HostStep{rule_, state_, fragment, average, factors, on_host, streams ? &bus_ : nullptr}.make(squares);
         if (publishes) *published = overflow == fragment.count;
     } else {
         float *momentum = state_.momentum ? state_.momentum + fragment.first : nullptr;
@@ -421,7 +441,7 @@ Status OuterTrainer::apply(const Fragment &fragment, bool *published) {
     ++state_.counters.outer_steps;
     membership_->changed();
     status_.events |= PCCL_TRAINER_OUTER_STEP;
-    return {};
+    return bus_.drain();
 }
 
 /// Admits newcomers and repairs states. All members do this at the same point of the run.

@@ -93,7 +93,8 @@ private:
     void forget_round();
     void restart_from_outer_state();
     void claim_average(std::size_t fragment);
-    bool computes_difference() const { return streams_ && state_.pseudo_gradient == state_.average && are_on_host(parameters_); }
+    bool computes_difference() const;
+    bool is_optimistic() const;
     float *pseudo_gradient_of(const Fragment &fragment) const { return state_.pseudo_gradient + state_.place_of(fragment); }
     std::size_t index_of(const Fragment &fragment) const {
         return static_cast<std::size_t>(&fragment - layout_.fragments.data());
@@ -155,19 +156,21 @@ private:
 
     const OuterRule rule_;
     const AutoRule auto_rule_;
-    std::optional<Rounds> rounds_;               ///< has a value after open()
-    std::unique_ptr<Arithmetic> averaging_;      ///< of the averager's thread
-    std::vector<StoredAverage> averages_;        ///< by fragment
-    std::vector<StepFactors> planned_;           ///< by fragment: pcclOuterAuto's step for the average that has arrived
-    std::optional<Difference> difference_;       ///< of the average in flight
-    std::unique_ptr<AverageStreams> streams_;    ///< or NULL
-    std::unique_ptr<ShardedStep> sharded_;       ///< or NULL
-    std::unique_ptr<Reducer> whole_;             ///< or NULL
-    std::unique_ptr<Averager> averager_;         ///< uses sharded_ or whole_
-    std::deque<Flight> flights_;                 ///< in order of launch
-    std::uint64_t round_steps_ = 0;              ///< inner steps made here since the last contribution
-    std::uint64_t steps_made_ = 0;               ///< by this program
-    std::vector<std::uint64_t> contributed_at_;  ///< by fragment: `steps_made_` at its last contribution
+    std::optional<Rounds> rounds_;           ///< has a value after open()
+    std::unique_ptr<Arithmetic> averaging_;  ///< of the averager's thread
+    std::vector<StoredAverage> averages_;    ///< by fragment
+    std::vector<StepFactors> planned_;       ///< by fragment: pcclOuterAuto's step for the average that has arrived
+    DeviceBus bus_{parameters_, config_.stream};
+    std::optional<StreamedDifference> streamed_;  ///< of `difference_`
+    std::optional<Difference> difference_;        ///< of the average in flight
+    std::unique_ptr<AverageStreams> streams_;     ///< or NULL
+    std::unique_ptr<ShardedStep> sharded_;        ///< or NULL
+    std::unique_ptr<Reducer> whole_;              ///< or NULL
+    std::unique_ptr<Averager> averager_;          ///< uses sharded_ or whole_
+    std::deque<Flight> flights_;                  ///< in order of launch
+    std::uint64_t round_steps_ = 0;               ///< inner steps made here since the last contribution
+    std::uint64_t steps_made_ = 0;                ///< by this program
+    std::vector<std::uint64_t> contributed_at_;   ///< by fragment: `steps_made_` at its last contribution
     Clock::Time round_start_;
     Clock::Time left_at_;               ///< the end of the program's last call
     double steps_s_ = 0.0;              ///< time of the inner steps since the last contribution

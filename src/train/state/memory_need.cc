@@ -14,7 +14,7 @@ std::uint64_t filled_bytes(const pcclTrainerConfig_t &config, const Layout &layo
     const std::uint64_t whole = layout.size * sizeof(float);
     // Gossip fills neither its sum nor its buffer for incoming models, and holds a received model instead.
     if (method.is_gossip()) return method.exchange == ModelExchange::models ? bytes - 2 * whole : bytes;
-    const bool computes = buffers.in_place && parameters_on_host;
+    const bool computes = buffers.in_place && (parameters_on_host || !method.is_sparse());
     if (method.is_sparse()) return bytes - (computes ? 2 : 1) * whole;
     const auto type = static_cast<int>(config.quantization.quantized_datatype);
     const bool packs = config.quantization.algorithm != pcclQuantNone && type >= 0 && type < op::kPackedTypes;
@@ -34,7 +34,7 @@ Status check_fit(const pcclTrainerConfig_t &config, const Layout &layout, bool p
                        short_number(static_cast<double>(needed) / static_cast<double>(layout.size)) + " per parameter), and " +
                        bytes_text(static_cast<double>(available)) + " are available. Set `state_file` to keep it in a file";
     const auto offer = [&](bool possible, const char *what) { text += possible ? std::string("; or ") + what : ""; };
-    offer(buffers.average && parameters_on_host && !method.is_sparse() && config.quantization.algorithm == pcclQuantNone,
+    offer(buffers.average && !method.is_sparse() && config.quantization.algorithm == pcclQuantNone,
           "set `quantization` to 8 bits, which saves 3 bytes per parameter");
     offer(buffers.residual && !method.is_sparse(), "clear `error_feedback`, which saves 5 or more");
     offer(buffers.momentum && method.outer_step == OuterStep::plain, "set `outer_optimizer` to pcclOuterSgd, which saves 4");

@@ -24,7 +24,10 @@ Status await_host_parameters(const std::vector<Parameter> &parameters, void *str
 }
 
 void ParameterAccess::visit(const Fragment &fragment, Access how, const std::function<bool(const Range &)> &visitor) {
-    if (status_) status_ = await_host_parameters(parameters_, stream_);
+    for (const Segment &segment : fragment.segments) {
+        const Parameter &p = parameters_[segment.parameter];
+        if (status_ && stream_ && p.place.host()) status_ = device::wait_for(p.data, stream_);
+    }
     const auto on_device = [&](const Segment &segment) { return !parameters_[segment.parameter].place.host(); };
     if (std::ranges::any_of(fragment.segments, on_device)) return visit_staged(fragment, how, visitor);
     for (const Segment &segment : fragment.segments) {

@@ -1,0 +1,116 @@
+// See train/compute/device_bus.h. In a slot, each tensor begins where its float32 would, whatever its type is.
+#include "train/compute/device_bus.h"
+
+#include <algorithm>
+#include <chrono>
+#include <limits>
+#include <thread>
+
+#include "device/copy.h"
+#include "train/compute/vector.h"
+
+namespace pccl::train {
+namespace {
+
+/// Copies to a device that may wait in the queue while the host makes further pieces.
+constexpr std::size_t kStoresInFlight = 4;
+constexpr std::chrono::microseconds kBetweenLooks{20};
+
+}  // namespace
+
+Status DeviceBus::begin() {
+    if (const std::lock_guard lock(mutex_); status_ && !queue_) {
+        auto queue = device::make_queue(std::ranges::find(parameters_, false, [](auto &p) { return p.place.host(); })->place);
+        if (!queue) return queue.error();
+        queue_ = std::move(*queue);
+    }
+    if (const std::lock_guard lock(mutex_); status_ && stream_ != nullptr) queue_->wait_for(stream_);
+    return drain();
+}
+
+/// No slot: a device has failed.
+DeviceBus::Copy DeviceBus::take_slot() {
+    std::unique_lock lock(mutex_);
+    if (!status_) return {};
+    if (!free_.empty()) {
+        if (const auto passed = queue_->passed(free_.front().end); !passed || *passed || free_.size() >= kStoresInFlight) {
+            Copy oldest = std::move(free_.front());
+            free_.pop_front();
+            lock.unlock();
+            return await(oldest.end) ? oldest : Copy{};
+        }
+    }
+    auto memory = device::driver()->allocate_pinned(kPiece * sizeof(float));
+    if (memory) return {std::move(*memory)};
+    status_ = memory.error();
+    return {};
+}
+
+/// The queue has passed the mark, or has failed, when this returns.
+bool DeviceBus::await(device::Mark mark) {
+    for (;; std::this_thread::sleep_for(kBetweenLooks)) {
+        const std::lock_guard lock(mutex_);
+        const auto passed = queue_->passed(mark);
+        if (!passed && status_) status_ = passed.error();
+        if (!passed || *passed) return static_cast<bool>(status_);
+    }
+}
+
+DeviceBus::Copy DeviceBus::fetch(const Fragment &fragment, std::size_t flat, std::size_t count) {
+    Copy copy = take_slot();
+    if (!copy.slot) return copy;
+    const std::lock_guard lock(mutex_);
+    for_each_segment(fragment, flat, count, [&](const Segment &part) {
+        const Parameter &p = parameters_[part.parameter];
+        std::byte *const staged = copy.slot.get() + (part.flat - flat) * sizeof(float);
+        if (!p.place.host()) queue_->copy(staged, p.at(part.first), part.count * parameter_bytes(p.type));
+    });
+    copy.end = queue_->mark();
+    return copy;
+}
+
+void DeviceBus::subtract(Copy copy, const Fragment &fragment, std::size_t flat, std::size_t count, const float *start,
+                         float *out) {
+    if (!copy.slot || !await(copy.end)) {
+        std::fill_n(out, count, std::numeric_limits<float>::quiet_NaN());
+        return;
+    }
+    for_each_segment(fragment, flat, count, [&](const Segment &part) {
+        const Parameter &p = parameters_[part.parameter];
+        const std::size_t at = part.flat - flat;
+        const void *const end = p.place.host() ? p.at(part.first) : copy.slot.get() + at * sizeof(float);
+        difference(p.type, start + at, end, out + at, part.count);
+    });
+    const std::lock_guard lock(mutex_);
+    free_.push_front(std::move(copy));
+}
+
+void DeviceBus::drop(Copy copy) {
+    const std::lock_guard lock(mutex_);
+    if (copy.slot) free_.push_back(std::move(copy));
+}
+
+void DeviceBus::store(const Fragment &fragment, std::size_t flat, std::size_t count, const float *values) {
+    Copy copy = take_slot();
+    if (!copy.slot) return;
+    const auto staged = [&](const Segment &part) { return copy.slot.get() + (part.flat - flat) * sizeof(float); };
+    for_each_segment(fragment, flat, count, [&](const Segment &part) {
+        const Parameter &p = parameters_[part.parameter];
+        train::store(p.type, values + (part.flat - flat), p.place.host() ? p.at(part.first) : staged(part), part.count);
+    });
+    const std::lock_guard lock(mutex_);
+    for_each_segment(fragment, flat, count, [&](const Segment &part) {
+        const Parameter &p = parameters_[part.parameter];
+        if (!p.place.host()) queue_->copy(p.at(part.first), staged(part), part.count * parameter_bytes(p.type));
+    });
+    copy.end = queue_->mark();
+    free_.push_back(std::move(copy));
+}
+
+Status DeviceBus::drain() {
+    const std::lock_guard lock(mutex_);
+    if (Status done = queue_ ? queue_->drain() : Status{}; !done && status_) status_ = std::move(done);
+    return status_;
+}
+
+}  // namespace pccl::train
