@@ -42,10 +42,14 @@ bool may_dial(const Location &from, const IpAddress &ip) {
     return !ip.is_private() || !is_public(from) || is_in_network_of(from, ip);
 }
 
+/// Such a peer has a route to the private addresses from which the master sees others.
+bool is_at_masters_site(const Location &peer) { return peer.reach.to_master == wire::MasterWay::private_address; }
+
 /// Providers give the hosts of a private network single addresses, or small subnets with routes between them.
 bool may_dial(const Location &from, const Location &to, const IpAddress &ip) {
     const auto is_near = [&](const IpAddress &own, wire::Network) { return ip.shares_prefix(own, ip.v6 ? 48 : 16); };
-    return may_dial(from, ip) || from.seen == to.seen || (is_public(to) && any_interface(from, is_near));
+    return may_dial(from, ip) || from.seen == to.seen || (is_public(to) && any_interface(from, is_near)) ||
+           (ip == to.seen && is_at_masters_site(from));
 }
 
 bool has_address(const Location &peer, const IpAddress &ip) {
@@ -60,7 +64,9 @@ bool is_tunnelled(const Location &peer) {
 /// For example through `ssh -L`.
 bool is_forwarded(const Location &peer) { return is_advertised(peer) || peer.seen.loopback(); }
 
-bool can_punch(const Location &peer) { return !peer.seen.loopback() && !peer.reach.proxied; }
+bool is_proxied(const Location &peer) { return peer.reach.to_master == wire::MasterWay::proxy; }
+
+bool can_punch(const Location &peer) { return !peer.seen.loopback() && !is_proxied(peer); }
 
 }  // namespace
 
@@ -106,7 +112,7 @@ void describe_path(const Location &from, const Location &to, wire::OpenLink &lin
     for (const IpAddress &ip : to.reach.interfaces) {
         if (!has_address(from, ip)) add({ip, to.reach.port});  // both hosts can have a bridge for containers with one address
     }
-    if (!to.reach.proxied) add({to.seen, to.advertised.port});
+    if (!is_proxied(to)) add({to.seen, to.advertised.port});
     if (to.reach.beside_master || all.empty()) all.push_back({{}, to.reach.port});
     link.address = all.front();
     search.more.assign(all.begin() + 1, all.end());
@@ -131,7 +137,7 @@ void describe_relay(const Location &from, const wire::OfferRelay &relay, const I
         const bool is_usable = relay.name.empty() || (!advertised.loopback() && may_dial(from, advertised));
         add(is_usable ? advertised : seen.loopback() || seen.is_private() ? IpAddress{} : seen);
     } else {
-        if (!seen.loopback() && may_dial(from, seen)) add(seen);
+        if (!seen.loopback() && (may_dial(from, seen) || is_at_masters_site(from))) add(seen);
         // It can be on the master's machine, or behind the master's router.
         if (seen.loopback() || seen.is_private()) add({});
         for (const IpAddress &ip : relay.interfaces) {

@@ -176,6 +176,7 @@ private:
         Time joined;                 ///< when it came, or came back to a restarted master
         Time last_heard;             ///< when bytes last arrived from it
         wire::OfferState offer;      ///< valid while its call is sync_shared_state
+        bool proves_links = false;   ///< it can be behind a tunnel that drops large packets
         Time pulls_since;            ///< when it got its last SyncPlan with tensors
         std::uint64_t clock_us = 0;  ///< of its last heartbeat
         Time clock_arrived;
@@ -344,6 +345,7 @@ private:
     void order_relay(const LinkBook::Pair &pair);
     void begin_trials();
     void on_trial(const Peer &peer, const wire::LinkReport &report);
+    void prove_links(Peer &a, Peer &b);
     void renew_link(PeerId a, PeerId b);
     void choose_network(const Peer &peer, const wire::LinkRate &rate);
     std::string failed_paths(PeerId id) const;

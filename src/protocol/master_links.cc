@@ -97,6 +97,7 @@ void Master::on(Peer &peer, const wire::LinkReport &reported) {
                 " drops large packets without a notice, so their link takes small segments or a relay. Lower the MTU of their "
                 "interfaces, or run `sysctl -w net.ipv4.tcp_mtu_probing=1` on both",
             Event::remark);
+        prove_links(peer, peers_.at(report.other));
     }
     const Peer *other = member(report.other);
     if (change.retry) {
@@ -212,6 +213,10 @@ void Master::set_ring(Group &group, const std::vector<PeerId> &ring) {
     }
     group.tree = make_done_tree(ring.size(), group.full_mesh, group.path.round_trip_us < kNearUs, links);
     if (!group.full_mesh || group.places.sites.empty()) group.places.hosts.clear();  // no algorithm would use them
+    const auto host_of = [this](PeerId id) { return peers_.at(id).location.reach.host; };
+    const auto is_beside_first = [&](PeerId id) { return host_of(id) != 0 && host_of(id) == host_of(ring.front()); };
+    if (group.full_mesh && group.places.sites.empty() && std::ranges::all_of(ring, is_beside_first))
+        group.places.hosts.assign(ring.size(), 0);
 }
 
 /// Newcomers can be ready now, or not any more. In a large run thousands of links come up in a second, and the newcomers are

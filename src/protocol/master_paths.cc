@@ -34,11 +34,28 @@ void Master::order_link(const LinkBook::Attempt &attempt) {
         wire::OpenLink order{to->id, attempt.number, from->id == attempt.dialler, {}, std::max(a.lanes, b.lanes), token};
         describe_path(from->location, to->location, order, link.paths.prefers_spare_lan());
         link.paths.describe(order.search, relays, is_trial);
+        if (a.proves_links || b.proves_links) order.search.proves = order.search.both;
         has_relay = has_relay && order.search.both;
         if (is_brief) order.search.limit_ms = kHiddenLimitMs;
         send(*from, std::move(order));
     }
     if (has_relay) order_relay(std::minmax(a.id, b.id));
+}
+
+/// Their link drops large packets, and the tunnel is likely to be at one of them. Each of its other links would cost a further
+/// timeout, so the links of both are made again with a proof, as far as no operation uses them now.
+void Master::prove_links(Peer &a, Peer &b) {
+    if (a.proves_links || b.proves_links) return;
+    a.proves_links = b.proves_links = true;
+    const auto group = groups_.find(a.group);
+    const bool is_frozen = group != groups_.end() && group->second.freeze;
+    for (const Peer *end : {&a, &b}) {
+        for (const PeerId other : links_.linked_to(end->id)) {
+            const LinkBook::Link &link = *links_.find(end->id, other);
+            if (link.way == wire::Way::direct && (is_frozen || !end->member || !member(other)))
+                open_link(links_.open(end->id, other, link.dialler));
+        }
+    }
 }
 
 /// A slow link between hosts that share a second LAN tries that one, and keeps the faster of the two.

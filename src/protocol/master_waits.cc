@@ -170,15 +170,11 @@ std::optional<Finding> Master::slow_peer_wait(const Group &group, const Snapshot
         }
     }
     std::string evidence = "an operation has taken " + whole_seconds(lasting) + " so far";
-    std::uint64_t received = 0;
-    std::uint32_t open_ms = 0;
-    for (const wire::OpProgress &op : diagnosis_.ops_of(now_, slow)) {
-        received += op.received;
-        open_ms = std::max(open_ms, op.open_ms);
-    }
-    if (received != 0 && open_ms != 0) {
-        evidence += ", in which it has received " + amount(received) + " (" +
-                    rate_text(1000.0 * static_cast<double>(received) / open_ms) + ")";
+    for (const bool sends : {true, false}) {
+        std::uint64_t best = 0;
+        for (const MeasuredPath &path : paths)
+            best = std::max(best, (sends ? path.from : path.to) == slow ? path.bytes_per_s : 0);
+        if (best != 0) evidence += (sends ? "; it sends " : "; it receives ") + rate_text(static_cast<double>(best));
     }
     return Finding{Finding::Kind::slow_peer,
                    slow,

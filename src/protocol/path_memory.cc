@@ -39,7 +39,8 @@ bool PathMemory::learn(Time now, const Failure &failure, const Relays &relays) {
     const bool is_new = std::erase(failed_relays_, failure.relay) == 0;
     failed_relays_.push_back(failure.relay);
     std::erase_if(failed_relays_, [&](std::uint64_t relay) { return !is_known(relay); });
-    return is_new && untried(relays) > 0;
+    if (untried(relays) > 0) return is_new;
+    return std::exchange(direct_, Direct::missing) == Direct::avoided;  // the direct path is better than none
 }
 
 void PathMemory::came_up(Time now) {

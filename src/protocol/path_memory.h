@@ -3,9 +3,9 @@
 // The order is: all addresses and a simultaneous open; the same with a proof that large packets pass, which lets another address
 // win; small segments; each relay. The first attempt has no proof, so a sound path costs nothing.
 //
-// Guarantee: learn() returns true at most once for small segments, once for avoiding the direct path and once for each relay,
-// until start_over() or until the failures are forgiven. So a pair tries every path before it is given up, and it is given up in
-// the end. Pure. The master's thread runs it.
+// Guarantee: learn() returns true at most once for small segments, once for avoiding the direct path, once for each relay and
+// once for the return to the direct path, until start_over() or until the failures are forgiven. So a pair tries every path
+// before it is given up, and it is given up in the end. Pure. The master's thread runs it.
 #pragma once
 
 #include <cstdint>

@@ -33,6 +33,10 @@ enum class PathFault : std::uint8_t {
 };
 template <> struct EnumLimit<PathFault> { static constexpr unsigned value = 3; };
 
+/// How a peer reaches the master.
+enum class MasterWay : std::uint8_t { public_address = 0, proxy, private_address };
+template <> struct EnumLimit<MasterWay> { static constexpr unsigned value = 3; };
+
 /// An attempt with this bit in its number is a trial: it shows whether a relayed pair has a direct path now, and carries no data.
 inline constexpr std::uint32_t kTrial = 1U << 31U;
 constexpr bool is_trial(std::uint32_t attempt) { return (attempt & kTrial) != 0; }
@@ -52,11 +56,11 @@ struct Reach {
     bool beside_master = false;          ///< the master runs on this host
     std::vector<IpAddress> interfaces;   ///< on which it listens, without loopback and link-local addresses
     std::vector<Network> networks = {};  ///< of `interfaces`
-    bool proxied = false;                ///< it reaches the master through a proxy
+    MasterWay to_master = MasterWay::public_address;
 };
 template <class V> void visit(V &v, Reach &m) {
     v(m.host, m.port, m.local, m.beside_master, bounded(m.interfaces, kMaxInterfaces), bounded(m.networks, kMaxInterfaces),
-      m.proxied);
+      m.to_master);
 }
 
 /// The part of an OpenLink for peers on different hosts. An unspecified ip means that of the master.

@@ -17,6 +17,7 @@ from trainers import Peer, Run, join_all, program, reduce_all
 
 HEARTBEAT = ("--heartbeat-timeout", "3s")
 PASSWORD = "s3cret"
+ACCEPTS_AND_CLOSES = "import socket\ns = socket.create_server(('', 999))\nprint(flush=True)\nwhile True: s.accept()[0].close()"
 
 
 def drop(lab, host, hook, *matches):
@@ -81,6 +82,26 @@ def large_packets():
             expect(run.log.find("drops large packets", "MTU"), run.log.text())
 
 
+def tunnel_of_one_among_many():
+    """One broken link shows the fault, and the other links of that peer do not break one by one."""
+    with SwitchedLab(6, ["198.51.100.{}/24"]) as lab:
+        run = Run(lab, *HEARTBEAT, compression=1)
+        for host in range(1, 6):
+            lab.shell(host, "ip link set dev lan0 gso_max_size 1500 gso_max_segs 1")
+            drop(lab, host, "input", f"ip saddr {'!= 198.51.100.1' if host == 5 else '198.51.100.6'} meta length > 1300")
+        expect_recovery(run)
+
+
+def public_host_at_a_private_site():
+    """Its firewall lets no connection in, and the others have private addresses without NAT."""
+    with SwitchedLab(3, ["10.5.0.{}/24"]) as lab:
+        lab.shell(2, "ip address flush dev lan0; ip address add 203.0.113.9/32 dev lan0; ip route add 10.5.0.0/24 dev lan0")
+        for host in (0, 1):
+            lab.run(host, "ip route add 203.0.113.9 dev lan0".split())
+        drop(lab, 2, "input", "iifname lan0 tcp flags == syn")
+        expect_average(Run(lab))
+
+
 def sent_bytes(lab, host, device):
     line = next(line for line in lab.run(host, ["cat", "/proc/net/dev"]).splitlines() if line.strip().startswith(f"{device}:"))
     return int(line.split(":")[1].split()[8])
@@ -142,13 +163,17 @@ def no_private_dials():
         expect("packets 0 " in (rules := lab.run(1, ["nft", "list ruleset"])), rules)
 
 
-def proxied(command, url, forward):
+def proxied(command, url, forward, accepts=False):
     """Two peers have no way out but the proxy on their router. A third one is behind another router."""
     with network(3) as lab:
         run = Run(lab, "--relay", count=0)
         campus = lab.network(1)
         hosts = [lab.host(campus), lab.host(campus), lab.behind(2)]
         lab.run(1, ["nft", f"insert rule ip router through {forward}"])
+        if accepts:
+            chain = "add table ip test; add chain ip test in { type nat hook prerouting priority -110; }"
+            lab.run(1, ["nft", f"{chain}; add rule ip test in iifname inside tcp dport 48148 redirect to :999"])
+            lab.start(1, [sys.executable, "-c", ACCEPTS_AND_CLOSES], stdout=subprocess.PIPE).stdout.readline()
         lab.start(1, command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         while "3128" not in lab.shell(1, "ss -Hltn"):
             time.sleep(0.05)
@@ -164,11 +189,15 @@ def proxied(command, url, forward):
         expect_ways(run, "direct", "relayed", "relayed")
 
 
-def http_proxy():
+def http_proxy(accepts=False):
     with tempfile.TemporaryDirectory() as folder:
         settings = pathlib.Path(folder, "tinyproxy.conf")
         settings.write_text(f"Port 3128\nListen 192.168.1.1\nTimeout 600\nBasicAuth me {PASSWORD}\nConnectPort 48148\n")
-        proxied(["tinyproxy", "-d", "-c", str(settings)], "http://me:{}@192.168.1.1:3128", "drop")
+        proxied(["tinyproxy", "-d", "-c", str(settings)], "http://me:{}@192.168.1.1:3128", "drop", accepts)
+
+
+def proxy_behind_accepting_firewall():
+    http_proxy(accepts=True)
 
 
 def socks_proxy():
@@ -181,6 +210,7 @@ CASES = {
     for case in (
         *(frozen_relay, blocked_relays, large_packets, lan_beside_vpn, lan_beside_slow_network, other_address),
         *(both_families, no_private_dials, http_proxy, socks_proxy),
+        *(tunnel_of_one_among_many, public_host_at_a_private_site, proxy_behind_accepting_firewall),
     )
 }
 

@@ -71,7 +71,7 @@ TEST(Candidates, LanComesBeforeATunnel) {
 
 TEST(Candidates, ProxyIsNotDialled) {
     Location proxied = located(2, "203.0.113.1", "10.5.0.2");
-    proxied.reach.proxied = true;
+    proxied.reach.to_master = wire::MasterWay::proxy;
     wire::OpenLink link;
     describe_path(located(1, "203.0.113.9", "10.0.0.2"), proxied, link);
     EXPECT_EQ(to_string(link.address), "10.5.0.2:48149");
@@ -120,9 +120,22 @@ TEST(PathMemory, RunsOutOfPaths) {
                                               static_cast<int>(random() % 5), "why"};
             others += paths.learn(Time{1s * i}, failure, relays);
         }
-        EXPECT_LE(others, 2 + relays.size()) << "seed " << seed;
+        EXPECT_LE(others, 3 + relays.size()) << "seed " << seed;
         EXPECT_EQ(paths.results(), "why");
     }
+}
+
+TEST(PathMemory, ReturnsToAnAvoidedPathAfterTheLastRelay) {
+    const PathMemory::Relays relays{1, 2};
+    PathMemory paths;
+    EXPECT_TRUE(paths.learn(Time{1s}, {wire::PathFault::silent, false, 0, 4, "why"}, relays));
+    for (const std::uint64_t relay : relays)
+        EXPECT_TRUE(paths.learn(Time{2s}, {wire::PathFault::none, false, relay, 0, "why"}, relays));
+    wire::Search search;
+    search.both = true;
+    paths.describe(search, relays, false);
+    EXPECT_FALSE(search.only_relay);
+    EXPECT_FALSE(paths.learn(Time{3s}, {wire::PathFault::none, false, 1, 0, "why"}, relays));
 }
 
 class Routers : public MasterTest {

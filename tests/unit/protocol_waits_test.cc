@@ -121,7 +121,7 @@ TEST_F(Waits, LongOperationNamesTheSlowMember) {
     const auto all = members(3);
     reduce_for_long(all, 100'000'000);
     expect_wait(all[0], "slow_peer", "peer 3 (volunteer), whose connection is much slower");
-    EXPECT_THAT(master_.status(now_).summary, HasSubstr("1.26 MB (180 kB/s)"));
+    EXPECT_THAT(master_.status(now_).summary, HasSubstr("it sends 190 kB/s; it receives 190 kB/s"));
 }
 
 TEST_F(Waits, LongOperationOnEqualLinksBlamesNobody) {

@@ -27,6 +27,9 @@ constexpr Duration kSilent = std::chrono::milliseconds(2500);
 /// The head start of the direct path. A lost SYN is sent again after a second.
 constexpr Duration kProxyAfter = std::chrono::milliseconds(1500);
 
+/// A master that has been reached directly and now refuses is likely to restart. Later, this host may be behind a firewall.
+constexpr int kDirectAttempts = 5;
+
 /// The connections of an event loop to which channels can be added.
 class MasterConnections final : public asio::execution_context::service {
 public:
@@ -35,6 +38,7 @@ public:
 
     std::vector<std::weak_ptr<MasterConnection>> all;
     std::map<std::string, bool> was_proxied;  ///< the last connection, by the address of the master
+    std::map<std::string, int> attempts;      ///< since then
 
     static asio::execution_context::id id;
 
@@ -120,23 +124,30 @@ void MasterConnection::send(std::uint32_t channel, std::span<const std::byte> by
 void MasterConnection::dial(Duration timeout) {
     if (channels_.empty()) close();
     if (closed_) return;
-    timer_.expires_after(timeout);
-    timer_.async_wait([self = shared_from_this(), timeout](const asio::error_code &error) {
-        if (!error && !self->open_ && !self->closed_) self->fail_to_reach(timeout);
-    });
+    timeout_ = timeout;
+    start_timer();
     Destination master{master_, {}, security_.proxy, std::min(kProxyAfter, timeout / 3)};
     const auto &earlier = MasterConnections::of(io_).was_proxied;
     if (const auto last = earlier.find(where_); last != earlier.end()) {
         master.proxy_after = last->second ? Duration(0) : timeout / 2;
-        master.proxy_if_refused = last->second;
+        master.proxy_if_refused = last->second || MasterConnections::of(io_).attempts[where_]++ >= kDirectAttempts;
     }
     // close() ends the callbacks, and precedes the end of this object. Control messages are few, so small segments cost nothing,
     // and they pass a tunnel that drops large packets.
     approach_ = std::make_shared<Approach>(
         io_, SocketOptions{"", true}, std::move(master),
         Approach::Callbacks{[this](Socket socket, const Entrance &entrance) { dialled(std::move(socket), entrance); },
-                            [this] { fail_to_reach({}); }});
+                            [this] {
+                                if (!socket_.is_open()) fail_to_reach({});  // otherwise a slow handshake can still end
+                            }});
     approach_->start();
+}
+
+void MasterConnection::start_timer() {
+    timer_.expires_after(timeout_);
+    timer_.async_wait([self = shared_from_this()](const asio::error_code &error) {
+        if (!error && !self->open_ && !self->closed_) self->fail_to_reach(self->timeout_);
+    });
 }
 
 /// `waited`: the timeout, if it has passed.
@@ -153,6 +164,7 @@ void MasterConnection::fail_to_reach(std::optional<Duration> waited) {
 
 void MasterConnection::dialled(Socket socket, const Entrance &entrance) {
     const auto keep = shared_from_this();
+    if (socket_.is_open()) start_timer();  // the proxy replaces a slow handshake, and gets as much time
     socket_ = std::move(socket);
     entrance_ = entrance;
     const auto first = channels_.begin()->second;
@@ -165,18 +177,18 @@ void MasterConnection::dialled(Socket socket, const Entrance &entrance) {
     stream_ = Stream(socket_.native_handle(), std::move(*session));
     turn_.expires_after((timer_.expiry() - std::chrono::steady_clock::now()) / 2);
     turn_.async_wait([self = shared_from_this()](const asio::error_code &error) {
-        if (!error && !self->open_ && !self->closed_) self->turn_to_proxy("the TLS handshake does not end");
+        if (!error && !self->open_ && !self->closed_ && !self->entrance_.proxied())
+            self->approach_->resume("the TLS handshake does not end", Approach::Rest::proxied);
     });
     greet();
 }
 
-/// Some firewalls accept every connection, and then reset it or stay silent. False: no proxy is left to try.
-bool MasterConnection::turn_to_proxy(const std::string &why) {
-    if (entrance_.proxied() || !approach_->turn_to_proxy(why)) return false;
+/// Some firewalls accept every connection, and then reset it or stay silent. So do some proxies. False: no way is left.
+bool MasterConnection::try_other_way(const std::string &why) {
     asio::error_code ignored;
     turn_.cancel();
     socket_.close(ignored);
-    return true;
+    return approach_->resume(why, entrance_.proxied() ? Approach::Rest::direct : Approach::Rest::proxied);
 }
 
 void MasterConnection::greet() {
@@ -184,7 +196,7 @@ void MasterConnection::greet() {
     const StreamResult result = stream_.handshake();
     if (result.done()) return opened();
     if (result.state != StreamResult::State::would_block) {
-        if (turn_to_proxy("the TLS handshake failed: " + stream_.reason(result))) return;
+        if (try_other_way("the TLS handshake failed: " + stream_.reason(result))) return;
         const bool ended = result.error != EPROTO;
         return fail("the TLS handshake with the master at " + where_ + " failed: " + stream_.reason(result) +
                     (session_ && session_->not_tls() ? not_tls_advice()
@@ -205,6 +217,8 @@ std::string MasterConnection::not_tls_advice() const {
 void MasterConnection::opened() {
     timer_.cancel();
     turn_.cancel();
+    approach_->close();  // it can still try the proxy
+    MasterConnections::of(io_).attempts.erase(where_);
     const bool was_proxied = std::exchange(MasterConnections::of(io_).was_proxied[where_], entrance_.proxied());
     if (entrance_.proxied() && !was_proxied)
         PCCL_LOG_INFO("the master at %s is reached through %s", where_.c_str(), security_.proxy.name().c_str());

@@ -70,9 +70,10 @@ public:
 private:
     bool can_be_shared(Time now, Duration timeout) const;
     void dial(Duration timeout);
+    void start_timer();
     void fail_to_reach(std::optional<Duration> waited);
     void dialled(Socket socket, const Entrance &entrance);
-    bool turn_to_proxy(const std::string &why);
+    bool try_other_way(const std::string &why);
     void greet();
     void opened();
     std::string not_tls_advice() const;
@@ -94,6 +95,7 @@ private:
     Stream stream_;                    ///< over `socket_`, once it is connected
     tls::Session *session_ = nullptr;  ///< of `stream_`; null over plain TCP
     asio::steady_timer timer_, turn_;
+    Duration timeout_{};
     Time heard_ = monotonic_now();  ///< the time of the last bytes, or of the beginning
     bool heard_any_ = false;
     bool open_ = false;

@@ -21,6 +21,9 @@ void Approach::start() {
     const bool is_name = !literal && !name.host.empty();
     if (is_name && destination_.proxy.serves(name.host)) add_way({{}, name.port}, name);
     if (!is_name) return resolved(Lookup::Addresses{});
+    next_direct_ = monotonic_now() + kNextWayAfter;  // the head start of the name server
+    for (const SocketAddress &address : destination_.addresses)
+        add(address);
     // The resolver calls back on its own thread.
     lookup_.emplace(name.host, [weak = weak_from_this(), loop = timer_.get_executor()](const Result<Lookup::Addresses> &found) {
         asio::post(loop, [weak, found] {
@@ -57,8 +60,12 @@ void Approach::resolved(const Result<Lookup::Addresses> &found) {
     if (!found) unresolved_ = found.error().what;
     Lookup::Addresses addresses = found ? *found : Lookup::Addresses{};
     std::ranges::stable_partition(addresses, [](const IpAddress &ip) { return !ip.v6; });
-    if (std::ranges::any_of(addresses, is_of_this_host) && !ways_.empty() && ways_.front().state == Way::State::untried)
-        ways_.clear();
+    if (std::ranges::count(ways_, Way::State::untried, &Way::state) == std::ssize(ways_) && !addresses.empty()) {
+        // The name's addresses come first, and this host needs no proxy.
+        const bool is_here = std::ranges::any_of(addresses, is_of_this_host);
+        std::erase_if(ways_, [&](const Way &way) { return is_here || !way.entrance.proxied(); });
+        next_direct_ = {};
+    }
     for (const IpAddress &ip : addresses)
         add({ip, destination_.name.port});
     for (const SocketAddress &address : destination_.addresses)
@@ -155,9 +162,12 @@ void Approach::reached(std::size_t way, Socket socket) {
     std::function(callbacks_.reached)(std::move(socket), Entrance(ways_[way].entrance));
 }
 
-bool Approach::turn_to_proxy(const std::string &why) {
-    const auto is_left = [](const Way &way) { return way.entrance.proxied() && way.state == Way::State::untried; };
-    if (!destination_.proxy_if_refused || std::ranges::none_of(ways_, is_left)) return false;
+bool Approach::resume(const std::string &why, Rest rest) {
+    const auto is_left = [&](const Way &way) {
+        const bool may = way.entrance.proxied() ? rest != Rest::direct && destination_.proxy_if_refused : rest != Rest::proxied;
+        return may && (way.state == Way::State::untried || way.state == Way::State::pending);
+    };
+    if (std::ranges::none_of(ways_, is_left)) return false;
     for (Way &way : ways_) {
         if (way.state == Way::State::reached) way.result = why;
         if (!is_left(way)) way.state = Way::State::failed;

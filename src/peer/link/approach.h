@@ -44,8 +44,11 @@ public:
     void start();
     /// Starts with this way alone.
     void repeat(const Entrance &entrance);
-    /// The server was reached directly, and its handshake has failed. False: no proxy is left to try.
-    bool turn_to_proxy(const std::string &why);
+    /// Which ways may follow one that has reached something.
+    enum class Rest : std::uint8_t { direct, proxied, all };
+    /// What was reached does not answer as the server would, as with a firewall that accepts every connection. The search
+    /// continues. False: none of these ways is left.
+    bool resume(const std::string &why, Rest rest);
     /// There are no callbacks after this.
     void close();
 

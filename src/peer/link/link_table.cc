@@ -298,7 +298,9 @@ wire::Reach LinkTable::locate(const IpAddress &local, const Entrance &master, st
         std::erase_if(own, [&](const OwnNetwork &network) { return network.ip != *only; });
     std::ranges::stable_partition(own, [&](const OwnNetwork &network) { return network.ip == local; });
     own.resize(std::min(own.size(), wire::kMaxInterfaces));
-    wire::Reach reach{host_number(), port_, local, is_of_this_host(master.address.ip), {}, {}, master.proxied()};
+    wire::Reach reach{host_number(), port_, local, is_of_this_host(master.address.ip), {}};
+    if (master.address.ip.is_private()) reach.to_master = wire::MasterWay::private_address;
+    if (master.proxied()) reach.to_master = wire::MasterWay::proxy;
     for (const OwnNetwork &network : own) {
         reach.interfaces.push_back(network.ip);
         reach.networks.push_back({network.bits, network.tunnel});

@@ -9,6 +9,7 @@ namespace pccl::peer {
 /// Nothing paces the lanes together behind the relay, so more of them overflow the queue there, and the operation waits for the
 /// one that lost most. At 100 Mbit/s and 50 ms, 16 lanes carry 0.65 of the path, 4 carry 0.86 and 2 carry 0.89.
 constexpr std::uint32_t kRelayedLanes = 2;
+constexpr Duration kKnockPatience = std::chrono::seconds(1);
 
 bool Relaying::passes(const std::string &why) {
     const bool has_ended = why == asio::error_code(asio::error::eof).message();
@@ -30,13 +31,30 @@ std::shared_ptr<Approach> Relaying::approach(std::uint8_t lane) {
 
 void Relaying::knock(const SocketPtr &socket, std::uint8_t lane, const Entrance &entrance) {
     sockets_.push_back(socket);
-    entrance_ = entrance;
-    if (lane == 0) why_ = "it accepts a connection and does not answer";
+    if (lane == 0) {
+        why_ = "it accepts a connection and does not answer";
+        silence_.expires_after(kKnockPatience);
+        silence_.async_wait([self = shared_from_this()](const asio::error_code &error) {
+            if (!error) self->try_next_way();
+        });
+    }
     const auto knock = std::as_bytes(std::span(wire::kAskRelay));
-    const auto answered = [self = shared_from_this(), socket, lane](const wire::Bytes &nonce, const std::string &why) {
-        if (self->passes(why)) self->claim(socket, lane, nonce);
+    const auto answered = [self = shared_from_this(), socket, lane, entrance](const wire::Bytes &nonce, const std::string &why) {
+        if (lane == 0 && self->is_answered_) return;
+        if (!self->passes(why)) return lane == 0 ? self->try_next_way() : void();
+        if (lane == 0) {
+            self->is_answered_ = true;
+            self->entrance_ = entrance;
+            self->approaches_.front()->close();
+        }
+        self->claim(socket, lane, nonce);
     };
     exchange(socket, {knock.begin(), knock.end()}, sizeof(wire::Nonce), answered);
+}
+
+/// A firewall or another host can have taken the connection. A relay that is only slow can still answer.
+void Relaying::try_next_way() {
+    if (found_ && !is_answered_) approaches_.front()->resume(why_, Approach::Rest::all);
 }
 
 void Relaying::claim(const SocketPtr &socket, std::uint8_t lane, const wire::Bytes &nonce) {
@@ -62,6 +80,7 @@ void Relaying::claim(const SocketPtr &socket, std::uint8_t lane, const wire::Byt
 
 void Relaying::close() {
     found_ = {};
+    silence_.cancel();
     for (const auto &each : approaches_)
         each->close();
     asio::error_code ignored;

@@ -12,7 +12,7 @@ public:
     Relaying(asio::io_context &io, SocketOptions options, wire::UseRelay order, Destination relay, const wire::OpenLink &how,
              Found found)
         : io_(io), options_(std::move(options)), order_(std::move(order)), relay_(std::move(relay)), second_(!how.dial),
-          lanes_asked_(how.lanes), found_(std::move(found)) {}
+          lanes_asked_(how.lanes), found_(std::move(found)), silence_(io) {}
 
     void start() { approach(0)->start(); }
     void close() override;
@@ -22,6 +22,7 @@ private:
     std::shared_ptr<Approach> approach(std::uint8_t lane);
     void knock(const SocketPtr &socket, std::uint8_t lane, const Entrance &entrance);
     void claim(const SocketPtr &socket, std::uint8_t lane, const wire::Bytes &nonce);
+    void try_next_way();
     /// False: the lane does not continue.
     bool passes(const std::string &why);
 
@@ -32,6 +33,8 @@ private:
     const bool second_;
     const std::uint32_t lanes_asked_;
     Found found_;
+    asio::steady_timer silence_;                         ///< of the first lane's last knock
+    bool is_answered_ = false;                           ///< one of its knocks
     std::vector<std::shared_ptr<Approach>> approaches_;  ///< one for each lane
     std::vector<std::weak_ptr<Socket>> sockets_;
     Entrance entrance_;  ///< of the first lane
