@@ -68,6 +68,7 @@ constexpr std::uint32_t kReportLimit_ms = 3000;
 struct Options {
     std::string master, token_file, notice;
     std::string delay = "1s", longest_delay = "1m", grace = "2m", notice_every = "1s";
+    std::optional<seconds> given_grace;
     int failures = 10;
     bool quiet = false;
     std::vector<std::string> command;
@@ -117,7 +118,8 @@ private:
 
 class Runner {
 public:
-    explicit Runner(const Options &options) : options_(options), notice_(options.notice, duration(options.notice_every)) {}
+    explicit Runner(const Options &options)
+        : options_(options), notice_(options.notice, duration(options.notice_every), options.given_grace) {}
 
     int run() {
         if (!notice_.can_work()) {
@@ -301,6 +303,7 @@ int main(int argc, char **argv) {
     app.footer(kHelp);
     app.prefix_command();
     if (const auto status = command_line.parse(app)) return *status;
+    if (app.count("--grace") != 0) options.given_grace = std::chrono::ceil<seconds>(duration(options.grace));
     options.command = app.remaining();
     if (!options.command.empty() && options.command.front() == "--") options.command.erase(options.command.begin());
     if (options.command.empty() || options.command.front().starts_with('-')) {

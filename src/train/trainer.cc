@@ -459,8 +459,7 @@ Status Trainer::make_step(bool end_round) {
         collectives_->show(trainer_tags::kOuterStep, static_cast<double>(state_.counters.outer_steps));
     if (!together) return leave(outcome ? ask_island_about_deadline() : std::move(outcome));
     const bool within_round = !is_due_anyway || !may_depart();
-    bool leaves =
-        departure_.is_next || (may_depart() && collectives_->leave_requested()) || deadline_.comes_before(steps_to_outer_step());
+    bool leaves = departure_.is_next || (may_depart() && collectives_->leave_requested()) || would_miss_deadline();
     outcome = leave(consensus_.conclude(std::move(outcome), leaves));
     return outcome && leaves ? depart(within_round) : outcome;
 }
@@ -490,6 +489,7 @@ Status Trainer::advance_or_rejoin(bool end_round) {
 
 Status Trainer::finish(bool last_round) {
     const FloatMode mode;
+    if (departed_ && !closed_ && departure_.owes_parameters) return publish_after_departure();
     if (departed_) return {};  // the step in which it left has ended training
     if (closed_) return closed_error();
     if (!joined_)

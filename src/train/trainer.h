@@ -7,6 +7,7 @@
 #include <atomic>
 #include <cstdint>
 #include <functional>
+#include <limits>
 #include <memory>
 #include <optional>
 #include <string>
@@ -134,6 +135,7 @@ protected:
     virtual bool may_depart() const { return true; }
     /// The inner steps until the next outer step, including the one that makes it.
     virtual std::uint64_t steps_to_outer_step() const { return 1; }
+    virtual double most_seconds_to_outer_step() const { return std::numeric_limits<double>::infinity(); }
     /// True while a round is made that leaves the program's parameters alone.
     virtual bool is_absent() const { return false; }
     virtual void begin_use() const {}
@@ -203,7 +205,9 @@ private:
     // In trainer_departure.cc.
     void watch_deadline();
     Status agree_to_watch_deadline();
+    bool would_miss_deadline() const { return deadline_.comes_before(steps_to_outer_step(), most_seconds_to_outer_step()); }
     void look_at_deadline();
+    Status publish_after_departure();
     Status ask_island_about_deadline();
     Status depart(bool within_round);
     Status depart_at_deadline(bool may_write);
@@ -211,6 +215,7 @@ private:
     struct Departure {
         bool is_next = false;                 ///< the next step leaves the run, in all processes of an island
         bool program_rests = false;           ///< the program has learnt that the next step leaves its parameters alone
+        bool owes_parameters = false;         ///< it has left in such a step, so finish() writes the outer parameters
         std::uint64_t steps_to_question = 0;  ///< of an island about its deadline; 0: none of its processes can have one
     };
 

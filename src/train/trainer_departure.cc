@@ -45,14 +45,14 @@ bool Trainer::next_step_is_due() {
 /// Before a step. A single process needs no agreement, so it can leave in that step.
 void Trainer::look_at_deadline() {
     if (!deadline_.is_watched() || !joined_ || !consensus_.is_single_process()) return;
-    if (deadline_.comes_before(steps_to_outer_step())) departure_.is_next = true;
+    if (would_miss_deadline()) departure_.is_next = true;
 }
 
 /// After a step in which the island has agreed on nothing else. The smallest value wins: 1 to leave at the next step, and
 /// otherwise one more than the number of steps until the next question.
 Status Trainer::ask_island_about_deadline() {
     if (departure_.steps_to_question == 0 || --departure_.steps_to_question != 0) return {};
-    std::uint64_t value = deadline_.comes_before(steps_to_outer_step()) ? 1 : 1 + deadline_.steps_in(kIslandAsksEvery);
+    std::uint64_t value = would_miss_deadline() ? 1 : 1 + deadline_.steps_in(kIslandAsksEvery);
     PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::deadline, value));
     departure_.is_next = value == 1;
     departure_.steps_to_question = std::max<std::uint64_t>(value - 1, 1);
@@ -80,7 +80,12 @@ Status Trainer::depart_at_deadline(bool may_write) {
     status_.events |= PCCL_TRAINER_LEFT;
     pcclLogWarning("this peer has left the run at its deadline, because its machine goes away. Its inner steps since the last "
                    "outer step are discarded");
-    if (!may_write) return {};
+    departure_.owes_parameters = true;
+    return may_write ? publish_after_departure() : Status{};
+}
+
+Status Trainer::publish_after_departure() {
+    departure_.owes_parameters = false;
     set_world_size(1);
     PCCL_TRY(conclude());
     membership_->retire();

@@ -40,7 +40,7 @@ void Notice::take_answer() {
         if (could_not_start(*status))
             fail("the shell cannot run '" + source_ + "'. Pass aws, azure, gcp or a command");
         else
-            take(*status == 0 ? std::optional(CloudNotice{kShortestWarning, std::nullopt}) : std::nullopt);
+            take(*status == 0 ? std::optional(CloudNotice{warning_.value_or(kShortestWarning), std::nullopt}) : std::nullopt);
         command_ = {};
     }
 }

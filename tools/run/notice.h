@@ -15,8 +15,9 @@ namespace pccl::tools {
 
 class Notice {
 public:
-    /// `source` "": there is never one.
-    Notice(std::string source, std::chrono::milliseconds interval) : source_(std::move(source)), interval_(interval) {}
+    /// `source` "": there is never one. `warning`: the time that a command's notice leaves, if the user has named one.
+    Notice(std::string source, std::chrono::milliseconds interval, std::optional<std::chrono::seconds> warning = {})
+        : source_(std::move(source)), interval_(interval), warning_(warning) {}
 
     /// Does not block. Asks again when the interval has passed.
     bool given();
@@ -35,6 +36,7 @@ private:
 
     const std::string source_;
     const std::chrono::milliseconds interval_;
+    const std::optional<std::chrono::seconds> warning_;
     std::chrono::steady_clock::time_point next_, asked_at_, deadline_;
     std::optional<std::chrono::steady_clock::time_point> none_at_;  ///< when the last question without a notice was asked
     Child command_;

@@ -89,6 +89,13 @@ def test_peer_leaves_within_a_long_round(run: Run, kind: Any, settings: dict[str
     other.leave() if kind is methods.Participant else other.close()
 
 
+def test_timed_round_that_ends_in_time_is_averaged(run: Run) -> None:
+    with run.spot(sync_every=LONG_ROUND, weighted=True, round_s=1.0) as spot:
+        give_notice(run.file, 60)
+        until(lambda: spot.communicator.leave_requested)
+        assert train_until_left(run.model, spot).outer_steps == 1 and run.model[0].all()
+
+
 def test_round_that_ends_in_time_is_averaged(run: Run) -> None:
     with run.spot(sync_every=40) as spot:
         give_notice(run.file, 60)

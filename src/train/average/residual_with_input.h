@@ -1,8 +1,8 @@
 // A residual to which a contribution is added in place, block by block as an operation reads it.
 //
-// The operation rounds the sum of both, and the next residual is computed from that sum when the round is applied. If the residual
-// holds the sum meanwhile, no parameter has to be copied from its device a second time. A repeated attempt reads the same bits.
-// Several threads can call read() at once.
+// The operation rounds the sum of both, and the next residual is computed from that sum when the round is applied. If the
+// residual holds the sum meanwhile, no parameter has to be copied from its device a second time. A repeated attempt reads the
+// same bits. Several threads can call read() at once.
 #pragma once
 
 #include <cstddef>

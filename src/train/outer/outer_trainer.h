@@ -70,7 +70,11 @@ private:
     void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;
     Status attend() override;
     bool is_known_due() const override;
-    bool may_depart() const override { return !attendance_ || round_steps_ == 0; }
+    bool may_depart() const override { return (!attendance_ && config_.round_ms == 0) || round_steps_ == 0; }
+    double most_seconds_to_outer_step() const override {
+        if (config_.round_ms == 0) return Trainer::most_seconds_to_outer_step();
+        return 1e-3 * config_.round_ms - std::chrono::duration<double>(collectives_->clock().now() - round_start_).count();
+    }
     std::uint64_t steps_to_outer_step() const override {
         return rounds_->end(state_.counters.inner_steps + 1) - state_.counters.inner_steps;
     }

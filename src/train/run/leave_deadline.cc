@@ -65,11 +65,11 @@ std::uint64_t LeaveDeadline::steps_in(std::chrono::duration<double> time) const 
 
 bool LeaveDeadline::has_passed() const { return Time::clock::now() >= deadline_.load(); }
 
-bool LeaveDeadline::comes_before(std::uint64_t inner_steps) const {
+bool LeaveDeadline::comes_before(std::uint64_t inner_steps, double seconds) const {
     const Time deadline = deadline_;
     if (deadline == Time::max()) return false;
     const double left_s = std::chrono::duration<double>(deadline - Time::clock::now()).count();
-    return left_s <= static_cast<double>(inner_steps) * inner_s_ + outer_s_;
+    return left_s <= std::min(static_cast<double>(inner_steps) * inner_s_, std::max(seconds, 0.0) + inner_s_) + outer_s_;
 }
 
 }  // namespace pccl::train

@@ -38,8 +38,8 @@ public:
     std::uint64_t steps_in(std::chrono::duration<double> time) const;
 
     bool has_passed() const;
-    /// True if this number of inner steps and an outer step would end after the deadline.
-    bool comes_before(std::uint64_t inner_steps) const;
+    /// True if the rest of a round and an outer step would end after the deadline. The round ends after these steps or seconds.
+    bool comes_before(std::uint64_t inner_steps, double seconds) const;
 
 private:
     using Time = std::chrono::steady_clock::time_point;
