@@ -68,6 +68,25 @@ TEST(Compression, ResultsAreTheSameBitsForEverySetting) {
     }
 }
 
+/// Workers take calls of this size, if there are any.
+TEST(Compression, LargeCallsHaveTheSameBits) {
+    World plain, packed;
+    join(plain, {kOff, kOff, kOff});
+    join(packed, {kOn, kOn, kOn});
+    for (const char *algorithm : {"ring", "one-hop"}) {
+        for (const char *quant : {"", "blockscale:i8"}) {
+            Json request{{"count", 3'000'001}, {"algorithm", algorithm}, {"pattern", "heavy:1,1"}, {"in_place", true}};
+            if (*quant != 0) request["quant"] = quant;
+            const auto without = plain.call_each("reduce", ranked(3, request)),
+                       with = packed.call_each("reduce", ranked(3, request));
+            ASSERT_TRUE(all_same(with, "hash")) << request;
+            ASSERT_EQ(with[0].at("hash"), without[0].at("hash")) << request;
+            ASSERT_GT(sum(with, "saved"), 0u) << request;
+            ASSERT_EQ(sum(with, "tx") + sum(with, "saved"), sum(without, "tx")) << request;
+        }
+    }
+}
+
 TEST(Compression, IncompressibleDataIsSentPlain) {
     World world;
     join(world, {kOn, kOn});

@@ -300,9 +300,12 @@ bool Lane::accept_header() {
     }
     held_since_.reset();
     in_payload_ = true;
-    reads_bulk_ = header_.bytes >= kBulk && !intake_.brief;
+    reads_bulk_ = plain_.bytes >= kBulk && !intake_.brief;
     began_ = header_.bytes >= kBulk ? monotonic_now() : Time{};
     packed_ = header_.planes != 0 && intake_.action == Intake::Action::take ? packed_memory(header_.bytes) : nullptr;
+    // The checksum that this peer passes on must not be computed over memory that the program can change.
+    unpacked_ = packed_ && intake_.owner ? packed_memory(plain_.bytes) : nullptr;
+    unpacking_ = Unpacking::due;
     const bool in_memory = memory_ && !packed_ && header_.bytes > 0 && staged_end_ == staged_begin_ + kFrameHeaderBytes;
     in_place_ = in_memory && intake_.in_place && header_.bytes <= MemoryStream::kMaxWanted;
     past_cache_ = in_memory && intake_.past_cache && header_.bytes >= kBulk;
@@ -325,23 +328,16 @@ void Lane::sum_payload() {
 
 bool Lane::finish_payload() {
     in_payload_ = false;
-    const std::byte *const read = reads_into();
-    Intake intake = std::exchange(intake_, {});
-    Buffer packed = std::exchange(packed_, nullptr);
+    if (packed_) return finish_packed();
+    const Intake intake = std::exchange(intake_, {});
+    const std::byte *const read = intake.into;
     if (intake.action != Intake::Action::take) return true;
-    const bool checked_here = header_.bytes > 0 && (packed || !intake.taker_checks);
+    const bool checked_here = header_.bytes > 0 && !intake.taker_checks;
     bool damaged = kernel::looks_sampled(header_.checksum)
                        ? !kernel::has_checksum(read, header_.bytes, header_.checksum)
                        : checked_here && checksum_.finish(read + summed_, header_.bytes - summed_) != header_.checksum;
-    if (!damaged && packed && intake.owner) {
-        // The checksum that this peer passes on must not be computed over memory that the program can change.
-        intake.keep = packed_memory(plain_.bytes);
-        intake.into = intake.keep.get();
-    }
-    if (!damaged && packed && !unpack_payload(intake.into, std::move(packed))) return false;
     damaged = damaged || !handler_->on_frame(*this, plain_, intake.into, intake.keep);
-    arrived_packed_.reset();
-    if (damaged && !closed_ && (header_.planes != 0 || !handler_->on_damaged(*this, plain_))) {
+    if (damaged && !closed_ && !handler_->on_damaged(*this, plain_)) {
         fail("a frame with a wrong checksum");
         return false;
     }
@@ -396,15 +392,34 @@ bool Lane::copy_payload() {
     return finish_payload();
 }
 
-/// Decompresses the payload. `plain_` then has the checksum of the plain payload.
-bool Lane::unpack_payload(std::byte *into, Buffer packed) {
-    if (!unpack(into, plain_.bytes, packed.get(), header_.bytes, header_.planes)) {
-        fail("a frame that cannot be decompressed");
-        return false;
+/// Verifies and decompresses the payload. `plain_` then has the checksum of the plain payload. Can run in a job.
+void Lane::unpack_payload() {
+    std::byte *const into = unpacked_ ? unpacked_.get() : intake_.into;
+    const bool is_right = kernel::looks_sampled(header_.checksum)
+                              ? kernel::has_checksum(packed_.get(), header_.bytes, header_.checksum)
+                              : checksum_.finish(packed_.get() + summed_, header_.bytes - summed_) == header_.checksum;
+    const bool is_unpacked = is_right && unpack(into, plain_.bytes, packed_.get(), header_.bytes, header_.planes);
+    unpacking_ = is_unpacked ? Unpacking::done : is_right ? Unpacking::malformed : Unpacking::damaged;
+    if (is_unpacked) plain_.checksum = kernel::checksum(into, plain_.bytes);
+}
+
+bool Lane::finish_packed() {
+    const bool takes = intake_.action == Intake::Action::take;
+    if (takes && unpacking_ == Unpacking::due) unpack_payload();
+    const Intake intake = std::exchange(intake_, {});
+    Buffer packed = std::exchange(packed_, nullptr);
+    const Buffer unpacked = std::exchange(unpacked_, nullptr);
+    if (!takes) return true;
+    bool is_right = unpacking_ == Unpacking::done;
+    if (is_right) {
+        arrived_packed_ =
+            std::make_shared<Packed>(Packed{std::move(packed), header_.bytes, header_.checksum, header_.planes, true});
+        is_right = handler_->on_frame(*this, plain_, unpacked ? unpacked.get() : intake.into, unpacked ? unpacked : intake.keep);
+        arrived_packed_.reset();
     }
-    plain_.checksum = kernel::checksum(into, plain_.bytes);
-    arrived_packed_ = std::make_shared<Packed>(Packed{std::move(packed), header_.bytes, header_.checksum, header_.planes, true});
-    return true;
+    if (!is_right)
+        fail(unpacking_ == Unpacking::malformed ? "a frame that cannot be decompressed" : "a frame with a wrong checksum");
+    return !closed_;
 }
 
 // ------------------------------------------------------------------------------------------------------------------ writing --

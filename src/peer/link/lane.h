@@ -200,7 +200,8 @@ private:
     bool finish_payload();
     bool finish_in_place();
     bool await_payload(std::size_t bytes);
-    bool unpack_payload(std::byte *into, Buffer packed);
+    void unpack_payload();
+    bool finish_packed();
     bool drop_unwritable();
     bool replace_unreadable();
     std::byte *reads_into() const { return packed_ ? packed_.get() : intake_.into; }
@@ -260,6 +261,8 @@ private:
     wire::FrameHeader header_;  ///< as received
     wire::FrameHeader plain_;   ///< describes the plain payload
     Buffer packed_;             ///< the payload, if it travels compressed
+    Buffer unpacked_;           ///< replaces memory of the program as the target of `packed_`
+    enum class Unpacking : std::uint8_t { due, done, damaged, malformed } unpacking_ = Unpacking::due;
     PackedPtr arrived_packed_;
     bool in_payload_ = false;
     bool in_place_ = false;    ///< the payload is processed in the shared memory

@@ -36,12 +36,13 @@ void Lane::await_jobs() {
     }
 }
 
-/// Reads the rest of the payload, and the next header.
+/// Reads the rest of the payload and the next header, and decompresses the payload.
 void Lane::read_frame() {
     const auto lacks_payload = [this] { return in_payload_ && received_ < header_.bytes; };
     do {
         read_result_ = read_once().result;
     } while (read_result_.done() && (lacks_payload() || staged_end_ < wire::kFrameHeaderBytes));
+    if (in_payload_ && !lacks_payload() && packed_ && intake_.action == Intake::Action::take) unpack_payload();
 }
 
 void Lane::frame_read() {

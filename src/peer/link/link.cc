@@ -67,7 +67,8 @@ Link::Link(asio::io_context &io, LinkOwner &owner, PathServices &services, const
     : io_(io), owner_(owner), consumers_(consumers), recorder_(recorder), services_(services), how_(how),
       hello_(hello), route_{wire::Way::direct, services.completed(how.address)}, lanes_asked_(how.lanes), leads_(how.dial),
       dials_(how.dial), tries_locally_(options.local_links), options_(options), credentials_(credentials), choice_(choice),
-      dead_after_(dead_after), timer_(io), local_retry_(io), proof_timer_(io), compressor_(options.compression) {}
+      dead_after_(dead_after), timer_(io), local_retry_(io), proof_timer_(io),
+      compressor_(options.compression, Workers::of(io), choice, [this] { kick(); }) {}
 
 std::uint64_t Link::read_bytes() const {
     std::uint64_t bytes = 0;
@@ -336,6 +337,7 @@ void Link::resume() {
 void Link::detach(const void *owner) {
     for (const auto &lane : lanes_)
         lane->detach(owner);
+    if (compressor_.detach(owner)) asio::post(io_, [self = shared_from_this()] { self->kick(); });
 }
 
 void Link::close() {
@@ -353,6 +355,7 @@ void Link::close() {
     urgent_bytes_ = 0;
     damaged_.clear();
     producers_ = {};
+    compressor_.clear();
 }
 
 void Link::fail(const std::string &why) {
@@ -478,12 +481,15 @@ bool Link::next_frame(Lane &lane, OutFrame &frame) {
         return true;
     }
     if (!paces_.empty() && holds_back(lane)) return false;
-    Producer *const producer = producers_.next([&](Producer &each) { return each.produce(*this, frame); });
-    if (!producer) return false;
-    frame.brief = producer->brief();
-    if (!guarded()) complete_checksum(frame);
-    if (const std::size_t saved = compressor_.pack(frame)) producer->sent_smaller(saved);
-    return true;
+    if (compressor_.take_packed(frame)) return true;
+    while (!compressor_.is_full()) {
+        Producer *const producer = producers_.next([&](Producer &each) { return each.produce(*this, frame); });
+        if (!producer) break;
+        frame.brief = producer->brief();
+        if (!guarded()) complete_checksum(frame);
+        if (compressor_.pack(frame, *producer)) return true;
+    }
+    return false;
 }
 
 }  // namespace pccl::peer

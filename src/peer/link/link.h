@@ -124,7 +124,10 @@ public:
     void give_up(std::string why) { fail_soon(std::move(why)); }
     /// Call kick() when the producer has a frame.
     void add_producer(Producer *producer);
-    void remove_producer(Producer *producer) { producers_.remove(producer); }
+    void remove_producer(Producer *producer) {
+        producers_.remove(producer);
+        compressor_.forget(producer);
+    }
     void wake(Producer *producer) { producers_.wake(producer); }
     void kick();
     void resume();

@@ -3,6 +3,7 @@
 
 #include <time.h>
 
+#include <algorithm>
 #include <cstring>
 
 #include "codec/chunk.h"
@@ -33,13 +34,16 @@ Buffer packed_memory(std::size_t bytes) {
 }
 
 Duration pack(Packed &packed, const std::byte *plain, std::size_t bytes, unsigned planes) {
+    return pack_into(packed_memory(std::min(bytes, wire::kMaxChunkBytes)), packed, plain, bytes, planes);
+}
+
+Duration pack_into(const Buffer &memory, Packed &packed, const std::byte *plain, std::size_t bytes, unsigned planes) {
     packed.tried = true;
     if (bytes == 0 || bytes > wire::kMaxChunkBytes) return {};
     const std::size_t room = bytes - bytes / 32;
     if (room <= wire::kPlainLengthBytes + 1) return {};
     const Time begin = monotonic_now();
     const Duration worked = processor_time();
-    Buffer memory = packed_memory(room);
     const std::size_t length =
         codec::compress(memory.get() + wire::kPlainLengthBytes, room - wire::kPlainLengthBytes, plain, bytes, planes);
     const Duration took = processor_time() - worked;
@@ -50,7 +54,7 @@ Duration pack(Packed &packed, const std::byte *plain, std::size_t bytes, unsigne
     packed.length = static_cast<std::uint32_t>(length + wire::kPlainLengthBytes);
     packed.checksum = kernel::checksum(memory.get(), packed.length);
     packed.planes = static_cast<std::uint8_t>(planes);
-    packed.bytes = std::move(memory);
+    packed.bytes = memory;
     return took;
 }
 

@@ -26,11 +26,13 @@ Buffer packed_memory(std::size_t bytes);
 
 /// Compresses `plain` into `packed`, and keeps the result only if it is at least 1/32 shorter. Returns the CPU time that it took.
 Duration pack(Packed &packed, const std::byte *plain, std::size_t bytes, unsigned planes);
+/// As pack(), on any thread. `packed` gets `memory`, which has room for `bytes`; the caller keeps its reference to that.
+Duration pack_into(const Buffer &memory, Packed &packed, const std::byte *plain, std::size_t bytes, unsigned planes);
 
 /// Returns the plain length that a compressed payload begins with.
 std::uint32_t plain_length(const std::byte *packed);
 
-/// Returns false if the payload is not the compressed form of exactly `bytes` bytes.
+/// Returns false if the payload is not the compressed form of exactly `bytes` bytes. Any thread.
 [[nodiscard]] bool unpack(std::byte *plain, std::size_t bytes, const std::byte *packed, std::size_t length, unsigned planes);
 
 /// Returns the wall-clock time that this thread has spent in pack() and unpack().
