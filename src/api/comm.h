@@ -16,6 +16,7 @@ struct pcclComm_t {
     std::mutex mutex;
     /// Operations that were launched and not awaited, by tag, in the order of launch.
     std::map<std::uint64_t, std::deque<pccl::peer::CallPtr>> outstanding;
+    pccl::peer::BuffersInUse outstanding_buffers;
     /// Messages whose outcome the program has not received yet, by number.
     std::map<std::uint64_t, pccl::peer::PostPtr> posts;
     std::uint64_t last_post = 0;

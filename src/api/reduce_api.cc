@@ -39,6 +39,7 @@ template <class Out> pcclResult_t await_launched(const pcclAsyncReduceOp_t *hand
         }
         call = found->second.front();
         found->second.pop_front();
+        comm.outstanding_buffers.remove(call->reduce.buffers());
         // The empty queue stays until the operation has ended, so that calls that need an idle communicator still fail.
     }
     const pcclResult_t result = await_reduce(comm.runtime, call);

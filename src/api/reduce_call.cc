@@ -120,6 +120,7 @@ Result<op::Quantization> to_quantization(const pcclQuantizationOptions_t &q, con
 /// Returns whether the buffers overlap one another or those of an operation launched before.
 bool overlaps_outstanding(pcclComm_t &comm, const ReduceRequest &request) {
     if (request.overlaps_itself()) return true;
+    if (!comm.outstanding_buffers.conflicts(request.buffers())) return false;
     for (const auto &[tag, calls] : comm.outstanding) {
         for (const auto &call : calls) {
             if (!call->done && request.overlaps(call->reduce)) return true;
@@ -295,10 +296,12 @@ pcclResult_t launch(const Result<ParsedReduce> &parsed, const pcclComm_t *commun
         const std::lock_guard lock(comm.mutex);
         const bool conflict = overlaps_outstanding(comm, parsed->request);
         const CallPtr call = comm.runtime.reduce(parsed->tag, parsed->request);
-        if (conflict || call->refused)
+        if (conflict || call->refused) {
             refused = call;
-        else
+        } else {
+            comm.outstanding_buffers.add(call->reduce.buffers());
             comm.outstanding[tag].push_back(call);
+        }
     }
     // With overlapping buffers the operation is started and fails, so that no other member waits for it. Here the launch fails.
     if (refused) return await_reduce(comm.runtime, refused);

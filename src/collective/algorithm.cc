@@ -177,8 +177,8 @@ bool hierarchical_saves(const op::OperationSpec &spec, std::size_t members, bool
 Algorithm best(const op::OperationSpec &spec, std::size_t members, bool full_mesh, const Path &path, const Sites &sites) {
     if (hierarchical_works(spec, members, full_mesh, sites) && hierarchical_saves(spec, members, full_mesh, path, sites))
         return Algorithm::hierarchical;
-    const bool small =
-        op::supports(spec.collective, Algorithm::direct) && !spec.quantized() && buffer_bytes(spec) <= kDirectBytes;
+    const bool small = op::supports(spec.collective, Algorithm::direct) && !spec.quantized() &&
+                       buffer_bytes(spec) <= static_cast<double>(one_owner_bytes(members, path));
     if (small && !is_long(path) && members > kMostDirectNear && one_hop_works(members, full_mesh)) return Algorithm::one_hop;
     if (direct_works(spec, members, full_mesh, kDirectBytes) || direct_saves(spec, members, full_mesh, path))
         return Algorithm::direct;
@@ -230,6 +230,15 @@ Algorithm choose_algorithm(const op::OperationSpec &spec, std::size_t members, b
     case Algorithm::one_hop: break;
     }
     return one_hop_works(members, full_mesh) ? Algorithm::one_hop : Algorithm::ring;
+}
+
+std::size_t one_owner_bytes(std::size_t members, const Path &path) {
+    constexpr std::size_t kOneHostOwnerBytes = std::size_t{256} << 10;  // of all members together
+    return path.one_host && !is_long(path) ? std::max(kOneOwnerBytes, kOneHostOwnerBytes / members) : kOneOwnerBytes;
+}
+
+std::size_t min_chunk_bytes(const Path &path) {
+    return path.one_host && !is_long(path) ? RingPlan::kMaxChunk : RingPlan::kMinChunk;
 }
 
 std::size_t max_chunk_bytes(const op::OperationSpec &spec, const Path &path) {

@@ -16,6 +16,7 @@ struct Path {
     double round_trip_us = 0;
     double mbit_per_s = 0;         ///< rate of one direction
     double inside_mbit_per_s = 0;  ///< of the slowest path inside a site
+    bool one_host = false;         ///< all members share its cores, so the number of frames matters, and not who sends them
 };
 
 /// Between members that are near each other, a frame costs as much time as a hop. In larger groups of them, one member combines
@@ -42,6 +43,12 @@ op::Algorithm choose_algorithm(const op::OperationSpec &spec, std::size_t member
 
 /// True if a hierarchical operation sends no more bytes for the sum of a site than for a result: sums of 16-bit floats are wider.
 bool sums_cross(const op::OperationSpec &spec);
+
+/// Up to this many bytes, one member combines an all-reduce in two hops: a frame costs more than its bytes.
+std::size_t one_owner_bytes(std::size_t members, const Path &path);
+
+/// The smallest chunk of a ring whose blocks are larger.
+std::size_t min_chunk_bytes(const Path &path);
 
 /// The largest chunk of a ring, in bytes of input elements. Chunks are smaller over a long path, because the receiver can use a
 /// chunk only when all of it has arrived. On a short path chunks are larger where the wire format takes at most a byte per

@@ -93,9 +93,9 @@ inline constexpr std::size_t kOneOwnerBytes = std::size_t{32} << 10;
 /// The blocks of a collective in two hops. A small all-reduce belongs to the last member, so that it is combined in the same
 /// order as in a direct exchange.
 inline Blocks one_hop_blocks(const op::OperationSpec &spec, const std::vector<PeerId> &ring, std::size_t unit,
-                             const std::vector<PeerId> &order) {
+                             const std::vector<PeerId> &order, std::size_t one_owner_bytes = kOneOwnerBytes) {
     const bool small = spec.collective == op::Collective::all_reduce && !spec.quantized() &&
-                       spec.count <= kOneOwnerBytes / op::size_of(spec.type);
+                       spec.count <= one_owner_bytes / op::size_of(spec.type);
     return small ? Blocks::of_root(spec.count, ring.size(), unit, ring.size() - 1) : blocks_of(spec, ring, unit, order);
 }
 

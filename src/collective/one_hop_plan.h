@@ -32,11 +32,11 @@ public:
     /// The number of chunks that a large block is cut into. Each chunk waits for contributions over paths of different speed.
     static constexpr std::size_t kPipeline = 8;
 
-    OneHopPlan(op::Collective collective, Blocks blocks, std::size_t element_bytes)
+    OneHopPlan(op::Collective collective, Blocks blocks, std::size_t element_bytes, std::size_t min_chunk = RingPlan::kMinChunk)
         : phases_(op::row_of(collective).phases), blocks_(std::move(blocks)), members_(blocks_.members()) {
         const std::size_t block_bytes = units(blocks_.count()) * kUnit / members_ * element_bytes;
         const std::size_t most = std::min(RingPlan::kMaxChunk, kMaxHeld / (kWindow * members_));
-        const std::size_t wanted = std::clamp(block_bytes / kPipeline, std::min(RingPlan::kMinChunk, most), most);
+        const std::size_t wanted = std::clamp(block_bytes / kPipeline, std::min(min_chunk, most), most);
         chunk_units_ = std::max<std::size_t>(1, wanted / (kUnit * element_bytes));
     }
 

@@ -30,12 +30,12 @@ public:
     /// gain (docs/internals/performance.md).
     static constexpr std::size_t kPipeline = 4;
 
-    /// The boundaries of `blocks` are multiples of kQuantBlock elements. `max_chunk` is at least kMinChunk.
+    /// The boundaries of `blocks` are multiples of kQuantBlock elements. `max_chunk` is at least `min_chunk`.
     RingPlan(op::Collective collective, Blocks blocks, std::size_t element_bytes, std::size_t rank,
-             std::size_t max_chunk = kMaxChunk)
+             std::size_t max_chunk = kMaxChunk, std::size_t min_chunk = kMinChunk)
         : phases_(op::row_of(collective).phases), blocks_(std::move(blocks)), members_(blocks_.members()), rank_(rank) {
         const std::size_t block_bytes = units(blocks_.count()) * op::kQuantBlock / members_ * element_bytes;
-        const std::size_t wanted = std::clamp(block_bytes / kPipeline, kMinChunk, max_chunk);
+        const std::size_t wanted = std::clamp(block_bytes / kPipeline, min_chunk, max_chunk);
         chunk_units_ = std::max<std::size_t>(1, wanted / (op::kQuantBlock * element_bytes));
     }
 

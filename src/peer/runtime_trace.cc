@@ -84,6 +84,7 @@ CallProgress Runtime::connecting() {
 void Runtime::update_progress(Time now) {
     CallProgress progress;
     for (const auto &[id, call] : calls_) {
+        if (call->operates) break;  // the calls below run alone
         if (call->sync) {
             const std::uint64_t missing = transfer_.missing_bytes(), received = call->sync->rx_bytes;
             progress = missing + received > 0 ? CallProgress{"receiving the shared state", received, received + missing, true}

@@ -100,6 +100,7 @@ void Communicator::released() {
     offered_.reset();
     const auto inflight = std::move(inflight_);
     inflight_.clear();
+    buffers_ = {};
     for (const auto &[tag, operations] : inflight) {
         for (const auto &operation : operations)
             operation->end(pcclRankConnectionLost,
@@ -259,20 +260,11 @@ const View *view_or_null(const nb::object &object) { return object.is_none() ? n
 
 bool overlap(const View *a, const View *b) { return a && b && overlap(*a, *b); }
 
-}  // namespace
-
-/// Whether a buffer of this operation overlaps one of an operation in flight. The library refuses such a launch, but only after
-/// it has waited for the other operation.
-bool Communicator::overlaps_inflight(const nb::object &send, const nb::object &recv) const {
-    const View *const from = view_or_null(send), *const to = view_or_null(recv);
-    for (const auto &[tag, operations] : inflight_) {
-        for (const auto &operation : operations) {
-            const View *const other_from = view_or_null(operation->send_), *const other_to = view_or_null(operation->recv_);
-            if (overlap(to, other_to) || overlap(to, other_from) || overlap(from, other_to)) return true;
-        }
-    }
-    return false;
+pccl::peer::ConstBufferView memory_of(const View *view) {
+    return view ? pccl::peer::ConstBufferView(view->data(), view->bytes()) : pccl::peer::ConstBufferView();
 }
+
+}  // namespace
 
 /// Launches an operation and records it. `call` makes the library's call. `in_place`: the library allows that the buffers
 /// overlap.
@@ -289,10 +281,13 @@ std::shared_ptr<Operation> Communicator::launch(const char *function, const nb::
         return call(from ? from->data() : nullptr, to ? to->data() : nullptr, descriptor, options, handle);
     };
     // A launch that does not wait keeps the GIL, so that launches are recorded in the order in which the library made them.
-    if ((!in_place && overlap(from, to)) || overlaps_inflight(send, recv))
+    // The library refuses buffers that overlap, but only after it has waited for the other members.
+    operation->buffers_ = {{memory_of(from)}, {memory_of(to)}};
+    if ((!in_place && overlap(from, to)) || buffers_.conflicts(operation->buffers_))
         blocking(*this, function, {}, start).check(function);
     else
         check(start(), function);
+    buffers_.add(operation->buffers_);
     inflight_[spec.tag].push_back(operation);
     return operation;
 }
@@ -473,8 +468,9 @@ void Communicator::await_front(std::uint64_t tag, Deadline deadline) {
     if (operation->state_ != Operation::State::ended) {  // otherwise the communicator was closed during the wait
         auto &same_tag = inflight_.at(tag);
         same_tag.pop_front();
+        buffers_.remove(operation->buffers_);
         if (same_tag.empty()) inflight_.erase(tag);
-        // Last, because freeing a tensor can release the GIL, and a launch in another thread reads the buffers of `inflight_`.
+        // Last, because freeing a tensor can release the GIL.
         operation->end(outcome.result, outcome.why);
     }
     outcome.check("pcclAwaitAsyncReduce", false);

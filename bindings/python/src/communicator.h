@@ -10,6 +10,7 @@
 
 #include <pccl/exchange.h>
 
+#include "peer/memory/range_set.h"
 #include "runtime.h"
 #include "view.h"
 
@@ -65,6 +66,7 @@ private:
 
     const std::uint64_t tag_;
     nb::object send_, recv_, residual_;  ///< until it has ended
+    pccl::peer::BuffersInUse::Buffers buffers_;
     State state_ = State::inflight;
     pcclResult_t result_ = pcclSuccess;
     std::string why_;
@@ -188,7 +190,6 @@ private:
     template <class F>
     nb::tuple collective(const char *function, const ReduceSpec &spec, std::size_t count, pcclDataType_t datatype,
                          std::optional<double> timeout, F call);
-    bool overlaps_inflight(const nb::object &send, const nb::object &recv) const;
     template <class F>
     std::shared_ptr<Operation> launch(const char *function, const nb::object &send, const nb::object &recv,
                                       const ReduceSpec &spec, std::size_t count, bool in_place, F call);
@@ -203,8 +204,10 @@ private:
     pcclComm_t *comm_ = nullptr;
     /// Operations that were not awaited, by tag and in order of launch. The library requires that they are awaited in this order.
     std::map<std::uint64_t, std::deque<std::shared_ptr<Operation>>> inflight_;
+    pccl::peer::BuffersInUse buffers_;  ///< of `inflight_`
     /// Messages whose outcome is not known.
     std::vector<std::shared_ptr<Post>> posts_;
+    std::size_t posts_after_drain_ = 0;
 };
 
 /// The peer id with these 16 bytes. Raises ValueError for another length.

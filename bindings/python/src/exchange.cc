@@ -128,10 +128,14 @@ Outcome Communicator::await_once(Post &post, std::uint32_t limit) {
 
 /// Forgets the posts whose handles were dropped and whose outcomes are known.
 void Communicator::drain_dropped_posts() {
+    constexpr std::size_t kFew = 64;
+    posts_after_drain_ = std::min(posts_after_drain_, posts_.size());
+    if (posts_.size() > kFew && posts_.size() < 2 * posts_after_drain_) return;  // each post would look at all others
     const auto posts = posts_;
     for (const auto &post : posts) {
         if (post.use_count() == 2 && !post->awaited_) await_once(*post, 0);
     }
+    posts_after_drain_ = posts_.size();
 }
 
 nb::object Communicator::await_post(const std::shared_ptr<Post> &post, std::optional<double> timeout) {

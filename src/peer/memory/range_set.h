@@ -1,6 +1,8 @@
 // Ranges of memory, with a quick test for overlap. One thread.
 #pragma once
 
+#include <algorithm>
+#include <array>
 #include <bit>
 #include <cstdint>
 #include <map>
@@ -42,6 +44,33 @@ private:
     }
 
     std::map<Key, std::size_t> counts_;
+};
+
+/// The buffers of the operations in flight.
+class BuffersInUse {
+public:
+    struct Buffers {
+        std::array<ConstBufferView, 2> read, written;
+    };
+
+    void add(const Buffers &buffers) { change(buffers, &RangeSet::add); }
+    void remove(const Buffers &buffers) { change(buffers, &RangeSet::remove); }
+    /// True if one side writes memory that the other one reads or writes.
+    bool conflicts(const Buffers &buffers) const {
+        const auto is_written = [this](ConstBufferView range) { return written_.overlaps(range); };
+        const auto is_used = [&](ConstBufferView range) { return is_written(range) || read_.overlaps(range); };
+        return std::ranges::any_of(buffers.read, is_written) || std::ranges::any_of(buffers.written, is_used);
+    }
+
+private:
+    void change(const Buffers &buffers, void (RangeSet::*how)(ConstBufferView)) {
+        for (const ConstBufferView range : buffers.read)
+            (read_.*how)(range);
+        for (const ConstBufferView range : buffers.written)
+            (written_.*how)(range);
+    }
+
+    RangeSet read_, written_;
 };
 
 }  // namespace pccl::peer

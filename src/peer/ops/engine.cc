@@ -69,6 +69,7 @@ void Engine::start_epoch(const protocol::StartEpoch &epoch, PeerId self) {
     full_mesh_ = epoch.full_mesh;
     path_ = {static_cast<double>(epoch.path.round_trip_us), static_cast<double>(epoch.path.mbit_per_s),
              static_cast<double>(epoch.path.inside_mbit_per_s)};
+    path_.one_host = epoch.hosts == collective::Hosts(ring_.size(), 0);
     sites_ = collective::well_formed(epoch.sites, ring_.size()) ? epoch.sites : collective::Sites();
     hosts_ = collective::well_formed(epoch.hosts, ring_.size()) ? epoch.hosts : collective::Hosts();
     tree_ = collective::tree_of(epoch.tree, ring_.size(), full_mesh_);
@@ -93,10 +94,7 @@ std::set<PeerId> Engine::at_other_sites() const {
 
 std::string Engine::overlap(const ReduceRequest &request) const {
     if (request.overlaps_itself()) return "sendbuff and recvbuff overlap without being equal; pass equal or separate buffers";
-    const auto is_used = [this](ConstBufferView memory) { return read_.overlaps(memory) || written_.overlaps(memory); };
-    if (!is_used(request.recv) && !is_used(request.callers_next_residual) && !written_.overlaps(request.send) &&
-        !written_.overlaps(request.callers_residual))
-        return "";
+    if (!buffers_.conflicts(request.buffers())) return "";
     for (const auto &[id, op] : ops_) {
         if (request.overlaps(op->request())) {
             return "its buffers overlap those of the operation with tag " + std::to_string(id.tag.value) +
@@ -208,10 +206,7 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
     if (const Link *link = links_.up(ring_[(rank_ + 1) % ring_.size()])) request.lanes = link->lanes();
     std::vector<PeerId> partners;
     auto &op = *(ops_[id] = make_operation(id, request, spec_hash, partners));
-    read_.add(request.send);
-    read_.add(request.callers_residual);
-    written_.add(request.recv);
-    written_.add(request.callers_next_residual);
+    buffers_.add(request.buffers());
     stir(op);
     if (op.device()) on_devices_.insert(id);
     if (op.device()) op.device()->advanced = [this, id](const Status &status) { device_advanced(id, status); };
@@ -373,11 +368,7 @@ void Engine::end(const protocol::EndOp &end) {
 }
 
 void Engine::forget(Operation &op) {
-    const ReduceRequest &request = op.request();
-    read_.remove(request.send);
-    read_.remove(request.callers_residual);
-    written_.remove(request.recv);
-    written_.remove(request.callers_next_residual);
+    buffers_.remove(op.request().buffers());
     if (stirred_ == &op) stirred_ = nullptr;
     const OpId id = op.id();
     on_devices_.erase(id);
@@ -424,7 +415,7 @@ std::vector<wire::CarriedOp> Engine::carry(const protocol::CarryOps &carry) {
 
 void Engine::clear(const Error &) {
     ops_.clear();
-    read_ = written_ = {};
+    buffers_ = {};
     stirred_ = nullptr;
     on_devices_.clear();
     early_.clear();

@@ -12,7 +12,6 @@
 #include "collective/algorithm.h"
 #include "collective/tree_plan.h"
 #include "peer/link/link_table.h"
-#include "peer/memory/range_set.h"
 #include "peer/ops/operation.h"
 #include "protocol/peer.h"
 
@@ -150,7 +149,7 @@ private:
     bool near_ = false;                         ///< the partners of the operation started last are near
     std::map<Tag, wire::RepairedOp> repaired_;  ///< operations that the first operations of this epoch continue
     std::map<OpId, std::unique_ptr<Operation>> ops_;
-    RangeSet read_, written_;       ///< the buffers of `ops_`
+    BuffersInUse buffers_;          ///< of `ops_`
     Operation *stirred_ = nullptr;  ///< the one that does not doze
     std::set<OpId> on_devices_;
     std::map<OpId, Early> early_;

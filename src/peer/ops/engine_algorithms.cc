@@ -63,8 +63,10 @@ std::unique_ptr<Operation> Engine::make_operation(const OpId &id, ReduceRequest 
         return std::make_unique<DirectOp>(id, request, spec_hash, ring_, rank_, plan, pool_);
     }
     if (algorithm == op::Algorithm::one_hop) {
-        const auto blocks = collective::one_hop_blocks(request.spec, ring_, collective::OneHopPlan::kUnit, order_);
-        const collective::OneHopPlan plan(request.spec.collective, blocks, op::size_of(request.spec.type));
+        const auto blocks = collective::one_hop_blocks(request.spec, ring_, collective::OneHopPlan::kUnit, order_,
+                                                       collective::one_owner_bytes(n, path_));
+        const collective::OneHopPlan plan(request.spec.collective, blocks, op::size_of(request.spec.type),
+                                          collective::min_chunk_bytes(path_));
         const bool all = plan.block(rank_).count > 0 || request.spec.count == 0;
         for (std::size_t i = 1; i < n; ++i) {  // a member exchanges nothing with another one if neither owns a block
             const std::size_t other = (rank_ + i) % n;
@@ -95,7 +97,7 @@ std::unique_ptr<Operation> Engine::make_operation(const OpId &id, ReduceRequest 
     neighbours(to);
     const auto blocks = collective::blocks_of(request.spec, ring_, op::kQuantBlock, order_);
     const collective::RingPlan plan(request.spec.collective, blocks, op::size_of(request.spec.type), rank_,
-                                    collective::max_chunk_bytes(request.spec, path_));
+                                    collective::max_chunk_bytes(request.spec, path_), collective::min_chunk_bytes(path_));
     return std::make_unique<RingOp>(id, request, spec_hash, ring_, plan, pool_, collective::bytes_in_flight(path_));
 }
 

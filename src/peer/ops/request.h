@@ -13,6 +13,7 @@
 #include "kernel/copy.h"
 #include "op/streams.h"
 #include "peer/memory/mapped_buffer.h"
+#include "peer/memory/range_set.h"
 #include "peer/memory/residual.h"
 #include "peer/memory/undo.h"
 #include "wire/frame.h"
@@ -158,6 +159,7 @@ struct ReduceRequest {
     std::shared_ptr<DeviceWork> device;  ///< null: the buffers are in host memory
 
     bool overlaps_itself() const { return !in_place() && send.overlaps(recv); }
+    BuffersInUse::Buffers buffers() const { return {{send, callers_residual}, {recv, callers_next_residual}}; }
     /// True if one request writes memory that the other one reads or writes.
     bool overlaps(const ReduceRequest &o) const {
         return uses(o.recv) || uses(o.callers_next_residual) || o.uses(recv) || o.uses(callers_next_residual);
