@@ -11,6 +11,8 @@ from functools import partial
 import numpy as np
 import pccl
 import pytest
+from device_training import HostArray, settings_of
+from device_training import train as train_large
 from pccl import DataType, QuantizationAlgorithm, QuantizationOptions, SharedState, TensorInfo, _pccl
 from pccl._enums import Method
 from pccl._tensors import view
@@ -179,6 +181,15 @@ def test_steady_rounds_allocate_nothing(master, method, where):
 
     seen, _ = all_at_once(partial(train, Array(9001), where), partial(train, np.ones(9001, np.float32), pccl.DeviceType.CPU))
     assert seen[3] == seen[-1]
+
+
+def test_streamed_outer_step_has_the_bits_of_the_host(master):
+    def on_gpu(values):
+        return Array(len(values), 0)
+
+    settings = settings_of(bits=True, feedback=True, auto=True)
+    expected, _ = train_large(master, [HostArray, HostArray], settings, rounds=2)
+    assert all(np.array_equal(model, expected) for model in train_large(master, [HostArray, on_gpu], settings, rounds=2))
 
 
 def test_memory_goes_back_with_the_last_communicator(master):
