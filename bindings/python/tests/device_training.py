@@ -10,7 +10,7 @@ from pccl import DataType, QuantizationAlgorithm, QuantizationOptions, _pccl
 from pccl._descriptors import reduce_spec
 from pccl._enums import Method, OuterOptimizer
 from pccl._tensors import view
-from world import all_at_once, world
+from world import admit, all_at_once
 
 COUNTS = (5, 700_001, 77, 400_000)  # a state of more than 4 MiB is streamed
 EIGHT_BITS = QuantizationOptions(DataType.INT8, QuantizationAlgorithm.BLOCK_SCALE)
@@ -32,7 +32,7 @@ def settings_of(bits=False, feedback=False, auto=False, algorithm="ring", decay=
     return {"sync_every": 1, "reduce": wire, **({"outer_optimizer": int(OuterOptimizer.AUTO)} if auto else {}), **more}
 
 
-def train(master, makers, settings, rounds=3, dtype=np.float32, before=lambda peer, step, model: None):
+def train(master, makers, settings, rounds=3, dtype=np.float32, before=lambda peer, step, model: None, sites=None):
     """A peer for each function that makes an array. Returns the model of each after each round, or its error.
 
     The peers join in order, which fixes their ring. `before` runs at each peer before each step, while no peer makes one.
@@ -61,5 +61,10 @@ def train(master, makers, settings, rounds=3, dtype=np.float32, before=lambda pe
                 trainer.finish(60)
         return np.stack(seen)
 
-    with world(master, len(makers)) as members:
+    with contextlib.ExitStack() as stack:
+        members = []
+        for site in sites or [None] * len(makers):
+            newcomer = stack.enter_context(pccl.Communicator(master, site=site))
+            admit(members, newcomer) if members else newcomer.connect()
+            members = [*members, newcomer]
         return all_at_once(*[partial(run, peer, members[peer], make) for peer, make in enumerate(makers)])

@@ -54,6 +54,19 @@ def test_a_contribution_that_is_left_out_keeps_the_residual(master, value):
     assert np.mean(np.abs(got[0] - expected) > 1e-4) < 0.01
 
 
+def test_a_member_that_rounds_nothing_does_not_send_its_round_twice(master):
+    """Inside a site, contributions travel as they are. The element that is not a number makes all repeat the average."""
+
+    def spoil(peer, step, model):
+        if peer == step == 0:
+            model[0].write(np.full(COUNTS[0], np.nan, np.float32))
+
+    settings = settings_of(bits=True, feedback=True, algorithm="hierarchical")
+    expected = train(master, [HostArray] * 4, settings, before=spoil, sites="aabb")[0]
+    got = train(master, [HostArray, *[DeviceArray] * 3], settings, before=spoil, sites="aabb")[0]
+    assert np.abs(got - expected).max() < 0.1
+
+
 @pytest.mark.parametrize("copies", [0, 5])
 def test_a_device_that_fails_within_the_average_adds_nothing_to_it(master, copies):
     def fail(peer, step, model):

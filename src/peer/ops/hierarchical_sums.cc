@@ -53,7 +53,11 @@ void HierarchicalOp::keep_residual(Span span) const {
     if (!request_.residual) return;
     if (device_) return device_->keep_residual(span);
     const kernel::Feedback feedback = request_.feedback(span.begin);
-    std::memcpy(feedback.lost, feedback.residual, span.count * request_.residual->element_bytes());
+    const std::size_t bytes = span.count * request_.residual->element_bytes();
+    if (request_.streams && request_.error_decay == 0)  // the input contains the residual (op/streams.h), and was sent exactly
+        std::memset(feedback.lost, 0, bytes);
+    else
+        std::memcpy(feedback.lost, feedback.residual, bytes);
 }
 
 /// On a device, the errors are in host memory, and save_residual() copies the new ones to the device.

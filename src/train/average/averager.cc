@@ -69,7 +69,7 @@ Status OperationBatch::run(Average &out) {
     };
     const std::size_t first = between_ ? 1 : 0;
     run_together(std::span(operations_).first(first));
-    if (between_ && worst) between_();
+    if (between_ && (worst || worst.code() == pcclTooFewPeers)) between_();
     run_together(std::span(operations_).subspan(first));
     if (!worst) return worst;
     out.world = worlds.front();
