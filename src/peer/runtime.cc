@@ -18,6 +18,8 @@ using namespace protocol;
 namespace {
 
 constexpr Duration kLeaveFilePeriod = std::chrono::milliseconds(500);
+/// The end of an epoch has several effects for each open operation, which can take seconds in all.
+constexpr std::size_t kEffectsPerHeartbeat = 4096;
 
 CallPtr named(const char *name) {
     auto call = std::make_shared<PendingCall>();
@@ -382,8 +384,11 @@ void Runtime::feed(PeerInput input) {
         peer_.step(monotonic_now(), next, effects_);
         PeerEffects effects;
         effects.swap(effects_);
-        for (auto &effect : effects)
-            execute(effect);
+        for (std::size_t i = 0; i < effects.size(); ++i) {
+            execute(effects[i]);
+            if ((i + 1) % kEffectsPerHeartbeat != 0) continue;
+            if (const auto beat = peer_.spare_heartbeat()) send_to_master(*beat);
+        }
         effects.swap(effects_);  // reuses its memory
     }
     feeding_ = false;

@@ -327,6 +327,13 @@ void Peer::send_heartbeat(bool reconnects) {
     send_now(beat);
 }
 
+std::optional<wire::Heartbeat> Peer::spare_heartbeat() const {
+    if (state_ != State::member || away()) return std::nullopt;
+    wire::Heartbeat beat{view_.epoch, 0, 0};
+    beat.received = replay_ ? replay_->received() : 0;
+    return beat;
+}
+
 /// Requests a progress report about operations that have been open for long. The master uses it to find the member that delays
 /// others.
 void Peer::request_progress() {

@@ -286,6 +286,8 @@ public:
     const wire::CatchUp &catch_up() const { return catch_up_; }
     const wire::View &current_view() const { return view_; }
     World world() const;
+    /// A heartbeat that the shell can send between two effects, if a step has very many. Nullopt: none may be sent now.
+    std::optional<wire::Heartbeat> spare_heartbeat() const;
     /// The master's clock. Empty until heartbeats have measured it.
     std::optional<ClockOffset::Estimate> clock_offset(Time now) const { return clock_offset_.estimate(now); }
     /// Number of tags in memory.

@@ -6,6 +6,18 @@
 #include "protocol/peer.h"
 
 namespace pccl::protocol {
+namespace {
+
+/// The tags of a list of a view, each with its number. There can be as many as there are open operations.
+template <class Entry>
+std::set<std::pair<Tag, std::uint32_t>> numbers_of(const std::vector<Entry> &list, std::uint32_t Entry::*number) {
+    std::set<std::pair<Tag, std::uint32_t>> numbers;
+    for (const Entry &entry : list)
+        numbers.emplace(entry.tag, entry.*number);
+    return numbers;
+}
+
+}  // namespace
 
 /// An operation with a result here can be committed at another member. So it stays until the view tells its outcome.
 void Peer::on(const wire::Freeze &m) {
@@ -111,15 +123,14 @@ std::map<Tag, Peer::Reached> Peer::calls_reached(const wire::EpochOutcome &ended
 /// Ends the operations that have a result here. One is committed if the view lists it, or if some member made a later call with
 /// the tag, because that was possible only after the commit. Returns the calls of those.
 std::vector<CallId> Peer::settle_finished(const wire::View &view, const std::map<Tag, Reached> &reached) {
+    const auto listed = numbers_of(view.ended.committed, &wire::TagCount::next_seq);
+    const auto repaired = numbers_of(view.ended.repaired, &wire::RepairedOp::seq);
     std::vector<CallId> committed;
     for (const auto &[op, state] : std::exchange(ops_, {})) {
-        const auto listed = [&op = op](const auto &call) { return call.tag == op.tag && call.next_seq == op.seq + 1; };
         const auto found = reached.find(op.tag);
         const std::uint32_t made = found == reached.end() ? 0 : found->second.made;
-        const bool succeeded = state.finished() && (std::ranges::any_of(view.ended.committed, listed) || made > op.seq + 1);
-        const auto repaired = std::ranges::find(view.ended.repaired, op.tag, &wire::RepairedOp::tag);
-        const bool continues =
-            !succeeded && carried_.contains(op.tag) && repaired != view.ended.repaired.end() && repaired->seq == op.seq;
+        const bool succeeded = state.finished() && (listed.contains({op.tag, op.seq + 1}) || made > op.seq + 1);
+        const bool continues = !succeeded && carried_.contains(op.tag) && repaired.contains({op.tag, op.seq});
         effects_->push_back(EndOp{op, state.call, succeeded, continues});
         if (continues) continue;
         carried_.erase(op.tag);
@@ -162,9 +173,9 @@ void Peer::start_epoch(const wire::View &view) {
 
     // 4. Carried calls continue if the view names them with the same number. Otherwise a member aborted, or began a later call
     // with the tag. Step 5 completes those.
+    const auto repaired = numbers_of(view.ended.repaired, &wire::RepairedOp::seq);
     for (const auto &[tag, carried] : std::exchange(carried_, {})) {
-        const auto found = std::ranges::find(view.ended.repaired, tag, &wire::RepairedOp::tag);
-        if (found != view.ended.repaired.end() && found->seq == carried.seq)
+        if (repaired.contains({tag, carried.seq}))
             start_op({view.epoch, tag, 0}, carried.call, op::LossPolicy::repair);
         else
             lost_.push_back({carried.call, tag, view.why});
@@ -175,10 +186,11 @@ void Peer::start_epoch(const wire::View &view) {
     // The view's reason names every loss since the freeze began, so it replaces the reason of the freeze.
     for (const CallId call : committed)
         complete(call, pcclSuccess, "");
-    for (const auto &[call, tag, why] : std::exchange(lost_, {})) {
-        const bool unmet = std::ranges::find(view.ended.unmet, tag, &wire::TagCount::tag) != view.ended.unmet.end();
-        complete(call, unmet ? pcclInvalidUsage : pcclRankConnectionLost, view.why.empty() ? why : view.why);
-    }
+    std::set<Tag> unmet;
+    for (const wire::TagCount &call : view.ended.unmet)
+        unmet.insert(call.tag);
+    for (const auto &[call, tag, why] : std::exchange(lost_, {}))
+        complete(call, unmet.contains(tag) ? pcclInvalidUsage : pcclRankConnectionLost, view.why.empty() ? why : view.why);
     for (const auto &held : std::exchange(held_, {}))
         open_op(held);
 }

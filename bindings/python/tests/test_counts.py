@@ -25,6 +25,19 @@ def test_all_open_operations_wait_for_a_late_member(master):
     assert (rows[:, :LIMIT] == 2).all()
 
 
+def test_many_open_operations_are_repaired_after_a_loss(master):
+    """The master removes a member that is silent for 3 s."""
+    with world(master, 3) as members:
+        rows = np.ones((2, 40_000, 4), np.float32)
+        handles = [
+            members[rank].all_reduce_async(row, row, op="SUM", tag=tag, on_peer_loss="repair")
+            for rank in range(2)
+            for tag, row in enumerate(rows[rank])
+        ]
+        members[2].close()
+        assert all(handle.wait(100)[0] for handle in handles) and (rows == 2).all()
+
+
 @pytest.mark.parametrize("algorithm", ["ring", "one_hop", "direct", "tree"])
 def test_many_operations_in_other_orders_all_end(master, algorithm):
     """Some have several chunks, so that they doze and wake at their links."""
