@@ -24,13 +24,18 @@ void Approach::start() {
     next_direct_ = monotonic_now() + kNextWayAfter;  // the head start of the name server
     for (const SocketAddress &address : destination_.addresses)
         add(address);
-    // The resolver calls back on its own thread.
-    lookup_.emplace(name.host, [weak = weak_from_this(), loop = timer_.get_executor()](const Result<Lookup::Addresses> &found) {
-        asio::post(loop, [weak, found] {
-            if (const auto self = weak.lock(); self && self->lookup_) self->resolved(found);
-        });
-    });
+    look_up();
     advance();
+}
+
+void Approach::look_up() {
+    // The resolver calls back on its own thread.
+    lookup_.emplace(destination_.name.host,
+                    [weak = weak_from_this(), loop = timer_.get_executor()](const Result<Lookup::Addresses> &found) {
+                        asio::post(loop, [weak, found] {
+                            if (const auto self = weak.lock(); self && self->lookup_) self->resolved(found);
+                        });
+                    });
 }
 
 void Approach::repeat(const Entrance &entrance) {
@@ -158,6 +163,7 @@ void Approach::failed(std::size_t way, std::string why) {
 void Approach::reached(std::size_t way, Socket socket) {
     const auto keep = shared_from_this();
     ways_[way].state = Way::State::reached;
+    owes_lookup_ = owes_lookup_ || resolves();
     stop_all();
     std::function(callbacks_.reached)(std::move(socket), Entrance(ways_[way].entrance));
 }
@@ -167,7 +173,8 @@ bool Approach::resume(const std::string &why, Rest rest) {
         const bool may = way.entrance.proxied() ? rest != Rest::direct && destination_.proxy_if_refused : rest != Rest::proxied;
         return may && (way.state == Way::State::untried || way.state == Way::State::pending);
     };
-    if (std::ranges::none_of(ways_, is_left)) return false;
+    if (rest != Rest::proxied && std::exchange(owes_lookup_, false)) look_up();
+    if (!resolves() && std::ranges::none_of(ways_, is_left)) return false;
     for (Way &way : ways_) {
         if (way.state == Way::State::reached) way.result = why;
         if (!is_left(way)) way.state = Way::State::failed;
@@ -194,6 +201,7 @@ void Approach::stop_all() {
 
 void Approach::close() {
     stop_all();
+    owes_lookup_ = false;
     callbacks_ = {};
 }
 

@@ -75,6 +75,7 @@ private:
 
     void add_way(const SocketAddress &address, const HostPort &asked);
     void add(const SocketAddress &address);
+    void look_up();
     void resolved(const Result<Lookup::Addresses> &found);
     void advance();
     void begin(std::size_t way);
@@ -94,6 +95,7 @@ private:
     std::vector<std::weak_ptr<Conversation>> conversations_;
     Time next_direct_, next_proxied_;  ///< no way of that kind begins earlier, unless all before it have failed
     bool searches_ = true;
+    bool owes_lookup_ = false;  ///< a connection was made before the name had resolved
 };
 
 }  // namespace pccl::peer
