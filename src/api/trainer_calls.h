@@ -11,6 +11,7 @@
 #include "base/lineage.h"
 #include "op/streams.h"
 #include "wire/fetch_calls.h"
+#include "wire/limits.h"  // of the shared state
 
 namespace pccl::api {
 

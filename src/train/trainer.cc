@@ -14,6 +14,7 @@
 #include <pccl/extend.h>
 #include <xxhash.h>
 
+#include "api/trainer_calls.h"
 #include "base/arguments.h"
 #include "base/float_mode.h"
 #include "base/resources.h"
@@ -27,7 +28,6 @@
 #include "train/outer/outer_trainer.h"
 #include "train/state/memory_need.h"
 #include "train/state/parameter_access.h"
-#include "wire/limits.h"
 
 namespace pccl::train {
 namespace {

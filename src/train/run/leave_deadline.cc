@@ -2,12 +2,13 @@
 #include "train/run/leave_deadline.h"
 
 #include <algorithm>
-#include <fstream>
+#include <sstream>
 #include <utility>
 
 #include <unistd.h>
 
 #include "base/leave_file.h"
+#include "base/read_file.h"
 #include "base/threads.h"
 
 namespace pccl::train {
@@ -40,7 +41,7 @@ void LeaveDeadline::stop() {
 /// A later notice can bring the deadline forward, so the file is read again and again.
 void LeaveDeadline::run(const std::string &file, const std::function<void()> &leave) {
     for (std::optional<LeaveTime> known; !stops_; std::this_thread::sleep_for(kReadLeaveFileEvery)) {
-        std::ifstream content(file);
+        std::istringstream content(read_file(file));
         if (const auto by = read_leave_time(content); by && by != std::exchange(known, by))
             deadline_ = Time::clock::now() + (*by - std::chrono::system_clock::now());
         if (has_passed()) leave();
