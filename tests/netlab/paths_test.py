@@ -22,7 +22,8 @@ ACCEPTS_AND_CLOSES = "import socket\ns = socket.create_server(('', 999))\nprint(
 
 def drop(lab, host, hook, *matches):
     rules = "".join(f"add rule inet test {hook} {match} counter drop;" for match in matches)
-    lab.run(host, ["nft", f"add table inet test; add chain inet test {hook} {{ type filter hook {hook} priority -10; }}; {rules}"])
+    chain = f"add table inet test; add chain inet test {hook} {{ type filter hook {hook} priority -10; }}"
+    lab.run(host, ["nft", f"{chain}; {rules}"])
 
 
 def with_variables(lab, **variables):

@@ -15,8 +15,8 @@ class Relays {
 public:
     struct Relay {
         std::string name;
-        std::string failure;  ///< of an attempt that it does not serve
-        bool frozen = false;  ///< its process is stopped, and its kernel still acknowledges
+        std::string failure;                 ///< of an attempt that it does not serve
+        bool frozen = false;                 ///< its process is stopped, and its kernel still acknowledges
         std::set<std::size_t> blocked = {};  ///< nodes whose firewall drops their packets to it
 
         bool serves(const Node &node) const { return !frozen && !blocked.contains(node.index); }
@@ -35,7 +35,9 @@ public:
     }
     bool empty() const { return all_.empty(); }
     Relay &of(const wire::UseRelay &order) { return all_.at(order.relay.port - 1U); }
-    Relay &named(const std::string &name) { return all_.at(static_cast<std::size_t>(std::ranges::find(all_, name, &Relay::name) - all_.begin())); }
+    Relay &named(const std::string &name) {
+        return all_.at(static_cast<std::size_t>(std::ranges::find(all_, name, &Relay::name) - all_.begin()));
+    }
 
 private:
     void beat(const Relay &relay, protocol::ConnId conn) {

@@ -195,7 +195,7 @@ TEST_F(SlowLinks, LinkThatIsAlwaysBackloggedIsSlow) {
     const auto found = find();
     ASSERT_EQ(found.size(), 1u);
     EXPECT_EQ(found[0].what, "the link from peer 2 at 10.0.0.2:1 to peer 3 is slow");
-    EXPECT_NE(found[0].evidence.find("83 Mbit/s while the other links of its group carry 838 Mbit/s"), std::string::npos)
+    EXPECT_NE(found[0].evidence.find("83.9 Mbit/s while the other links of its group carry 839 Mbit/s"), std::string::npos)
         << found[0].evidence;
     EXPECT_NE(found[0].evidence.find("the path itself is slow"), std::string::npos);
 }

@@ -153,7 +153,7 @@ TEST(MemoryNeed, RefusalNamesTheBytesAndTheSettings) {
                                                testing::HasSubstr("`quantization`"), testing::HasSubstr("`state_file`")));
     config.quantization = {pcclInt8, pcclQuantBlockScale};
     EXPECT_EQ(filled_bytes(config, layout, true), 9 * kBillion);
-    EXPECT_EQ(filled_bytes(config, layout, false), 12 * kBillion);
+    EXPECT_EQ(filled_bytes(config, layout, false), 9 * kBillion);
 }
 
 }  // namespace

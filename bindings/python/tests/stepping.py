@@ -34,6 +34,8 @@ GOSSIPING: dict[str, Case] = {
     "PushSum": (methods.PushSum, {"merge": "synchronous"}),
 }
 
+torch.sin(torch.ones(1000))  # two threads that make the first call at once can get different last bits
+
 
 class Peer:
     """A model and its trainer, with rounds of 6 steps."""

@@ -73,7 +73,8 @@ def test_deadline_of_a_notice(master: pccl.MasterNode, service: Service, source:
 
 
 def test_notice_after_sigterm_brings_the_deadline_forward(master: pccl.MasterNode, tmp_path: pathlib.Path) -> None:
-    process = start(master, "--notice", f"test -e {tmp_path}/notice", "sh", "-c", "echo $PCCL_LEAVE_FILE; read line", stdin=subprocess.PIPE)
+    waits = ("sh", "-c", "echo $PCCL_LEAVE_FILE; read line")
+    process = start(master, "--notice", f"test -e {tmp_path}/notice", *waits, stdin=subprocess.PIPE)
     file = pathlib.Path(process.stdout.readline().strip())
 
     def left_s() -> float:

@@ -189,6 +189,13 @@ pcclTrainerConfig_t diloco() {
     return config;
 }
 
+/// Two members send 7.5 kB/s each. The simulator counts whole notes, so a short measurement can be higher.
+void expect_rate_after(const std::string &words, const std::string &text) {
+    ASSERT_NE(text.find(words), std::string::npos) << text;
+    const double kb_per_s = std::stod(text.substr(text.find(words) + words.size()));
+    EXPECT_TRUE(kb_per_s > 12 && kb_per_s < 24) << text;
+}
+
 TEST(CatchUpEnds, SlowNewcomerLearnsTheRatesAndJoins) {
     std::string log;
     pcclSetLogReceiver([](int, const char *text, void *to) { *static_cast<std::string *>(to) += text; }, &log);
@@ -196,7 +203,7 @@ TEST(CatchUpEnds, SlowNewcomerLearnsTheRatesAndJoins) {
     scene.run();
     pcclSetLogReceiver(nullptr, nullptr);
     scene.expect_equal_survivors();
-    EXPECT_NE(log.find("cannot catch up in the background: it receives 1"), std::string::npos) << log;
+    expect_rate_after("cannot catch up in the background: it receives ", log);
     EXPECT_NE(log.find("following them takes 6"), std::string::npos) << log;
     EXPECT_LT(scene.programs[2].at_join.inner_steps, 40U);
 }
@@ -208,7 +215,7 @@ TEST(CatchUpEnds, RefusedNewcomerEndsAndStallsNobody) {
     scene.run();
     const Status &outcome = scene.programs[2].outcome;
     EXPECT_EQ(outcome.code(), pcclInvalidUsage);
-    EXPECT_NE(outcome.what().find("It receives 1"), std::string::npos) << outcome.what();
+    expect_rate_after("It receives ", outcome.what());
     EXPECT_NE(outcome.what().find("following the members takes 6"), std::string::npos) << outcome.what();
     scene.killed.insert(2);
     scene.expect_equal_survivors();
