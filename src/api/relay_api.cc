@@ -41,7 +41,7 @@ Result<wire::OfferRelay> offer_of(const char *advertise, const SocketAddress &li
         if (listens) offer.interfaces.push_back(ip);
     }
     // A host can have more bridges for containers than the list has places.
-    std::ranges::stable_partition(offer.interfaces, [](const IpAddress &ip) { return !ip.is_private(); });
+    std::stable_partition(offer.interfaces.begin(), offer.interfaces.end(), [](const IpAddress &ip) { return !ip.is_private(); });
     offer.interfaces.resize(std::min(offer.interfaces.size(), wire::kMaxInterfaces));
     return offer;
 }

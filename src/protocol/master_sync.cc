@@ -84,7 +84,8 @@ void Master::plan_pull(SyncState &sync, PeerId id, LinkBook::Trust trust) {
         tensor.sources = holders_of(linked, tensor.index);
         if (tensor.sources.empty()) return;
         if (const std::size_t all = tensor.sources.size(); all > most) {  // each receiver gets other ones
-            std::ranges::rotate(tensor.sources, tensor.sources.begin() + static_cast<std::ptrdiff_t>(id.value * most % all));
+            const auto first = tensor.sources.begin() + static_cast<std::ptrdiff_t>(id.value * most % all);
+            std::rotate(tensor.sources.begin(), first, tensor.sources.end());
             tensor.sources.resize(most);
         }
         indices.push_back(tensor.index);

@@ -11,7 +11,7 @@ namespace pccl::peer {
 namespace {
 
 TEST(RangeSet, AgreesWithAComparisonOfAllRanges) {
-    std::mt19937 random(1);
+    std::mt19937 random(1);  // NOLINT(cert-msc*)
     const std::vector<std::byte> memory(1 << 16);
     const auto any = [&] { return ConstBufferView(&memory[random() % 60'000], random() % (2U << (random() % 12))); };
     RangeSet set;

@@ -64,7 +64,7 @@ void Approach::resolved(const Result<Lookup::Addresses> &found) {
     lookup_.reset();
     if (!found) unresolved_ = found.error().what;
     Lookup::Addresses addresses = found ? *found : Lookup::Addresses{};
-    std::ranges::stable_partition(addresses, [](const IpAddress &ip) { return !ip.v6; });
+    std::stable_partition(addresses.begin(), addresses.end(), [](const IpAddress &ip) { return !ip.v6; });
     if (std::ranges::count(ways_, Way::State::untried, &Way::state) == std::ssize(ways_) && !addresses.empty()) {
         // The name's addresses come first, and this host needs no proxy.
         const bool is_here = std::ranges::any_of(addresses, is_of_this_host);

@@ -296,7 +296,7 @@ wire::Reach LinkTable::locate(const IpAddress &local, const Entrance &master, st
     std::vector<OwnNetwork> own = own_networks();
     if (const auto only = parse_ip(options_.listen_host); only && !only->unspecified())
         std::erase_if(own, [&](const OwnNetwork &network) { return network.ip != *only; });
-    std::ranges::stable_partition(own, [&](const OwnNetwork &network) { return network.ip == local; });
+    std::stable_partition(own.begin(), own.end(), [&](const OwnNetwork &network) { return network.ip == local; });
     own.resize(std::min(own.size(), wire::kMaxInterfaces));
     wire::Reach reach{host_number(), port_, local, is_of_this_host(master.address.ip), {}};
     if (master.address.ip.is_private()) reach.to_master = wire::MasterWay::private_address;
