@@ -388,6 +388,7 @@ class Participant:
         try:
             self.method.__exit__(failure, None, None)
         finally:
+            self._additions.before = lambda: None  # a cycle of references would keep the outer state after the last use
             if isinstance(self._entry, Island) and (self._owns_island or self.method._has_left):
                 self._entry.close()
 

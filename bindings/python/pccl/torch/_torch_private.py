@@ -59,7 +59,7 @@ def name_in_fsdp(parameter: Any) -> Any:
     return parameter._param_fqn
 
 
-def default_group() -> Any:
+def default_group() -> dist.ProcessGroup:
     return dist.distributed_c10d._get_default_group()
 
 
