@@ -2,6 +2,7 @@
 
 import contextlib
 import threading
+import time
 from functools import partial
 
 import numpy as np
@@ -36,6 +37,7 @@ def train(master, makers, settings, rounds=3, dtype=np.float32, before=lambda pe
     """A peer for each function that makes an array. Returns the model of each after each round, or its error.
 
     The peers join in order, which fixes their ring. `before` runs at each peer before each step, while no peer makes one.
+    If it returns "leave" before the last step, that peer leaves within the average of the others.
     """
     together = threading.Barrier(len(makers), timeout=60)
 
@@ -43,7 +45,7 @@ def train(master, makers, settings, rounds=3, dtype=np.float32, before=lambda pe
         model, random, seen = [make(np.zeros(count, dtype)) for count in COUNTS], np.random.default_rng(peer), []
         named = [(f"w{i}", view(array, "w", writable=True)) for i, array in enumerate(model)]
         with contextlib.closing(member):
-            trainer = _pccl.Trainer(member._communicator, Method.DILOCO, named, {**settings, "min_peers": len(makers)})
+            trainer = _pccl.Trainer(member._communicator, Method.DILOCO, named, {"min_peers": len(makers), **settings})
             with contextlib.closing(trainer):
                 trainer.join(60)
                 for step in range(rounds):
@@ -51,8 +53,10 @@ def train(master, makers, settings, rounds=3, dtype=np.float32, before=lambda pe
                         values = array.read()
                         array.write(values + random.standard_normal(len(values), np.float32).astype(dtype))
                     together.wait()
-                    before(peer, step, model)
+                    leaves = before(peer, step, model) == "leave"
                     together.wait()
+                    if leaves:
+                        return time.sleep(0.3)
                     try:
                         trainer.step(60)
                     except pccl.PCCLError as error:

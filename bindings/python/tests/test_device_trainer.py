@@ -54,6 +54,17 @@ def test_a_contribution_that_is_left_out_keeps_the_residual(master, value):
     assert np.mean(np.abs(got[0] - expected) > 1e-4) < 0.01
 
 
+@pytest.mark.parametrize("peers", [2, 3])
+def test_an_average_that_loses_a_member_is_repeated_with_the_bits_of_the_host(master, peers):
+    def leave(peer, step, model):
+        return "leave" if (peer, step) == (peers - 1, 1) else None
+
+    settings = settings_of(bits=True, feedback=True, auto=True)
+    kinds = (HostArray, DeviceArray)
+    expected, got = (train(master, [kind] * peers, settings | {"min_peers": 1}, rounds=2, before=leave)[0] for kind in kinds)
+    assert np.array_equal(got, expected) and not np.array_equal(got[0], got[1])
+
+
 def test_a_member_that_rounds_nothing_does_not_send_its_round_twice(master):
     """Inside a site, contributions travel as they are. The element that is not a number makes all repeat the average."""
 

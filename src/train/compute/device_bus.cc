@@ -14,36 +14,37 @@ namespace {
 
 /// Copies to a device that may wait in the queue while the host makes further pieces.
 constexpr std::size_t kStoresInFlight = 4;
+constexpr std::size_t kMostPinned = 32;
+constexpr std::size_t kSlotBytes = DeviceBus::kPiece * sizeof(float);
 constexpr std::chrono::microseconds kBetweenLooks{20};
 
 }  // namespace
 
-Status DeviceBus::begin() {
+Status DeviceBus::begin(std::size_t members) {
     if (const std::lock_guard lock(mutex_); status_ && !queue_) {
         auto queue = device::make_queue(std::ranges::find(parameters_, false, [](auto &p) { return p.place.host(); })->place);
         if (!queue) return queue.error();
         queue_ = std::move(*queue);
     }
+    // Pinning can take long, so it happens here and not on the I/O thread. An average reads ahead in each member's block.
+    for (const std::lock_guard lock(mutex_); status_ && pinned_ < std::min(kStoresInFlight + members, kMostPinned); ++pinned_) {
+        auto memory = device::driver()->allocate_pinned(kSlotBytes);
+        if (!memory) break;
+        free_.push_front({std::move(*memory)});
+    }
     if (const std::lock_guard lock(mutex_); status_ && stream_ != nullptr) queue_->wait_for(stream_);
     return drain();
 }
 
-/// No slot: a device has failed.
+/// No slot: a device has failed. If all pinned slots are in use, the slot is ordinary memory, and its copy overlaps nothing.
 DeviceBus::Copy DeviceBus::take_slot() {
     std::unique_lock lock(mutex_);
     if (!status_) return {};
-    if (!free_.empty()) {
-        if (const auto passed = queue_->passed(free_.front().end); !passed || *passed || free_.size() >= kStoresInFlight) {
-            Copy oldest = std::move(free_.front());
-            free_.pop_front();
-            lock.unlock();
-            return await(oldest.end) ? oldest : Copy{};
-        }
-    }
-    auto memory = device::driver()->allocate_pinned(kPiece * sizeof(float));
-    if (memory) return {std::move(*memory)};
-    status_ = memory.error();
-    return {};
+    if (free_.empty()) return {device::Memory(new std::byte[kSlotBytes], std::default_delete<std::byte[]>()), 0, false};
+    Copy oldest = std::move(free_.front());
+    free_.pop_front();
+    lock.unlock();
+    return await(oldest.end) ? oldest : Copy{};
 }
 
 /// The queue has passed the mark, or has failed, when this returns.
@@ -82,12 +83,14 @@ void DeviceBus::subtract(Copy copy, const Fragment &fragment, std::size_t flat, 
         difference(p.type, start + at, end, out + at, part.count);
     });
     const std::lock_guard lock(mutex_);
-    free_.push_front(std::move(copy));
+    if (copy.is_pinned) free_.push_front(std::move(copy));
 }
 
 void DeviceBus::drop(Copy copy) {
+    if (!copy.slot) return;
+    if (!copy.is_pinned) return static_cast<void>(await(copy.end));
     const std::lock_guard lock(mutex_);
-    if (copy.slot) free_.push_back(std::move(copy));
+    free_.push_back(std::move(copy));
 }
 
 void DeviceBus::store(const Fragment &fragment, std::size_t flat, std::size_t count, const float *values) {
@@ -98,13 +101,14 @@ void DeviceBus::store(const Fragment &fragment, std::size_t flat, std::size_t co
         const Parameter &p = parameters_[part.parameter];
         train::store(p.type, values + (part.flat - flat), p.place.host() ? p.at(part.first) : staged(part), part.count);
     });
-    const std::lock_guard lock(mutex_);
+    std::unique_lock lock(mutex_);
     for_each_segment(fragment, flat, count, [&](const Segment &part) {
         const Parameter &p = parameters_[part.parameter];
         if (!p.place.host()) queue_->copy(p.at(part.first), staged(part), part.count * parameter_bytes(p.type));
     });
     copy.end = queue_->mark();
-    free_.push_back(std::move(copy));
+    lock.unlock();
+    drop(std::move(copy));
 }
 
 Status DeviceBus::drain() {

@@ -23,6 +23,7 @@ public:
     struct Copy {
         device::Memory slot;
         device::Mark end = 0;
+        bool is_pinned = true;
     };
 
     /// `parameters` must outlive this object. `stream`: the program's, or null.
@@ -32,7 +33,7 @@ public:
     DeviceBus &operator=(const DeviceBus &) = delete;
 
     /// Waits for the program's stream. On the program's thread, before the copies of an outer step; a parameter is on a device.
-    Status begin();
+    Status begin(std::size_t members);
     /// Begins to copy the parameters of a piece. `flat` is its first element in the flat state.
     Copy fetch(const Fragment &fragment, std::size_t flat, std::size_t count);
     /// Waits for that copy, and writes `start` minus the parameters to `out`. Both point to the piece's first element.
@@ -52,7 +53,8 @@ private:
     void *const stream_;
     std::mutex mutex_;  ///< guards the rest
     std::unique_ptr<device::Queue> queue_;
-    std::deque<Copy> free_;  ///< each from the end of its last copy on
+    std::deque<Copy> free_;   ///< each from the end of its last copy on
+    std::size_t pinned_ = 0;  ///< slots, free or not
     Status status_;
 };
 

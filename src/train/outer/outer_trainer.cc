@@ -339,7 +339,7 @@ Status OuterTrainer::launch(std::size_t index, bool entering) {
     c.verify = config_.verify_every != 0 && state_.counters.outer_steps % config_.verify_every == 0;
     if (c.verify) status_.digest = c.digest = arithmetic_->digest(state_);
     PCCL_TRY(arithmetic_->wait());  // the averager's thread uses the pseudo-gradient from here on
-    if (c.is_streamed() && !c.late) PCCL_TRY(bus_.begin());
+    if (c.is_streamed() && !c.late) PCCL_TRY(bus_.begin(status_.world_size));
     if (sharded_) {
         sharded_->set_factors(rule_.factors(state_.counters));
         status_.penalty = rule_.factors(state_.counters).penalty;
@@ -424,7 +424,7 @@ Status OuterTrainer::apply(const Fragment &fragment, bool *published) {
         std::copy_n(average.expand(), fragment.count, p);
     } else if (place_.host()) {
         const bool publishes = published && !is_absent(), streams = publishes && !are_on_host(parameters_);
-        if (streams) PCCL_TRY(bus_.begin());
+        if (streams) PCCL_TRY(bus_.begin(status_.world_size));
         const auto *const on_host = publishes && !streams ? &parameters_ : nullptr;
         overflow = HostStep{rule_, state_, fragment, average, factors, on_host, streams ? &bus_ : nullptr}.make(squares);
         if (publishes) *published = overflow == fragment.count;
