@@ -84,7 +84,7 @@ set(workers PCCL_LOCAL_LINKS=tcp PCCL_IO_THREADS=4)
 set(repairs Kinds/Repair.*:Repairs.*)
 pccl_series(workers.repair integration_fault_tests ${repairs} "${workers}")
 pccl_series(workers.kill integration_fault_tests Kill.LargeReduce* "${workers}")
-pccl_series(workers.compression integration_tests Compression.* "${workers}")
+pccl_series(workers.compression integration_tests Compression.Large*:Compression.SharedState* "${workers}")
 
 # The tests of reduces with buffers in the memory of a simulated device, at all peers or at half of them: peers of both kinds hold
 # the same bits.

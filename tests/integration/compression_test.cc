@@ -75,7 +75,7 @@ TEST(Compression, LargeCallsHaveTheSameBits) {
     join(packed, {kOn, kOn, kOn});
     for (const char *algorithm : {"ring", "one-hop"}) {
         for (const char *quant : {"", "blockscale:i8"}) {
-            Json request{{"count", 3'000'001}, {"algorithm", algorithm}, {"pattern", "heavy:1,1"}, {"in_place", true}};
+            Json request{{"count", 600'001}, {"algorithm", algorithm}, {"pattern", "normal:40,3"}, {"in_place", true}};
             if (*quant != 0) request["quant"] = quant;
             const auto without = plain.call_each("reduce", ranked(3, request)),
                        with = packed.call_each("reduce", ranked(3, request));

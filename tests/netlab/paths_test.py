@@ -88,7 +88,7 @@ def tunnel_of_one_among_many():
     with SwitchedLab(6, ["198.51.100.{}/24"]) as lab:
         run = Run(lab, *HEARTBEAT, compression=1)
         for host in range(1, 6):
-            lab.shell(host, "ip link set dev lan0 gso_max_size 1500 gso_max_segs 1")
+            lab.run(host, "ip link set dev lan0 gso_max_size 1500 gso_max_segs 1".split())
             drop(lab, host, "input", f"ip saddr {'!= 198.51.100.1' if host == 5 else '198.51.100.6'} meta length > 1300")
         expect_recovery(run)
 
@@ -96,7 +96,8 @@ def tunnel_of_one_among_many():
 def public_host_at_a_private_site():
     """Its firewall lets no connection in, and the others have private addresses without NAT."""
     with SwitchedLab(3, ["10.5.0.{}/24"]) as lab:
-        lab.shell(2, "ip address flush dev lan0; ip address add 203.0.113.9/32 dev lan0; ip route add 10.5.0.0/24 dev lan0")
+        for command in ("address flush", "address add 203.0.113.9/32", "route add 10.5.0.0/24"):
+            lab.run(2, f"ip {command} dev lan0".split())
         for host in (0, 1):
             lab.run(host, "ip route add 203.0.113.9 dev lan0".split())
         drop(lab, 2, "input", "iifname lan0 tcp flags == syn")
@@ -147,7 +148,7 @@ def both_families():
         lab.run(2, "ip link delete lan0".split())
         for host, options in ((0, ["--no-journal", "--insecure"]), (3, ["--master", "198.51.100.1"])):
             name = "pccl-relay" if host else "pccl-master"
-            with_variables(lab, PCCL_INSECURE="1")
+            with_variables(lab, PCCL_INSECURE="1", PCCL_MASTER_FILE="")
             lab.start(host, [program(name), *options], stdout=subprocess.PIPE).stdout.readline()
         peers = [Peer(lab, 1, "198.51.100.1"), Peer(lab, 2, "[2001:db8::1]:48148")]
         join_all(peers, 2)
@@ -171,6 +172,7 @@ def proxied(command, url, forward, accepts=False):
         campus = lab.network(1)
         hosts = [lab.host(campus), lab.host(campus), lab.behind(2)]
         lab.run(1, ["nft", f"insert rule ip router through {forward}"])
+        lab.run(1, ["nft", "insert rule ip router own ct state established,related accept"])  # answers to the proxy
         if accepts:
             chain = "add table ip test; add chain ip test in { type nat hook prerouting priority -110; }"
             lab.run(1, ["nft", f"{chain}; add rule ip test in iifname inside tcp dport 48148 redirect to :999"])

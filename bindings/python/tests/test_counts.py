@@ -29,8 +29,9 @@ def test_many_open_operations_are_repaired_after_a_loss(master):
     """The master removes a member that is silent for 3 s."""
     with world(master, 3) as members:
         rows = np.ones((2, 40_000, 4), np.float32)
+        rows[1] = 3
         handles = [
-            members[rank].all_reduce_async(row, row, op="SUM", tag=tag, on_peer_loss="repair")
+            members[rank].all_reduce_async(row, row, op="AVG", tag=tag, on_peer_loss="repair")
             for rank in range(2)
             for tag, row in enumerate(rows[rank])
         ]
