@@ -133,6 +133,15 @@ class OpenMpiSameHost(OpenMpi):
     TRANSPORT = []
 
 
+class OpenMpiAgreeing(OpenMpi):
+    """No rank returns before all have their results. PCCL needs that to succeed at all members or at none."""
+
+    name = "Open MPI and a barrier"
+
+    def command(self, ranks, sizes, iterations, options=()):
+        return super().command(ranks, sizes, iterations, ("--agree", *options))
+
+
 class Gloo(Lines):
     name = "Gloo"
     TORCH = "torch==2.13.0"
@@ -153,6 +162,7 @@ class Gloo(Lines):
 
 
 BY_DEFAULT = "PCCL, its default"
+WITH_TLS = "PCCL with TLS"
 
 
 def by_default(build):
@@ -167,7 +177,8 @@ def same_host(build):
 
 def all_contestants(build, against=(), mpi=True, gloo=False):
     """bare_ring first, then PCCL, then the others."""
-    found = [Program("bare_ring", build / "bin" / "bare_ring"), Program("PCCL", build / "bin" / "pccl-perf")]
+    found = [Program("bare_ring", build / "bin" / "bare_ring"), Program(WITH_TLS, build / "bin" / "pccl-perf", PCCL_INSECURE="0"),
+             Program("PCCL", build / "bin" / "pccl-perf")]
     for contestant in found:
         if not contestant.path.exists():
             raise SystemExit(f"{contestant.path} does not exist; configure with `cmake --preset release -DPCCL_BUILD_BENCH=ON` and build")

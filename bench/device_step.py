@@ -17,6 +17,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
+
 import pccl
 from pccl import _pccl
 from pccl._descriptors import reduce_spec
@@ -78,6 +79,7 @@ def main() -> None:
     millions = int(sys.argv[1]) if len(sys.argv) > 1 else 100
     os.environ["PCCL_CUDA_LIBRARY"] = str(LIBRARY)
     print("| wire | memory, host | memory, device | bytes to the host | to the device | copies per million |")
+    print("|---" + "|---:" * 5 + "|")
     for case in CASES:
         with pccl.MasterNode("127.0.0.1:0") as master, multiprocessing.get_context("spawn").Pool(2) as pool:
             master.run()

@@ -155,6 +155,20 @@ def collectives(context):
     return ["collective", "ranks", "size", *(c.name for c in chosen)], rows
 
 
+def agreement(context):
+    """The share of the difference to Open MPI that is due to the agreement on the outcome."""
+    chosen = [context.contestant(OURS), contestants.OpenMpi(context.build), contestants.OpenMpiAgreeing(context.build)]
+    rows = []
+    for name, size in [("all-reduce", 4 * KIB), ("all-reduce", 64 * KIB), *((name, 16 * KIB) for name in COLLECTIVES)]:
+        options = () if name == "all-reduce" else ("--collective", name)
+        us = take_turns_over_sizes(chosen, 4, [size], 300, context.rounds, name, options)[size].medians()
+        context.say(f"4 ranks, {name}, {size_name(size)}", us)
+        checks = [check("Open MPI's time / PCCL's", ratio(us[MPI], us[OURS])),
+                  check("the same with the barrier", ratio(us[chosen[2].name], us[OURS]))]
+        rows.append(row([name, size_name(size), *map(time_name, us.values())], checks, collective=name, size=size))
+    return ["collective", "size", *(c.name for c in chosen)], rows
+
+
 def memory(context):
     rows = []
     size = context.chosen(256 * MIB, GIB)

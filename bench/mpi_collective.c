@@ -1,8 +1,9 @@
 /* Times a collective of MPI (float, sum) in the same way as pccl-perf and bare_ring: medians at the slowest rank, with checked
  * results.
  *
- *   mpirun -n 4 --mca btl tcp,self mpi_collective [--collective NAME] ITERATIONS BYTES...
+ *   mpirun -n 4 --mca btl tcp,self mpi_collective [--agree] [--collective NAME] ITERATIONS BYTES...
  *
+ * --agree: each call ends with a barrier, so that no rank returns before all have their results, as in PCCL.
  * NAME is as in pccl-perf; the default is all-reduce. BYTES is the size of a whole buffer: where each rank has a part, that is
  * BYTES / ranks. Rank 0 is the root. It prints one line per size: bytes, microseconds, wrong elements, seconds of processor time
  * of all ranks for one call. The values are small integers, so every order of summation is exact.
@@ -70,6 +71,9 @@ int main(int argc, char **argv) {
     MPI_Init(&argc, &argv);
     MPI_Comm_rank(MPI_COMM_WORLD, &rank);
     MPI_Comm_size(MPI_COMM_WORLD, &size);
+    const int agrees = argc > 1 && strcmp(argv[1], "--agree") == 0;
+    argc -= agrees;
+    argv += agrees;
     if (argc > 2 && strcmp(argv[1], "--collective") == 0) {
         for (what = 0; what < COLLECTIVES && strcmp(argv[2], names[what]) != 0;)
             ++what;
@@ -78,7 +82,8 @@ int main(int argc, char **argv) {
     }
     const int iterations = argc > 2 && what < COLLECTIVES ? atoi(argv[1]) : 0;
     if (iterations < 1) {
-        if (rank == 0) fprintf(stderr, "usage: mpirun -n RANKS mpi_collective [--collective NAME] ITERATIONS BYTES...\n");
+        if (rank == 0)
+            fprintf(stderr, "usage: mpirun -n RANKS mpi_collective [--agree] [--collective NAME] ITERATIONS BYTES...\n");
         MPI_Finalize();
         return 64;
     }
@@ -96,9 +101,10 @@ int main(int argc, char **argv) {
         double cpu = 0, all_cpu;
         for (int i = -warm_up; i < iterations; i++) {
             if (i == 0) cpu = -cpu_seconds();
-            if (what != ALL_REDUCE) MPI_Barrier(MPI_COMM_WORLD); /* ranks that only send would run ahead */
+            if (what != ALL_REDUCE && !agrees) MPI_Barrier(MPI_COMM_WORLD); /* ranks that only send would run ahead */
             const double begin = MPI_Wtime();
             call((collective_t)what, input, output, (int)count, (int)part);
+            if (agrees) MPI_Barrier(MPI_COMM_WORLD);
             if (i >= 0) times[i] = MPI_Wtime() - begin;
         }
         cpu = (cpu + cpu_seconds()) / iterations;

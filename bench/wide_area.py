@@ -1,11 +1,13 @@
 """Regimes over an emulated wide area (tests/netlab). iperf3 over 16 connections measures the capacity of the path."""
 
 import json
+import os
 import pathlib
 import subprocess
 import sys
 import tempfile
 import time
+import unittest.mock
 
 from contestants import Failed, install, samples_of
 from measuring import GIB, KIB, MIB, Rounds, bus_gbits, check, ratio, row, size_name, take_turns, time_name
@@ -127,6 +129,25 @@ def wan(context):
     sizes = context.chosen([64 * MIB], [64 * MIB, 256 * MIB])
     return head, [one for ranks in context.chosen_ranks((2,), (2, 4))
                   for one in bandwidth_rows(context, ranks, 25, "1gbit", sizes, True)]
+
+
+def wan_collectives(context):
+    install({"iperf3": "iperf3"})
+    size, ranks, rows = 64 * MIB, 4, []
+    shares = {"broadcast": 1, "all-gather": (ranks - 1) / ranks, "all-to-all": (ranks - 1) / ranks}  # of the size, sent by a host
+    with netlab.Lab(ranks, delay="25ms") as network, unittest.mock.patch.dict(os.environ, PCCL_INSECURE="0"):
+        for host in range(ranks):
+            network.command(f"share {host} {','.join(str(other) for other in range(ranks) if other != host)} rate 1gbit")
+        measures = {name: lambda name=name: pccl(network, context.build, [size], 5, (*WARM_UP, "-c", 0, "--compression", "off", "--collective", name))[size]
+                    for name in shares}
+        rounds = Rounds(take_turns({**measures, "iperf3": lambda: {"gbits": iperf3_gbits(network, 6)}}, context.lab_rounds, "collectives"))
+    iperf3 = rounds.median("iperf3", "gbits")
+    for name, share in shares.items():
+        us, limit_us = rounds.median(name), share * size * 8 / iperf3 / 1e3
+        rows.append(row([name, time_name(us), time_name(limit_us)],
+                        [check("share of the limit", ratio(limit_us, us)), check("the same with one round trip", ratio(limit_us + 50e3, us))],
+                        collective=name, size=size))
+    return ["collective", "time", "limit"], rows
 
 
 def wan_fast(context):
