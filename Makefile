@@ -13,7 +13,7 @@ PARTS_OF_DEPS = cmake/install-debian-packages.sh cmake/debian-packages.txt tools
 COMPILE = cmake --build --preset release --parallel $(JOBS) --target
 quoted = $(subst ','\'',$(1))
 AGAIN = $(MAKE) --no-print-directory
-.PHONY: _torch _product help deps python build ready lint test test-rest test-emulator test-slow test-bare check-release netlab demo demo-torch demo-finetune experiments test-torch test-frameworks test-page test-ha test-aarch64 test-clusters test-packages test-readme test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench format tidy commits install clean
+.PHONY: _torch _product help deps python build ready lint test test-rest test-emulator test-slow test-bare check-release netlab demo demo-torch demo-finetune experiments test-torch test-frameworks test-page test-ha test-aarch64 test-clusters test-packages test-readme test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench bench-release format tidy commits install clean
 
 help: ## show this list
 	@echo "make <target>, where the targets are:"
@@ -203,6 +203,11 @@ docs: deps python ## build the documentation in build/docs/site; fails on a warn
 	cmake --build --preset release --parallel $(JOBS) --target pccl-master pccl-perf pccl-status pccl-run pccl-doctor pccl-relay pccl-trace pccl-python
 	@docs/venv.sh $(BUILD)/docs-venv
 	$(BUILD)/docs-venv/bin/python docs/build.py --build $(BUILD)
+
+bench-release: deps python ## compare the main figures with those of the last release, and fail if one is slower beyond the noise
+	cmake --preset release
+	$(COMPILE) pccl-perf pccl-master pccl-python
+	python3 bench/against_release.py --build $(BUILD)
 
 bench: deps python ## run the micro-benchmarks, and compare all-reduce with a bare ring and other libraries; BENCH="--full --gloo" for all
 	cmake --preset release -DPCCL_BUILD_BENCH=ON

@@ -36,6 +36,7 @@ PARTS = {
     "browser": Part("test-page", "the status page in a browser, and Prometheus"),
     "clusters": Part("test-clusters", "the examples for Slurm, SSH, torchrun and Kubernetes", needs_root=True),
     "arm": Part("test-aarch64", "kernels and formats on 64-bit ARM", needs_root=True),
+    "speed": Part("bench-release", "the main figures beside those of the last release; needs an idle machine"),
     "docs": Part("docs", "the manual builds without a warning"),
 }
 
