@@ -13,7 +13,7 @@ PARTS_OF_DEPS = cmake/install-debian-packages.sh cmake/debian-packages.txt tools
 COMPILE = cmake --build --preset release --parallel $(JOBS) --target
 quoted = $(subst ','\'',$(1))
 AGAIN = $(MAKE) --no-print-directory
-.PHONY: _torch _product help deps python build ready lint test test-rest test-emulator test-slow test-bare check-release netlab demo demo-torch demo-finetune experiments test-torch test-frameworks test-page test-ha test-aarch64 test-clusters test-packages test-readme test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench bench-release format tidy commits install clean
+.PHONY: _torch _product help deps python build ready lint test test-rest test-emulator test-slow test-bare check-release netlab demo demo-torch demo-finetune demo-experts experiments test-torch test-frameworks test-page test-ha test-aarch64 test-clusters test-packages test-readme test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench bench-release format tidy commits install clean
 
 help: ## show this list
 	@echo "make <target>, where the targets are:"
@@ -152,6 +152,11 @@ demo-finetune: deps python ## fine-tune SmolLM2 with Transformers at three peers
 	cmake --preset release
 	cmake --build --preset release --parallel $(JOBS) --target pccl-python
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python examples/finetune/demo.py --out $(BUILD)/demo-finetune $(DEMO)
+
+demo-experts: deps python ## train a decentralized diffusion model with five peers, kill two, and draw samples in build/demo-experts
+	cmake --preset release
+	$(COMPILE) pccl-python
+	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python examples/experts/demo_experts.py --out $(BUILD)/demo-experts $(DEMO)
 
 experiments: deps python ## train with every method under many conditions, and write tables and plots to docs/training; about two hours, as root; EXPERIMENTS="--only language" for a part
 	@cmake/install-debian-packages.sh cmake/debian-packages-experiments.txt

@@ -37,6 +37,8 @@ endforeach()
 add_test(NAME python.status_page_as_that_of_the_program
          COMMAND ${Python_EXECUTABLE} ${PROJECT_SOURCE_DIR}/tests/tools/status_test.py --python ${Python_EXECUTABLE})
 set_tests_properties(python.status_page_as_that_of_the_program PROPERTIES LABELS python TIMEOUT 120 ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
+add_test(NAME experts.demo_survives_two_kills COMMAND ${Python_EXECUTABLE} ${PROJECT_SOURCE_DIR}/tests/examples/experts_test.py)
+set_tests_properties(experts.demo_survives_two_kills PROPERTIES LABELS python TIMEOUT 400 PROCESSORS 2 ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
 if(TARGET pccl-master)
   add_test(NAME readme.commands_of_the_documentation_run
            COMMAND ${Python_EXECUTABLE} ${PROJECT_SOURCE_DIR}/tests/readme/commands.py ${PROJECT_SOURCE_DIR} ${PROJECT_BINARY_DIR})
