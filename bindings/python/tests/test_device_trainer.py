@@ -10,7 +10,7 @@ from test_device import SIMULATED, DeviceArray
 
 SIMULATED.pccl_sim_figure.restype = ctypes.c_uint64
 PINNED, TO_DEVICE, TO_HOST, COPIES_TO_DEVICE, COPIES_TO_HOST = 1, 3, 4, 5, 6
-WORK = 2
+PINNING, WORK = 1, 2
 CASES = {
     "plain": {},
     "8 bits": {"bits": True},
@@ -36,6 +36,16 @@ def test_each_parameter_crosses_the_bus_once_each_way_and_has_the_bits_of_the_ho
         assert one_round[TO_HOST] == one_round[TO_DEVICE] == sum(COUNTS) * np.dtype(dtype).itemsize
         assert one_round[COPIES_TO_HOST] == one_round[COPIES_TO_DEVICE] == 9 + 3  # pieces, and tensors that begin in one
         assert one_round[PINNED] <= 4 << 20
+
+
+def test_an_average_without_pinned_memory_has_the_bits_of_the_host(master):
+    def refuse(peer, step, model):
+        if (peer, step) == (1, 0):
+            SIMULATED.pccl_sim_fail_next(PINNING, 0)
+
+    settings = settings_of(bits=True, feedback=True)
+    expected = train(master, [HostArray] * 2, settings)[0]
+    assert all(np.array_equal(model, expected) for model in train(master, [HostArray, DeviceArray], settings, before=refuse))
 
 
 @pytest.mark.parametrize("value", [np.nan, np.inf, 1e6])

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <chrono>
 #include <limits>
+#include <new>
 #include <thread>
 
 #include "device/copy.h"
@@ -14,7 +15,7 @@ namespace {
 
 /// Copies to a device that may wait in the queue while the host makes further pieces.
 constexpr std::size_t kStoresInFlight = 4;
-constexpr std::size_t kMostPinned = 32;
+constexpr std::size_t kFewestPinned = 8, kMostPinned = 32;  ///< the outer step has up to eight threads
 constexpr std::size_t kSlotBytes = DeviceBus::kPiece * sizeof(float);
 constexpr std::chrono::microseconds kBetweenLooks{20};
 
@@ -27,7 +28,8 @@ Status DeviceBus::begin(std::size_t members) {
         queue_ = std::move(*queue);
     }
     // Pinning can take long, so it happens here and not on the I/O thread. An average reads ahead in each member's block.
-    for (const std::lock_guard lock(mutex_); status_ && pinned_ < std::min(kStoresInFlight + members, kMostPinned); ++pinned_) {
+    const std::size_t wanted = std::clamp(kStoresInFlight + members, kFewestPinned, kMostPinned);
+    for (const std::lock_guard lock(mutex_); status_ && pinned_ < wanted; ++pinned_) {
         auto memory = device::driver()->allocate_pinned(kSlotBytes);
         if (!memory) break;
         free_.push_front({std::move(*memory)});
@@ -40,7 +42,11 @@ Status DeviceBus::begin(std::size_t members) {
 DeviceBus::Copy DeviceBus::take_slot() {
     std::unique_lock lock(mutex_);
     if (!status_) return {};
-    if (free_.empty()) return {device::Memory(new std::byte[kSlotBytes], std::default_delete<std::byte[]>()), 0, false};
+    if (free_.empty()) {
+        auto *const memory = new (std::nothrow) std::byte[kSlotBytes];
+        if (memory == nullptr) status_ = Error{pcclInternalError, "no host memory for a piece of the parameters (512 KiB)"};
+        return {device::Memory(memory, std::default_delete<std::byte[]>()), 0, false};
+    }
     Copy oldest = std::move(free_.front());
     free_.pop_front();
     lock.unlock();

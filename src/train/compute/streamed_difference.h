@@ -18,7 +18,7 @@ class StreamedDifference {
 public:
     /// `start`: element 0 of the flat state.
     StreamedDifference(DeviceBus &bus, const Fragment &fragment, const float *start);
-    ~StreamedDifference() { rewind(); }
+    ~StreamedDifference() { rewind(); }  // NOLINT(bugprone-exception-escape): Result is read only after its check
     StreamedDifference(const StreamedDifference &) = delete;
     StreamedDifference &operator=(const StreamedDifference &) = delete;
 
