@@ -26,10 +26,10 @@ import pccl
 PEERS, EXPERTS = 5, 4
 PARTNER, SINGLE = 4, 1  # the ranks that are killed: the second peer of expert 0, and the only peer of expert 1
 NEWS = {
-    "all-reduces": "the peers cluster the images",
+    "clustering": "the peers cluster the images",
     "experts": "each group trains its expert",
-    "router": "all peers have trained the router",
     "gathering": "the peers gather the experts",
+    "router": "all peers train the router",
 }
 
 
@@ -74,11 +74,13 @@ class Fleet:
     def follow(self, steps: int) -> None:
         """Returns when all peers have ended. Each kill comes soon after a checkpoint."""
         kill_at = {rank: steps // part // CHECKPOINT_EVERY * CHECKPOINT_EVERY + 20 for rank, part in ((PARTNER, 2), (SINGLE, 3))}
-        last_step: dict[int, int] = {}
         while self._running:
             rank, facts = self._reports.get()
             if facts is None:
                 self._ended(rank)
+                continue
+            if facts["phase"] == "resuming":
+                self.show(f"expert {rank % EXPERTS} continues from its checkpoint of step {facts['step']}")
                 continue
             if facts["phase"] not in self.sent:
                 self.show(NEWS[facts["phase"]])
@@ -86,10 +88,7 @@ class Fleet:
             if facts["phase"] != "experts":
                 continue
             self.step_times[rank].append(facts["at"])
-            if facts["step"] <= last_step.get(rank, 0):
-                self.show(f"expert {rank % EXPERTS} continues from its checkpoint of step {facts['step'] - 1}")
-            step = last_step[rank] = facts["step"]
-            if step == kill_at.get(rank) and rank not in self._killed:
+            if (step := facts["step"]) == kill_at.get(rank) and rank not in self._killed:
                 self._killed.add(rank)
                 self._running[rank].kill()
                 self.show(f"peer {rank} of expert {rank % EXPERTS} is killed with SIGKILL at step {step}")

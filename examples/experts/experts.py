@@ -10,6 +10,7 @@ import pathlib
 import sys
 import time
 from collections.abc import Callable
+from typing import Any
 
 import torch
 from torch import Tensor, nn
@@ -68,11 +69,11 @@ def report(**facts: object) -> None:
     print(json.dumps(facts), flush=True)
 
 
-def combine(comm: pccl.Communicator, tensor: Tensor, op: pccl.ReduceOp = pccl.ReduceOp.SUM) -> Tensor:
+def combine(comm: pccl.Communicator, tensor: Tensor, phase: str = "clustering", op: str = "SUM") -> Tensor:
     """An all-reduce in place, which the survivors repeat."""
     while True:
         try:
-            report(phase="all-reduces", sent=comm.all_reduce(tensor, tensor, op=op).tx_bytes)
+            report(phase=phase, sent=comm.all_reduce(tensor, tensor, op=op).tx_bytes)
             return tensor
         except pccl.PCCLError as error:
             if error.result is pccl.Result.TOO_FEW_PEERS:
@@ -82,6 +83,7 @@ def combine(comm: pccl.Communicator, tensor: Tensor, op: pccl.ReduceOp = pccl.Re
 
 
 def meet(comm: pccl.Communicator, peers: int) -> None:
+    print(f"waiting until {peers} peers have joined", file=sys.stderr)
     comm.connect()
     while comm.get_attribute(pccl.Attribute.GLOBAL_WORLD_SIZE) < peers:
         time.sleep(0.05)
@@ -102,7 +104,7 @@ def cluster(comm: pccl.Communicator, pixels: Tensor, clusters: int) -> dict[str,
     space = {"mean": mean, "axes": axes[:, -COMPONENTS:].contiguous(), "scale": variances[-COMPONENTS:].mean().sqrt().view(1)}
     space["centres"] = (own[:clusters] - mean) @ space["axes"] / space["scale"]
     for tensor in space.values():  # eigenvectors can differ between machines
-        report(phase="all-reduces", sent=comm.broadcast(tensor, comm.members()[0]).tx_bytes)
+        report(phase="clustering", sent=comm.broadcast(tensor, comm.members()[0]).tx_bytes)
     x = encode(space, pixels)[0]
     for _ in range(25):
         nearest = functional.one_hot(torch.cdist(x, space["centres"]).argmin(1), clusters).float()
@@ -111,18 +113,27 @@ def cluster(comm: pccl.Communicator, pixels: Tensor, clusters: int) -> dict[str,
     return space
 
 
-def train_expert(options: argparse.Namespace, x: Tensor, space: dict[str, Tensor], checkpoint: pathlib.Path) -> Net:
+def write(content: dict[str, Any], file: pathlib.Path) -> None:
+    torch.save(content, file.with_suffix(".new"))
+    file.with_suffix(".new").replace(file)
+
+
+def train_expert(options: argparse.Namespace, x: Tensor, saved: dict[str, Any], checkpoint: pathlib.Path) -> Net:
     expert, resumes = Net(), checkpoint.exists()
-    optimizer, step = torch.optim.Adam(expert.parameters(), fused=True), 0
+    optimizer = torch.optim.Adam(expert.parameters(), fused=True)
     if resumes:
-        saved = torch.load(checkpoint)
         expert.load_state_dict(saved["expert"])
         optimizer.load_state_dict(saved["optimizer"])
-        step = saved["step"]
-    torch.manual_seed(options.rank + options.peers * step)
+        report(phase="resuming", step=saved["step"], sent=0)
+
+    def save(step: int) -> None:
+        write(saved | {"expert": expert.state_dict(), "optimizer": optimizer.state_dict(), "step": step}, checkpoint)
+
+    torch.manual_seed(options.rank + options.peers * saved["step"])
     with pccl.Communicator(options.groups, peer_group=options.rank % options.experts) as group:
         if not resumes:
             meet(group, options.peers)
+            save(0)
         # All groups of a run admit a newcomer together. So an expert that has a single peer continues without the run.
         is_single = len(range(options.rank % options.experts, options.peers, options.experts)) == 1
         trainer: pccl.torch.Trainer = (
@@ -130,66 +141,79 @@ def train_expert(options: argparse.Namespace, x: Tensor, space: dict[str, Tensor
             if resumes and is_single
             else pccl.torch.DiLoCo(expert, communicator=group, sync_every=ROUND, outer_optimizer="auto")
         )
-        trainer.start_at(step)
+        trainer.start_at(saved["step"])
         with trainer:
+            if trainer.status.inner_steps < saved["step"]:
+                sys.exit(f"{checkpoint} is newer than the expert of its group. Stop the group, and start this peer first")
             sent = 0
             while (step := trainer.status.inner_steps) < options.steps:
                 loss = flow_loss(expert, x[torch.randint(len(x), (BATCH,))])
                 descend(optimizer, loss, step, options.steps)
                 status = trainer.step()
                 if (step + 1) % CHECKPOINT_EVERY == 0:
-                    saved = {"expert": expert.state_dict(), "optimizer": optimizer.state_dict(), "step": step + 1, "space": space}
-                    torch.save(saved, checkpoint.with_suffix(".new"))
-                    checkpoint.with_suffix(".new").replace(checkpoint)
+                    save(step + 1)
                 report(phase="experts", step=step + 1, loss=loss.item(), sent=status.tx_bytes - sent, at=time.monotonic())
                 sent = status.tx_bytes
     return expert
 
 
+def gather(options: argparse.Namespace, comm: pccl.Communicator, expert: Net, space: dict[str, Tensor]) -> Tensor:
+    """Waits until each expert has a peer in the run, and returns a row of parameters for each. No later call admits a peer."""
+    own, digest = options.rank % options.experts, int(space["centres"].view(torch.int32).sum())
+    parameters = nn.utils.parameters_to_vector(expert.parameters()).detach()
+    announced: list[int] = []
+    while True:
+        ranks = [options.rank if index == own else -1 for index in range(options.experts)]
+        *senders, highest, lowest = combine(comm, torch.tensor([*ranks, digest, -digest]), "gathering", "MAX").tolist()
+        if highest != -lowest:
+            sys.exit("the peers' checkpoints have different clusters. Remove those of earlier runs on all machines")
+        if (missing := [index for index, sender in enumerate(senders) if sender < 0]) and missing != announced:
+            print(f"waiting for a peer of the experts {(announced := missing)}", file=sys.stderr)
+        if not missing:
+            rows = torch.zeros(options.experts, 1 + len(parameters))  # the first column shows that the sender took part
+            if senders[own] == options.rank:
+                rows[own] = torch.cat([torch.ones(1), parameters])
+            if combine(comm, rows, "gathering")[:, 0].all():
+                return rows[:, 1:]
+        time.sleep(0.5)
+        comm.update_topology()
+
+
 def train_router(options: argparse.Namespace, comm: pccl.Communicator, x: Tensor, clusters: Tensor) -> Net:
+    """The peers average their parameters after each round. A trainer would admit a late peer, which still wants to gather."""
+    torch.manual_seed(0)
     router = Net(options.experts, ROUTER_WIDTH)
     optimizer = torch.optim.Adam(router.parameters(), fused=True)
-    with pccl.torch.DiLoCo(router, communicator=comm, sync_every=ROUND, outer_optimizer="auto") as trainer:
-        for step in range(options.router_steps):
-            rows = torch.randint(len(x), (BATCH,))
-            x_t, t, _ = noised(x[rows])
-            descend(optimizer, functional.cross_entropy(router(x_t, t), clusters[rows]), step, options.router_steps)
-            trainer.step()
-    report(phase="router", sent=trainer.status.tx_bytes)
+    torch.manual_seed(options.rank + 1)
+    for step in range(options.router_steps):
+        rows = torch.randint(len(x), (BATCH,))
+        x_t, t, _ = noised(x[rows])
+        descend(optimizer, functional.cross_entropy(router(x_t, t), clusters[rows]), step, options.router_steps)
+        if (step + 1) % ROUND == 0 or step + 1 == options.router_steps:
+            vector = nn.utils.parameters_to_vector(router.parameters()).detach()
+            nn.utils.vector_to_parameters(combine(comm, vector, "router", "AVG"), router.parameters())
     return router
-
-
-def holders(options: argparse.Namespace, comm: pccl.Communicator) -> list[int]:
-    """For each expert, the place in `comm.members()` of a peer that has it; -1 if none has."""
-    places = torch.full((options.experts,), -1)
-    places[options.rank % options.experts] = comm.members().index(comm.peer_id())
-    return combine(comm, places, pccl.ReduceOp.MAX).tolist()
 
 
 def run(options: argparse.Namespace, everyone: pccl.Communicator) -> None:
     pixels, checkpoint = images(options.data, "train"), options.out / f"checkpoint-{options.rank}.pt"
+    settings = f"--peers {options.peers} --experts {options.experts}"
     if resumes := checkpoint.exists():
-        space = torch.load(checkpoint)["space"]
+        try:
+            saved = torch.load(checkpoint)
+        except Exception as error:
+            sys.exit(f"cannot read the checkpoint {checkpoint}: {error}")
+        if saved["settings"] != settings:
+            sys.exit(f"{checkpoint} is of a run with {saved['settings']}. Remove the checkpoints, or choose another --out")
     else:
         meet(everyone, options.peers)
-        space = cluster(everyone, pixels[options.rank :: options.peers], options.experts)
-    x, clusters = encode(space, pixels)
-    expert = train_expert(options, x[clusters == options.rank % options.experts], space, checkpoint)
-
+        saved = {"space": cluster(everyone, pixels[options.rank :: options.peers], options.experts), "step": 0}
+    x, clusters = encode(saved["space"], pixels)
+    expert = train_expert(options, x[clusters == options.rank % options.experts], saved | {"settings": settings}, checkpoint)
     if resumes:
         everyone.connect()
-    while min(holders(options, everyone)) < 0 or everyone.are_peers_pending():
-        time.sleep(0.5)
-        everyone.update_topology()
-    router = train_router(options, everyone, x, clusters)
-
-    own, experts = nn.utils.parameters_to_vector(expert.parameters()).detach(), []
-    if min(places := holders(options, everyone)) < 0:
-        sys.exit(f"expert {places.index(-1)} was lost while the router trained. Start all peers again; they have checkpoints")
-    for place in places:
-        experts.append(own.clone())
-        report(phase="gathering", sent=everyone.broadcast(experts[-1], everyone.members()[place]).tx_bytes)
-    torch.save({"experts": experts, "router": router.state_dict(), "space": space}, options.out / f"model-{options.rank}.pt")
+    experts, router = gather(options, everyone, expert, saved["space"]), train_router(options, everyone, x, clusters)
+    write({"experts": experts, "router": router.state_dict(), "space": saved["space"]}, options.out / f"model-{options.rank}.pt")
 
 
 def main() -> None:
@@ -206,8 +230,8 @@ def main() -> None:
     options = parser.parse_args()
     if not 0 <= options.rank < options.peers or not 2 <= options.experts <= options.peers:
         parser.error("--rank must be below --peers, and --experts from 2 to --peers")
-    if options.steps < 1 or options.router_steps < 1:
-        parser.error("--steps and --router-steps must be at least 1")
+    if min(options.steps, options.router_steps) < 1 or options.steps % CHECKPOINT_EVERY:
+        parser.error(f"--steps and --router-steps must be positive, and --steps a multiple of {CHECKPOINT_EVERY}")
     if options.everyone == options.groups:
         parser.error("the two join strings are equal. Start two masters")
     if not (options.data / "train-images-idx3-ubyte.gz").exists():
