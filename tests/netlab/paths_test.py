@@ -171,7 +171,7 @@ def proxied(command, url, forward, accepts=False):
         run = Run(lab, "--relay", count=0)
         campus = lab.network(1)
         hosts = [lab.host(campus), lab.host(campus), lab.behind(2)]
-        lab.run(1, ["nft", f"insert rule ip router through {forward}"])
+        lab.run(1, ["nft", f"insert rule ip router through oifname != inside {forward}"])
         lab.run(1, ["nft", "insert rule ip router own ct state established,related accept"])  # answers to the proxy
         if accepts:
             chain = "add table ip test; add chain ip test in { type nat hook prerouting priority -110; }"
