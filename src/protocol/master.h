@@ -200,6 +200,7 @@ private:
         std::set<Tag> tags;             ///< of all calls that are not committed; a View can name them all
         std::size_t carried_parts = 0;  ///< operations and ranges that the members carry
         std::set<LinkBook::Pair> renewed = {};  ///< links that were up, and are made again
+        std::set<LinkBook::Pair> silent = {};   ///< direct links that broke because the other end no longer answered
     };
     struct PauseState {
         std::uint64_t id = 0;
@@ -345,6 +346,7 @@ private:
     void order_relay(const LinkBook::Pair &pair);
     void begin_trials();
     void on_trial(const Peer &peer, const wire::LinkReport &report);
+    void note_silence(const Peer &peer, const wire::LinkReport &report);
     void prove_links(Peer &a, Peer &b);
     void renew_link(PeerId a, PeerId b);
     void choose_network(const Peer &peer, const wire::LinkRate &rate);

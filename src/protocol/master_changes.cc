@@ -118,6 +118,9 @@ void Master::on(Peer &peer, const wire::Paused &answer) {
 
 /// All members are frozen. False: the view waits for links that are made again.
 bool Master::renew_links(Group &group) {
+    for (const auto &[a, b] : std::exchange(group.freeze->silent, {})) {
+        if (member(a) && member(b)) prove_links(peers_.at(a), peers_.at(b));  // both have answered, so the path is at fault
+    }
     for (const auto &[a, b] : std::exchange(group.change.links, {})) {
         if (!links_.is_up(a, b)) continue;
         open_link(links_.open(a, b, a));

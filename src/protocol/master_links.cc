@@ -80,7 +80,7 @@ void Master::on(Peer &peer, const wire::LinkReport &reported) {
         report.why += ". Both machines are behind NAT. Start the master with --relay, or forward a port to one of them";
     const GroupId group = peer.group;  // newcomers_changed() can remove the peer
     const auto change = links_.report(now_, peer.id, report, needs_relay, relay_numbers());
-    if (change.kind == LinkBook::Change::Kind::stale) return;
+    if (change.kind == LinkBook::Change::Kind::stale) return note_silence(peer, report);  // the other end can report first
     const LinkBook::Link &link = *links_.find(peer.id, report.other);
     if (change.retry || link.state != LinkBook::State::dialing) link_queue_.end(peer.id, report.other, now_);
     begin_attempts();
@@ -97,7 +97,7 @@ void Master::on(Peer &peer, const wire::LinkReport &reported) {
                 " drops large packets without a notice, so their link takes small segments or a relay. Lower the MTU of their "
                 "interfaces, or run `sysctl -w net.ipv4.tcp_mtu_probing=1` on both",
             Event::remark);
-        prove_links(peer, peers_.at(report.other));
+        if (Peer &far = peers_.at(report.other); !peer.proves_links && !far.proves_links) prove_links(peer, far);
     }
     const Peer *other = member(report.other);
     if (change.retry) {
@@ -110,7 +110,10 @@ void Master::on(Peer &peer, const wire::LinkReport &reported) {
             send(peers_.at(report.other), wire::NoLink{peer.id, link.why});
         }
     }
-    if (change.was_up && peer.member && other) begin_freeze(group, why);
+    if (change.was_up && peer.member && other) {
+        begin_freeze(group, why);
+        note_silence(peer, report);
+    }
     newcomers_changed();
     continue_pulls(group);
 }

@@ -14,6 +14,8 @@ constexpr std::uint32_t kHiddenLimitMs = 3500;
 constexpr std::size_t kBeforeOwnRelay = 2;
 constexpr std::uint32_t kLongestRoundTripUs = 2'000'000;
 
+bool is_unrelayed_tcp(const LinkBook::Link &link) { return link.way == wire::Way::direct || link.way == wire::Way::punched; }
+
 }  // namespace
 
 /// Both are behind routers, and a relay cannot help.
@@ -42,18 +44,23 @@ void Master::order_link(const LinkBook::Attempt &attempt) {
     if (has_relay) order_relay(std::minmax(a.id, b.id));
 }
 
-/// Their link drops large packets, and the tunnel is likely to be at one of them. Each of its other links would cost a further
-/// timeout, so the links of both are made again with a proof, as far as no operation uses them now.
+void Master::note_silence(const Peer &peer, const wire::LinkReport &report) {
+    const LinkBook::Link *link = links_.find(peer.id, report.other);
+    if (report.fault != wire::PathFault::silent || !peer.member || !link || !is_unrelayed_tcp(*link)) return;
+    if (auto &freeze = groups_.at(peer.group).freeze) freeze->silent.insert(std::minmax(peer.id, report.other));
+}
+
+/// Their link fell silent or drops large packets, and the cause can be a tunnel at one of them. Each of its other links would
+/// cost a further timeout, so the links of both are made again with a proof.
 void Master::prove_links(Peer &a, Peer &b) {
-    if (a.proves_links || b.proves_links) return;
     a.proves_links = b.proves_links = true;
-    const auto group = groups_.find(a.group);
-    const bool is_frozen = group != groups_.end() && group->second.freeze;
-    for (const Peer *end : {&a, &b}) {
+    for (const auto &[end, partner] : {std::pair(&a, &b), std::pair(&b, &a)}) {
         for (const PeerId other : links_.linked_to(end->id)) {
-            const LinkBook::Link &link = *links_.find(end->id, other);
-            if (link.way == wire::Way::direct && (is_frozen || !end->member || !member(other)))
-                open_link(links_.open(end->id, other, link.dialler));
+            if (other == partner->id || !is_unrelayed_tcp(*links_.find(end->id, other))) continue;
+            if (end->member && member(other))
+                renew_link(end->id, other);
+            else
+                open_link(links_.open(end->id, other, end->id));
         }
     }
 }
