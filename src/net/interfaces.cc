@@ -38,6 +38,12 @@ bool has(const ifaddrs &entry, const IpAddress &ip) {
     return std::memcmp(&v4.sin_addr, ip.octets.data(), 4) == 0;
 }
 
+/// The kernel sets IFF_RUNNING up to a second after the carrier, and a program can start sooner.
+bool has_carrier(const ifaddrs &entry) {
+    constexpr unsigned kLowerUp = 1U << 16U;  // IFF_LOWER_UP of <linux/if.h>, which clashes with <net/if.h>
+    return (entry.ifa_flags & (IFF_RUNNING | kLowerUp)) != 0;
+}
+
 }  // namespace
 
 std::uint32_t interface_of(const IpAddress &ip) {
@@ -57,7 +63,7 @@ std::vector<OwnNetwork> own_networks() {
     std::vector<OwnNetwork> found;
     const Interfaces all = interfaces();
     for (const ifaddrs *entry = all.get(); entry; entry = entry->ifa_next) {
-        if (!entry->ifa_addr || (entry->ifa_flags & IFF_RUNNING) == 0) continue;
+        if (!entry->ifa_addr || !has_carrier(*entry)) continue;
         const bool v6 = entry->ifa_addr->sa_family == AF_INET6;
         if (!v6 && entry->ifa_addr->sa_family != AF_INET) continue;
         const auto read = [v6](const sockaddr *address) {
@@ -101,7 +107,7 @@ IpAddress all_addresses() {
     bool v4 = false, v6 = false;
     const Interfaces all = interfaces();
     for (const ifaddrs *entry = all.get(); entry; entry = entry->ifa_next) {
-        const bool usable = (entry->ifa_flags & IFF_LOOPBACK) == 0 && (entry->ifa_flags & IFF_RUNNING) != 0;
+        const bool usable = (entry->ifa_flags & IFF_LOOPBACK) == 0 && has_carrier(*entry);
         if (!entry->ifa_addr || !usable) continue;
         v4 |= entry->ifa_addr->sa_family == AF_INET;
         v6 |= entry->ifa_addr->sa_family == AF_INET6;
