@@ -374,14 +374,11 @@ void Runtime::fail_call(CallId id, const Error &error) {
 /// Effects can cause further inputs, for example a link that fails at once. These wait until the effects of the first are
 /// executed.
 void Runtime::feed(PeerInput input) {
-    inputs_.push_back(std::move(input));
-    if (feeding_) return;
+    if (feeding_) return inputs_.push_back(std::move(input));
     feeding_ = true;
-    while (!inputs_.empty()) {
-        const PeerInput next = std::move(inputs_.front());
-        inputs_.pop_front();
+    for (;; inputs_.pop_front()) {
         effects_.clear();
-        peer_.step(monotonic_now(), next, effects_);
+        peer_.step(monotonic_now(), input, effects_);
         PeerEffects effects;
         effects.swap(effects_);
         for (std::size_t i = 0; i < effects.size(); ++i) {
@@ -390,6 +387,8 @@ void Runtime::feed(PeerInput input) {
             if (const auto beat = peer_.spare_heartbeat()) send_to_master(*beat);
         }
         effects.swap(effects_);  // reuses its memory
+        if (inputs_.empty()) break;
+        input = std::move(inputs_.front());
     }
     feeding_ = false;
     master_.flush();

@@ -32,6 +32,27 @@ TEST(RangeSet, AgreesWithAComparisonOfAllRanges) {
     EXPECT_LT(overlaps, 19'000);
 }
 
+TEST(BuffersInUse, AgreesWithAComparisonOfAllOperations) {
+    std::mt19937 random(2);  // NOLINT(cert-msc*)
+    const std::vector<std::byte> memory(64);
+    const auto any = [&] { return ConstBufferView(&memory[random() % 8 * 8], random() % 3 * 4); };
+    BuffersInUse in_use;
+    std::vector<BuffersInUse::Buffers> all;
+    for (int i = 0; i < 20'000; ++i) {
+        const BuffersInUse::Buffers next{{any(), {}}, {any(), {}}};
+        const auto conflicts = [&](const BuffersInUse::Buffers &other) {
+            return other.written[0].overlaps(next.read[0]) || other.written[0].overlaps(next.written[0]) ||
+                   other.read[0].overlaps(next.written[0]);
+        };
+        ASSERT_EQ(in_use.conflicts(next), std::ranges::any_of(all, conflicts)) << i;
+        in_use.add(all.emplace_back(next));
+        for (const std::size_t left = random() % 5; all.size() > left; all.pop_back()) {
+            std::swap(all[random() % all.size()], all.back());
+            in_use.remove(all.back());
+        }
+    }
+}
+
 struct Sleeper final : Producer {
     bool produce(Link & /*link*/, OutFrame & /*frame*/) override { return false; }
     bool falls_asleep() override { return true; }

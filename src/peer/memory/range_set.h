@@ -6,6 +6,7 @@
 #include <bit>
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <tuple>
 
 #include "peer/memory/buffer_view.h"
@@ -53,12 +54,27 @@ public:
         std::array<ConstBufferView, 2> read, written;
     };
 
-    void add(const Buffers &buffers) { change(buffers, &RangeSet::add); }
-    void remove(const Buffers &buffers) { change(buffers, &RangeSet::remove); }
+    void add(const Buffers &buffers) {
+        if (latest_) change(*latest_, &RangeSet::add);
+        latest_ = buffers;
+    }
+    void remove(const Buffers &buffers) {
+        const auto is_same = [](ConstBufferView a, ConstBufferView b) {
+            return a.address() == b.address() && a.bytes() == b.bytes();
+        };
+        if (latest_ && std::ranges::equal(latest_->read, buffers.read, is_same) &&
+            std::ranges::equal(latest_->written, buffers.written, is_same))
+            return latest_.reset();
+        change(buffers, &RangeSet::remove);
+    }
     /// True if one side writes memory that the other one reads or writes.
     bool conflicts(const Buffers &buffers) const {
-        const auto is_written = [this](ConstBufferView range) { return written_.overlaps(range); };
-        const auto is_used = [&](ConstBufferView range) { return is_written(range) || read_.overlaps(range); };
+        const Buffers latest = latest_.value_or(Buffers{});
+        const auto is_in = [](ConstBufferView range, const RangeSet &set, const auto &two) {
+            return set.overlaps(range) || range.overlaps(two[0]) || range.overlaps(two[1]);
+        };
+        const auto is_written = [&](ConstBufferView range) { return is_in(range, written_, latest.written); };
+        const auto is_used = [&](ConstBufferView range) { return is_written(range) || is_in(range, read_, latest.read); };
         return std::ranges::any_of(buffers.read, is_written) || std::ranges::any_of(buffers.written, is_used);
     }
 
@@ -71,6 +87,7 @@ private:
     }
 
     RangeSet read_, written_;
+    std::optional<Buffers> latest_;  ///< not in the sets, so that a single operation allocates nothing
 };
 
 }  // namespace pccl::peer

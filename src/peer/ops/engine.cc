@@ -21,20 +21,11 @@ using wire::FrameKind;
 
 namespace {
 
-/// The limit of an encoded OperationSpec.
-constexpr std::size_t kMaxOpeningBytes = 64;
 /// In a larger group, the next frame arrives long after a thread could sleep and wake up. On one host, threads that stay awake
 /// take the cores from the member whose turn it is.
 constexpr std::size_t kMostAwake = 24;
 /// Links that operations lack are requested again at this interval: the master can have been away.
 constexpr Duration kRequestInterval = std::chrono::seconds(1);
-
-wire::Bytes encode(const OperationSpec &spec) {
-    wire::Bytes bytes;
-    wire::Writer write(bytes);
-    write(spec);
-    return bytes;
-}
 
 std::string described(const OpId &id, const OperationSpec &spec) {
     return std::string(op::name_of(spec.collective)) + " with tag " + std::to_string(id.tag.value);

@@ -9,10 +9,16 @@
 
 namespace pccl::peer {
 
-std::uint64_t hash_of(const op::OperationSpec &spec) {
+wire::Bytes encode(const op::OperationSpec &spec) {
     wire::Bytes bytes;
+    bytes.reserve(kMaxOpeningBytes);
     wire::Writer write(bytes);
     write(spec);
+    return bytes;
+}
+
+std::uint64_t hash_of(const op::OperationSpec &spec) {
+    const wire::Bytes bytes = encode(spec);
     return kernel::checksum(bytes.data(), bytes.size());
 }
 

@@ -70,6 +70,10 @@ private:
     std::size_t eager_bytes_ = 0;
 };
 
+/// The limit of an encoded OperationSpec.
+inline constexpr std::size_t kMaxOpeningBytes = 64;
+wire::Bytes encode(const op::OperationSpec &spec);
+
 /// The hash by which members notice that their specifications differ.
 std::uint64_t hash_of(const op::OperationSpec &spec);
 
