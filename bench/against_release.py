@@ -60,6 +60,18 @@ def is_slower(ratios: Sequence[float]) -> bool:
     return statistics.median(ratios) > TOLERANCE and sum(ratio <= 1 for ratio in ratios) <= len(ratios) // 9
 
 
+def compare(name: str, figure: Figure, builds: list[pathlib.Path], pairs: int) -> list[float]:
+    """Prints a row, and returns the ratio of each pair."""
+    times: dict[pathlib.Path, list[float]] = {build: [] for build in builds}
+    for pair in range(pairs):
+        for build in builds[:: 1 if pair % 2 else -1]:
+            times[build].append(figure(build))
+    ratios = [now / then for now, then in zip(*times.values(), strict=True)]
+    medians = "".join(f"{1e3 * statistics.median(each):10.3g}" for each in times.values())
+    print(f"{name:32}{medians}{statistics.median(ratios):7.2f}  {min(ratios):.2f} to {max(ratios):.2f}", flush=True)
+    return ratios
+
+
 def latest_release() -> str:
     """The first row of the changelog's table of releases."""
     return str(re.findall(r"^\|.*\| ([0-9a-f]{7}) \|$", (ROOT / "CHANGELOG.md").read_text(), re.M)[0])
@@ -96,14 +108,9 @@ def main() -> int:
     for name, figure in FIGURES.items():
         if options.only not in name:
             continue
-        times: dict[pathlib.Path, list[float]] = {build: [] for build in builds}
-        for pair in range(options.pairs):
-            for build in builds[:: 1 if pair % 2 else -1]:
-                times[build].append(figure(build))
-        ratios = [now / then for now, then in zip(*times.values(), strict=True)]
-        slower += [name] if is_slower(ratios) else []
-        medians = "".join(f"{1e3 * statistics.median(each):10.3g}" for each in times.values())
-        print(f"{name:32}{medians}{statistics.median(ratios):7.2f}  {min(ratios):.2f} to {max(ratios):.2f}", flush=True)
+        # Among several figures, noise makes one look slower too often. So a second series must agree.
+        if all(is_slower(compare(name, figure, builds, options.pairs)) for _ in range(2)):
+            slower.append(name)
     print("slower than the release: " + "; ".join(slower) if slower else "no figure is slower beyond the noise")
     return 1 if slower else 0
 
