@@ -31,6 +31,7 @@ public:
     Received receive(const wire::FrameHeader &header, std::byte *payload, const Buffer &keep) override;
     Source source(PeerId to, const wire::FrameHeader &sent) const override;
     bool produce(Link &link, OutFrame &frame) override;
+    std::size_t links_on_uplink() const override { return ring_.size() - 1; }
     bool finished() const override { return left_ == 0; }
     std::vector<PeerId> waits_for() const override;
     void posted_at(Link &link) override;
