@@ -3,7 +3,7 @@
 
   PYTHONPATH=build/python build/venv/bin/python bench/counts.py [NAME ...]
 
-Each measurement is a new process, which holds the master and the peers. Heartbeats are a second apart.
+Each measurement is a new process, which holds the master and two peers. Heartbeats are a second apart.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import numpy as np
 
 import pccl
 
-ROUNDS = 3
+ROUNDS, PEERS = 3, 2
 Work = Callable[[int, pccl.Communicator, int], None]  # the rank, its communicator, the count
 
 
@@ -46,35 +46,28 @@ def tags(rank: int, comm: pccl.Communicator, count: int) -> None:
         comm.barrier(tag)
 
 
-def groups(rank: int, comm: pccl.Communicator, count: int) -> None:
-    """Joining is the work."""
-
-
 COUNTS: dict[str, tuple[Work, int]] = {
     "tensors": (tensors, 65536),
     "operations": (operations, 65536),
     "tags": (tags, 262144),
-    "groups": (groups, 1000),
 }
 
 
 def measure(name: str, count: int) -> tuple[float, float, float]:
     """Seconds of the processor, megabytes, and the longest silence in seconds."""
-    peers = count if name == "groups" else 2
 
     def peer(rank: int) -> None:
-        comm = stack.enter_context(pccl.Communicator(master.join_string, peer_group=rank if name == "groups" else 0))
+        comm = stack.enter_context(pccl.Communicator(master.join_string))
         comm.connect()
-        while comm.get_attribute(pccl.Attribute.GLOBAL_WORLD_SIZE) < peers:
+        while comm.get_attribute(pccl.Attribute.GLOBAL_WORLD_SIZE) < PEERS:
             time.sleep(0.5)
             comm.update_topology()
         COUNTS[name][0](rank, comm, count)
 
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    with pccl.MasterNode("127.0.0.1:0") as master, contextlib.ExitStack() as stack, ThreadPoolExecutor(peers) as pool:
+    with pccl.MasterNode("127.0.0.1:0") as master, contextlib.ExitStack() as stack, ThreadPoolExecutor(PEERS) as pool:
         master.run()
         began, memory, silence = time.process_time(), resource.getrusage(resource.RUSAGE_SELF).ru_maxrss, 0.0
-        running = [pool.submit(peer, rank) for rank in range(peers)]
+        running = [pool.submit(peer, rank) for rank in range(PEERS)]
         while not all(each.done() for each in running):
             time.sleep(0.25)
             silence = max([silence, *(member["silent_s"] for member in master.status()["members"])])
