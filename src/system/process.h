@@ -47,7 +47,7 @@ void unbind_thread();
 void name_thread(const char *name);
 /// The processor time of the calling thread, where the system counts it finely. Otherwise the time that has passed.
 Duration thread_time();
-/// Of all threads.
+/// The processor time of all threads.
 Duration process_time();
 /// Threads that `body` starts take no signal.
 void without_signals(const std::function<void()> &body);

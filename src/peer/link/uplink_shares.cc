@@ -13,7 +13,7 @@ constexpr int kJudgedRoundTrips = 20;
 constexpr double kFarBelow = 0.3;
 constexpr int kWindowsPerDoubling = 8;
 constexpr std::size_t kMostSharedLanes = 16;
-/// Of an equal part. A connection that was held lower would need long to recover.
+/// A fraction of an equal part. A connection that was held lower would need long to recover.
 constexpr double kLeastPart = 0.6;
 
 std::uint64_t growth(std::uint64_t before, std::uint64_t after) { return after - std::min(after, before); }

@@ -72,7 +72,7 @@ struct Turns {
     std::array<Lag, kTurnsPerRound> lags{};
     std::array<Unsent, kTurnsPerRound> unsent{};
 
-    // Of the last turn.
+    // The last turn.
     Unsent sent;
     std::uint64_t launched_step = 0;
     Clock::Time launched_at, announced_at, arrived_at;
@@ -80,7 +80,7 @@ struct Turns {
     TurnVerdict verdict;  ///< the averager writes it
     Status landing;
 
-    // Of full rounds.
+    // Full rounds.
     Wish wish = Wish::none;                 ///< of the program's present call
     Wish granted = Wish::none;              ///< by the full round that is being made, or that no turn has followed yet
     std::uint64_t wish_step = 0;            ///< for which the last one was made
@@ -89,7 +89,7 @@ struct Turns {
     std::string offered, held,
         attachment;  ///< attachments: of this program, of the last full round, and of the model that it took
 
-    // Of admissions that a late program prevents.
+    // Admissions that a late program prevents.
     std::uint64_t admits_from = 0;  ///< a turn; equal at all members
     std::uint32_t prevented = 0;    ///< by this program
 
