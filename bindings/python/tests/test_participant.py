@@ -65,6 +65,28 @@ def test_outer_step_reaches_the_copy_of_an_optimizer(master):
     assert both(train) == [[(2, 2), (4, 4), (6, 6)]] * 2
 
 
+@pytest.mark.parametrize("loads_model", [True, False])
+def test_restart_after_the_end_keeps_the_final_model(master, loads_model):
+    def train(rank, weight=0.0, state=None):
+        model = torch.nn.ParameterList([torch.tensor([weight])])
+        settings = {"outer_optimizer": "sgd", "outer_lr": 1.0, "sync_every": 4, "min_peers": 1 if state else 2}
+        peer = pccl.torch.Participant(model, master=master, total_steps=6, **settings)
+        if state:
+            peer.load_state_dict(state)
+        with peer:
+            while not peer.done:
+                model[0].data += 1 + 2 * rank
+                peer.step()
+            peer.finish(keep_state=True)
+        return model[0].item(), peer.state_dict()
+
+    (weight, state), _ = both(train)
+    assert weight == 12
+    for _ in range(2):  # without the model, only this peer's steps of the last round are known
+        weight, state = train(0, weight if loads_model else -1.0, state)
+        assert weight == (12 if loads_model else 10)
+
+
 def follow_plateau(master, late, rank, total_steps):
     model, rates = torch.nn.Linear(1, 1), {}
     optimizer = torch.optim.SGD(model.parameters(), lr=1.0)

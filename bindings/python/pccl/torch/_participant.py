@@ -21,6 +21,7 @@ from .._errors import PCCLError
 from .._serving import _tell
 from . import _dormant, _entry, _schedule, _trained, _versions
 from ._data_place import DataPlace
+from ._final_model import FinalModel
 from ._island import Island
 from ._methods import DiLoCo, Local
 from ._model import ADDITIONS, Additions, reshard
@@ -136,6 +137,7 @@ class Participant:
         """The parts of a checkpoint that `join` applies."""
         self._published_at = -_PUBLISH_EVERY_S
         self._last_state: dict[str, Any] | None = None
+        self._final_model = FinalModel(self._role)
         self._schedules = Schedules(self._optimizers, self._schedulers.copy, self.total_steps)
         self._scheduled_at = 0
         """The step that the schedulers have, during a call of the method and at the end of `join`."""
@@ -204,6 +206,7 @@ class Participant:
             run_step = self.status.inner_steps
             self._record, self.stream = role.introduction()
             if run_step != self.steps:
+                self._final_model.forget()
                 _dormant.load(role, self._record.parts.get("dormant values", {}))
             batches = None if self.total_steps is None else self.total_steps * batches_per_step
             self._data.begin(self.stream, batches, batches_per_step, resumes=self.stream == saved.get("stream"))
@@ -247,6 +250,7 @@ class Participant:
             raise RuntimeError("this participant cannot step: it is not in a run. Call join first, or make a new participant")
         self._scheduled_at = self.steps + 1
         self._data.check_use()
+        self._final_model.forget()
         status = self.method.step()
         self.steps += 1
         self._warm_up.done += 1
@@ -324,6 +328,7 @@ class Participant:
         # Release 2.2.0 gave frozen tensors an outer state, with the values that they had at first.
         dormant = set(state.get("dormant", self._role.model.expected if state.get("covers_optimizers") else ()))
         self._role.is_dormant = dormant.__contains__
+        self._final_model.keep(state, self.total_steps)
         self.method.load_state_dict(state["method"])
         if self._own_outside():
             warnings.warn(
@@ -339,12 +344,13 @@ class Participant:
     def finish(self, *, keep_state: bool = False) -> None:
         """Averages the steps since the last outer step, and leaves the run. Peers that finish at the same step have the same
         model. With `keep_state`, `state_dict` returns the state before that average, from which a longer run continues as if
-        it had not ended."""
+        it had not ended. A program that loads the final model and then that state, and has no steps left, keeps that model."""
         if not self.in_run:
             return
         try:
             if not self.status.left:
-                if keep_state:  # the optimizer's own checkpoint will have its copies as they are after the average
+                if keep_state or self._final_model:
+                    # The optimizer's own checkpoint will have its copies as they are after the average.
                     self._last_state = self.state_dict() | {"iterates": [one.clone() for one in self._role.iterates.copies()]}
                 if self.total_steps is not None and self.steps >= max(self.total_steps, self._record.parts.get("length") or 0):
                     self._role.program.patience_s = _WAIT_AT_END_S
@@ -356,6 +362,9 @@ class Participant:
             self.leave()
             raise
         self._close(None)
+        self._final_model.restore()
+        if self._last_state:
+            self._last_state["final"] = self._final_model.sample()
 
     def leave(self) -> None:
         """Leaves the run at once, so that no peer waits for this one. Does nothing outside a run."""
@@ -395,13 +404,10 @@ class ForFramework:
         self._peer._schedules = Schedules(self._peer._optimizers, schedulers, self._peer.total_steps)
         self._peer._role.program.add("counters", Scope.RUN, counters)
 
-    def final_model(self, state: dict[str, Any]) -> list[tuple[torch.Tensor, torch.Tensor]]:
-        """Before `state` is loaded: the trained tensors with copies of them, if it is the last state of a finished run."""
-        if "iterates" not in state or state.get("steps") != self._peer.total_steps:  # only `finish` adds that key
-            return []
-        role = self._peer._role
-        tensors = [*(mirror.local for mirror in role.model.trained), *role.iterates.copies()]
-        return [(one, one.to("cpu", copy=True)) for one in tensors]
+    def load(self, state: dict[str, Any]) -> None:
+        """As `Participant.load_state_dict`, after the framework has loaded the model of the same checkpoint."""
+        self._peer._final_model.is_always_loaded = True
+        self._peer.load_state_dict(state)
 
     def share_early_stop(self) -> None:
         self._peer._stops_with_others = not isinstance(self._peer._entry, Island)

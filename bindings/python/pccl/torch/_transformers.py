@@ -21,7 +21,6 @@ from . import _transformers_private as private
 from . import _versions
 from ._callbacks import Callback
 from ._data_order import length_of
-from ._participant import Participant
 
 # Imported by name, because a type checker needs minutes to read Transformers.
 _transformers: Any = importlib.import_module("transformers")
@@ -69,7 +68,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             loader=parts.get("train_dataloader"),
             total_steps=state.max_steps,
         )
-        final_model = self._load(peer, checkpoint, args) if checkpoint else []
+        if checkpoint:
+            self._load(checkpoint, args)
         peer.join(state.global_step, batches_per_step=args.gradient_accumulation_steps)
         self._training = training = contextlib.ExitStack()
         training.callback(peer.leave)
@@ -84,11 +84,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._take_step(state)
         if peer.done:
             # Transformers makes one step even so. It must not change the run's final model.
-            peer.finish(keep_state=bool(final_model))
+            peer.finish()
             control.should_training_stop = True
-            if peer.status.world_size <= 1:  # the last round was made again, without the steps of the others
-                for tensor, values in final_model:
-                    tensor.copy_(values)
 
     def on_epoch_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         # Older releases of Accelerate do not tell a batch sampler the epoch.
@@ -186,15 +183,11 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
         return with_state
 
-    def _load(self, peer: Participant, checkpoint: str, args: Any) -> list[tuple[torch.Tensor, torch.Tensor]]:
-        """Returns `ForFramework.final_model`."""
-        if not os.path.exists(file := _file_in(checkpoint, args)):
+    def _load(self, checkpoint: str, args: Any) -> None:
+        if os.path.exists(file := _file_in(checkpoint, args)):
+            self._loop.load(torch.load(file, map_location="cpu", weights_only=True, mmap=True))
+        else:
             warnings.warn(f"the outer optimizer starts without momentum: the checkpoint has no {file}", stacklevel=2)
-            return []
-        state = torch.load(file, map_location="cpu", weights_only=True, mmap=True)
-        final_model = self._loop.final_model(state)
-        peer.load_state_dict(state)
-        return final_model
 
 
 def _file_in(checkpoint: str, args: Any) -> str:
