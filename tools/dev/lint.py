@@ -23,8 +23,8 @@ EXEMPT = pathlib.PurePath("tools/dev/lint_exempt.txt")
 PACKAGE = "bindings/python/pccl/"
 SUFFIXES = {".py": "python", ".pyi": "python", ".sh": "shell", ".c": "c", ".cc": "c", ".h": "c"}
 INCLUDED = re.compile(r'^#include "(.+)"$', re.MULTILINE)
-# clang-tidy matches its patterns against all headers of the libraries, which takes 15 to 60 s in every run. So the C++ files that
-# one of these expressions matches share a run. Only --deep finds an unused `using` or a missing #include in them.
+# clang-tidy needs several seconds for the headers of the libraries in every run. So the C++ files that one of these expressions
+# matches share a run. Only --deep finds an unused `using` or a missing #include in them.
 FAMILIES = (
     r"src/(peer|api)/.*",
     r"src/device/cuda/.*",
@@ -122,7 +122,7 @@ class Tidy:
     def run(self, main: str, files: list[str], only_analyzer: bool = False) -> str:
         headers = [header for name in files if (header := f"{name.rpartition('.')[0]}.h") in self.names]
         reported = "|".join(name.replace(".", "[.]") for name in files + headers)
-        tidy = [os.environ.get("CLANG_TIDY", "clang-tidy-14"), "--quiet", "--warnings-as-errors=*", "--config-file=.clang-tidy"]
+        tidy = [os.environ.get("CLANG_TIDY", "clang-tidy-22"), "--quiet", "--warnings-as-errors=*", "--config-file=.clang-tidy"]
         if only_analyzer:
             tidy.append("--checks=-bugprone-*,-cert-*,-concurrency-*,-misc-*,-modernize-*,-performance-*,-readability-*")
         elif is_test(files[0]):  # the analyzer needs minutes for the paths through GoogleTest's macros

@@ -20,6 +20,7 @@ constexpr std::size_t kPiecesOfLargeState = 16, kSmallestPiece = 4096;
 
 StatePieces OuterTrainer::pieces() const {
     std::vector<Region> regions;
+    regions.reserve(layout_.fragments.size());
     for (const Fragment &fragment : layout_.fragments) {
         regions.push_back({"pccl.fragment", state_.parameters + fragment.first,
                            state_.momentum ? state_.momentum + fragment.first : nullptr, fragment.count * sizeof(float)});

@@ -51,6 +51,7 @@ std::uint64_t expect_same_end(const pcclTrainerConfig_t &config, std::uint64_t s
     std::array<Program, kPeers> programs;
     TrainerSimulation simulation(seed, {}, std::chrono::milliseconds(1));
     std::vector<Process *> processes;
+    processes.reserve(kPeers);
     for (std::size_t i = 0; i < kPeers; ++i) {
         processes.push_back(&simulation.add(std::chrono::milliseconds(10 * i), [&, i](Process &process) {
             programs[i].live(config, process, static_cast<float>(i + 1));

@@ -91,6 +91,7 @@ std::uint64_t run(const pcclTrainerConfig_t &config, std::uint64_t seed, std::sp
                   std::size_t victim = kNobody, std::uint64_t after = 0) {
     TrainerSimulation simulation(seed, {}, milliseconds(1));
     std::vector<Process *> processes;
+    processes.reserve(programs.size());
     for (std::size_t i = 0; i < programs.size(); ++i) {
         processes.push_back(&simulation.add(programs[i].starts, [&, i](Process &process) {
             programs[i].outcome = programs[i].train(*programs[i].make(config, process), process, static_cast<float>(i + 1));
