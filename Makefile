@@ -11,6 +11,7 @@ SUITE = python3 tests/suite/run.py --build $(BUILD) --jobs $(TEST_JOBS) $(CTEST)
 ISOLATED = python3 tests/suite/isolate.py --if-permitted --
 PARTS_OF_DEPS = cmake/install-debian-packages.sh cmake/debian-packages.txt tools libraries
 COMPILE = cmake --build --preset release --parallel $(JOBS) --target
+CONFIGURE_AND_COMPILE = cmake --preset release && $(COMPILE)
 posix_tests = ^(Kill|Restart|StateFault|Repairs|Kinds/Repair|stress[.]churn|netlab[.]blame[.](dead_path|vanished|stopped|short_outage))
 quoted = $(subst ','\'',$(1))
 AGAIN = $(MAKE) --no-print-directory
@@ -32,8 +33,7 @@ deps: ## install missing Debian packages (as root, or with sudo)
 	@cmake/install-debian-packages.sh
 
 build: ## build the library, the tools and the tests into build/
-	cmake --preset release
-	cmake --build --preset release --parallel $(JOBS)
+	$(CONFIGURE_AND_COMPILE) all
 
 python: ## make the virtual environment in build/ that builds and tests the Python package
 	@bindings/python/venv.sh $(BUILD)/venv
@@ -59,8 +59,7 @@ _torch:
 	@bindings/python/venv.sh $(BUILD)/venv --only-with-torch
 
 _product:
-	cmake --preset release
-	$(COMPILE) pccl-python-host pccl-programs
+	$(CONFIGURE_AND_COMPILE) pccl-python-host pccl-programs
 
 test-rest: ## run the linters, and the tests that CI runs after `make test`: frameworks, the wheel, devices, routers, attacks
 	@tests/suite/phases.sh \
@@ -90,15 +89,13 @@ test-torch: deps python ## run PyTorch's own tests of process groups on PCCL, wi
 	bindings/python/tests/torch_releases.sh $(BUILD)
 
 test-frameworks: deps python ## test the callbacks with the oldest and the newest frameworks, and in TRL, sentence-transformers, timm and diffusers (downloads several GB)
-	cmake --preset release
-	$(COMPILE) pccl-master pccl-python
+	$(CONFIGURE_AND_COMPILE) pccl-master pccl-python
 	bindings/python/tests/framework_releases.sh $(BUILD)
 
 test-page: deps python ## test the status page with a browser and with Prometheus, which are installed if they are missing
 	@cmake/install-debian-packages.sh cmake/debian-packages-page.txt
 	$(BUILD)/venv/bin/pip install --quiet playwright grafana-foundation-sdk
-	cmake --preset release
-	cmake --build --preset release --parallel $(JOBS) --target pccl-master pccl-python
+	$(CONFIGURE_AND_COMPILE) pccl-master pccl-python
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python tests/status/page_test.py --build $(BUILD)
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python tests/status/training_pictures.py --build $(BUILD)
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python tests/status/prometheus_test.py --build $(BUILD)
@@ -147,8 +144,7 @@ windows macos: deps
 	cmake --install build-$@ --prefix build-$@/pccl
 
 test-windows: windows _torch ## under Wine: the unit tests, the programs, and ten minutes of training with peers of Linux, with kills and joins
-	cmake --preset release
-	$(COMPILE) pccl-python-host pccl-programs hello train
+	$(CONFIGURE_AND_COMPILE) pccl-python-host pccl-programs hello train
 	cmake --build --preset windows --parallel $(JOBS) --target pccl-unit-tests
 	python3 tests/ports/wine.py prepare
 	$(ISOLATED) sh -ec 'for part in units programs mixed; do python3 tests/ports/wine.py $$part; done'
@@ -160,32 +156,27 @@ test-posix: deps ## run the tests of faults and churn without shared memory, TCP
 
 test-ha: deps python ## kill, pause and replace the leader of three masters, with a real etcd of three nodes; ROUNDS=20 for 100 faults
 	@cmake/install-debian-packages.sh cmake/debian-packages-ha.txt
-	cmake --preset release
-	cmake --build --preset release --parallel $(JOBS) --target pccl-master pccl-python
+	$(CONFIGURE_AND_COMPILE) pccl-master pccl-python
 	$(BUILD)/venv/bin/python tests/stress/ha_test.py --build $(BUILD) --rounds $(or $(ROUNDS),1)
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python tests/stress/etcd_test.py --build $(BUILD) --etcd $(or $(ETCD),etcd)
 
 demo: ## train a model over four processes, kill one, start another, and plot the run in build/demo
 	@$(PARTS_OF_DEPS) data
-	cmake --preset release
-	$(COMPILE) pccl-master diloco
+	$(CONFIGURE_AND_COMPILE) pccl-master diloco
 	python3 examples/diloco/demo.py --build $(BUILD)
 
 demo-torch: deps python ## train a small GPT with PyTorch and compare with one process; DEMO="--fsdp" for islands
 	@cmake/install-debian-packages.sh cmake/debian-packages-demo-torch.txt
-	cmake --preset release
-	cmake --build --preset release --parallel $(JOBS) --target pccl-master pccl-python
+	$(CONFIGURE_AND_COMPILE) pccl-master pccl-python
 	$(BUILD)/venv/bin/python examples/diloco/demo_torch.py --build $(BUILD) $(DEMO)
 
 demo-finetune: deps python ## fine-tune SmolLM2 with Transformers at three peers, kill one and add one, and compare with one process; DEMO="--full --text FILE --model NAME"
 	@cmake/install-debian-packages.sh cmake/debian-packages-demo-torch.txt
-	cmake --preset release
-	cmake --build --preset release --parallel $(JOBS) --target pccl-python
+	$(CONFIGURE_AND_COMPILE) pccl-python
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python examples/finetune/demo.py --out $(BUILD)/demo-finetune $(DEMO)
 
 demo-experts: deps python ## train a decentralized diffusion model with five peers, kill two, and draw samples in build/demo-experts
-	cmake --preset release
-	$(COMPILE) pccl-python
+	$(CONFIGURE_AND_COMPILE) pccl-python
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python examples/experts/demo_experts.py --out $(BUILD)/demo-experts $(DEMO)
 
 experiments: deps python ## train with every method under many conditions, and write tables and plots to docs/training; about two hours, as root; EXPERIMENTS="--only language" for a part
@@ -235,14 +226,12 @@ mutations: deps ## apply each patch of tests/sim/mutations and tests/sim/trainer
 
 docs: deps python ## build the documentation in build/docs/site; fails on a warning or a broken link
 	@cmake/install-debian-packages.sh cmake/debian-packages-docs.txt
-	cmake --preset release
-	cmake --build --preset release --parallel $(JOBS) --target pccl-master pccl-perf pccl-status pccl-run pccl-doctor pccl-relay pccl-trace pccl-python
+	$(CONFIGURE_AND_COMPILE) pccl-master pccl-perf pccl-status pccl-run pccl-doctor pccl-relay pccl-trace pccl-python
 	@docs/venv.sh $(BUILD)/docs-venv
 	$(BUILD)/docs-venv/bin/python docs/build.py --build $(BUILD)
 
 bench-release: deps python ## compare the main figures with those of the last release, and fail if one is slower beyond the noise
-	cmake --preset release
-	$(COMPILE) pccl-perf pccl-master pccl-python
+	$(CONFIGURE_AND_COMPILE) pccl-perf pccl-master pccl-python
 	python3 bench/against_release.py --build $(BUILD)
 
 bench: deps python ## run the micro-benchmarks, and compare all-reduce with a bare ring and other libraries; BENCH="--full --gloo" for all
@@ -262,8 +251,7 @@ commits: ## check the messages of commits that are not in origin/main or main
 	python3 tools/dev/check_commits.py
 
 install: ## build the library and the tools, and install them into PREFIX (/usr/local)
-	cmake --preset release
-	$(COMPILE) pccl-installed
+	$(CONFIGURE_AND_COMPILE) pccl-installed
 	cmake --install $(BUILD) --prefix $(PREFIX)
 
 clean: ## remove all build folders
