@@ -286,6 +286,30 @@ def test_notice_of_pccl_run_ends_training(run, tmp_path, monkeypatch, kind):
     assert program.train() == 8 and program.participant.status.left
 
 
+def halve_in_each_epoch(number, folder, settings, steps, late):
+    def after(step, participant):
+        rates[step] = optimizer.param_groups[0]["lr"]
+        if late and step == 13:
+            late.set()
+        if late and (step == 13 or (number, step) == (1, 53)) and participant.status.world_size < 2:
+            until(lambda: pccl.read_status(settings["master"])["newcomers"])
+
+    program, rates = WithLightning(folder, settings, steps=80, save_every=0 if late else 4, after=after), {}
+    optimizer = torch.optim.SGD(program.net.parameters(), lr=RATE)
+    program.module.configure_optimizers = lambda: ([optimizer], [torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)])
+    assert number == 0 or late.wait(60)
+    program.train(steps[number])
+    return rates
+
+
+def test_schedule_of_epochs_follows_a_further_checkpoint(run, tmp_path):
+    with new_run() as first:
+        unbroken = halve_in_each_epoch(0, tmp_path, first.at, [None], None)
+    superseded, further = in_processes(2, halve_in_each_epoch, tmp_path, run.at, [12, 52], processes().Event())
+    assert 40 not in superseded and further[75] == unbroken[75]
+    assert superseded[75] in (unbroken[75], unbroken[65])
+
+
 def unfreeze_late(number, folder, settings, late):
     def wait_for_newcomer(step, participant):
         if number == 0 and step == 21:

@@ -8,6 +8,7 @@ import importlib.util
 import math
 import sys
 import warnings
+from fractions import Fraction
 from typing import Any
 
 from .._closing import keywords_of
@@ -72,6 +73,13 @@ def _advance(trainer: Any, scheduler: Any, steps: int) -> None:
     _schedule.advance(scheduler, steps, lambda: trainer.lightning_module.lr_scheduler_step(scheduler, None))
 
 
+def _advance_epochs(trainer: Any, first: int, last: int) -> None:
+    """Moves the schedulers that count epochs."""
+    for config in trainer.lr_scheduler_configs:
+        if config.interval == "epoch" and trainer.lightning_module.automatic_optimization:
+            _advance(trainer, config.scheduler, last // config.frequency - first // config.frequency)
+
+
 def _is_last_epoch(trainer: Any) -> bool:
     """StochasticWeightAveraging adds an epoch in which the model has its average, which must get no outer step."""
     added = any(map(private.adds_epoch, trainer.callbacks))
@@ -119,6 +127,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._loaded: list[dict[str, Any]] = []
         self._global_step = self._run_step = 0
         self._has_skipped = False
+        self._missed_epochs = Fraction()
         self._least: tuple[Any, Any] | None = None
         self._early_orders: list[DataOrder] = []
 
@@ -197,6 +206,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self._early_orders:
             self._loop.data.need_orders()
         self._has_skipped = False
+        self._missed_epochs = Fraction()
         batch = loop.epoch_loop.batch_progress.current.ready if loop.restarting else 0
         # At max_steps, Lightning counts the epoch as ended although it will continue after its last batch.
         has_ended = loop.epoch_progress.total.processed == loop.epoch_progress.total.started
@@ -235,6 +245,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if peer.steps != expected:
             self._skip_steps(trainer, expected, peer.steps)
             self._has_skipped = True
+            if not self._loop.is_planned and not peer.done:
+                self._miss_epochs(trainer, peer.steps - expected)
         if self._loop.is_planned and self._has_skipped:
             self._follow_epoch(trainer, peer.steps, peer.steps - expected)
         self._global_step, self._run_step = trainer.global_step, peer.steps
@@ -250,6 +262,13 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             if trainer.is_last_batch and counts_epochs:  # the loop of a slower peer cannot skip across the end of an epoch
                 self._synchronize(trainer)
             private.save_skipped(trainer, own_step)
+
+    def _miss_epochs(self, trainer: Any, skipped: int) -> None:
+        """The loop keeps its own epochs, and their schedulers make a step for each whole epoch of skipped steps."""
+        if trainer.num_training_batches != math.inf:
+            before = math.floor(self._missed_epochs)
+            self._missed_epochs += Fraction(skipped, _steps_of(trainer, trainer.current_epoch))
+            _advance_epochs(trainer, before, math.floor(self._missed_epochs))
 
     def _follow_epoch(self, trainer: Any, step: int, skipped: int) -> None:
         """Counts the batches of skipped steps as read, so that all peers validate at the same step of the run."""
@@ -315,9 +334,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._skip_steps(trainer, scheduled_at, step, counted_at=own_step)
         if counters and step != own_step:
             private.set_global_step(trainer, counters["global_step"] + (step - run["step"]) * _optimizer_steps(trainer))
-        for config in trainer.lr_scheduler_configs:
-            if config.interval == "epoch" and trainer.lightning_module.automatic_optimization:
-                _advance(trainer, config.scheduler, epoch // config.frequency - scheduled_epoch // config.frequency)
+        _advance_epochs(trainer, scheduled_epoch, epoch)
         in_all = step * _accumulation(trainer, epoch) if is_endless else epoch * trainer.num_training_batches + batch
         private.move_to(trainer, epoch, batch, in_all)
         return batch
