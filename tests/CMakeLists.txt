@@ -16,6 +16,9 @@ endif()
 # Test code takes longer to compile than to run, and the optimizer takes half of that time. The code under test stays optimized.
 function(pccl_optimize_less target)
   target_compile_options(${target} PRIVATE $<$<CONFIG:Release>:-O0>)
+  if(PCCL_SANITIZE)  # with -O0, the sanitizers would check every local variable
+    target_compile_options(${target} PRIVATE -Og -DXXH_NO_INLINE_HINTS=1)
+  endif()
 endfunction()
 
 # GoogleTest, JSON and the standard library are parsed once for all test programs.
