@@ -265,7 +265,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _miss_epochs(self, trainer: Any, skipped: int) -> None:
         """The loop keeps its own epochs, and their schedulers make a step for each whole epoch of skipped steps."""
-        if trainer.num_training_batches != math.inf:
+        if skipped > 0 and trainer.num_training_batches != math.inf:
             before = math.floor(self._missed_epochs)
             self._missed_epochs += Fraction(skipped, _steps_of(trainer, trainer.current_epoch))
             _advance_epochs(trainer, before, math.floor(self._missed_epochs))
