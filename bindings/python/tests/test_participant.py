@@ -67,24 +67,30 @@ def test_outer_step_reaches_the_copy_of_an_optimizer(master):
 
 @pytest.mark.parametrize("loads_model", [True, False])
 def test_restart_after_the_end_keeps_the_final_model(master, loads_model):
-    def train(rank, weight=0.0, state=None):
-        model = torch.nn.ParameterList([torch.tensor([weight])])
+    def train(rank, weights=None, state=None):
+        model, told = torch.nn.ParameterList([torch.zeros(20), torch.zeros(20)]), []
+        model[1].requires_grad_(False)
         settings = {"outer_optimizer": "sgd", "outer_lr": 1.0, "sync_every": 4, "min_peers": 1 if state else 2}
-        peer = pccl.torch.Participant(model, master=master, total_steps=6, **settings)
+        peer = pccl.torch.Participant(model, master=master, total_steps=10, **settings)
+        peer.method.register_parameters_hook(lambda: told.append([one[-1].item() for one in model]))
+        if weights and loads_model:
+            model.load_state_dict(weights, assign=True)
         if state:
             peer.load_state_dict(state)
         with peer:
             while not peer.done:
-                model[0].data += 1 + 2 * rank
+                for one in model.requires_grad_():
+                    one.data[-1] += 1 + 2 * rank
                 peer.step()
             peer.finish(keep_state=True)
-        return model[0].item(), peer.state_dict()
+        assert told[-1] == [one[-1].item() for one in model]
+        return told[-1], model.state_dict(), peer.state_dict()
 
-    (weight, state), _ = both(train)
-    assert weight == 12
+    (final, *saved), _ = both(train)
+    assert final[0] == 20
     for _ in range(2):  # without the model, only this peer's steps of the last round are known
-        weight, state = train(0, weight if loads_model else -1.0, state)
-        assert weight == (12 if loads_model else 10)
+        again, *saved = train(0, *saved)
+        assert again == (final if loads_model else [value - 2 for value in final])
 
 
 def follow_plateau(master, late, rank, total_steps):

@@ -364,7 +364,7 @@ class Participant:
         self._close(None)
         self._final_model.restore()
         if self._last_state:
-            self._last_state["final"] = self._final_model.sample()
+            self._last_state["final"] = self._final_model.checksums()
 
     def leave(self) -> None:
         """Leaves the run at once, so that no peer waits for this one. Does nothing outside a run."""
