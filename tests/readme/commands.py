@@ -79,6 +79,10 @@ def reaches_the_run(session, command):
     assert "no peer 3" in output, output
 
 
+def changes_the_run(session, command):
+    assert "done" in succeeds(session, f"{command} --yes")
+
+
 # The commands in the order in which they run. The last master is the one of the later commands.
 COMMANDS = {
     "pccl-master --cert": serves,
@@ -86,6 +90,7 @@ COMMANDS = {
     "pccl-master --listen": serves,
     "pccl-master --journal": serves,
     "pccl-master --advertise": serves,
+    "pccl-master --remove-stragglers-after": serves,
     "pccl-master": serves,
     "pccl-master token new": succeeds,
     "pccl-master token show": succeeds,
@@ -97,7 +102,8 @@ COMMANDS = {
     "pccl-run torchrun": runs_elsewhere,
     "pccl-run": runs_a_trainer,
     "pccl-relay": relays,
-    "pccl-ctl": reaches_the_run,
+    "pccl-ctl": changes_the_run,
+    "pccl-ctl --token-file admin.token drain": reaches_the_run,
     "pccl-master token revoke": names_a_token,
 }
 
@@ -132,7 +138,7 @@ class Session:
         for documented, here in self.names.items():
             command = command.replace(documented, here)
         command = re.sub(r"\b10\.0\.0\.(\d+)\b", r"127.0.1.\1", command)  # the pages' addresses belong to other machines
-        if command.startswith("pccl-master token"):
+        if command.startswith("pccl-master token") and "--journal" not in command:
             command += f" --port {self.port}"  # each test has a port of its own
         COMMANDS[row](self, command)
         print(f"{COMMANDS[row].__name__.replace('_', ' ')}: {command}", flush=True)
