@@ -129,6 +129,28 @@ def test_restart_after_the_end_keeps_the_final_model(run, tmp_path, method, sync
         assert train(number, WithTransformers, tmp_path, settings, options, 11)["weights"] == final["weights"]
 
 
+def test_restart_after_the_end_keeps_parameters_outside_the_module(run, tmp_path):
+    def train_with_gain(resume):
+        program, gain = WithTransformers(tmp_path, run.at, save_every=11), torch.nn.Parameter(torch.ones(1))
+        program.net.layers.register_forward_hook(lambda _module, _input, output: output * gain)
+        program.trainer.optimizer.param_groups[0]["params"].append(gain)
+        program.train(resume)
+        return gain.item()
+
+    final = train_with_gain(None)
+    assert final != 1 and train_with_gain(11) == pytest.approx(final)
+
+
+def test_lightning_keeps_a_final_model_without_checksums(run, tmp_path):
+    """Release 2.2.0 wrote none."""
+    options = {"save_every": 10, "options": {"max_steps": -1, "max_epochs": 1}}
+    final, _ = in_processes(2, train, WithLightning, tmp_path, {**run.at, "min_peers": 2}, options)
+    checkpoint = torch.load(file := tmp_path / "0/step=10.ckpt", weights_only=False)
+    del checkpoint["callbacks"]["pccl"]["processes"][0]["final"]
+    torch.save(checkpoint, file)
+    assert train(0, WithLightning, tmp_path, run.at, options, 10)["weights"] == final["weights"]
+
+
 def test_copies_of_one_checkpoint_get_different_batches(run, tmp_path):
     train(0, WithTransformers, tmp_path, run.at, {"save_every": 4})
     shutil.copytree(tmp_path / "0", tmp_path / "1")

@@ -93,6 +93,36 @@ def test_restart_after_the_end_keeps_the_final_model(master, loads_model):
         assert again == (final if loads_model else [value - 2 for value in final])
 
 
+def train_to_the_end(master, rank, saved=(), min_peers=2):
+    """Loads the pairs of a part and its state in their order. Returns the weight, the outer weight, and such pairs."""
+    model = torch.nn.ParameterList([torch.zeros(1)])
+    settings = {"outer_optimizer": "sgd", "outer_lr": 1.0, "sync_every": 4, "min_peers": min_peers}
+    peer = pccl.torch.Participant(model, master=master, total_steps=10, **settings)
+    parts = {"model": model, "peer": peer}
+    for name, state in saved:
+        parts[name].load_state_dict(state)
+    with peer:
+        while not peer.done:
+            model[0].data += 1 + 2 * rank
+            peer.step()
+        peer.finish(keep_state=True)
+    return model[0].item(), peer.method.outer_parameters()["0"].item(), [(name, parts[name].state_dict()) for name in parts]
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["model first", "model last"])
+def test_final_model_is_kept_in_any_order_of_loading(master, order):
+    (*final, saved), _ = both(lambda rank: train_to_the_end(master, rank))
+    *again, _ = train_to_the_end(master, 0, saved[::order], min_peers=1)
+    assert again == final == [20, 20]
+
+
+def test_peer_without_the_final_model_is_warned(master):
+    (*_, saved), _ = both(lambda rank: train_to_the_end(master, rank))
+    with pytest.warns(UserWarning, match="can end without the final model") as warned:
+        kept, _ = both(lambda rank: train_to_the_end(master, rank, () if rank else saved))
+    assert kept[0] == 20 and len(warned) == 1
+
+
 def follow_plateau(master, late, rank, total_steps):
     model, rates = torch.nn.Linear(1, 1), {}
     optimizer = torch.optim.SGD(model.parameters(), lr=1.0)

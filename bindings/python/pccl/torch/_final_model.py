@@ -14,7 +14,7 @@ from typing import Any
 import torch
 
 from ._encoding import bytes_of
-from ._model import Mirror
+from ._model import Mirror, Model
 from ._role import Role
 
 
@@ -23,12 +23,18 @@ def _checksum(mirror: Mirror) -> int:
     return zlib.crc32((ctypes.c_char * data.numel()).from_address(data.data_ptr()))  # NumPy is optional
 
 
+def _copy(tensor: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    return tensor, tensor.to("cpu", copy=True)
+
+
 class FinalModel:
     def __init__(self, role: Role) -> None:
         self._role = role
-        self._kept: list[tuple[torch.Tensor, torch.Tensor]] = []
+        self._final: dict[str, int] = {}
+        self._kept: dict[str, tuple[torch.Tensor, torch.Tensor]] = {}
+        self._iterates: list[tuple[torch.Tensor, torch.Tensor]] = []
         self.is_always_loaded = False
-        """A framework loads the model of the same checkpoint. Another program can rely on PCCL's state alone."""
+        """A framework loads the module of the same checkpoint. Another program can rely on PCCL's state alone."""
 
     def __bool__(self) -> bool:
         return bool(self._kept)
@@ -38,24 +44,42 @@ class FinalModel:
         return json.dumps({mirror.name: _checksum(mirror) for mirror in self._role.model.trained})
 
     def keep(self, state: dict[str, Any], total_steps: int | None) -> None:
-        """Before `state` is loaded: copies the model, if it is the final one of a run that has no steps left."""
-        self._kept = []
+        """Before `state` is loaded: copies the tensors that have the final values of a run without steps left."""
+        self.forget()
         if "iterates" not in state or total_steps is None or state["steps"] < total_steps:  # only `finish` adds that key
             return
-        model, final = self._role.model, json.loads(state.get("final", "{}"))
-        model.reshard()
+        self._final = json.loads(state.get("final", "{}"))
+        self.recognize()
+        if self.is_always_loaded and not self._kept:  # the state has no checksums, or those of other shards
+            model = self._fetched()
+            self._add([one for one in model.catalogue if self._is_trained(one) and one not in model.outside])
+
+    def recognize(self) -> None:
+        """A program can load its model before or after PCCL's state, and its file can lack some trained tensors."""
+        if missing := self._final.keys() - self._kept.keys():
+            catalogue = self._fetched().catalogue
+            self._add([one for one in catalogue if one.name in missing and _checksum(one) == self._final[one.name]])
+
+    def _is_trained(self, mirror: Mirror) -> bool:
+        return mirror.kind == "trained" or mirror.name in self._final  # some have thawed
+
+    def _fetched(self) -> Model:
+        self._role.model.reshard()
         self._role._fetch()
-        mirrors = [mirror for mirror in model.catalogue if mirror.kind == "trained" or mirror.name in final]  # some have thawed
-        if self.is_always_loaded or (final and final == {one.name: _checksum(one) for one in mirrors if one.name in final}):
-            tensors = [*(mirror.local for mirror in mirrors), *self._role.iterates.copies()]
-            self._kept = [(one, one.to("cpu", copy=True)) for one in tensors]
+        return self._role.model
+
+    def _add(self, mirrors: list[Mirror]) -> None:
+        if mirrors:
+            self._kept |= {mirror.name: _copy(mirror.local) for mirror in mirrors}
+            self._iterates = self._iterates or [_copy(one) for one in self._role.iterates.copies()]
 
     def forget(self) -> None:
-        self._kept = []
+        self._final, self._kept, self._iterates = {}, {}, []
 
     def restore(self) -> None:
-        for tensor, values in self._kept:
+        for tensor, values in (*self._kept.values(), *self._iterates):
             tensor.copy_(values)
         if self._kept:
+            self._role.restored = frozenset(self._kept)
             self._role._masters.tell()
         self.forget()

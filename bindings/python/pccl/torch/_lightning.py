@@ -200,7 +200,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._loop.follow(lambda: [config.scheduler for config in trainer.lr_scheduler_configs], lambda: self._counters(trainer))
         loaded, self._loaded = self._loaded, []
         if loaded:
-            peer.load_state_dict(loaded[trainer.global_rank % len(loaded)])
+            self._loop.load(loaded[trainer.global_rank % len(loaded)])
         step = loaded[0]["steps"] if loaded else trainer.global_step // per_step
         peer.join(step, batches_per_step=trainer.accumulate_grad_batches)
         if self._early_orders:

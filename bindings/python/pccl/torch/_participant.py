@@ -153,6 +153,7 @@ class Participant:
         program.add("step", Scope.RUN, lambda: me._scheduled_at)
         program.add("length", Scope.RUN, lambda: me.total_steps, lambda total: me._compare_length(total))
         program.add("schedule", Scope.RUN, lambda: me._schedules.save(), lambda run: me._take_schedule(run))
+        program.add("finished", Scope.RUN, lambda: bool(me._final_model), lambda finished: me._compare_end(finished))
         program.add("dormant values", Scope.RUN, lambda: _dormant.save(me._role))
         program.add("buffers", Scope.END, model.persistent_buffers)
         for name, save in {
@@ -179,6 +180,14 @@ class Participant:
                 stacklevel=5,
             )
 
+    def _compare_end(self, is_finished: bool) -> None:
+        if is_finished and not self._final_model and self.total_steps is not None and self.total_steps <= self.status.inner_steps:
+            warnings.warn(
+                "this peer can end without the final model: the run has finished already, and this peer has not loaded its last "
+                "checkpoint. Export the model of a peer that has loaded it",
+                stacklevel=5,
+            )
+
     def _take_schedule(self, run: dict[str, Any]) -> None:
         step = self._record.parts["step"]
         if self.status.inner_steps != self.steps and self._schedules.load(run, step):
@@ -195,6 +204,7 @@ class Participant:
             self._schedules.first = json.loads(saved["first_schedule"])
         elif self.steps:
             self._schedules.first["rates"] = []  # a schedule may have changed them
+        self._final_model.recognize()
         for copy, kept in zip(role.iterates.copies(), saved.get("iterates", []), strict=False):
             copy.copy_(kept)
         role.program.stream = saved.get("stream")

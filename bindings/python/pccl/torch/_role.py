@@ -87,6 +87,8 @@ class Role:
         )
         self.completes = False
         """A checkpoint may lack trained tensors, which then have the model's values."""
+        self.restored: frozenset[str] = frozenset()
+        """Tensors to which `FinalModel` has given the final values after the end. The library has other values for them."""
         self.is_dormant: Callable[[str], bool] = lambda name: False
         """Whether a frozen tensor that a checkpoint contains stays apart from the averages."""
         self._hooks = Hooks()
@@ -344,10 +346,10 @@ class Role:
         model, out = self.model, {}
         numbers = {name: number for number, name in enumerate(model.names())}
         for mirror in model.catalogue:
-            if mirror.name in numbers:
+            if mirror.name in numbers and mirror.name not in self.restored:
                 out[mirror.name] = tensor = torch.empty(mirror.memory.shape, dtype=torch.float32, device="cpu")
                 self.library.outer_parameters(numbers[mirror.name], view(tensor, mirror.name, writable=True))
-            elif mirror.name in model.expected or mirror.name in model.thawing:
+            elif mirror.name in numbers or mirror.name in model.expected or mirror.name in model.thawing:
                 out[mirror.name] = local_part(mirror.tensor).to("cpu", torch.float32, copy=True).contiguous()
         return out
 

@@ -92,9 +92,12 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if self.participant is not None and (epoch := private.present_epoch()) is not None:
             self._loop.data.note_epoch(epoch)
 
-    def on_pre_optimizer_step(self, args: Any, state: Any, control: Any, model: Any = None, **_: Any) -> None:
+    def on_pre_optimizer_step(self, args: Any, state: Any, control: Any, model: Any = None, **parts: Any) -> None:
         if self.participant is not None and not self.participant.in_run:
             model.zero_grad(set_to_none=True)
+            for group in getattr(parts.get("optimizer"), "param_groups", ()):  # it can have parameters outside the model
+                for parameter in group["params"]:
+                    parameter.grad = None
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         peer = self.participant
