@@ -308,7 +308,7 @@ def test_notice_of_pccl_run_ends_training(run, tmp_path, monkeypatch, kind):
     assert program.train() == 8 and program.participant.status.left
 
 
-def halve_in_each_epoch(number, folder, settings, steps, late):
+def halve_in_each_epoch(number, folder, settings, steps, late, options=None):
     def after(step, participant):
         rates[step] = optimizer.param_groups[0]["lr"]
         if late and step == 13:
@@ -316,7 +316,8 @@ def halve_in_each_epoch(number, folder, settings, steps, late):
         if late and (step == 13 or (number, step) == (1, 53)) and participant.status.world_size < 2:
             until(lambda: pccl.read_status(settings["master"])["newcomers"])
 
-    program, rates = WithLightning(folder, settings, steps=80, save_every=0 if late else 4, after=after), {}
+    options = {"save_every": 0 if late else 4, **(options or {})}
+    program, rates = WithLightning(folder, settings, steps=80, after=after, **options), {}
     optimizer = torch.optim.SGD(program.net.parameters(), lr=RATE)
     program.module.configure_optimizers = lambda: ([optimizer], [torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)])
     assert number == 0 or late.wait(60)
@@ -330,6 +331,23 @@ def test_schedule_of_epochs_follows_a_further_checkpoint(run, tmp_path):
     superseded, further = in_processes(2, halve_in_each_epoch, tmp_path, run.at, [12, 52], processes().Event())
     assert 40 not in superseded and further[75] == unbroken[75]
     assert superseded[75] in (unbroken[75], unbroken[65])
+
+
+def test_peer_that_has_skipped_steps_resumes_and_ends_with_the_run(run, tmp_path):
+    epochs = {"options": {"max_steps": -1, "max_epochs": 8}, "save_every": 4}
+    with new_run() as first:
+        unbroken = halve_in_each_epoch(0, tmp_path, first.at, [None], None, epochs)
+    for file in tmp_path.glob("step=*.ckpt"):
+        if file.stem not in ("step=12", "step=52"):
+            file.unlink()
+    in_processes(2, superseded_saves, tmp_path, run.at, processes().Event(), epochs)
+    with new_run() as again:
+        resumed = halve_in_each_epoch(0, tmp_path, again.at, [68], None, epochs)
+    assert max(resumed) == 80 and resumed[75] in (unbroken[75], unbroken[65])
+
+
+def superseded_saves(number, folder, settings, late, options):
+    halve_in_each_epoch(number, folder, settings, [12, 52], late, {**options, "save_every": 0 if number else 4})
 
 
 def unfreeze_late(number, folder, settings, late):

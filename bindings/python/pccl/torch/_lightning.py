@@ -140,10 +140,13 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self.participant is None:
             return {}
         own = self.participant.state_dict()
-        return {"processes": [own] if _entry.processes() == 1 else _state_bytes.gather(own)}
+        skipped = {"missed_epochs": str(self._missed_epochs)} if self._has_skipped else {}
+        return {"processes": [own] if _entry.processes() == 1 else _state_bytes.gather(own), **skipped}
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         self._loaded = state_dict["processes"]
+        self._has_skipped = "missed_epochs" in state_dict
+        self._missed_epochs = Fraction(state_dict.get("missed_epochs", 0))
 
     def setup(self, trainer: Any, pl_module: Any, stage: str) -> None:
         if stage == "fit":
@@ -205,14 +208,15 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         peer.join(step, batches_per_step=trainer.accumulate_grad_batches)
         if self._early_orders:
             self._loop.data.need_orders()
-        self._has_skipped = False
-        self._missed_epochs = Fraction()
         batch = loop.epoch_loop.batch_progress.current.ready if loop.restarting else 0
         # At max_steps, Lightning counts the epoch as ended although it will continue after its last batch.
         has_ended = loop.epoch_progress.total.processed == loop.epoch_progress.total.started
         is_cut = loaded and has_ended and 0 < batch < trainer.num_training_batches
         repeats_batch = loaded and batch == trainer.num_training_batches and not private.has_restart_stages(loop)
-        if peer.steps != step or is_cut or repeats_batch:
+        moves = peer.steps != step or is_cut or repeats_batch
+        if moves or not loaded:  # otherwise the loop continues in its own epoch, which can be behind the run's
+            self._has_skipped, self._missed_epochs = False, Fraction()
+        if moves:
             batch = self._move_to(trainer, step)
         self._global_step, self._run_step = trainer.global_step, peer.steps
         # Lightning has made its iterator already, and would repeat the first batches of an epoch that it resumes.
@@ -224,7 +228,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             peer.begin_epoch(epoch, batch, lambda: private.make_iterators(trainer))
         elif loaded:
             peer.begin_epoch(epoch, batch, lambda: None)
-        if self._is_over(trainer) and peer.steps != step:  # the run has ended as this peer joined
+        if self._is_over(trainer) and (peer.steps != step or self._has_skipped):  # the run has ended, and the loop has not
             self._stop(trainer)
 
     def on_train_batch_start(self, trainer: Any, pl_module: Any, *_: Any) -> None:
