@@ -18,6 +18,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 BATCH = 20
@@ -35,7 +36,7 @@ def run(*command, cwd=None):
 def copy_tree(tree):
     """Copies the sources of the programs. Files that did not change keep their time, so that little is rebuilt."""
     names = run("git", "ls-files", "CMakeLists.txt", "cmake", "include", "src", "tests/CMakeLists.txt", "tests/sim", "tests/suite", "tests/unit/*.h",
-                "tools/common/mix.h", "docs/reference/settings.md", cwd=ROOT).stdout.split()
+                "tools/common/mix.h", "tools/status", "docs/reference/settings.md", cwd=ROOT).stdout.split()
     for name in names:
         source, copy = ROOT / name, tree / name
         if not source.exists() or (copy.exists() and copy.read_bytes() == source.read_bytes()):
@@ -44,14 +45,18 @@ def copy_tree(tree):
         shutil.copyfile(source, copy)
 
 
+def configure(tree, out):
+    patches = "".join(patch.read_text() for folder, *_ in SETS for patch in (ROOT / folder).glob("*.patch"))
+    mutated = ";".join(str(tree.resolve() / name) for name in sorted(set(re.findall(r"^\+\+\+ b/(\S+\.cc)", patches, re.MULTILINE))))
+    done = run("cmake", "-S", str(tree), "-B", str(out), "-G", "Ninja", "-DCMAKE_BUILD_TYPE=Release", "-DPCCL_BUILD_TOOLS=OFF",
+               "-DPCCL_BUILD_PYTHON=OFF", f"-DPCCL_MUTATED_FILES={mutated}")
+    if done.returncode != 0:
+        sys.exit(done.stdout + done.stderr)
+
+
 def build(tree, out, program):
     if not (out / "build.ninja").exists():
-        patches = "".join(patch.read_text() for folder, *_ in SETS for patch in (ROOT / folder).glob("*.patch"))
-        mutated = ";".join(str(tree.resolve() / name) for name in sorted(set(re.findall(r"^\+\+\+ b/(\S+\.cc)", patches, re.MULTILINE))))
-        done = run("cmake", "-S", str(tree), "-B", str(out), "-G", "Ninja", "-DCMAKE_BUILD_TYPE=Release", "-DPCCL_BUILD_TOOLS=OFF",
-                   "-DPCCL_BUILD_PYTHON=OFF", f"-DPCCL_MUTATED_FILES={mutated}")
-        if done.returncode != 0:
-            sys.exit(done.stdout + done.stderr)
+        configure(tree, out)
     return run("ninja", "-C", str(out), program)
 
 
@@ -120,10 +125,14 @@ def main():
     arguments = argparse.ArgumentParser(description=__doc__.split("\n\n")[0])
     arguments.add_argument("--seeds", type=int, default=2000, help="seeds of each profile (default: 2000)")
     arguments.add_argument("--build", default=str(ROOT / "build-mutations"), help="scratch folder (default: build-mutations)")
-    arguments.add_argument("--check", action="store_true", help="only check that every patch applies to this tree")
+    arguments.add_argument("--check", action="store_true", help="only check that every patch applies, and that CMake accepts the copy")
     arguments.add_argument("names", nargs="*", help="names of patches without .patch (default: all)")
     options = arguments.parse_args()
     if options.check:
+        with tempfile.TemporaryDirectory() as folder:
+            copy_tree(tree := pathlib.Path(folder))
+            if any(tree.iterdir()):  # an unpacked archive has no list of its files
+                configure(tree, tree / "build")
         stale = [patch.stem for folder, *_ in SETS for patch in sorted((ROOT / folder).glob("*.patch")) if apply(patch, ROOT, "--dry-run").returncode]
         sys.exit(f"these patches no longer apply: {', '.join(stale)}. Adapt them to the present source" if stale else 0)
     survivors = 0
