@@ -95,7 +95,7 @@ def test_restart_after_the_end_keeps_the_final_model(master, loads_model):
 
 def train_to_the_end(master, rank, saved=(), min_peers=2):
     """Loads the pairs of a part and its state in their order. Returns the weight, the outer weight, and such pairs."""
-    model = torch.nn.ParameterList([torch.zeros(1)])
+    model = torch.nn.ParameterList([torch.zeros(1), torch.zeros(1)])  # the second never changes
     settings = {"outer_optimizer": "sgd", "outer_lr": 1.0, "sync_every": 4, "min_peers": min_peers}
     peer = pccl.torch.Participant(model, master=master, total_steps=10, **settings)
     parts = {"model": model, "peer": peer}
@@ -120,6 +120,13 @@ def test_peer_without_the_final_model_is_warned(master):
     (*_, saved), _ = both(lambda rank: train_to_the_end(master, rank))
     with pytest.warns(UserWarning, match="can end without the final model") as warned:
         kept, _ = both(lambda rank: train_to_the_end(master, rank, () if rank else saved))
+    assert kept[0] == 20 and len(warned) == 1
+
+
+def test_constant_tensor_does_not_count_as_the_final_model(master):
+    (*_, saved), _ = both(lambda rank: train_to_the_end(master, rank))
+    with pytest.warns(UserWarning, match="can end without the final model") as warned:
+        kept, _ = both(lambda rank: train_to_the_end(master, rank, saved[rank:]))
     assert kept[0] == 20 and len(warned) == 1
 
 

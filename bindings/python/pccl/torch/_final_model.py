@@ -39,6 +39,11 @@ class FinalModel:
     def __bool__(self) -> bool:
         return bool(self._kept)
 
+    @property
+    def is_whole(self) -> bool:
+        """One tensor is not enough, because its value may never have changed. A model's file need not have outside parameters."""
+        return bool(self) and self._final.keys() <= self._kept.keys() | {one.name for one in self._role.model.outside}
+
     def checksums(self) -> str:
         """The text by which `keep` recognizes the model."""
         return json.dumps({mirror.name: _checksum(mirror) for mirror in self._role.model.trained})
@@ -50,18 +55,16 @@ class FinalModel:
             return
         self._final = json.loads(state.get("final", "{}"))
         self.recognize()
-        if self.is_always_loaded and not self._kept:  # the state has no checksums, or those of other shards
+        if self.is_always_loaded and not self._kept:  # the state has no checksums, or those of another precision
             model = self._fetched()
-            self._add([one for one in model.catalogue if self._is_trained(one) and one not in model.outside])
+            trained = [one for one in model.catalogue if one.kind == "trained" or one.name in self._final]  # some have thawed
+            self._add([one for one in trained if one not in model.outside])
 
     def recognize(self) -> None:
         """A program can load its model before or after PCCL's state, and its file can lack some trained tensors."""
         if missing := self._final.keys() - self._kept.keys():
             catalogue = self._fetched().catalogue
             self._add([one for one in catalogue if one.name in missing and _checksum(one) == self._final[one.name]])
-
-    def _is_trained(self, mirror: Mirror) -> bool:
-        return mirror.kind == "trained" or mirror.name in self._final  # some have thawed
 
     def _fetched(self) -> Model:
         self._role.model.reshard()

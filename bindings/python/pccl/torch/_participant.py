@@ -181,7 +181,8 @@ class Participant:
             )
 
     def _compare_end(self, is_finished: bool) -> None:
-        if is_finished and not self._final_model and self.total_steps is not None and self.total_steps <= self.status.inner_steps:
+        has_no_steps = self.total_steps is not None and self.total_steps <= self.status.inner_steps
+        if is_finished and has_no_steps and not self._final_model.is_whole:
             warnings.warn(
                 "this peer can end without the final model: the run has finished already, and this peer has not loaded its last "
                 "checkpoint. Export the model of a peer that has loaded it",
