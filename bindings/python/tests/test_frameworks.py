@@ -325,6 +325,15 @@ def halve_in_each_epoch(number, folder, settings, steps, late, options=None):
     return rates
 
 
+def test_schedule_of_epochs_continues_after_a_resume(tmp_path):
+    rates = {}
+    for step in (None, 50, 52):
+        with new_run() as run:
+            rates[step] = halve_in_each_epoch(0, tmp_path, run.at, [step], None, {"save_every": 0 if step else 2})
+    for step in (50, 52):
+        assert rates[step] == {later: rate for later, rate in rates[None].items() if later > step}
+
+
 def test_schedule_of_epochs_follows_a_further_checkpoint(run, tmp_path):
     with new_run() as first:
         unbroken = halve_in_each_epoch(0, tmp_path, first.at, [None], None)

@@ -218,6 +218,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._has_skipped, self._missed_epochs = False, Fraction()
         if moves:
             batch = self._move_to(trainer, step)
+        if loaded and not private.has_restart_stages(loop):
+            private.resume_epoch(trainer)
         self._global_step, self._run_step = trainer.global_step, peer.steps
         # Lightning has made its iterator already, and would repeat the first batches of an epoch that it resumes.
         epoch, batch = loop.epoch_progress.current.processed, batch if batch < trainer.num_training_batches else 0

@@ -74,6 +74,16 @@ def has_restart_stages(loop: Any) -> bool:
     return hasattr(loop, "reset_restart_stage")
 
 
+def resume_epoch(trainer: Any) -> None:
+    """Makes Lightning 2.4 end a resumed epoch like any other, with its validation and one step of its schedulers."""
+    progress = trainer.fit_loop.epoch_loop.batch_progress
+    if progress.is_last_batch:
+        return
+    if progress.current.completed < progress.current.processed:  # the loader continues after the batch of the checkpoint
+        progress.increment_completed()
+    trainer.fit_loop._restarting = False  # otherwise the schedulers make a second step
+
+
 def adds_epoch(callback: Any) -> bool:
     return bool(getattr(callback, "_model_contains_batch_norm", False))
 
