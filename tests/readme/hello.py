@@ -41,8 +41,12 @@ class Trainer:
             raise SystemExit(f"no step among {peers} peers within {LIMIT_S} s")
 
     def await_success(self):
-        status = self.process.wait(LIMIT_S)
-        self.reader.join(LIMIT_S)
+        """The limit is for a trainer that makes no step: with a sanitizer, all steps together take longer."""
+        made = 0
+        while self.reader.is_alive() and made < len(self.steps):
+            made = len(self.steps)
+            self.reader.join(LIMIT_S)
+        status = self.process.wait(1 if self.reader.is_alive() else LIMIT_S)
         if status != 0:
             raise SystemExit(f"a trainer ended with {status}: {self.process.stderr.read()}")
 
