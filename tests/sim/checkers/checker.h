@@ -56,7 +56,8 @@ std::unique_ptr<Checker> check_islands(Verdict &verdict);
 /// Two members that have received the same change of their graph are neighbours of each other or neither is. Neighbours are
 /// members of the group. The numbers of changes only grow.
 std::unique_ptr<Checker> check_graphs(Verdict &verdict);
-/// No two operations of a member have the same name, and a member never holds counters of more than `most` tags.
+/// No two operations of a member have the same name, and a member never holds counters of more than `most` tags, unless it
+/// has called as many reduces within two heartbeats.
 std::unique_ptr<Checker> check_tags(Verdict &verdict, std::size_t most);
 /// Callers that follow the rules of the interface never receive an error that blames them.
 std::unique_ptr<Checker> check_legality(Verdict &verdict);

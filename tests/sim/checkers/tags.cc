@@ -1,3 +1,5 @@
+#include <algorithm>
+#include <deque>
 #include <set>
 
 #include "checker.h"
@@ -17,14 +19,24 @@ public:
         }
     }
 
+    /// A member reports new tags with its next heartbeat, and the round follows that.
+    void on_call(const Node &node, const CallInfo &call) override {
+        if (call.kind != CallKind::reduce) return;
+        auto &recent = recent_calls_[node.index];
+        recent.push_back(call.since);
+        while (recent.front() + 2 * protocol::MasterOptions().heartbeat_interval < call.since)
+            recent.pop_front();
+    }
+
     void on_complete(const Node &node, const CallInfo &, const protocol::Complete &) override {
-        require(node.peer->tags_known() <= most_,
+        require(node.peer->tags_known() <= std::max(most_, recent_calls_[node.index].size()),
                 node.name + " holds counters of " + std::to_string(node.peer->tags_known()) + " tags");
     }
 
 private:
     std::size_t most_;
     std::map<std::pair<std::size_t, PeerId>, std::set<OpId>> started_;
+    std::map<std::size_t, std::deque<Time>> recent_calls_;
 };
 
 }  // namespace
