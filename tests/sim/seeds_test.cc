@@ -46,10 +46,9 @@ INSTANTIATE_TEST_SUITE_P(Profiles, Seeds, testing::ValuesIn(all_profiles()),
                          [](const auto &test) { return std::string(test.param->name); });
 
 TEST(Simulator, PermitsManyNewTagsBetweenTwoHeartbeats) {
-    const auto islands =
-        std::ranges::find_if(profiles(), [](const auto &profile) { return std::string(profile.name) == "islands"; });
-    ASSERT_NE(islands, profiles().end());
-    EXPECT_TRUE(run({&*islands, 11154, 0, nullptr, {}}).violations.empty());
+    const Profile *islands = find_profile("islands");
+    ASSERT_NE(islands, nullptr);
+    EXPECT_TRUE(run({islands, 11154, 0, nullptr, {}}).violations.empty());
 }
 
 TEST(Simulator, RepeatsARunFromItsSeed) {
