@@ -152,7 +152,7 @@ def test_data_set_keeps_its_attributes_and_can_go_to_a_worker():
     assert not hasattr(loader.dataset, "__len__") and list(pickle.loads(pickle.dumps(loader.dataset))) == list(loader.dataset)
 
 
-def resumed_batches(vary_data, step, generator, saved):
+def resumed_batches(vary_data, step, generator, saved, leaves=False):
     torch.manual_seed(bool(saved))
     loader, seen, state = data.DataLoader(range(10), 2, shuffle=True, generator=generator), [], None
     source = loader.batch_sampler
@@ -164,6 +164,8 @@ def resumed_batches(vary_data, step, generator, saved):
         for batch in peer.batches():
             seen.append((batch.tolist(), torch.rand(()).item()))
             peer.step()
+            if leaves and peer.steps == step:
+                peer.leave()
             state = peer.state_dict() if peer.steps == step else state
     return seen, state
 
@@ -174,3 +176,10 @@ def resumed_batches(vary_data, step, generator, saved):
 def test_resumed_loop_continues_its_epoch(vary_data, step, make_generator):
     unbroken, state = resumed_batches(vary_data, step, make_generator(), None)
     assert resumed_batches(vary_data, step, make_generator(), state)[0] == unbroken[step:]
+
+
+@pytest.mark.parametrize("vary_data", [True, False])
+def test_state_after_leaving_continues_the_epoch(vary_data):
+    unbroken, _ = resumed_batches(vary_data, 7, None, None)
+    _, state = resumed_batches(vary_data, 7, None, None, leaves=True)
+    assert resumed_batches(vary_data, 7, None, state)[0] == unbroken[7:]

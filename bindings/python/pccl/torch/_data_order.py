@@ -256,6 +256,8 @@ class DataOrder:
         self._loader = loader = getattr(loader, "base_dataloader", loader)  # Accelerate's wrapper
         self.turn: _Turn | None = None
         self._states: list[torch.Tensor] = []
+        self._last_state: dict[str, Any] = {}
+        """For a checkpoint after `close`, such as one after an exception or a notice."""
         if not isinstance(loader, DataLoader):
             if stream:
                 warn_of_same_data(f"the order of a {type(loader).__name__} cannot be changed")
@@ -333,7 +335,7 @@ class DataOrder:
 
     def state_dict(self) -> dict[str, Any]:
         if not isinstance(self.turn, _SamplerTurn):
-            return {}
+            return self._last_state
         return {"drawn": self.turn.drawn, "present": self.turn.exchange([])}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
@@ -349,6 +351,7 @@ class DataOrder:
             self.turn.exchange(self._states)
 
     def close(self) -> None:
+        self._last_state = self.state_dict()
         if isinstance(self.turn, _SamplerTurn) and self.turn.private:
             self._loader.generator, self.turn.private = None, []
         if self.turn is not None:
