@@ -151,6 +151,22 @@ def test_lightning_keeps_a_final_model_without_checksums(run, tmp_path):
     assert train(0, WithLightning, tmp_path, run.at, options, 10)["weights"] == final["weights"]
 
 
+class WithIdleParameter(WithLightning):
+    def prepare(self):
+        self.net.idle = torch.nn.Parameter(torch.ones(1))
+        super().prepare()
+
+
+def test_final_model_is_kept_from_a_file_of_16_bits(run, tmp_path):
+    options = {"save_every": 10, "options": {"max_steps": -1, "max_epochs": 1}}
+    final, _ = in_processes(2, train, WithIdleParameter, tmp_path, {**run.at, "min_peers": 2}, options)
+    checkpoint = torch.load(file := tmp_path / "0/step=10.ckpt", weights_only=False)
+    for dtype in (torch.float16, torch.bfloat16):
+        torch.save(checkpoint | {"state_dict": {name: one.to(dtype) for name, one in checkpoint["state_dict"].items()}}, file)
+        rounded = [torch.tensor(one).to(dtype).tolist() for one in final["weights"]]
+        assert train(0, WithIdleParameter, tmp_path, run.at, options, 10)["weights"] == rounded
+
+
 def test_copies_of_one_checkpoint_get_different_batches(run, tmp_path):
     train(0, WithTransformers, tmp_path, run.at, {"save_every": 4})
     shutil.copytree(tmp_path / "0", tmp_path / "1")

@@ -1,5 +1,7 @@
 """A participant averages what the optimizers train, and a newcomer takes its schedule from the run."""
 
+import copy
+import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -114,6 +116,28 @@ def test_final_model_is_kept_in_any_order_of_loading(master, order):
     (*final, saved), _ = both(lambda rank: train_to_the_end(master, rank))
     *again, _ = train_to_the_end(master, 0, saved[::order], min_peers=1)
     assert again == final == [20, 20]
+
+
+def test_final_iterates_are_kept_in_any_order_of_loading(master):
+    def train(rank, saved=(), min_peers=2):
+        model = torch.nn.ParameterList([torch.zeros(1)])
+        optimizer = WithIterate(model.parameters())
+        settings = {"outer_optimizer": "sgd", "outer_lr": 1.0, "sync_every": 4, "min_peers": min_peers}
+        peer = pccl.torch.Participant(model, optimizer=optimizer, master=master, total_steps=10, **settings)
+        parts = {"model": model, "optimizer": optimizer, "peer": peer}
+        for name, state in copy.deepcopy(saved):
+            parts[name].load_state_dict(state)
+        with peer:
+            while not peer.done:
+                model[0].grad = torch.tensor([-1.0 - 2 * rank])
+                optimizer.step()
+                peer.step()
+            peer.finish(keep_state=True)
+        return model[0].item(), optimizer.state[model[0]]["z"].item(), [(name, parts[name].state_dict()) for name in parts]
+
+    (*final, saved), _ = both(train)
+    for order in itertools.permutations(saved):
+        assert list(train(0, order, min_peers=1)[:2]) == final, [name for name, _ in order]
 
 
 def test_peer_without_the_final_model_is_warned(master):

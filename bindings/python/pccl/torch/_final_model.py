@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import json
 import zlib
+from collections.abc import Iterator
 from typing import Any
 
 import torch
@@ -18,9 +19,12 @@ from ._model import Mirror, Model
 from ._role import Role
 
 
-def _checksum(mirror: Mirror) -> int:
-    data = bytes_of(mirror.local)
-    return zlib.crc32((ctypes.c_char * data.numel()).from_address(data.data_ptr()))  # NumPy is optional
+def _checksums(mirror: Mirror) -> Iterator[int]:
+    """The checksum of the tensor, then those of its roundings to 16 bits, in which a model's file can store it."""
+    own = mirror.local.dtype
+    for dtype in (own, torch.float16, torch.bfloat16) if own in (torch.float32, torch.float64) else (own,):
+        data = bytes_of(mirror.local.to(dtype))
+        yield zlib.crc32((ctypes.c_char * data.numel()).from_address(data.data_ptr()))  # NumPy is optional
 
 
 def _copy(tensor: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
@@ -30,7 +34,7 @@ def _copy(tensor: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
 class FinalModel:
     def __init__(self, role: Role) -> None:
         self._role = role
-        self._final: dict[str, int] = {}
+        self._final: dict[str, list[int]] = {}
         self._kept: dict[str, tuple[torch.Tensor, torch.Tensor]] = {}
         self._iterates: list[tuple[torch.Tensor, torch.Tensor]] = []
         self.is_always_loaded = False
@@ -46,7 +50,7 @@ class FinalModel:
 
     def checksums(self) -> str:
         """The text by which `keep` recognizes the model."""
-        return json.dumps({mirror.name: _checksum(mirror) for mirror in self._role.model.trained})
+        return json.dumps({mirror.name: list(_checksums(mirror)) for mirror in self._role.model.trained})
 
     def keep(self, state: dict[str, Any], total_steps: int | None) -> None:
         """Before `state` is loaded: copies the tensors that have the final values of a run without steps left."""
@@ -55,16 +59,21 @@ class FinalModel:
             return
         self._final = json.loads(state.get("final", "{}"))
         self.recognize()
-        if self.is_always_loaded and not self._kept:  # the state has no checksums, or those of another precision
+        if self.is_always_loaded and not self._kept:  # the state has no checksums, or the file has yet another precision
             model = self._fetched()
             trained = [one for one in model.catalogue if one.kind == "trained" or one.name in self._final]  # some have thawed
             self._add([one for one in trained if one not in model.outside])
 
     def recognize(self) -> None:
         """A program can load its model before or after PCCL's state, and its file can lack some trained tensors."""
-        if missing := self._final.keys() - self._kept.keys():
-            catalogue = self._fetched().catalogue
-            self._add([one for one in catalogue if one.name in missing and _checksum(one) == self._final[one.name]])
+        missing = self._final.keys() - self._kept.keys()
+        catalogue = self._fetched().catalogue if missing else []
+        self._add([one for one in catalogue if one.name in missing and self._is_final(one)])
+
+    def _is_final(self, mirror: Mirror) -> bool:
+        """A rounding counts only in a loaded module, because a first value can equal the rounding of the final one."""
+        stored = self._final[mirror.name][: None if self.is_always_loaded else 1]
+        return any(final == own for final, own in zip(stored, _checksums(mirror), strict=False))
 
     def _fetched(self) -> Model:
         self._role.model.reshard()
@@ -72,9 +81,9 @@ class FinalModel:
         return self._role.model
 
     def _add(self, mirrors: list[Mirror]) -> None:
-        if mirrors:
-            self._kept |= {mirror.name: _copy(mirror.local) for mirror in mirrors}
-            self._iterates = self._iterates or [_copy(one) for one in self._role.iterates.copies()]
+        self._kept |= {mirror.name: _copy(mirror.local) for mirror in mirrors}
+        if self._kept and not self._iterates:  # a program can load its optimizer last
+            self._iterates = [_copy(one) for one in self._role.iterates.copies()]
 
     def forget(self) -> None:
         self._final, self._kept, self._iterates = {}, {}, []
