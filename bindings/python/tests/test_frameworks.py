@@ -1,6 +1,7 @@
 """The same program is one correct run with Transformers, with Lightning, and as a loop with Accelerate."""
 
 import contextlib
+import functools
 import os
 import pathlib
 import shutil
@@ -12,7 +13,7 @@ import pccl.torch
 import pytest
 import torch
 from frameworks import PROGRAMS, RATE, ROWS, WithLightning, WithTransformers, in_processes, processes
-from lightning.pytorch.callbacks import BackboneFinetuning
+from lightning.pytorch.callbacks import BackboneFinetuning, OnExceptionCheckpoint
 from world import free_port, until
 
 every_framework = pytest.mark.parametrize("kind", PROGRAMS.values(), ids=PROGRAMS)
@@ -165,6 +166,72 @@ def test_final_model_is_kept_from_a_file_of_16_bits(run, tmp_path):
         torch.save(checkpoint | {"state_dict": {name: one.to(dtype) for name, one in checkpoint["state_dict"].items()}}, file)
         rounded = [torch.tensor(one).to(dtype).tolist() for one in final["weights"]]
         assert train(0, WithIdleParameter, tmp_path, run.at, options, 10)["weights"] == rounded
+
+
+def test_finished_epochs_without_a_length_keep_the_final_model(run, tmp_path):
+    def epochs(count):
+        return {"save_every": 10, "iterable": True, "options": {"max_steps": -1, "max_epochs": count}}
+
+    final, _ = in_processes(2, train, WithLightning, tmp_path, {**run.at, "min_peers": 2}, epochs(1))
+    again = train(0, WithLightning, tmp_path, run.at, epochs(1), 10)
+    assert (again["steps"], again["weights"]) == (10, final["weights"])
+    with new_run() as longer:
+        assert train(0, WithLightning, tmp_path, longer.at, epochs(2), 10)["steps"] == 20
+
+
+class StatefulLoader:
+    """Saves its place, as torchdata's StatefulDataLoader does."""
+
+    def __init__(self, batches):
+        self.batches, self.place, self.restored = list(batches), 0, 0
+
+    def __len__(self):
+        return len(self.batches)
+
+    def __iter__(self):
+        self.place, self.restored = self.restored, 0
+        return self
+
+    def __next__(self):
+        if self.place == len(self):
+            raise StopIteration
+        self.place += 1
+        return self.batches[self.place - 1]
+
+    def state_dict(self):
+        return {"place": self.place}
+
+    def load_state_dict(self, state):
+        self.restored = state["place"]
+
+
+@pytest.mark.skipif(not lightning.__version__.startswith("2.4."), reason="later releases lose that epoch without PCCL too")
+def test_stateful_loader_resumes_after_the_last_batch_of_an_epoch(tmp_path):
+    for resume in (None, 10):
+        with new_run() as run:
+            program = WithLightning(tmp_path, run.at, save_every=10, options={"max_steps": -1, "max_epochs": 2})
+            program.loader = functools.partial(StatefulLoader, program.loader())
+            assert program.train(resume) == 20
+
+
+@pytest.mark.parametrize("failed", [13, 20], ids=["within an epoch", "last batch"])
+def test_batch_that_raised_is_repeated_after_a_resume(tmp_path, failed):
+    def make(folder, settings):
+        program = WithLightning(folder, settings, options={"max_steps": -1, "max_epochs": 3})
+        optimizer = torch.optim.SGD(program.net.parameters(), lr=RATE)
+        program.scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
+        program.module.configure_optimizers = lambda: ([optimizer], [program.scheduler])
+        program.module.configure_callbacks = lambda: OnExceptionCheckpoint(folder, f"step={failed}")
+        return program
+
+    with new_run() as run, pytest.raises(ZeroDivisionError):
+        first = make(tmp_path, run.at)
+        first.net.layers.register_forward_hook(lambda _module, _input, output: output + 0 / (len(first.net.seen) - failed))
+        first.train()
+    with new_run() as run:
+        resumed = make(tmp_path, run.at)
+        assert (resumed.train(failed), resumed.scheduler.last_epoch) == (30, 3)
+    assert resumed.net.seen[0] == first.net.seen[-1]
 
 
 def test_copies_of_one_checkpoint_get_different_batches(run, tmp_path):

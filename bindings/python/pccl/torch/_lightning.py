@@ -128,6 +128,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._global_step = self._run_step = 0
         self._has_skipped = False
         self._missed_epochs = Fraction()
+        self._finished_epochs = 0
+        """The epochs of a finished run whose number of steps was not known in advance; otherwise 0."""
         self._least: tuple[Any, Any] | None = None
         self._early_orders: list[DataOrder] = []
 
@@ -141,12 +143,14 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             return {}
         own = self.participant.state_dict()
         skipped = {"missed_epochs": str(self._missed_epochs)} if self._has_skipped else {}
-        return {"processes": [own] if _entry.processes() == 1 else _state_bytes.gather(own), **skipped}
+        finished = {"finished_epochs": self._finished_epochs} if self._finished_epochs else {}
+        return {"processes": [own] if _entry.processes() == 1 else _state_bytes.gather(own), **skipped, **finished}
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         self._loaded = state_dict["processes"]
         self._has_skipped = "missed_epochs" in state_dict
         self._missed_epochs = Fraction(state_dict.get("missed_epochs", 0))
+        self._finished_epochs = state_dict.get("finished_epochs", 0)
 
     def setup(self, trainer: Any, pl_module: Any, stage: str) -> None:
         if stage == "fit":
@@ -192,6 +196,10 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
         loop, per_step, total = trainer.fit_loop, _optimizer_steps(trainer), _total_steps(trainer)
+        if total is None and self._loaded and 0 < trainer.max_epochs <= self._finished_epochs:
+            total = self._loaded[0]["steps"]
+        else:
+            self._finished_epochs = 0
         token = UNFREEZES.set(bool(_unfreezers(trainer)))
         loaders = private.loaders_of(trainer)
         try:
@@ -208,7 +216,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         peer.join(step, batches_per_step=trainer.accumulate_grad_batches)
         if self._early_orders:
             self._loop.data.need_orders()
-        batch = loop.epoch_loop.batch_progress.current.ready if loop.restarting else 0
+        batch = loop.epoch_loop.batch_progress.current.processed if loop.restarting else 0  # `ready` counts a failed batch
         # At max_steps, Lightning counts the epoch as ended although it will continue after its last batch.
         has_ended = loop.epoch_progress.total.processed == loop.epoch_progress.total.started
         is_cut = loaded and has_ended and 0 < batch < trainer.num_training_batches
@@ -223,14 +231,16 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._global_step, self._run_step = trainer.global_step, peer.steps
         # Lightning has made its iterator already, and would repeat the first batches of an epoch that it resumes.
         epoch, batch = loop.epoch_progress.current.processed, batch if batch < trainer.num_training_batches else 0
-        has_own_place = peer.steps == step and (loaded or not peer.stream) and all(map(restores_place, loaders))
+        stays = peer.steps == step and not repeats_batch  # otherwise a loader has restored a place that the loop has left
+        has_own_place = stays and (loaded or not peer.stream) and all(map(restores_place, loaders))
         if ((peer.stream and self._loop.data.varies) or peer.steps) and not has_own_place:
             warnings.filterwarnings("ignore", "You're resuming from a checkpoint that ended before the epoch ended")
             self._loop.data.need_orders()
             peer.begin_epoch(epoch, batch, lambda: private.make_iterators(trainer))
         elif loaded:
             peer.begin_epoch(epoch, batch, lambda: None)
-        if self._is_over(trainer) and (peer.steps != step or self._has_skipped):  # the run has ended, and the loop has not
+        # The run has ended, and the loop has not.
+        if self._is_over(trainer) and (peer.steps != step or self._has_skipped or self._finished_epochs):
             self._stop(trainer)
 
     def on_train_batch_start(self, trainer: Any, pl_module: Any, *_: Any) -> None:
@@ -258,6 +268,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._global_step, self._run_step = trainer.global_step, peer.steps
         # The last validation and the last checkpoint follow, and must have the final model.
         if 0 <= trainer.max_steps <= trainer.global_step or _is_last_epoch(trainer) and trainer.is_last_batch:
+            self._finished_epochs = trainer.max_epochs if peer.total_steps is None else 0
             peer.finish(keep_state=bool(trainer.checkpoint_callbacks))
         elif not peer.in_run or self._is_over(trainer) and self._has_skipped:
             self._stop(trainer)

@@ -77,6 +77,7 @@ def has_restart_stages(loop: Any) -> bool:
 def resume_epoch(trainer: Any) -> None:
     """Makes Lightning 2.4 end a resumed epoch like any other, with its validation and one step of its schedulers."""
     progress = trainer.fit_loop.epoch_loop.batch_progress
+    progress.is_last_batch &= progress.current.processed == progress.current.ready  # a batch that raised is repeated
     if progress.is_last_batch:
         return
     if progress.current.completed < progress.current.processed:  # the loader continues after the batch of the checkpoint
