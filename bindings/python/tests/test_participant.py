@@ -1,8 +1,10 @@
 """A participant averages what the optimizers train, and a newcomer takes its schedule from the run."""
 
 import copy
+import gc
 import itertools
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import pccl
@@ -261,3 +263,16 @@ def test_outer_step_leaves_a_frozen_teacher_alone(master):
         return model["teacher"].item()
 
     assert both(train) == [4, 8]
+
+
+def test_folder_that_fails_keeps_no_reference_to_the_state(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "absent"))
+    content = torch.zeros(8, dtype=torch.uint8)
+    reference = weakref.ref(content)
+    gc.disable()
+    try:
+        _state_bytes.load_with(lambda path: None, content, "")
+        del content
+        assert reference() is None
+    finally:
+        gc.enable()

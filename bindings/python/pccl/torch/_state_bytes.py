@@ -25,12 +25,18 @@ def _folders() -> list[str]:
     return [folder for folder in dict.fromkeys(folders) if folder]
 
 
+def _without_room(first: OSError | PCCLError, folders: list[str]) -> Exception:
+    """A new error. The traceback of `first` would keep the whole state in memory until the next garbage collection."""
+    words = f"no temporary file can hold the trainer's state in {', '.join(folders)}: {first}. Set TMPDIR to a folder with room"
+    return PCCLError(first.result, first.func_name, words) if isinstance(first, PCCLError) else OSError(first.errno, words)
+
+
 def _filled(fill: Callable[[str], None], suffix: str = "") -> str:
     """The path of a new file in the first folder that has room. `fill` gets a path, and writes that path with `suffix`.
 
     The file has no folder of its own in the end: NFS and FUSE keep a removed file under a hidden name while it is open."""
-    failures: list[tuple[str, OSError | PCCLError]] = []
-    for folder in _folders():
+    failure = None
+    for folder in (folders := _folders()):
         try:
             with tempfile.TemporaryDirectory(prefix="pccl-", dir=folder) as private:
                 fill(path := os.path.join(private, "state"))
@@ -40,10 +46,9 @@ def _filled(fill: Callable[[str], None], suffix: str = "") -> str:
         except (OSError, PCCLError) as error:
             if isinstance(error, PCCLError) and "could not be written" not in error.message:
                 raise
-            failures.append((folder, error))
-    first, tried = failures[0][1], ", ".join(folder for folder, _ in failures)
-    words = f"no temporary file can hold the trainer's state in {tried}: {first}. Set TMPDIR to a folder with room"
-    raise PCCLError(first.result, first.func_name, words) if isinstance(first, PCCLError) else OSError(first.errno, words)
+            failure = failure or _without_room(error, folders)
+    assert failure is not None
+    raise failure
 
 
 def saved_by(save: Callable[[str], None], suffix: str = "") -> torch.Tensor:
