@@ -27,7 +27,8 @@ typed() {
 }
 cd ~/pccl
 END
-    sed -n '/^## /q; s/^    //p' "$machine/root/pccl/README.md" | while read -r command; do printf 'typed %q\n' "$command"; done
+    # shellcheck disable=SC2016 # the backticks are those of Markdown
+    sed -n '/^## /q; /^```/,/^```/d; s/^    //p' "$machine/root/pccl/README.md" | while read -r command; do printf 'typed %q\n' "$command"; done
     # shellcheck disable=SC2016 # the machine expands it
     echo 'typed "python tests/readme/train_with_torch.py $(command -v pccl-master)"'
 } >"$machine/root/commands"
