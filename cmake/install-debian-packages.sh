@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing packages of a list (by default debian-packages.txt) and prints their names. If none is missing, it does nothing
 # and needs no privileges. install-debian-packages.sh [LIST [PART ...]]; a line `# PART` begins a part of the list.
+# A package with the comment `# optional: REASON` is left out if apt does not know it.
 set -euo pipefail
 
 list="${1:-$(dirname "$0")/debian-packages.txt}"
@@ -37,4 +38,10 @@ if ((EUID != 0)); then
     as_root=(sudo)
 fi
 "${as_root[@]}" apt-get update
+for index in "${!missing[@]}"; do
+    if reason="$(grep "^${missing[index]} # optional: " "$list")" && ! apt-cache show "${missing[index]}" &>/dev/null; then
+        echo "deps: leaving out ${missing[index]}, which the sources of apt lack: ${reason#*optional: }"
+        unset 'missing[index]'
+    fi
+done
 "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends "${missing[@]}"
