@@ -6,6 +6,7 @@
 import pathlib
 import subprocess
 import sys
+import time
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE))
@@ -14,10 +15,13 @@ from cases import expect, run_cases  # noqa: E402
 from trainers import program  # noqa: E402
 
 
-def doctors(lab, limit_s=8):
+def doctors(lab, limit_s=8, apart_s=0):
     """[(exit status, output)] of pccl-doctor on hosts 1, 2 and 3. Host 0 has the master."""
     master = lab.master(program("pccl-master"), "--advertise", lab.addresses[0])
-    running = [lab.start(host, [program("pccl-doctor"), "--machines", "3", "--limit", str(limit_s)], stdout=subprocess.PIPE, text=True) for host in (1, 2, 3)]
+    running = []
+    for host in (1, 2, 3):
+        running.append(lab.start(host, [program("pccl-doctor"), "--machines", "3", "--limit", str(limit_s)], stdout=subprocess.PIPE, text=True))
+        time.sleep(apart_s)
     results = [(process.communicate()[0], process.returncode) for process in running]
     master.kill()
     return [(status, out) for out, status in results]
@@ -49,7 +53,7 @@ def packet_size():
 def closed_path():
     with network() as lab:
         lab.command("block 1 2")
-        for status, out in doctors(lab):
+        for status, out in doctors(lab, apart_s=1):  # the first has left when the limit of the others ends
             expect(status == 1 and "cannot join: it connects to peer" in out and "open TCP port 48149" in out, out)
 
 

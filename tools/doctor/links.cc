@@ -51,10 +51,14 @@ std::string label(const json &member) {
     return member.at("host").get<std::string>() + " at " + address.substr(0, address.rfind(':'));
 }
 
+std::size_t machines_in(const json &status) {
+    return status.is_null() ? 0 : status.at("world_size").get<std::size_t>() + status.at("newcomers").size();
+}
+
 /// Why machines are missing, as the master sees it.
 std::vector<Finding> missing(const json &status, int machines, std::chrono::seconds limit) {
     if (status.is_null()) return {{Grade::bad, "master", "it no longer answers", "look at its log"}};
-    const auto come = status.at("world_size").get<std::size_t>() + status.at("newcomers").size();
+    const std::size_t come = machines_in(status);
     std::vector<Finding> all;
     if (come < static_cast<std::size_t>(machines))
         all.push_back(
@@ -110,7 +114,8 @@ Finding speed_limit(const pcclComm_t *comm, int machines) {
     }
 }
 
-/// Joins the run and waits until all machines have. Nullptr: not all came within the limit; `then` is the status at its end.
+/// Joins the run and waits until all machines have. Nullptr: not all came within the limit; `then` is the last status with
+/// the most machines, because those that started earlier have left by then. It is null if the master no longer answers.
 tools::Comm join(const pcclCommConfig_t &config, int machines, std::chrono::seconds limit, json &then) {
     pcclComm_t *handle = nullptr;
     tools::require("pcclCreateCommunicatorWithConfig", pcclCreateCommunicatorWithConfig(&config, &handle));
@@ -118,9 +123,14 @@ tools::Comm join(const pcclCommConfig_t &config, int machines, std::chrono::seco
     std::promise<void> joined;
     std::atomic<bool> late = false;
     std::thread watch([&, in_time = joined.get_future()] {
-        if (in_time.wait_for(limit) == std::future_status::ready) return;
-        late = true;
-        then = status_of(config);
+        const auto end = std::chrono::steady_clock::now() + limit;
+        while (!late) {
+            const auto next = std::min(end, std::chrono::steady_clock::now() + std::chrono::seconds(1));
+            if (in_time.wait_until(next) == std::future_status::ready) return;
+            late = next == end;
+            json status = status_of(config);
+            if (machines_in(status) >= machines_in(then) || (late && status.is_null())) then = std::move(status);
+        }
         static_cast<void>(pcclAbort(handle));
     });
     pcclResult_t result = pcclConnect(handle);
