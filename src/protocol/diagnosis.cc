@@ -21,6 +21,9 @@ constexpr int kMinReports = 3, kMinReportsEarly = 2;
 /// The cause of a slow link is what limited it for at least this share of the time. A connection whose buffer holds one packet
 /// counts as limited by the buffer for half of the time and by the path for the other half.
 constexpr double kLimitedShare = 1.0 / 3;
+/// On a path with this round trip, a link that forwards what a slow one delivers always has data in flight, and reports the rate
+/// of the slow one. A link that its send buffer limits therefore needs no lower rate than the others.
+constexpr std::uint32_t kLongRoundTrip_us = 10'000;
 /// A link that carried fewer bytes between two reports is ignored.
 constexpr std::uint64_t kMinBytes = 64 << 10;
 
@@ -247,7 +250,9 @@ void Diagnosis::find_slow_links(Time now, const Snapshot &snapshot, std::vector<
             std::ranges::nth_element(backlogs, backlogs.begin() + middle);
             std::ranges::nth_element(rates, rates.begin() + middle);
             const std::uint64_t usual = rates[static_cast<std::size_t>(middle)];
-            if (backlogs[static_cast<std::size_t>(middle)] > kIdleShare || usual < kMinSpeedRatio * link.bytes_per_s) continue;
+            const bool lacks_buffer = link.round_trip_us >= kLongRoundTrip_us && link.buffer_limited > kLimitedShare;
+            if (backlogs[static_cast<std::size_t>(middle)] > kIdleShare) continue;
+            if (usual < kMinSpeedRatio * link.bytes_per_s && !lacks_buffer) continue;
             const std::pair between{link.from, link.to};
             slow[between] = slow_[between] + 1;
             if (slow[between] < kMinReportsEarly) continue;

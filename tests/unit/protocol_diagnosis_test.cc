@@ -212,6 +212,18 @@ TEST_F(SlowLinks, SlowReceiverAndSmallBufferAreNotASlowPath) {
     }
 }
 
+TEST_F(SlowLinks, SmallBufferOnALongPathNeedsNoLowerRate) {
+    for (const std::uint32_t round_trip_us : {100U, 80'000U}) {
+        links[1].round_trip_us = round_trip_us;
+        for (int i = 0; i < 4; ++i) {
+            second({{0, 8 * kMb}, {1, 7 * kMb, 0, 0.5}, {0, 8 * kMb}, {0, 7 * kMb}});
+            (void)find();
+        }
+        ASSERT_EQ(find().size(), round_trip_us == 100 ? 0U : 1U);
+    }
+    EXPECT_NE(find()[0].evidence.find("socket buffer is too small"), std::string::npos);
+}
+
 TEST_F(SlowLinks, EqualLinksAreNotSlow) {
     for (int i = 0; i < 100; ++i) {
         second({{1, 90 * kMb}, {0.9, 100 * kMb}, {1, 110 * kMb}, {0.8, 80 * kMb}});
