@@ -1,22 +1,32 @@
 // Peers of one run find each other on this host by their ids.
 #include "peer/link/local_listener.h"
 
+#include <cstring>
 #include <vector>
 
 #include <asio/io_context.hpp>
 #include <gtest/gtest.h>
 
 #include <sys/resource.h>
+#include <unistd.h>
 
 namespace pccl::peer {
 namespace {
+
+/// The names of the sockets are common to the whole host, where other tests run at the same time.
+Secret secret_of(std::uint8_t run) {
+    Secret secret{run};
+    const pid_t process = ::getpid();
+    std::memcpy(&secret[1], &process, sizeof process);
+    return secret;
+}
 
 class LocalListenerTest : public testing::Test {
 protected:
     asio::io_context io;
     std::vector<Fd> taken;
     LocalListener listener{io, [this](Fd socket) { taken.push_back(std::move(socket)); }};
-    const Secret run{1, 2, 3}, other_run{1, 2, 4};
+    const Secret run = secret_of(1), other_run = secret_of(2);
 
     void SetUp() override {
         if (::geteuid() == 65534) GTEST_SKIP() << "the user nobody has no local connections";
