@@ -23,6 +23,7 @@ def weights(peer):
 
 
 def main():
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it, and the peers would inherit that
     with Master(sys.argv[1]) as master, contextlib.ExitStack() as stack:
         os.environ["PCCL_MASTER"] = master.address
 
