@@ -239,6 +239,33 @@ def test_batch_that_raised_is_repeated_after_a_resume(tmp_path, failed):
     assert resumed.net.seen[0] == first.net.seen[-1]
 
 
+@pytest.mark.parametrize("iterable", [False, True], ids=["with a length", "without"])
+@pytest.mark.parametrize("raises", [True, False], ids=["exception", "end of a batch"])
+@pytest.mark.parametrize("batch", [12, 14, 20])
+def test_step_of_several_batches_is_repeated_whole(tmp_path, batch, raises, iterable):
+    """A checkpoint has no gradients. The second epoch begins with batch 11, and each step has two batches."""
+
+    def make(settings):
+        options = {"max_steps": -1, "max_epochs": 3, "accumulate_grad_batches": 2}
+        return WithLightning(tmp_path, settings, iterable=iterable, options=options)
+
+    def save(*_):
+        if len(first.net.seen) == batch - (not raises):
+            first.trainer.save_checkpoint(tmp_path / "step=1.ckpt")
+
+    with new_run() as run:
+        first = make(run.at)
+        if raises:  # the same counters as after an exception in the step
+            first.net.layers.register_forward_hook(save)
+        else:
+            first.after = save
+        first.train()
+    with new_run() as run:
+        resumed = make(run.at)
+        assert resumed.train(1) == 15 and len(resumed.net.seen) == 30 - (batch - 2)
+    assert resumed.net.seen[: 22 - batch] == first.net.seen[batch - 2 : 20]
+
+
 def test_copies_of_one_checkpoint_get_different_batches(run, tmp_path):
     train(0, WithTransformers, tmp_path, run.at, {"save_every": 4})
     shutil.copytree(tmp_path / "0", tmp_path / "1")

@@ -216,6 +216,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         peer.join(step, batches_per_step=trainer.accumulate_grad_batches)
         if self._early_orders:
             self._loop.data.need_orders()
+        if loaded and loop.restarting and not any(map(restores_place, loaders)):
+            private.rewind_step(trainer, _accumulation(trainer, trainer.current_epoch))
         batch = loop.epoch_loop.batch_progress.current.processed if loop.restarting else 0  # `ready` counts a failed batch
         # At max_steps, Lightning counts the epoch as ended although it will continue after its last batch.
         has_ended = loop.epoch_progress.total.processed == loop.epoch_progress.total.started

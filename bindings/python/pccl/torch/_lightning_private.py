@@ -85,6 +85,21 @@ def resume_epoch(trainer: Any) -> None:
     trainer.fit_loop._restarting = False  # otherwise the schedulers make a second step
 
 
+def rewind_step(trainer: Any, batches_per_step: int) -> None:
+    """Moves a resumed loop to the first batch of an unfinished step, because a checkpoint has no gradients."""
+    progress = trainer.fit_loop.epoch_loop.batch_progress
+    has_ended_epoch = progress.is_last_batch and progress.current.processed == progress.current.ready
+    if not has_ended_epoch and (batches := progress.current.processed % batches_per_step):
+        _add_batches(progress, -batches)
+        progress.is_last_batch = False
+
+
+def _add_batches(progress: Any, batches: int) -> None:
+    for tracker in (progress.total, progress.current):
+        for field, value in vars(tracker).items():
+            setattr(tracker, field, value + batches)
+
+
 def adds_epoch(callback: Any) -> bool:
     return bool(getattr(callback, "_model_contains_batch_norm", False))
 
@@ -110,9 +125,7 @@ def skip_batches(trainer: Any, batches: int) -> None:
     """At the end of a batch. The loop has stepped its schedulers already, without knowing that the epoch ends."""
     loop = trainer.fit_loop.epoch_loop
     progress = loop.batch_progress
-    for tracker in (progress.total, progress.current):
-        for field, value in vars(tracker).items():
-            setattr(tracker, field, value + batches)
+    _add_batches(progress, batches)
     if progress.current.ready == trainer.num_training_batches:
         progress.is_last_batch = True
         loop.update_lr_schedulers("epoch", update_plateau_schedulers=False)
