@@ -168,9 +168,27 @@ def test_final_model_is_kept_from_a_file_of_16_bits(run, tmp_path):
         assert train(0, WithIdleParameter, tmp_path, run.at, options, 10)["weights"] == rounded
 
 
-def test_finished_epochs_without_a_length_keep_the_final_model(run, tmp_path):
+class WithUnsavedGain(WithLightning):
+    """The gain moves by less than one step of bfloat16."""
+
+    def prepare(self):
+        self.net.gain = torch.nn.Parameter(torch.full((1,), 1000.0))
+        self.net.layers.register_forward_hook(lambda _module, _input, output: output * self.net.gain / 1000)
+        super().prepare()
+        self.module.strict_loading = False
+        self.module.on_save_checkpoint = lambda checkpoint: checkpoint["state_dict"].pop("net.gain")
+
+
+def test_first_value_is_not_taken_for_a_rounded_final_one(run, tmp_path):
+    options = {"save_every": 10, "options": {"max_steps": -1, "max_epochs": 1}}
+    final = train(0, WithUnsavedGain, tmp_path, run.at, options)["weights"]
+    assert 0 < abs(final[0][0] - 1000) < 2 and train(0, WithUnsavedGain, tmp_path, run.at, options, 10)["weights"] == final
+
+
+@pytest.mark.parametrize("max_steps", [-1, 1000])
+def test_finished_epochs_without_a_length_keep_the_final_model(run, tmp_path, max_steps):
     def epochs(count):
-        return {"save_every": 10, "iterable": True, "options": {"max_steps": -1, "max_epochs": count}}
+        return {"save_every": 10, "iterable": True, "options": {"max_steps": max_steps, "max_epochs": count}}
 
     final, _ = in_processes(2, train, WithLightning, tmp_path, {**run.at, "min_peers": 2}, epochs(1))
     again = train(0, WithLightning, tmp_path, run.at, epochs(1), 10)

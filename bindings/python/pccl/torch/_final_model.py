@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import json
+import operator
 import zlib
 from collections.abc import Iterator
 from typing import Any
@@ -59,6 +60,8 @@ class FinalModel:
             return
         self._final = json.loads(state.get("final", "{}"))
         self.recognize()
+        if self.is_always_loaded:
+            self._recognize_roundings()
         if self.is_always_loaded and not self._kept:  # the state has no checksums, or the file has yet another precision
             model = self._fetched()
             trained = [one for one in model.catalogue if one.kind == "trained" or one.name in self._final]  # some have thawed
@@ -66,14 +69,17 @@ class FinalModel:
 
     def recognize(self) -> None:
         """A program can load its model before or after PCCL's state, and its file can lack some trained tensors."""
-        missing = self._final.keys() - self._kept.keys()
-        catalogue = self._fetched().catalogue if missing else []
-        self._add([one for one in catalogue if one.name in missing and self._is_final(one)])
+        self._add([one for one in self._missing() if next(_checksums(one)) == self._final[one.name][0]])
 
-    def _is_final(self, mirror: Mirror) -> bool:
-        """A rounding counts only in a loaded module, because a first value can equal the rounding of the final one."""
-        stored = self._final[mirror.name][: None if self.is_always_loaded else 1]
-        return any(final == own for final, own in zip(stored, _checksums(mirror), strict=False))
+    def _recognize_roundings(self) -> None:
+        """Only if most of the file has 16 bits. Otherwise a match is the first value of a tensor that has moved little."""
+        rounded = [one for one in self._missing() if any(map(operator.eq, _checksums(one), self._final[one.name]))]
+        if sum(one.local.numel() for one in rounded) > sum(tensor.numel() for tensor, _ in self._kept.values()):
+            self._add(rounded)
+
+    def _missing(self) -> list[Mirror]:
+        names = self._final.keys() - self._kept.keys()
+        return [one for one in self._fetched().catalogue if one.name in names] if names else []
 
     def _fetched(self) -> Model:
         self._role.model.reshard()

@@ -129,7 +129,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._has_skipped = False
         self._missed_epochs = Fraction()
         self._finished_epochs = 0
-        """The epochs of a finished run whose number of steps was not known in advance; otherwise 0."""
+        """`max_epochs` if that limit has ended the run before a known number of steps did; otherwise 0."""
         self._least: tuple[Any, Any] | None = None
         self._early_orders: list[DataOrder] = []
 
@@ -196,7 +196,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
         loop, per_step, total = trainer.fit_loop, _optimizer_steps(trainer), _total_steps(trainer)
-        if total is None and self._loaded and 0 < trainer.max_epochs <= self._finished_epochs:
+        if self._loaded and 0 < trainer.max_epochs <= self._finished_epochs:
             total = self._loaded[0]["steps"]
         else:
             self._finished_epochs = 0
@@ -242,7 +242,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         elif loaded:
             peer.begin_epoch(epoch, batch, lambda: None)
         # The run has ended, and the loop has not.
-        if self._is_over(trainer) and (peer.steps != step or self._has_skipped or self._finished_epochs):
+        if self._is_over(trainer) and (peer.steps != step or self._has_skipped) or self._finished_epochs and peer.done:
             self._stop(trainer)
 
     def on_train_batch_start(self, trainer: Any, pl_module: Any, *_: Any) -> None:
@@ -270,7 +270,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._global_step, self._run_step = trainer.global_step, peer.steps
         # The last validation and the last checkpoint follow, and must have the final model.
         if 0 <= trainer.max_steps <= trainer.global_step or _is_last_epoch(trainer) and trainer.is_last_batch:
-            self._finished_epochs = trainer.max_epochs if peer.total_steps is None else 0
+            ends_epochs = trainer.is_last_batch and trainer.current_epoch + 1 == trainer.max_epochs  # no added epoch follows
+            has_steps_left = peer.total_steps is None or peer.steps < peer.total_steps
+            self._finished_epochs = trainer.max_epochs if ends_epochs and has_steps_left else 0
             peer.finish(keep_state=bool(trainer.checkpoint_callbacks))
         elif not peer.in_run or self._is_over(trainer) and self._has_skipped:
             self._stop(trainer)
