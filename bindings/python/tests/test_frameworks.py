@@ -237,13 +237,27 @@ def test_stateful_loader_resumes_after_the_last_batch_of_an_epoch(tmp_path):
     assert steps_of(None) == 20 and steps_of(10) >= steps_of(10, without_pccl=True)
 
 
+def with_scheduler_of_epochs(folder, settings, **more):
+    program = WithLightning(folder, settings, options={"max_steps": -1, "max_epochs": 3}, **more)
+    optimizer = torch.optim.SGD(program.net.parameters(), lr=RATE)
+    program.scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
+    program.module.configure_optimizers = lambda: ([optimizer], [program.scheduler])
+    return program
+
+
+def test_epoch_without_a_length_resumes_after_its_last_batch(tmp_path):
+    results = []
+    for resume in (None, 10, 20):
+        with new_run() as run:
+            program = with_scheduler_of_epochs(tmp_path, run.at, iterable=True, save_every=0 if resume else 10)
+            results.append((program.train(resume), program.scheduler.last_epoch, program.weights()))
+    assert results[0][:2] == (30, 3) and results[1:] == results[:1] * 2
+
+
 @pytest.mark.parametrize("failed", [13, 20], ids=["within an epoch", "last batch"])
 def test_batch_that_raised_is_repeated_after_a_resume(tmp_path, failed):
     def make(folder, settings):
-        program = WithLightning(folder, settings, options={"max_steps": -1, "max_epochs": 3})
-        optimizer = torch.optim.SGD(program.net.parameters(), lr=RATE)
-        program.scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
-        program.module.configure_optimizers = lambda: ([optimizer], [program.scheduler])
+        program = with_scheduler_of_epochs(folder, settings)
         program.module.configure_callbacks = lambda: OnExceptionCheckpoint(folder, f"step={failed}")
         return program
 

@@ -222,7 +222,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         # At max_steps, Lightning counts the epoch as ended although it will continue after its last batch.
         has_ended = loop.epoch_progress.total.processed == loop.epoch_progress.total.started
         is_cut = loaded and has_ended and 0 < batch < trainer.num_training_batches
-        repeats_batch = loaded and batch == trainer.num_training_batches and not private.has_restart_stages(loop)
+        was_last = batch == trainer.num_training_batches or batch > 0 and private.has_made_last_batch(trainer)
+        repeats_batch = loaded and was_last and not private.has_restart_stages(loop)
         moves = peer.steps != step or is_cut or repeats_batch
         if moves or not loaded:  # otherwise the loop continues in its own epoch, which can be behind the run's
             self._has_skipped, self._missed_epochs = False, Fraction()
@@ -349,7 +350,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             scheduled_epoch = trainer.current_epoch if scheduled_at == own_step else epoch
         elif is_endless and step == own_step:
             epoch, batch = self._counters(trainer)["place"]
-            scheduled_epoch = trainer.current_epoch
+            scheduled_epoch = epoch  # the schedulers step before a checkpoint at the last batch
         if step > own_step and _unfreezers(trainer):
             self._unfreeze_until(trainer, epoch)
         self._skip_steps(trainer, scheduled_at, step, counted_at=own_step)

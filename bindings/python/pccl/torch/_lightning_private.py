@@ -74,10 +74,16 @@ def has_restart_stages(loop: Any) -> bool:
     return hasattr(loop, "reset_restart_stage")
 
 
+def has_made_last_batch(trainer: Any) -> bool:
+    """A batch that has raised does not count."""
+    progress = trainer.fit_loop.epoch_loop.batch_progress
+    return bool(progress.is_last_batch and progress.current.processed == progress.current.ready)
+
+
 def resume_epoch(trainer: Any) -> None:
     """Makes Lightning 2.4 end a resumed epoch like any other, with its validation and one step of its schedulers."""
     progress = trainer.fit_loop.epoch_loop.batch_progress
-    progress.is_last_batch &= progress.current.processed == progress.current.ready  # a batch that raised is repeated
+    progress.is_last_batch = has_made_last_batch(trainer)
     if progress.is_last_batch:
         return
     if progress.current.completed < progress.current.processed:  # the loader continues after the batch of the checkpoint
@@ -88,8 +94,7 @@ def resume_epoch(trainer: Any) -> None:
 def rewind_step(trainer: Any, batches_per_step: int) -> None:
     """Moves a resumed loop to the first batch of an unfinished step, because a checkpoint has no gradients."""
     progress = trainer.fit_loop.epoch_loop.batch_progress
-    has_ended_epoch = progress.is_last_batch and progress.current.processed == progress.current.ready
-    if not has_ended_epoch and (batches := progress.current.processed % batches_per_step):
+    if not has_made_last_batch(trainer) and (batches := progress.current.processed % batches_per_step):
         _add_batches(progress, -batches)
         progress.is_last_batch = False
 
