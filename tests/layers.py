@@ -1,7 +1,7 @@
 """Checks the rules of the layers and of tidiness; run by ctest. Prints one line per breach and fails if there is one.
 
-The layers have an order, and each includes only those before it. Neither of master and peer includes the other. The folders of peer have an
-order of their own. Further rules:
+The layers have an order, and each includes only those before it. Neither of master and peer includes the other. The folders of peer and of
+pccl.torch have orders of their own. Further rules:
 protocol does not use kernel; train reaches a communicator only through the C interface and FOR_TRAINERS; each library that we depend on belongs to one layer;
 and the layers that decide contain no clock, socket, thread, random source or logging, so that a whole run can be simulated.
 Only system, which counts as a part of base, includes the headers of a system, calls it, or asks for which one it is compiled.
@@ -9,6 +9,7 @@ Only system, which counts as a part of base, includes the headers of a system, c
 Usage: layers.py [root of the repository]; layers.py --self-test
 """
 
+import ast
 import pathlib
 import re
 import sys
@@ -17,6 +18,16 @@ import tempfile
 LAYERS = ["base", "op", "wire", "topology", "collective", "protocol", "kernel", "device", "codec", "net", "tls", "master", "peer", "api", "train"]
 # The folders of peer have an order too; "" is peer itself. Those in one set do not include each other.
 PARTS = [{"memory"}, {"trace"}, {"link"}, {"control", "transfer", "ops"}, {"relay"}, {""}]
+TORCH = "bindings/python/pccl/torch"
+# The order of the folders of pccl.torch, as in PARTS. Each has the modules outside it that count as a part of it.
+TORCH_PARTS = [
+    {"_base": ["_arguments"]},
+    {"_process_group": ["_build", "_distributed", "_fallback", "_reconfigure"], "_state": ["_masters", "_model"]},
+    {"_training": ["_gossip", "_island", "_methods", "_trainer"]},
+    {"_data_parallel": ["_gradients", "_hooks", "_names"], "_loop": []},
+    {"_frameworks": ["_callbacks"]},
+    {"__init__": ["_old_names"]},
+]
 PURE = {"op", "wire", "topology", "collective", "protocol"}
 PUBLIC_EVERYWHERE = {"pccl/address.h", "pccl/status.h", "pccl/ports.h"}
 FOR_TRAINERS = ("api/trainer_calls.h", "wire/fetch_calls.h")
@@ -123,6 +134,34 @@ def check_layers(root):
                     yield path, number, why
 
 
+def imports_of(text: str, package: list[str]) -> list[tuple[int, list[str]]]:
+    """The line and the absolute path of each name that a module of `package` imports, including within functions."""
+    found = []
+    for node in ast.walk(ast.parse(text)):
+        if isinstance(node, ast.Import):
+            found += [(node.lineno, alias.name.split(".")) for alias in node.names]
+        elif isinstance(node, ast.ImportFrom):
+            start = package[:len(package) + 1 - node.level] if node.level else []
+            found += [(node.lineno, [*start, *(node.module.split(".") if node.module else []), alias.name]) for alias in node.names]
+    return found
+
+
+def check_torch(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
+    ranks = {part: rank for rank, parts in enumerate(TORCH_PARTS) for part in parts}
+    part_of = {name: part for parts in TORCH_PARTS for part, modules in parts.items() for name in (part, *modules)}
+    found = []
+    for path in sorted((root / TORCH).rglob("*.py")):
+        names = path.relative_to(root / TORCH).with_suffix("").parts
+        if (own := part_of.get(names[0])) is None:
+            found.append((path, 0, f"is in no folder of pccl.torch: {', '.join(list(ranks)[:-1])}"))
+            continue
+        for number, imported in imports_of(path.read_text(), ["pccl", "torch", *names[:-1]]):
+            other = part_of.get("".join(imported[2:3]), "__init__")
+            if imported[:2] == ["pccl", "torch"] and other != own and ranks[other] >= ranks[own]:
+                found.append((path, number, f"{own} may not use {'.'.join(imported)}"))
+    return found
+
+
 def check_tidiness(root):
     for folder in FOLDERS:
         for path in sorted((root / folder).rglob("*")):
@@ -137,13 +176,20 @@ def check_tidiness(root):
 
 
 def breaches(root):
-    for path, line, why in [*check_layers(root), *check_tidiness(root)]:
+    for path, line, why in [*check_layers(root), *check_torch(root), *check_tidiness(root)]:
         yield f"{path.relative_to(root)}{f':{line}' if line else ''}: {why}"
 
 
 def self_test():
     """Every rule finds its breach, and allowed code passes."""
     wrong = {
+        f"{TORCH}/_loose.py": "",
+        f"{TORCH}/_other/a.py": "",
+        f"{TORCH}/_state/a.py": "from .._loop._participant import Participant\n",
+        f"{TORCH}/_state/b.py": "def f():\n    from .. import _trainer\n",
+        f"{TORCH}/_state/c.py": "import pccl.torch\n",
+        f"{TORCH}/_loop/a.py": "from pccl.torch._data_parallel import _reduction\n",
+        f"{TORCH}/_model.py": "from ._training import _role\n",
         "src/base/a.h": '#include "wire/codec.h"\n',
         "src/wire/b.cc": "#include <uv.h>\n",
         "src/wire/c.cc": '#include "kernel/reduce.h"\n',
@@ -181,6 +227,8 @@ def self_test():
         "src/master/x.cc": "int s = ::accept(listener.get(), nullptr, nullptr);\n",
     }
     right = {
+        f"{TORCH}/_loop/a.py": "import torch\nfrom ... import _pccl\nfrom .._model import Model\nfrom . import b\n",
+        f"{TORCH}/_trainer.py": "from ._training._role import Role\n",
         "src/wire/a.cc": '#include "op/element.h"\n#include "base/ids.h"\n// a thread, #include <thread>, rand()\nint operand(int);\n',
         "src/protocol/b.cc": 'const char *words = "steady_clock is named here";\nint brand(int);\n#include "base/log.h"\nLogLevel level;\n',
         "src/master/c.cc": '#include <uv.h>\n#include <thread>\n#include "protocol/master.h"\n',

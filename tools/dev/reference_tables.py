@@ -1,7 +1,7 @@
 """Generates the manual's tables of trainer settings and of environment variables from the sources. Needs no build.
 
 Without --write, it reports the pages that are out of date. It always reports names that the code and the descriptions do not
-share. bindings/python/pccl/torch/_settings.py describes the trainer settings, and this file the environment variables.
+share. bindings/python/pccl/torch/_base/_settings.py describes the trainer settings, and this file the environment variables.
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ def methods_of(root: pathlib.Path) -> dict[str, dict[str, str]]:
 
 
 def settings_of(root: pathlib.Path) -> dict[str, Setting]:
-    methods, module = methods_of(root), runpy.run_path(str(root / PACKAGE / "torch/_settings.py"))
+    methods, module = methods_of(root), runpy.run_path(str(root / PACKAGE / "torch/_base/_settings.py"))
     settings = {}
     for name, (c_name, meaning) in module["SETTINGS"].items():
         defaults = {method: arguments[name] for method, arguments in methods.items() if name in arguments}

@@ -1,6 +1,7 @@
 """The callbacks with other callbacks of their frameworks, and with frameworks that lack a private name."""
 
 import inspect
+import pickle
 
 import lightning
 import pccl
@@ -8,7 +9,7 @@ import pccl.torch
 import pytest
 from frameworks import WithLightning, WithTransformers, in_processes, processes
 from lightning.pytorch.callbacks import GradientAccumulationScheduler, LambdaCallback
-from pccl.torch import _lightning_private, _transformers_private
+from pccl.torch._frameworks import _lightning_private, _transformers_private
 from world import until
 
 
@@ -69,3 +70,9 @@ def test_missing_name_of_transformers_is_reported(master, tmp_path, monkeypatch)
     monkeypatch.setattr(_transformers_private, "_CHECKPOINT", "renamed")
     with pytest.warns(RuntimeWarning, match="cannot find the variable 'renamed'.*resumes without its outer state"):
         WithTransformers(tmp_path, {"master": master}).train(resume=6)
+
+
+@pytest.mark.parametrize("framework", ["Lightning", "Transformers"])
+def test_pickles_find_a_callback_by_its_released_path(framework: str) -> None:
+    stored = f"cpccl.torch._{framework.lower()}\n{framework}Callback\n."
+    assert pickle.loads(stored.encode()) is getattr(pccl.torch, f"{framework}Callback")

@@ -9,8 +9,8 @@ import pytest
 import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pccl.torch._data_order import DataOrder
-from pccl.torch._data_place import DataPlace
+from pccl.torch._loop._data_order import DataOrder
+from pccl.torch._loop._data_place import DataPlace
 from torch.utils import data
 
 

@@ -117,7 +117,7 @@ def _lose_twice(rank, late):
 
 
 def test_reconfigure_waits_until_the_loss_is_reported():
-    from pccl.torch._succession import Succession
+    from pccl.torch._process_group._succession import Succession
 
     class Membership:
         name, handle_of, why_cut_off = "group", str, str

@@ -8,7 +8,7 @@ import pccl
 import pccl.torch
 import pytest
 import torch
-from pccl.torch._participant import ForFramework
+from pccl.torch._loop._participant import ForFramework
 from world import all_at_once, program, script, until
 
 

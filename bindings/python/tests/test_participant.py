@@ -11,7 +11,7 @@ import pccl
 import pccl.torch
 import pytest
 import torch
-from pccl.torch import _schedule, _state_bytes
+from pccl.torch._state import _schedule, _state_bytes
 from world import until
 
 

@@ -41,9 +41,9 @@ if _torch is not None or TYPE_CHECKING:
     from ._masters import copy_to_masters, masters_of
     from ._methods import CO2, AsyncDiLoCo, AutoDiLoCo, DiLoCo, EagerDiLoCo, Local, SparseLoCo, StreamingDiLoCo
     from ._names import flatten, unflatten
-    from ._participant import Participant
+    from ._loop._participant import Participant
     from ._reconfigure import reconfigure, reconfigure_handle, survivors
-    from ._sync_training import sync_training
+    from ._data_parallel._sync_training import sync_training
     from ._trainer import Trainer, TrainerStatus
     from . import _old_names
 
@@ -51,8 +51,8 @@ if _torch is not None:
     _register()
 
 if TYPE_CHECKING:  # PyTorch's most used names with their types; __getattr__ below gives the others the type Any
-    from ._lightning import LightningCallback as LightningCallback
-    from ._transformers import TransformersCallback as TransformersCallback
+    from ._frameworks._lightning import LightningCallback as LightningCallback
+    from ._frameworks._transformers import TransformersCallback as TransformersCallback
     from torch import *
     from torch import autograd as autograd, backends as backends, cuda as cuda, device as device, distributed as distributed, dtype as dtype
     from torch import bfloat16 as bfloat16, float16 as float16, float32 as float32, float64 as float64, int8 as int8, int32 as int32
@@ -64,7 +64,7 @@ __all__ = [
     "all_reduce_gradients", "copy_to_masters", "ddp_hook", "flatten", "fsdp_all_reduce_hook", "lightning_callback", "masters_of", "reconfigure",
     "reconfigure_handle", "survivors", "sync_training", "transformers_callback", "unflatten",
 ]
-_CALLBACKS = {"LightningCallback": "._lightning", "TransformersCallback": "._transformers"}
+_CALLBACKS = {"LightningCallback": "._frameworks._lightning", "TransformersCallback": "._frameworks._transformers"}
 
 
 def __getattr__(name: str) -> Any:

@@ -23,7 +23,7 @@ from .._enums import (
     _Enum,
 )
 from .._tensors import check_plain
-from ._settings import SETTINGS
+from ._base._settings import SETTINGS
 
 Parameters = Union[torch.nn.Module, Iterable[torch.Tensor], Iterable[tuple[str, torch.Tensor]]]
 

@@ -23,7 +23,7 @@ import time
 from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, ThreadPoolExecutor, wait
 from types import ModuleType
 
-from ._cache import descriptors_of, private_folder
+from ._process_group._cache import descriptors_of, private_folder
 
 _HERE = pathlib.Path(__file__).resolve().parent
 _SOURCES = _HERE / "_backend"
@@ -94,7 +94,7 @@ def _includes() -> pathlib.Path:
 
 
 def _flags() -> list[str]:
-    from ._torch_private import cxx11_abi
+    from ._base._torch_private import cxx11_abi
 
     root = _of_torch("include", "torch/csrc/distributed/c10d/Backend.hpp")
     return [

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ._participant import ForFramework, Participant, check_method
+from ._loop._participant import ForFramework, Participant, check_method
 from ._trainer import Trainer, TrainerStatus
 
 
@@ -39,13 +39,13 @@ class Callback:
 
 def transformers_callback(method: type[Trainer] | None = None, **settings: Any) -> Any:
     """Returns `TransformersCallback(method, **settings)`."""
-    from ._transformers import TransformersCallback
+    from ._frameworks._transformers import TransformersCallback
 
     return TransformersCallback(method, **settings)
 
 
 def lightning_callback(method: type[Trainer] | None = None, **settings: Any) -> Any:
     """Returns `LightningCallback(method, **settings)`."""
-    from ._lightning import LightningCallback
+    from ._frameworks._lightning import LightningCallback
 
     return LightningCallback(method, **settings)

@@ -15,11 +15,11 @@ import torch
 import torch.distributed as dist
 
 from .._messages import without_secrets, word_variable
-from ._accelerate import accept_name
-from ._streams import device_types
-from ._succession import give_signs
+from ._process_group._accelerate import accept_name
+from ._base._streams import device_types
+from ._process_group._succession import give_signs
 
-from ._torch_private import group_tables
+from ._base._torch_private import group_tables
 _module: ModuleType | None = None
 _NAMES_OF_ONE_START = 1_000_000
 

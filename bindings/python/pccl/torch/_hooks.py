@@ -14,11 +14,11 @@ from .._arguments import flag, instance, integer, optional_instance, parse_enum
 from .._communicator import Communicator
 from .._descriptors import QuantizationOptions
 from .._enums import LossPolicy, ReduceAlgorithm, ReduceOp
-from ._ddp_average import BucketAverage
-from ._reduction import Reduction
-from ._same_model import SameModel
+from ._data_parallel._ddp_average import BucketAverage
+from ._data_parallel._reduction import Reduction
+from ._data_parallel._same_model import SameModel
 
-from ._torch_private import name_in_fsdp, reduced_by_fsdp
+from ._base._torch_private import name_in_fsdp, reduced_by_fsdp
 _LAST_TAG = 2**63 - 3
 
 

@@ -24,7 +24,7 @@ from .._closing import keywords_of
 from .._communicator import Communicator
 from .._enums import Attribute, Compression, LocalLinks
 from .._errors import PCCLError
-from ._differences import checksums, ranges_of
+from ._state._differences import checksums, ranges_of
 
 if TYPE_CHECKING:
     from torch.distributed.device_mesh import DeviceMesh

@@ -28,8 +28,8 @@ from .._enums import (
     ReduceAlgorithm,
 )
 from ._arguments import Parameters
-from ._old_settings import accepting_old_settings
-from ._settings import with_documented_settings
+from ._training._old_settings import accepting_old_settings
+from ._base._settings import with_documented_settings
 from ._trainer import Trainer, TrainerStatus, trainer_arguments
 
 if TYPE_CHECKING:

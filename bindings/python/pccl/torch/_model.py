@@ -21,7 +21,7 @@ from .._enums import DataType
 from .._tensors import is_accessible, view
 from ._arguments import Parameters, check_dense, named_tensors
 
-from ._torch_private import buffers_of, children_of, has_overlap, is_fsdp, is_persistent, parameters_of, shards_of
+from ._base._torch_private import buffers_of, children_of, has_overlap, is_fsdp, is_persistent, parameters_of, shards_of
 Choice = Union[bool, str, Callable[[str], bool]]
 
 # Names under which torch.compile, FSDP and activation checkpointing insert a module. Names of tensors leave them out.

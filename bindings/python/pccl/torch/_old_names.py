@@ -1,7 +1,7 @@
-"""The part of pccl/_old_names.py that needs PyTorch: keywords, base classes, keys and pickles of the first 2.0 release.
+"""The part of pccl/_old_names.py that needs PyTorch: keywords, base classes, keys, modules and pickles of earlier releases.
 
 pccl.torch imports this module last, and the import attaches the names to the present classes. Entries are only added.
-The old keywords of the training methods are in _old_settings.py.
+The old keywords of the training methods are in _training/_old_settings.py.
 """
 
 from __future__ import annotations
@@ -9,7 +9,11 @@ from __future__ import annotations
 import collections
 import dataclasses
 import functools
+import importlib.abc
+import importlib.machinery
+import sys
 from collections.abc import Callable
+from types import ModuleType
 from typing import Any
 
 import torch
@@ -137,6 +141,30 @@ def _with_wrapped_names(call: Callable[[Trainer], dict[str, torch.Tensor]]) -> C
     return outer_parameters
 
 
+# -------------------------------------------------------------------------------------------------------------------- modules
+
+_MOVED = {
+    "_base": "torch_private versions streams settings",
+    "_process_group": "accelerate cache succession",
+    "_state": "encoding program_state state_bytes trained places changed_buffers differences schedule schedule_part",
+    "_training": "role replicas status old_settings entry",
+    "_data_parallel": "ddp_average parcels reduction same_model sync_training",
+    "_loop": "participant data_order data_place random dormant final_model",
+    "_frameworks": "lightning lightning_private transformers transformers_private",
+}
+_MODULES = {f"pccl.torch._{name}": f"pccl.torch.{folder}._{name}" for folder, names in _MOVED.items() for name in names.split()}
+
+
+class _MovedModules(importlib.abc.MetaPathFinder, importlib.abc.Loader):
+    """Pickles and configuration files name modules by their earlier paths. Some import a framework, so all load on demand."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> importlib.machinery.ModuleSpec | None:
+        return importlib.machinery.ModuleSpec(name, self) if name in _MODULES else None
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = importlib.import_module(_MODULES[module.__name__])
+
+
 # ----------------------------------------------------------------------------------------------------------------------------
 
 for _base, _derived in ((DiLoCo, AsyncDiLoCo), (DiLoCo, StreamingDiLoCo), (AsyncDiLoCo, EagerDiLoCo), (AsyncDiLoCo, CO2)):
@@ -153,3 +181,7 @@ attach(
 attach(_methods, Gossip=Gossip, PushSum=PushSum)
 for _kind in (Fragments, Graph, Merge, Newcomers, OuterOptimizer, Partners, Penalty, Variance):
     attach(_trainer, **{_kind.__name__: _kind})
+sys.meta_path.insert(0, _MovedModules())  # first, because a build folder can still have the files at their earlier paths
+# `torch.serialization.add_safe_globals` compares this path with the one in a file.
+TrainerStatus.__module__ = "pccl.torch._status"
+importlib.import_module(TrainerStatus.__module__)

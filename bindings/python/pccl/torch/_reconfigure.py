@@ -13,9 +13,9 @@ from typing import Any
 import torch.distributed as dist
 
 from .._arguments import seconds
-from ._succession import LOSS_SECONDS, Succession, backend_of, close, give_signs, store_of
+from ._process_group._succession import LOSS_SECONDS, Succession, backend_of, close, give_signs, store_of
 
-from ._torch_private import default_group, group_tables
+from ._base._torch_private import default_group, group_tables
 _ATTEMPTS = 3
 """How often `reconfigure` tries to form a group with the same members."""
 _attempted: set[str] = set()

@@ -20,15 +20,15 @@ from .._descriptors import QuantizationOptions, reduce_spec
 from .._enums import Attribute, LossPolicy, Method, OuterOptimizer, ReduceAlgorithm, ReduceOp, Result
 from .._errors import PCCLError
 from ._arguments import Parameters, library_settings
-from . import _state_bytes
+from ._state import _state_bytes
 from ._island import Island, IslandError
 from ._masters import Masters, hook_of, layers_of, masters_of
 from ._model import Choice, Mirror, Model
-from ._replicas import FirstReplica, FollowingReplica
-from ._role import Phase, Role, Setup
-from ._status import TrainerStatus as TrainerStatus
+from ._training._replicas import FirstReplica, FollowingReplica
+from ._training._role import Phase, Role, Setup
+from ._training._status import TrainerStatus as TrainerStatus
 
-from ._torch_private import has_step_hooks
+from ._base._torch_private import has_step_hooks
 if TYPE_CHECKING:
     from typing_extensions import Self
 

@@ -14,7 +14,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from .._streams import device_types
+from .._base._streams import device_types
 
 from .backend import ProcessGroupPCCL
 from .work import newest

@@ -14,7 +14,7 @@ import torch
 import torch.distributed as dist
 
 from ..._errors import PCCLError, PCCLTimeoutError
-from .._streams import current_stream
+from .._base._streams import current_stream
 from .group import Deadline, Group
 from .order import Order, Stage, Turn
 

@@ -1,0 +1,121 @@
+"""Averages the buckets of DistributedDataParallel over the peers of a run.
+
+The thread of the backward pass hands over buckets. One thread launches a parcel when its buckets are there, while earlier parcels
+travel. Another one waits for the parcels in order, so that all peers repeat failed averages in one order.
+Both queue their work for a GPU on the stream on which DDP has called the hook.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from ..._operations import AsyncReduceHandle
+from .._base._streams import Streams
+from ._parcels import Bucket, Packed, Place, parcels_of
+from ._reduction import Reduction
+from ._same_model import SameModel
+
+
+class _Plan:
+    """The parcels of one model. Its first step shows the order of definition: DDP's buckets then begin with the last layers."""
+
+    def __init__(self, buckets: list[Bucket]) -> None:
+        self.parameters = [parameter for bucket in reversed(buckets) for parameter in bucket.parameters]
+        self.parcels = parcels_of(self.parameters)
+        # The stride of a dimension of size 1 does not affect the order of elements.
+        layouts = [[(n, n > 1 and step) for n, step in zip(one.shape, one.stride(), strict=True)] for one in self.parameters]
+        self.identity = zlib.crc32(repr(layouts).encode())
+
+
+class _Step:
+    def __init__(self) -> None:
+        self.buckets: list[Bucket] = []
+        self.places: dict[int, Place] = {}
+        self.streams = Streams()
+        self.launched = 0
+        self.error: Exception | None = None
+
+
+class BucketAverage:
+    def __init__(self, average: Reduction, same_model: SameModel, group: dist.ProcessGroup | None, first_tag: int) -> None:
+        self._average, self._same_model, self._group, self._first_tag = average, same_model, group, first_tag
+        self._launcher = ThreadPoolExecutor(max_workers=1, thread_name_prefix="pccl-ddp-launch")
+        self._finisher = ThreadPoolExecutor(max_workers=1, thread_name_prefix="pccl-ddp")
+        self._plans: dict[int, _Plan] = {}
+        self._step = _Step()
+
+    def add(self, given: Any) -> torch.futures.Future[torch.Tensor]:
+        if given.index() == 0:
+            self._step = _Step()
+        step, bucket = self._step, Bucket(given)
+        if (size := dist.get_world_size(self._group)) > 1:
+            work: Any = dist.all_reduce(bucket.buffer.div_(size), group=self._group, async_op=True)
+            bucket.reduced = work.get_future()
+        step.streams.include(bucket.buffer)
+        step.buckets.append(bucket)
+        step.places.update(bucket.places)
+        if given.is_last() and not self._has_plan(step):
+            made = _Plan(step.buckets)
+            self._plans.update(dict.fromkeys(step.places, made))
+        if plan := self._plans.get(id(bucket.parameters[0])):
+            self._launch_complete_parcels(step, plan)
+        if given.is_last():
+            self._finisher.submit(self._conclude, step)
+            self._step = _Step()
+        # DDP sees an exception only if a callback has raised it.
+        return bucket.result.then(lambda done: done.value())
+
+    def _has_plan(self, step: _Step) -> bool:
+        plan = self._plans.get(id(step.buckets[0].parameters[0]))
+        return plan is not None and {id(parameter) for parameter in plan.parameters} == step.places.keys()
+
+    def _launch_complete_parcels(self, step: _Step, plan: _Plan) -> None:
+        while step.launched < len(plan.parcels) and all(id(one) in step.places for one in plan.parcels[step.launched]):
+            if step.launched == 0:
+                self._run(step, lambda: self._same_model.begin(plan.parameters, plan.identity))
+            places, tag = [step.places[id(one)] for one in plan.parcels[step.launched]], self._first_tag + step.launched
+            self._run(step, lambda places=places, tag=tag: self._launch(places, tag))  # type: ignore[misc]
+            step.launched += 1
+
+    def _launch(self, places: list[Place], tag: int) -> Callable[[], None]:
+        for bucket in {place.bucket for place in places if place.bucket.reduced is not None}:
+            bucket.reduced.wait()
+        packed = Packed(places)
+        handle: AsyncReduceHandle | None = self._average.launch(packed.tensor, tag)
+
+        def finish() -> None:
+            self._average.finish(handle, packed.tensor, tag)
+            packed.unpack()
+
+        return finish
+
+    def _run(self, step: _Step, launch: Callable[[], Callable[[], None]]) -> None:
+        """Calls `launch`, and then the function that it returns. Every operation is awaited, even after an error."""
+
+        def start() -> Callable[[], None]:
+            step.streams.make_current()
+            return launch()
+
+        def finish(launched: Future[Callable[[], None]]) -> None:
+            try:
+                step.streams.make_current()
+                launched.result()()
+            except Exception as error:
+                step.error = step.error or error
+
+        self._finisher.submit(finish, self._launcher.submit(start))
+
+    @staticmethod
+    def _conclude(step: _Step) -> None:
+        """A future records the current stream when it is completed. `_run` has set this thread's streams for the step."""
+        for bucket in step.buckets:
+            if step.error is None:
+                bucket.result.set_result(bucket.buffer)
+            else:
+                bucket.result.set_exception(step.error)  # type: ignore[arg-type]

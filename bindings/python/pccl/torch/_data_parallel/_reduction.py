@@ -1,0 +1,41 @@
+"""An all-reduce in place that is repeated while peers are being lost. A peer that is alone keeps its values."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+
+from ..._communicator import Communicator
+from ..._enums import Result
+from ..._errors import PCCLError
+from ..._operations import AsyncReduceHandle
+
+ATTEMPTS = 10
+
+
+class Reduction:
+    def __init__(self, communicator: Communicator, **options: Any) -> None:
+        """`options` are those of `all_reduce_async`."""
+        self.communicator, self._options = communicator, options
+
+    def launch(self, tensor: torch.Tensor, tag: int) -> AsyncReduceHandle | None:
+        """None: this peer is alone."""
+        try:
+            return self.communicator.all_reduce_async(tensor, tensor, tag=tag, **self._options)
+        except PCCLError as error:
+            if error.result == Result.TOO_FEW_PEERS:
+                return None
+            raise
+
+    def finish(self, handle: AsyncReduceHandle | None, tensor: torch.Tensor, tag: int) -> None:
+        """Waits for the operation that `launch` has started, and repeats it after a loss."""
+        for attempt in range(1, ATTEMPTS + 1):
+            if handle is None:
+                return
+            result = Result(handle.wait()[1])
+            if result in (Result.SUCCESS, Result.TOO_FEW_PEERS):
+                return
+            if result != Result.RANK_CONNECTION_LOST or attempt == ATTEMPTS:
+                raise PCCLError(result, "pcclAllReduce", handle.message)
+            handle = self.launch(tensor, tag)

@@ -1,0 +1,243 @@
+"""Admits newcomers to a run that averages gradients, and gives them its parameters, optimizer state and step."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+import weakref
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.utils.weak import WeakIdKeyDictionary
+
+from ..._arguments import instance, integer
+from ..._communicator import Communicator
+from ..._enums import Result
+from ..._errors import PCCLError
+from ..._serving import _tell
+from .._model import Mirror, _await_devices, local_part, reshard
+from .._state._encoding import decode, encode, unsent
+from .._state._program_state import Hooks, ProgramState, Record, Scope
+from .._state._schedule import set_entry
+from .._state._trained import held_by, outside
+from .._trainer import _is_connected
+from .._training import _entry
+
+_LAST_STEP, _RANKS, _ASK_AGAIN_S = 2**36, 2**24, 0.25
+
+
+@dataclass
+class _Membership:
+    peer: Any
+    origin: list[int]
+    """The lineage, its founding and the peer's number, as in `Holding` of src/train/program/handover.h."""
+
+
+_memberships: weakref.WeakKeyDictionary[Communicator, _Membership] = weakref.WeakKeyDictionary()
+_origins: Any = WeakIdKeyDictionary()
+"""By a model's first parameter. After an outage, the program can have a new communicator and a new wrapper of the model."""
+
+
+def sync_training(
+    communicator: Communicator, model: torch.nn.Module, optimizer: torch.optim.Optimizer, step: int, *, scheduler: Any = None
+) -> int:
+    """Makes this peer's training the run's, and returns the run's step. For programs with `ddp_hook` or `fsdp_all_reduce_hook`.
+
+    Every peer calls it before its first step, and then before the same steps as the others. It connects the communicator and
+    admits peers that wait. A newcomer receives the parameters, the buffers, and the states of the optimizer and the scheduler.
+    Peers that begin a run together take those of the peer with the highest `step`. Without a newcomer, it costs two round trips.
+    A newcomer that cannot take the state of the optimizer or the scheduler closes its communicator, and the members continue.
+
+    The rules of docs/concepts/lineage.md apply: a fresh peer waits for lost members, and no other run replaces a trained model.
+
+    Raises:
+        PCCLError: INVALID_USAGE if this peer's model differs in names, shapes or types from the run's, or if it was
+            trained in another run; the model is then unchanged. Also at a newcomer,
+            if the run's optimizer or scheduler keeps objects other than tensors, numbers, strings and containers of them.
+    """
+    instance(communicator, Communicator, "communicator")
+    step = integer(step, "step", 0, _LAST_STEP)
+    steps, was_connected = [step], _is_connected(communicator)
+    try:
+        return _synchronize(communicator, model, optimizer, scheduler, steps)
+    except PCCLError as error:
+        is_cut_off = error.result in (Result.MASTER_CONNECTION_FAILED, Result.RANK_CONNECTION_FAILED)
+        if not is_cut_off or not was_connected or communicator._arguments["island"]:
+            raise
+        _tell(f"this peer is out of the run and joins again: {error.message}")
+    return _synchronize(communicator, model, optimizer, scheduler, steps)
+
+
+def _synchronize(communicator: Communicator, model: Any, optimizer: Any, scheduler: Any, steps: list[int]) -> int:
+    """`steps` has the step of this peer's state, even after an error."""
+    if not _is_connected(communicator):
+        if _entry.processes() > 1 and communicator._arguments["island"] is None:
+            raise ValueError(
+                "invalid argument: the run must admit the processes of torch.distributed together, and communicator belongs to "
+                "no island. Pass pccl.torch.Island(master).communicator"
+            )
+        communicator.connect()
+    known, island, has_told = _memberships.get(communicator), communicator._arguments["island"], False
+    joins_with_island = (known is None or known.peer != communicator.peer_id()) and island and 1 < island[1] == _entry.processes()
+    while True:
+        step, wait = _hand_over(communicator, _Training(model, optimizer, scheduler), steps[-1])
+        steps[-1] = step
+        if joins_with_island:  # its processes must ask for newcomers equally often
+            waits = [""] * _entry.processes()
+            dist.all_gather_object(waits, wait)
+            wait = max(waits)
+        if wait and not has_told:
+            _tell(f"this peer waits: {wait}")
+            has_told = True
+        if communicator.are_peers_pending():
+            communicator.update_topology()
+        elif wait:
+            time.sleep(_ASK_AGAIN_S)
+        else:
+            return step
+
+
+def _hand_over(communicator: Communicator, training: _Training, step: int) -> tuple[int, str]:
+    """Returns the step, and the reason why the run cannot begin yet or ""."""
+    own, known, island = communicator.peer_id(), _memberships.get(communicator), communicator._arguments["island"]
+    was_member = known is not None and known.peer == own
+    origin = known.origin if known is not None and was_member else _origins.get(training.key(), [0, 0, 0])
+    holding, wait = [*origin, step, int(was_member)], ""
+    rank = -island[0] % _RANKS if island else 0  # all groups must choose the same island
+    try:
+        with Hooks() as hooks:
+            calls = training.program.record, training.prepare, training.tensors, training.undo
+            communicator._communicator.hand_over(holding, rank, tuple(map(hooks.of, calls)))
+        training.complete()
+    except BaseException as error:
+        if not isinstance(error, PCCLError) or error.result != Result.TOO_FEW_PEERS:
+            training.undo()
+            if training.is_refused:
+                communicator.close()  # or the members would wait for this peer
+            raise
+        wait = error.message.split("pcclSynchronizeSharedState: ")[-1]
+    else:
+        _memberships[communicator] = _Membership(own, holding[:3])
+        if not was_member:
+            _origins[training.key()] = holding[:3]
+        if holding[3] < step:
+            _tell(f"the run's state of step {holding[3]} has replaced this peer's of step {step}")
+    return holding[3], wait
+
+
+class _Training:
+    """A newcomer receives the model in place, and keeps a copy until it has everything. Only then do its other parts change."""
+
+    def __init__(self, model: Any, optimizer: Any, scheduler: Any) -> None:
+        self._model, self._optimizer = model, optimizer
+        self.program = ProgramState()
+        self.program.add("optimizer", Scope.RUN, lambda: encode(_split(optimizer)[0], {}))
+        self.program.add("settings", Scope.RUN, lambda: encode(_split(optimizer)[1]))
+        if scheduler is not None:
+            self.program.add(
+                "scheduler",
+                Scope.RUN,
+                lambda: encode(scheduler.state_dict()),
+                lambda tree: scheduler.load_state_dict(decode(tree, scheduler.state_dict())),
+            )
+        self.is_refused = False
+        """This peer has failed to take the run's record."""
+        self._record: Record | None = None
+        self._state: dict[int, Any] = {}
+        self._mirrors: list[Mirror] = []
+        self._copies: list[tuple[Mirror, torch.Tensor]] = []
+
+    def key(self) -> Any:
+        return next(iter(held_by([self._optimizer])), self._model)
+
+    def prepare(self, packed: bytes) -> None:
+        self.is_refused, record, parameters = True, Record(packed), _parameters_of(self._optimizer)
+        missing = [f"{name} ({why})" for name, why in record.failures.items()]
+        missing += [one for name, tree in record.parts.items() for one in unsent(tree, name)]
+        if missing or not packed:
+            raise PCCLError(
+                Result.INVALID_USAGE,
+                "sync_training",
+                "the state of the run's optimizer and scheduler cannot be received: "
+                f"{', '.join(missing[:4]) or 'it is too large'}. "
+                "Keep only tensors, numbers, strings, lists and dictionaries in their state_dict()",
+            )
+
+        def make(path: str, shape: torch.Size, dtype: torch.dtype) -> torch.Tensor:
+            like = numbered.get(path.split(".")[0])  # a sharded parameter has sharded state
+            return (
+                torch.zeros_like(like, dtype=dtype)
+                if like is not None and like.shape == shape
+                else torch.zeros(shape, dtype=dtype)
+            )
+
+        numbered = {str(number): one for number, one in enumerate(parameters)}
+        self._state = decode(record.parts["optimizer"], None, make)
+        self.is_refused, self._record = False, record
+
+    def tensors(self) -> list[tuple[str, Any, bool]]:
+        reshard(self._model)
+        named = dict([*self._model.named_parameters(), *self._model.named_buffers()])
+        aside: dict[str, torch.Tensor] = {}
+        with contextlib.suppress(Exception):  # the record has reported it, and a member must not fail because of a newcomer
+            encode(_split(self._optimizer)[0] if self._record is None else self._state, aside, ("optimizer",))
+        of_model = _mirrors_of(named)
+        self._mirrors = of_model + _mirrors_of(dict(sorted(aside.items())))
+        if self._record is not None:
+            self._copies = [(one, one.memory.to("cpu", copy=True)) for one in of_model]
+        _await_devices(one.memory for one in self._mirrors)
+        return [(f"{one.name} {list(one.shape)} {one.dtype}", one.library_view(), False) for one in self._mirrors]
+
+    def undo(self) -> None:
+        for mirror, copy in self._copies:
+            mirror.memory.copy_(copy)
+            mirror.put()
+        self._record, self._state, self._mirrors, self._copies = None, {}, [], []
+
+    def complete(self) -> None:
+        for mirror in self._mirrors:
+            mirror.put()
+        if self._record is not None:
+            self.is_refused = True
+            _load(self._optimizer, self._state, decode(self._record.parts["settings"], _split(self._optimizer)[1]))
+            self.program.adopt(self._record)
+            if outside(self._model, [self._optimizer]):
+                _tell(
+                    "this peer keeps its own values of the optimizer's parameters outside the module. "
+                    "Add them to the module to receive the run's"
+                )
+
+
+def _mirrors_of(tensors: dict[str, torch.Tensor]) -> list[Mirror]:
+    mirrors = [Mirror(name, "frozen", tensor) for name, tensor in tensors.items() if local_part(tensor).numel()]
+    for mirror in mirrors:
+        mirror.fetch(lambda *_: None)
+        mirror.update()
+    return mirrors
+
+
+def _split(optimizer: Any) -> tuple[Any, Any]:
+    whole = optimizer.state_dict()
+    return whole["state"], whole["param_groups"]
+
+
+def _parameters_of(optimizer: Any) -> list[torch.Tensor]:
+    return [parameter for group in optimizer.param_groups for parameter in group["params"]]
+
+
+def _load(optimizer: Any, state: dict[int, Any], groups: list[dict[str, Any]]) -> None:
+    """Peers that average gradients must make the same step, so the settings of the groups are the run's too."""
+    parameters, before = _parameters_of(optimizer), [dict(group) for group in optimizer.param_groups]
+    # load_state_dict() casts tensors to the type of their parameter, but the members can have float32 state for 16-bit ones.
+    exact = [(number, key, one) for number, entry in state.items() for key, one in entry.items() if torch.is_tensor(one)]
+    optimizer.load_state_dict({"state": state, "param_groups": groups})
+    for number, key, tensor in exact:
+        entry = optimizer.state[parameters[number]]
+        if torch.is_tensor(entry.get(key)) and entry[key].dtype != tensor.dtype:
+            entry[key] = tensor.to(entry[key].device)
+    for group, own in zip(optimizer.param_groups, before, strict=True):
+        for key in group.keys() - {"params"}:
+            set_entry(own, key, group[key])
+            group[key] = own[key]

@@ -1,0 +1,392 @@
+"""The callback for the Trainer of Lightning. A newcomer's counters are set as a checkpoint at the run's step would set them."""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import importlib.util
+import math
+import sys
+import warnings
+from fractions import Fraction
+from typing import Any
+
+from ..._closing import keywords_of
+from .._base import _versions
+from .._callbacks import Callback
+from .._loop._data_order import DataOrder, is_plain, restores_place
+from .._loop._participant import UNFREEZES
+from .._state import _schedule, _state_bytes
+from .._training import _entry
+from . import _lightning_private as private
+
+# Imported by name, because a type checker needs minutes to read Lightning.
+# A Trainer before 2.6 refuses the callbacks of the other package, so the class derives from those that the program has imported.
+_NAMES = [name for name in ("lightning.pytorch", "pytorch_lightning") if name in sys.modules]
+_NAMES = _NAMES or ["lightning.pytorch" if importlib.util.find_spec("lightning") else "pytorch_lightning"]
+_PACKAGES: list[Any] = [importlib.import_module(name) for name in _NAMES]
+_Base: Any = type("Callback", tuple(package.Callback for package in _PACKAGES), {})
+
+
+def _version() -> str:
+    return str(max((package.__version__ for package in _PACKAGES), key=_versions.numbers_of))
+
+
+def _optimizer_steps(trainer: Any) -> int:
+    """The number that one training step adds to `global_step`."""
+    return 1 if trainer.lightning_module.automatic_optimization else max(1, len(trainer.optimizers))
+
+
+def _accumulation(trainer: Any, epoch: int) -> int:
+    """The batches of one step in an epoch, which a GradientAccumulationScheduler changes."""
+    planned = [one.get_accumulate_grad_batches(epoch) for one in trainer.callbacks if hasattr(one, "get_accumulate_grad_batches")]
+    return int(planned[-1] if planned else trainer.accumulate_grad_batches)
+
+
+def _steps_of(trainer: Any, epoch: int) -> int:
+    return max(1, math.ceil(int(trainer.num_training_batches) / _accumulation(trainer, epoch)))
+
+
+def _place_of(trainer: Any, step: int) -> tuple[int, int]:
+    """The epoch after `step` steps, and the batches that it has had."""
+    epoch = 0
+    while trainer.num_training_batches != math.inf and step >= _steps_of(trainer, epoch):
+        step, epoch = step - _steps_of(trainer, epoch), epoch + 1
+    return epoch, step * _accumulation(trainer, epoch)
+
+
+def _total_steps(trainer: Any) -> int | None:
+    total = trainer.estimated_stepping_batches
+    varies = any(hasattr(one, "get_accumulate_grad_batches") for one in trainer.callbacks)
+    if varies and trainer.max_epochs > 0 and trainer.num_training_batches != math.inf:
+        total = sum(_steps_of(trainer, epoch) for epoch in range(trainer.max_epochs))
+        total = total if trainer.max_steps < 0 else min(total, trainer.max_steps)
+    if total == trainer.max_steps and total >= 0:
+        total = math.ceil(total / _optimizer_steps(trainer))
+    return total if 0 <= total < math.inf else None
+
+
+def _unfreezers(trainer: Any) -> list[Any]:
+    kinds = tuple(package.callbacks.BaseFinetuning for package in _PACKAGES)
+    return [callback for callback in trainer.callbacks if isinstance(callback, kinds)]
+
+
+def _advance(trainer: Any, scheduler: Any, steps: int) -> None:
+    _schedule.advance(scheduler, steps, lambda: trainer.lightning_module.lr_scheduler_step(scheduler, None))
+
+
+def _advance_epochs(trainer: Any, first: int, last: int) -> None:
+    """Moves the schedulers that count epochs."""
+    for config in trainer.lr_scheduler_configs:
+        if config.interval == "epoch" and trainer.lightning_module.automatic_optimization:
+            _advance(trainer, config.scheduler, last // config.frequency - first // config.frequency)
+
+
+def _is_last_epoch(trainer: Any) -> bool:
+    """StochasticWeightAveraging adds an epoch in which the model has its average, which must get no outer step."""
+    added = any(map(private.adds_epoch, trainer.callbacks))
+    return bool(trainer.current_epoch + 1 + added == trainer.max_epochs)
+
+
+class LightningCallback(Callback, _Base):  # type: ignore[misc]
+    """Makes a `lightning.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
+
+    Args:
+        method: The class of a training method, best `AutoDiLoCo`. Default: DiLoCo with `outer_optimizer="auto"`.
+        settings: Those of `Participant` and of the method, such as `master` and `sync_every`. The common ones have names, so
+            that LightningCLI accepts them under `init_args`; None stands for the default.
+
+    Example:
+        trainer = lightning.Trainer(..., callbacks=[pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo)])
+    """
+
+    def __init__(
+        self,
+        method: Any = None,
+        *,
+        master: str | None = None,
+        sync_every: int | None = None,
+        min_peers: int | None = None,
+        outer_optimizer: Any = None,
+        outer_lr: float | None = None,
+        outer_momentum: float | None = None,
+        quorum: int | None = None,
+        grace_s: float | None = None,
+        weighted: bool | None = None,
+        rejoin_s: float | None = None,
+        share_buffers: Any = None,
+        share_frozen: bool | str | None = None,
+        vary_data: bool | None = None,
+        warmup_steps: int | None = None,
+        average_outside: bool | None = None,
+        **settings: Any,
+    ) -> None:
+        named = {name: value for name, value in keywords_of(locals()).items() if name not in ("method", "settings")}
+        _versions.require("Lightning", _version())
+        if isinstance(method, str):  # from a configuration file
+            method = getattr(sys.modules["pccl.torch"], method.removeprefix("pccl.torch."), method)
+        super().__init__(method, **{name: value for name, value in named.items() if value is not None} | settings)
+        self._loaded: list[dict[str, Any]] = []
+        self._global_step = self._run_step = 0
+        self._has_skipped = False
+        self._missed_epochs = Fraction()
+        self._finished_epochs = 0
+        """`max_epochs` if that limit has ended the run before a known number of steps did; otherwise 0."""
+        self._least: tuple[Any, Any] | None = None
+        self._early_orders: list[DataOrder] = []
+
+    @property
+    def state_key(self) -> str:
+        return "pccl"
+
+    def state_dict(self) -> dict[str, Any]:
+        """Lightning calls this in every process, and saves the result of the first one."""
+        if self.participant is None:
+            return {}
+        own = self.participant.state_dict()
+        skipped = {"missed_epochs": str(self._missed_epochs)} if self._has_skipped else {}
+        finished = {"finished_epochs": self._finished_epochs} if self._finished_epochs else {}
+        return {"processes": [own] if _entry.processes() == 1 else _state_bytes.gather(own), **skipped, **finished}
+
+    def load_state_dict(self, state_dict: dict[str, Any]) -> None:
+        self._loaded = state_dict["processes"]
+        self._has_skipped = "missed_epochs" in state_dict
+        self._missed_epochs = Fraction(state_dict.get("missed_epochs", 0))
+        self._finished_epochs = state_dict.get("finished_epochs", 0)
+
+    def setup(self, trainer: Any, pl_module: Any, stage: str) -> None:
+        if stage == "fit":
+            private.check(trainer, _version())
+            self._remove_hook(trainer)
+            private.call_before(trainer, private.NEW_LOADERS, functools.partial(self._on_new_loaders, trainer))
+            private.call_before_validation(trainer, functools.partial(self._synchronize, trainer))
+            private.call_before(trainer, private.END, self._finish)  # other callbacks can replace the model at the end
+
+    def _on_new_loaders(self, trainer: Any) -> None:
+        loaders, orders = private.loaders_of(trainer), []
+        if self.participant is not None and self.participant.in_run:
+            self._loop.data.arrange(loaders, self.participant.steps)
+            orders = self._loop.data.orders
+        elif self.settings.get("vary_data", True) or all(map(is_plain, loaders)):
+            # These only note what is drawn, so that a first peer keeps the iterators that Lightning makes now.
+            orders = [DataOrder(loader, 0) for loader in loaders]
+            self._early_orders += orders
+        for order in orders:
+            order.note_epoch(trainer.fit_loop.epoch_progress.current.processed)
+
+    def _remove_hook(self, trainer: Any) -> None:
+        private.remove_calls(trainer)
+        while self._early_orders:
+            self._early_orders.pop().close()
+
+    def _finish(self) -> None:
+        if self.participant is not None:
+            self.participant.finish()
+
+    def _counters(self, trainer: Any) -> dict[str, Any]:
+        """`is_uneven`: the member's epochs have had different numbers of steps, so a newcomer cannot compute its place."""
+        progress = trainer.fit_loop.epoch_loop.batch_progress
+        epochs = trainer.fit_loop.epoch_progress.total  # after a resume, the epoch of the last batch can have ended already
+        next_epoch = trainer.current_epoch + (epochs.started > epochs.processed)
+        place = (next_epoch, 0) if progress.is_last_batch else (trainer.current_epoch, progress.current.ready)
+        is_uneven = not self._has_skipped and place != _place_of(trainer, self._loop.scheduled_at)
+        return {"global_step": trainer.global_step, "place": place, "is_uneven": is_uneven}
+
+    def on_train_epoch_start(self, trainer: Any, pl_module: Any) -> None:
+        if self.participant is not None:
+            self._loop.data.note_epoch(trainer.fit_loop.epoch_progress.current.processed)
+
+    def on_train_start(self, trainer: Any, pl_module: Any) -> None:
+        loop, per_step, total = trainer.fit_loop, _optimizer_steps(trainer), _total_steps(trainer)
+        if self._loaded and 0 < trainer.max_epochs <= self._finished_epochs:
+            total = self._loaded[0]["steps"]
+        else:
+            self._finished_epochs = 0
+        token = UNFREEZES.set(bool(_unfreezers(trainer)))
+        loaders = private.loaders_of(trainer)
+        try:
+            self.participant = peer = self.make_participant(
+                pl_module, optimizer=trainer.optimizers, loader=loaders, total_steps=total
+            )
+        finally:
+            UNFREEZES.reset(token)
+        self._loop.follow(lambda: [config.scheduler for config in trainer.lr_scheduler_configs], lambda: self._counters(trainer))
+        loaded, self._loaded = self._loaded, []
+        if loaded:
+            self._loop.load(loaded[trainer.global_rank % len(loaded)])
+        step = loaded[0]["steps"] if loaded else trainer.global_step // per_step
+        peer.join(step, batches_per_step=trainer.accumulate_grad_batches)
+        if self._early_orders:
+            self._loop.data.need_orders()
+        if loaded and loop.restarting and not any(map(restores_place, loaders)):
+            private.rewind_step(trainer, _accumulation(trainer, trainer.current_epoch))
+        batch = loop.epoch_loop.batch_progress.current.processed if loop.restarting else 0  # `ready` counts a failed batch
+        # At max_steps, Lightning counts the epoch as ended although it will continue after its last batch.
+        has_ended = loop.epoch_progress.total.processed == loop.epoch_progress.total.started
+        is_cut = loaded and has_ended and 0 < batch < trainer.num_training_batches
+        was_last = batch == trainer.num_training_batches or batch > 0 and private.has_made_last_batch(trainer)
+        repeats_batch = loaded and was_last and not private.has_restart_stages(loop)
+        moves = peer.steps != step or is_cut or repeats_batch
+        if moves or not loaded:  # otherwise the loop continues in its own epoch, which can be behind the run's
+            self._has_skipped, self._missed_epochs = False, Fraction()
+        if moves:
+            batch = self._move_to(trainer, step)
+        if loaded and not private.has_restart_stages(loop):
+            private.resume_epoch(trainer)
+        self._global_step, self._run_step = trainer.global_step, peer.steps
+        # Lightning has made its iterator already, and would repeat the first batches of an epoch that it resumes.
+        epoch, batch = loop.epoch_progress.current.processed, batch if batch < trainer.num_training_batches else 0
+        stays = peer.steps == step and not repeats_batch  # otherwise a loader has restored a place that the loop has left
+        has_own_place = stays and (loaded or not peer.stream) and all(map(restores_place, loaders))
+        if ((peer.stream and self._loop.data.varies) or peer.steps) and not has_own_place:
+            warnings.filterwarnings("ignore", "You're resuming from a checkpoint that ended before the epoch ended")
+            self._loop.data.need_orders()
+            peer.begin_epoch(epoch, batch, lambda: private.make_iterators(trainer))
+        elif loaded:
+            peer.begin_epoch(epoch, batch, lambda: None)
+        # The run has ended, and the loop has not.
+        if self._is_over(trainer) and (peer.steps != step or self._has_skipped) or self._finished_epochs and peer.done:
+            self._stop(trainer)
+
+    def on_train_batch_start(self, trainer: Any, pl_module: Any, *_: Any) -> None:
+        # A GradientAccumulationScheduler acts at the start of an epoch, which a newcomer can have missed.
+        trainer.accumulate_grad_batches = _accumulation(trainer, trainer.current_epoch)
+
+    def on_before_optimizer_step(self, trainer: Any, pl_module: Any, optimizer: Any) -> None:
+        if self.participant is not None and not self.participant.in_run:  # a later step must not change the run's final model
+            optimizer.zero_grad()
+
+    def on_train_batch_end(self, trainer: Any, pl_module: Any, outputs: Any, *_: Any) -> None:
+        peer = self.participant
+        if peer is None or not peer.in_run or trainer.global_step == self._global_step:  # gradients can be accumulated
+            return
+        loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
+        expected, own_step = self._run_step + 1, trainer.global_step
+        peer.step(None if loss is None else lambda: loss * trainer.accumulate_grad_batches)
+        if peer.steps != expected:
+            self._skip_steps(trainer, expected, peer.steps)
+            self._has_skipped = True
+            if not self._loop.is_planned and not peer.done:
+                self._miss_epochs(trainer, peer.steps - expected)
+        if self._loop.is_planned and self._has_skipped:
+            self._follow_epoch(trainer, peer.steps, peer.steps - expected)
+        self._global_step, self._run_step = trainer.global_step, peer.steps
+        # The last validation and the last checkpoint follow, and must have the final model.
+        if 0 <= trainer.max_steps <= trainer.global_step or _is_last_epoch(trainer) and trainer.is_last_batch:
+            ends_epochs = trainer.is_last_batch and trainer.current_epoch + 1 == trainer.max_epochs  # no added epoch follows
+            has_steps_left = peer.total_steps is None or peer.steps < peer.total_steps
+            self._finished_epochs = trainer.max_epochs if ends_epochs and has_steps_left else 0
+            peer.finish(keep_state=bool(trainer.checkpoint_callbacks))
+        elif not peer.in_run or self._is_over(trainer) and self._has_skipped:
+            self._stop(trainer)
+        metrics = {name: float(value) for name, value in peer.metrics().items()}
+        pl_module.log_dict(metrics, on_step=True, on_epoch=False, logger=bool(trainer.loggers), batch_size=1)
+        if self._loop.is_planned:
+            counts_epochs = trainer.enable_validation or any(one.interval == "epoch" for one in trainer.lr_scheduler_configs)
+            if trainer.is_last_batch and counts_epochs:  # the loop of a slower peer cannot skip across the end of an epoch
+                self._synchronize(trainer)
+            private.save_skipped(trainer, own_step)
+
+    def _miss_epochs(self, trainer: Any, skipped: int) -> None:
+        """The loop keeps its own epochs, and their schedulers make a step for each whole epoch of skipped steps."""
+        if skipped > 0 and trainer.num_training_batches != math.inf:
+            before = math.floor(self._missed_epochs)
+            self._missed_epochs += Fraction(skipped, _steps_of(trainer, trainer.current_epoch))
+            _advance_epochs(trainer, before, math.floor(self._missed_epochs))
+
+    def _follow_epoch(self, trainer: Any, step: int, skipped: int) -> None:
+        """Counts the batches of skipped steps as read, so that all peers validate at the same step of the run."""
+        batches = skipped * trainer.accumulate_grad_batches
+        if trainer.num_training_batches != math.inf:
+            epoch, batch = _place_of(trainer, step)
+            due = min(trainer.num_training_batches, batch + (epoch - trainer.current_epoch) * trainer.num_training_batches)
+            batches = due - trainer.fit_loop.epoch_loop.batch_progress.current.ready
+        if batches > 0 and not trainer.is_last_batch:
+            private.skip_batches(trainer, batches)
+
+    def _synchronize(self, trainer: Any) -> None:
+        peer = self.participant
+        if peer is not None and peer.in_run:
+            peer.synchronize()
+            if not peer.in_run:
+                self._stop(trainer)
+
+    def on_train_end(self, trainer: Any, pl_module: Any) -> None:
+        self._finish()
+
+    def on_exception(self, trainer: Any, pl_module: Any, exception: BaseException) -> None:
+        if self.participant is not None:
+            self.participant.leave()
+        self._remove_hook(trainer)
+
+    def teardown(self, trainer: Any, pl_module: Any, stage: str) -> None:
+        self._loaded = []  # `validate` and `test` load checkpoints too
+        self._remove_hook(trainer)
+        if self._least is not None:
+            (trainer.fit_loop.min_epochs, trainer.fit_loop.epoch_loop.min_steps), self._least = self._least, None
+
+    def _is_over(self, trainer: Any) -> bool:
+        """With several optimizers, only Lightning's own count shows whether `max_steps` is reached."""
+        assert self.participant is not None
+        if _optimizer_steps(trainer) > 1 and trainer.estimated_stepping_batches == trainer.max_steps:
+            return bool(0 <= trainer.max_steps <= trainer.global_step)
+        return self.participant.done
+
+    def _stop(self, trainer: Any) -> None:
+        assert self.participant is not None
+        self.participant.finish(keep_state=bool(trainer.checkpoint_callbacks))
+        loop = trainer.fit_loop
+        self._least = loop.min_epochs, loop.epoch_loop.min_steps
+        loop.min_epochs = loop.epoch_loop.min_steps = None
+        trainer.should_stop = True
+
+    def _move_to(self, trainer: Any, own_step: int) -> int:
+        """Moves the Trainer to the run's step. Returns the number of batches that the epoch has had there."""
+        assert self.participant is not None
+        step, scheduled_at, run = self.participant.steps, self._loop.scheduled_at, self._loop.run
+        counters, is_endless = run.get("counters"), trainer.num_training_batches == math.inf
+        (epoch, batch), scheduled_epoch = _place_of(trainer, step), _place_of(trainer, scheduled_at)[0]
+        if counters and step != own_step and (is_endless or counters["is_uneven"]):
+            epoch, batch = counters["place"]
+            batch -= batch % _accumulation(trainer, epoch)
+            scheduled_epoch = trainer.current_epoch if scheduled_at == own_step else epoch
+        elif is_endless and step == own_step:
+            epoch, batch = self._counters(trainer)["place"]
+            scheduled_epoch = epoch  # the schedulers step before a checkpoint at the last batch
+        if step > own_step and _unfreezers(trainer):
+            self._unfreeze_until(trainer, epoch)
+        self._skip_steps(trainer, scheduled_at, step, counted_at=own_step)
+        if counters and step != own_step:
+            private.set_global_step(trainer, counters["global_step"] + (step - run["step"]) * _optimizer_steps(trainer))
+        _advance_epochs(trainer, scheduled_epoch, epoch)
+        in_all = step * _accumulation(trainer, epoch) if is_endless else epoch * trainer.num_training_batches + batch
+        private.move_to(trainer, epoch, batch, in_all)
+        return batch
+
+    def _unfreeze_until(self, trainer: Any, epoch: int) -> None:
+        """Unfreezes what the epochs before `epoch` have unfrozen in the run. The new groups of parameters get the run's rates."""
+        progress, groups = trainer.fit_loop.epoch_progress.current, sum(len(one.param_groups) for one in trainer.optimizers)
+        for missed in range(progress.started, epoch):
+            private.set_tracker(progress, missed)
+            for callback in _unfreezers(trainer):
+                callback.on_train_epoch_start(trainer, trainer.lightning_module)
+        self._loop.load_groups(groups)
+
+    def _skip_steps(self, trainer: Any, first: int, last: int, counted_at: int | None = None) -> None:
+        """Moves the schedulers from step `first` to `last`, and the counters from `counted_at`, which is `first` by default."""
+        assert self.participant is not None
+        total, configs = self.participant.total_steps, trainer.lr_scheduler_configs
+        end = last if total is None else min(last, max(total, first))  # a schedule can end there
+        if trainer.lightning_module.automatic_optimization:
+            for config in configs:
+                if config.interval == "step":
+                    _advance(trainer, config.scheduler, end // config.frequency - first // config.frequency)
+        elif configs and end != first:
+            warnings.warn(
+                f"the schedulers are at step {first}, and the run is at step {last}: with manual optimization, only the module "
+                "knows when they step. Compute the rate from global_step, or do not use quorum and round_s",
+                stacklevel=2,
+            )
+        steps = last - (first if counted_at is None else counted_at)
+        private.set_global_step(trainer, trainer.global_step + steps * _optimizer_steps(trainer))
+        private.skip_logged_steps(trainer, steps)

@@ -1,0 +1,161 @@
+"""The private names of Lightning that the callback uses. A new release can change each of them, so `check` looks for them."""
+
+from __future__ import annotations
+
+import functools
+import operator
+from collections.abc import Callable
+from typing import Any
+
+from .._base import _versions
+
+NEW_LOADERS = "_load_combined_loader_states"
+"""Lightning calls this method of its loop when it has new loaders, and before it makes their iterators."""
+END = "on_run_end"
+"""This method of its loop calls `on_train_end` of all callbacks."""
+_OF_LOOP = (
+    NEW_LOADERS,
+    END,
+    "_combined_loader",
+    "_data_fetcher",
+    "epoch_progress.current.processed",
+    "epoch_loop._restarting",
+    "epoch_loop.val_loop.run",
+    "epoch_loop.update_lr_schedulers",
+    "epoch_loop._batches_that_stepped",
+    "epoch_loop.batch_progress.is_last_batch",
+    "epoch_loop.automatic_optimization.optim_progress.optimizer.step.total",
+    "epoch_loop.manual_optimization.optim_step_progress.total",
+)
+
+
+def check(trainer: Any, version: str) -> None:
+    missing = []
+    for name in _OF_LOOP:
+        try:
+            operator.attrgetter(name)(trainer.fit_loop)
+        except AttributeError:
+            missing.append(f"Trainer.fit_loop.{name}")
+    if missing:
+        raise RuntimeError(_versions.lacks("Lightning", version, missing, "The callback cannot follow the training loop"))
+
+
+def _call_both(action: Callable[[], None], loop: Any, name: str) -> Any:
+    action()
+    return getattr(type(loop), name)(loop)
+
+
+def call_before(trainer: Any, name: str, action: Callable[[], None]) -> None:
+    setattr(trainer.fit_loop, name, functools.partial(_call_both, action, trainer.fit_loop, name))
+
+
+def call_before_validation(trainer: Any, action: Callable[[], None]) -> None:
+    """Before other callbacks can swap the parameters for their own average."""
+    loop = trainer.fit_loop.epoch_loop.val_loop
+    loop.run = functools.partial(_call_both, action, loop, "run")
+
+
+def remove_calls(trainer: Any) -> None:
+    vars(trainer.fit_loop.epoch_loop.val_loop).pop("run", None)
+    for name in (NEW_LOADERS, END):
+        vars(trainer.fit_loop).pop(name, None)
+
+
+def loaders_of(trainer: Any) -> list[Any]:
+    return list(trainer.fit_loop._combined_loader.flattened)
+
+
+def make_iterators(trainer: Any) -> None:
+    iter(trainer.fit_loop._data_fetcher)
+
+
+def has_restart_stages(loop: Any) -> bool:
+    """From Lightning 2.5 on, the loop knows at which point of an epoch its checkpoint was written."""
+    return hasattr(loop, "reset_restart_stage")
+
+
+def has_made_last_batch(trainer: Any) -> bool:
+    """A batch that has raised does not count."""
+    progress = trainer.fit_loop.epoch_loop.batch_progress
+    return bool(progress.is_last_batch and progress.current.processed == progress.current.ready)
+
+
+def resume_epoch(trainer: Any) -> None:
+    """Makes Lightning 2.4 end a resumed epoch like any other, with its validation and one step of its schedulers."""
+    progress = trainer.fit_loop.epoch_loop.batch_progress
+    progress.is_last_batch = has_made_last_batch(trainer)
+    if progress.is_last_batch:
+        return
+    if progress.current.completed < progress.current.processed:  # the loader continues after the batch of the checkpoint
+        progress.increment_completed()
+    trainer.fit_loop._restarting = False  # otherwise the schedulers make a second step
+
+
+def rewind_step(trainer: Any, batches_per_step: int) -> None:
+    """Moves a resumed loop to the first batch of an unfinished step, because a checkpoint has no gradients."""
+    progress = trainer.fit_loop.epoch_loop.batch_progress
+    if not has_made_last_batch(trainer) and (batches := progress.current.processed % batches_per_step):
+        _add_batches(progress, -batches)
+        progress.is_last_batch = False
+
+
+def _add_batches(progress: Any, batches: int) -> None:
+    for tracker in (progress.total, progress.current):
+        for field, value in vars(tracker).items():
+            setattr(tracker, field, value + batches)
+
+
+def adds_epoch(callback: Any) -> bool:
+    return bool(getattr(callback, "_model_contains_batch_norm", False))
+
+
+def set_tracker(tracker: Any, value: int) -> None:
+    for field in vars(tracker):
+        setattr(tracker, field, value)
+
+
+def set_global_step(trainer: Any, step: int) -> None:
+    loop = trainer.fit_loop.epoch_loop
+    if trainer.lightning_module.automatic_optimization:
+        set_tracker(loop.automatic_optimization.optim_progress.optimizer.step.total, step)
+    else:
+        set_tracker(loop.manual_optimization.optim_step_progress.total, step)
+
+
+def skip_logged_steps(trainer: Any, steps: int) -> None:
+    trainer.fit_loop.epoch_loop._batches_that_stepped += steps
+
+
+def skip_batches(trainer: Any, batches: int) -> None:
+    """At the end of a batch. The loop has stepped its schedulers already, without knowing that the epoch ends."""
+    loop = trainer.fit_loop.epoch_loop
+    progress = loop.batch_progress
+    _add_batches(progress, batches)
+    if progress.current.ready == trainer.num_training_batches:
+        progress.is_last_batch = True
+        loop.update_lr_schedulers("epoch", update_plateau_schedulers=False)
+
+
+def save_skipped(trainer: Any, first_step: int) -> None:
+    """Writes the checkpoints that were due from `first_step` on, before the present step."""
+    for callback in trainer.checkpoint_callbacks:
+        every, step = getattr(callback, "_every_n_train_steps", 0), trainer.global_step
+        if every and step % every and step // every > (first_step - 1) // every:
+            candidates = callback._monitor_candidates(trainer)
+            callback._save_topk_checkpoint(trainer, candidates)
+            callback._save_last_checkpoint(trainer, candidates)
+
+
+def move_to(trainer: Any, epoch: int, batch: int, batches_in_all: int) -> None:
+    loop = trainer.fit_loop
+    for tracker in (loop.epoch_progress.total, loop.epoch_progress.current):
+        set_tracker(tracker, epoch)
+    progress = loop.epoch_loop.batch_progress
+    set_tracker(progress.total, batches_in_all)
+    set_tracker(progress.current, batch)
+    progress.is_last_batch = False
+    # Only a loop that restarts keeps its place in the epoch, and in Lightning 2.4 its iterators.
+    loop.epoch_loop._restarting = batch > 0 or not has_restart_stages(loop)
+    if has_restart_stages(loop):
+        loop.reset_restart_stage()
+        loop.epoch_loop.update_restart_stage()

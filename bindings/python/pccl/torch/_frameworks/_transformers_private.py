@@ -1,0 +1,91 @@
+"""The private names of Transformers that the callback uses. A new release can change each of them, so `check` looks for them."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import sys
+import threading
+import traceback
+import warnings
+from collections.abc import Callable, Iterator
+from types import FrameType
+from typing import Any
+
+from .._base import _versions
+
+_transformers: Any = importlib.import_module("transformers")
+_LOOK_EVERY_S = 0.1
+LOAD_BEST = "_load_best_model"
+_CHECKPOINT, _EPOCH = "resume_from_checkpoint", "epoch"
+"""Local variables of the training loop."""
+_LAST_LOGGED, _FIRST_STEP, _LOSS = "_globalstep_last_logged", "_initial_global_step", "_tr_loss"
+"""Attributes of the Trainer. Only later releases have the last two."""
+
+
+def training_frame() -> FrameType | None:
+    """The innermost call of a Trainer on this thread's stack: its training loop."""
+    frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
+    return next((frame for frame in frames if isinstance(frame.f_locals.get("self"), _transformers.Trainer)), None)
+
+
+def check(frame: FrameType | None, resumes: bool) -> None:
+    """Names what is missing. A subclass with a loop of its own can train without it, so this is a warning."""
+    if frame is None:
+        missing = ["a Trainer that calls the callback"]
+    else:
+        variables = frame.f_code.co_varnames + frame.f_code.co_cellvars
+        missing = [f"the variable '{name}' of {frame.f_code.co_name}" for name in (_CHECKPOINT, _EPOCH) if name not in variables]
+        missing += [f"Trainer.{name}" for name in (LOAD_BEST, _LAST_LOGGED) if not hasattr(frame.f_locals["self"], name)]
+    if missing:
+        loses = resumes and (frame is None or not checkpoint_of(frame))
+        effect = "This run resumes without its outer state" if loses else "Checkpoints, logs and the best model may be wrong"
+        warnings.warn(_versions.lacks("Transformers", _transformers.__version__, missing, effect), RuntimeWarning, stacklevel=3)
+
+
+def checkpoint_of(frame: FrameType) -> Any:
+    return frame.f_locals.get(_CHECKPOINT)
+
+
+def present_epoch() -> int | None:
+    return None if (frame := training_frame()) is None else frame.f_locals.get(_EPOCH)
+
+
+def loss_of(trainer: Any) -> Callable[[], Any] | None:
+    """A function for the mean since the last line of the log."""
+    if not hasattr(trainer, _LOSS) or not hasattr(trainer, _LAST_LOGGED):
+        return None
+    return lambda: getattr(trainer, _LOSS) / max(1, trainer.state.global_step - getattr(trainer, _LAST_LOGGED))
+
+
+def skip_steps(trainer: Any, steps: int) -> None:
+    """The Trainer divides its sums of losses by the steps since two marks."""
+    for mark in (_LAST_LOGGED, _FIRST_STEP):
+        if steps and hasattr(trainer, mark):
+            setattr(trainer, mark, getattr(trainer, mark) + steps)
+
+
+def divides_by_all_steps(trainer: Any) -> bool:
+    """Version 4 divides the final loss by the run's step."""
+    return not hasattr(trainer, _FIRST_STEP)
+
+
+@contextlib.contextmanager
+def when_gone(frame_id: int, action: Callable[[], None]) -> Iterator[None]:
+    """Calls `action` on another thread if the frame leaves this thread's stack. A reference would keep its tensors alive."""
+    thread, ended = threading.get_ident(), threading.Event()
+
+    def is_running() -> bool:
+        top = sys._current_frames().get(thread)
+        return top is not None and any(id(frame) == frame_id for frame, _ in traceback.walk_stack(top))
+
+    def watch() -> None:
+        while not ended.wait(_LOOK_EVERY_S):
+            if not is_running() and threading.main_thread().is_alive():
+                return action()
+
+    threading.Thread(target=watch, name="pccl-callback", daemon=True).start()
+    try:
+        yield
+    finally:
+        ended.set()

@@ -1,0 +1,160 @@
+"""A peer's place in its data, and its random numbers.
+
+A peer that varies its data reads its loaders through a `DataOrder`. Another peer's loaders get one only to reach a place that the
+program cannot reach itself. That order is the program's own.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, TypeVar
+
+import torch
+
+from .._state._program_state import ProgramState, Scope
+from . import _random
+from ._data_order import DataOrder, is_plain, length_of, restores_place, set_epoch, warn_of_same_data
+
+_Result = TypeVar("_Result")
+
+
+class DataPlace:
+    def __init__(self, loaders: list[Any], varies: bool) -> None:
+        self._loaders, self.varies = loaders, varies
+        self.orders: list[DataOrder] = []
+        self.saved: dict[str, Any] = {}
+        """The parts of a checkpoint, until its epoch begins."""
+        self._stream, self._per_step = 0, 1
+        self._batches: int | None = None
+        self._position = (0, 0)
+        self._epoch_random: dict[str, Any] | None = None
+        self._was_loaded = False
+        self._unchecked: list[DataOrder] = []
+
+    def add_parts(self, program: ProgramState) -> None:
+        def keep(name: str, value: Any) -> None:
+            self.saved[name] = value
+
+        program.add("position", Scope.PEER, lambda: self._position, lambda place: setattr(self, "_position", tuple(place)))
+        program.add("orders", Scope.PEER, lambda: [one.state_dict() for one in self.orders], functools.partial(keep, "orders"))
+        program.add("random", Scope.PEER, _random.state, functools.partial(keep, "random"))
+        program.add("epoch_random", Scope.PEER, lambda: self._epoch_random, functools.partial(keep, "epoch_random"))
+
+    def begin(self, stream: int, batches: int | None, per_step: int, resumes: bool) -> None:
+        """The peer has joined. `resumes`: with the stream of its checkpoint."""
+        self._stream, self._batches, self._per_step = stream if self.varies else 0, batches, per_step
+        self._was_loaded = bool(self.saved)
+        if not resumes:
+            self.saved = {}
+            if self._stream:
+                _random.vary(stream)
+        self.arrange(self._loaders)
+        self._unchecked = self.orders
+
+    def arrange(self, loaders: list[Any], step: int = 0, needs_orders: bool = False) -> None:
+        """Also for a program that has made its loaders again."""
+        self.close()
+        self._loaders, states = loaders, self.saved.get("orders", [])
+        if self.varies or needs_orders or self.orders or states:
+            self.orders = [DataOrder(loader, self._stream, self._batches, self._per_step, step) for loader in loaders]
+        for order, state in zip(self.orders, states, strict=False):
+            order.load_state_dict(state)
+
+    def need_orders(self) -> None:
+        if not self.orders:
+            self.arrange(self._loaders, needs_orders=True)
+
+    def follow_run(self, step: int) -> None:
+        """Without a place of its own, a newcomer would repeat the batches of its machine's earlier steps."""
+        if not self.varies and len(self._loaders) == 1 and (length := length_of(self._loaders[0])):
+            self._position = divmod(step * self._per_step, length)
+
+    def run_ahead(self, batches: int) -> None:
+        if batches > 0:
+            self.need_orders()
+            for order in self.orders:
+                order.run_ahead(batches)
+
+    def note_epoch(self, epoch: int) -> None:
+        for order in self.orders:
+            order.note_epoch(epoch)
+
+    def check_use(self) -> None:
+        """At a step. The first one shows whether the program reads its loaders in this peer's order."""
+        orders, self._unchecked = self._unchecked, []
+        if orders and all(order.is_bypassed() for order in orders):
+            warn_of_same_data("the first step has not begun an iteration of the loader, so an earlier iterator may be in use")
+
+    def close(self) -> None:
+        for order in self.orders:
+            order.close()
+
+    def batches(self, is_done: Callable[[], bool]) -> Iterator[Any]:
+        if len(self._loaders) != 1:
+            raise TypeError(f"batches needs one loader, and {len(self._loaders)} were given. Pass loader=")
+        [loader] = self._loaders
+        while not is_done():
+            epoch, first = self._position
+            if hasattr(loader, "set_epoch"):
+                loader.set_epoch(epoch)
+            for count, batch in enumerate(self._epoch_of(loader, epoch, first), first + 1):
+                if batch is None and first and count == first + 1:  # Accelerate 1.1 yields this if nothing of the epoch is left
+                    break
+                self._position = epoch, count
+                yield batch
+                if is_done():
+                    return
+            if self._position[1] == 0:
+                raise ValueError("invalid argument: loader has no batches. Pass one with at least one batch")
+            self._position = epoch + 1, 0
+
+    def _epoch_of(self, loader: Iterable[Any], epoch: int, first: int) -> Iterator[Any]:
+        if first and not self.saved and is_plain(loader):  # the members would wait for a newcomer that reads what it skips
+            self.need_orders()
+        if not self.orders:
+            set_epoch(loader, epoch)
+        if self.orders or (restores_place(loader) and self._was_loaded):
+            return self.begin_epoch(epoch, first, lambda: iter(loader))
+        # The loader stays untouched, so the batches of the epoch so far are drawn again, and read.
+        saved, self.saved = self.saved, {}
+        owners = loader, getattr(loader, "sampler", None), getattr(getattr(loader, "batch_sampler", None), "sampler", None)
+        generators = [one for owner in owners if isinstance(one := getattr(owner, "generator", None), torch.Generator)]
+        if first and saved.get("epoch_random"):
+            _random.restore(saved["epoch_random"])
+            for generator, state in zip(generators, saved["epoch_random"]["generators"], strict=False):
+                generator.set_state(state.cpu())
+        elif saved:
+            _random.restore(saved["random"])
+        self._epoch_random = _random.state() | {"generators": [generator.get_state() for generator in generators]}
+        batches: Iterator[Any] = iter(loader)
+        for _ in itertools.islice(batches, first):
+            pass
+        if first and saved:
+            _random.restore(saved["random"])
+        return batches
+
+    def begin_epoch(self, epoch: int, batch: int, begin: Callable[[], _Result]) -> _Result:
+        if batch and not all(map(restores_place, self._loaders)):
+            self.need_orders()
+        saved, self.saved = self.saved, {}
+        for loader, order in zip(self._loaders, self.orders, strict=False):
+            order.move_to(epoch, 0 if saved and restores_place(loader) else batch)
+        if not saved:
+            return begin()
+
+        def restore() -> None:
+            _random.restore(saved["random"])
+            for order in self.orders:
+                order.restore_generators()
+
+        restore()
+        if not batch:
+            return begin()
+        # An iterator draws a number that the saved epoch had drawn already. Accelerate makes it only for the first batch.
+        for order in self.orders:
+            order.when_begun(restore)
+        made = begin()
+        restore()
+        return made

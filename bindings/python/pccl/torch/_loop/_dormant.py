@@ -1,0 +1,51 @@
+"""Frozen parameters that have an outer state because the run comes from a checkpoint of 2.2.0 (`Mirror.dormant`).
+
+That state has the values with which they began. A newcomer gets those that the program has changed since from the run's record.
+"""
+
+from __future__ import annotations
+
+import base64
+import warnings
+
+import torch
+
+from .._state._encoding import bytes_of
+from .._training._role import Role
+
+_MOST_BYTES = 4 << 20
+
+
+def save(role: Role) -> dict[str, str | None]:
+    """For each name: its values as float32, "" if they are unchanged, or None if they are too many."""
+    saved: dict[str, str | None] = {}
+    room = _MOST_BYTES
+    for mirror in (one for one in role.model.trained if one.dormant):
+        if torch.equal(mirror.local.to(mirror.memory), mirror.memory):
+            saved[mirror.name] = ""
+        else:
+            room -= 4 * mirror.local.numel()
+            saved[mirror.name] = base64.b64encode(bytes(bytes_of(mirror.local.float()).tolist())).decode() if room >= 0 else None
+    return saved
+
+
+def load(role: Role, saved: dict[str, str | None]) -> None:
+    """At a peer that has received the outer state."""
+    for mirror in role.model.trained:
+        values = saved.get(mirror.name, "")
+        if mirror.dormant and values == "":
+            mirror.dormant = False
+            mirror.put()
+        if mirror.name in saved and not mirror.tensor.requires_grad and not mirror.dormant:
+            mirror.lie_dormant()
+            role.library.relocate(mirror.key, mirror.library_view())
+        if values:
+            mirror.local.copy_(
+                torch.frombuffer(bytearray(base64.b64decode(values)), dtype=torch.float32).view(mirror.local.shape)
+            )
+    if missing := [name for name, values in saved.items() if values is None]:
+        warnings.warn(
+            f"this peer has earlier values of frozen parameters that the members have changed, such as '{missing[0]}', because "
+            "the run comes from a checkpoint of PCCL 2.2.0. Start the run from its model, without the state of PCCL",
+            stacklevel=4,
+        )

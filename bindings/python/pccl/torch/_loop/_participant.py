@@ -1,0 +1,432 @@
+"""Everything that a training loop needs around a method to be a correct peer. The callbacks of other trainers are built on it."""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import functools
+import json
+import time
+import warnings
+import weakref
+from collections.abc import Callable, Iterator
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import torch
+
+from ..._arguments import flag, integer, shown
+from ..._communicator import Communicator
+from ..._errors import PCCLError
+from ..._serving import _tell
+from .._base import _versions
+from .._island import Island
+from .._methods import DiLoCo, Local
+from .._model import ADDITIONS, Additions, reshard
+from .._state import _schedule, _trained
+from .._state._program_state import Record, Scope
+from .._state._schedule_part import Schedules
+from .._trainer import Trainer, TrainerStatus
+from .._training import _entry
+from . import _dormant
+from ._data_place import DataPlace
+from ._final_model import FinalModel
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+_Result = TypeVar("_Result")
+_FORMAT = 1
+_PUBLISH_EVERY_S = 1.0
+_WAIT_AT_END_S = 60.0
+"""How long a peer with buffers waits at the run's last step for the members to finish too."""
+UNFREEZES: contextvars.ContextVar[bool] = contextvars.ContextVar("unfreezes", default=False)
+"""Set by a callback whose framework will unfreeze parameters that no optimizer holds yet."""
+
+
+def _listed(things: Any) -> list[Any]:
+    return [] if things is None else list(things) if isinstance(things, list | tuple) else [things]
+
+
+def _recommended(model: torch.nn.Module, **settings: Any) -> Trainer:
+    return DiLoCo(model, **{"outer_optimizer": "auto", **settings})
+
+
+def check_method(method: Any) -> type[Trainer]:
+    """None stands for DiLoCo with `outer_optimizer="auto"`."""
+    if method is None:
+        method = _recommended
+    if not callable(method):
+        raise TypeError(f"invalid argument: method is {shown(method)}. Pass the class of a method, such as pccl.torch.DiLoCo")
+    return method  # type: ignore[no-any-return]
+
+
+class Participant:
+    """A program's part in one run: it has the run's step, learning rate and final model, and batches of its own.
+
+    Args:
+        method: The class of a training method, best `AutoDiLoCo`. It can be left out: DiLoCo with `outer_optimizer="auto"`.
+        model: The module. The processes of torch.distributed, if there are several, join as one island.
+        optimizer: The inner optimizer, or a list of them. Their parameters are averaged, including those outside `model`.
+        scheduler: A scheduler of learning rates that steps with the optimizer, or a list. A newcomer gets a member's progress.
+        loader: A DataLoader, or a list of them. Each peer begins its epochs at another place.
+        total_steps: The step at which the run ends, for `batches` and for "auto". None: it has no end.
+        master: The master's address or join string. Default: PCCL_MASTER, or the master on this machine.
+        communicator: Instead of `master`, for other options. If it is closed, a new one with its arguments is used.
+        island: Instead of `master`, for an island that the program has made.
+        vary_data: False keeps the program's order of the data and its random numbers. A newcomer continues at the run's step.
+        warmup_steps: Steps in which the rate of a newcomer's fresh optimizer rises to that of the schedule.
+        average_outside: False keeps the optimizer's parameters outside `model` this peer's own.
+        settings: The settings of the method, such as `sync_every`.
+
+    Example:
+        with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, optimizer=optimizer, loader=loader, total_steps=1000) as peer:
+            for batch in peer.batches():
+                loss = train(model, batch)
+                peer.step(loss)
+    """
+
+    def __init__(
+        self,
+        method: type[Trainer] | torch.nn.Module | None = None,
+        model: torch.nn.Module | None = None,
+        *,
+        optimizer: Any = None,
+        scheduler: Any = None,
+        loader: Any = None,
+        total_steps: int | None = None,
+        master: str | None = None,
+        communicator: Communicator | None = None,
+        island: Island | None = None,
+        vary_data: bool = True,
+        warmup_steps: int = 10,
+        average_outside: bool = True,
+        **settings: Any,
+    ) -> None:
+        if model is None:
+            if not isinstance(method, torch.nn.Module):
+                raise TypeError("invalid argument: the model is missing. Call Participant(model) or Participant(method, model)")
+            model = method
+            method = None
+        _versions.require("PyTorch", torch.__version__)
+        make = check_method(method)
+        self._optimizers, self._schedulers = _listed(optimizer), _listed(scheduler)
+        self.total_steps = None if total_steps is None else integer(total_steps, "total_steps")
+        self._data = DataPlace(_listed(loader), flag(vary_data, "vary_data"))
+        self._warmup_steps = integer(warmup_steps, "warmup_steps")
+        reshard(model)
+        additions = Additions(_trained.outside(model, self._optimizers) if flag(average_outside, "average_outside") else [])
+        if "share_frozen" not in settings:
+            additions.expected = _trained.expected(model, self._optimizers, UNFREEZES.get())
+        self._entry = None if make is Local else _entry.way_in(model, master, communicator, island)
+        self._owns_island = isinstance(self._entry, Island) and self._entry is not island
+        way: dict[str, Any] = {"island" if isinstance(self._entry, Island) else "communicator": self._entry}
+        token = ADDITIONS.set(additions)
+        try:
+            self.method: Trainer = make(model, **way, **settings)
+            """The method's trainer."""
+        finally:
+            ADDITIONS.reset(token)
+        self.method._masters.optimizers += self._optimizers
+        self._role = self.method._role
+        self._role.completes = True
+        self.steps = 0
+        """The run's step: the number of inner steps that it has made."""
+        self.stream = 0
+        """A number that differs between the peers, and that a checkpoint keeps. It decides the order of the data."""
+        self.in_run = False
+        self._warm_up = _schedule.WarmUp([], 0)
+        self._saved: dict[str, Any] = {}
+        """The parts of a checkpoint that `join` applies."""
+        self._published_at = -_PUBLISH_EVERY_S
+        self._last_state: dict[str, Any] | None = None
+        self._final_model = FinalModel(self._role)
+        self._schedules = Schedules(self._optimizers, self._schedulers.copy, self.total_steps)
+        self._scheduled_at = 0
+        """The step that the schedulers have, during a call of the method and at the end of `join`."""
+        self._record = Record()
+        self._stops_with_others = False
+        """A framework's early stop ends a run that needs this peer for `min_peers`."""
+        self._add_parts()
+
+    def _add_parts(self) -> None:
+        """The names of the peer's parts are those of format 1."""
+        program, model = self._role.program, self._role.model
+        me = weakref.proxy(self)  # a cycle of references would keep the outer state after the last use
+        program.add("step", Scope.RUN, lambda: me._scheduled_at)
+        program.add("length", Scope.RUN, lambda: me.total_steps, lambda total: me._compare_length(total))
+        program.add("schedule", Scope.RUN, lambda: me._schedules.save(), lambda run: me._take_schedule(run))
+        program.add("finished", Scope.RUN, lambda: bool(me._final_model), lambda finished: me._compare_end(finished))
+        program.add("dormant values", Scope.RUN, lambda: _dormant.save(me._role))
+        program.add("buffers", Scope.END, model.persistent_buffers)
+        for name, save in {
+            "steps": lambda: me.steps,
+            "stream": lambda: me.stream,
+            "warm_up": lambda: (me._warm_up.steps, me._warm_up.done),
+            "first_schedule": lambda: json.dumps(me._schedules.first),
+        }.items():
+            program.add(name, Scope.PEER, save, functools.partial(self._saved.__setitem__, name))
+        program.add("covers_optimizers", Scope.PEER, lambda: not me._own_outside())
+        program.add("dormant", Scope.PEER, lambda: [mirror.name for mirror in model.trained if mirror.dormant])
+        self._data.add_parts(program)
+
+    def _own_outside(self) -> list[Any]:
+        """The parameters outside the module that the run does not average."""
+        model = self._role.model
+        return [mirror for mirror in model.outside if mirror.local.numel() and mirror not in model.trained]
+
+    def _compare_length(self, total: int | None) -> None:
+        if None not in (total, self.total_steps) and total != self.total_steps:
+            warnings.warn(
+                f"this peer ends after {self.total_steps} steps, and a member after {total} steps, so their final models will "
+                "differ. For one model, give all peers one number of steps (total_steps, max_steps); epochs depend on the data",
+                stacklevel=5,
+            )
+
+    def _compare_end(self, is_finished: bool) -> None:
+        has_no_steps = self.total_steps is not None and self.total_steps <= self.status.inner_steps
+        if is_finished and has_no_steps and not self._final_model.is_whole:
+            warnings.warn(
+                "this peer can end without the final model: the run has finished already, and this peer has not loaded its last "
+                "checkpoint. Export the model of a peer that has loaded it",
+                stacklevel=5,
+            )
+
+    def _take_schedule(self, run: dict[str, Any]) -> None:
+        step = self._record.parts["step"]
+        if self.status.inner_steps != self.steps and self._schedules.load(run, step):
+            self._scheduled_at = step
+
+    def join(self, step: int = 0, *, batches_per_step: int = 1) -> None:
+        """Joins the run, and moves the schedulers to its step. `step` is the one that the program's optimizer and schedulers
+        have; a run that this peer begins starts there. `load_state_dict` replaces it."""
+        saved, role = self._saved, self._role
+        self.steps = self._scheduled_at = saved.get("steps", step)
+        if self.steps and not saved:
+            self.method.start_at(self.steps)
+        if "first_schedule" in saved:
+            self._schedules.first = json.loads(saved["first_schedule"])
+        elif self.steps:
+            self._schedules.first["rates"] = []  # a schedule may have changed them
+        self._final_model.recognize()
+        for copy, kept in zip(role.iterates.copies(), saved.get("iterates", []), strict=False):
+            copy.copy_(kept)
+        role.program.stream = saved.get("stream")
+        try:
+            self.method.__enter__()
+            self.in_run = True
+            role.set_total_steps(self.total_steps or 0)
+            self._report_outside()
+            run_step = self.status.inner_steps
+            self._record, self.stream = role.introduction()
+            if run_step != self.steps:
+                self._final_model.forget()
+                _dormant.load(role, self._record.parts.get("dormant values", {}))
+            batches = None if self.total_steps is None else self.total_steps * batches_per_step
+            self._data.begin(self.stream, batches, batches_per_step, resumes=self.stream == saved.get("stream"))
+            if run_step != self.steps:
+                self._data.follow_run(run_step)
+            is_fresh = run_step > 0 and self.steps == 0
+            self._warm_up = _schedule.WarmUp(self._optimizers, *saved.get("warm_up", (self._warmup_steps if is_fresh else 0, 0)))
+            role.program.adopt(self._record)
+            self.steps = self._scheduled_at
+            self._follow_run(run_step)
+            saved.clear()
+        except BaseException:
+            self.leave()
+            raise
+
+    def _report_outside(self) -> None:
+        """A run that has begun without the parameters outside the module never averages them."""
+        model = self._role.model
+        if self._own_outside() and not self._saved:
+            warnings.warn(
+                "the run does not average the optimizer's parameters outside the module, so they stay this peer's own",
+                stacklevel=3,
+            )
+        elif model.outside and not self._own_outside() and self._entry is not None:
+            _tell(
+                f"the optimizer has {len(model.outside)} parameters outside the module, which are averaged too. "
+                "average_outside=False keeps them this peer's own"
+            )
+
+    def _follow_run(self, step: int) -> None:
+        """With AutoDiLoCo, `quorum`, `round_s` or after a lost connection, the run's step can grow by more than one."""
+        last = step if self.total_steps is None else min(step, max(self.total_steps, self.steps))  # a schedule can end there
+        for scheduler in self._schedulers:
+            _schedule.advance(scheduler, last - self.steps)
+        self.steps = step
+
+    def step(self, loss: Any = None) -> TrainerStatus:
+        """Call this after each step of the optimizer and its schedulers. `loss` appears on the status page; it can be a tensor,
+        or a function that is called when the value is needed."""
+        if not self.in_run:
+            raise RuntimeError("this participant cannot step: it is not in a run. Call join first, or make a new participant")
+        self._scheduled_at = self.steps + 1
+        self._data.check_use()
+        self._final_model.forget()
+        status = self.method.step()
+        self.steps += 1
+        self._warm_up.done += 1
+        self._follow_run(status.inner_steps)
+        ends_round = status.outer_step and not self._role.is_planned
+        if status.left or (self._stops_with_others and status.outer_step and self._role.library.is_run_stopped()):
+            self.finish()
+        elif loss is not None and (ends_round or time.monotonic() - self._published_at >= _PUBLISH_EVERY_S):
+            self.publish("loss", loss() if callable(loss) else loss)
+        return status
+
+    def synchronize(self) -> None:
+        """Call this before an evaluation. With AutoDiLoCo, all peers that call it after one step then have the run's model, and
+        none skips that step. It does nothing with other methods, and outside a run."""
+        if self.in_run and self._role.is_planned:
+            self._scheduled_at = self.steps
+            status = self._role.synchronize(None)
+            self._follow_run(status.inner_steps)
+            if status.left:
+                self.finish()
+
+    def publish(self, name: str, value: Any) -> None:
+        """Shows a number on the status page. Does nothing outside a run."""
+        self._published_at = time.monotonic()
+        if self.in_run and self._entry is not None and self.method.communicator is not None:
+            with contextlib.suppress(PCCLError):  # the next step notices a lost master
+                self.method.communicator.publish(**{name: float(value.detach() if torch.is_tensor(value) else value)})
+
+    @property
+    def status(self) -> TrainerStatus:
+        return self.method.status
+
+    @property
+    def done(self) -> bool:
+        """The run has reached `total_steps`, or this peer has left it, for example at an operator's request."""
+        return not self.in_run or self.total_steps is not None and self.steps >= self.total_steps
+
+    def metrics(self) -> dict[str, float]:
+        """The numbers for a program's log."""
+        status = self.status
+        return {
+            "pccl/world_size": status.world_size,
+            "pccl/outer_step": status.outer_steps,
+            "pccl/blocked_s": status.blocked_s,
+            "pccl/bytes_sent": status.tx_bytes,
+        }
+
+    def batches(self) -> Iterator[Any]:
+        """The loader's batches, epoch after epoch, until `done`. After `load_state_dict` they continue where they were."""
+        yield from self._data.batches(lambda: self.done)
+
+    def begin_epoch(self, epoch: int, batch: int, begin: Callable[[], _Result]) -> _Result:
+        """Calls `begin`, which makes an iterator of the loaders, so that it continues `epoch` after `batch` batches."""
+        return self._data.begin_epoch(epoch, batch, begin)
+
+    def run_ahead(self, batches: int) -> None:
+        """For a program that cannot skip batches: from now on, its loaders are this far ahead of its own count."""
+        self._data.run_ahead(batches)
+
+    def state_dict(self) -> dict[str, Any]:
+        """This process's state for a checkpoint, in addition to those of the model, the optimizer and the schedulers."""
+        if self._last_state:
+            return self._last_state
+        return {"format": _FORMAT, "method": self.method.state_dict(exact=True), **self._role.program.save(Scope.PEER)}
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        """Loads the result of `state_dict`, before `join`. A run that exists already replaces the outer state and the step."""
+        if state.get("format") != _FORMAT:
+            raise ValueError(
+                f"the state cannot be loaded: it has format {state.get('format')}, and this release reads format {_FORMAT}. "
+                "Use the release of PCCL that has saved it, or a newer one"
+            )
+        if "method" not in state:
+            raise ValueError("the state cannot be loaded: it lacks the key 'method'. Pass the whole result of state_dict")
+        # Release 2.2.0 gave frozen tensors an outer state, with the values that they had at first.
+        dormant = set(state.get("dormant", self._role.model.expected if state.get("covers_optimizers") else ()))
+        self._role.is_dormant = dormant.__contains__
+        self._final_model.keep(state, self.total_steps)
+        self.method.load_state_dict(state["method"])
+        if self._own_outside():
+            warnings.warn(
+                "the checkpoint has an outer state only for the trained parameters of the module, so the optimizer's other "
+                "parameters are not averaged. To average them, load the model without the state of PCCL",
+                stacklevel=2,
+            )
+        self._saved.clear()
+        self._saved["iterates"] = state.get("iterates", [])
+        self._data.saved.clear()
+        self._role.program.load(Scope.PEER, state)
+
+    def finish(self, *, keep_state: bool = False) -> None:
+        """Averages the steps since the last outer step, and leaves the run. Peers that finish at the same step have the same
+        model. With `keep_state`, `state_dict` returns the state before that average, from which a longer run continues as if
+        it had not ended. A program that loads the final model and then that state, and has no steps left, keeps that model."""
+        if not self.in_run:
+            return
+        try:
+            if not self.status.left:
+                if keep_state or self._final_model:
+                    # The optimizer's own checkpoint will have its copies as they are after the average.
+                    self._last_state = self.state_dict() | {"iterates": [one.clone() for one in self._role.iterates.copies()]}
+                if self.total_steps is not None and self.steps >= max(self.total_steps, self._record.parts.get("length") or 0):
+                    self._role.program.patience_s = _WAIT_AT_END_S
+                if self._stops_with_others and not self.done:
+                    self._role.library.stop_run()
+                self._scheduled_at = self.steps
+                self.method.finish(last_round=True)
+        except BaseException:
+            self.leave()
+            raise
+        self._close(None)
+        self._final_model.restore()
+        if self._last_state:
+            self._last_state["final"] = self._final_model.checksums()
+
+    def leave(self) -> None:
+        """Leaves the run at once, so that no peer waits for this one. Does nothing outside a run."""
+        if self.in_run:
+            self._close(RuntimeError)
+
+    def _close(self, failure: type[BaseException] | None) -> None:
+        self.in_run = False
+        self._warm_up.close()
+        self._data.close()
+        try:
+            self.method.__exit__(failure, None, None)
+        finally:
+            if isinstance(self._entry, Island) and (self._owns_island or self.method._has_left):
+                self._entry.close()
+
+    def __enter__(self) -> Self:
+        self.join()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+        self.finish() if kind is None else self.leave()
+
+
+class ForFramework:
+    """The parts of a participant that a callback needs, because its framework steps the schedulers and reads the loaders."""
+
+    def __init__(self, peer: Participant) -> None:
+        self._peer, self.data, self.scheduled_at = peer, peer._data, peer._scheduled_at
+        self.run = peer._record.parts
+        """The parts that the peer has received in `join`."""
+        self.is_planned = peer._role.is_planned
+        """Whether epochs and evaluations must follow the run's step, which can skip."""
+
+    def follow(self, schedulers: Callable[[], list[Any]], counters: Callable[[], dict[str, Any]]) -> None:
+        """Before `join`: newcomers get these too."""
+        self._peer._schedules = Schedules(self._peer._optimizers, schedulers, self._peer.total_steps)
+        self._peer._role.program.add("counters", Scope.RUN, counters)
+
+    def load(self, state: dict[str, Any]) -> None:
+        """As `Participant.load_state_dict`, after the framework has loaded the model of the same checkpoint."""
+        self._peer._final_model.is_always_loaded = True
+        self._peer.load_state_dict(state)
+
+    def share_early_stop(self) -> None:
+        self._peer._stops_with_others = not isinstance(self._peer._entry, Island)
+
+    def load_groups(self, first: int) -> None:
+        """As `Schedules.load_groups`."""
+        if "schedule" in self.run:
+            self._peer._schedules.load_groups(self.run["schedule"], first)

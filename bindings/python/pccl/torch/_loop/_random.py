@@ -1,0 +1,83 @@
+"""The process's random number generators, which decide dropout, augmentation and the order of data."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+import sys
+from typing import Any
+
+import torch
+
+from .._base._streams import accelerator
+
+_TWISTER_WORDS, _MOST_TWISTS = 624, 4096
+
+
+def vary(stream: int) -> None:
+    """Gives each stream other random numbers. Processes whose generators were equal stay equal within one stream."""
+    drawn = int(torch.randint(2**62, (), device="cpu"))
+    seed = int.from_bytes(hashlib.sha256(f"{drawn} {stream}".encode()).digest()[:4], "little")
+    torch.manual_seed(seed)
+    random.seed(seed)
+    if numpy := sys.modules.get("numpy"):
+        numpy.random.seed(seed)
+
+
+def _other_devices() -> dict[str, Any]:
+    """The module of mps or xpu, for example, by its name."""
+    name = accelerator() or "cuda"
+    device: Any = getattr(torch, name, None)
+    return {name: device} if name != "cuda" and hasattr(device, "get_rng_state") and device.is_available() else {}
+
+
+def _is_in_use(device: Any) -> bool:
+    return not hasattr(device, "is_initialized") or bool(device.is_initialized())
+
+
+def state() -> dict[str, Any]:
+    """Only has types that `torch.load(weights_only=True)` reads."""
+    saved: dict[str, Any] = {"torch": torch.get_rng_state(), "python": random.getstate()}
+    if numpy := sys.modules.get("numpy"):
+        name, keys, *rest = numpy.random.get_state()
+        saved["numpy"] = (name, keys.tolist(), *rest)
+    if torch.cuda.is_initialized():  # type: ignore[no-untyped-call]
+        saved["cuda"] = torch.cuda.get_rng_state()
+    saved |= {name: device.get_rng_state() for name, device in _other_devices().items() if _is_in_use(device)}
+    return saved
+
+
+def mark() -> dict[str, Any]:
+    seed = {"seed": torch.initial_seed()}
+    return seed | {name: one.tolist() if torch.is_tensor(one) else one for name, one in state().items()}
+
+
+def _continues(now: Any, before: Any) -> bool:
+    """Whether the Mersenne Twister of Python or NumPy reaches one state from the other within some million numbers."""
+    twister, wanted = random.Random(), tuple(now[1][:_TWISTER_WORDS])
+    twister.setstate((3, (*before[1][:_TWISTER_WORDS], _TWISTER_WORDS), None))
+    for _ in range(_MOST_TWISTS):
+        if twister.getstate()[1][:_TWISTER_WORDS] == wanted:
+            return True
+        twister.getrandbits(32 * _TWISTER_WORDS)
+    return False
+
+
+def has_drawn_since(before: dict[str, Any]) -> bool:
+    """Whether numbers have been drawn since this result of `mark`, and no generator has got a seed."""
+    now = mark()
+    twisters = before.keys() & {"python", "numpy"}
+    return now != before and now["seed"] == before["seed"] and all(_continues(now[name], before[name]) for name in twisters)
+
+
+def restore(saved: dict[str, Any]) -> None:
+    torch.set_rng_state(saved["torch"].cpu())
+    version, words, gauss = saved["python"]
+    random.setstate((version, tuple(words), gauss))
+    if "numpy" in saved and (numpy := sys.modules.get("numpy")):
+        numpy.random.set_state(tuple(saved["numpy"]))
+    if "cuda" in saved and torch.cuda.is_available():
+        torch.cuda.set_rng_state(saved["cuda"].cpu())
+    for name, device in _other_devices().items():
+        if name in saved:
+            device.set_rng_state(saved[name].cpu())

@@ -1,0 +1,241 @@
+"""Decides which processes continue a process group after a loss. At most one group continues.
+
+Each group has a name, and the store has one key for its successor. The first proposal that is written there is the decision, and
+a process that is not in it must stop. A successor has a name before it is formed, so a failed formation has a successor too.
+
+A proposal has the members that the group's master lists. If the master is lost, it has the processes that give signs of life
+through the store. A thread gives them while a group of its process is broken, so a survivor counts before it calls `reconfigure`.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import hashlib
+import json
+import os
+import socket
+import threading
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from .._base._torch_private import group_tables
+
+LOSS_SECONDS = 2.0
+"""How long a proposal waits for the master to report a loss. A collective can fail earlier, because its connection closed."""
+SILENCE_SECONDS = 10.0
+"""A process without a sign of life for this time is lost, as for a master. At most a quarter of the timeout, and at least 1 s."""
+_c10d: Any = dist  # PyTorch's stubs lack the stores
+_SIGN_SECONDS = 0.2
+_LOOK_SECONDS = 0.05
+_REMOVED = "call pcclConnect to join again"
+"""The end of the text with which a master removes a peer."""
+
+
+def _left_out(why: str) -> Exception:
+    return dist.DistBackendError(
+        f"reconfigure failed: the process group continues without this process: {why}. End this process, or let the group "
+        "admit it with reconfigure(handles=...)"
+    )
+
+
+def backend_of(group: dist.ProcessGroup) -> Any:
+    """The group's backend for the CPU."""
+    backend: Any = group._get_backend(torch.device("cpu"))
+    return getattr(backend, "wrapped_pg", backend)  # TORCH_DISTRIBUTED_DEBUG=DETAIL
+
+
+def store_of(group: dist.ProcessGroup) -> Any:
+    """The group's store without prefixes, which differ between processes with different histories."""
+    store: Any = group.get_group_store()
+    while isinstance(store, _c10d.PrefixStore):
+        store = store.underlying_store
+    return store
+
+
+def has_ended(store: Any) -> bool:
+    """True if the store's machine answers that its server is gone. A machine that does not answer proves nothing."""
+    if isinstance(store, _c10d.TCPStore):
+        try:
+            socket.create_connection((store.host, store.port), timeout=1).close()
+        except OSError as error:
+            return isinstance(error, ConnectionRefusedError)
+    return False
+
+
+def _require_answer(store: Any, limit_s: float) -> None:
+    """A call of a TCPStore has no time limit if the server is paused or its machine is lost."""
+
+    def ask() -> None:
+        with contextlib.suppress(RuntimeError):  # the caller's next call raises it again
+            store.check(["pccl"])
+
+    thread = threading.Thread(target=ask, name="pccl-store", daemon=True)
+    thread.start()
+    thread.join(limit_s)
+    if thread.is_alive():
+        raise dist.DistStoreError(f"it did not answer within {limit_s:g} s")
+
+
+class _Signs:
+    """The thread that gives the signs of life of this process. It does not use the store while all groups are whole."""
+
+    def __init__(self) -> None:
+        self.pid = os.getpid()
+        self.reconfiguring: dict[str, Any] = {}
+        """The stores of the calls of `reconfigure` in progress, by handle."""
+        self._own: dict[str, Any] = {}
+        """The thread's connections, by handle. A wait of the program blocks the program's connection. None: it has failed."""
+        self._stop = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="pccl-signs", daemon=True)
+        self._thread.start()
+        atexit.register(self._end)
+
+    def _end(self) -> None:
+        if self.pid == os.getpid():
+            self._stop.set()
+            self._thread.join(2)
+
+    def _run(self) -> None:
+        while not self._stop.wait(_SIGN_SECONDS):
+            self._give(dict(self._broken()) | self.reconfiguring)
+
+    def _broken(self) -> Iterator[tuple[str, Any]]:
+        for group, (name, _) in group_tables().pg_map.copy().items():
+            with contextlib.suppress(RuntimeError, AttributeError):  # the group uses "pccl" for another device
+                if "pccl" in name and len((backend := backend_of(group)).survivors()) < backend.size():
+                    yield backend.handle(), store_of(group)
+
+    def _give(self, stores: dict[str, Any]) -> None:
+        self._own = {handle: own for handle, own in self._own.items() if handle in stores}
+        for handle, store in stores.items():
+            try:
+                if handle not in self._own:
+                    has_connection = isinstance(store, _c10d.TCPStore)
+                    self._own[handle] = None if has_ended(store) else store.clone() if has_connection else store
+                if self._own[handle] is not None:
+                    self._own[handle].add(f"pccl/alive/{handle}", 1)
+            except RuntimeError:  # `reconfigure` reports a lost store
+                self._own[handle] = None
+
+
+_signs: _Signs | None = None
+
+
+def give_signs() -> _Signs:
+    """Starts the thread, once in each process."""
+    global _signs
+    if _signs is None or _signs.pid != os.getpid():
+        _signs = _Signs()
+    return _signs
+
+
+def _successor_key(name: str) -> str:
+    return f"pccl/successor/{name}"
+
+
+def close(store: Any, membership: Any, handles: list[str]) -> None:
+    """The program has chosen the members of the next group itself. The old group gets no other successor."""
+    with contextlib.suppress(RuntimeError):  # a group of one needs no store
+        if len(handles) > 1 or not has_ended(store):
+            store.compare_set(_successor_key(membership.name), "", json.dumps({"members": [], "unlisted": []}))
+
+
+class Succession:
+    """The chain of successors of one group, as one process sees it. `membership` is the last group that the process was in."""
+
+    def __init__(self, store: Any, membership: Any, size: int, own: str, limit_s: float) -> None:
+        self._store, self._membership, self._own = store, membership, own
+        self._deadline = time.monotonic() + limit_s
+        self._silence_s = max(min(SILENCE_SECONDS, limit_s / 4), 5 * _SIGN_SECONDS)
+        self.name: str = membership.name
+        self.members: list[str] = [membership.handle_of(rank) for rank in range(size)]
+        self._unlisted: set[str] = set()
+        """The members that can be alive although the master does not list them."""
+        self._heard: dict[str, tuple[int, float, bool]] = {}
+        """By handle: the number of signs, the time of its last change or of the first look, and whether it has changed."""
+        self._next_look = 0.0
+
+    def _listed(self) -> set[str] | None:
+        """The members according to the master; None: this process has no master."""
+        listed = {self._membership.handle_of(rank) for rank in self._membership.survivors()}
+        return None if self._membership.why_cut_off() else listed
+
+    def mark(self, outcome: str) -> None:
+        """Notes that this process has "formed" the present group, or has "failed" to. A formation can have both outcomes."""
+        self._store.set(f"pccl/{outcome}/{self.name}/{self._own}", "1")
+
+    def _has_other_outcome(self, handle: str) -> bool:
+        outcome = "failed" if self._membership.name == self.name else "formed"
+        return bool(self._store.check([f"pccl/{outcome}/{self.name}/{handle}"]))
+
+    def _gives_signs(self, handle: str) -> bool | None:
+        now, signs = time.monotonic(), self._store.add(f"pccl/alive/{handle}", 0)
+        before, since, changed = self._heard.setdefault(handle, (signs, now, False))
+        if signs != before:
+            self._heard[handle] = signs, time.monotonic(), True
+            return True
+        return False if now - since > self._silence_s else changed or None
+
+    def _verdicts(self) -> dict[str, bool | None]:
+        """Whether each member is alive; None: not known yet."""
+        listed, verdicts = self._listed(), dict[str, bool | None]()
+        for handle in self.members:
+            if handle == self._own or handle in (listed or ()):
+                verdicts[handle] = True
+            elif listed is None or handle in self._unlisted or self._has_other_outcome(handle):
+                self._unlisted.add(handle)
+                verdicts[handle] = self._gives_signs(handle)
+            else:
+                verdicts[handle] = False
+        return verdicts
+
+    def _is_decided(self) -> bool:
+        return bool(self._store.check([_successor_key(self.name)]))
+
+    def proposal(self, wait_s: float) -> list[str]:
+        """The decision if there is one, or else the members that are alive. Waits up to `wait_s` for the report of a loss."""
+        _require_answer(self._store, 3 * self._silence_s)
+        begin = time.monotonic()
+        while not self._is_decided():
+            verdicts, now = self._verdicts(), time.monotonic()
+            if None not in verdicts.values() and (self._unlisted or not all(verdicts.values()) or now - begin >= wait_s):
+                return [handle for handle in self.members if verdicts[handle]]
+            if now > self._deadline and None in verdicts.values():
+                raise dist.DistBackendError(
+                    "reconfigure failed: the master of the process group is lost, and the timeout passed before the survivors "
+                    f"were known. Pass a timeout of more than {self._silence_s:g} s"
+                )
+            time.sleep(_LOOK_SECONDS if self._unlisted else 0.002)
+        return list(json.loads(self._store.get(_successor_key(self.name)))["members"])
+
+    def advance(self) -> None:
+        """Moves to the successor of the present group. Raises DistBackendError if this process is not in it."""
+        if _REMOVED in (why := self._membership.why_cut_off()):
+            raise _left_out(why.removesuffix(f"; {_REMOVED}"))
+        members = self.proposal(LOSS_SECONDS)
+        proposed = json.dumps({"members": members, "unlisted": [handle for handle in members if handle in self._unlisted]})
+        text: bytes = self._store.compare_set(_successor_key(self.name), "", proposed)
+        decision = json.loads(text)
+        if self._own not in decision["members"]:
+            raise _left_out("the other ranks have formed a group while it did not answer")
+        self.name, self.members = hashlib.sha256(self.name.encode() + text).hexdigest(), decision["members"]
+        self._unlisted.update(decision["unlisted"])
+
+    def hopeless(self) -> bool:
+        """True if the present group can no longer be formed."""
+        if time.monotonic() < self._next_look:
+            return False
+        self._next_look = time.monotonic() + _LOOK_SECONDS
+        return self._is_decided() or False in self._verdicts().values()
+
+    def is_last(self, wait_s: float) -> bool:
+        """True if no other process can continue: the master lists this one alone within `wait_s`, and the store has ended."""
+        end = time.monotonic() + wait_s
+        while len(listed := self._listed() or ()) > 1 and time.monotonic() < end:
+            time.sleep(0.002)
+        return len(listed) == 1 and self.name == self._membership.name and has_ended(self._store)

@@ -1,0 +1,46 @@
+"""A quick check that the library still works on the model's own memory, for a method that uses the parameters in most steps."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+
+from .._model import Model, _await_devices
+
+_QUICK_CALLS = 15
+"""Between two searches of the model, which alone find a module that was added or replaced."""
+
+
+def _place_of(tensor: torch.Tensor) -> tuple[Any, ...]:
+    return tensor.data_ptr(), tensor.shape, tensor.stride(), tensor.dtype, tensor.requires_grad
+
+
+class Places:
+    def __init__(self, model: Model) -> None:
+        self._model, self._calls_left = model, 0
+        self._places: list[tuple[Any, str, torch.Tensor, tuple[Any, ...]]] = []
+        self._one_per_device: list[torch.Tensor] = []
+
+    def forget(self) -> None:
+        self._calls_left = 0
+
+    def remember(self) -> None:
+        """After a call for which the model was searched and fetched."""
+        mirrors, plain = self._model.trained + self._model.given, (torch.Tensor, torch.nn.Parameter)
+        if self._model.thawing or any(one.staged or one.detached or type(one.tensor) not in plain for one in mirrors):
+            return
+        self._places = [(one.holder, one.attribute, one.tensor, _place_of(one.tensor)) for one in mirrors]
+        self._one_per_device = list({one.memory.device: one.memory for one in mirrors}.values())
+        self._calls_left = _QUICK_CALLS
+
+    def are_ready(self) -> bool:
+        """True if the next call needs no search and no copy. The devices have then written the tensors."""
+        self._calls_left -= 1
+        if self._calls_left < 0:
+            return False
+        for holder, attribute, tensor, place in self._places:
+            if (holder is not None and getattr(holder, attribute, None) is not tensor) or _place_of(tensor) != place:
+                return False
+        _await_devices(self._one_per_device)
+        return True

@@ -1,0 +1,92 @@
+"""The learning rate of a peer that takes over the run's step."""
+
+from __future__ import annotations
+
+import inspect
+import warnings
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import torch
+
+from .._base._torch_private import has_step_hooks
+from .._masters import layers_of
+
+
+def steps_per_step(scheduler: Any) -> int:
+    """Accelerate steps the scheduler that it wraps once for each process."""
+    in_processes = getattr(scheduler, "step_with_optimizer", False) and not getattr(scheduler, "split_batches", True)
+    return torch.distributed.get_world_size() if in_processes and torch.distributed.is_initialized() else 1
+
+
+def unwrapped(scheduler: Any) -> Any:
+    return scheduler.scheduler if hasattr(scheduler, "split_batches") and hasattr(scheduler, "scheduler") else scheduler
+
+
+def steps_by_itself(scheduler: Any) -> bool:
+    """False if each step needs a value from the program: a metric, or the number of the epoch as in timm."""
+    try:
+        inspect.signature(scheduler.step).bind()
+    except (TypeError, AttributeError):
+        return False
+    return not hasattr(scheduler, "patience")
+
+
+def set_entry(group: dict[str, Any], key: str, value: Any) -> None:
+    """Writes a tensor in place, as schedulers do: a CUDA graph keeps its address."""
+    own = group.get(key)
+    if torch.is_tensor(own) and value is not None and own.numel() == (new := torch.as_tensor(value, dtype=own.dtype)).numel():
+        own.detach().copy_(new.reshape(own.shape))
+    elif isinstance(own, tuple) and isinstance(value, tuple) and len(own) == len(value):  # betas
+        entries = {str(number): one for number, one in enumerate(own)}
+        for number, one in enumerate(value):
+            set_entry(entries, str(number), one)
+        group[key] = tuple(entries.values())
+    else:
+        group[key] = value
+
+
+def advance(scheduler: Any, steps: int, step: Callable[[], object] | None = None) -> None:
+    """Moves a scheduler as that many calls of `step` would, which is its own by default. One that needs a value stays."""
+    if unwrapped(scheduler) is not scheduler:
+        return advance(scheduler.scheduler, steps * steps_per_step(scheduler))
+    if steps == 0 or hasattr(scheduler, "patience") or not (step or steps_by_itself(scheduler)):
+        return
+    if steps < 0 and hasattr(scheduler, "last_epoch"):  # most schedulers compute a rate from the one before
+        scheduler.last_epoch, steps = -1, max(scheduler.last_epoch + steps, 0) + 1
+        for group in scheduler.optimizer.param_groups:
+            set_entry(group, "lr", group.get("initial_lr", group["lr"]))
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", r".*lr_scheduler\.step\(\)")  # PyTorch expects a step of the optimizer first
+        for _ in range(steps):
+            (step or scheduler.step)()
+
+
+class WarmUp:
+    """Raises the learning rate in `steps` equal parts to that of the schedule. The first steps of Adam are large, because it has
+    no estimate of the gradients' size yet. The rate differs only during the optimizer's step, so schedulers do not notice it."""
+
+    def __init__(self, optimizers: Iterable[Any], steps: int, done: int = 0) -> None:
+        self.steps, self.done = steps, done
+        self._rates: list[tuple[dict[str, Any], Any]] = []
+        self._hooks = []
+        for optimizer in optimizers:
+            hooked = [layer for layer in layers_of(optimizer) if has_step_hooks(layer)]
+            for layer in hooked[-1:]:
+                self._hooks += [layer.register_step_pre_hook(self._lower), layer.register_step_post_hook(self._restore)]
+
+    def _lower(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
+        if self.done < self.steps and not self._rates:
+            self._rates = [(group, group["lr"]) for group in optimizer.param_groups if group.get("lr") is not None]
+            for group, rate in self._rates:
+                group["lr"] = rate * (self.done + 1) / self.steps
+
+    def _restore(self, *_: Any) -> None:
+        for group, rate in self._rates:
+            group["lr"] = rate
+        self._rates = []
+
+    def close(self) -> None:
+        self._restore()
+        for hook in self._hooks:
+            hook.remove()

@@ -1,0 +1,160 @@
+"""A newcomer takes the progress of the run's schedulers, and keeps its own settings.
+
+*Progress* is every value of a member's schedulers that has changed since its program began. All other values are *settings*.
+With equal settings, the newcomer loads the progress. Otherwise it repeats the members' steps of the schedule. A scheduler that
+needs a value for each step cannot do that: it loads the progress, and the rates keep their proportion to the member's.
+"""
+
+from __future__ import annotations
+
+import json
+import warnings
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from ..._serving import _tell
+from ._encoding import OWN, decode, encode, items_of, unsent
+from ._schedule import advance, set_entry, steps_by_itself, steps_per_step, unwrapped
+
+_SCHEDULED = ("lr", "initial_lr", "momentum", "betas")
+"""The entries of a parameter group that schedulers set. Others can belong to the optimizer's state, which stays at its peer."""
+_PROGRESS = {json.dumps(key) for key in "last_epoch _step_count _last_lr T_cur T_i best num_bad_epochs cooldown_counter".split()}
+"""Those of PyTorch's schedulers, for a program that has resumed without its first state."""
+
+
+def _progress(now: Any, first: Any) -> Any:
+    if not (items := items_of(now)):
+        return OWN if now == first else now
+    before = items_of(first)
+    known = (
+        {json.dumps("lr")} if items.keys() <= set(map(json.dumps, _SCHEDULED)) else _PROGRESS
+    )  # a scheduler's `lr` is a setting
+    items = {key: one if key in known or key not in before else _progress(one, before[key]) for key, one in items.items()}
+    return OWN if items.keys() == before.keys() and all(one == OWN for one in items.values()) else now | {"items": items}
+
+
+def _has_settings(own: Any, theirs: Any, progress: Any) -> bool:
+    if progress == OWN:
+        return bool(own == theirs)
+    return all(_has_settings(items_of(own).get(key, OWN), items_of(theirs)[key], one) for key, one in items_of(progress).items())
+
+
+def _count(scheduler: Any, counter: str) -> int:
+    """The steps that a scheduler has made. A warm-up can stop counting when it passes them to a scheduler that it holds."""
+    holders = scheduler, *(one for one in getattr(scheduler, "__dict__", {}).values() if hasattr(one, "step"))
+    return sum(int(getattr(one, counter, 0)) for one in holders)
+
+
+def _counter_of(scheduler: Any, progress: Any) -> str:
+    """The attribute that counts a scheduler's steps; "" if none is known."""
+    changed = [json.loads(key) for key, value in items_of(progress).items() if type(value) is int]
+    names = [name for name in changed if isinstance(name, str) and isinstance(getattr(scheduler, name, None), int)]
+    return "last_epoch" if hasattr(scheduler, "last_epoch") else max(names, key=lambda name: getattr(scheduler, name), default="")
+
+
+def _rate(value: Any) -> float | None:
+    return None if value is None else float(value)
+
+
+class Schedules:
+    def __init__(self, optimizers: list[Any], schedulers: Callable[[], list[Any]], total_steps: int | None) -> None:
+        self._optimizers, self._wrapped, self._total_steps = optimizers, schedulers, total_steps
+        try:
+            state = self._state()
+        except Exception:  # `save` fails too, and a newcomer reports that
+            state = None
+        self.first: dict[str, Any] = {"state": state, "rates": [_rate(group.get("lr")) for group in self._groups()]}
+        """The state with which the program began."""
+
+    def _schedulers(self) -> list[Any]:
+        return [unwrapped(one) for one in self._wrapped()]
+
+    def _groups(self) -> list[dict[str, Any]]:
+        return [group for optimizer in self._optimizers for group in getattr(optimizer, "param_groups", [])]
+
+    def _kinds(self) -> list[str]:
+        return [f"{type(unwrapped(one)).__name__} {steps_per_step(one)}" for one in self._wrapped()]
+
+    def _state(self) -> Any:
+        """The schedulers, followed by the groups."""
+        groups = [{key: group[key] for key in _SCHEDULED if key in group} for group in self._groups()]
+        return encode([one.state_dict() if hasattr(one, "state_dict") else object() for one in self._schedulers()] + groups)
+
+    def _base_rates(self) -> list[float | None]:
+        first = dict(enumerate(self.first["rates"]))
+        return [_rate(group.get("initial_lr", first.get(number))) for number, group in enumerate(self._groups())]
+
+    def save(self) -> dict[str, Any]:
+        state, schedulers = self._state(), self._schedulers()
+        progress = _progress(state, self.first["state"])
+        counters = [_counter_of(one, items_of(progress).get(str(number))) for number, one in enumerate(schedulers)]
+        counts = [[name, int(getattr(one, name, 0)), _count(one, name)] for one, name in zip(schedulers, counters, strict=True)]
+        return {"kinds": self._kinds(), "state": state, "progress": progress, "counts": counts, "base_rates": self._base_rates()}
+
+    def load(self, run: dict[str, Any], step: int) -> bool:
+        """Moves the schedulers to a member's, which are at `step`. False: the caller must repeat their steps."""
+        if run["kinds"] != self._kinds() or not run["kinds"]:
+            return False
+        schedulers, missing = self._schedulers(), list(unsent(run["state"], "scheduler"))
+        pairs = list(zip(self._base_rates(), run["base_rates"], strict=False))
+        if different := [pair for pair in pairs if all(pair) and pair[0] != pair[1]]:
+            _tell(
+                f"this peer follows the run's schedule with its own learning rate {different[0][0]}. "
+                f"Start it with {different[0][1]} to give it a member's rates"
+            )
+        scales = [own / theirs if own and theirs else 1.0 for own, theirs in pairs]
+        is_same = not missing and not different and _has_settings(self._state(), run["state"], run["progress"])
+        if is_same or not all(map(steps_by_itself, schedulers)):
+            if missing and all(hasattr(one, "state_dict") for one in schedulers):
+                warnings.warn(f"this peer keeps its own {', '.join(missing)}: such a value cannot be sent", stacklevel=6)
+            self._take_progress(items_of(run["progress"]), scales)
+            return True
+        if not all(counter for counter, _, _ in run["counts"]):
+            return False
+        for scheduler, counts in zip(self._wrapped(), run["counts"], strict=True):
+            self._repeat(scheduler, step, *counts)
+        return True
+
+    def load_groups(self, run: dict[str, Any], first: int) -> None:
+        """Gives the groups from number `first` on, which the program has added after `load`, the run's rates."""
+        if run["kinds"] == self._kinds() and run["kinds"] and first:
+            own, theirs = self._base_rates()[0], run["base_rates"][0]
+            scales = dict.fromkeys(range(first, len(self._groups())), own / theirs if own and theirs else 1.0)
+            self._take_rates(items_of(run["progress"]), scales)
+
+    def _take_rates(self, progress: dict[str, Any], scales: dict[int, float]) -> None:
+        groups = self._groups()
+        for number, scale in scales.items():
+            for key, value in items_of(progress.get(str(len(self._schedulers()) + number))).items():
+                if (name := json.loads(key)) in (group := groups[number]) and value not in (OWN, None):
+                    new = decode(value, group[name])
+                    set_entry(group, name, new * scale if name.endswith("lr") else new)
+
+    def _take_progress(self, progress: dict[str, Any], scales: list[float]) -> None:
+        for number, scheduler in enumerate(self._schedulers()):
+            if items_of(tree := progress.get(str(number))):
+                scheduler.load_state_dict(decode(tree, scheduler.state_dict()))
+        self._take_rates(progress, dict(enumerate(scales)))
+        for scheduler in self._schedulers():
+            if isinstance(scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
+                for group, least in zip(scheduler.optimizer.param_groups, scheduler.min_lrs, strict=False):
+                    set_entry(group, "lr", max(float(group["lr"]), least))
+            if type(scheduler) is torch.optim.lr_scheduler.LambdaLR:  # its functions are settings that its state does not show
+                pairs = zip(scheduler.base_lrs, scheduler.lr_lambdas, strict=False)
+                if [rate * factor(scheduler.last_epoch) for rate, factor in pairs] != scheduler.get_last_lr()[
+                    : len(scheduler.base_lrs)
+                ]:
+                    scheduler.last_epoch -= 1
+                    advance(scheduler, 1)
+
+    def _repeat(self, wrapped: Any, step: int, counter: str, own_count: int, whole_count: int) -> None:
+        scheduler, per_step = unwrapped(wrapped), steps_per_step(wrapped)
+        if own_count == step * per_step:  # a schedule can end at this peer's last step
+            own_count = min(step, self._total_steps or step) * per_step
+        elif own_count != whole_count and whole_count >= _count(scheduler, counter):
+            for _ in range(whole_count - _count(scheduler, counter)):
+                advance(scheduler, int(_count(scheduler, counter) < whole_count))
+            return
+        advance(scheduler, own_count - int(getattr(scheduler, counter, 0)))

@@ -1,0 +1,120 @@
+"""A trainer's state as a tensor of bytes in a temporary file, so that the system can reclaim its memory."""
+
+from __future__ import annotations
+
+import functools
+import mmap
+import os
+import sys
+import tempfile
+from collections.abc import Callable
+from typing import IO, Any
+
+import torch
+import torch.distributed as dist
+
+from ..._errors import PCCLError
+
+_PIECE_BYTES = 4 << 20
+
+
+def _folders() -> list[str]:
+    """/var/tmp is on a disk, where /tmp often is in memory."""
+    chosen = [os.environ.get(name) for name in ("TMPDIR", "TEMP", "TMP")]
+    folders = [chosen[0], "/var/tmp", tempfile.tempdir, *chosen[1:], "/tmp", os.curdir, "/dev/shm"]
+    return [folder for folder in dict.fromkeys(folders) if folder]
+
+
+def _without_room(first: OSError | PCCLError, folders: list[str]) -> Exception:
+    """A new error. The traceback of `first` would keep the whole state in memory until the next garbage collection."""
+    words = f"no temporary file can hold the trainer's state in {', '.join(folders)}: {first}. Set TMPDIR to a folder with room"
+    return PCCLError(first.result, first.func_name, words) if isinstance(first, PCCLError) else OSError(first.errno, words)
+
+
+def _filled(fill: Callable[[str], None], suffix: str = "") -> str:
+    """The path of a new file in the first folder that has room. `fill` gets a path, and writes that path with `suffix`.
+
+    The file has no folder of its own in the end: NFS and FUSE keep a removed file under a hidden name while it is open."""
+    failure = None
+    for folder in (folders := _folders()):
+        try:
+            with tempfile.TemporaryDirectory(prefix="pccl-", dir=folder) as private:
+                fill(path := os.path.join(private, "state"))
+                os.chmod(path + suffix, 0o600)
+                os.replace(path + suffix, kept := f"{private}.state{suffix}")
+                return kept
+        except (OSError, PCCLError) as error:
+            if isinstance(error, PCCLError) and "could not be written" not in error.message:
+                raise
+            failure = failure or _without_room(error, folders)
+    assert failure is not None
+    raise failure
+
+
+def saved_by(save: Callable[[str], None], suffix: str = "") -> torch.Tensor:
+    """The content of the file that `save` writes, as in `_filled`."""
+    path = _filled(save, suffix)
+    try:
+        with open(path, "r+b") as file, torch.device("cpu"):
+            is_mapped = sys.platform != "win32"  # Windows cannot remove a mapped file
+            return torch.frombuffer(mmap.mmap(file.fileno(), 0) if is_mapped else bytearray(file.read()), dtype=torch.uint8)
+    finally:
+        os.remove(path)
+
+
+def load_with(load: Callable[[str], None], content: torch.Tensor, suffix: str) -> None:
+    """The reverse of `saved_by`."""
+
+    def fill(path: str) -> None:
+        with open(path + suffix, "wb") as file:
+            write(content, file)
+
+    path = _filled(fill, suffix)
+    try:
+        load(path.removesuffix(suffix))
+    finally:
+        os.remove(path)
+
+
+def write(content: torch.Tensor, file: IO[bytes]) -> None:
+    for piece in torch.split(content.reshape(-1), _PIECE_BYTES):
+        file.write(piece.cpu().contiguous().numpy().data)
+
+
+@functools.lru_cache(maxsize=1)
+def _group_on_hosts(_world: Any) -> Any:
+    """The default group can be NCCL, whose buffers are on a GPU."""
+    return dist.new_group(backend="gloo")
+
+
+def gather(state: dict[str, Any]) -> list[dict[str, Any]]:
+    """Gives the first process the `Participant` states of all, and the others an empty list. The bytes move in pieces."""
+    group, is_first = _group_on_hosts(dist.group.WORLD), dist.get_rank() == 0
+    method = dict(state["method"])
+    content = method.pop("pccl", None)
+    parts: list[Any] = [None] * dist.get_world_size()
+    own = (state | {"method": method}, 0 if content is None else content.numel())
+    dist.gather_object(own, parts if is_first else None, group=group)
+    if not is_first:
+        for piece in () if content is None else content.split(_PIECE_BYTES):
+            dist.send(piece, 0, group=group)
+        return []
+    for rank, (other, size) in enumerate(parts):
+        if rank and size:
+            other["method"]["pccl"] = _receive(rank, size, group)
+    return [state] + [other for other, _ in parts[1:]]
+
+
+def _receive(rank: int, size: int, group: Any) -> torch.Tensor:
+    buffer = torch.empty(min(size, _PIECE_BYTES), dtype=torch.uint8, device="cpu")
+
+    def fill(path: str) -> None:
+        with open(path, "wb") as file:
+            if sys.platform == "linux":
+                os.posix_fallocate(file.fileno(), 0, size)  # a full folder must fail before the first piece is taken
+            for first in range(0, size, _PIECE_BYTES):
+                piece = buffer[: size - first]
+                dist.recv(piece, rank, group=group)
+                write(piece, file)
+
+    return saved_by(fill)

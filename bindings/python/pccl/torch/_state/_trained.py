@@ -1,0 +1,77 @@
+"""The tensors that a program's optimizers train: parameters in and outside the module, and the optimizers' copies of them."""
+
+from __future__ import annotations
+
+import warnings
+from collections import Counter
+from typing import Any
+
+import torch
+
+from .._masters import layers_of, masters_of
+from .._model import _AVERAGED, local_part
+
+_MOST_FROZEN = 1 << 25
+"""More frozen elements are the base model of an adapter, which is not expected to be trained."""
+
+
+def held_by(optimizers: list[Any]) -> list[torch.Tensor]:
+    groups = [group for optimizer in optimizers for group in getattr(optimizer, "param_groups", [])]
+    return list({id(one): one for group in groups for one in group["params"]}.values())
+
+
+def outside(model: torch.nn.Module, optimizers: list[Any]) -> list[tuple[str, torch.Tensor]]:
+    """The parameters of the optimizers that the module does not have. Masters of the module's parameters are not among them."""
+    own, held = {id(one): one for one in model.parameters()}, held_by([one for one in optimizers if masters_of(one) is None])
+    stepped = {id(one) for one in held}
+    unheld = Counter(one.numel() for key, one in own.items() if one.requires_grad and key not in stepped)
+    others = [one for one in held if id(one) not in own and one.requires_grad]
+    if unheld and (not stepped & own.keys() or unheld == Counter(one.numel() for one in others)):
+        return []
+    if any(one.dtype not in _AVERAGED for one in others):
+        warnings.warn("parameters of the optimizer outside the module are averaged only if they have 16 or 32 bits", stacklevel=3)
+    return [(f"optimizer parameter {number}", one) for number, one in enumerate(others) if one.dtype in _AVERAGED]
+
+
+def expected(model: torch.nn.Module, optimizers: list[Any], every: bool) -> list[torch.Tensor]:
+    """The frozen parameters that the program is prepared to train: those that an optimizer holds, or `every` one."""
+    held = {id(one) for one in held_by(optimizers)}
+    candidates = [one for one in model.parameters() if every or id(one) in held]
+    frozen = [one for one in candidates if not one.requires_grad and one.dtype in _AVERAGED]
+    most = max(_MOST_FROZEN, sum(one.numel() for one in model.parameters() if one.requires_grad))
+    return list(frozen) if every or sum(one.numel() for one in frozen) <= most else []
+
+
+class Iterates:
+    """A schedule-free optimizer steps its own copy `z` of each parameter, which must move as far as the parameter does."""
+
+    def __init__(self, optimizers: list[Any], warns: bool) -> None:
+        self._warns = warns
+        self._optimizers = optimizers  # the list can grow
+        self._before: list[tuple[torch.Tensor, torch.Tensor, torch.Tensor]] = []
+
+    def _pairs(self) -> list[tuple[torch.Tensor, torch.Tensor]]:
+        layers = [list(layers_of(optimizer))[-1] for optimizer in self._optimizers]
+        free = {id(one): one for one in layers if hasattr(one, "train") and hasattr(one, "eval") and hasattr(one, "state")}
+        states = [(one, optimizer.state.get(one, {})) for optimizer in free.values() for one in held_by([optimizer])]
+        return [(local_part(one), local_part(state["z"])) for one, state in states if torch.is_tensor(state.get("z"))]
+
+    def copies(self) -> list[torch.Tensor]:
+        return [z for _, z in self._pairs()]
+
+    def remember(self) -> None:
+        self._before = [(parameter, parameter.clone(), z) for parameter, z in self._pairs()]
+        if self._before and self._warns:
+            self._warns = False
+            warnings.warn(
+                "a schedule-free optimizer has a momentum of its own, and a large outer momentum on the averages can make it "
+                'diverge. Set outer_optimizer="auto"',
+                RuntimeWarning,
+                stacklevel=5,
+            )
+
+    def carry(self) -> None:
+        before, self._before = self._before, []
+        for parameter, old, z in before:
+            moved = z + (parameter - old).to(z.dtype)
+            z.copy_(torch.where(moved.isfinite(), moved, parameter.to(z.dtype)))

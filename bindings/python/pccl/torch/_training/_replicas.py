@@ -1,0 +1,219 @@
+"""The roles of an island's processes. Only the first replica is a member of the run, and it passes each result to the others."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import os
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from ... import _pccl
+from ..._enums import Method, OuterOptimizer, Result
+from ..._errors import PCCLError
+from .._island import Island, IslandError
+from .._masters import Masters
+from .._model import Model
+from .._state._program_state import Record
+from ._role import Access, Phase, Role, Setup
+from ._status import TrainerStatus
+
+_MAY_CATCH_UP = 1 << 19  # elements from which a state with momentum is large, and is fetched while its trainer connects
+
+
+class _Outcome(enum.IntEnum):
+    """The first replica sends one of these to the others after each call."""
+
+    FAILED, IDLE, CHANGED, STATUS_ONLY = range(4)
+
+
+class _Replica(Role):
+    _island: Island
+
+    def __init__(self, model: Model, masters: Masters, setup: Setup, island: Any) -> None:
+        super().__init__(model, masters, setup, island)
+        self.suffix = f".part{island.part}of{island.parts}"
+
+    def _share_outcome(self, outcome: _Outcome) -> _Outcome:
+        self._island.share(word := torch.tensor([int(outcome)], device="cpu"))
+        return _Outcome(int(word))
+
+    def _share_tensors(self, status: TrainerStatus) -> None:
+        """Gives all replicas the bits of the first one. All replicas call it."""
+        tensors = [mirror.wire() for mirror in self.model.trained]
+        if status.state_received:
+            self.model.update_frozen()
+            tensors += [mirror.wire() for mirror in self.model.given]
+        elif self._setup.method == Method.STREAMING_DILOCO or self.is_planned:  # most of its calls change one fragment or none
+            tensors = self._island._differing(tensors)
+        self._island._share_all(tensors)
+
+    def _attachment(self) -> bytes:
+        own = super()._attachment()
+        return bytes(self._island.share_object(own)) if self._island.replicas > 1 else own
+
+    def introduction(self) -> tuple[Record, int]:
+        """The first process's stream counts for all."""
+        island, (record, stream) = self._island, self.library.introduction()
+        chosen = torch.tensor([stream if (island.replica, island.part) == (0, 0) else 0], device="cpu")
+        island._settle(dist.all_reduce(chosen, group=island._all, async_op=True))
+        return Record(island.share_object(record) if island.replicas > 1 else record), int(chosen)
+
+
+class FirstReplica(_Replica):
+    def _arguments(self) -> tuple[Method, dict[str, Any]]:
+        return self._setup.method, self._setup.settings | {"island_consensus": self._island.agree}
+
+    def _join(self, limit: float | None) -> tuple[Any, ...]:
+        elements = sum(mirror.memory.numel() for mirror in (*self.model.trained, *self.model.given))
+        self._island.connect(limit, by_trainer=elements >= _MAY_CATCH_UP)
+        return super()._join(limit)
+
+    def _call(self, call: Callable[[], tuple[Any, ...]], access: Access) -> TrainerStatus:
+        status, rests = super()._call(call, access), access is Access.NONE
+        if self._island.replicas > 1:
+            outcome = (
+                _Outcome.CHANGED if not rests else _Outcome.STATUS_ONLY if status.missed_round or status.left else _Outcome.IDLE
+            )
+            if self._share_outcome(outcome) != _Outcome.IDLE:
+                self._island.share_object((status, self.phase, self.model.names()))
+            if outcome == _Outcome.CHANGED:
+                self._share_tensors(status)
+        return status
+
+    def _give_up(self, error: BaseException) -> None:
+        """An island leaves the run with all its processes."""
+        island = self._island
+        island.close()
+        if island.replicas > 1:
+            with contextlib.suppress(IslandError):
+                self._share_outcome(_Outcome.FAILED)
+        if island.error is not None and island.error is not error:
+            raise island.error from error
+
+    def _make_equal(self, values: torch.Tensor, averaged: int, limit: float | None) -> None:
+        super()._make_equal(values, averaged, limit)
+        if self._island.replicas > 1:
+            self._island.share_object(values)
+
+    def close(self) -> None:
+        with self._island.ending_waits():
+            super().close()
+
+
+class FollowingReplica(_Replica):
+    """Its trainer in the library does not know the run. It checks the settings, and keeps a copy of the outer parameters."""
+
+    def __init__(self, model: Model, masters: Masters, setup: Setup, island: Any) -> None:
+        super().__init__(model, masters, setup, island)
+        self._status, self._phase = super().status, Phase.MADE
+        is_auto, method = setup.settings.get("outer_optimizer") == OuterOptimizer.AUTO, setup.method
+        # Between outer steps, the parameters then never equal the outer ones.
+        self._keeps_own_steps = method in (Method.EAGER_DILOCO, Method.STREAMING_DILOCO) or (is_auto and method != Method.DILOCO)
+
+    def _arguments(self) -> tuple[Method, dict[str, Any]]:
+        return Method.LOCAL, {name: value for name, value in self._setup.settings.items() if name != "quorum"}
+
+    @property
+    def phase(self) -> Phase:
+        return self._phase
+
+    @property
+    def status(self) -> TrainerStatus:
+        return self._status
+
+    def _check_not_joined(self, action: str) -> None:
+        if self._phase is not Phase.MADE:
+            words = f"this trainer cannot {action}: it has joined already. Do that before join"
+            raise PCCLError(Result.INVALID_USAGE, "pccl.torch", words)
+
+    def start_at(self, steps: int) -> None:
+        self._check_not_joined("set its first step")
+        self._status = replace(self._status, inner_steps=steps)
+
+    def add_weight(self, weight: float) -> None:
+        """Only the first replica's weights count."""
+
+    def _remember_parameters(self) -> None:
+        self.library.join(None)
+        self.library.finish(None)
+
+    def _call(self, call: Callable[[], tuple[Any, ...]], access: Access) -> TrainerStatus:
+        """For `join`, `synchronize` and `finish`."""
+        self._follow()
+        self._remember_parameters()
+        return self._status
+
+    def step(self, limit: float | None, ends_round: bool) -> TrainerStatus:
+        self.model.reshard()
+        outcome, status = self._follow(), self._status
+        if status.left or ((status.outer_step or status.state_received) and not self._keeps_own_steps):
+            self._remember_parameters()
+        if outcome == _Outcome.CHANGED:
+            self._masters.tell()
+        return self._with_buffers(status)
+
+    def _follow(self) -> _Outcome:
+        """Receives the result of a call and the parameters."""
+        outcome = self._share_outcome(_Outcome.FAILED)
+        if outcome == _Outcome.FAILED:
+            self._island.close()
+            raise IslandError(
+                "this island has left the run: a process of its first replica has failed. "
+                "End the island's processes and start them again"
+            )
+        if outcome == _Outcome.IDLE:
+            self.model.glance()
+            nothing: dict[str, Any] = dict.fromkeys(_pccl.trainer_events, False)
+            self._status = replace(self._status, inner_steps=self._status.inner_steps + 1, **nothing)
+            return outcome
+        self._status, self._phase, names = self._island.share_object(None)
+        if outcome == _Outcome.CHANGED:
+            self._fetch()
+            self.iterates.remember()
+            with self.rearranged(names) if names != self.model.names() else contextlib.nullcontext():
+                self._share_tensors(self._status)
+            self.model.put(self._status.state_received)
+            self.iterates.carry()
+        return outcome
+
+    def _make_equal(self, values: torch.Tensor, averaged: int, limit: float | None) -> None:
+        if len(received := self._island.share_object(None)) == len(values):
+            values.copy_(received)
+
+    def _fetch_local(self) -> None:
+        if self._setup.method == Method.LOCAL and self._phase is Phase.TRAINING:
+            self._fetch()
+            self._remember_parameters()
+
+    def outer_parameters(self) -> dict[str, torch.Tensor]:
+        if self._phase is Phase.TRAINING and self._keeps_own_steps:
+            raise RuntimeError(
+                "a replica that follows does not have the outer parameters of this method during training. "
+                "Ask the first replica, or call finish first"
+            )
+        return super().outer_parameters()
+
+    def save(self, file: str, exact: bool) -> None:
+        """The first replica writes the file."""
+
+    def state(self, save: Callable[[str], None]) -> dict[str, torch.Tensor]:
+        return {"steps": torch.tensor([self._status.outer_steps, self._status.inner_steps], device="cpu")}
+
+    def load(self, file: str) -> None:
+        self._check_not_joined("load a checkpoint")
+        if not os.path.exists(file):  # it can be on another machine; `join` gives this process the state
+            return self._masters.tell()
+        super().load(file)
+        self._status = super().status
+
+    def load_steps(self, outer_steps: int, inner_steps: int) -> None:
+        self._check_not_joined("load a checkpoint")
+        self._status = replace(self._status, outer_steps=outer_steps, inner_steps=inner_steps)
+
+    def close(self) -> None:
+        """Its trainer has no work in flight."""

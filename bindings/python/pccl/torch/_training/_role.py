@@ -1,0 +1,381 @@
+"""The calls of the library's trainer, with the work on the model's tensors around them. `_replicas` has those of islands."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import re
+import time
+import warnings
+import weakref
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+
+from ... import _pccl
+from ..._enums import Method, OuterOptimizer, Result
+from ..._errors import PCCLError
+from ..._serving import _tell
+from ..._tensors import view
+from .._masters import Masters
+from .._model import Mirror, Model, local_part
+from .._state import _state_bytes
+from .._state._changed_buffers import ChangedBuffers
+from .._state._places import Places
+from .._state._program_state import Hooks, ProgramState, Record, Scope
+from .._state._trained import Iterates
+from ._status import TrainerStatus
+
+_WATCHED_STEPS, _WATCHED_CHANGES = 1024, 8
+"""AutoDiLoCo changes the parameters in most steps, so only the first changes in each run of this many steps are checked."""
+
+
+class Phase(enum.IntEnum):
+    """As in src/train/life.h. A closed trainer keeps its last phase."""
+
+    MADE, TRAINING, FAILED, FINISHED, DEPARTING, DEPARTED = range(6)
+
+
+class Access(enum.Enum):
+    """The work on the model's tensors that a call needs."""
+
+    NONE = enum.auto()
+    IN_PLACE = enum.auto()
+    """The library has the tensors' own memory."""
+    COPIES = enum.auto()
+    SEARCH = enum.auto()
+    """As COPIES, after the tensors are looked up by name."""
+
+
+@dataclass(frozen=True)
+class Setup:
+    method: Method
+    communicator: _pccl.Communicator | None
+    settings: dict[str, Any]
+    check: Callable[[list[Mirror]], None]
+    """Raises if the method cannot train these tensors."""
+
+    def has_fixed_momentum(self) -> bool:
+        is_chosen = self.settings.get("outer_optimizer") not in (OuterOptimizer.AUTO, OuterOptimizer.SGD)
+        return is_chosen and self.settings.get("outer_momentum", 0) > 0.5
+
+
+def _with_remedy(error: PCCLError) -> PCCLError:
+    """Adds the setting that leaves a tensor out to a refusal that is about a frozen parameter or a buffer."""
+    kinds = re.findall(r', (trained|frozen|buffer)(?:, content \w+)?"', error.message)
+    remedy = {"frozen": "share_frozen=False", "buffer": "share_buffers=False"}.get(kinds[0]) if len(set(kinds)) == 1 else None
+    if error.result != Result.INVALID_USAGE or remedy is None:
+        return error
+    return PCCLError(error.result, error.func_name, f"{error.message}, or set {remedy} at every peer")
+
+
+class Role:
+    """A process that is a member of the run."""
+
+    suffix = ""
+    """Of this process's checkpoint files."""
+
+    def __init__(self, model: Model, masters: Masters, setup: Setup, island: Any) -> None:
+        self.model, self._masters, self._setup, self._island = model, masters, setup, island
+        self.iterates = Iterates(masters.optimizers, setup.has_fixed_momentum())
+        self.program = ProgramState()
+        self.program.add("iterates", Scope.MEAN, self.iterates.copies)
+        self.program.add(
+            "thawing", Scope.MEAN, lambda: [local_part(model.thawing[name].tensor) for name in sorted(model.thawing)]
+        )
+        self.completes = False
+        """A checkpoint may lack trained tensors, which then have the model's values."""
+        self.restored: frozenset[str] = frozenset()
+        """Tensors to which `FinalModel` has given the final values after the end. The library has other values for them."""
+        self.is_dormant: Callable[[str], bool] = lambda name: False
+        """Whether a frozen tensor that a checkpoint contains stays apart from the averages."""
+        self._hooks = Hooks()
+        self._total_steps = 0
+        self._asked: set[str] = set()
+        self.library = self._open()
+        self.is_planned = setup.method == Method.AUTO_DILOCO
+        self._buffers = ChangedBuffers(model) if self.is_planned else None
+        self._steps = self._changes = 0
+        self._places = Places(model)
+
+    def _arguments(self) -> tuple[Method, dict[str, Any]]:
+        return self._setup.method, self._setup.settings
+
+    def _open(self) -> _pccl.Trainer:
+        model, (method, settings) = self.model, self._arguments()
+        self._setup.check(model.trained)
+        model.fetch(lambda *_: None)
+        named = [(mirror.key, mirror.library_view()) for mirror in model.trained]
+        library = _pccl.Trainer(self._setup.communicator, method, named, settings | {"frozen": model.frozen_entries()})
+        library.explain_closing("It is not in the run, because it or its communicator was closed. Make a new trainer")
+        library.set_run_steps(self._total_steps)
+        library.describe(model.definition())
+        library.set_optional(*model.optional())
+        # Buffers may differ between members, frozen parameters may not.
+        library.share([(mirror.key, mirror.library_view(), mirror.kind == "buffer") for mirror in model.given])
+        return library
+
+    @contextlib.contextmanager
+    def rearranged(self, names: list[str]) -> Iterator[None]:
+        """Before the first join: replaces the library's trainer by one for these tensors, unless the block raises."""
+        library, before = self.library, set(self.model.names())
+        self._asked = set()
+        try:
+            self.model.arrange(names)
+            for mirror in self.model.trained:
+                if mirror.name not in before and self.is_dormant(mirror.name):
+                    mirror.lie_dormant()
+            self.library = self._open()
+            yield
+        except BaseException:
+            self.library = library
+            self.model.arrange(list(before))
+            for mirror in self.model.given:
+                mirror.dormant = False
+            raise
+
+    @property
+    def phase(self) -> Phase:
+        return Phase(self.library.phase())
+
+    @property
+    def status(self) -> TrainerStatus:
+        return TrainerStatus._of(*self.library.status())
+
+    def start_at(self, steps: int) -> None:
+        self.library.start_at(steps)
+
+    def set_total_steps(self, steps: int) -> None:
+        self._total_steps = steps
+        self.library.set_run_steps(steps)
+
+    def add_weight(self, weight: float) -> None:
+        self.library.add_weight(weight)
+
+    def join(self, limit: float | None) -> None:
+        self.model.reshard()
+        self._call(lambda: self._join(limit), Access.SEARCH)
+        self._masters.tell()
+
+    def _join(self, limit: float | None) -> tuple[Any, ...]:
+        # Python's collector cannot see the references that the library's trainer holds.
+        model, program = weakref.proxy(self.model), weakref.proxy(self.program)
+        record = self._hooks.of(lambda: program.record()) if program.parts(Scope.RUN) else None
+        self.library.set_program(self._hooks.of(lambda: model.update_frozen()), record, program.stream)
+        frozen = model.frozen_samples()
+        try:
+            self.library.join(limit)
+        except PCCLError as error:
+            if "so this restarted peer has nothing to train" in error.message:
+                _tell(error.message)
+                raise SystemExit(0) from None  # the rest of the program would save an untrained model
+            raise _with_remedy(error) from None
+        self._take_thawed()
+        if replaced := [name for name, now in model.frozen_samples().items() if not torch.equal(now, frozen[name])]:
+            _tell(
+                f"the run's values have replaced this peer's frozen parameters, such as '{replaced[0]}'. "
+                "share_frozen=False keeps a peer's own"
+            )
+        return self.library.status()
+
+    def introduction(self) -> tuple[Record, int]:
+        """After `join`: the run's record, and this peer's stream. All processes of an island call it."""
+        record, stream = self.library.introduction()
+        return Record(record), stream
+
+    def step(self, limit: float | None, ends_round: bool) -> TrainerStatus:
+        """Makes a step, and checks whether the inner optimizer overwrites the averages."""
+        call = self.library.end_round if ends_round else self.library.step
+        due = ends_round or self.library.is_due(limit)
+        if not self.is_planned:
+            return self._watched_step(lambda: call(limit), due)
+        self._steps += 1
+        if self._steps % _WATCHED_STEPS == 0:
+            self._changes = 0
+        is_watched = self._changes < _WATCHED_CHANGES
+        status = (self._watched_step if is_watched else self._timed_step)(lambda: call(limit), due)
+        self._changes = 0 if status.world_grew else self._changes + status.outer_step
+        return self._with_buffers(status)
+
+    def synchronize(self, limit: float | None) -> TrainerStatus:
+        def call() -> tuple[Any, ...]:
+            self.library.synchronize(self._buffers.save() if self._buffers else b"", limit)
+            return self.library.status()
+
+        self.model.reshard()
+        status = self._call(call, Access.SEARCH)
+        self._masters.watch.forget()
+        self._masters.tell()
+        return self._with_buffers(status)
+
+    def _with_buffers(self, status: TrainerStatus) -> TrainerStatus:
+        if self._buffers is not None and status.run_model:
+            self._buffers.load(self._attachment())
+        return status
+
+    def _attachment(self) -> bytes:
+        return self.library.take_attachment()
+
+    def _timed_step(self, call: Callable[[], tuple[Any, ...]], due: bool) -> TrainerStatus:
+        """Tells the planner the time of the copies and checks around the library's call."""
+        self._masters.watch.forget()
+        if due and not (first := local_part(self.model.trained[0].tensor)).is_cpu and first.numel():
+            first[(0,) * first.ndim].cpu()  # the device's own step is no cost of the trainer
+        start = time.perf_counter()
+
+        def untimed() -> tuple[Any, ...]:
+            nonlocal start
+            start -= time.perf_counter()
+            fields = call()
+            start += time.perf_counter()
+            return fields
+
+        access = Access.NONE if not due else Access.IN_PLACE if self._places.are_ready() else Access.COPIES
+        if access is not Access.IN_PLACE:
+            self._look_at_model(due, samples=False)
+        status = self._call(untimed, access)
+        if access is Access.COPIES:
+            self._places.remember()
+        if due:
+            self._masters.tell()
+            self.library.add_cost(time.perf_counter() - start)
+        return status
+
+    def _look_at_model(self, due: bool, samples: bool) -> torch.Tensor | None:
+        watch = self._masters.watch
+        try:
+            self.model.reshard()
+            self.model.refresh() if due else self.model.glance()
+            before = watch.sample() if samples else None
+            if before is not None and watch.is_armed:
+                self._masters.look(before)
+        except BaseException as error:
+            self._give_up(error)
+            raise
+        return before
+
+    def _watched_step(self, call: Callable[[], tuple[Any, ...]], due: bool) -> TrainerStatus:
+        watch, trained = self._masters.watch, len(self.model.trained)
+        before = self._look_at_model(due, samples=watch.is_armed or due)
+        status = self._call(call, Access.COPIES if due else Access.NONE)
+        if not due:
+            if self.is_planned or self.library.is_due():  # a plan does not tell when an average will arrive
+                watch.rest(watch.sample() if before is None else before)
+            else:
+                watch.skip()
+            return status
+        assert before is not None
+        has_changed = status.outer_step or status.state_received or status.rejoined or trained != len(self.model.trained)
+        if not torch.equal(before, after := watch.sample()) or has_changed or self.is_planned:
+            self._masters.tell()
+        watch.changed(before, after)
+        if self.is_planned and status.contributors - status.late < 2:  # the change is only a rounding error
+            watch.forget()
+        return status
+
+    def finish(self, limit: float | None, last_round: bool) -> TrainerStatus:
+        self.model.reshard()
+        status = self._call(lambda: self.library.finish(limit, last_round), Access.SEARCH)
+        if self.phase is Phase.FINISHED:
+            self.program.end(lambda values, averaged: self._make_equal(values, averaged, limit))
+        self._masters.tell()
+        return status
+
+    def _make_equal(self, values: torch.Tensor, averaged: int, limit: float | None) -> None:
+        try:
+            self.library.make_equal(view(values, "values", writable=True), averaged, self.program.patience_s, limit)
+        except PCCLError as error:
+            warnings.warn(
+                f"this peer may end with its own buffers, such as batch statistics: {error}", RuntimeWarning, stacklevel=6
+            )
+
+    def _call(self, call: Callable[[], tuple[Any, ...]], access: Access) -> TrainerStatus:
+        try:
+            if access is Access.NONE:
+                return TrainerStatus._of(*call())
+            if access is not Access.IN_PLACE:
+                self.model.mend_thawing()
+                self._fetch(access is Access.SEARCH)
+            self.iterates.remember()
+            received = True  # even after a failure, which may have written the tensors
+            try:
+                with self._hooks:
+                    status = TrainerStatus._of(*call())
+                received = status.state_received
+            finally:
+                has_thawed = self._take_thawed()
+                if access is not Access.IN_PLACE or has_thawed:
+                    self._places.forget()
+                    self.model.put(received)
+                self.iterates.carry()
+            return self.status if has_thawed else status
+        except BaseException as error:
+            self._give_up(error)
+            raise
+
+    def _give_up(self, error: BaseException) -> None:
+        """A call has failed."""
+
+    def _fetch(self, look: bool = True) -> None:
+        model = self.model
+        self._places.forget()
+        if look:
+            model.refresh()
+        model.fetch(self.library.relocate)
+        if (new := model.thawing.keys() - self._asked) and self.library.phase() == Phase.TRAINING:
+            self._setup.check([*model.trained, *model.thawing.values()])
+            with self._hooks:
+                self.library.thaw([place for place, mirror in enumerate(model.catalogue) if mirror.name in new])
+            self._asked |= new
+            self._take_thawed()
+
+    def _take_thawed(self) -> bool:
+        if names := self.library.take_thawed():
+            self.model.arrange(names)
+        return bool(names)
+
+    def _fetch_local(self) -> None:
+        """Local makes no outer steps, so the library reads the model when it is asked for the outer state."""
+        if self._setup.method == Method.LOCAL and self.phase is Phase.TRAINING:
+            self._fetch()
+
+    def outer_parameters(self) -> dict[str, torch.Tensor]:
+        self._fetch_local()
+        model, out = self.model, {}
+        numbers = {name: number for number, name in enumerate(model.names())}
+        for mirror in model.catalogue:
+            if mirror.name in numbers and mirror.name not in self.restored:
+                out[mirror.name] = tensor = torch.empty(mirror.memory.shape, dtype=torch.float32, device="cpu")
+                self.library.outer_parameters(numbers[mirror.name], view(tensor, mirror.name, writable=True))
+            elif mirror.name in numbers or mirror.name in model.expected or mirror.name in model.thawing:
+                out[mirror.name] = local_part(mirror.tensor).to("cpu", torch.float32, copy=True).contiguous()
+        return out
+
+    def save(self, file: str, exact: bool) -> None:
+        self._fetch() if exact else self._fetch_local()
+        self.library.save(file, exact)
+
+    def state(self, save: Callable[[str], None]) -> dict[str, torch.Tensor]:
+        return {"pccl": _state_bytes.saved_by(save, self.suffix)}
+
+    def load(self, file: str) -> None:
+        """The file decides which parameters have thawed."""
+        model, is_new = self.model, self.phase is Phase.MADE and not self.library.closed
+        model.reshard()
+        self._fetch()
+        names = [name.decode(errors="replace") for name in _pccl.names_in_checkpoint(file)] if is_new else []
+        differs = set(names) != set(model.names()) and model.can_arrange(names, self.completes)
+        with self.rearranged(names) if differs else contextlib.nullcontext():
+            self.library.load(file)
+        model.put(given_too=False)
+        self._masters.tell()
+
+    def load_steps(self, outer_steps: int, inner_steps: int) -> None:
+        raise ValueError(
+            "invalid argument: state is that of a replica that follows, which has no outer state. Pass that of the first replica"
+        )
+
+    def close(self) -> None:
+        self.library.close()
