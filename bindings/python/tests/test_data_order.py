@@ -3,6 +3,7 @@
 import itertools
 import pickle
 import random
+from collections.abc import Iterator
 
 import pccl.torch
 import pytest
@@ -183,3 +184,38 @@ def test_state_after_leaving_continues_the_epoch(vary_data):
     unbroken, _ = resumed_batches(vary_data, 7, None, None)
     _, state = resumed_batches(vary_data, 7, None, None, leaves=True)
     assert resumed_batches(vary_data, 7, None, state)[0] == unbroken[7:]
+
+
+class Shards(data.IterableDataset):
+    """Each worker has a shard of its own length."""
+
+    def __init__(self, *lengths: int) -> None:
+        self.lengths = lengths
+
+    def __iter__(self) -> Iterator[int]:
+        worker = data.get_worker_info().id
+        return iter(range(100 * worker, 100 * worker + self.lengths[worker]))
+
+
+@pytest.mark.parametrize("stream", [0, 1])
+@pytest.mark.parametrize("persistent", [False, True])
+@pytest.mark.parametrize("lengths", [(20,), (10, 10), (17, 3)], ids=str)
+def test_workers_skip_the_batches_of_one_epoch(lengths: tuple[int, ...], persistent: bool, stream: int) -> None:
+    workers = {"num_workers": len(lengths), "persistent_workers": persistent, "multiprocessing_context": "fork"}
+    loader = data.DataLoader(Shards(*lengths), 2, **workers)
+    order = DataOrder(loader, stream, batches=10)
+    [whole] = epochs_of(loader, 1)
+    order.move_to(0, 7)
+    assert epochs_of(loader, 3) == [whole[7:], whole, whole]
+    order.move_to(3, 7)
+    order.close()
+    assert len(list(loader)) == len(whole)
+
+
+def test_workers_keep_a_restored_place_for_one_epoch() -> None:
+    loader = data.DataLoader(Shards(20), 2, num_workers=1, multiprocessing_context="fork")
+    loader.load_state_dict = loader.dataset.load_state_dict = lambda _: None
+    plain, order = epochs_of(loader, 1), DataOrder(loader, 1, batches=10)
+    varied = epochs_of(loader, 1)
+    order.load_state_dict({})
+    assert plain != varied and epochs_of(loader, 2) == plain + varied

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 import traceback
+from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -43,6 +44,19 @@ def has_step_hooks(optimizer: Any) -> bool:
 def forget_workers(loader: Any) -> None:
     """The next iteration starts new workers. Persistent ones have a copy of the data set."""
     loader._iterator = None
+
+
+def set_iterator_factory(loader: Any, make: Callable[[], Any] | None) -> None:
+    """The loader calls `make` when it needs new workers. None restores its own method."""
+    if make is None:
+        vars(loader).pop("_get_iterator", None)
+    else:
+        loader._get_iterator = make
+
+
+def new_iterator(loader: Any) -> Any:
+    """Starts the loader's workers, which get their copies of the data set before this returns."""
+    return loader._get_iterator()
 
 
 def is_flat_fsdp(module: torch.nn.Module) -> bool:

@@ -7,6 +7,7 @@ attribute of its own except `set_epoch`, and passes reads and writes on.
 
 from __future__ import annotations
 
+import functools
 import itertools
 import warnings
 from collections.abc import Callable, Iterator, Sized
@@ -15,7 +16,7 @@ from typing import Any
 import torch
 from torch.utils.data import DataLoader, IterableDataset
 
-from .._base._torch_private import forget_workers
+from .._base._torch_private import forget_workers, new_iterator, set_iterator_factory
 from . import _random
 
 # Multiples of the golden ratio are evenly spread, however many there are. Five of them are an eighth apart.
@@ -178,8 +179,8 @@ class _StreamTurn(_Turn):
     def items(self) -> Iterator[Any]:
         self.begin()
         worker = torch.utils.data.get_worker_info()
-        number, workers = (worker.id, worker.num_workers) if worker else (0, 1)
-        skip, self.skip = len(range(number, self.skip, workers)), 0
+        workers = worker.num_workers if worker else 1
+        skip, self.skip = self.skip, 0
         has_own_place, self.has_own_place = self.has_own_place, False
         first = 0 if has_own_place else self.first_of(self.window // workers) * self.per_batch
         return itertools.islice(self._turned(first) if first else self.inner, skip * self.per_batch, None)
@@ -197,6 +198,19 @@ class _StreamTurn(_Turn):
             batch = list(itertools.islice(samples, self.per_batch))
         yield from itertools.islice(self.inner, first) if first else ()
         yield from batch  # a short batch must be the last, or the loader would fill it from the next
+
+
+def _resume_workers(loader: Any, order: _StreamTurn) -> Iterator[Any]:
+    """Makes the one iterator that continues an epoch. Workers change only their copies of `order`, so this process resets it.
+
+    This process also skips the batches. Shards can differ in length, so a worker cannot know how many of them were its own."""
+    set_iterator_factory(loader, None)
+    skip, order.skip = order.skip, 0
+    batches: Iterator[Any] = new_iterator(loader)
+    order.has_own_place = False
+    for _ in itertools.islice(batches, skip):
+        pass
+    return batches
 
 
 class _Proxy:
@@ -306,8 +320,13 @@ class DataOrder:
                 source.set_epoch(epoch)
             if batch:
                 forget_workers(self._loader)
+                self._prepare_workers()
         else:
             set_epoch(self._loader, epoch)
+
+    def _prepare_workers(self) -> None:
+        if isinstance(self.turn, _StreamTurn) and self._loader.num_workers:
+            set_iterator_factory(self._loader, functools.partial(_resume_workers, self._loader, self.turn))
 
     def is_bypassed(self) -> bool:
         """Whether the loader should have another order, and has not read the proxy. Workers read copies of a data set."""
@@ -341,6 +360,7 @@ class DataOrder:
     def load_state_dict(self, state: dict[str, Any]) -> None:
         if isinstance(self.turn, _StreamTurn):
             self.turn.has_own_place = restores_place(self._loader) and hasattr(self.turn.inner, "load_state_dict")
+            self._prepare_workers()
         elif state and isinstance(self.turn, _SamplerTurn):
             self.turn.drawn, self.turn.replays = state["drawn"], True
             self._states = state["present"]
@@ -355,6 +375,7 @@ class DataOrder:
         if isinstance(self.turn, _SamplerTurn) and self.turn.private:
             self._loader.generator, self.turn.private = None, []
         if self.turn is not None:
+            set_iterator_factory(self._loader, None)
             self._install(self.turn.inner)
             self.turn = None
 
