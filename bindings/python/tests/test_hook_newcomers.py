@@ -134,6 +134,21 @@ def test_newcomer_receives_numbers_of_numpy(master):
     assert newcomer[1].param_groups[0]["lr"] == member[1].param_groups[0]["lr"]
 
 
+@pytest.mark.parametrize("size", [0, 100_000])
+@pytest.mark.parametrize("kind", ["tensor", "array"])
+def test_newcomer_receives_tables_of_any_length(master: str, kind: str, size: int) -> None:
+    member, newcomer, table = training(5), training(0), torch.rand(size) if kind == "tensor" else numpy.random.rand(size)
+    member[2].tables, member[1].param_groups[0]["table"] = {"rates": [table]}, table
+    assert admit(master, member, newcomer).result() == 5
+    torch.testing.assert_close([*newcomer[2].tables["rates"], newcomer[1].param_groups[0]["table"]], [table] * 2, rtol=0, atol=0)
+
+
+def test_oversized_state_is_refused_with_a_remedy(master: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pccl.torch._state._program_state._MOST_UNPACKED", 100)
+    with pytest.raises(pccl.PCCLError, match="Leave constant tables out"):
+        admit(master, training(5), training(0)).result()
+
+
 def test_optimizer_state_keeps_its_type_and_bits(master):
     member, newcomer = training(5, torch.bfloat16), training(0, torch.bfloat16)
     for entry in member[1].state.values():

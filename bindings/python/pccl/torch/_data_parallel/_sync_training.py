@@ -157,13 +157,13 @@ class _Training:
         missing = [f"{name} ({why})" for name, why in record.failures.items()]
         missing += [one for name, tree in record.parts.items() for one in unsent(tree, name)]
         if missing or not packed:
-            raise PCCLError(
-                Result.INVALID_USAGE,
-                "sync_training",
-                "the state of the run's optimizer and scheduler cannot be received: "
-                f"{', '.join(missing[:4]) or 'it is too large'}. "
-                "Keep only tensors, numbers, strings, lists and dictionaries in their state_dict()",
+            why = (
+                f"{', '.join(missing[:4])}. Keep only tensors, numbers, strings, lists and dictionaries in their state_dict()"
+                if missing
+                else "the scheduler and the parameter groups have more than about 50 MB. Leave constant tables out of state_dict()"
             )
+            message = f"the state of the run's optimizer and scheduler cannot be received: {why}"
+            raise PCCLError(Result.INVALID_USAGE, "sync_training", message)
 
         def make(path: str, shape: torch.Size, dtype: torch.dtype) -> torch.Tensor:
             like = numbered.get(path.split(".")[0])  # a sharded parameter has sharded state

@@ -6,8 +6,10 @@ A tree is a number, a text, None, or a dictionary with a "kind". Containers have
 from __future__ import annotations
 
 import copy
+import ctypes
 import importlib
 import json
+import math
 import numbers
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -16,7 +18,7 @@ import torch
 
 OWN = {"kind": "own"}
 """In place of a value that the receiver keeps."""
-_MOST_DEPTH, _MOST_ELEMENTS = 16, 1 << 16
+_MOST_DEPTH = 16
 _SEQUENCES: dict[str, type[Any]] = {"list": list, "tuple": tuple, "set": set}
 
 
@@ -25,8 +27,11 @@ def bytes_of(tensor: torch.Tensor) -> torch.Tensor:
     return torch.empty(tensor.shape, dtype=tensor.dtype, device="cpu").copy_(tensor.detach()).reshape(-1).view(torch.uint8)
 
 
-def encode(value: Any, aside: dict[str, torch.Tensor] | None = None, path: tuple[str, ...] = ()) -> Any:
-    """With `aside`, the tree has only the shapes of tensors with dimensions, and `aside` gets those tensors by their paths."""
+def encode(
+    value: Any, aside: dict[str, torch.Tensor] | None = None, path: tuple[str, ...] = (), most_elements: float = math.inf
+) -> Any:
+    """With `aside`, the tree has only the shapes of tensors with dimensions, and `aside` gets those tensors by their paths.
+    Other tensors and arrays are part of the tree, unless they have more than `most_elements`."""
     if value is None or type(value) in (bool, str, int, float):
         return value
     if isinstance(value, torch.Tensor):
@@ -34,12 +39,13 @@ def encode(value: Any, aside: dict[str, torch.Tensor] | None = None, path: tuple
         if aside is not None and value.ndim:
             aside[name := ".".join(path)] = value
             return tree | {"path": name}
-        if value.numel() <= _MOST_ELEMENTS and not hasattr(value, "to_local"):
-            return tree | {"bytes": bytes(bytes_of(value).tolist()).hex()}
+        if value.numel() <= most_elements and not hasattr(value, "to_local"):
+            raw = bytes_of(value)
+            return tree | {"bytes": ctypes.string_at(raw.data_ptr(), len(raw)).hex()}
     elif type(value).__module__ == "numpy" and hasattr(value, "tolist"):
         if value.ndim == 0:
             return encode(value.item())
-        if value.size <= _MOST_ELEMENTS and value.dtype.kind in "biuf":
+        if value.size <= most_elements and value.dtype.kind in "biuf":
             return {"kind": "array", "type": str(value.dtype), "values": value.tolist()}
     elif isinstance(value, torch.dtype | torch.device | complex):
         return {"kind": type(value).__name__, "text": str(value)}
@@ -49,7 +55,7 @@ def encode(value: Any, aside: dict[str, torch.Tensor] | None = None, path: tuple
         return OWN
     elif len(path) < _MOST_DEPTH and (content := _content(value)) is not None:
         kind, entries = content
-        items = {json.dumps(encode(key)): encode(one, aside, (*path, str(key))) for key, one in entries.items()}
+        items = {json.dumps(encode(key)): encode(one, aside, (*path, str(key)), most_elements) for key, one in entries.items()}
         return {"kind": kind, "items": items}
     return {"kind": "unsent", "type": f"{type(value).__module__}.{type(value).__qualname__}"}
 
@@ -91,7 +97,9 @@ def decode(tree: Any, own: Any = None, make: Callable[[str, torch.Size, torch.dt
     if kind == "tensor" and "path" in tree:
         return own if make is None else make(tree["path"], torch.Size(tree["shape"]), _type_of(tree["type"]))
     if kind == "tensor":
-        raw = torch.tensor(list(bytes.fromhex(tree["bytes"])), dtype=torch.uint8, device="cpu")
+        content = bytes.fromhex(tree["bytes"])
+        raw = torch.empty(len(content), dtype=torch.uint8, device="cpu")
+        ctypes.memmove(raw.data_ptr(), content, len(content))
         tensor = raw.view(_type_of(tree["type"])).reshape(tree["shape"])
         return tensor.to(own.device) if torch.is_tensor(own) else tensor.item() if isinstance(own, float) else tensor
     if kind == "array":

@@ -73,13 +73,15 @@ class ProgramState:
                 part.load(saved[name])
 
     def record(self) -> bytes:
+        """Empty if a receiver would refuse its size."""
         parts, failures = {}, {}
         for name, part in self.parts(Scope.RUN).items():
             try:
                 parts[name] = json.loads(json.dumps(part.save()))
             except Exception as error:  # a member must not fail because of a newcomer
                 failures[name] = f"{type(error).__name__}: {error}"
-        return zlib.compress(json.dumps({"parts": parts, "failures": failures}).encode())
+        text = json.dumps({"parts": parts, "failures": failures}).encode()
+        return zlib.compress(text, 1) if len(text) <= _MOST_UNPACKED else b""
 
     def adopt(self, record: Record) -> None:
         for name, why in record.failures.items():

@@ -18,6 +18,8 @@ from ..._serving import _tell
 from ._encoding import OWN, decode, encode, items_of, unsent
 from ._schedule import advance, set_entry, steps_by_itself, steps_per_step, unwrapped
 
+_MOST_ELEMENTS = 1 << 16
+"""A newcomer keeps its own copy of a larger table, which every checkpoint would otherwise contain as text."""
 _SCHEDULED = ("lr", "initial_lr", "momentum", "betas")
 """The entries of a parameter group that schedulers set. Others can belong to the optimizer's state, which stays at its peer."""
 _PROGRESS = {json.dumps(key) for key in "last_epoch _step_count _last_lr T_cur T_i best num_bad_epochs cooldown_counter".split()}
@@ -80,7 +82,8 @@ class Schedules:
     def _state(self) -> Any:
         """The schedulers, followed by the groups."""
         groups = [{key: group[key] for key in _SCHEDULED if key in group} for group in self._groups()]
-        return encode([one.state_dict() if hasattr(one, "state_dict") else object() for one in self._schedulers()] + groups)
+        states = [one.state_dict() if hasattr(one, "state_dict") else object() for one in self._schedulers()]
+        return encode(states + groups, most_elements=_MOST_ELEMENTS)
 
     def _base_rates(self) -> list[float | None]:
         first = dict(enumerate(self.first["rates"]))
