@@ -8,10 +8,10 @@ import shutil
 import sys
 
 import seals
-from release import HERE, Build, output_of, private_environment, scratch
+from release import FILES, HERE, Build, output_of, pack, private_environment, scratch
 
 PARTS = ("c_interface", "c_programs", "command_lines", "project_names", "http_routes", "journals", "perf_results", "python_names",
-         "checkpoints", "exact_checkpoints", "participant_states", "runs")  # fmt: skip
+         "checkpoints", "exact_checkpoints", "auto_checkpoints", "remembered_runs", "participant_states", "runs")  # fmt: skip
 
 
 def add_release(build, home, commit):
@@ -22,7 +22,8 @@ def add_release(build, home, commit):
         (folder / commit / "files").mkdir(parents=True)
         for part in PARTS:
             importlib.import_module(part).record(build, folder / commit)
-        shutil.copytree(folder / commit, home / commit)
+        pack(folder / commit / "files", folder / commit / FILES)
+        shutil.copytree(folder / commit, home / commit, ignore=shutil.ignore_patterns("files"))
     seals.seal_new_files(home)
     return home / commit
 

@@ -12,7 +12,7 @@ import run_choices
 import seals
 import torch
 from guard_case import BUILD, GuardCase
-from release import HERE, read_list
+from release import HERE, opened, read_list
 
 THIRD = HERE / "c5ed40f"
 
@@ -44,7 +44,7 @@ class AddRelease(GuardCase):
     @mock.patch.multiple(run_choices, CHOSEN=["resume=own"], SEEDS=0, SEEDS_IN_SAMPLE=0)
     def test_build_holds_against_its_own_record(self):
         with mock.patch.object(command_lines, "PROGRAMS", ["pccl-master"]):  # the values of the others take 10 s to find
-            release = add_release.add_release(BUILD, self.folder, "0123abc")
+            release = opened(add_release.add_release(BUILD, self.folder, "0123abc"), self.folder / "opened")
         for part in add_release.PARTS:
             self.assertEqual(list(importlib.import_module(part).breaks(BUILD, release)), [])
         self.assertEqual(list(seals.breaks(self.folder)), [])

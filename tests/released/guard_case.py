@@ -4,7 +4,7 @@ import contextlib
 import shutil
 import unittest
 
-from release import Build, private_environment, releases, scratch
+from release import Build, opened, private_environment, releases, scratch
 
 BUILD = Build.from_environment()
 
@@ -20,7 +20,8 @@ class GuardCase(unittest.TestCase):
 
     def assert_all_releases_hold(self, part):
         self.assertGreaterEqual(len(releases()), 3)
-        found = [f"{release.name}: {sentence}" for release in releases() for sentence in part.breaks(BUILD, release)]
+        folders = [opened(release, self.folder) for release in releases()]
+        found = [f"{release.name}: {sentence}" for release in folders for sentence in part.breaks(BUILD, release)]
         if found:
             self.fail("\n".join(["", *found, "docs/internals/releases.md describes how to keep an old name working"]))
 

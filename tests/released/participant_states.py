@@ -25,8 +25,12 @@ VARIANTS = {
     "frozen": "the optimizer holds a frozen parameter, which is unfrozen after the checkpoint",
     "unfrozen": "that parameter is unfrozen before the checkpoint",
     "iterates": "a schedule-free optimizer; the checkpoint is from the end of a shorter run",
+    "thawing": "the frozen parameter is unfrozen in the round of the checkpoint",
+    "AutoDiLoCo": "that method instead of DiLoCo",
+    "AutoDiLoCo_ended": "that method; the checkpoint is from the end of a shorter run",
 }
-UNFROZEN_AT = {"frozen": 13, "unfrozen": 2}
+ENDED = ("iterates", "AutoDiLoCo_ended")
+UNFROZEN_AT = {"frozen": 13, "unfrozen": 2, "thawing": 5}
 ROUNDING = 1e-5  # of the variants' models
 
 
@@ -56,6 +60,7 @@ class Model(torch.nn.Module):
     def __init__(self, variant, first_step, last_step):
         super().__init__()
         self.variant, self.first_step, self.last_step = variant, first_step, last_step
+        self.method = pccl.torch.AutoDiLoCo if variant.startswith("AutoDiLoCo") else pccl.torch.DiLoCo
         self.weight = torch.nn.Parameter(torch.zeros(2))
         if variant in UNFROZEN_AT:
             self.body = torch.nn.Parameter(torch.ones(2), requires_grad=False)
@@ -81,7 +86,7 @@ def shuffled_rows():
 def with_participant(model, settings, work, stored):
     optimizer = model.optimizer()
     peer = pccl.torch.Participant(
-        pccl.torch.DiLoCo, model, optimizer=optimizer, loader=shuffled_rows(), total_steps=model.last_step, **settings
+        model.method, model, optimizer=optimizer, loader=shuffled_rows(), total_steps=model.last_step, **settings
     )
     if stored:
         if model.variant:
@@ -105,7 +110,7 @@ def with_participant(model, settings, work, stored):
 
 
 def with_transformers(model, settings, work, stored):
-    callback = pccl.torch.TransformersCallback(pccl.torch.DiLoCo, **settings)
+    callback = pccl.torch.TransformersCallback(model.method, **settings)
     arguments = transformers.TrainingArguments(
         work, max_steps=model.last_step, save_steps=SAVED_STEP, per_device_train_batch_size=BATCH,
         lr_scheduler_type="constant", max_grad_norm=0, use_cpu=True, report_to=[], disable_tqdm=True,
@@ -131,7 +136,7 @@ def with_lightning(model, settings, work, stored):
             if trainer.global_step == SAVED_STEP:
                 trainer.save_checkpoint(work / "lightning.ckpt")
 
-    module, callback = Module(), pccl.torch.LightningCallback(pccl.torch.DiLoCo, **settings)
+    module, callback = Module(), pccl.torch.LightningCallback(model.method, **settings)
     module.model = model
     trainer = lightning.Trainer(
         accelerator="cpu", max_steps=model.last_step, callbacks=[callback, Saver()], default_root_dir=work, logger=False,
@@ -151,10 +156,11 @@ def train(kind, *, stored=None, store=None):
     """Resumes from the folder `stored`, or begins with step 0 and leaves the checkpoint in the new folder `store`."""
     torch.manual_seed(1 if stored else 0)
     program, _, variant = kind.partition("-")
-    model = Model(variant, SAVED_STEP if stored else 0, SAVED_STEP if store and variant == "iterates" else STEPS)
+    model = Model(variant, SAVED_STEP if stored else 0, SAVED_STEP if store and variant in ENDED else STEPS)
+    has_fixed_rounds = model.method is pccl.torch.DiLoCo
     with scratch() as work, pccl.MasterNode("127.0.0.1:0") as master:
         master.run()
-        settings = {"master": f"127.0.0.1:{master.port}", "sync_every": 4, "min_peers": 1}
+        settings = {"master": f"127.0.0.1:{master.port}", "min_peers": 1} | ({"sync_every": 4} if has_fixed_rounds else {})
         settings |= {"auto": {"outer_optimizer": "auto"}, "own_data": {"vary_data": False}}.get(variant, {})
         peer, files = PROGRAMS[program](model, settings, work, stored)
         if store:
@@ -162,13 +168,14 @@ def train(kind, *, stored=None, store=None):
             for file in files:
                 shutil.copy(file, store)
     seen = model.seen if stored else model.seen[SAVED_STEP:]
-    return {"seen": seen, "weight": torch.cat(model.held).tolist(), "steps": [peer.steps, peer.status.outer_steps]}
+    steps = [peer.steps, peer.status.outer_steps if has_fixed_rounds else peer.status.inner_steps]
+    return {"seen": seen, "weight": torch.cat(model.held).tolist(), "steps": steps}
 
 
 def record(build, release):
     kinds = [*PROGRAMS, *(f"{program}-{variant}" for program in PROGRAMS for variant in VARIANTS)]
     expected = {kind: train(kind, store=release / "files" / kind) for kind in kinds}
-    expected |= {kind: train(kind) for kind in kinds if kind.endswith("iterates")}
+    expected |= {kind: train(kind) for kind in kinds if kind.endswith(ENDED)}
     (release / "files" / EXPECTED).write_text(json.dumps(expected) + "\n")
 
 

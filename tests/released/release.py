@@ -6,12 +6,15 @@ release. `breaks(build, release)` yields one sentence for each promise of that f
 
 import contextlib
 import dataclasses
+import io
 import math
 import os
 import pathlib
 import re
+import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -20,6 +23,7 @@ from processes import Child, DidNotStart, Failure, Master, free_port, until  # n
 
 MasterDidNotStart = DidNotStart
 LIMIT_S = 60
+FILES = "files.tar.xz"
 
 
 def releases(home=HERE):
@@ -77,6 +81,31 @@ def started(*words, stdout=subprocess.PIPE, **options):
 def scratch():
     with tempfile.TemporaryDirectory(prefix="pccl-released-") as folder:
         yield pathlib.Path(folder)
+
+
+def pack(folder, path):
+    """Writes the files of a folder to a new archive, without owners and times."""
+    with tarfile.open(path, "x:xz") as archive:
+        for file in sorted(filter(os.path.isfile, folder.rglob("*"))):
+            entry = tarfile.TarInfo(file.relative_to(folder).as_posix())
+            entry.size = file.stat().st_size
+            archive.addfile(entry, io.BytesIO(file.read_bytes()))
+
+
+def unpack(path, folder):
+    with tarfile.open(path) as archive:
+        for entry in archive:
+            (folder / entry.name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / entry.name).write_bytes(archive.extractfile(entry).read())
+
+
+def opened(release, folder):
+    """The release with its stored files in files/. If they are in an archive, this is a copy in `folder`."""
+    if not (release / FILES).exists():
+        return release
+    copy = shutil.copytree(release, folder / release.name)
+    unpack(release / FILES, copy / "files")
+    return copy
 
 
 @contextlib.contextmanager
