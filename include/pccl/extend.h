@@ -13,6 +13,10 @@ extern "C" {
  * @param[in] words  Copied. NULL sets "". */
 PCCL_EXPORT void pcclSetLastError(const char *words);
 
+/** Returns a number for the cause of the failure that pcclGetLastError describes, or 0 if the library has none for it. The
+ * numbers are private to the bindings of the same release, and can change. Does not need pcclInit. */
+PCCL_EXPORT uint32_t pcclGetLastErrorReason(void);
+
 /** Writes a warning to the library's log. Thread-safe.
  * @param[in] words  Copied. NULL does nothing. */
 PCCL_EXPORT void pcclLogWarning(const char *words);

@@ -10,6 +10,8 @@ void pcclSetLastError(const char *words) {
     static_cast<void>(pccl::api::guarded([&] { return pccl::api::fail(pcclSuccess, words ? words : ""); }));
 }
 
+uint32_t pcclGetLastErrorReason() { return static_cast<uint32_t>(pccl::last_error_reason()); }
+
 void pcclPollWaitHook() {
     const auto hook = pccl::peer::wait_hook();
     if (hook.function) hook.function(hook.context);

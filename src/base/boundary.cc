@@ -6,6 +6,8 @@
 namespace pccl {
 namespace {
 
+thread_local ErrorReason last_reason = ErrorReason::none;
+
 std::string &last_text() {
     thread_local std::string text;
     return text;
@@ -14,14 +16,16 @@ std::string &last_text() {
 }  // namespace
 
 const char *last_error() noexcept { return last_text().c_str(); }
+ErrorReason last_error_reason() noexcept { return last_reason; }
 
-pcclResult_t fail(pcclResult_t code, std::string why) noexcept {
+pcclResult_t fail(pcclResult_t code, std::string why, ErrorReason reason) noexcept {
     try {
         hide_secrets(why.data(), why.size());
     } catch (const std::bad_alloc &) {  // it has found a secret
         why = "out of memory";
     }
     last_text() = std::move(why);
+    last_reason = reason;
     return code;
 }
 

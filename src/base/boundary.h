@@ -17,10 +17,11 @@ namespace pccl {
 
 /// The text of this thread's last failure; "" if there was none.
 const char *last_error() noexcept;
+ErrorReason last_error_reason() noexcept;
 
 /// Sets this thread's last error and returns `code`. The text is kept until the thread's next failure.
-pcclResult_t fail(pcclResult_t code, std::string why) noexcept;
-inline pcclResult_t fail(Error error) noexcept { return fail(error.code, std::move(error.what)); }
+pcclResult_t fail(pcclResult_t code, std::string why, ErrorReason reason = ErrorReason::none) noexcept;
+inline pcclResult_t fail(Error error) noexcept { return fail(error.code, std::move(error.what), error.reason); }
 
 /// The status code of the result of a C function's body. If the result is an error, its text becomes the last error.
 inline pcclResult_t report(pcclResult_t code) noexcept { return code; }

@@ -1,6 +1,7 @@
 // Errors are values: failures of the outside world (peers, network, arguments) are returned as an Error.
 #pragma once
 
+#include <cstdint>
 #include <optional>
 #include <string>
 #include <utility>
@@ -10,10 +11,22 @@
 
 namespace pccl {
 
-/// A status code with its reason as text. `code` is never pcclSuccess inside a failed Result.
+/// Distinguishes failures with one status code, for a layer that acts on the difference. The values are private: they are not
+/// sent to other peers or stored. bindings/python/pccl/_errors.py repeats them.
+enum class ErrorReason : std::uint8_t {
+    none,
+    removed,                 ///< the master has removed this peer, or can have done so during an outage
+    run_finished,            ///< a restarted program has found its run finished
+    checkpoint_not_written,  ///< another folder may work
+    frozen_differs,          ///< the run has refused this peer because of a frozen parameter
+    buffer_differs,          ///< the run has refused this peer because of a buffer
+};
+
+/// A status code with a text for people. `code` is never pcclSuccess inside a failed Result.
 struct [[nodiscard]] Error {
     pcclResult_t code = pcclInternalError;
     std::string what;
+    ErrorReason reason = ErrorReason::none;
 };
 
 /// A value or an Error.

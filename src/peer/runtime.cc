@@ -416,7 +416,7 @@ void Runtime::execute(PeerEffect &effect) {
         }
         void operator()(LinkRefused &e) { self.engine_.link_refused(e.other, e.why); }
         void operator()(DropAllLinks &e) {
-            self.published_.end_membership({e.code, e.why});
+            self.published_.end_membership({e.code, e.why, e.reason});
             // When leaving, links stay open until the master has received Leave. Otherwise it would take their end for a loss.
             if (!self.leaving_) self.links_.drop_all();
             self.messages_.end(e.code, e.why);

@@ -415,7 +415,8 @@ void Peer::on(const wire::Removed &m) {
     if (pause_ms > 0) dial_at_ = now_ + std::chrono::milliseconds(pause_ms);
     effects_->push_back(HangUp{});
     if (m.code != pcclSuccess) effects_->push_back(Log{LogLevel::warn, "removed by the master: " + m.why});
-    end_everything(m.code == pcclSuccess ? pcclMasterConnectionFailed : m.code, m.why + "; call pcclConnect to join again");
+    end_everything(m.code == pcclSuccess ? pcclMasterConnectionFailed : m.code, m.why + "; call pcclConnect to join again",
+                   ErrorReason::removed);
 }
 
 void Peer::on(const wire::OpenLink &m) {
@@ -542,8 +543,8 @@ void Peer::on(const wire::Neighbours &m) {
 
 // ------------------------------------------------------------------------------------------------------------------ helpers --
 
-void Peer::end_everything(pcclResult_t code, const std::string &why) {
-    effects_->push_back(DropAllLinks{code, why});
+void Peer::end_everything(pcclResult_t code, const std::string &why, ErrorReason reason) {
+    effects_->push_back(DropAllLinks{code, why, reason});
     if (state_ == State::member) ended_ = Failure{code, why};
     const auto calls = take_calls();
     state_ = State::idle;

@@ -19,6 +19,7 @@
 #include <vector>
 
 #include "base/ids.h"
+#include "base/result.h"
 #include "base/time.h"
 #include "protocol/clock_offset.h"
 #include "protocol/done_tree.h"
@@ -207,6 +208,7 @@ struct LinkRefused {
 struct DropAllLinks {
     pcclResult_t code = pcclSuccess;
     std::string why;
+    ErrorReason reason = ErrorReason::none;
 };
 /// Frames of this epoch are current from now on. Older frames are dropped, and newer ones must wait for their StartEpoch.
 struct StartEpoch {
@@ -507,7 +509,7 @@ private:
     bool reports_progress(const OpState &op) const { return !op.finished() && now_ - op.since >= options_.progress_after; }
     wire::Waiting waiting() const;
     void end_op(const OpId &op, const OpState &state, bool committed);
-    void end_everything(pcclResult_t code, const std::string &why);
+    void end_everything(pcclResult_t code, const std::string &why, ErrorReason reason = ErrorReason::none);
     std::vector<CallId> take_calls();
     void forget_epoch();
     void complete(CallId call, pcclResult_t code, const std::string &why);

@@ -56,8 +56,10 @@ void Peer::on(const wire::News &m) {
 void Peer::wait_for_master() {
     if (now_ - down_since_ >= away_limit()) {
         effects_->push_back(HangUp{});
-        return end_everything(pcclMasterConnectionFailed, "the master has been away for " + to_string(now_ - down_since_) +
-                                                              ", the limit of this peer; call pcclConnect to join again");
+        return end_everything(pcclMasterConnectionFailed,
+                              "the master has been away for " + to_string(now_ - down_since_) +
+                                  ", the limit of this peer; call pcclConnect to join again",
+                              ErrorReason::removed);
     }
     if (master_link_ != MasterLink::down || now_ < redial_at_) return;
     master_link_ = MasterLink::dialing;
@@ -110,7 +112,7 @@ void Peer::continue_connection(const wire::Welcome &m) {
     if (!replay_ || !replay_->acknowledge(m.received)) {
         effects_->push_back(HangUp{});
         return end_everything(pcclMasterConnectionFailed,
-                              "the master has a wrong count of messages; call pcclConnect to join again");
+                              "the master has a wrong count of messages; call pcclConnect to join again", ErrorReason::removed);
     }
     master_link_ = MasterLink::up;
     effects_->push_back(Log{LogLevel::warn, "connected to the master again after " + to_string(now_ - down_since_)});

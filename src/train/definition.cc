@@ -2,6 +2,7 @@
 #include "train/definition.h"
 
 #include <charconv>
+#include <string_view>
 
 #include <xxhash.h>
 
@@ -26,6 +27,15 @@ std::string quoted(const std::string &text, std::size_t from, const std::string 
 
 std::string without_prefix(const std::string &name) {
     return name.starts_with(kPrefix) ? name.substr(std::char_traits<char>::length(kPrefix)) : name;
+}
+
+/// The line of a tensor of pccl.torch ends with its kind, which a hash of its content can follow.
+bool has_kind(std::string_view line, std::string_view kind) { return line.substr(0, line.rfind(", content ")).ends_with(kind); }
+
+ErrorReason reason_of_difference(std::string_view here, std::string_view run) {
+    const auto either = [&](std::string_view kind) { return has_kind(here, kind) || has_kind(run, kind); };
+    if (either(", trained") || either(", frozen") == either(", buffer")) return ErrorReason::none;
+    return either(", frozen") ? ErrorReason::frozen_differs : ErrorReason::buffer_differs;
 }
 
 }  // namespace
@@ -56,32 +66,35 @@ std::vector<std::string> definition_names(const std::vector<std::string> &lines,
     return names;
 }
 
-std::string explain_refusal(const std::string &why, const std::vector<pcclTensorInfo_t> &mine) {
+Error explain_refusal(const Error &refusal, const std::vector<pcclTensorInfo_t> &mine) {
+    const std::string &why = refusal.what;
     const std::string own = "its tensor ", lacks = "it lacks the group's tensor ", groups = ") and the group's is '",
                       type = "' (type ";
     std::size_t at = why.find(own);
     const bool has = at != std::string::npos;
-    if (!has && (at = why.find(lacks)) == std::string::npos) return why;
+    if (!has && (at = why.find(lacks)) == std::string::npos) return refusal;
     at += has ? own.size() : lacks.size();
     std::size_t index = 0;
-    if (std::from_chars(why.data() + at, why.data() + why.size(), index).ec != std::errc{}) return why;
+    if (std::from_chars(why.data() + at, why.data() + why.size(), index).ec != std::errc{}) return refusal;
     std::string here = "nothing", run = "nothing";
     if (has) {
-        if (index >= mine.size()) return why;
+        if (index >= mine.size()) return refusal;
         here = mine[index].name;
         const std::size_t name = why.find("'" + here + type, at);
-        if (name == std::string::npos) return why;
+        if (name == std::string::npos) return refusal;
         const std::size_t theirs = why.find(groups, name + here.size());
         if (theirs != std::string::npos) run = quoted(why, theirs + groups.size(), type);
         const bool only_size = theirs != std::string::npos && run == here;
-        if (run.empty() || only_size) return why;
+        if (run.empty() || only_size) return refusal;
     } else {
         const std::size_t name = why.find(", '", at);
-        if (name == std::string::npos || (run = quoted(why, name + 3, type)).empty()) return why;
+        if (name == std::string::npos || (run = quoted(why, name + 3, type)).empty()) return refusal;
     }
-    return "this peer was refused since its definition differs from the run's: here \"" + without_prefix(here) +
-           "\", in the run \"" + without_prefix(run) +
-           "\". Give every peer the same tensors, in the same order, and the same settings";
+    return {refusal.code,
+            "this peer was refused since its definition differs from the run's: here \"" + without_prefix(here) +
+                "\", in the run \"" + without_prefix(run) +
+                "\". Give every peer the same tensors, in the same order, and the same settings",
+            reason_of_difference(here, run)};
 }
 
 }  // namespace pccl::train

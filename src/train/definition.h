@@ -11,6 +11,7 @@
 
 #include <pccl/pccl.h>
 
+#include "base/result.h"
 #include "train/state/layout.h"
 
 namespace pccl::train {
@@ -23,8 +24,8 @@ std::vector<std::string> lines_of(const std::vector<Parameter> &parameters);
 /// names and sizes of the parameters. Long lines are cut, and lines beyond a limit are left out; the hash covers both.
 std::vector<std::string> definition_names(const std::vector<std::string> &lines, const std::vector<Parameter> &parameters);
 
-/// The reason why the master removed this peer, with both values of the line that differs. Returns `why` unchanged if its cause
+/// The reason why the master removed this peer, with both values of the line that differs. Returns `refusal` if its cause
 /// is another. `mine` is the shared state that this peer offered.
-std::string explain_refusal(const std::string &why, const std::vector<pcclTensorInfo_t> &mine);
+Error explain_refusal(const Error &refusal, const std::vector<pcclTensorInfo_t> &mine);
 
 }  // namespace pccl::train

@@ -225,7 +225,7 @@ Status Trainer::enter() {
         return invalid("no member has finite initial parameters: at this peer " + unusable +
                        " is infinite or not a number. Initialize the parameters, or load another checkpoint");
     }
-    if (outcome.code() == pcclInvalidUsage) return Error{outcome.code(), explain_refusal(outcome.what(), shared_state())};
+    if (outcome.code() == pcclInvalidUsage) return explain_refusal(outcome.error(), shared_state());
     PCCL_TRY(outcome);
     life_.enter();
     meter_.joined(collectives_->clock().now(), status(), layout_.fragments.size());

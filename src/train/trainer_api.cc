@@ -74,7 +74,11 @@ pcclResult_t pccl::train::call_trainer(pcclTrainer_t *trainer, const std::functi
 const Life &pccl::train::life_of(const pcclTrainer_t *trainer) { return trainer->impl->life(); }
 
 pcclResult_t pccl::train::hand_over(pcclComm_t *comm, Holding &holding, std::uint64_t rank, const HandoverHooks &program) {
-    return guarded([&] { return hand_over_state(*collectives_of(comm, nullptr), holding, rank, program); });
+    return guarded([&] {
+        const Status outcome = hand_over_state(*collectives_of(comm, nullptr), holding, rank, program);
+        // The caller shows why it waits. The last error has the master's text already, without the name of the call that got it.
+        return outcome.code() == kMembersAwaited ? outcome.code() : pccl::report(outcome);
+    });
 }
 
 pcclResult_t pccl::train::note_finished(pcclTrainer_t *trainer) {

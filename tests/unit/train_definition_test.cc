@@ -98,10 +98,10 @@ TEST(Definition, RefusalNamesBothValues) {
     const std::string why = "pcclSynchronizeSharedState: peer 2 was removed: its tensor 1 is 'pccl.tensor 0: it's [4, 8], "
                             "trained' (type 0, 1 elements) and the "
                             "group's is 'pccl.tensor 0: it's [8, 4], trained' (type 0, 1 elements)";
-    EXPECT_THAT(explain_refusal(why, mine),
+    EXPECT_THAT(explain_refusal({pcclInvalidUsage, why}, mine).what,
                 HasSubstr("here \"tensor 0: it's [4, 8], trained\", in the run \"tensor 0: it's [8, 4], trained\""));
     const std::string lacks = "peer 2 was removed: it lacks the group's tensor 3, 'more' (type 0, 1 elements)";
-    EXPECT_THAT(explain_refusal(lacks, mine), HasSubstr("here \"nothing\", in the run \"more\""));
+    EXPECT_THAT(explain_refusal({pcclInvalidUsage, lacks}, mine).what, HasSubstr("here \"nothing\", in the run \"more\""));
 }
 
 TEST(Definition, OtherReasonsAreNotChanged) {
@@ -111,7 +111,7 @@ TEST(Definition, OtherReasonsAreNotChanged) {
          {"peer 2 was removed: it offers revision 3 where 4 is expected", "its tensor 9 is 'x' (type 0, 1 elements)",
           "its tensor x", "", "its tensor 0 is 'something else' (type 0, 1 elements) and the group's is 'y' (type 0, 1 elements)",
           "it lacks the group's tensor 1"})
-        EXPECT_EQ(explain_refusal(why, mine), why);
+        EXPECT_EQ(explain_refusal({pcclInvalidUsage, why}, mine).what, why);
 }
 
 TEST(Definition, LinesAreAcceptedOnlyBeforeJoining) {

@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+import enum
+
 from ._enums import Result
 from ._tensor_errors import MissingModuleError, PCCLTensorError, PCCLTensorTypeError
 
 __all__ = ["MissingModuleError", "PCCLError", "PCCLTensorError", "PCCLTensorTypeError", "PCCLTimeoutError"]
+
+
+class Reason(enum.IntEnum):
+    """As ErrorReason in src/base/result.h. The package acts on these codes, and never on the text of an error."""
+
+    NONE, REMOVED, RUN_FINISHED, CHECKPOINT_NOT_WRITTEN, FROZEN_DIFFERS, BUFFER_DIFFERS = range(6)
 
 
 class PCCLError(Exception):
@@ -15,6 +23,8 @@ class PCCLError(Exception):
     because of which peer, and what to do next.
     """
 
+    _reason: int = Reason.NONE
+
     def __init__(self, result: Result | int, func_name: str, message: str = "") -> None:
         self.result = Result(result)
         self.func_name = func_name
@@ -23,6 +33,12 @@ class PCCLError(Exception):
 
     def __str__(self) -> str:
         return f"{self.func_name}: {self.message or 'failed'} [{self.result.name}]"
+
+    def _reworded(self, message: str) -> PCCLError:
+        """A new error with the same codes."""
+        error = PCCLError(self.result, self.func_name, message)
+        error._reason = int(self._reason)
+        return error
 
     @staticmethod
     def check(result: int, func_name: str) -> None:

@@ -35,21 +35,22 @@ thread_local BlockingCall *current_call = nullptr;
         std::this_thread::sleep_for(std::chrono::hours(1));
 }
 
-void raise_as(const char *type, pcclResult_t result, const char *function, const std::string &why) {
+void raise_as(const char *type, pcclResult_t result, const char *function, const std::string &why, uint32_t reason = 0) {
     const nb::object error = nb::module_::import_("pccl._errors").attr(type)(static_cast<int>(result), function, why);
+    if (reason != 0) error.attr("_reason") = reason;
     PyErr_SetObject(error.type().ptr(), error.ptr());
     throw nb::python_error();
 }
 
 }  // namespace
 
-void raise(pcclResult_t result, const char *function, const std::string &why) {
-    raise_as("PCCLError", result, function, why);
+void raise(pcclResult_t result, const char *function, const std::string &why, uint32_t reason) {
+    raise_as("PCCLError", result, function, why, reason);
     std::abort();  // raise_as throws
 }
 
 void check(pcclResult_t result, const char *function) {
-    if (result != pcclSuccess) raise(result, function, pcclGetLastError());
+    if (result != pcclSuccess) raise(result, function, pcclGetLastError(), pcclGetLastErrorReason());
 }
 
 void Outcome::check(const char *function, bool also_failures) const {
@@ -58,7 +59,7 @@ void Outcome::check(const char *function, bool also_failures) const {
     if (timed_out)
         raise_as("PCCLTimeoutError", result, function,
                  "the call was aborted: its timeout has passed. Call again, with a longer timeout if necessary");
-    if (also_failures) raise(result, function, why);
+    if (also_failures) raise(result, function, why, reason);
 }
 
 Deadline deadline_after(std::optional<double> timeout) {

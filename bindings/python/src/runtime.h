@@ -13,6 +13,7 @@
 #include <string>
 #include <utility>
 
+#include <pccl/extend.h>
 #include <pccl/pccl.h>
 
 namespace pccl_python {
@@ -20,7 +21,7 @@ namespace pccl_python {
 namespace nb = nanobind;
 
 /// Raises pccl.PCCLError.
-[[noreturn]] void raise(pcclResult_t result, const char *function, const std::string &why);
+[[noreturn]] void raise(pcclResult_t result, const char *function, const std::string &why, uint32_t reason = 0);
 /// Raises with pcclGetLastError() as the reason, unless `result` is pcclSuccess.
 void check(pcclResult_t result, const char *function);
 /// Makes a call without the GIL, and checks its result. Python handles signals only after the call has returned.
@@ -119,6 +120,7 @@ struct Outcome {
     std::string why;
     bool raised = false;  ///< a signal handler raised; Python's error indicator is set
     bool timed_out = false;
+    uint32_t reason = 0;  ///< from pcclGetLastErrorReason
 
     /// Raises the exception of a signal handler, PCCLTimeoutError, or PCCLError for a failed call. Without `also_failures`, the
     /// caller handles a failed call.
@@ -155,7 +157,10 @@ template <class F> Outcome blocking_unchecked(Resource &resource, Deadline deadl
     {
         BlockingCall blocking_call(resource, deadline);
         outcome.result = std::forward<F>(call)();
-        if (outcome.result != pcclSuccess) outcome.why = pcclGetLastError();
+        if (outcome.result != pcclSuccess) {
+            outcome.why = pcclGetLastError();
+            outcome.reason = pcclGetLastErrorReason();
+        }
         outcome.raised = blocking_call.raised();
         outcome.timed_out = blocking_call.timed_out();
     }

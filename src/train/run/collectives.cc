@@ -5,6 +5,7 @@
 #include <cstring>
 
 #include "api/trainer_calls.h"
+#include "base/boundary.h"
 #include "system/process.h"
 
 namespace pccl::train {
@@ -12,7 +13,7 @@ namespace pccl::train {
 Status status_of(pcclResult_t code, const char *call) {
     if (code == pcclSuccess) return {};
     const std::string words = pcclGetLastError();
-    return Error{code, std::string(call) + ": " + (words.empty() ? pcclGetErrorString(code) : words)};
+    return Error{code, std::string(call) + ": " + (words.empty() ? pcclGetErrorString(code) : words), last_error_reason()};
 }
 
 namespace {

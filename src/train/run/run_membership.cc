@@ -118,7 +118,8 @@ Status RunMembership::check_run_is_open(Clock::Time since) {
         PCCL_TRY(collectives_.disconnect());
         return Error{pcclInvalidUsage,
                      "the run has finished (" + lineage_text(news.lineage) +
-                         "), so this restarted peer has nothing to train. If this is another training, give it a `name`"};
+                         "), so this restarted peer has nothing to train. If this is another training, give it a `name`",
+                     ErrorReason::run_finished};
     }
     if (news.over_ms != 0 &&
         news.over_ms < static_cast<std::uint64_t>((collectives_.clock().now() - since) / std::chrono::milliseconds(1)))

@@ -23,7 +23,7 @@ from .._arguments import OfThisProcess, number, shown
 from .._closing import keywords_of
 from .._communicator import Communicator
 from .._enums import Attribute, Compression, LocalLinks
-from .._errors import PCCLError
+from .._errors import PCCLError, Reason
 from ._state._differences import checksums, ranges_of
 
 if TYPE_CHECKING:
@@ -33,11 +33,14 @@ if TYPE_CHECKING:
 _FOR_EVER = datetime.timedelta(days=30)  # a process may wait for another while that one waits for other islands
 _LOOK_AROUND = 0.5  # seconds between two looks whether this process is still in the run
 _FAILED = 0
+_REASON_WAIT_S = 5.0
 
 
 class IslandError(RuntimeError):
     """An island has ended: one of its processes was lost, has failed, or did not join. The whole island has left the run. End its
     processes and start the island again; it then receives the run's state."""
+
+    _reason: int = Reason.NONE  # that of the process that has failed
 
 
 class Island(OfThisProcess):
@@ -99,7 +102,7 @@ class Island(OfThisProcess):
         self.timeout = number(timeout, "timeout")
         self.error: BaseException | None = None
         """The reason why this process could not agree with the others; None if it always could."""
-        self._joined = self._closed = self._ends_waits = self._out_of_step = False
+        self._joined = self._closed = self._ends_waits = self._out_of_step = self._all_fail = False
         self._all = self._group_of(grid.flatten())
         self._leaders = self._group_of(grid[0])
         # All processes make all groups, in the same order.
@@ -158,10 +161,21 @@ class Island(OfThisProcess):
             least, lowest, highest = asked.tolist()
             if least != _FAILED and lowest != -highest:
                 raise IslandError("the processes of this island do not agree: one made another call, or is at another step, than the others. Make the same calls in all")
+            self._all_fail = least == _FAILED
             return int(least)
         except BaseException as error:  # the library has to know, and the caller of its caller gets it
             self.error = error
             return -1
+
+    def _common_reason(self, own: int) -> int:
+        """The highest reason code of all parts, if they have just agreed to fail. All of them must then call it."""
+        if self._all_fail:
+            self._joined = False  # the wait must outlast the island's membership
+            reason = torch.tensor([int(own)], device="cpu")
+            with contextlib.suppress(IslandError):
+                self._settle(dist.all_reduce(reason, op=dist.ReduceOp.MAX, group=self._leaders, async_op=True), _REASON_WAIT_S)
+                return int(reason)
+        return own
 
     def share(self, tensor: torch.Tensor) -> None:
         """Broadcasts the first replica's tensor to the other replicas. A tensor on a GPU travels through host memory."""

@@ -218,6 +218,8 @@ std::string Group::why_cut_off() const {
     return pcclGetMembers(comm_, nullptr, 0, nullptr, nullptr) == pcclSuccess ? "" : pcclGetLastError();
 }
 
+std::uint32_t Group::cut_off_reason() const { return why_cut_off().empty() ? 0 : pcclGetLastErrorReason(); }
+
 void Group::note_failure(std::uint64_t sequence) {
     const std::lock_guard lock(mutex_);
     if (over_ && (first_failure_ == 0 || sequence < first_failure_)) first_failure_ = sequence;

@@ -15,6 +15,7 @@
 #include <vector>
 
 #include <pccl/exchange.h>
+#include <pccl/extend.h>
 #include <pccl/pccl.h>
 
 #include <torch/csrc/distributed/c10d/Store.hpp>
@@ -105,6 +106,8 @@ public:
     std::vector<int> survivors() const;
     /// The reason why this process has no master any more; "": it has one, and survivors() is that master's list.
     std::string why_cut_off() const;
+    /// As `why_cut_off`, as a number of pcclGetLastErrorReason.
+    std::uint32_t cut_off_reason() const;
     /// The sequence number of the first collective that failed because the group had ended; 0: none.
     std::uint64_t first_failure() const { return first_failure_; }
     void note_failure(std::uint64_t sequence);

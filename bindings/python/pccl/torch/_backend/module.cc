@@ -29,6 +29,7 @@ PYBIND11_MODULE(PCCL_TORCH_MODULE, module) {
     py::class_<Group, std::shared_ptr<Group>>(module, "Membership", "This process leaves a group when nobody holds this.")
         .def("survivors", &Group::survivors, "The ranks that have not been lost.", without_gil)
         .def("why_cut_off", &Group::why_cut_off, "The reason why this process has no master any more, or \"\".", without_gil)
+        .def("cut_off_reason", &Group::cut_off_reason, "As `why_cut_off`, as a reason code.", without_gil)
         .def_readwrite("name", &Group::name, "All members have this name, and no other group has it.")
         .def_property_readonly("predecessors", &Group::predecessors, "The number of earlier groups with the same keys.")
         .def_property_readonly("first_failure", &Group::first_failure, "The first collective that the group's end made fail.")

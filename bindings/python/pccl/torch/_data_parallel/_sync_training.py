@@ -117,7 +117,7 @@ def _hand_over(communicator: Communicator, training: _Training, step: int) -> tu
             if training.is_refused:
                 communicator.close()  # or the members would wait for this peer
             raise
-        wait = error.message.split("pcclSynchronizeSharedState: ")[-1]
+        wait = error.message
     else:
         _memberships[communicator] = _Membership(own, holding[:3])
         if not was_member:

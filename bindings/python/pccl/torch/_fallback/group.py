@@ -164,6 +164,14 @@ class Group:
             return error.message
         return ""
 
+    def cut_off_reason(self) -> int:
+        """As `why_cut_off`, as a reason code."""
+        try:
+            self.library.members()
+        except PCCLError as error:
+            return error._reason
+        return 0
+
     def note_failure(self, sequence: int) -> None:
         """Keeps the sequence number of the first collective that failed because the group had ended."""
         with self._lock:

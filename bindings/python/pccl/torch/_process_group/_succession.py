@@ -23,6 +23,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from ..._errors import Reason
 from .._base._torch_private import group_tables
 
 LOSS_SECONDS = 2.0
@@ -32,8 +33,6 @@ SILENCE_SECONDS = 10.0
 _c10d: Any = dist  # PyTorch's stubs lack the stores
 _SIGN_SECONDS = 0.2
 _LOOK_SECONDS = 0.05
-_REMOVED = "call pcclConnect to join again"
-"""The end of the text with which a master removes a peer."""
 
 
 def _left_out(why: str) -> Exception:
@@ -215,8 +214,9 @@ class Succession:
 
     def advance(self) -> None:
         """Moves to the successor of the present group. Raises DistBackendError if this process is not in it."""
-        if _REMOVED in (why := self._membership.why_cut_off()):
-            raise _left_out(why.removesuffix(f"; {_REMOVED}"))
+        if self._membership.cut_off_reason() == Reason.REMOVED:
+            cause = dist.DistBackendError(self._membership.why_cut_off())
+            raise _left_out("the master has removed it, or was out of reach for too long") from cause
         members = self.proposal(LOSS_SECONDS)
         proposed = json.dumps({"members": members, "unlisted": [handle for handle in members if handle in self._unlisted]})
         text: bytes = self._store.compare_set(_successor_key(self.name), "", proposed)

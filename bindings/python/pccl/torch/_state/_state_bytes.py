@@ -13,7 +13,7 @@ from typing import IO, Any
 import torch
 import torch.distributed as dist
 
-from ..._errors import PCCLError
+from ..._errors import PCCLError, Reason
 
 _PIECE_BYTES = 4 << 20
 
@@ -28,7 +28,7 @@ def _folders() -> list[str]:
 def _without_room(first: OSError | PCCLError, folders: list[str]) -> Exception:
     """A new error. The traceback of `first` would keep the whole state in memory until the next garbage collection."""
     words = f"no temporary file can hold the trainer's state in {', '.join(folders)}: {first}. Set TMPDIR to a folder with room"
-    return PCCLError(first.result, first.func_name, words) if isinstance(first, PCCLError) else OSError(first.errno, words)
+    return first._reworded(words) if isinstance(first, PCCLError) else OSError(first.errno, words)
 
 
 def _filled(fill: Callable[[str], None], suffix: str = "") -> str:
@@ -44,7 +44,7 @@ def _filled(fill: Callable[[str], None], suffix: str = "") -> str:
                 os.replace(path + suffix, kept := f"{private}.state{suffix}")
                 return kept
         except (OSError, PCCLError) as error:
-            if isinstance(error, PCCLError) and "could not be written" not in error.message:
+            if isinstance(error, PCCLError) and error._reason != Reason.CHECKPOINT_NOT_WRITTEN:
                 raise
             failure = failure or _without_room(error, folders)
     assert failure is not None

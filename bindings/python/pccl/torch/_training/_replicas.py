@@ -14,7 +14,7 @@ import torch.distributed as dist
 
 from ... import _pccl
 from ..._enums import Method, OuterOptimizer, Result
-from ..._errors import PCCLError
+from ..._errors import PCCLError, Reason
 from .._island import Island, IslandError
 from .._masters import Masters
 from .._model import Model
@@ -38,9 +38,10 @@ class _Replica(Role):
         super().__init__(model, masters, setup, island)
         self.suffix = f".part{island.part}of{island.parts}"
 
-    def _share_outcome(self, outcome: _Outcome) -> _Outcome:
-        self._island.share(word := torch.tensor([int(outcome)], device="cpu"))
-        return _Outcome(int(word))
+    def _share_outcome(self, outcome: _Outcome, reason: int = Reason.NONE) -> tuple[_Outcome, int]:
+        """Returns the first replica's arguments."""
+        self._island.share(values := torch.tensor([int(outcome), int(reason)], device="cpu"))
+        return _Outcome(int(values[0])), int(values[1])
 
     def _share_tensors(self, status: TrainerStatus) -> None:
         """Gives all replicas the bits of the first one. All replicas call it."""
@@ -71,7 +72,13 @@ class FirstReplica(_Replica):
     def _join(self, limit: float | None) -> tuple[Any, ...]:
         elements = sum(mirror.memory.numel() for mirror in (*self.model.trained, *self.model.given))
         self._island.connect(limit, by_trainer=elements >= _MAY_CATCH_UP)
-        return super()._join(limit)
+        try:
+            return super()._join(limit)
+        except BaseException as error:
+            reason = self._island._common_reason(error._reason if isinstance(error, PCCLError) else Reason.NONE)
+            if isinstance(error, PCCLError):
+                error._reason = int(reason)
+            raise
 
     def _call(self, call: Callable[[], tuple[Any, ...]], access: Access) -> TrainerStatus:
         status, rests = super()._call(call, access), access is Access.NONE
@@ -79,7 +86,8 @@ class FirstReplica(_Replica):
             outcome = (
                 _Outcome.CHANGED if not rests else _Outcome.STATUS_ONLY if status.missed_round or status.left else _Outcome.IDLE
             )
-            if self._share_outcome(outcome) != _Outcome.IDLE:
+            self._share_outcome(outcome)
+            if outcome != _Outcome.IDLE:
                 self._island.share_object((status, self.phase, self.model.names()))
             if outcome == _Outcome.CHANGED:
                 self._share_tensors(status)
@@ -91,7 +99,7 @@ class FirstReplica(_Replica):
         island.close()
         if island.replicas > 1:
             with contextlib.suppress(IslandError):
-                self._share_outcome(_Outcome.FAILED)
+                self._share_outcome(_Outcome.FAILED, error._reason if isinstance(error, PCCLError) else Reason.NONE)
         if island.error is not None and island.error is not error:
             raise island.error from error
 
@@ -159,13 +167,15 @@ class FollowingReplica(_Replica):
 
     def _follow(self) -> _Outcome:
         """Receives the result of a call and the parameters."""
-        outcome = self._share_outcome(_Outcome.FAILED)
+        outcome, reason = self._share_outcome(_Outcome.FAILED)
         if outcome == _Outcome.FAILED:
             self._island.close()
-            raise IslandError(
+            error = IslandError(
                 "this island has left the run: a process of its first replica has failed. "
                 "End the island's processes and start them again"
             )
+            error._reason = reason
+            raise error
         if outcome == _Outcome.IDLE:
             self.model.glance()
             nothing: dict[str, Any] = dict.fromkeys(_pccl.trainer_events, False)

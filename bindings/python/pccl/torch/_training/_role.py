@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import enum
-import re
 import time
 import warnings
 import weakref
@@ -15,10 +14,11 @@ from typing import Any
 import torch
 
 from ... import _pccl
-from ..._enums import Method, OuterOptimizer, Result
-from ..._errors import PCCLError
+from ..._enums import Method, OuterOptimizer
+from ..._errors import PCCLError, Reason
 from ..._serving import _tell
 from ..._tensors import view
+from .._island import IslandError
 from .._masters import Masters
 from .._model import Mirror, Model, local_part
 from .._state import _state_bytes
@@ -30,6 +30,8 @@ from ._status import TrainerStatus
 
 _WATCHED_STEPS, _WATCHED_CHANGES = 1024, 8
 """AutoDiLoCo changes the parameters in most steps, so only the first changes in each run of this many steps are checked."""
+_REMEDIES: dict[int, str] = {Reason.FROZEN_DIFFERS: "share_frozen=False", Reason.BUFFER_DIFFERS: "share_buffers=False"}
+"""The settings that leave out a tensor for which the run has refused a peer."""
 
 
 class Phase(enum.IntEnum):
@@ -60,15 +62,6 @@ class Setup:
     def has_fixed_momentum(self) -> bool:
         is_chosen = self.settings.get("outer_optimizer") not in (OuterOptimizer.AUTO, OuterOptimizer.SGD)
         return is_chosen and self.settings.get("outer_momentum", 0) > 0.5
-
-
-def _with_remedy(error: PCCLError) -> PCCLError:
-    """Adds the setting that leaves a tensor out to a refusal that is about a frozen parameter or a buffer."""
-    kinds = re.findall(r', (trained|frozen|buffer)(?:, content \w+)?"', error.message)
-    remedy = {"frozen": "share_frozen=False", "buffer": "share_buffers=False"}.get(kinds[0]) if len(set(kinds)) == 1 else None
-    if error.result != Result.INVALID_USAGE or remedy is None:
-        return error
-    return PCCLError(error.result, error.func_name, f"{error.message}, or set {remedy} at every peer")
 
 
 class Role:
@@ -156,7 +149,12 @@ class Role:
 
     def join(self, limit: float | None) -> None:
         self.model.reshard()
-        self._call(lambda: self._join(limit), Access.SEARCH)
+        try:
+            self._call(lambda: self._join(limit), Access.SEARCH)
+        except (PCCLError, IslandError) as error:
+            if error._reason != Reason.RUN_FINISHED:
+                raise
+            raise SystemExit(0) from None  # the rest of the program would save an untrained model
         self._masters.tell()
 
     def _join(self, limit: float | None) -> tuple[Any, ...]:
@@ -168,10 +166,11 @@ class Role:
         try:
             self.library.join(limit)
         except PCCLError as error:
-            if "so this restarted peer has nothing to train" in error.message:
+            if error._reason == Reason.RUN_FINISHED:
                 _tell(error.message)
-                raise SystemExit(0) from None  # the rest of the program would save an untrained model
-            raise _with_remedy(error) from None
+            if error._reason not in _REMEDIES:
+                raise
+            raise error._reworded(f"{error.message}, or set {_REMEDIES[error._reason]} at every peer") from None
         self._take_thawed()
         if replaced := [name for name, now in model.frozen_samples().items() if not torch.equal(now, frozen[name])]:
             _tell(
