@@ -1,14 +1,17 @@
 """The callbacks with other callbacks of their frameworks, and with frameworks that lack a private name."""
 
 import inspect
+import pathlib
 import pickle
+from typing import Any
 
 import lightning
 import pccl
 import pccl.torch
 import pytest
+import torch
 from frameworks import WithLightning, WithTransformers, in_processes, processes
-from lightning.pytorch.callbacks import GradientAccumulationScheduler, LambdaCallback
+from lightning.pytorch.callbacks import BaseFinetuning, GradientAccumulationScheduler, LambdaCallback
 from pccl.torch._frameworks import _lightning_private, _transformers_private
 from world import until
 
@@ -76,3 +79,26 @@ def test_missing_name_of_transformers_is_reported(master, tmp_path, monkeypatch)
 def test_pickles_find_a_callback_by_its_released_path(framework: str) -> None:
     stored = f"cpccl.torch._{framework.lower()}\n{framework}Callback\n."
     assert pickle.loads(stored.encode()) is getattr(pccl.torch, f"{framework}Callback")
+
+
+class Freezes(BaseFinetuning):
+    def freeze_before_training(self, module: Any) -> None:
+        first, *others = module.parameters()
+        first.requires_grad_(False)
+        module.configure_optimizers = lambda: torch.optim.SGD(others, lr=0.01)
+
+    def finetune_function(self, *_: Any) -> None:
+        """The training ends before anything is unfrozen."""
+
+
+class MakesItsOwn(pccl.torch.LightningCallback):
+    def make_participant(self, model: Any, optimizer: Any, loader: Any, total_steps: int) -> pccl.torch.Participant:
+        return pccl.torch.Participant(model, optimizer=optimizer, loader=loader, total_steps=total_steps, **self.settings)
+
+
+@pytest.mark.parametrize("kind", [pccl.torch.LightningCallback, MakesItsOwn])
+def test_trainer_expects_what_a_callback_can_unfreeze(master: str, tmp_path: pathlib.Path, kind: Any) -> None:
+    program = WithLightning(tmp_path, {"master": master})
+    program.callback = kind(master=master)
+    fit(program, Freezes(), max_steps=2)
+    assert program.callback.method.outer_parameters().keys() == dict(program.module.named_parameters()).keys()

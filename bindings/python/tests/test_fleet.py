@@ -8,7 +8,7 @@ import pccl
 import pccl.torch
 import pytest
 import torch
-from pccl.torch._loop._participant import ForFramework
+from pccl.torch._loop._loop_state import Framework
 from world import all_at_once, program, script, until
 
 
@@ -87,8 +87,9 @@ def test_trainer_finds_a_master_with_new_keys(tmp_path, capfd):
 def test_early_stop_ends_a_run_that_needs_the_peer(master):
     def train(last):
         model = torch.nn.Linear(1, 1)
-        peer = pccl.torch.Participant(model, master=master, total_steps=1000, sync_every=4, min_peers=2)
-        ForFramework(peer).share_early_stop()
+        peer = pccl.torch.Participant(
+            model, master=master, total_steps=1000, sync_every=4, min_peers=2, _framework=Framework(shares_early_stop=True)
+        )
         with peer:
             while not peer.done and peer.steps < last:
                 model.weight.data += last

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from ._loop._participant import ForFramework, Participant, check_method
+from ._loop._loop_state import Framework, LoopState
+from ._loop._participant import Participant, check_method
 from ._trainer import Trainer, TrainerStatus
 
 
 class Callback:
     """The part that the callbacks of all frameworks share."""
+
+    _framework = Framework(shares_early_stop=True)
 
     def __init__(self, method: type[Trainer] | None = None, **settings: Any) -> None:
         self._method, self.settings = check_method(method), settings
@@ -18,14 +21,18 @@ class Callback:
 
     def make_participant(self, model: Any, **program: Any) -> Participant:
         """Called whenever training begins. `program` has the arguments of `Participant` that come from the framework."""
-        peer = Participant(self._method, model, **{**program, **self.settings})
-        ForFramework(peer).share_early_stop()
-        return peer
+        return Participant(self._method, model, _framework=self._framework, **{**program, **self.settings})
+
+    def _load_state(self, state: dict[str, Any]) -> None:
+        """As `Participant.load_state_dict`, after the framework has loaded the model of the same checkpoint."""
+        assert self.participant is not None
+        self._loop.final_model.is_always_loaded = True
+        self.participant.load_state_dict(state)
 
     @property
-    def _loop(self) -> ForFramework:
+    def _loop(self) -> LoopState:
         assert self.participant is not None
-        return ForFramework(self.participant)
+        return self.participant._loop
 
     @property
     def method(self) -> Trainer | None:

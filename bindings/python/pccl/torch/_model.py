@@ -7,7 +7,6 @@ that cannot be made in a run raises an error that names the tensor.
 
 from __future__ import annotations
 
-import contextvars
 import hashlib
 import warnings
 from collections.abc import Callable, Iterable, Iterator
@@ -352,14 +351,10 @@ class Additions:
     """Frozen parameters that the program is prepared to train. A newcomer that trains them is not refused."""
 
 
-ADDITIONS: contextvars.ContextVar[Additions | None] = contextvars.ContextVar("additions", default=None)
-"""Set while a participant calls the constructor of its method, which can be the program's own function."""
-
-
 class Model:
     """The tensors that a trainer was given."""
 
-    def __init__(self, parameters: Parameters, share_buffers: Choice, share_frozen: Choice, alone: bool = False) -> None:
+    def __init__(self, parameters: Parameters, share_buffers: Choice, share_frozen: Choice, alone: bool = False, additions: Additions | None = None) -> None:
         """`alone`: the method has no peers, so only trained parameters matter."""
         if not isinstance(share_buffers, bool) and share_buffers != "persistent" and not callable(share_buffers):
             raise TypeError(f"invalid argument: share_buffers is {share_buffers!r}. Pass True, False, \"persistent\" or a function of a buffer's name")
@@ -370,8 +365,15 @@ class Model:
             share_buffers = share_frozen = False
         self._wanted = _Wanted(share_buffers, share_frozen)
         self._own: set[str] = set()  # frozen parameters that are not shared
-        additions = ADDITIONS.get() or Additions()
         self._sharded = reshard(parameters)
+        self._alone, self._named = alone, [] if self.root is not None else named_tensors(parameters)
+        self._all: dict[str, Mirror] = {}
+        self.trained: list[Mirror] = []
+        self.collect(additions or Additions())
+
+    def collect(self, additions: Additions) -> None:
+        """Finds the tensors. It can be repeated before the first join, and keeps the mirrors that exist."""
+        parameters, alone, share_frozen = self.root, self._alone, self._wanted.frozen
         self.expected: set[str] = set()
         if isinstance(parameters, torch.nn.Module):
             tensors, expected = _tensors_of(parameters), {id(tensor) for tensor in additions.expected}
@@ -379,11 +381,11 @@ class Model:
             found = [item for item in tensors if self._wanted.has(item) or item.name in self.expected]
             self._own = {item.name for item in tensors if item.kind == "frozen" and not self._wanted.has(item)} - self.expected
             self._persistent = {item.name for item in found if item.persistent}
-            mirrors = [Mirror(item.name, item.kind, item.tensor, item.holder, item.attribute) for item in found]
+            mirrors = [self._all.get(item.name) or Mirror(item.name, item.kind, item.tensor, item.holder, item.attribute) for item in found]
             given_names = [item.full for item in found]
         else:
-            named = named_tensors(parameters)
-            mirrors = [Mirror(name, "trained", tensor) for name, tensor in _pairs_of(named)]
+            named = self._named
+            mirrors = [self._all.get(name) or Mirror(name, "trained", tensor) for name, tensor in _pairs_of(named)]
             given_names = [name for name, _ in named]
         self.given_names = {mirror.name: name for mirror, name in zip(mirrors, given_names)}
         """The name of each tensor with the parts that wrappers add."""
@@ -397,7 +399,6 @@ class Model:
         device = next(m for m in mirrors if m.kind == "trained" or m.name in self.expected).memory.device
         # For a process that holds no part of any trained tensor. Its island needs it in each average.
         self._nothing = Mirror("nothing", "trained", torch.zeros(1, device=device))
-        self.trained: list[Mirror] = []
         self.thawing: dict[str, Mirror] = {}
         """The frozen parameters that the program has begun to train, and that the library does not average yet."""
         self._first_values: dict[str, torch.Tensor] = {}

@@ -23,7 +23,7 @@ from ._arguments import Parameters, library_settings
 from ._state import _state_bytes
 from ._island import Island, IslandError
 from ._masters import Masters, hook_of, layers_of, masters_of
-from ._model import Choice, Mirror, Model
+from ._model import Additions, Choice, Mirror, Model
 from ._training._replicas import FirstReplica, FollowingReplica
 from ._training._role import Phase, Role, Setup
 from ._training._status import TrainerStatus as TrainerStatus
@@ -129,6 +129,16 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
 
     _METHOD = Method.LOCAL
     _ignores_weights = False  # `weighted` was given to a method without it, so the calls that need it have no effect either
+    _additions: Additions | None = None
+
+    @classmethod
+    def _with_additions(cls, additions: Additions, /, *arguments: Any, **settings: Any) -> Self:
+        """As the constructor. That has no parameter for `additions`, because a program's subclass would not pass it on."""
+        trainer = cls.__new__(cls, *arguments, **settings)
+        trainer._additions = additions
+        cls.__init__(trainer, *arguments, **settings)
+        del trainer._additions
+        return trainer
 
     def __init__(
         self,
@@ -144,7 +154,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         flag(model.leave, "leave")
         if self._METHOD != Method.LOCAL and (communicator is None) == (island is None):
             raise TypeError(f"invalid argument: a trainer needs either a communicator or an island, and {'neither' if island is None else 'both'} was given. Pass one of them")
-        self._model = Model(parameters, model.share_buffers, model.share_frozen, alone=self._METHOD == Method.LOCAL)
+        self._model = Model(parameters, model.share_buffers, model.share_frozen, alone=self._METHOD == Method.LOCAL, additions=self._additions)
         self._masters = Masters(self._model.trained, flag(model.find_masters, "find_masters"))
         if model.masters is not None:
             only_trained = not isinstance(model.masters, Mapping) and not (isinstance(model.masters, Sized) and len(model.masters) > len(self._model.trained))

@@ -8,6 +8,7 @@ import importlib.util
 import math
 import sys
 import warnings
+from dataclasses import replace
 from fractions import Fraction
 from typing import Any
 
@@ -15,7 +16,6 @@ from ..._closing import keywords_of
 from .._base import _versions
 from .._callbacks import Callback
 from .._loop._data_order import DataOrder, is_plain, restores_place
-from .._loop._participant import UNFREEZES
 from .._state import _schedule, _state_bytes
 from .._training import _entry
 from . import _lightning_private as private
@@ -202,18 +202,16 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             total = self._loaded[0]["steps"]
         else:
             self._finished_epochs = 0
-        token = UNFREEZES.set(bool(_unfreezers(trainer)))
+        self._framework = replace(self._framework, unfreezes=bool(_unfreezers(trainer)))
         loaders = private.loaders_of(trainer)
-        try:
-            self.participant = peer = self.make_participant(
-                pl_module, optimizer=trainer.optimizers, loader=loaders, total_steps=total
-            )
-        finally:
-            UNFREEZES.reset(token)
-        self._loop.follow(lambda: [config.scheduler for config in trainer.lr_scheduler_configs], lambda: self._counters(trainer))
+        self.participant = peer = self.make_participant(
+            pl_module, optimizer=trainer.optimizers, loader=loaders, total_steps=total
+        )
+        peer._prepare_for(self._framework)
+        self._loop.share(lambda: [config.scheduler for config in trainer.lr_scheduler_configs], lambda: self._counters(trainer))
         loaded, self._loaded = self._loaded, []
         if loaded:
-            self._loop.load(loaded[trainer.global_rank % len(loaded)])
+            self._load_state(loaded[trainer.global_rank % len(loaded)])
         step = loaded[0]["steps"] if loaded else trainer.global_step // per_step
         peer.join(step, batches_per_step=trainer.accumulate_grad_batches)
         if self._early_orders:
@@ -343,7 +341,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     def _move_to(self, trainer: Any, own_step: int) -> int:
         """Moves the Trainer to the run's step. Returns the number of batches that the epoch has had there."""
         assert self.participant is not None
-        step, scheduled_at, run = self.participant.steps, self._loop.scheduled_at, self._loop.run
+        step, scheduled_at, run = self.participant.steps, self._loop.scheduled_at, self._loop.received.parts
         counters, is_endless = run.get("counters"), trainer.num_training_batches == math.inf
         (epoch, batch), scheduled_epoch = _place_of(trainer, step), _place_of(trainer, scheduled_at)[0]
         if counters and step != own_step and (is_endless or counters["is_uneven"]):

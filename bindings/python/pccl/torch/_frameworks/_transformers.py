@@ -188,7 +188,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def _load(self, checkpoint: str, args: Any) -> None:
         if os.path.exists(file := _file_in(checkpoint, args)):
-            self._loop.load(torch.load(file, map_location="cpu", weights_only=True, mmap=True))
+            self._load_state(torch.load(file, map_location="cpu", weights_only=True, mmap=True))
         else:
             warnings.warn(f"the outer optimizer starts without momentum: the checkpoint has no {file}", stacklevel=2)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import contextvars
 import functools
 import json
 import time
@@ -22,15 +21,15 @@ from ..._serving import _tell
 from .._base import _versions
 from .._island import Island
 from .._methods import DiLoCo, Local
-from .._model import ADDITIONS, Additions, reshard
+from .._model import Additions, reshard
 from .._state import _schedule, _trained
-from .._state._program_state import Record, Scope
+from .._state._program_state import Scope
 from .._state._schedule_part import Schedules
 from .._trainer import Trainer, TrainerStatus
 from .._training import _entry
 from . import _dormant
 from ._data_place import DataPlace
-from ._final_model import FinalModel
+from ._loop_state import Framework, LoopState
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -40,16 +39,25 @@ _FORMAT = 1
 _PUBLISH_EVERY_S = 1.0
 _WAIT_AT_END_S = 60.0
 """How long a peer with buffers waits at the run's last step for the members to finish too."""
-UNFREEZES: contextvars.ContextVar[bool] = contextvars.ContextVar("unfreezes", default=False)
-"""Set by a callback whose framework will unfreeze parameters that no optimizer holds yet."""
 
 
 def _listed(things: Any) -> list[Any]:
     return [] if things is None else list(things) if isinstance(things, list | tuple) else [things]
 
 
-def _recommended(model: torch.nn.Module, **settings: Any) -> Trainer:
-    return DiLoCo(model, **{"outer_optimizer": "auto", **settings})
+_recommended = functools.partial(DiLoCo, outer_optimizer="auto")
+
+
+def _make_trainer(
+    make: Callable[..., Trainer], model: torch.nn.Module, additions: Additions, settings: dict[str, Any]
+) -> Trainer:
+    """`make` can also be a program's own function, whose trainer gets the additions when that has returned it."""
+    call = functools.partial(make, model, **settings)  # this unwraps a `make` that is a partial itself
+    if isinstance(call.func, type) and issubclass(call.func, Trainer):
+        return call.func._with_additions(additions, *call.args, **call.keywords)
+    trainer = call()
+    trainer._role.include(additions)
+    return trainer
 
 
 def check_method(method: Any) -> type[Trainer]:
@@ -101,6 +109,7 @@ class Participant:
         vary_data: bool = True,
         warmup_steps: int = 10,
         average_outside: bool = True,
+        _framework: Framework | None = None,
         **settings: Any,
     ) -> None:
         if model is None:
@@ -112,21 +121,17 @@ class Participant:
         make = check_method(method)
         self._optimizers, self._schedulers = _listed(optimizer), _listed(scheduler)
         self.total_steps = None if total_steps is None else integer(total_steps, "total_steps")
-        self._data = DataPlace(_listed(loader), flag(vary_data, "vary_data"))
+        data = DataPlace(_listed(loader), flag(vary_data, "vary_data"))
         self._warmup_steps = integer(warmup_steps, "warmup_steps")
         reshard(model)
-        additions = Additions(_trained.outside(model, self._optimizers) if flag(average_outside, "average_outside") else [])
-        if "share_frozen" not in settings:
-            additions.expected = _trained.expected(model, self._optimizers, UNFREEZES.get())
+        self._framework = framework = _framework or Framework()
+        self._outside = _trained.outside(model, self._optimizers) if flag(average_outside, "average_outside") else []
+        self._expects_unfreezing = "share_frozen" not in settings
         self._entry = None if make is Local else _entry.way_in(model, master, communicator, island)
         self._owns_island = isinstance(self._entry, Island) and self._entry is not island
         way: dict[str, Any] = {"island" if isinstance(self._entry, Island) else "communicator": self._entry}
-        token = ADDITIONS.set(additions)
-        try:
-            self.method: Trainer = make(model, **way, **settings)
-            """The method's trainer."""
-        finally:
-            ADDITIONS.reset(token)
+        self.method: Trainer = _make_trainer(make, model, self._additions(model), way | settings)
+        """The method's trainer."""
         self.method._masters.optimizers += self._optimizers
         self._role = self.method._role
         self._role.completes = True
@@ -140,35 +145,40 @@ class Participant:
         """The parts of a checkpoint that `join` applies."""
         self._published_at = -_PUBLISH_EVERY_S
         self._last_state: dict[str, Any] | None = None
-        self._final_model = FinalModel(self._role)
-        self._schedules = Schedules(self._optimizers, self._schedulers.copy, self.total_steps)
-        self._scheduled_at = 0
-        """The step that the schedulers have, during a call of the method and at the end of `join`."""
-        self._record = Record()
-        self._stops_with_others = False
-        """A framework's early stop ends a run that needs this peer for `min_peers`."""
+        self._loop = LoopState(self._role, data, Schedules(self._optimizers, self._schedulers.copy, self.total_steps))
+        self._stops_with_others = framework.shares_early_stop and not isinstance(self._entry, Island)
         self._add_parts()
+
+    def _additions(self, model: torch.nn.Module) -> Additions:
+        expected = _trained.expected(model, self._optimizers, self._framework.unfreezes) if self._expects_unfreezing else []
+        return Additions(self._outside, expected)
+
+    def _prepare_for(self, framework: Framework) -> None:
+        """A callback's subclass can have made this participant without the argument `_framework`."""
+        if framework.unfreezes and not self._framework.unfreezes and (model := self._role.model.root) is not None:
+            self._framework = framework
+            self._role.include(self._additions(model))
 
     def _add_parts(self) -> None:
         """The names of the peer's parts are those of format 1."""
         program, model = self._role.program, self._role.model
         me = weakref.proxy(self)  # a cycle of references would keep the outer state after the last use
-        program.add("step", Scope.RUN, lambda: me._scheduled_at)
+        program.add("step", Scope.RUN, lambda: me._loop.scheduled_at)
         program.add("length", Scope.RUN, lambda: me.total_steps, lambda total: me._compare_length(total))
-        program.add("schedule", Scope.RUN, lambda: me._schedules.save(), lambda run: me._take_schedule(run))
-        program.add("finished", Scope.RUN, lambda: bool(me._final_model), lambda finished: me._compare_end(finished))
+        program.add("schedule", Scope.RUN, lambda: me._loop.schedules.save(), lambda run: me._take_schedule(run))
+        program.add("finished", Scope.RUN, lambda: bool(me._loop.final_model), lambda finished: me._compare_end(finished))
         program.add("dormant values", Scope.RUN, lambda: _dormant.save(me._role))
         program.add("buffers", Scope.END, model.persistent_buffers)
         for name, save in {
             "steps": lambda: me.steps,
             "stream": lambda: me.stream,
             "warm_up": lambda: (me._warm_up.steps, me._warm_up.done),
-            "first_schedule": lambda: json.dumps(me._schedules.first),
+            "first_schedule": lambda: json.dumps(me._loop.schedules.first),
         }.items():
             program.add(name, Scope.PEER, save, functools.partial(self._saved.__setitem__, name))
         program.add("covers_optimizers", Scope.PEER, lambda: not me._own_outside())
         program.add("dormant", Scope.PEER, lambda: [mirror.name for mirror in model.trained if mirror.dormant])
-        self._data.add_parts(program)
+        self._loop.data.add_parts(program)
 
     def _own_outside(self) -> list[Any]:
         """The parameters outside the module that the run does not average."""
@@ -185,7 +195,7 @@ class Participant:
 
     def _compare_end(self, is_finished: bool) -> None:
         has_no_steps = self.total_steps is not None and self.total_steps <= self.status.inner_steps
-        if is_finished and has_no_steps and not self._final_model.is_whole:
+        if is_finished and has_no_steps and not self._loop.final_model.is_whole:
             warnings.warn(
                 "this peer can end without the final model: the run has finished already, and this peer has not loaded its last "
                 "checkpoint. Export the model of a peer that has loaded it",
@@ -193,22 +203,21 @@ class Participant:
             )
 
     def _take_schedule(self, run: dict[str, Any]) -> None:
-        step = self._record.parts["step"]
-        if self.status.inner_steps != self.steps and self._schedules.load(run, step):
-            self._scheduled_at = step
+        if self.status.inner_steps != self.steps:
+            self._loop.load_schedule(run)
 
     def join(self, step: int = 0, *, batches_per_step: int = 1) -> None:
         """Joins the run, and moves the schedulers to its step. `step` is the one that the program's optimizer and schedulers
         have; a run that this peer begins starts there. `load_state_dict` replaces it."""
         saved, role = self._saved, self._role
-        self.steps = self._scheduled_at = saved.get("steps", step)
+        self.steps = self._loop.scheduled_at = saved.get("steps", step)
         if self.steps and not saved:
             self.method.start_at(self.steps)
         if "first_schedule" in saved:
-            self._schedules.first = json.loads(saved["first_schedule"])
+            self._loop.schedules.first = json.loads(saved["first_schedule"])
         elif self.steps:
-            self._schedules.first["rates"] = []  # a schedule may have changed them
-        self._final_model.recognize()
+            self._loop.schedules.first["rates"] = []  # a schedule may have changed them
+        self._loop.final_model.recognize()
         for copy, kept in zip(role.iterates.copies(), saved.get("iterates", []), strict=False):
             copy.copy_(kept)
         role.program.stream = saved.get("stream")
@@ -218,18 +227,18 @@ class Participant:
             role.set_total_steps(self.total_steps or 0)
             self._report_outside()
             run_step = self.status.inner_steps
-            self._record, self.stream = role.introduction()
+            self._loop.received, self.stream = role.introduction()
             if run_step != self.steps:
-                self._final_model.forget()
-                _dormant.load(role, self._record.parts.get("dormant values", {}))
+                self._loop.final_model.forget()
+                _dormant.load(role, self._loop.received.parts.get("dormant values", {}))
             batches = None if self.total_steps is None else self.total_steps * batches_per_step
-            self._data.begin(self.stream, batches, batches_per_step, resumes=self.stream == saved.get("stream"))
+            self._loop.data.begin(self.stream, batches, batches_per_step, resumes=self.stream == saved.get("stream"))
             if run_step != self.steps:
-                self._data.follow_run(run_step)
+                self._loop.data.follow_run(run_step)
             is_fresh = run_step > 0 and self.steps == 0
             self._warm_up = _schedule.WarmUp(self._optimizers, *saved.get("warm_up", (self._warmup_steps if is_fresh else 0, 0)))
-            role.program.adopt(self._record)
-            self.steps = self._scheduled_at
+            role.program.adopt(self._loop.received)
+            self.steps = self._loop.scheduled_at
             self._follow_run(run_step)
             saved.clear()
         except BaseException:
@@ -262,9 +271,9 @@ class Participant:
         or a function that is called when the value is needed."""
         if not self.in_run:
             raise RuntimeError("this participant cannot step: it is not in a run. Call join first, or make a new participant")
-        self._scheduled_at = self.steps + 1
-        self._data.check_use()
-        self._final_model.forget()
+        self._loop.scheduled_at = self.steps + 1
+        self._loop.data.check_use()
+        self._loop.final_model.forget()
         status = self.method.step()
         self.steps += 1
         self._warm_up.done += 1
@@ -280,7 +289,7 @@ class Participant:
         """Call this before an evaluation. With AutoDiLoCo, all peers that call it after one step then have the run's model, and
         none skips that step. It does nothing with other methods, and outside a run."""
         if self.in_run and self._role.is_planned:
-            self._scheduled_at = self.steps
+            self._loop.scheduled_at = self.steps
             status = self._role.synchronize(None)
             self._follow_run(status.inner_steps)
             if status.left:
@@ -314,15 +323,15 @@ class Participant:
 
     def batches(self) -> Iterator[Any]:
         """The loader's batches, epoch after epoch, until `done`. After `load_state_dict` they continue where they were."""
-        yield from self._data.batches(lambda: self.done)
+        yield from self._loop.data.batches(lambda: self.done)
 
     def begin_epoch(self, epoch: int, batch: int, begin: Callable[[], _Result]) -> _Result:
         """Calls `begin`, which makes an iterator of the loaders, so that it continues `epoch` after `batch` batches."""
-        return self._data.begin_epoch(epoch, batch, begin)
+        return self._loop.data.begin_epoch(epoch, batch, begin)
 
     def run_ahead(self, batches: int) -> None:
         """For a program that cannot skip batches: from now on, its loaders are this far ahead of its own count."""
-        self._data.run_ahead(batches)
+        self._loop.data.run_ahead(batches)
 
     def state_dict(self) -> dict[str, Any]:
         """This process's state for a checkpoint, in addition to those of the model, the optimizer and the schedulers."""
@@ -342,7 +351,7 @@ class Participant:
         # Release 2.2.0 gave frozen tensors an outer state, with the values that they had at first.
         dormant = set(state.get("dormant", self._role.model.expected if state.get("covers_optimizers") else ()))
         self._role.is_dormant = dormant.__contains__
-        self._final_model.keep(state, self.total_steps)
+        self._loop.final_model.keep(state, self.total_steps)
         self.method.load_state_dict(state["method"])
         if self._own_outside():
             warnings.warn(
@@ -352,7 +361,7 @@ class Participant:
             )
         self._saved.clear()
         self._saved["iterates"] = state.get("iterates", [])
-        self._data.saved.clear()
+        self._loop.data.saved.clear()
         self._role.program.load(Scope.PEER, state)
 
     def finish(self, *, keep_state: bool = False) -> None:
@@ -363,22 +372,24 @@ class Participant:
             return
         try:
             if not self.status.left:
-                if keep_state or self._final_model:
+                if keep_state or self._loop.final_model:
                     # The optimizer's own checkpoint will have its copies as they are after the average.
                     self._last_state = self.state_dict() | {"iterates": [one.clone() for one in self._role.iterates.copies()]}
-                if self.total_steps is not None and self.steps >= max(self.total_steps, self._record.parts.get("length") or 0):
+                if self.total_steps is not None and self.steps >= max(
+                    self.total_steps, self._loop.received.parts.get("length") or 0
+                ):
                     self._role.program.patience_s = _WAIT_AT_END_S
                 if self._stops_with_others and not self.done:
                     self._role.library.stop_run()
-                self._scheduled_at = self.steps
+                self._loop.scheduled_at = self.steps
                 self.method.finish(last_round=True)
         except BaseException:
             self.leave()
             raise
         self._close(None)
-        self._final_model.restore()
+        self._loop.final_model.restore()
         if self._last_state:
-            self._last_state["final"] = self._final_model.checksums()
+            self._last_state["final"] = self._loop.final_model.checksums()
 
     def leave(self) -> None:
         """Leaves the run at once, so that no peer waits for this one. Does nothing outside a run."""
@@ -388,7 +399,7 @@ class Participant:
     def _close(self, failure: type[BaseException] | None) -> None:
         self.in_run = False
         self._warm_up.close()
-        self._data.close()
+        self._loop.data.close()
         try:
             self.method.__exit__(failure, None, None)
         finally:
@@ -401,32 +412,3 @@ class Participant:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
         self.finish() if kind is None else self.leave()
-
-
-class ForFramework:
-    """The parts of a participant that a callback needs, because its framework steps the schedulers and reads the loaders."""
-
-    def __init__(self, peer: Participant) -> None:
-        self._peer, self.data, self.scheduled_at = peer, peer._data, peer._scheduled_at
-        self.run = peer._record.parts
-        """The parts that the peer has received in `join`."""
-        self.is_planned = peer._role.is_planned
-        """Whether epochs and evaluations must follow the run's step, which can skip."""
-
-    def follow(self, schedulers: Callable[[], list[Any]], counters: Callable[[], dict[str, Any]]) -> None:
-        """Before `join`: newcomers get these too."""
-        self._peer._schedules = Schedules(self._peer._optimizers, schedulers, self._peer.total_steps)
-        self._peer._role.program.add("counters", Scope.RUN, counters)
-
-    def load(self, state: dict[str, Any]) -> None:
-        """As `Participant.load_state_dict`, after the framework has loaded the model of the same checkpoint."""
-        self._peer._final_model.is_always_loaded = True
-        self._peer.load_state_dict(state)
-
-    def share_early_stop(self) -> None:
-        self._peer._stops_with_others = not isinstance(self._peer._entry, Island)
-
-    def load_groups(self, first: int) -> None:
-        """As `Schedules.load_groups`."""
-        if "schedule" in self.run:
-            self._peer._schedules.load_groups(self.run["schedule"], first)

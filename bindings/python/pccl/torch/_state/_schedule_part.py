@@ -70,6 +70,9 @@ class Schedules:
         self.first: dict[str, Any] = {"state": state, "rates": [_rate(group.get("lr")) for group in self._groups()]}
         """The state with which the program began."""
 
+    def with_schedulers(self, schedulers: Callable[[], list[Any]]) -> Schedules:
+        return Schedules(self._optimizers, schedulers, self._total_steps)
+
     def _schedulers(self) -> list[Any]:
         return [unwrapped(one) for one in self._wrapped()]
 
@@ -111,7 +114,7 @@ class Schedules:
         is_same = not missing and not different and _has_settings(self._state(), run["state"], run["progress"])
         if is_same or not all(map(steps_by_itself, schedulers)):
             if missing and all(hasattr(one, "state_dict") for one in schedulers):
-                warnings.warn(f"this peer keeps its own {', '.join(missing)}: such a value cannot be sent", stacklevel=6)
+                warnings.warn(f"this peer keeps its own {', '.join(missing)}: such a value cannot be sent", stacklevel=7)
             self._take_progress(items_of(run["progress"]), scales)
             return True
         if not all(counter for counter, _, _ in run["counts"]):

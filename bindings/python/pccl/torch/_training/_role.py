@@ -20,7 +20,7 @@ from ..._serving import _tell
 from ..._tensors import view
 from .._island import IslandError
 from .._masters import Masters
-from .._model import Mirror, Model, local_part
+from .._model import Additions, Mirror, Model, local_part
 from .._state import _state_bytes
 from .._state._changed_buffers import ChangedBuffers
 from .._state._places import Places
@@ -109,6 +109,15 @@ class Role:
         # Buffers may differ between members, frozen parameters may not.
         library.share([(mirror.key, mirror.library_view(), mirror.kind == "buffer") for mirror in model.given])
         return library
+
+    def include(self, additions: Additions) -> None:
+        """For a trainer that was made without `additions`. One with the state of a run keeps the tensors of that state."""
+        status = self.status
+        if (additions.outside or additions.expected) and self.phase is Phase.MADE and not status.lineage:
+            self.model.collect(additions)
+            self.library = self._open()
+            if status.inner_steps:
+                self.start_at(status.inner_steps)
 
     @contextlib.contextmanager
     def rearranged(self, names: list[str]) -> Iterator[None]:
