@@ -19,6 +19,7 @@ from .._loop._data_order import DataOrder, is_plain, restores_place
 from .._state import _schedule, _state_bytes
 from .._training import _entry
 from . import _lightning_private as private
+from ._lightning_position import Epochs, Iterators, Join, Position, position_after_join
 
 # Imported by name, because a type checker needs minutes to read Lightning.
 # A Trainer before 2.6 refuses the callbacks of the other package, so the class derives from those that the program has imported.
@@ -43,23 +44,15 @@ def _accumulation(trainer: Any, epoch: int) -> int:
     return int(planned[-1] if planned else trainer.accumulate_grad_batches)
 
 
-def _steps_of(trainer: Any, epoch: int) -> int:
-    return max(1, math.ceil(int(trainer.num_training_batches) / _accumulation(trainer, epoch)))
-
-
-def _place_of(trainer: Any, step: int) -> tuple[int, int]:
-    """The epoch after `step` steps, and the batches that it has had."""
-    epoch = 0
-    while trainer.num_training_batches != math.inf and step >= _steps_of(trainer, epoch):
-        step, epoch = step - _steps_of(trainer, epoch), epoch + 1
-    return epoch, step * _accumulation(trainer, epoch)
+def _epochs(trainer: Any) -> Epochs:
+    return Epochs(trainer.num_training_batches, functools.partial(_accumulation, trainer))
 
 
 def _total_steps(trainer: Any) -> int | None:
     total = trainer.estimated_stepping_batches
     varies = any(hasattr(one, "get_accumulate_grad_batches") for one in trainer.callbacks)
     if varies and trainer.max_epochs > 0 and trainer.num_training_batches != math.inf:
-        total = sum(_steps_of(trainer, epoch) for epoch in range(trainer.max_epochs))
+        total = sum(_epochs(trainer).steps_of(epoch) for epoch in range(trainer.max_epochs))
         total = total if trainer.max_steps < 0 else min(total, trainer.max_steps)
     if total == trainer.max_steps and total >= 0:
         total = math.ceil(total / _optimizer_steps(trainer))
@@ -185,11 +178,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _counters(self, trainer: Any) -> dict[str, Any]:
         """`is_uneven`: the member's epochs have had different numbers of steps, so a newcomer cannot compute its place."""
-        progress = trainer.fit_loop.epoch_loop.batch_progress
-        epochs = trainer.fit_loop.epoch_progress.total  # after a resume, the epoch of the last batch can have ended already
-        next_epoch = trainer.current_epoch + (epochs.started > epochs.processed)
-        place = (next_epoch, 0) if progress.is_last_batch else (trainer.current_epoch, progress.current.ready)
-        is_uneven = not self._has_skipped and place != _place_of(trainer, self._loop.scheduled_at)
+        place = private.progress_of(trainer).next_batch
+        is_uneven = not self._has_skipped and place != _epochs(trainer).after(self._loop.scheduled_at)
         return {"global_step": trainer.global_step, "place": place, "is_uneven": is_uneven}
 
     def on_train_epoch_start(self, trainer: Any, pl_module: Any) -> None:
@@ -197,7 +187,16 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._loop.data.note_epoch(trainer.fit_loop.epoch_progress.current.processed)
 
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
-        loop, per_step, total = trainer.fit_loop, _optimizer_steps(trainer), _total_steps(trainer)
+        join = self._join(trainer, pl_module)
+        self._apply(trainer, join, position_after_join(_epochs(trainer), private.progress_of(trainer), join))
+        self._global_step, self._run_step = trainer.global_step, join.run_step
+        assert self.participant is not None
+        has_jumped = join.run_step != join.own_step or self._has_skipped
+        if (self._is_over(trainer) and has_jumped) or (self._finished_epochs and self.participant.done):
+            self._stop(trainer)  # the run has ended, and the loop has not
+
+    def _join(self, trainer: Any, pl_module: Any) -> Join:
+        per_step, total = _optimizer_steps(trainer), _total_steps(trainer)
         if self._loaded and 0 < trainer.max_epochs <= self._finished_epochs:
             total = self._loaded[0]["steps"]
         else:
@@ -216,35 +215,18 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         peer.join(step, batches_per_step=trainer.accumulate_grad_batches)
         if self._early_orders:
             self._loop.data.need_orders()
-        if loaded and loop.restarting and not any(map(restores_place, loaders)):
-            private.rewind_step(trainer, _accumulation(trainer, trainer.current_epoch))
-        batch = loop.epoch_loop.batch_progress.current.processed if loop.restarting else 0  # `ready` counts a failed batch
-        # At max_steps, Lightning counts the epoch as ended although it will continue after its last batch.
-        has_ended = loop.epoch_progress.total.processed == loop.epoch_progress.total.started
-        is_cut = loaded and has_ended and 0 < batch < trainer.num_training_batches
-        was_last = batch == trainer.num_training_batches or batch > 0 and private.has_made_last_batch(trainer)
-        repeats_batch = loaded and was_last and not private.has_restart_stages(loop)
-        moves = peer.steps != step or is_cut or repeats_batch
-        if moves or not loaded:  # otherwise the loop continues in its own epoch, which can be behind the run's
-            self._has_skipped, self._missed_epochs = False, Fraction()
-        if moves:
-            batch = self._move_to(trainer, step)
-        if loaded and not private.has_restart_stages(loop):
-            private.resume_epoch(trainer)
-        self._global_step, self._run_step = trainer.global_step, peer.steps
-        # Lightning has made its iterator already, and would repeat the first batches of an epoch that it resumes.
-        epoch, batch = loop.epoch_progress.current.processed, batch if batch < trainer.num_training_batches else 0
-        stays = peer.steps == step and not repeats_batch  # otherwise a loader has restored a place that the loop has left
-        has_own_place = stays and (loaded or not peer.stream) and all(map(restores_place, loaders))
-        if ((peer.stream and self._loop.data.varies) or peer.steps) and not has_own_place:
-            warnings.filterwarnings("ignore", "You're resuming from a checkpoint that ended before the epoch ended")
-            self._loop.data.need_orders()
-            peer.begin_epoch(epoch, batch, lambda: private.make_iterators(trainer))
-        elif loaded:
-            peer.begin_epoch(epoch, batch, lambda: None)
-        # The run has ended, and the loop has not.
-        if self._is_over(trainer) and (peer.steps != step or self._has_skipped) or self._finished_epochs and peer.done:
-            self._stop(trainer)
+        member = self._loop.received.parts.get("counters", {})
+        return Join(
+            own_step=step,
+            run_step=peer.steps,
+            scheduled_at=self._loop.scheduled_at,
+            has_state=bool(loaded),
+            member_batch=member.get("place"),
+            has_uneven_epochs=member.get("is_uneven", False),
+            shard_index=peer.stream,
+            varies_data=self._loop.data.varies,
+            stateful_loaders=tuple(map(restores_place, loaders)),
+        )
 
     def on_train_batch_start(self, trainer: Any, pl_module: Any, *_: Any) -> None:
         # A GradientAccumulationScheduler acts at the start of an epoch, which a newcomer can have missed.
@@ -289,14 +271,14 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         """The loop keeps its own epochs, and their schedulers make a step for each whole epoch of skipped steps."""
         if skipped > 0 and trainer.num_training_batches != math.inf:
             before = math.floor(self._missed_epochs)
-            self._missed_epochs += Fraction(skipped, _steps_of(trainer, trainer.current_epoch))
+            self._missed_epochs += Fraction(skipped, _epochs(trainer).steps_of(trainer.current_epoch))
             _advance_epochs(trainer, before, math.floor(self._missed_epochs))
 
     def _follow_epoch(self, trainer: Any, step: int, skipped: int) -> None:
         """Counts the batches of skipped steps as read, so that all peers validate at the same step of the run."""
         batches = skipped * trainer.accumulate_grad_batches
         if trainer.num_training_batches != math.inf:
-            epoch, batch = _place_of(trainer, step)
+            epoch, batch = _epochs(trainer).after(step)
             due = min(trainer.num_training_batches, batch + (epoch - trainer.current_epoch) * trainer.num_training_batches)
             batches = due - trainer.fit_loop.epoch_loop.batch_progress.current.ready
         if batches > 0 and not trainer.is_last_batch:
@@ -338,28 +320,34 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         loop.min_epochs = loop.epoch_loop.min_steps = None
         trainer.should_stop = True
 
-    def _move_to(self, trainer: Any, own_step: int) -> int:
-        """Moves the Trainer to the run's step. Returns the number of batches that the epoch has had there."""
+    def _apply(self, trainer: Any, join: Join, position: Position) -> None:
+        if position.rewind:
+            private.rewind(trainer, position.rewind)
+        if position.move or not join.has_state:
+            self._has_skipped, self._missed_epochs = False, Fraction()
+        if position.move:
+            self._move_steps(trainer, join, position.epoch)
+            _advance_epochs(trainer, position.move.scheduled_epoch, position.epoch)
+            private.move_to(trainer, position.epoch, position.batch, position.move.total_batches)
+        if join.has_state and not private.has_restart_stages(trainer.fit_loop):
+            private.resume_epoch(trainer)
         assert self.participant is not None
-        step, scheduled_at, run = self.participant.steps, self._loop.scheduled_at, self._loop.received.parts
-        counters, is_endless = run.get("counters"), trainer.num_training_batches == math.inf
-        (epoch, batch), scheduled_epoch = _place_of(trainer, step), _place_of(trainer, scheduled_at)[0]
-        if counters and step != own_step and (is_endless or counters["is_uneven"]):
-            epoch, batch = counters["place"]
-            batch -= batch % _accumulation(trainer, epoch)
-            scheduled_epoch = trainer.current_epoch if scheduled_at == own_step else epoch
-        elif is_endless and step == own_step:
-            epoch, batch = self._counters(trainer)["place"]
-            scheduled_epoch = epoch  # the schedulers step before a checkpoint at the last batch
-        if step > own_step and _unfreezers(trainer):
+        batch = position.batch if position.batch < trainer.num_training_batches else 0
+        if position.iterators is Iterators.REMAKE:
+            warnings.filterwarnings("ignore", "You're resuming from a checkpoint that ended before the epoch ended")
+            self._loop.data.need_orders()
+            self.participant.begin_epoch(position.epoch, batch, lambda: private.make_iterators(trainer))
+        elif position.iterators is Iterators.RESTORE_RANDOM:
+            self.participant.begin_epoch(position.epoch, batch, lambda: None)
+
+    def _move_steps(self, trainer: Any, join: Join, epoch: int) -> None:
+        """Moves the optimizers, the schedulers of steps and the counters of steps to the run's step."""
+        step, run = join.run_step, self._loop.received.parts
+        if step > join.own_step and _unfreezers(trainer):
             self._unfreeze_until(trainer, epoch)
-        self._skip_steps(trainer, scheduled_at, step, counted_at=own_step)
-        if counters and step != own_step:
+        self._skip_steps(trainer, join.scheduled_at, step, counted_at=join.own_step)
+        if (counters := run.get("counters")) and step != join.own_step:
             private.set_global_step(trainer, counters["global_step"] + (step - run["step"]) * _optimizer_steps(trainer))
-        _advance_epochs(trainer, scheduled_epoch, epoch)
-        in_all = step * _accumulation(trainer, epoch) if is_endless else epoch * trainer.num_training_batches + batch
-        private.move_to(trainer, epoch, batch, in_all)
-        return batch
 
     def _unfreeze_until(self, trainer: Any, epoch: int) -> None:
         """Unfreezes what the epochs before `epoch` have unfrozen in the run. The new groups of parameters get the run's rates."""

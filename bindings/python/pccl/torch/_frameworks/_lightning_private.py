@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._base import _versions
+from ._lightning_position import Progress
 
 NEW_LOADERS = "_load_combined_loader_states"
 """Lightning calls this method of its loop when it has new loaders, and before it makes their iterators."""
@@ -74,16 +75,25 @@ def has_restart_stages(loop: Any) -> bool:
     return hasattr(loop, "reset_restart_stage")
 
 
-def has_made_last_batch(trainer: Any) -> bool:
-    """A batch that has raised does not count."""
-    progress = trainer.fit_loop.epoch_loop.batch_progress
-    return bool(progress.is_last_batch and progress.current.processed == progress.current.ready)
+def progress_of(trainer: Any) -> Progress:
+    loop = trainer.fit_loop
+    epochs, batches = loop.epoch_progress, loop.epoch_loop.batch_progress
+    return Progress(
+        epochs_completed=trainer.current_epoch,
+        epochs_processed=epochs.current.processed,
+        open_epochs=epochs.total.started - epochs.total.processed,
+        batches_ready=batches.current.ready,
+        batches_processed=batches.current.processed,
+        is_last_batch=bool(batches.is_last_batch),
+        restarting=bool(loop.restarting),
+        has_restart_stages=has_restart_stages(loop),
+    )
 
 
 def resume_epoch(trainer: Any) -> None:
     """Makes Lightning 2.4 end a resumed epoch like any other, with its validation and one step of its schedulers."""
     progress = trainer.fit_loop.epoch_loop.batch_progress
-    progress.is_last_batch = has_made_last_batch(trainer)
+    progress.is_last_batch = progress_of(trainer).has_made_last_batch
     if progress.is_last_batch:
         return
     if progress.current.completed < progress.current.processed:  # the loader continues after the batch of the checkpoint
@@ -91,12 +101,10 @@ def resume_epoch(trainer: Any) -> None:
     trainer.fit_loop._restarting = False  # otherwise the schedulers make a second step
 
 
-def rewind_step(trainer: Any, batches_per_step: int) -> None:
-    """Moves a resumed loop to the first batch of an unfinished step, because a checkpoint has no gradients."""
+def rewind(trainer: Any, batches: int) -> None:
     progress = trainer.fit_loop.epoch_loop.batch_progress
-    if not has_made_last_batch(trainer) and (batches := progress.current.processed % batches_per_step):
-        _add_batches(progress, -batches)
-        progress.is_last_batch = False
+    _add_batches(progress, -batches)
+    progress.is_last_batch = False
 
 
 def _add_batches(progress: Any, batches: int) -> None:
