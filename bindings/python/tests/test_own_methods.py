@@ -5,6 +5,8 @@ import functools
 import pccl.torch
 import pytest
 import torch
+from pccl._enums import Method
+from pccl.torch._training._traits import TRAITS
 
 
 class Fixed(pccl.torch.DiLoCo):
@@ -36,3 +38,9 @@ def test_trainer_has_the_tensors_of_the_optimizer(master: str, kind: str) -> Non
     with pccl.torch.Participant(METHODS[kind], model, optimizer=optimizer, master=master) as peer:
         assert peer.step().inner_steps == (7 if kind == "function" else 1)
         assert list(peer.method.outer_parameters()) == ["weight", "bias", "optimizer parameter 0"]
+
+
+def test_every_method_has_a_row_of_traits() -> None:
+    assert set(TRAITS) == set(Method)
+    for kind in pccl.torch.Trainer.__subclasses__():
+        assert TRAITS[kind._METHOD].has_full_sync == hasattr(kind, "synchronize")

@@ -16,6 +16,7 @@ from ..._closing import keywords_of
 from .._base import _versions
 from .._callbacks import Callback
 from .._loop._data_order import DataOrder, is_plain, restores_place
+from .._loop._loop_state import Skipped
 from .._state import _schedule, _state_bytes
 from .._training import _entry
 from . import _lightning_private as private
@@ -120,7 +121,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             method = getattr(sys.modules["pccl.torch"], method.removeprefix("pccl.torch."), method)
         super().__init__(method, **{name: value for name, value in named.items() if value is not None} | settings)
         self._loaded: list[dict[str, Any]] = []
-        self._global_step = self._run_step = 0
+        self._global_step = 0
         self._has_skipped = False
         self._missed_epochs = Fraction()
         self._finished_epochs = 0
@@ -189,7 +190,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
         join = self._join(trainer, pl_module)
         self._apply(trainer, join, position_after_join(_epochs(trainer), private.progress_of(trainer), join))
-        self._global_step, self._run_step = trainer.global_step, join.run_step
+        self._global_step = trainer.global_step
         assert self.participant is not None
         has_jumped = join.run_step != join.own_step or self._has_skipped
         if (self._is_over(trainer) and has_jumped) or (self._finished_epochs and self.participant.done):
@@ -241,16 +242,10 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if peer is None or not peer.in_run or trainer.global_step == self._global_step:  # gradients can be accumulated
             return
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
-        expected, own_step = self._run_step + 1, trainer.global_step
+        own_step = trainer.global_step
         peer.step(None if loss is None else lambda: loss * trainer.accumulate_grad_batches)
-        if peer.steps != expected:
-            self._skip_steps(trainer, expected, peer.steps)
-            self._has_skipped = True
-            if not self._loop.is_planned and not peer.done:
-                self._miss_epochs(trainer, peer.steps - expected)
-        if self._loop.is_planned and self._has_skipped:
-            self._follow_epoch(trainer, peer.steps, peer.steps - expected)
-        self._global_step, self._run_step = trainer.global_step, peer.steps
+        self._follow_run(trainer, self._loop.take_skipped(peer.steps), peer.done)
+        self._global_step = trainer.global_step
         # The last validation and the last checkpoint follow, and must have the final model.
         if 0 <= trainer.max_steps <= trainer.global_step or _is_last_epoch(trainer) and trainer.is_last_batch:
             ends_epochs = trainer.is_last_batch and trainer.current_epoch + 1 == trainer.max_epochs  # no added epoch follows
@@ -261,11 +256,20 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._stop(trainer)
         metrics = {name: float(value) for name, value in peer.metrics().items()}
         pl_module.log_dict(metrics, on_step=True, on_epoch=False, logger=bool(trainer.loggers), batch_size=1)
-        if self._loop.is_planned:
+        if self._loop.traits.shares_epochs:
             counts_epochs = trainer.enable_validation or any(one.interval == "epoch" for one in trainer.lr_scheduler_configs)
             if trainer.is_last_batch and counts_epochs:  # the loop of a slower peer cannot skip across the end of an epoch
                 self._synchronize(trainer)
             private.save_skipped(trainer, own_step)
+
+    def _follow_run(self, trainer: Any, skipped: Skipped, is_done: bool) -> None:
+        if skipped.steps:
+            self._skip_steps(trainer, skipped.own_step, skipped.run_step)
+            self._has_skipped = True
+        if self._has_skipped and self._loop.traits.shares_epochs:
+            self._follow_epoch(trainer, skipped.run_step, skipped.steps)
+        elif not is_done:
+            self._miss_epochs(trainer, skipped.steps)
 
     def _miss_epochs(self, trainer: Any, skipped: int) -> None:
         """The loop keeps its own epochs, and their schedulers make a step for each whole epoch of skipped steps."""

@@ -20,6 +20,7 @@ import torch
 from .._base import _versions
 from .._callbacks import Callback
 from .._loop._data_order import length_of
+from .._loop._loop_state import Skipped
 from . import _transformers_private as private
 
 # Imported by name, because a type checker needs minutes to read Transformers.
@@ -76,7 +77,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if frame is not None:
             training.enter_context(private.when_gone(id(frame), lambda: self._end(training)))
             wrappers = {"log": self._log, "save_model": self._save_model, private.LOAD_BEST: self._load_best}
-            for name, own in (wrappers | ({"evaluate": self._evaluate} if self._loop.is_planned else {})).items():
+            for name, own in (wrappers | ({"evaluate": self._evaluate} if self._loop.traits.has_full_sync else {})).items():
                 if hasattr(self._trainer, name):
                     training.enter_context(_replaced(self._trainer, name, own(getattr(self._trainer, name))))
         self._epoch_steps = math.ceil((length_of(parts.get("train_dataloader")) or 0) / args.gradient_accumulation_steps)
@@ -104,10 +105,10 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         assert peer is not None
         if peer.in_run:
             peer.step(private.loss_of(self._trainer))
-        own_step = state.global_step
+        skipped = self._loop.take_skipped(peer.steps)
         self._take_step(state)
-        if self._loop.is_planned:
-            self._follow_flow(args, state, control, own_step)
+        if self._loop.traits.shares_epochs:
+            self._follow_flow(args, state, control, skipped)
         # The last evaluation and the last checkpoint follow, and must have the final model.
         if peer.done or control.should_training_stop:
             peer.finish(keep_state=args.save_strategy != "no")
@@ -130,9 +131,9 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._missed += missed
         private.skip_steps(self._trainer, missed)
 
-    def _follow_flow(self, args: Any, state: Any, control: Any, own_step: int) -> None:
+    def _follow_flow(self, args: Any, state: Any, control: Any, skipped: Skipped) -> None:
         """Logs, evaluates, saves and ends the epoch if a skipped step would have done so."""
-        run_step = state.global_step
+        own_step, run_step = skipped.own_step, skipped.run_step
         for step in range(own_step + 1, run_step + 1):
             state.global_step = step
             _transformers.DefaultFlowCallback().on_step_end(args, state, control)

@@ -23,15 +23,35 @@ class Framework:
     """Its early stop ends a run that needs this peer for `min_peers`."""
 
 
+@dataclass(frozen=True)
+class Skipped:
+    """The loop has counted to `own_step`, and must continue from `run_step`."""
+
+    own_step: int
+    run_step: int
+
+    @property
+    def steps(self) -> int:
+        """Negative if the run has gone back, for example to a checkpoint."""
+        return self.run_step - self.own_step
+
+
 class LoopState:
     def __init__(self, role: Role, data: DataPlace, schedules: Schedules) -> None:
         self._program, self.data, self.schedules = role.program, data, schedules
-        self.is_planned = role.is_planned
+        self.traits = role.traits
         self.final_model = FinalModel(role)
         self.scheduled_at = 0
         """The step that the schedulers have, during a call of the method and at the end of `join`."""
         self.received = Record()
         """The join metadata from a member."""
+        self.reported_step = 0
+        """The run's step at the join or at the last `take_skipped`."""
+
+    def take_skipped(self, run_step: int) -> Skipped:
+        """A callback calls this after each step of its loop, with every method."""
+        skipped, self.reported_step = Skipped(self.reported_step + 1, run_step), run_step
+        return skipped
 
     def share(self, schedulers: Callable[[], list[Any]], counters: Callable[[], dict[str, Any]]) -> None:
         """Before `join`: newcomers get the framework's counters, and the progress of the schedulers that it steps itself."""

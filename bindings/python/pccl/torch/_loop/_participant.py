@@ -240,6 +240,7 @@ class Participant:
             role.program.adopt(self._loop.received)
             self.steps = self._loop.scheduled_at
             self._follow_run(run_step)
+            self._loop.reported_step = run_step
             saved.clear()
         except BaseException:
             self.leave()
@@ -278,7 +279,7 @@ class Participant:
         self.steps += 1
         self._warm_up.done += 1
         self._follow_run(status.inner_steps)
-        ends_round = status.outer_step and not self._role.is_planned
+        ends_round = status.outer_step and not self._role.traits.applies_on_arrival
         if status.left or (self._stops_with_others and status.outer_step and self._role.library.is_run_stopped()):
             self.finish()
         elif loss is not None and (ends_round or time.monotonic() - self._published_at >= _PUBLISH_EVERY_S):
@@ -288,7 +289,7 @@ class Participant:
     def synchronize(self) -> None:
         """Call this before an evaluation. With AutoDiLoCo, all peers that call it after one step then have the run's model, and
         none skips that step. It does nothing with other methods, and outside a run."""
-        if self.in_run and self._role.is_planned:
+        if self.in_run and self._role.traits.has_full_sync:
             self._loop.scheduled_at = self.steps
             status = self._role.synchronize(None)
             self._follow_run(status.inner_steps)

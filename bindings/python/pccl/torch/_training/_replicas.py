@@ -49,7 +49,7 @@ class _Replica(Role):
         if status.state_received:
             self.model.update_frozen()
             tensors += [mirror.wire() for mirror in self.model.given]
-        elif self._setup.method == Method.STREAMING_DILOCO or self.is_planned:  # most of its calls change one fragment or none
+        elif self.traits.has_fragments:
             tensors = self._island._differing(tensors)
         self._island._share_all(tensors)
 
@@ -119,9 +119,8 @@ class FollowingReplica(_Replica):
     def __init__(self, model: Model, masters: Masters, setup: Setup, island: Any) -> None:
         super().__init__(model, masters, setup, island)
         self._status, self._phase = super().status, Phase.MADE
-        is_auto, method = setup.settings.get("outer_optimizer") == OuterOptimizer.AUTO, setup.method
-        # Between outer steps, the parameters then never equal the outer ones.
-        self._keeps_own_steps = method in (Method.EAGER_DILOCO, Method.STREAMING_DILOCO) or (is_auto and method != Method.DILOCO)
+        is_auto = setup.settings.get("outer_optimizer") == OuterOptimizer.AUTO
+        self._keeps_own_steps = self.traits.keeps_own_steps or (is_auto and self.traits.keeps_own_steps_with_auto)
 
     def _arguments(self) -> tuple[Method, dict[str, Any]]:
         return Method.LOCAL, {name: value for name, value in self._setup.settings.items() if name != "quorum"}

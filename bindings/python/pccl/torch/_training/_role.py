@@ -27,9 +27,10 @@ from .._state._places import Places
 from .._state._program_state import Hooks, ProgramState, Record, Scope
 from .._state._trained import Iterates
 from ._status import TrainerStatus
+from ._traits import TRAITS
 
 _WATCHED_STEPS, _WATCHED_CHANGES = 1024, 8
-"""AutoDiLoCo changes the parameters in most steps, so only the first changes in each run of this many steps are checked."""
+"""With `Traits.measures_cost`, only the first changes in each run of this many steps are checked."""
 _REMEDIES: dict[int, str] = {Reason.FROZEN_DIFFERS: "share_frozen=False", Reason.BUFFER_DIFFERS: "share_buffers=False"}
 """The settings that leave out a tensor for which the run has refused a peer."""
 
@@ -88,8 +89,8 @@ class Role:
         self._total_steps = 0
         self._asked: set[str] = set()
         self.library = self._open()
-        self.is_planned = setup.method == Method.AUTO_DILOCO
-        self._buffers = ChangedBuffers(model) if self.is_planned else None
+        self.traits = TRAITS[setup.method]
+        self._buffers = ChangedBuffers(model) if self.traits.has_full_sync else None
         self._steps = self._changes = 0
         self._places = Places(model)
 
@@ -197,12 +198,10 @@ class Role:
         """Makes a step, and checks whether the inner optimizer overwrites the averages."""
         call = self.library.end_round if ends_round else self.library.step
         due = ends_round or self.library.is_due(limit)
-        if not self.is_planned:
-            return self._watched_step(lambda: call(limit), due)
         self._steps += 1
         if self._steps % _WATCHED_STEPS == 0:
             self._changes = 0
-        is_watched = self._changes < _WATCHED_CHANGES
+        is_watched = not self.traits.measures_cost or self._changes < _WATCHED_CHANGES
         status = (self._watched_step if is_watched else self._timed_step)(lambda: call(limit), due)
         self._changes = 0 if status.world_grew else self._changes + status.outer_step
         return self._with_buffers(status)
@@ -269,17 +268,17 @@ class Role:
         before = self._look_at_model(due, samples=watch.is_armed or due)
         status = self._call(call, Access.COPIES if due else Access.NONE)
         if not due:
-            if self.is_planned or self.library.is_due():  # a plan does not tell when an average will arrive
+            if self.traits.applies_on_arrival or self.library.is_due():
                 watch.rest(watch.sample() if before is None else before)
             else:
                 watch.skip()
             return status
         assert before is not None
         has_changed = status.outer_step or status.state_received or status.rejoined or trained != len(self.model.trained)
-        if not torch.equal(before, after := watch.sample()) or has_changed or self.is_planned:
+        if not torch.equal(before, after := watch.sample()) or has_changed or self.traits.applies_on_arrival:
             self._masters.tell()
         watch.changed(before, after)
-        if self.is_planned and status.contributors - status.late < 2:  # the change is only a rounding error
+        if self.traits.applies_on_arrival and status.contributors - status.late < 2:  # the change is only a rounding error
             watch.forget()
         return status
 

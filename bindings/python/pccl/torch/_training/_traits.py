@@ -1,0 +1,47 @@
+"""The table of methods: the differences between them on which the Python layers act."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ..._enums import Method
+
+
+@dataclass(frozen=True)
+class Traits:
+    keeps_own_steps: bool = False
+    """The parameters differ from the outer ones after an outer step, with every outer optimizer."""
+    keeps_own_steps_with_auto: bool = True
+    """As `keeps_own_steps`, with the outer optimizer "auto"."""
+    has_fragments: bool = False
+    """Most calls change one fragment or none, so the replicas of an island exchange only the ranges that differ."""
+    applies_on_arrival: bool = False
+    """Any step can apply an average, and most do. `is_due` cannot announce it, and `outer_step` does not mark a round's end."""
+    measures_cost: bool = False
+    """The library plans with the time of the copies around its calls. Slow checks are made only in a sample of the steps."""
+    has_full_sync: bool = False
+    """A program can request the run's parameters and buffers for an evaluation."""
+    shares_epochs: bool = False
+    """Skipped steps count towards a framework's epochs, and their logs, evaluations and checkpoints are made afterwards.
+    Otherwise the framework keeps its own epochs, and only its step and its schedulers skip."""
+
+
+TRAITS = {
+    Method.LOCAL: Traits(),
+    Method.DILOCO: Traits(keeps_own_steps_with_auto=False),
+    Method.SPARSE: Traits(),
+    Method.ASYNC_DILOCO: Traits(),
+    Method.CO2: Traits(),
+    Method.EAGER_DILOCO: Traits(keeps_own_steps=True),
+    Method.STREAMING_DILOCO: Traits(keeps_own_steps=True, has_fragments=True),
+    Method.AUTO_DILOCO: Traits(
+        keeps_own_steps=True,
+        has_fragments=True,
+        applies_on_arrival=True,
+        measures_cost=True,
+        has_full_sync=True,
+        shares_epochs=True,
+    ),
+    Method.GOSSIP: Traits(),
+    Method.PUSH_SUM: Traits(),
+}
