@@ -55,7 +55,8 @@ def sync_training(
     Raises:
         PCCLError: INVALID_USAGE if this peer's model differs in names, shapes or types from the run's, or if it was
             trained in another run; the model is then unchanged. Also at a newcomer,
-            if the run's optimizer or scheduler keeps objects other than tensors, numbers, strings and containers of them.
+            if the run's optimizer or scheduler keeps objects other than tensors, numbers, strings and containers of them,
+            or if the scheduler and the parameter groups exceed about 50 MB.
     """
     instance(communicator, Communicator, "communicator")
     step = integer(step, "step", 0, _LAST_STEP)
@@ -160,7 +161,7 @@ class _Training:
             why = (
                 f"{', '.join(missing[:4])}. Keep only tensors, numbers, strings, lists and dictionaries in their state_dict()"
                 if missing
-                else "the scheduler and the parameter groups have more than about 50 MB. Leave constant tables out of state_dict()"
+                else "the scheduler and the parameter groups exceed about 50 MB. Leave constant tables out of state_dict()"
             )
             message = f"the state of the run's optimizer and scheduler cannot be received: {why}"
             raise PCCLError(Result.INVALID_USAGE, "sync_training", message)
