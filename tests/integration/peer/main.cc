@@ -109,6 +109,7 @@ int serve() {
     add_loop_calls(table);
     add_repair_calls(table);
     add_trainer_calls(table);
+    add_auto_diloco_calls(table);
     add_exchange_calls(table);
     add_shard_calls(table);
     add_modify_calls(table);

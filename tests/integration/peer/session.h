@@ -96,6 +96,7 @@ void add_state_calls(CallTable &);
 void add_loop_calls(CallTable &);
 void add_repair_calls(CallTable &);
 void add_trainer_calls(CallTable &);
+void add_auto_diloco_calls(CallTable &);
 void add_exchange_calls(CallTable &);
 void add_shard_calls(CallTable &);
 void add_modify_calls(CallTable &);
