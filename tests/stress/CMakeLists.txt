@@ -4,7 +4,7 @@ if(NOT TARGET pccl_common)
 endif()
 find_package(CLI11 REQUIRED)
 
-add_executable(pccl-churn churn/main.cc churn/conductor.cc churn/diloco_trainer.cc churn/lineage_trainer.cc churn/trainer.cc)
+add_executable(pccl-churn churn/main.cc churn/auto_trainer.cc churn/conductor.cc churn/diloco_trainer.cc churn/lineage_trainer.cc churn/trainer.cc)
 target_include_directories(pccl-churn PRIVATE ${CMAKE_CURRENT_SOURCE_DIR})
 target_link_libraries(pccl-churn PRIVATE pccl_common CLI11::CLI11 Threads::Threads)
 

@@ -11,6 +11,7 @@ weights after each step must be equal at all trainers.
   chaos.py --build build --everything        also routers, relays, worker threads, and two masters with etcd (everything.py)
   chaos.py --build build --diloco --rest 1   the trainers use async DiLoCo, and newcomers catch up
   chaos.py --build build --outages --rest 1  all members are lost at once too, and training must never go back (outages.py)
+  chaos.py --build build --auto-diloco --rest 0.05   the trainers use AutoDiLoCo, and have three speeds (auto_diloco.py)
 
 Needs root and /dev/net/tun (tests/netlab/netlab check). Exit status 0: no hang, no wrong sum and no crash; 77: a lab is
 not permitted on this machine.
@@ -365,6 +366,7 @@ def options():
     parser.add_argument("--rate", default="200mbit")
     parser.add_argument("--rest", type=float, default=0, help="seconds for which a trainer computes in each step")
     parser.add_argument("--diloco", action="store_true", help="train with async DiLoCo instead of checking sums")
+    parser.add_argument("--auto-diloco", action="store_true", help="train with AutoDiLoCo at three speeds, and check its model")
     parser.add_argument("--fleets", action="store_true", help="train with DiLoCo and checkpoints, and preempt all machines at times")
     parser.add_argument("--outages", action="store_true", help="train with DiLoCo and checkpoints, and lose all members at times")
     parser.add_argument("--everything", action="store_true", help="needs etcd, nftables and conntrack")
@@ -395,6 +397,9 @@ def main():
     elif args.outages:
         import outages
         kind = outages.Outages
+    elif args.auto_diloco:
+        import auto_diloco
+        kind = auto_diloco.AutoDiLoCo
     with network(hosts, args.delay, args.rate) as lab:
         chaos = kind(args, lab, folder)
         try:

@@ -1,4 +1,5 @@
 // pccl-churn: trainers that die, stop and join at random against a live run.
+#include "churn/auto_trainer.h"
 #include "churn/conductor.h"
 #include "churn/diloco_trainer.h"
 #include "churn/lineage_trainer.h"
@@ -31,10 +32,12 @@ int main(int argc, char **argv) {
     app.add_option("--load", options.load)->group("");
     app.add_option("--parameters", options.parameters)->group("");
     app.add_flag("--diloco", options.diloco)->group("");
+    app.add_flag("--auto-diloco", options.auto_diloco)->group("");
     app.add_flag("--serve-master", options.serve_master)->group("");
     CLI11_PARSE(app, argc, argv);
     try {
         if (!options.checkpoint.empty()) return pccl::churn::run_lineage_trainer(options);
+        if (options.auto_diloco) return pccl::churn::run_auto_trainer(options);
         if (options.diloco) return pccl::churn::run_diloco_trainer(options);
         if (!options.trainer_master.empty()) return pccl::churn::run_trainer(options);
         if (options.serve_master) return pccl::churn::serve_master(options);

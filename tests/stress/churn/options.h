@@ -21,6 +21,7 @@ struct Options {
     std::string checkpoint, load;        ///< with the first, the trainer is that of lineage_trainer.h
     std::size_t parameters = 1'100'000;  ///< of that trainer
     bool diloco = false;                 ///< the trainer is that of diloco_trainer.h
+    bool auto_diloco = false;            ///< the trainer is that of auto_trainer.h
     bool serve_master = false;           ///< this process is the separate master
 };
 
