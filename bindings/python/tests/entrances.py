@@ -12,6 +12,7 @@ import transformers
 from lightning.pytorch.callbacks import ModelCheckpoint
 
 STEPS, SAVED_AT = 31, 6
+EVALUATES_EVERY, COUNTED = 2, 1 / 64
 
 
 def rate_at(step):
@@ -41,6 +42,7 @@ class Entrance:
     before: object = staticmethod(lambda step: None)
     settings: dict = dataclasses.field(default_factory=dict)
     ends_with_one_buffer = True
+    method = {"method": pccl.torch.DiLoCo, "outer_optimizer": "auto", "sync_every": 4}
 
     def __post_init__(self):
         torch.manual_seed(self.number)
@@ -49,7 +51,7 @@ class Entrance:
         self.optimizer = torch.optim.SGD(self.net.parameters(), lr=1.0, momentum=0.5)
         self.scheduler = torch.optim.lr_scheduler.LambdaLR(self.optimizer, rate_at)
         self.loader = torch.utils.data.DataLoader(self.rows, 4, shuffle=True)
-        self.settings = {"method": pccl.torch.DiLoCo, "outer_optimizer": "auto", "sync_every": 4} | self.settings
+        self.settings = self.method | self.settings
         self.folder = self.folder / str(self.number)
         os.makedirs(self.folder, exist_ok=True)
 
@@ -88,6 +90,7 @@ class WithTrainer(Entrance):
 
     def train(self, resumes):
         trainer = self.settings.pop("method")(self.net, communicator=pccl.Communicator(self.master), **self.settings)
+        self.trainer = lambda: trainer
         if resumes:
             trainer.load_state_dict(self.load())
         with trainer:
@@ -102,6 +105,7 @@ class WithParticipant(Entrance):
     def train(self, resumes):
         parts = {"optimizer": self.optimizer, "scheduler": self.scheduler, "loader": self.loader, "total_steps": STEPS}
         peer = pccl.torch.Participant(model=self.net, master=self.master, **parts, **self.settings)
+        self.trainer = lambda: peer.method
         if resumes:
             peer.load_state_dict(self.load())
         with peer:
@@ -122,6 +126,7 @@ class WithTransformers(Entrance):
         trainer = transformers.Trainer(
             self.net, arguments, train_dataset=self.rows, optimizers=(self.optimizer, self.scheduler), callbacks=callbacks
         )
+        self.trainer = lambda: callbacks[1].participant.method
         trainer.train(resume_from_checkpoint=f"{self.folder}/checkpoint-{SAVED_AT}" if resumes else None)
 
 
@@ -143,9 +148,11 @@ class WithLightning(Entrance):
         for name, layer in self.net.named_children():
             module.add_module(name, layer)
         saving = ModelCheckpoint(self.folder, "{step}", every_n_train_steps=SAVED_AT, save_top_k=-1)
+        callback = pccl.torch.LightningCallback(master=self.master, **self.settings)
+        self.trainer = lambda: callback.participant.method
         trainer = lightning.Trainer(
             accelerator="cpu", logger=False, enable_progress_bar=False, enable_model_summary=False, max_steps=STEPS,
-            callbacks=[pccl.torch.LightningCallback(master=self.master, **self.settings), saving],
+            callbacks=[callback, saving],
         )  # fmt: skip
         trainer.fit(module, self.loader, ckpt_path=f"{self.folder}/step={SAVED_AT}.ckpt" if resumes else None)
 
@@ -172,6 +179,35 @@ class WithHook(Entrance):
         return pccl.torch.sync_training(communicator, model, self.optimizer, step, scheduler=self.scheduler)
 
 
+class WithAutoDiLoCo(Entrance):
+    """Its averages follow the clock. Evaluations tie them to the steps, so that a fault at a step falls into the run.
+
+    All peers count their steps in a parameter without a gradient, from which a test sees whether the run has lost steps.
+    """
+
+    method = {"method": pccl.torch.AutoDiLoCo}
+
+    def __post_init__(self):
+        super().__post_init__()
+        self.net.head.count = torch.nn.Parameter(torch.zeros(1))
+        self.evaluations = {}
+
+    def begin_step(self, step):
+        if step % EVALUATES_EVERY == 0 and self.rates:
+            self.trainer().synchronize()
+            self.evaluations[step] = self.count(), [one.tolist() for one in self.net.parameters()]
+        for skipped in range(max(self.rates, default=step) + 1, step):
+            self.before(skipped)
+        super().begin_step(step)
+        self.net.head.count.data += COUNTED
+
+    def run(self, resumes=False):
+        return super().run(resumes) | {"evaluations": self.evaluations, "count": self.count()}
+
+    def count(self):
+        return self.net.head.count.item() / COUNTED
+
+
 ENTRANCES = {
     "trainer": WithTrainer,
     "participant": WithParticipant,
@@ -179,3 +215,4 @@ ENTRANCES = {
     "lightning": WithLightning,
     "hook": WithHook,
 }
+ENTRANCES |= {f"auto_{name}": type(name, (WithAutoDiLoCo, kind), {}) for name, kind in ENTRANCES.items() if name != "hook"}

@@ -1,5 +1,6 @@
-"""Each fault, through each of the five ways into a run."""
+"""Each fault, through each of the five ways into a run. The entrances whose names begin with `auto_` use AutoDiLoCo."""
 
+import itertools
 import os
 import signal
 
@@ -28,6 +29,17 @@ def expect_one_model(results, founder, names):
         assert result["rates"] == pytest.approx({step: rate_at(step) for step in result["rates"]})
     if all(ENTRANCES[name].ends_with_one_buffer for name in names):
         assert all(result["buffers"] == results[0]["buffers"] for result in results)
+    if "count" in results[0]:
+        expect_steps_in_model(results)
+
+
+def expect_steps_in_model(results):
+    """An average counts the steps of its peers once, and a late peer's count again. A slow peer can skip every second step."""
+    first, second = (result["evaluations"] for result in results)
+    assert (common := first.keys() & second.keys()) and all(first[step] == second[step] for step in common)
+    counts = [(step, count) for step, (count, _) in sorted((first | second).items())] + [(STEPS, results[0]["count"])]
+    assert all(before < after for (_, before), (_, after) in itertools.pairwise(counts)), counts
+    assert all(step / 2 <= count <= 3 * step for step, count in counts), counts
 
 
 def call_newcomer(master, event):
@@ -43,14 +55,14 @@ def joins_late(number, names, master, folder, late, settings):
 
 
 STREAMING_WITH_QUORUM = {"method": pccl.torch.StreamingDiLoCo, "quorum": 1, "grace_s": 30.0}
-MIXED = [("trainer", "lightning"), ("transformers", "trainer"), ("lightning", "participant")]
+MIXED = [("trainer", "lightning"), ("transformers", "trainer"), ("lightning", "participant"), ("auto_lightning", "auto_trainer")]
 
 
 @pytest.mark.parametrize(
     ("names", "settings"),
     [((name, name), {}) for name in ENTRANCES]
     + [(names, {}) for names in MIXED]
-    + [((name, name), STREAMING_WITH_QUORUM) for name in ENTRANCES if name != "hook"],
+    + [((name, name), STREAMING_WITH_QUORUM) for name in ("trainer", "participant", "transformers", "lightning")],
     ids=lambda value: "-".join(value),
 )
 def test_newcomer_continues_the_run(master, tmp_path, names, settings):
@@ -119,10 +131,14 @@ def begins_together(number, name, master, folder, resumes):
 @every_entrance
 def test_run_ends_with_one_model_and_resumes_to_the_same(master, tmp_path, name):
     unbroken, resumed = (in_processes(2, begins_together, name, master, tmp_path, resumes) for resumes in (False, True))
-    assert [list(result["rates"]) for result in resumed] == [list(range(SAVED_AT, STEPS))] * 2
+    assert [min(result["rates"]) for result in resumed] == [SAVED_AT] * 2
     [founder] = [result for result in unbroken if result["first base"] == result["parameters"][0]]
     expect_one_model(unbroken, founder, [name])
     expect_one_model(resumed, founder, [name])
+    if "count" in founder:  # two runs of AutoDiLoCo have different plans
+        assert min(resumed[0]["evaluations"].values())[0] > founder["evaluations"][SAVED_AT - 2][0] + 1
+        return
+    assert [list(result["rates"]) for result in resumed] == [list(range(SAVED_AT, STEPS))] * 2
     assert resumed[0]["parameters"] == unbroken[0]["parameters"]
 
 
