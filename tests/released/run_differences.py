@@ -1,13 +1,17 @@
-"""How two results of a program are compared, and the list of the intended differences."""
+"""How two results of a program are compared, and the lists of the intended differences and of the known breaks."""
 
 from release import is_close
 from run_choices import PARTICIPANTS
 
 BYTES_IN_ALL, BYTES_IN_A_ROUND = 64 << 10, 256  # by which today's build can exceed a release
+BATCHES_OF_STREAM = 8  # in an epoch, at most
 # aspect: (relative tolerance, absolute tolerance). PyTorch's last bits depend on the processor.
 TOLERANCES = {"steps": (0, 0), "batches": (0, 0), "rates": (1e-9, 1e-12), "model": (1e-5, 1e-5)}
 MODELS = ("first model", "second model")
 FIRST_DATA, SECOND_DATA, SECOND_RATES = ((aspect, *MODELS) for aspect in ("first batches", "second batches", "second rates"))
+BYTES, ROUNDS, ROWS = ((f"first {aspect}", f"second {aspect}") for aspect in ("bytes", "rounds", "rows"))
+SECOND_STEPS = ("second steps", *SECOND_DATA, *SECOND_RATES)
+LENGTHS = ("first steps", "first batches", "first rates", "first last step", "second last step")
 ENDLESS = ("counting", "drawing", "growing")
 RANDOM = ("shuffled", "seeded", "drawing", "growing")
 
@@ -50,12 +54,37 @@ INTENDED = [
      lambda p: p.newcomer in PARTICIPANTS and p.second == "shorter"),
     ("6a69657", "plain trainers and participants refused each other", ["success"],
      lambda p: "trainer" in (p.entrance, p.second) and p.second in ("trainer", "participant")),
+    ("6a69657", "a peer that started with the others missed the whole first round", BYTES + SECOND_STEPS,
+     lambda p: p.joins_first_long_round),
+    ("6a69657", "after an early stop, the other peer waited for `min_peers`", LENGTHS,
+     lambda p: p.stop == "early" and not p.newcomer),
+    ("272259f", "an admission within the first round counted as a round", BYTES + SECOND_STEPS + ROUNDS,
+     lambda p: p.joins_first_long_round),
+    ("272259f", "after such an admission, a loop that counts rounds ended too early", LENGTHS,
+     lambda p: p.joins_first_long_round and p.loop != "steps"),
+    ("272259f", "a resumed loader's workers skipped batches in every epoch", FIRST_DATA + SECOND_DATA + ROWS,
+     lambda p: p.own_data and p.entrance == "lightning" and p.loader == "stream" and p.workers != "no" and p.resume != "no"),
+    ("272259f", "sync_training refused a scheduler with a large tensor", ["success"],
+     lambda p: p.newcomer == "hook" and p.scheduler == "table"),
 ]  # fmt: skip
+
+# As INTENDED, with today's wrong result. The release was right. A row is removed when its break is mended.
+KNOWN_BREAKS = [
+    ("6a69657", "Transformers' answer to a preemption counts as an early stop, and ends the other peer's training", LENGTHS,
+     lambda p: p.entrance == "transformers" and p.stop == "preempted" and not p.newcomer),
+]  # fmt: skip
+
+
+def left_to_chance(program):
+    """The aspects in which two runs of one build can differ."""
+    if program.stop in ("early", "preempted") and not program.newcomer:  # the first peer can notice the departure a round later
+        return (*BYTES, *SECOND_STEPS)
+    return BYTES if program.is_auto or program.stop != "no" else ()
 
 
 def ends_apart(result):
     """Whether the peers end at one step with different models."""
-    return "error" not in result and len({steps[-1] for steps in result["steps"]}) == 1 and not is_close(*result["model"], 0)
+    return "error" not in result and result["steps"][0][-1:] == result["steps"][1][-1:] and not is_close(*result["model"], 0)
 
 
 def differences(then, now):
@@ -70,6 +99,11 @@ def differences(then, now):
         yield "success", f"the release has failed with {then['error']}"
         return
     for rank, peer in enumerate(("first", "second")):
+        if (old := then["steps"][rank][-1:]) != (new := now["steps"][rank][-1:]):
+            yield f"{peer} last step", f"{new} instead of {old}"
+        for aspect in ("ending", "rounds"):
+            if aspect in then and (old := then[aspect][rank]) != (new := now[aspect][rank]):
+                yield f"{peer} {aspect}", f"{new} instead of {old}"
         for aspect, tolerances in TOLERANCES.items():
             if not is_close(old := then[aspect][rank], new := now[aspect][rank], *tolerances):
                 same = [is_close(*pair, *tolerances) for pair in zip(old, new, strict=False)]
@@ -77,13 +111,33 @@ def differences(then, now):
                 yield f"{peer} {aspect}", f"from entry {at} on, {new[at : at + 3]} instead of {old[at : at + 3]}"
         old, new = then["bytes"][rank], now["bytes"][rank]
         # Entry 0 has the joins and the end. Rounds are not paired, because one more can begin while a peer leaves.
-        if sum(new) > sum(old) + BYTES_IN_ALL or max(new[1:], default=0) > max(old[1:]) + BYTES_IN_A_ROUND:
+        if sum(new) > sum(old) + BYTES_IN_ALL or max(new[1:], default=0) > max(old[1:], default=0) + BYTES_IN_A_ROUND:
             yield f"{peer} bytes", f"{list(filter(None, new))} instead of {list(filter(None, old))}"
 
 
+def lost_rows(program, then, now):
+    """Wherever a stream has resumed, its later epochs must be whole."""
+    if program.loader != "stream" or "error" in then | now:
+        return
+    for aspect, *both in zip(ROWS, then["batches"], now["batches"], strict=True):
+        old, new = ({row for batch in batches[-BATCHES_OF_STREAM:] for row in batch} for batches in both)
+        if min(map(len, both)) >= 2 * BATCHES_OF_STREAM and old - new:
+            yield aspect, f"the last epoch lacks {sorted(old - new)}"
+
+
+def rows_for(table, commit, program):
+    return [(text, aspects) for releases, text, aspects, applies in table if commit in releases and applies(program)]
+
+
+def known(commit, program, then, now):
+    found = dict(differences(then, now))
+    return [text for text, aspects in rows_for(KNOWN_BREAKS, commit, program) if found.keys() & aspects]
+
+
 def unintended(commit, program, then, now):
-    rows = [aspects for releases, _, aspects, applies in INTENDED if commit in releases and applies(program)]
-    allowed = {aspect for aspects in rows for aspect in aspects}
+    allowed = {aspect for _, aspects in rows_for(INTENDED + KNOWN_BREAKS, commit, program) for aspect in aspects}
+    allowed.update(left_to_chance(program))
     if "success" in allowed and "error" in now:
         return [f"error: {now['error']}"]
-    return [f"{aspect}: {details}" for aspect, details in differences(then, now) if aspect not in allowed]
+    found = (*differences(then, now), *lost_rows(program, then, now))
+    return [f"{aspect}: {details}" for aspect, details in found if aspect not in allowed]

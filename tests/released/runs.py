@@ -1,8 +1,10 @@
 """Runs training programs with two peers, and compares their steps, batches, rates, bytes, errors and models with the releases'.
 
     build/venv/bin/python tests/released/runs.py [--all [--build-releases]] [--only WORDS]
+    build/venv/bin/python tests/released/runs.py --record COMMIT
 
-A release's runs.tar.xz has its results and its checkpoints. run_differences.py lists the intended differences.
+A release's runs*.tar.xz have its results and its checkpoints.
+run_differences.py lists the intended differences and the known breaks.
 """
 
 import argparse
@@ -12,13 +14,14 @@ import sys
 import tarfile
 
 import run_choices
-from release import HERE, Build, output_of, private_environment, releases, scratch
-from run_differences import unintended
+import seals
+from release import HERE, Build, output_of, pack, private_environment, releases, scratch, unpack
+from run_differences import known, unintended
 
 sys.path.append(str(HERE.parents[1] / "bench"))
 from against_release import build_release  # noqa: E402
 
-ARCHIVE, RESULTS = "runs.tar.xz", "results.json"
+ARCHIVE, ARCHIVES, RESULTS = "runs.tar.xz", "runs*.tar.xz", "results.json"
 
 
 def recorded_releases():
@@ -37,19 +40,25 @@ def names(seeds):
 
 
 def recorded(release):
-    with tarfile.open(release / ARCHIVE) as archive:
-        return json.load(archive.extractfile(RESULTS))
+    results = {}
+    for path in release.glob(ARCHIVES):
+        with tarfile.open(path) as archive:
+            results |= json.load(archive.extractfile(RESULTS))
+    return results
+
+
+def own_programs(commit, programs):
+    """The programs that a release runs, without the checkpoints of any other."""
+    own = [name for name in programs if run_choices.program_of(name).resume in ("no", "own")]
+    return [name for name in own if run_choices.is_for(commit, name)]
 
 
 def results_of(build_folder, programs, home):
     """Runs the programs in the new folder `home`."""
     home.mkdir()
     for release in recorded_releases():
-        with tarfile.open(release / ARCHIVE) as archive:
-            for member in archive:
-                file = home / release.name / member.name
-                file.parent.mkdir(parents=True, exist_ok=True)
-                file.write_bytes(archive.extractfile(member).read())
+        for path in release.glob(ARCHIVES):
+            unpack(path, home / release.name)
     environment = dict(os.environ, PYTHONPATH=str(build_folder / "python"))
     log = output_of(sys.executable, "-B", HERE / "run_pairs.py", home, *programs, env=environment, timeout=None)
     (home / "log").write_text(log)
@@ -57,21 +66,25 @@ def results_of(build_folder, programs, home):
 
 
 def record(build, release):
+    """Adds an archive with the programs that the release has no results of."""
+    results, number = recorded(release), len(list(release.glob(ARCHIVES))) + 1
+    if not (programs := [name for name in own_programs(release.name, names(run_choices.SEEDS)) if name not in results]):
+        return
     with scratch() as folder:
-        results_of(build.folder, names(run_choices.SEEDS), home := folder / "runs")
-        with tarfile.open(release / ARCHIVE, "w:xz") as archive:
-            archive.add(home / RESULTS, RESULTS)
-            for file in sorted(home.glob("own/**/*")):
-                if file.is_file() and file.name != "training_args.bin":  # a pickle that resuming does not read
-                    archive.add(file, file.relative_to(home / "own"))
+        results_of(build.folder, programs, home := folder / "runs")
+        (home / "own").mkdir(exist_ok=True)
+        (home / RESULTS).rename(home / "own" / RESULTS)
+        for file in list(home.glob("own/**/training_args.bin")):  # a pickle that resuming does not read
+            file.unlink()
+        pack(home / "own", release / (ARCHIVE if number == 1 else f"runs-{number}.tar.xz"))
 
 
-def compare(commit, then, now):
+def compare(commit, then, now, kind=unintended):
     """Yields a sentence for each break. A checkpoint of a release must continue as it does with that release."""
     for name, result in now.items():
         own = name.replace(f"resume={commit}", "resume=own")
         if own in then and run_choices.program_of(own).resume in ("no", "own"):
-            yield from (f"{name}: {text}" for text in unintended(commit, run_choices.program_of(name), then[own], result))
+            yield from (f"{name}: {text}" for text in kind(commit, run_choices.program_of(name), then[own], result))
 
 
 def breaks(build, release):
@@ -82,7 +95,7 @@ def breaks(build, release):
 
 
 def all_breaks(build, programs, builds_releases=False, log=None):
-    """As `breaks`, with one run of today's build for all releases."""
+    """As `breaks`, with one run of today's build for all releases. It prints the known breaks."""
     with scratch() as folder:
         now = results_of(build.folder, programs, folder / "today")
         if log:
@@ -90,8 +103,10 @@ def all_breaks(build, programs, builds_releases=False, log=None):
         for release in recorded_releases():
             then = recorded(release)
             if builds_releases:
-                own = [name for name in programs if run_choices.program_of(name).resume in ("no", "own")]
+                own = own_programs(release.name, programs)
                 then = results_of(build_release(release.name, build.folder), own, folder / release.name)
+            for sentence in compare(release.name, then, now, known):
+                print(f"known break of {release.name}: {sentence}")
             yield from (f"{release.name}: {sentence}" for sentence in compare(release.name, then, now))
 
 
@@ -101,7 +116,15 @@ def main():
     parser.add_argument("--only", default="", metavar="WORDS", help="the programs whose names have all these words")
     parser.add_argument("--build-releases", action="store_true", help="build and run the releases, instead of reading results")
     parser.add_argument("--log", action="store_true", help="print the output of today's peers")
+    commits = [release.name for release in recorded_releases()]
+    parser.add_argument("--record", choices=commits, help="build this release, and record the programs that it has no results of")
     options = parser.parse_args()
+    if options.record:
+        folder = build_release(options.record, Build.from_environment().folder)
+        with private_environment():
+            record(Build(folder.parent, folder), HERE / options.record)
+        seals.seal_new_files(HERE)
+        return 0
     programs = names(run_choices.SEEDS if options.all else run_choices.SEEDS_IN_SAMPLE)
     if not (programs := [name for name in programs if set(options.only.split()) <= set(name.split())]):
         parser.error(f"no program has the words '{options.only}'. Try --all, or see run_choices.py")

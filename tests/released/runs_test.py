@@ -8,7 +8,7 @@ import runs
 from guard_case import BUILD, GuardCase
 from release import HERE
 
-THIRD, FOURTH = (runs.recorded(HERE / commit) for commit in ("c5ed40f", "6a69657"))
+THIRD, FOURTH, FIFTH = (runs.recorded(HERE / commit) for commit in ("c5ed40f", "6a69657", "272259f"))
 SAMPLE = runs.names(run_choices.SEEDS_IN_SAMPLE)
 
 
@@ -36,6 +36,21 @@ class CanFail(GuardCase):
         }
         self.assertEqual(expected - {tuple(sentence.split(": ")[:2]) for sentence in found}, set())
 
+    def test_sample_finds_the_breaks_of_272259f(self):
+        sample = {name: FIFTH[name] for name in SAMPLE if name in FIFTH}
+        expected = {
+            ("entrance=trainer second=newcomer rounds=long loop=nested", "first rounds"),
+            ("entrance=trainer second=newcomer rounds=long loop=nested", "second last step"),
+            ("entrance=lightning loader=stream vary_data=no resume=own workers=one", "first rows"),
+            ("entrance=hook scheduler=table second=newcomer", "error"),
+        }
+        self.assertLessEqual(expected, {tuple(sentence.split(": ")[:2]) for sentence in runs.compare("6a69657", FOURTH, sample)})
+        self.assert_finds(runs.compare("6a69657", FOURTH, sample, run_differences.known), "entrance=transformers stop=preempted")
+
+    def test_other_ending_is_found(self):
+        now = {"second=newcomer stop=exception": FIFTH["second=newcomer stop=exit"]}
+        self.assert_finds(runs.compare("272259f", FIFTH, now), "second ending")
+
     def test_corrected_refusal_cannot_return(self):
         self.assert_finds(runs.compare("6a69657", FOURTH, {"second=shorter": FOURTH["second=shorter"]}), "error: ValueError")
 
@@ -47,7 +62,7 @@ class CanFail(GuardCase):
         programs = [run_choices.program_of(name) for name in runs.names(run_choices.SEEDS)]
         for choice, values in run_choices.CHOICES.items():
             self.assertLessEqual(set(values), {getattr(program, choice) for program in programs})
-        for _, wrong_result, _, applies in run_differences.INTENDED:
+        for _, wrong_result, _, applies in run_differences.INTENDED + run_differences.KNOWN_BREAKS:
             self.assertTrue(any(map(applies, programs)), wrong_result)
 
 
