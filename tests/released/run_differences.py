@@ -56,6 +56,8 @@ INTENDED = [
      lambda p: "trainer" in (p.entrance, p.second) and p.second in ("trainer", "participant")),
     ("6a69657", "a peer that started with the others missed the whole first round", BYTES + SECOND_STEPS,
      lambda p: p.joins_first_long_round),
+    ("6a69657", "such a peer missed that round; now its nested loops pass the end, and `finish` discards those steps",
+     ["second last step"], lambda p: p.joins_first_long_round and p.loop == "nested"),
     ("6a69657", "after an early stop, the other peer waited for `min_peers`", LENGTHS,
      lambda p: p.stop == "early" and not p.newcomer),
     ("272259f", "an admission within the first round counted as a round", BYTES + SECOND_STEPS + ROUNDS,
@@ -139,5 +141,7 @@ def unintended(commit, program, then, now):
     allowed.update(left_to_chance(program))
     if "success" in allowed and "error" in now:
         return [f"error: {now['error']}"]
-    found = (*differences(then, now), *lost_rows(program, then, now))
+    found = [*differences(then, now), *lost_rows(program, then, now)]
+    if program.loop == "nested" and "error" not in now and not is_close(*now["model"], 0):
+        found.append(("end", f"the peers have different models after the same rounds: {now['model']}"))
     return [f"{aspect}: {details}" for aspect, details in found if aspect not in allowed]

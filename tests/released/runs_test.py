@@ -40,12 +40,17 @@ class CanFail(GuardCase):
         sample = {name: FIFTH[name] for name in SAMPLE if name in FIFTH}
         expected = {
             ("entrance=trainer second=newcomer rounds=long loop=nested", "first rounds"),
-            ("entrance=trainer second=newcomer rounds=long loop=nested", "second last step"),
+            ("entrance=trainer second=newcomer rounds=long loop=nested", "second rounds"),
             ("entrance=lightning loader=stream vary_data=no resume=own workers=one", "first rows"),
             ("entrance=hook scheduler=table second=newcomer", "error"),
         }
         self.assertLessEqual(expected, {tuple(sentence.split(": ")[:2]) for sentence in runs.compare("6a69657", FOURTH, sample)})
         self.assert_finds(runs.compare("6a69657", FOURTH, sample, run_differences.known), "entrance=transformers stop=preempted")
+
+    def test_nested_loops_must_end_with_one_model(self):
+        name = "second=newcomer rounds=long loop=nested"
+        apart = FIFTH[name] | {"model": [FIFTH[name]["model"][0], FOURTH[name]["model"][1]]}
+        self.assert_finds(runs.compare("272259f", FIFTH, {name: apart}), "different models after the same rounds")
 
     def test_other_ending_is_found(self):
         now = {"second=newcomer stop=exception": FIFTH["second=newcomer stop=exit"]}
