@@ -2,6 +2,7 @@
 
 #include "base/trainer_tags.h"
 #include "sim/trainers/fetch.h"
+#include "sim/trainers/quantized_sum.h"
 #include "unit/train_streamed.h"
 
 #include <algorithm>
@@ -52,7 +53,22 @@ bool is_average(const CollectiveOp &reduce) {
            reduce.kind != CollectiveOp::Kind::all_gather;
 }
 
+/// The bytes that each of these members sends.
+std::size_t bytes_on_wire(const CollectiveOp &reduce, std::size_t members) {
+    const op::Quantization how = quantization_of(reduce);
+    const std::size_t count = reduce.descriptor.count, phases = reduce.kind == CollectiveOp::Kind::all_reduce ? 2 : 1;
+    const std::size_t bytes =
+        how.algorithm == op::Quant::none ? count * element_size(reduce) : kernel::packed_bytes(how, op::Type::f32, count);
+    return members < 2 ? 0 : phases * bytes * (members - 1) / members;
+}
+
+std::span<const float> floats_of(const void *data, std::size_t count) { return {static_cast<const float *>(data), count}; }
+
 }  // namespace
+
+void SimulatedCollectives::transmit(std::size_t bytes) {
+    if (const Duration time = process_.uplink().send(simulation_.now(), bytes); time != Duration(0)) process_.spend(time);
+}
 
 Status SimulatedCollectives::are_peers_pending(bool &pending) {
     const auto done = process_.call(CallKind::ask);
@@ -70,6 +86,7 @@ Status SimulatedCollectives::synchronize(pcclSharedState_t &state, pcclSharedSta
         const std::size_t bytes = tensor.count * train::size_of(tensor.datatype);
         modelled.tensors.push_back(name_of_content(tensor, bytes));
         simulation_.contents_[modelled.tensors.back()] = bytes_of(tensor.data, bytes);
+        simulation_.values_digest_ = mix(simulation_.values_digest_, modelled.tensors.back());
         if (tensor.allow_content_inequality) modelled.also_free.insert(i);
     }
     const auto offered = modelled.tensors;
@@ -99,6 +116,11 @@ Status SimulatedCollectives::synchronize(pcclSharedState_t &state, pcclSharedSta
         info.rx_bytes += content.size();
         process_.synchronized_bytes += content.size();
     }
+    for (const pcclTensorInfo_t &tensor : std::span(state.infos, state.count)) {
+        if (process_.observer && std::string_view(tensor.name) == "pccl.outer_parameters")
+            process_.observer->on_synchronized(floats_of(tensor.data, tensor.count), trainer.claim.standing == Standing::member);
+    }
+    transmit(info.rx_bytes);  // the receiver's link has its rate in both directions
     return {};
 }
 
@@ -110,13 +132,26 @@ Status SimulatedCollectives::shard(std::size_t count, pcclShard_t &shard) {
 
 Status SimulatedCollectives::launch(const CollectiveOp &launched) {
     process_.spend(simulation_.cluster_.rng().between(Duration(0), simulation_.stop_));
+    if (launched.with_options) transmit(bytes_on_wire(launched, world()));
     if (process_.dead()) return TrainerSimulation::gone();
     auto pending = std::make_shared<Pending>();
     const CollectiveOp &reduce = pending->reduce = train::with_whole_input(launched, pending->streamed);
     check_repeated(reduce);
     launched_[reduce.descriptor.tag].push_back(pending);
-    simulation_.giving_ = {bytes_of(reduce.send, bytes_given(reduce)), reduce.kind, reduce.shard ? *reduce.shard : pcclShard_t{},
-                           reduce.descriptor.count, reduce.sparse ? *reduce.sparse : pcclSparseDescriptor_t{}};
+    simulation_.giving_ = {bytes_of(reduce.send, bytes_given(reduce)),
+                           reduce.kind,
+                           reduce.shard ? *reduce.shard : pcclShard_t{},
+                           reduce.descriptor.count,
+                           reduce.sparse ? *reduce.sparse : pcclSparseDescriptor_t{},
+                           quantization_of(reduce)};
+    if (const std::uint64_t tag = reduce.descriptor.tag; tag >= trainer_tags::kRounds) {
+        const std::string_view input(static_cast<const char *>(reduce.send), bytes_given(reduce));
+        simulation_.values_digest_ = mix(simulation_.values_digest_, std::hash<std::string_view>{}(input));
+        if (process_.observer && reduce.with_options) {
+            process_.observer->on_contribution((tag - trainer_tags::kRounds) / trainer_tags::kPerAverage,
+                                               floats_of(reduce.send, reduce.descriptor.count));
+        }
+    }
     process_.begin(CallKind::reduce, pending, wire::Strategy::enforce_popular, Tag{reduce.descriptor.tag},
                    mix(static_cast<std::uint64_t>(reduce.kind), mix(reduce.descriptor.count, element_size(reduce))));
     return {};
@@ -131,6 +166,7 @@ Status SimulatedCollectives::await(std::uint64_t tag, train::ReduceReport &repor
     check_kept(*pending);
     if (done.code == pcclTooFewPeers) {  // no buffer was changed, and no member is left for a repetition
         to_repeat_.clear();
+        if (process_.observer && tag >= trainer_tags::kRounds) process_.observer->on_alone();
         return TrainerSimulation::status_of(done);
     }
     to_repeat_.erase(tag);
@@ -141,6 +177,8 @@ Status SimulatedCollectives::await(std::uint64_t tag, train::ReduceReport &repor
     }
     const auto result = simulation_.result(done.call, pending->reduce.descriptor);
     std::ranges::copy(result, static_cast<std::byte *>(pending->reduce.recv));
+    if (process_.observer && pending->reduce.with_options)
+        process_.observer->on_sum(floats_of(result.data(), pending->reduce.descriptor.count));
     // A sharded step ends without its reduce-scatter if the summary counts no contribution.
     const bool is_summary = tag >= trainer_tags::kRounds && tag % trainer_tags::kPerAverage == trainer_tags::kSummary;
     if (is_summary && *static_cast<const double *>(pending->reduce.recv) == 0.0)

@@ -69,6 +69,7 @@ private:
         std::vector<float> streamed;  ///< holds the input if it is streamed
     };
 
+    void transmit(std::size_t bytes);
     void check_kept(const Pending &pending);
     void check_repeated(const train::CollectiveOp &reduce);
     void spoil(const Pending &pending);

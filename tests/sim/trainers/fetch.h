@@ -52,6 +52,7 @@ public:
         if (is_large)
             idle_at_ = std::max(idle_at_, now) +
                        Duration(static_cast<Duration::rep>(1e6 * static_cast<double>(content.size()) / bytes_per_s_));
+        if (is_large) idle_at_ = std::max(idle_at_, now + process_.uplink().send(now, content.size()));
         simulation_.cluster_.at_node(process_.node_, is_large ? idle_at_ - now : Duration(0),
                                      [this, to, content] { send(to, &SimulatedFetch::answers_, content); });
     }

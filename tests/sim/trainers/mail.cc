@@ -51,7 +51,16 @@ void Mail::begin(const Outgoing &message) {
     if (is_new && cluster_.data().up(node_, to)) entry->second.state.link_up();
     message.post->number = entry->second.state.add();
     entry->second.posts.push_back(message);
+    if (entry->second.posts.size() == 1) request_link(to);
     send_next(to);
+}
+
+/// A large group has only the links that its members ask for.
+void Mail::request_link(PeerId to) {
+    const auto found = destinations_.find(to);
+    if (members_.size() <= protocol::kMostMeshed || found == destinations_.end() || found->second.posts.empty()) return;
+    cluster_.step(node_, protocol::NeedLink{to});
+    cluster_.at_node(node_, std::chrono::seconds(1), [this, to] { request_link(to); });
 }
 
 void Mail::withdraw(const peer::PostPtr &post) {
@@ -62,6 +71,15 @@ void Mail::withdraw(const peer::PostPtr &post) {
 }
 
 void Mail::send(PeerId to, Frame frame) {
+    const std::size_t bytes = frame.content ? frame.content->size() / (frame.kind == Kind::part ? kParts : 1) : 0;
+    const Duration queued = uplink.send(cluster_.queue().now(), bytes);
+    if (queued == Duration(0)) return transmit(to, std::move(frame));
+    cluster_.at_node(node_, queued, [this, to, frame, link = broken_links_[to]] {
+        if (link == broken_links_[to]) transmit(to, frame);
+    });
+}
+
+void Mail::transmit(PeerId to, Frame frame) {
     if (!cluster_.data().up(node_, to)) return;
     Mail &receiver = mail_of_(*cluster_.owner(to));
     cluster_.data().send(node_, to,
@@ -266,6 +284,7 @@ void Mail::on_link(PeerId other, bool up) {
 }
 
 void Mail::link_down(PeerId other) {
+    ++broken_links_[other];
     if (const auto found = destinations_.find(other); found != destinations_.end()) {
         found->second.transfer = 0;
         if (const auto over = found->second.state.link_down())

@@ -18,6 +18,7 @@
 #include "peer/transfer/post_office.h"
 #include "protocol/post.h"
 #include "sim/cluster.h"
+#include "sim/trainers/uplink.h"
 #include "wire/limits.h"
 
 namespace pccl::sim {
@@ -43,6 +44,7 @@ public:
 
     /// Larger messages are sent after a grant of room.
     std::size_t inline_bytes = wire::kMaxInlineMessage;
+    Uplink uplink;
 
     // ---- callers
     peer::PostPtr post(PeerId to, Tag tag, const std::byte *data, std::size_t bytes, std::optional<Time> deadline);
@@ -86,6 +88,8 @@ private:
     };
 
     void send(PeerId to, Frame frame);
+    void transmit(PeerId to, Frame frame);
+    void request_link(PeerId to);
     void receive(PeerId from, const Frame &frame);
     void send_next(PeerId to);
     void send_part(PeerId to, std::uint64_t transfer, std::size_t part);
@@ -120,7 +124,8 @@ private:
     wire::Neighbours neighbours_;
     std::map<PeerId, Destination> destinations_;
     std::map<PeerId, Source> sources_;
-    std::deque<PeerId> waiting_;  ///< peers whose offers wait for room
+    std::deque<PeerId> waiting_;                    ///< peers whose offers wait for room
+    std::map<PeerId, std::uint64_t> broken_links_;  ///< by peer; a queued frame is lost with its link
     std::uint64_t transfers_ = 0;
 };
 

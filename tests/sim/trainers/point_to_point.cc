@@ -102,7 +102,7 @@ Status SimulatedPointToPoint::receive(std::uint64_t tag, void *buffer, std::size
     mail.room_made();
     std::copy_n(message.data.get(), message.bytes, static_cast<std::byte *>(buffer));
     const PeerId me = process_.node_.peer->id();
-    const auto record = std::ranges::find_if(simulation_.records_, [&](const PostRecord &l) {
+    const auto record = std::find_if(simulation_.records_.rbegin(), simulation_.records_.rend(), [&](const PostRecord &l) {
         return l.sender == message.from && l.post->to == me && l.post->number == message.number;
     });
     ++record->received;

@@ -2,12 +2,16 @@
 
 #include <algorithm>
 #include <cstdlib>
+#include <fstream>
 #include <string_view>
+
+#include <gtest/gtest.h>
 
 #include "peer/ops/shard.h"
 #include "sim/data_plane.h"
 #include "sim/trainers/collectives.h"
 #include "sim/trainers/fetch.h"
+#include "sim/trainers/quantized_sum.h"
 
 namespace pccl::sim {
 
@@ -58,6 +62,11 @@ protocol::Complete TrainerSimulation::Process::call(CallKind kind, wire::Strateg
 }
 
 TrainerSimulation::~TrainerSimulation() {
+    if (const char *const path = std::getenv("PCCL_SIM_DIGESTS")) {
+        const testing::TestInfo &test = *testing::UnitTest::GetInstance()->current_test_info();
+        std::ofstream(path, std::ios::app) << test.test_suite_name() << '.' << test.name() << ' ' << messages_ << ' ' << std::hex
+                                           << digest_ << ' ' << values_digest_ << '\n';
+    }
     for (const auto &process : processes_) {
         kill(*process);
         for (const auto &thread : process->threads_)
@@ -76,6 +85,7 @@ TrainerSimulation::Process &TrainerSimulation::add(Duration at, std::function<vo
 
 TrainerSimulation::Thread &TrainerSimulation::start(Process &process, Duration after, std::function<void()> act) {
     Thread &started = *process.threads_.emplace_back(std::make_unique<Thread>());
+    started.process = &process;
     started.thread = std::thread([this, &started, act = std::move(act)] {
         {
             std::unique_lock lock(mutex_);
@@ -225,7 +235,8 @@ train::Bytes TrainerSimulation::result(CallId call, const pcclReduceDescriptor_t
         const auto *const first = reinterpret_cast<const std::byte *>(merged.data());
         return {first, first + merged.size() * sizeof(float)};
     }
-    const auto whole = train::reduced(sends, what);
+    const bool rounds = quantizes && mine.quantization.algorithm != op::Quant::none;
+    const auto whole = rounds ? quantized_sum(sends, what, mine.quantization) : train::reduced(sends, what);
     if (mine.kind == train::CollectiveOp::Kind::all_reduce) return whole;
     const auto first = whole.begin() + static_cast<std::ptrdiff_t>(mine.shard.first * size);
     return {first, first + static_cast<std::ptrdiff_t>(mine.shard.elements * size)};

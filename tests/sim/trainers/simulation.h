@@ -13,10 +13,12 @@
 #include <map>
 #include <memory>
 #include <mutex>
+#include <span>
 #include <string>
 #include <thread>
 #include <vector>
 
+#include "op/quantization.h"
 #include "sim/cluster.h"
 #include "sim/trainers/mail.h"
 #include "train/run/collectives.h"
@@ -49,12 +51,16 @@ public:
         : cluster_(seed, network, {.refuse_slow_newcomers = refuses_slow, .journal = true, .links = {}}), stop_(stop) {
         cluster_.watch(*this);
     }
-    /// All peers are lost, so that their threads end.
+    /// All peers are lost, so that their threads end. If PCCL_SIM_DIGESTS names a file, it gets a line with the run's digests.
     ~TrainerSimulation() override;
 
     class Process;
     /// On the large path, the size from which a state is large. A piece has a sixteenth of it.
     std::size_t large_bytes = 64;
+    /// Whether quantized averages are rounded (quantized_sum.h). Otherwise they are exact.
+    bool quantizes = false;
+    /// The peer whose thread runs; or NULL.
+    Process *running() const { return turn_ ? turn_->process : nullptr; }
     /// Adds a peer. `act` runs in its thread, from time `at` on.
     Process &add(Duration at, std::function<void(Process &)> act, GroupId group = {}, Island island = {});
     /// The peer's process ends abruptly: all its calls fail.
@@ -95,6 +101,7 @@ private:
     /// A thread that runs only while it has the turn.
     struct Thread {
         std::thread thread;
+        Process *process = nullptr;
         std::condition_variable has_turn;
         bool waits = true, ended = false;
     };
@@ -116,6 +123,7 @@ private:
         pcclShard_t shard{};
         std::size_t count = 0;  ///< number of elements in the whole buffer
         pcclSparseDescriptor_t sparse{};
+        op::Quantization quantization{};
     };
 
     Thread &start(Process &process, Duration after, std::function<void()> act);
@@ -158,6 +166,7 @@ private:
     std::condition_variable given_back_;
     Thread *turn_ = nullptr;  ///< the thread with the turn; nullptr: the simulation has it
     std::uint64_t messages_ = 0, digest_ = 0;
+    std::uint64_t values_digest_ = 0;  ///< of the inputs of averages, and of the offered states
     std::string misuse_;
     std::map<std::size_t, std::vector<PeerId>> rings_;  ///< by node
     using GroupOp = std::pair<GroupId, OpId>;
@@ -190,6 +199,22 @@ public:
     /// Messages larger than this are sent after a grant of room.
     void set_inline_bytes(std::size_t bytes) { mail_.inline_bytes = bytes; }
 
+    Uplink &uplink() { return mail_.uplink; }
+
+    /// Observes the values that leave and reach the peer's trainer.
+    class ValueObserver {
+    public:
+        virtual ~ValueObserver() = default;
+        /// An attempt to average a fragment begins.
+        virtual void on_contribution(std::size_t fragment, std::span<const float> values) = 0;
+        /// That attempt has succeeded. The trainer can still repeat it.
+        virtual void on_sum(std::span<const float> values) = 0;
+        /// That attempt has found no other member, so the contribution is the sum.
+        virtual void on_alone() = 0;
+        /// The members have agreed on these outer parameters.
+        virtual void on_synchronized(std::span<const float> outer, bool was_member) = 0;
+    };
+    ValueObserver *observer = nullptr;
     std::shared_ptr<SimulatedFetch> fetch;  ///< null, or set at all peers before they start
     std::size_t synchronized_bytes = 0;     ///< received in synchronizations
     bool has_notice = false;                ///< it is asked to leave the run
