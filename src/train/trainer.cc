@@ -205,7 +205,7 @@ std::string Trainer::not_finite_in_state() const {
 }
 
 Status Trainer::enter() {
-    const Stopwatch blocked(status_.blocked_s);
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     show_phase(TrainingReport::Phase::joining);
     const std::string unusable = not_finite_in_state();
     PCCL_TRY(arithmetic_->wait());

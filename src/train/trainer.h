@@ -37,17 +37,20 @@
 
 namespace pccl::train {
 
-/// Adds the time between its construction and its destruction to `total`, in seconds.
+/// Adds the time between its construction and its destruction to `total`, in seconds. A stopwatch within another adds nothing
+/// more.
 class Stopwatch {
 public:
-    explicit Stopwatch(double &total) : total_(total) {}
-    ~Stopwatch() { total_ += std::chrono::duration<double>(std::chrono::steady_clock::now() - start_).count(); }
+    Stopwatch(Clock &clock, double &total) : clock_(clock), total_(total), before_(total), start_(clock.now()) {}
+    ~Stopwatch() { total_ = before_ + std::chrono::duration<double>(clock_.now() - start_).count(); }
     Stopwatch(const Stopwatch &) = delete;
     Stopwatch &operator=(const Stopwatch &) = delete;
 
 private:
+    Clock &clock_;
     double &total_;
-    std::chrono::steady_clock::time_point start_ = std::chrono::steady_clock::now();
+    const double before_;
+    const Clock::Time start_;
 };
 
 class Trainer : JoinHooks {

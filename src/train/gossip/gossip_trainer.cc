@@ -113,7 +113,7 @@ Status GossipTrainer::round() {
     final_.answer(state_.counters.inner_steps);
     PCCL_TRY(capture(false));
     {
-        const Stopwatch blocked(status_.blocked_s);
+        const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
         await_posts(config_.merge == pcclMergeSynchronous ? PCCL_FOREVER : 0);
     }
     // A failure here means that this peer is out of the run, which boundary() detects.
@@ -122,7 +122,7 @@ Status GossipTrainer::round() {
     unsettled_ |= neighbours_epoch_ != epoch;
     push();
     {
-        const Stopwatch blocked(status_.blocked_s);
+        const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
         collect();
     }
     if (interrupted_) return interruption();
@@ -467,7 +467,7 @@ void GossipTrainer::merge() {
 
 Status GossipTrainer::boundary() {
     status_.push_weight = pushes_sums() ? push_weight_ : 0.0;
-    const Stopwatch blocked(status_.blocked_s);
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     bool wait = false;
     PCCL_TRY(membership_->newcomers_wait(wait));
     set_world_size(collectives_->world());
@@ -524,7 +524,7 @@ void GossipTrainer::abandon() {
 }
 
 Status GossipTrainer::conclude() {
-    const Stopwatch blocked(status_.blocked_s);
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     final_.await_posts();
     PCCL_TRY(capture(true));
     concluded_ = true;
@@ -538,7 +538,7 @@ Status GossipTrainer::conclude() {
 }
 
 Status GossipTrainer::conclude_with_last_round() {
-    const Stopwatch blocked(status_.blocked_s);
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     PCCL_TRY(capture(true));
     concluded_ = true;
     not_finite_ = 0;

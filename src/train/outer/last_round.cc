@@ -49,7 +49,7 @@ Status OuterTrainer::make_last_rounds() {
 /// Members that continue can admit newcomers here, which needs this peer. If all members end, newcomers keep waiting.
 Status OuterTrainer::between_last_rounds() {
     if (!flights_.empty()) {
-        const Stopwatch blocked(status_.blocked_s);
+        const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
         participation_.set_others_continue(averager_->await_arrival().back().continues);
     }
     bool continues = participation_.others_continue();

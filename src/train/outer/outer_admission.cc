@@ -127,15 +127,13 @@ Status OuterTrainer::agree_to_admit(bool &admits) {
 
 Status OuterTrainer::admit_before_launch() {
     if (!admission_.admits_before_launch()) return {};
-    const Stopwatch blocked(status_.blocked_s);
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     bool admits = false;
     PCCL_TRY(membership_->newcomers_wait(admits));
     if (!admits) admission_.nobody_waits();
     if (admits) PCCL_TRY(agree_to_admit(admits));
     if (!admits) return {};
-    const double blocked_before = status_.blocked_s;
     PCCL_TRY(drain());
-    status_.blocked_s = blocked_before;  // `blocked` counts this time
     const StateSource::Pause pause(source_.get());
     bool grown = false;
     PCCL_TRY(membership_->admit(grown));

@@ -7,7 +7,7 @@ namespace pccl::train {
 
 /// Admits newcomers, thaws parameters and repairs states. All members do this at the same point of the run.
 Status OuterTrainer::boundary(bool wait) {
-    const Stopwatch blocked(status_.blocked_s);
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     if (!wait && !admission_.admits_before_launch()) PCCL_TRY(membership_->newcomers_wait(wait));
     Regrouping needs{.admits = wait};
     PCCL_TRY(add_needs(needs));

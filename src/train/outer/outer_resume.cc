@@ -118,7 +118,7 @@ Status OuterTrainer::keep(OwnState &own) {
 
 /// Waits for the averages in flight, and leaves them to be applied at their steps.
 Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
-    const Stopwatch blocked(status_.blocked_s);
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     const bool was_interrupted = interrupted_;
     const std::deque<Average> &averages = averager_->await_arrival();
     if (interrupted_ && !was_interrupted) return interruption();

@@ -268,7 +268,7 @@ void OuterTrainer::claim_average(std::size_t index) {
 Status OuterTrainer::resynchronize() {
     const StateSource::Pause pause(source_.get());
     PCCL_TRY(arithmetic_->wait());
-    const Stopwatch blocked(status_.blocked_s);
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     const bool receives = admission_.state() == Admission::State::receives_again;
     if (receives) membership_->changed();  // the members' revision increased as well
     SyncResult result;
@@ -401,7 +401,7 @@ void OuterTrainer::forget_round() {
 Status OuterTrainer::collect(bool &has_average) {
     Average average;
     {
-        const Stopwatch blocked(status_.blocked_s);
+        const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
         average = averager_->wait();
     }
     const Fragment &fragment = layout_.fragments[flights_.front().fragment];
@@ -557,7 +557,7 @@ void OuterTrainer::abandon() {
 
 Status OuterTrainer::conclude() {
     if (method_.is_local()) return {};
-    const Stopwatch blocked(status_.blocked_s);
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     if (attendance_) attendance_->end();
     if (turns_ && !flights_.empty()) announce_turn();
     on_quorum(false);

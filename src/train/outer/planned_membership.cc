@@ -11,7 +11,7 @@ namespace pccl::train {
 Status OuterTrainer::admit_between_turns(bool &synchronized) {
     Turns &t = *turns_;
     if (t.plan.turns < t.admits_from) return {};
-    const Stopwatch blocked(status_.blocked_s);
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     Regrouping needs;
     PCCL_TRY(membership_->newcomers_wait(needs.admits));
     PCCL_TRY(add_needs(needs));

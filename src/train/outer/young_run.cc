@@ -44,7 +44,7 @@ Status OuterTrainer::serve_newcomers() {
 Status OuterTrainer::admit_within_round(bool averages, bool continues) {
     bool wait = false;
     {
-        const Stopwatch blocked(status_.blocked_s);
+        const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
         PCCL_TRY(membership_->newcomers_wait(wait));
     }
     if (!wait) return {};
