@@ -9,6 +9,7 @@
 
 #include "sim/trainers/fetch.h"
 #include "sim/trainers/fixture.h"
+#include "train/plan/planner.h"
 #include "train/trainer.h"
 
 namespace pccl::sim::catch_up {
@@ -120,6 +121,7 @@ protected:
         GetParam().configure(config);
         return config;
     }
+    static std::size_t counter_bytes() { return kCounterBytes + (is_adaptive(settings()) ? sizeof(train::Plan) : 0); }
 };
 
 TEST_P(CatchUp, OnlyTheCountersAreSentAtTheAdmission) {
@@ -128,7 +130,7 @@ TEST_P(CatchUp, OnlyTheCountersAreSentAtTheAdmission) {
         scene.run();
         scene.expect_equal_survivors();
         const Program &newcomer = scene.programs[2];
-        EXPECT_EQ(scene.processes[2]->synchronized_bytes, kCounterBytes);
+        EXPECT_EQ(scene.processes[2]->synchronized_bytes, counter_bytes());
         EXPECT_GT(newcomer.joined, kArrival + 2 * kEvery * kStep) << "the transfer should take several rounds";
         EXPECT_LT(newcomer.at_join.inner_steps, 48U);
         EXPECT_EQ(newcomer.status.contributors, 3U);
@@ -148,7 +150,7 @@ TEST_P(CatchUp, SeveralNewcomersStallNobody) {
     scene.run();
     scene.expect_equal_survivors();
     for (std::size_t i = 2; i < 5; ++i)
-        EXPECT_EQ(scene.processes[i]->synchronized_bytes, kCounterBytes) << "peer " << i;
+        EXPECT_EQ(scene.processes[i]->synchronized_bytes, counter_bytes()) << "peer " << i;
 }
 
 TEST_P(CatchUp, SurvivorsEndWithTheSameBits) {
@@ -175,7 +177,7 @@ INSTANTIATE_TEST_SUITE_P(
                     Case{"Sparse", pcclMethodSparse}, Case{"Auto", pcclMethodDiLoCo, pcclNewcomersDrain, automatic},
                     Case{"AsyncAuto", pcclMethodAsyncDiLoCo, pcclNewcomersDrain, automatic},
                     Case{"StreamingAuto", pcclMethodStreamingDiLoCo, pcclNewcomersDrain, automatic},
-                    Case{"SparseAuto", pcclMethodSparse, pcclNewcomersDrain, automatic},
+                    Case{"SparseAuto", pcclMethodSparse, pcclNewcomersDrain, automatic}, Case{"AutoDiLoCo", pcclMethodAutoDiLoCo},
                     Case{"Weighted", pcclMethodDiLoCo, pcclNewcomersDrain, [](pcclTrainerConfig_t &c) { c.weighted = true; }},
                     Case{"Sharded", pcclMethodAsyncDiLoCo, pcclNewcomersDrain, [](pcclTrainerConfig_t &c) { c.sharded = true; }},
                     Case{"Quorum", pcclMethodDiLoCo, pcclNewcomersDrain, [](pcclTrainerConfig_t &c) { c.quorum = 2; }}),

@@ -10,7 +10,7 @@
 
 #include <gtest/gtest.h>
 
-#include "train/config.h"
+#include "sim/trainers/fixture.h"
 
 namespace pccl::sim {
 
@@ -20,7 +20,7 @@ public:
     DrawnSettings(pcclMethod_t method, std::uint64_t seed) : random_(seed) {
         train::set_defaults(config, method);
         pcclReduceOptionsInit(&reduce_);
-        if (!train::traits_of(config).is_planned()) config.sync_every = 4;
+        if (!is_adaptive(config)) config.sync_every = 4;
         if (method == pcclMethodStreamingDiLoCo) {
             config.fragments = 2;
             config.overlap_steps = 1;

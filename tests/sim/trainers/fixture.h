@@ -28,6 +28,9 @@ inline void automatic_and_sharded(pcclTrainerConfig_t &config) {
     config.sharded = true;
 }
 
+/// The method chooses its rounds itself.
+inline bool is_adaptive(const pcclTrainerConfig_t &config) { return config.method == pcclMethodAutoDiLoCo; }
+
 /// The number of seeds, which vary delays and the start of background threads.
 inline std::uint64_t seeds() {
     const char *text = std::getenv("PCCL_SIM_TRAINER_SEEDS");

@@ -33,7 +33,7 @@ TEST_P(Fleet, ModelSurvivesWithAnySettingsRoundsAndEnding) {
     for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 28 * seeds() && !HasFailure(); seed += thinning()) {
         const DrawnSettings drawn(GetParam().method, seed * 16 + GetParam().method);
         const auto how = static_cast<Ending>(seed % 4);
-        const std::uint32_t every = train::traits_of(drawn.config).is_planned() ? kEvery : drawn.config.sync_every;
+        const std::uint32_t every = is_adaptive(drawn.config) ? kEvery : drawn.config.sync_every;
         // Threads that poll take long to simulate.
         const bool polls = is_large_path() || drawn.config.quorum != 0 || drawn.config.min_peers > 1;
         const Duration round = seconds(polls ? 1 : std::array{1, 10, 300, 1, 3600}[seed % 5]), step = round / every;

@@ -7,6 +7,7 @@
 #include <gtest/gtest.h>
 
 #include "sim/trainers/fixture.h"
+#include "sim/trainers/meeting.h"
 #include "unit/train_local_training.h"
 
 namespace pccl::sim {
@@ -21,30 +22,6 @@ constexpr std::uint32_t kEvery = 8;
 constexpr std::uint64_t kSteps = 20 * kEvery;
 constexpr float kRate = 0.75F;
 constexpr milliseconds kInnerStep{5}, kHang{300};
-
-/// The processes of an island wait here for each other.
-struct Meeting {
-    /// False: a process of the island has ended.
-    bool attend(Process &process, std::size_t processes, std::uint32_t asked, std::uint64_t &value) {
-        EXPECT_TRUE(waiting == 0 || asked == question || value == 0 || least == 0) << asked << " meets " << question;
-        question = asked;
-        least = waiting == 0 ? value : std::min(least, value);
-        const std::uint64_t number = held;
-        if (++waiting == processes) {
-            answer = least;
-            waiting = 0;
-            ++held;
-        }
-        while (held == number && !ended && !process.dead())
-            process.spend(milliseconds(1));
-        value = answer;
-        return held != number;
-    }
-    std::size_t waiting = 0;
-    std::uint32_t question = 0;
-    std::uint64_t held = 0, least = 0, answer = 0;
-    bool ended = false;
-};
 
 struct Script {
     std::uint32_t processes = 1;    ///< of an island

@@ -78,11 +78,14 @@ public:
         log_.outcome = Trainer::make(config_, process.collectives(),
                                      {{"a", w_.data(), half, pcclFloat}, {"b", w_.data() + half, half, pcclFloat}}, trainer_);
         ASSERT_TRUE(trainer_) << log_.outcome.what();
+        std::optional<Trainer::Use> use(*trainer_);
         log_.outcome = trainer_->join();
         note_events();
         begun_ = w_;
         while (log_.outcome && trainer_->status().inner_steps < kSteps) {
-            process.spend(kInnerStep);
+            use.reset();
+            process.spend(kInnerStep * (is_adaptive(config_) && !is_large_path() ? 8 : 1));  // its programs wait for no average
+            use.emplace(*trainer_);
             train::descend(w_, id_, trainer_->status().inner_steps);
             spoiled_ = spoils_ && trainer_->status().inner_steps + 1 == kSpoiledStep;
             if (spoiled_)
@@ -93,6 +96,7 @@ public:
         if (log_.outcome) log_.outcome = trainer_->finish();
         if (log_.outcome) log_.final = outer_of(*trainer_);
         log_.status = trainer_->status();
+        use.reset();
         trainer_.reset();
         process.leave();
     }
@@ -292,9 +296,13 @@ void expect_parity(const Run &run, const Script &script, const pcclTrainerConfig
                 << "peer " << id << " has no event for the contribution that is not finite";
         }
         EXPECT_EQ(log.status.inner_steps, kSteps) << "peer " << id;
-        EXPECT_LE(log.status.outer_steps, rounds) << "peer " << id;
-        EXPECT_GE(log.status.outer_steps + can_be_lost, rounds) << "peer " << id;
         if (!first) first = &log;
+        if (is_adaptive(config)) {  // its number of rounds follows the clock; step_ledger.h checks their content
+            EXPECT_EQ(log.status.outer_steps, first->status.outer_steps) << "peer " << id;
+        } else {
+            EXPECT_LE(log.status.outer_steps, rounds) << "peer " << id;
+            EXPECT_GE(log.status.outer_steps + can_be_lost, rounds) << "peer " << id;
+        }
         EXPECT_EQ(first->final, log.final) << "peer " << id;
     }
 }
@@ -442,6 +450,7 @@ INSTANTIATE_TEST_SUITE_P(
                     Case{"SpoiledStreamingAuto", pcclMethodStreamingDiLoCo, pcclNewcomersDrain, automatic_and_overlapped, true},
                     Case{"SpoiledSparseAuto", pcclMethodSparse, pcclNewcomersDrain, automatic, true},
                     Case{"SpoiledSharingAuto", pcclMethodAsyncDiLoCo, pcclNewcomersSharePending, automatic, true},
+                    Case{"AutoDiLoCo", pcclMethodAutoDiLoCo},
                     Case{"ResyncingShardedAuto", pcclMethodCO2, pcclNewcomersResync, automatic_and_sharded}),
     [](const auto &of) { return of.param.name; });
 

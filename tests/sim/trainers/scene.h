@@ -72,8 +72,7 @@ public:
     explicit Scene(const pcclTrainerConfig_t &config, std::uint64_t seed = 1, bool is_plain = true,
                    const NetworkOptions &network = {})
         : config_(config), is_plain_(is_plain),
-          rules_(is_plain && config.method == pcclMethodDiLoCo, !train::traits_of(config).is_gossip(),
-                 train::traits_of(config).is_planned()),
+          rules_(is_plain && config.method == pcclMethodDiLoCo, !train::traits_of(config).is_gossip(), is_adaptive(config)),
           simulation(seed, network, milliseconds(1)) {
         simulation.large_bytes = kElements * sizeof(float);
         std::filesystem::create_directories(folder_);
@@ -166,7 +165,10 @@ public:
     std::size_t refused_saves = 0, made_saves = 0;
 
 private:
+    /// AutoDiLoCo treats the elements of each quarter alike.
     float whole(std::span<const float> values, const char *what) const {
+        for (std::size_t quarter = 0; quarter < 4 && is_adaptive(config_); ++quarter)
+            Rules::whole(values.subspan(quarter * values.size() / 4, values.size() / 4), what);
         return is_plain_ ? Rules::whole(values, what) : values.front();
     }
 
@@ -191,7 +193,7 @@ private:
     Sighting sighting_of(Peer &peer) {
         std::vector<float> outer(kElements);
         EXPECT_TRUE(peer.trainer->outer_parameters(0, outer.data()));
-        whole(peer.model.w, "the program's parameters");
+        if (is_plain_ || !peer.role.is_broken) whole(peer.model.w, "the program's parameters");
         whole(peer.model.buffer, "a shared tensor");
         const pcclTrainerStatus_t status = peer.trainer->status();
         return {whole(outer, "the outer parameters"), rounds_of(status.outer_steps, status.inner_steps), status.lineage};
