@@ -279,7 +279,7 @@ Buffers buffers_of(const pcclTrainerConfig_t &config) {
     out.overlay = method.merge == Merge::overlay;
     out.overlay_momentum = out.overlay && config.outer_optimizer != pcclOuterSgd && !method.is_automatic();
     out.residual = out.next_residual = method.is_sparse() || (config.reduce && config.reduce->error_feedback);
-    out.left = config.quorum != 0;
+    out.base = config.quorum != 0;
     return out;
 }
 

@@ -236,7 +236,7 @@ Status Trainer::enter() {
     result.resumed = checkpoints_.is_loaded() && !result.received;
     const std::optional<OwnState> own = checkpoints_.forget();
     if (own) {  // received bytes prove nothing here: the first peers of a run also exchange tensors that may differ
-        result.resumed = arithmetic_->digest(state_) == offered;
+        result.resumed = arithmetic_->digest(state_, state_.counters) == offered;
         result.own = result.resumed ? &*own : nullptr;
     }
     PCCL_TRY(record_sync(result));
@@ -344,7 +344,7 @@ Status Trainer::make_step(bool end_round) {
     if (outcome && together && !method_.is_local()) membership_->report_progress(false);
     if (outcome && together) outcome = arithmetic_->wait();
     if (status_.events & PCCL_TRAINER_OUTER_STEP)
-        collectives_->show(trainer_tags::kOuterStep, static_cast<double>(state_.counters.outer_steps));
+        collectives_->show(trainer_tags::kOuterStep, static_cast<double>(state_.counters.run.outer_steps));
     if (!together) return leave(outcome ? ask_island_about_deadline() : std::move(outcome));
     const bool within_round = !is_due_anyway || !may_depart();
     bool leaves = next_step_ == NextStep::leaves || (may_depart() && collectives_->leave_requested()) || must_leave() ||
@@ -443,7 +443,7 @@ Status Trainer::start_at(std::uint64_t inner_steps) {
         return Error{pcclInvalidUsage, "the trainer has loaded an exact checkpoint, which sets the step. Do not set another one"};
     if (inner_steps > INT64_MAX) return invalid("inner_steps is " + std::to_string(inner_steps) + ". Pass a number below 2^63");
     state_.counters.inner_steps = inner_steps;
-    if (config_.communication_share != 0.0F) state_.counters.round_end = inner_steps + config_.sync_every;
+    if (config_.communication_share != 0.0F) state_.counters.run.round_end = inner_steps + config_.sync_every;
     // A later revision wins against peers that begin at step 0. In gossip the first peer of a run wins.
     if (!checkpoints_.is_loaded() && !method_.is_gossip()) membership_->set_revision(inner_steps != 0 ? 1 : 0);
     return {};
@@ -507,7 +507,7 @@ void Trainer::interrupt() {
 
 pcclTrainerStatus_t Trainer::status() const {
     pcclTrainerStatus_t out = status_;
-    out.outer_steps = state_.counters.outer_steps;
+    out.outer_steps = state_.counters.run.outer_steps;
     out.inner_steps = state_.counters.inner_steps;
     out.lineage = membership_->lineage().id;
     return out;

@@ -146,9 +146,9 @@ protected:
     Status connect() override { return collectives_->connect(); }
     /// Planned rounds differ in length, so more outer steps do not show a further state.
     std::uint64_t progress() const override {
-        return std::max(state_.counters.outer_steps, method_.is_planned() ? state_.counters.age : 0);
+        return std::max(state_.counters.run.outer_steps, method_.is_planned() ? state_.counters.run.model_steps : 0);
     }
-    std::uint64_t inner_progress() const override { return state_.counters.inner_steps; }
+    std::uint64_t inner_progress() const override { return agreed_step_.value_or(state_.counters.inner_steps); }
     /// The only member admits the newcomers that are ready, in the middle of its round.
     virtual Status serve_newcomers() { return {}; }
     /// A shared tensor has a new address.
@@ -264,6 +264,8 @@ protected:
     bool must_leave() const { return ending_ == Ending::gives_way; }
     std::uint64_t run_steps_ = 0;  ///< 0: not known
     Ending ending_ = Ending::open;
+    /// While members that are at different inner steps regroup: the step that they all offer.
+    std::optional<std::uint64_t> agreed_step_;
     std::uint32_t missed_events_ = 0;  ///< PCCL_TRAINER_* flags of rounds made without the program
 
 private:
@@ -295,6 +297,7 @@ private:
 
     // In trainer_program.cc.
     Needs needs() const override;
+    void take_shared_state() override;
     void prepare_tensors() const;
     Status introduce_peers(bool newcomer);
 
@@ -332,6 +335,7 @@ private:
     std::string description_, state_file_;
     std::vector<std::string> lines_;       ///< that describe the model
     std::vector<std::string> definition_;  ///< names of the shared state
+    PackedCounters shared_counters_{};     ///< during a synchronization
     pcclReduceOptions_t reduce_{};
     std::vector<pcclTensorInfo_t> shared_;  ///< the caller's tensors; shared_names_ owns their names
     std::unordered_map<std::string, std::size_t> shared_names_, parameter_names_;  ///< with their indices

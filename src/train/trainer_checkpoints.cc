@@ -139,7 +139,7 @@ Status Trainer::load(const std::string &path) {
 /// Gets the digest of the state that this peer offers, and a copy of the shared tensors in which members may differ.
 Status Trainer::prepare_resumption(const OwnState &own, OwnState &unequal, std::uint64_t &digest) {
     offer(own);
-    digest = arithmetic_->digest(state_);
+    digest = arithmetic_->digest(state_, state_.counters);
     for (const pcclTensorInfo_t &shared : shared_) {
         if (!shared.allow_content_inequality) continue;
         PCCL_TRY(device::wait_for(shared.data, config_.stream));

@@ -40,7 +40,8 @@ std::vector<pcclTensorInfo_t> Trainer::shared_state() {
     const std::size_t first = out.size();
     out.push_back(describe_tensor("pccl.outer_parameters", state_.parameters, state_.size, pcclFloat));
     if (state_.momentum) out.push_back(describe_tensor("pccl.outer_momentum", state_.momentum, state_.size, pcclFloat));
-    out.push_back(describe_tensor("pccl.counters", &state_.counters, kCounterWords, pcclUint64));
+    shared_counters_ = pack(state_.counters.at_step(inner_progress()));
+    out.push_back(describe_tensor("pccl.counters", shared_counters_.data(), shared_counters_.size(), pcclUint64));
     for (std::size_t i = first; i < out.size() && !members_agree(); ++i)
         out[i].allow_content_inequality = true;
     collectives_->lend_checksums(state_.parameters, state_.survey.parameters);
@@ -54,6 +55,13 @@ std::vector<pcclTensorInfo_t> Trainer::shared_state() {
     }
     static_cast<void>(arithmetic_->wait());  // the tensors are complete; an error is returned at the end of the call
     return out;
+}
+
+/// A program that is behind the agreed step keeps its own until its next call.
+void Trainer::take_shared_state() {
+    const Counters shared = unpack(shared_counters_);
+    state_.counters = agreed_step_ ? shared.at_step(std::min(state_.counters.inner_steps, shared.inner_steps)) : shared;
+    if (agreed_step_) agreed_step_ = shared.inner_steps;
 }
 
 Status Trainer::share(const pcclTensorInfo_t *tensors, std::size_t count) {
@@ -143,7 +151,7 @@ void Trainer::prepare_tensors() const {
 
 /// A peer that is cut off here has the run's state. It continues without a record, and its next round joins again.
 Status Trainer::introduce_peers(bool newcomer) {
-    const std::uint64_t step = state_.counters.inner_steps;
+    const std::uint64_t step = inner_progress();
     const Card::Role joins_as = step == step_before_join_ ? Card::Role::brings : Card::Role::follows;
     const Card own{.peer = membership_->self().value,
                    .role = newcomer ? joins_as : Card::Role::member,
@@ -170,7 +178,7 @@ Status Trainer::make_equal(FinalValues::Values values, std::chrono::milliseconds
     PCCL_TRY(open_mailbox());
     // With a quorum, peers that have one model can end at different inner steps.
     const Counters &now = state_.counters;
-    return final_values_.exchange(now.inner_steps, members_agree() ? now.outer_steps : now.inner_steps, values, patience);
+    return final_values_.exchange(now.inner_steps, members_agree() ? now.run.outer_steps : now.inner_steps, values, patience);
 }
 
 }  // namespace pccl::train

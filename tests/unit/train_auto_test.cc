@@ -6,7 +6,6 @@
 #include "device/outer_element.h"
 #include "train/average/outliers.h"
 #include "train/compute/angle.h"
-#include "train/compute/auto_history.h"
 #include "train/compute/auto_rule.h"
 #include "train/compute/squares.h"
 #include "train/compute/vector.h"
@@ -246,7 +245,7 @@ TEST(Auto, PushNeedsDifferentContributionsAndStepsAhead) {
     pcclTrainerConfig_t config;
     set_defaults(config, pcclMethodDiLoCo);
     config.outer_optimizer = pcclOuterAuto;
-    const Counters released{.inner_steps = 1000, .usual_move = 1.0, .last_move = 1.0};
+    const Counters released{.inner_steps = 1000, .history = RuleHistory(MoveNorms{1.0, 1.0})};
     const auto push = [&](const AverageMeasures &measures) { return AutoRule(config).factors(released, 0, measures).push; };
     EXPECT_NEAR(push({4, 1.0, 0.5}), 280.0 / 380, 1e-3);
     EXPECT_NEAR(push({4, 1.0, 0.5, 0.0, 1111}), 140.0 / 380, 1e-3);
@@ -267,7 +266,7 @@ TEST(Auto, DelayFollowsTheTimeOfAnAverage) {
     for (const auto &[seconds, delay] : {std::pair(30.0, 0U), {19.0, 50U}, {1.0, 25U}, {19.0, 25U}, {30.0, 50U}, {41.0, 0U}}) {
         rule.adapt_delay(counters, seconds, 1.0);
         EXPECT_EQ(rule.short_delay(counters), delay) << seconds;
-        EXPECT_EQ(AutoHistory(counters).trust, 0.25);
+        EXPECT_EQ(counters.history.automatic().trust, 0.25);
     }
 }
 

@@ -50,7 +50,7 @@ protected:
                                 next += 1.0F;
                             }
             }
-            state.counters.outer_steps = 17;
+            state.counters.run.outer_steps = 17;
             state.counters.inner_steps = 1700;
         }
         std::vector<Parameter> parameters;

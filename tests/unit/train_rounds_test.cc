@@ -1,6 +1,8 @@
 // The ends of rounds, fixed and adapted to the time of averages.
 #include "train/outer/rounds.h"
 
+#include <bit>
+
 #include <gtest/gtest.h>
 
 #include "train/config.h"
@@ -39,7 +41,7 @@ TEST_F(RoundsTest, FixedOnesEndAtMultiples) {
     EXPECT_FALSE(rounds.begins(129));
     EXPECT_EQ(rounds.ending(), 12U);
     EXPECT_EQ(rounds.present(), 13U);
-    EXPECT_EQ(counters_.rounds, 0U);
+    EXPECT_EQ(counters_.run.rounds, 0U);
 }
 
 TEST_F(RoundsTest, AveragesTakeTheirShareOfTheTime) {
@@ -47,7 +49,7 @@ TEST_F(RoundsTest, AveragesTakeTheirShareOfTheTime) {
     const auto length = settle(rounds, 1.0, 0.01);
     const double share = 1.0 / (1.0 + 0.01 * static_cast<double>(length));
     EXPECT_NEAR(share, 0.1, 0.02);
-    EXPECT_EQ(counters_.rounds, 12U);
+    EXPECT_EQ(counters_.run.rounds, 12U);
     EXPECT_EQ(rounds.end(counters_.inner_steps + 1), counters_.inner_steps + length);
 }
 
@@ -67,6 +69,22 @@ TEST_F(RoundsTest, LengthChangesByAFactorOfTwoAtMostAndNotByNoise) {
     EXPECT_EQ(settle(rounds, 1.0, 0.0, 3), 20U);
     EXPECT_GE(settle(rounds, 1e-9, 1e3), 1U);
     EXPECT_LE(settle(rounds, 1e9, 1e-6, 40), std::uint64_t{1} << 20U);
+}
+
+TEST(Counters, WordsKeepTheirReleasedLayout) {
+    const Counters counters{{1, 2, Held::average, 3, 4, 5}, 6, RuleHistory(AutoHistory{2.0, 1.0, 0.5, 2})};
+    const auto word = [](double value) { return std::bit_cast<std::uint64_t>(value); };
+    const PackedCounters words{1, 6, 1, word(-(0x1p19 + 0x1p41 + 0x1p43)), word(2.0), 2, 3, 0x5'0000'0004};
+    EXPECT_EQ(pack(counters), words);
+    EXPECT_EQ(pack(unpack(words)), words);
+}
+
+TEST(Counters, NewcomerGetsTheHistoryOfTheMembers) {
+    for (const double value : {0.0, 1e-9, 0.3, 1.0}) {
+        const Counters member{.history = RuleHistory(AutoHistory{1.0, value, value})};
+        const AutoHistory own = member.history.automatic(), received = unpack(pack(member)).history.automatic();
+        EXPECT_TRUE(own.growth == received.growth && own.trust == received.trust) << value;
+    }
 }
 
 }  // namespace

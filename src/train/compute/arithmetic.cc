@@ -61,7 +61,7 @@ public:
         if (overflow == count) squares = rule.step(p, v, g, factors, count);
         return overflow;
     }
-    std::uint64_t digest(const OuterState &state) override { return state.digest(); }
+    std::uint64_t digest(const OuterState &state, const Counters &counters) override { return state.digest(counters); }
     Status wait() override { return access_.status(); }
 
 private:

@@ -65,7 +65,7 @@ public:
     virtual std::size_t step(const OuterRule &rule, float *p, float *v, const float *g, const StepFactors &factors,
                              std::size_t count, double &squares) = 0;
     /// OuterState::digest()
-    virtual std::uint64_t digest(const OuterState &state) = 0;
+    virtual std::uint64_t digest(const OuterState &state, const Counters &counters) = 0;
 
     /// Waits for all work. Returns the first error of a device.
     virtual Status wait() = 0;

@@ -5,7 +5,6 @@
 #include <cmath>
 
 #include "op/streams.h"
-#include "train/compute/auto_history.h"
 
 namespace pccl::train {
 namespace {
@@ -73,8 +72,8 @@ bool AutoRule::are_alike(const AverageMeasures &measures) const {
 }
 
 RoundTimes AutoRule::times_of(const Counters &counters, const AverageMeasures &measures) const {
-    const bool has_own_length = config_.communication_share != 0.0F && counters.round_length != 0;
-    const double planned = has_own_length ? counters.round_length : config_.sync_every;
+    const bool has_own_length = config_.communication_share != 0.0F && counters.run.round_length != 0;
+    const double planned = has_own_length ? counters.run.round_length : config_.sync_every;
     // The run's step counts a whole round even if the programs or the clock have ended it early.
     const double round =
         config_.weighted && measures.steps != 0 ? std::min(planned, static_cast<double>(measures.steps)) : planned;
@@ -91,7 +90,7 @@ StepFactors AutoRule::factors(const Counters &counters, std::size_t fragment, co
     StepFactors out{.rate = 1.0F, .size = std::isfinite(size) ? size : 0.0};
     if (out.size == 0.0 || are_alike(measures)) return out;
 
-    const AutoHistory history(counters);
+    const AutoHistory history = counters.history.automatic();
     const auto [step, end, round, overlap, others_return] = times;
     const bool knows_end = end > 0.0 && step < end + round;
     const double youth = std::min(method_.is_sparse() ? kSparseYouth : kYouth, knows_end ? 0.7 * end : kYouth);
@@ -123,19 +122,19 @@ StepFactors AutoRule::factors(const Counters &counters, std::size_t fragment, co
 }
 
 void AutoRule::applied(Counters &counters, std::size_t fragment, const StepFactors &factors) {
-    AutoHistory history(counters);
+    AutoHistory history = counters.history.automatic();
     history.trust = within_one(history.trust + factors.trust_change);
     if (fragment == 0) {
         history.growth = ratio(factors.size, history.size, kMostGrowth);
         history.size = factors.size;
     }
-    history.store(counters);
+    counters.history = RuleHistory(history);
 }
 
 /// A delay is shortened only with more room than it needs to stay, so that it rarely changes.
 void AutoRule::adapt_delay(Counters &counters, double average_s, double step_s) const {
     if (!adapts_delay_ || !(average_s > 0.0) || !(step_s > 0.0)) return;
-    AutoHistory history(counters);
+    AutoHistory history = counters.history.automatic();
     const auto hides = [&](std::uint32_t halvings) {
         const double room = halvings > history.delay_halvings ? 2.0 : 1.25;
         return room * std::max(average_s, kShortestAverageS) <= step_s * (config_.sync_every >> halvings);
@@ -144,11 +143,11 @@ void AutoRule::adapt_delay(Counters &counters, double average_s, double step_s) 
     while (halvings != 0 && !hides(halvings))
         --halvings;
     history.delay_halvings = halvings;
-    history.store(counters);
+    counters.history = RuleHistory(history);
 }
 
 std::uint32_t AutoRule::short_delay(const Counters &counters) const {
-    const std::uint32_t halvings = adapts_delay_ ? AutoHistory(counters).delay_halvings : 0;
+    const std::uint32_t halvings = adapts_delay_ ? counters.history.automatic().delay_halvings : 0;
     return halvings == 0 ? 0 : config_.sync_every >> halvings;
 }
 

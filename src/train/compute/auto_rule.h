@@ -35,7 +35,7 @@ public:
     }
     StepFactors factors(const Counters &counters, std::size_t fragment, const AverageMeasures &measures,
                         const RoundTimes &times) const;
-    /// Records a step in the counters (auto_history.h).
+    /// Records a step in the counters.
     static void applied(Counters &counters, std::size_t fragment, const StepFactors &factors);
     /// True if the contributions are nearly equal, as those of peers with the same batches are.
     bool are_alike(const AverageMeasures &measures) const;

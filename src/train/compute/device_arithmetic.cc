@@ -77,7 +77,7 @@ public:
 
     std::size_t step(const OuterRule &rule, float *p, float *v, const float *g, const StepFactors &factors, std::size_t count,
                      double &squares) override;
-    std::uint64_t digest(const OuterState &state) override;
+    std::uint64_t digest(const OuterState &state, const Counters &counters) override;
     Status wait() override {
         if (Status done = queue_->drain(); !done && status_) status_ = std::move(done);
         return status_;
@@ -225,14 +225,14 @@ std::size_t DeviceArithmetic::step(const OuterRule &rule, float *p, float *v, co
     return count;
 }
 
-std::uint64_t DeviceArithmetic::digest(const OuterState &state) {
+std::uint64_t DeviceArithmetic::digest(const OuterState &state, const Counters &counters) {
     const std::size_t bytes = state.size * sizeof(float), chunks = (bytes + kDigestChunk - 1) / kDigestChunk;
     std::uint64_t *const sums = results(2 * chunks);
     if (!sums) return 0;
     queue_->chunk_checksums(sums, state.parameters, bytes);
     if (state.momentum) queue_->chunk_checksums(sums + chunks, state.momentum, bytes);
     if (!wait()) return 0;
-    return digest_of(state.counters, {sums, chunks}, {sums + chunks, state.momentum ? chunks : 0});
+    return digest_of(counters, {sums, chunks}, {sums + chunks, state.momentum ? chunks : 0});
 }
 
 }  // namespace

@@ -86,13 +86,13 @@ StepFactors OuterRule::unpack(std::uint64_t word) const {
 double OuterRule::penalty(const Counters &counters) const {
     if (!penalized_) return 1.0;
     if (config_.penalty_mode == pcclPenaltyConstant) return config_.penalty;
-    const bool known = config_.penalty_mode == pcclPenaltyGapAware && counters.usual_move > 0.0;
-    return known ? 1.0 + counters.last_move / counters.usual_move : 1.0;
+    const MoveNorms norms = counters.history.norms();
+    return config_.penalty_mode == pcclPenaltyGapAware && norms.usual > 0.0 ? 1.0 + norms.last / norms.usual : 1.0;
 }
 
 void OuterRule::moved(Counters &counters, double squares) const {
-    counters.last_move = std::sqrt(squares);
-    counters.usual_move = counters.usual_move > 0.0 ? 0.9 * counters.usual_move + 0.1 * counters.last_move : counters.last_move;
+    const double usual = counters.history.norms().usual, last = std::sqrt(squares);
+    counters.history = RuleHistory(MoveNorms{usual > 0.0 ? 0.9 * usual + 0.1 * last : last, last});
 }
 
 }  // namespace pccl::train

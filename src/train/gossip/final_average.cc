@@ -58,7 +58,7 @@ Status FinalAverage::average(double weight, Mean &out) {
 Status FinalAverage::collect(double weight, Mean &out) {
     std::vector<double> sum(state_.size, 0.0);
     add(sum.data(), state_.parameters, weight, state_.size);
-    out = {{}, 1, state_.counters.outer_steps, state_.counters.age};
+    out = {{}, 1, state_.counters.run.outer_steps, state_.counters.run.model_steps};
     std::vector<std::uint64_t> peers = roll_.finishing();
     std::erase(peers, collectives_.self());
     for (const std::uint64_t peer : peers) {

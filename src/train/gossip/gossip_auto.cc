@@ -19,7 +19,7 @@ namespace pccl::train {
 std::uint64_t GossipTrainer::model_digest() const {
     if (!method_.is_automatic()) return state_.digest();
     Counters counters = state_.counters;
-    counters.last_move = counters.usual_move = 0.0;
+    counters.history = {};
     return digest_of(counters, kernel::chunk_checksums(state_.parameters, state_.size * sizeof(float)), {});
 }
 

@@ -102,7 +102,7 @@ Status GossipTrainer::open() {
 
 Status GossipTrainer::advance(bool) {
     ++state_.counters.inner_steps;
-    ++state_.counters.age;
+    ++state_.counters.run.model_steps;
     if (++since_ < config_.sync_every) return {};
     since_ = 0;
     PCCL_TRY(round());
@@ -176,7 +176,7 @@ Status GossipTrainer::capture(bool ends) {
     PCCL_TRY(access_.status());
     if (status_.left_out) {
         ++streak_;
-        state_.counters.age -= std::min<std::uint64_t>(state_.counters.age, config_.sync_every);
+        state_.counters.run.model_steps -= std::min<std::uint64_t>(state_.counters.run.model_steps, config_.sync_every);
         if (config_.non_finite == pcclNonFiniteFail)
             return invalid("'" + parameters_[not_finite_ - 1].name + "' is infinite or not a number");
         return {};
@@ -250,7 +250,7 @@ void GossipTrainer::fill_message(double share) {
     const MessageHeader header{kFirstTag,
                                generation_,
                                round_,
-                               state_.counters.age,
+                               state_.counters.run.model_steps,
                                method_.is_automatic() ? norms_.sent : shared_weight_,
                                posted_notice_ ? 0 : state_.size,
                                not_finite_,
@@ -446,12 +446,12 @@ void GossipTrainer::merge() {
     if (pushes_sums()) {
         quotient(state_.sum, push_weight_, state_.parameters, state_.size);
     } else {
-        const auto age = static_cast<double>(std::max<std::uint64_t>(state_.counters.age, 1));
+        const auto age = static_cast<double>(std::max<std::uint64_t>(state_.counters.run.model_steps, 1));
         double own = config_.weigh_by_age ? age / (age + weights_) : static_cast<double>(config_.own_weight);
         if (not_finite_ != 0) own = 0.0;
         for (const Segment &segment : fragment.segments)
             mix_tensor(segment, own);
-        state_.counters.age = std::max(state_.counters.age, oldest_age_);
+        state_.counters.run.model_steps = std::max(state_.counters.run.model_steps, oldest_age_);
         received_.clear();
         std::ranges::fill(variances_, 0.0);
         weights_ = 0.0;
@@ -460,9 +460,9 @@ void GossipTrainer::merge() {
     status_.contributors = static_cast<std::uint32_t>(merged_now_ + 1);
     merged_now_ = 0;
     publish(fragment);
-    ++state_.counters.outer_steps;
+    ++state_.counters.run.outer_steps;
     status_.events |= PCCL_TRAINER_OUTER_STEP;
-    if (config_.verify_every != 0 && state_.counters.outer_steps % config_.verify_every == 0) status_.digest = model_digest();
+    if (config_.verify_every != 0 && state_.counters.run.outer_steps % config_.verify_every == 0) status_.digest = model_digest();
 }
 
 Status GossipTrainer::boundary() {
@@ -493,7 +493,7 @@ Status GossipTrainer::on_synchronized(const SyncResult &result) {
     }
     concluded_ = false;
     final_.begin(generation_);
-    if (state_.counters.held == Held::resumed) PCCL_TRY(resume(result.own));
+    if (state_.counters.run.held == Held::resumed) PCCL_TRY(resume(result.own));
     pcclGraphOptions_t graph{};
     graph.kind = config_.graph;
     if (config_.graph == pcclGraphRandomRegular || config_.graph == pcclGraphBarabasiAlbert) graph.degree = config_.graph_degree;
@@ -564,8 +564,8 @@ Status GossipTrainer::average_with_finishing_peers() {
     if (pushes_sums() && others_continue) hand_over();
     std::ranges::copy(average.mean, state_.parameters);
     if (average.contributors > 1) {
-        state_.counters.outer_steps = average.outer_steps + 1;
-        state_.counters.age = average.age;
+        state_.counters.run.outer_steps = average.outer_steps + 1;
+        state_.counters.run.model_steps = average.age;
         status_.contributors = average.contributors;
         status_.events |= PCCL_TRAINER_OUTER_STEP;
     }
@@ -608,16 +608,16 @@ bool GossipTrainer::fits(const OwnState &own) const {
 void GossipTrainer::offer(const OwnState &own) {
     GossipRecord record;
     own.get("gossip", &record);
-    state_.counters.held = Held::resumed;
-    state_.counters.round_end = record.round;
-    state_.counters.round_length = static_cast<std::uint32_t>(record.since);
+    state_.counters.run.held = Held::resumed;
+    state_.counters.run.round_end = record.round;
+    state_.counters.run.round_length = static_cast<std::uint32_t>(record.since);
 }
 
 /// `own` is NULL if this peer has received the state.
 Status GossipTrainer::resume(const OwnState *own) {
-    state_.counters.held = Held::nothing;
-    round_ = std::exchange(state_.counters.round_end, 0U);
-    since_ = std::exchange(state_.counters.round_length, 0U);
+    state_.counters.run.held = Held::nothing;
+    round_ = std::exchange(state_.counters.run.round_end, 0U);
+    since_ = std::exchange(state_.counters.run.round_length, 0U);
     if (own) own->get("norms", &norms_);
     if (!own || !own->has("sum")) return {};
     GossipRecord record;

@@ -70,21 +70,21 @@ bool OuterTrainer::has_final_model() const {
     return turns_->granted == Wish::end && run_steps_ != 0 && turns_->run_step >= run_steps_;
 }
 
-/// Steps that the full round has missed move to `state_.left`, from where the next merge takes them back.
+/// Steps that the full round has missed move to `state_.base`, from where the next merge takes them back.
 Status OuterTrainer::take_model() {
     Turns &t = *turns_;
     merge_turns();
     t.stage = Turns::Stage::open;
     if (thawing_ != Thawing::never) PCCL_TRY(thaw_parameters());
     for (const Fragment &fragment : layout_.fragments) {
-        float *const own = state_.left + fragment.first;
-        if (t.unsent.at(index_of(fragment)).steps == 0 || arithmetic_->subtract(fragment, state_.left, own) != fragment.count) {
+        float *const own = state_.base + fragment.first;
+        if (t.unsent.at(index_of(fragment)).steps == 0 || arithmetic_->subtract(fragment, state_.base, own) != fragment.count) {
             renew(fragment);
             continue;
         }
         publish(fragment);
         arithmetic_->multiply(own, -1.0F, fragment.count);
-        static_cast<void>(arithmetic_->subtract(fragment, state_.left, own));
+        static_cast<void>(arithmetic_->subtract(fragment, state_.base, own));
         arithmetic_->multiply(own, -1.0F, fragment.count);
         t.fall_behind(index_of(fragment));
     }

@@ -65,7 +65,7 @@ Status OuterTrainer::miss_round() {
         return begin_due();
     };
     if (!participation_.is_late() && !turns_)
-        arithmetic_->copy(state_.start ? state_.start : state_.parameters, state_.left, state_.size);
+        arithmetic_->copy(state_.start ? state_.start : state_.parameters, state_.base, state_.size);
     participation_.begin(Participation::Rounds::stand_in);
     const Status outcome = without_program(round);
     participation_.end();
@@ -89,9 +89,9 @@ Status OuterTrainer::leave_for_newcomers() {
 Status OuterTrainer::return_to_run() {
     PCCL_TRY(participation_.take_missed_outcome());
     for (const std::size_t index : participation_.take_unmerged())
-        arithmetic_->mix(layout_.fragments[index], state_.left, config_.mixing);
+        arithmetic_->mix(layout_.fragments[index], state_.base, config_.mixing);
     for (const Fragment &fragment : layout_.fragments)
-        follow(fragment, state_.left);
+        follow(fragment, state_.base);
     return {};
 }
 

@@ -143,11 +143,11 @@ Status OuterTrainer::admit_before_launch() {
         status_.events |= PCCL_TRAINER_DIVERGED;
         state_.forget_survey();
     }
-    state_.counters.held = Held::before_launch;
+    state_.counters.run.held = Held::before_launch;
     SyncResult result;
     Status outcome = membership_->await_quorum(result);
     if (outcome) outcome = record_sync(result);
-    state_.counters.held = Held::nothing;
+    state_.counters.run.held = Held::nothing;
     if (admission_.state() == Admission::State::entering) admission_.settle();
     return outcome;
 }

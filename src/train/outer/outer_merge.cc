@@ -26,7 +26,7 @@ Status OuterTrainer::carry(const Fragment &fragment, bool has_average) {
     arithmetic_->overlay(own, own, state_.parameters + fragment.first, own, 1.0F, 0.0F, fragment.count);
     if (has_average) PCCL_TRY(apply(fragment));
     if (is_absent())
-        arithmetic_->copy(own, state_.left + fragment.first, fragment.count);
+        arithmetic_->copy(own, state_.base + fragment.first, fragment.count);
     else if (not_finite_in(fragment) != kAllFinite)
         heal(fragment);
     else if (health_.was_outlier())

@@ -111,7 +111,7 @@ Status OuterTrainer::keep(OwnState &own) {
     const std::size_t bytes = state_.size * sizeof(float);
     if (state_.start) own.refer_to("start", state_.start, bytes);
     if (state_.overlay_momentum) own.refer_to("overlay momentum", state_.overlay_momentum, bytes);
-    if (participation_.is_late()) own.refer_to("left", state_.left, bytes);
+    if (participation_.is_late()) own.refer_to("left", state_.base, bytes);
     if (sharded_) sharded_->keep(own);
     return {};
 }
@@ -123,7 +123,7 @@ Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
     const std::deque<Average> &averages = averager_->await_arrival();
     if (interrupted_ && !was_interrupted) return interruption();
     std::vector<FlightRecord> records(layout_.fragments.size());
-    if (state_.counters.held == Held::average) records.front().kind = kWithAverage;
+    if (state_.counters.run.held == Held::average) records.front().kind = kWithAverage;
     std::vector<StepFactors> planned = planned_;
     std::vector<NormHistory> norms = norms_;
     std::vector<std::uint64_t> outliers(records.size());
@@ -176,7 +176,7 @@ bool OuterTrainer::fits(const OwnState &own) const {
     const bool sizes =
         own.has_size("round", sizeof(RoundRecord)) && own.has_size("fragments", fragments * sizeof(FragmentRecord)) &&
         own.has_size("flights", fragments * sizeof(FlightRecord)) && fills("start", state_.start) &&
-        fills("overlay momentum", state_.start) && fills("left", state_.left) && fills("residual", state_.residual) &&
+        fills("overlay momentum", state_.start) && fills("left", state_.base) && fills("residual", state_.residual) &&
         fills("average", state_.average) && own.has_size("factors", fragments * sizeof(FactorsRecord)) &&
         own.has_size("pushes", fragments * sizeof(PushRecord)) && own.has_size("times", 2 * sizeof(double)) &&
         own.has_size("norms", fragments * sizeof(NormHistory)) && own.has_size("outliers", fragments * sizeof(std::uint64_t)) &&
@@ -185,13 +185,13 @@ bool OuterTrainer::fits(const OwnState &own) const {
     const auto records = fragments_of(own, layout_);
     for (std::size_t i = 0; i < fragments; ++i) {
         if (records[i].replaced != kAllFinite && records[i].replaced >= layout_.fragments[i].count) return false;
-        if (!state_.left && (records[i].unmerged != 0 || records[i].uncontributed != 0)) return false;
+        if (!state_.base && (records[i].unmerged != 0 || records[i].uncontributed != 0)) return false;
     }
     return round_of(own).away == 0 || own.has("left");
 }
 
 void OuterTrainer::offer(const OwnState &own) {
-    state_.counters.held = turns_ || round_of(own).quiet_at == state_.counters.inner_steps ? Held::nothing : Held::resumed;
+    state_.counters.run.held = turns_ || round_of(own).quiet_at == state_.counters.inner_steps ? Held::nothing : Held::resumed;
 }
 
 Status OuterTrainer::resume(const OwnState &own) {
@@ -219,7 +219,7 @@ Status OuterTrainer::resume(const OwnState &own) {
     PCCL_TRY(arithmetic_->wait());
     PCCL_TRY(own.get_buffer("start", state_.start));
     if (state_.overlay_momentum) PCCL_TRY(own.get_buffer("overlay momentum", state_.overlay_momentum));
-    PCCL_TRY(own.get_buffer("left", state_.left));
+    PCCL_TRY(own.get_buffer("left", state_.base));
     return own.get_buffer("residual", state_.residual);
 }
 

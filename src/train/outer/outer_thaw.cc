@@ -14,13 +14,13 @@ Status OuterTrainer::thaw_parameters() {
 Status OuterTrainer::regrow(const std::function<Status(OuterState &, Growth &)> &grow) {
     PCCL_ASSERT(flights_.empty());
     const StateSource::Pause pause(source_.get());
-    const bool holds_average = state_.counters.held == Held::average;
+    const bool holds_average = state_.counters.run.held == Held::average;
     if (holds_average) averages_.front().expand();
     OuterState before;
     Growth growth;
     PCCL_TRY(grow(before, growth));
     for (const auto buffer :
-         {&OuterState::momentum, &OuterState::residual, &OuterState::start, &OuterState::overlay_momentum, &OuterState::left})
+         {&OuterState::momentum, &OuterState::residual, &OuterState::start, &OuterState::overlay_momentum, &OuterState::base})
         carry_over(growth, before.*buffer, state_.*buffer);
     if (delayed()) carry_over(growth, before.pseudo_gradient, state_.pseudo_gradient);  // its launch can follow
     if (holds_average) carry_over(growth, before.average, state_.average);
@@ -38,8 +38,8 @@ Status OuterTrainer::regrow(const std::function<Status(OuterState &, Growth &)> 
 
 /// The average of a sharded step holds the parameters after that step.
 void OuterTrainer::begin_at_outer_values(std::span<const Segment> added) {
-    float *const held = sharded_ && state_.counters.held == Held::average ? state_.average : nullptr;
-    for (float *const buffer : {state_.start, state_.left, held}) {
+    float *const held = sharded_ && state_.counters.run.held == Held::average ? state_.average : nullptr;
+    for (float *const buffer : {state_.start, state_.base, held}) {
         for (const Segment &segment : added) {
             if (buffer) arithmetic_->copy(state_.parameters + segment.flat, buffer + segment.flat, segment.count);
         }

@@ -86,7 +86,7 @@ void OuterTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
     if (shared_flights_.empty()) {
         if (!delayed() || config_.newcomers != pcclNewcomersSharePending) return;
         if (source_) source_->dropped(0);
-        if (state_.counters.held != Held::average) {
+        if (state_.counters.run.held != Held::average) {
             arithmetic_->zero(state_.average, state_.size);
             averages_.front().reset(state_.average, layout_.fragments.front().count);
             planned_.front() = {};
@@ -181,7 +181,7 @@ Status OuterTrainer::land() {
     const Flight flight = flights_.front();
     const Fragment &fragment = layout_.fragments[flight.fragment];
     const auto remember = [&] {
-        arithmetic_->copy(state_.parameters + fragment.first, state_.left + fragment.first, fragment.count);
+        arithmetic_->copy(state_.parameters + fragment.first, state_.base + fragment.first, fragment.count);
     };
     bool has_average = false;
     PCCL_TRY(collect(has_average));
@@ -193,7 +193,7 @@ Status OuterTrainer::land() {
     if (has_average) PCCL_TRY(apply(fragment, replaces ? &published : nullptr));
     if (published) return {};
     if (!is_absent()) {
-        flight.contributed ? merge(fragment) : follow(fragment, state_.left);
+        flight.contributed ? merge(fragment) : follow(fragment, state_.base);
     } else if (flight.contributed) {
         remember();
         participation_.leave_unmerged(flight.fragment);
@@ -228,8 +228,8 @@ Status OuterTrainer::begin(std::size_t index, bool admits) {
 /// The pseudo-gradient is measured from the start of this round, before the previous round's average moves the outer parameters.
 Status OuterTrainer::begin_delayed(std::size_t index, bool admits) {
     const Fragment &fragment = layout_.fragments[index];
-    bool has_average = state_.counters.held == Held::average && admission_.state() != Admission::State::receives_again;
-    state_.counters.held = Held::nothing;
+    bool has_average = state_.counters.run.held == Held::average && admission_.state() != Admission::State::receives_again;
+    state_.counters.run.held = Held::nothing;
     if (!flights_.empty()) {
         PCCL_TRY(collect(has_average));
         if (health_.was_outlier()) publish(fragment, state_.start);  // this round began at the outlier, so its steps are dropped
@@ -276,7 +276,7 @@ Status OuterTrainer::resynchronize() {
         receives ? PCCL_SHARED_STATE_SYNC_STRATEGY_RECEIVE_ONLY : PCCL_SHARED_STATE_SYNC_STRATEGY_SEND_ONLY, result);
     admission_.settle();
     const bool members_gone = receives && outcome.code() == pcclNoSharedStateAvailable;
-    if (source_) source_->synchronized(membership_->lineage(), state_.counters.outer_steps, result.received);
+    if (source_) source_->synchronized(membership_->lineage(), state_.counters.run.outer_steps, result.received);
     status_.tx_bytes += result.tx_bytes;
     status_.rx_bytes += result.rx_bytes;
     if (result.received) status_.events |= PCCL_TRAINER_STATE_RECEIVED;
@@ -321,7 +321,7 @@ Contribution OuterTrainer::buffers_for(std::size_t index) {
     c.optimistic = is_optimistic();
     if (method_.is_automatic()) {
         c.momentum = state_.momentum ? state_.momentum + fragment.first : nullptr;
-        c.round = state_.counters.outer_steps / layout_.fragments.size();
+        c.round = state_.counters.run.outer_steps / layout_.fragments.size();
         c.norms = norms_[index];
         c.run_steps = run_steps_;
         c.plan = [this, index, counters = state_.counters](const AverageMeasures &measures) {
@@ -356,7 +356,7 @@ Status OuterTrainer::launch(std::size_t index, bool entering) {
     c.average_s = average_s_;
     c.step_s = is_absent() ? 0.0 : steps_s_ / static_cast<double>(std::max<std::uint64_t>(round_steps_, 1));
     c.not_finite = c.late ? kAllFinite : health_.not_finite();
-    c.verify = config_.verify_every != 0 && state_.counters.outer_steps % config_.verify_every == 0;
+    c.verify = config_.verify_every != 0 && state_.counters.run.outer_steps % config_.verify_every == 0;
     if (c.verify) status_.digest = c.digest = common_digest();
     PCCL_TRY(arithmetic_->wait());  // the averager's thread uses the pseudo-gradient from here on
     if (c.is_streamed() && !c.late) PCCL_TRY(bus_.begin(status_.world_size));
@@ -379,11 +379,7 @@ Status OuterTrainer::launch(std::size_t index, bool entering) {
 
 /// The members of a planned schedule are at different inner steps.
 std::uint64_t OuterTrainer::common_digest() {
-    const std::uint64_t step = state_.counters.inner_steps;
-    if (turns_) state_.counters.inner_steps = 0;
-    const std::uint64_t digest = arithmetic_->digest(state_);
-    state_.counters.inner_steps = step;
-    return digest;
+    return arithmetic_->digest(state_, turns_ ? state_.counters.at_step(0) : state_.counters);
 }
 
 void OuterTrainer::announce_arrival() {
@@ -474,8 +470,8 @@ Status OuterTrainer::apply(const Fragment &fragment, bool *published) {
     if (source_) source_->applied(index_of(fragment), average, factors);
     if (method_.outer_step == OuterStep::penalized) rule_.moved(state_.counters, squares);
     if (method_.is_automatic()) AutoRule::applied(state_.counters, index_of(fragment), factors);
-    if (turns_) state_.counters.age = std::max(progress() + 1, turns_->verdict.plan.step);
-    ++state_.counters.outer_steps;
+    if (turns_) state_.counters.run.model_steps = std::max(progress() + 1, turns_->verdict.plan.step);
+    ++state_.counters.run.outer_steps;
     membership_->changed();
     status_.events |= PCCL_TRAINER_OUTER_STEP;
     return bus_.drain();
@@ -495,20 +491,20 @@ Status OuterTrainer::drain() {
             if (state_.start) arithmetic_->zero(pseudo_gradient_of(fragment), fragment.count);
             restart(fragment);
         } else {
-            state_.counters.held = has_average ? Held::average : Held::nothing;
+            state_.counters.run.held = has_average ? Held::average : Held::nothing;
         }
     }
     return {};
 }
 
 Status OuterTrainer::on_synchronized(const SyncResult &result) {
-    const Held held = state_.counters.held;
+    const Held held = state_.counters.run.held;
     const bool resumes = held == Held::resumed;
     thawing_ = Thawing::never;  // newcomers have not seen that average, and the next one asks again
     admission_.synchronized(held, delayed() && config_.newcomers == pcclNewcomersResync, result.newcomer);
-    if (held != Held::average) state_.counters.held = Held::nothing;
+    if (held != Held::average) state_.counters.run.held = Held::nothing;
     if (source_)
-        source_->synchronized(membership_->lineage(), state_.counters.outer_steps, result.received || held == Held::average);
+        source_->synchronized(membership_->lineage(), state_.counters.run.outer_steps, result.received || held == Held::average);
     if ((result.founded || averages_at(state_.counters.inner_steps)) && !resumes) quiet_at_ = state_.counters.inner_steps;
     if (result.newcomer || result.replaced) {  // a member that has received only shared tensors keeps its round
         averager_->renew();
@@ -543,7 +539,7 @@ void OuterTrainer::abandon() {
     for (; !flights_.empty(); flights_.pop_front())
         static_cast<void>(averager_->wait());
     source_.reset();
-    state_.counters.held = Held::nothing;
+    state_.counters.run.held = Held::nothing;
     if (turns_) turns_ = std::make_unique<Turns>();
     if (sharded_) sharded_->forget();
     averager_->renew();
@@ -562,7 +558,7 @@ Status OuterTrainer::conclude() {
     if (turns_ && !flights_.empty()) announce_turn();
     on_quorum(false);
     participation_.reset();  // the program's parameters are replaced
-    if (std::exchange(state_.counters.held, Held::nothing) == Held::average) {
+    if (std::exchange(state_.counters.run.held, Held::nothing) == Held::average) {
         if (admission_.state() != Admission::State::receives_again) PCCL_TRY(apply(layout_.fragments.front()));
         if (admission_.synchronizes_again()) PCCL_TRY(resynchronize());
     }

@@ -38,10 +38,10 @@ Status OuterTrainer::admit_between_turns(bool &synchronized) {
     if (is_prevented != 0 || !needs) return {};
 
     t.prevented = 0;
-    state_.counters.inner_steps = t.run_step = run_step;
+    agreed_step_ = t.run_step = run_step;
     SyncResult result;
     Status outcome = regroup(needs, result);
-    state_.counters.inner_steps = std::min(own_step, state_.counters.inner_steps);
+    agreed_step_.reset();
     synchronized = result.synchronized;
     return outcome ? consensus_.any(IslandConsensus::Topic::turn, synchronized) : outcome;
 }
@@ -49,7 +49,7 @@ Status OuterTrainer::admit_between_turns(bool &synchronized) {
 Status OuterTrainer::restart_turns(const SyncResult &result) {
     Turns &t = *turns_;
     if (result.founded) t.plan = {};
-    t.plan.step = t.run_step = state_.counters.inner_steps;
+    t.plan.step = t.run_step = inner_progress();
     t.plan.turn_end = t.run_step + 1;
     t.plan.members = t.admits_from = 0;
     t.arrived_at = now();
@@ -63,7 +63,7 @@ Status OuterTrainer::restart_turns(const SyncResult &result) {
     for (std::size_t i = 0; i < layout_.fragments.size(); ++i)
         t.fall_behind(i);
     PCCL_TRY(arithmetic_->wait());
-    return result.own->get_buffer("left", state_.left);
+    return result.own->get_buffer("left", state_.base);
 }
 
 /// It does not wait for the average in flight. If the parameters lack no outer step, they differ from the outer ones by the steps
@@ -72,7 +72,7 @@ void OuterTrainer::keep_turns(OwnState &own) const {
     const Turns &t = *turns_;
     std::array unsent = t.unsent;
     if (t.lags_behind()) {
-        own.refer_to("left", state_.left, state_.size * sizeof(float));
+        own.refer_to("left", state_.base, state_.size * sizeof(float));
     } else if (!flights_.empty()) {
         Turns::Unsent &again = unsent.at(flights_.front().fragment);
         again = {again.steps + t.sent.steps, again.weight + t.sent.weight};

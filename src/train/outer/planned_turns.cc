@@ -4,7 +4,7 @@
 // if they are late (attendance.h). Each peer applies the average when it has arrived, and launches the next one only after that.
 // So the members make the same outer steps in the same order, at different inner steps. A slower one skips to the run's step.
 //
-// Invariant: the program's parameters are `state_.left` moved by the inner steps that no average contains.
+// Invariant: the program's parameters are `state_.base` moved by the inner steps that no average contains.
 #include <algorithm>
 
 #include <pccl/extend.h>
@@ -125,7 +125,7 @@ Status OuterTrainer::launch_turn() {
     claim_average(index);
     t.sent = {};
     if (!is_absent()) {
-        const std::size_t first = arithmetic_->take_steps(fragment, state_.left, pseudo_gradient_of(fragment));
+        const std::size_t first = arithmetic_->take_steps(fragment, state_.base, pseudo_gradient_of(fragment));
         if (first != fragment.count) heal_turns(fragment, first);
         health_.end_round(index);
         t.sent = std::exchange(t.unsent.at(index), {});
@@ -250,7 +250,7 @@ void OuterTrainer::merge_turns() {
         const Lag lag = std::exchange(turns_->lags.at(index_of(fragment)), Lag::none);
         if (lag == Lag::spoiled) renew(fragment);
         if (lag != Lag::behind) continue;
-        const std::size_t first = arithmetic_->rebase(fragment, state_.left, state_.parameters);
+        const std::size_t first = arithmetic_->rebase(fragment, state_.base, state_.parameters);
         if (first != fragment.count) heal_turns(fragment, first);
     }
 }
@@ -258,7 +258,7 @@ void OuterTrainer::merge_turns() {
 /// The program's parameters become the outer ones, and lose their own steps.
 void OuterTrainer::renew(const Fragment &fragment) {
     publish(fragment);
-    arithmetic_->load(fragment, state_.left);
+    arithmetic_->load(fragment, state_.base);
     turns_->unsent.at(index_of(fragment)) = {};
     turns_->lags.at(index_of(fragment)) = Lag::none;
 }

@@ -13,7 +13,7 @@ constexpr double kLeastChange = 0.125;
 
 }  // namespace
 
-std::uint64_t Rounds::length() const { return adapts() && counters_.round_length != 0 ? counters_.round_length : every_; }
+std::uint64_t Rounds::length() const { return adapts() && counters_.run.round_length != 0 ? counters_.run.round_length : every_; }
 
 bool Rounds::begins(std::size_t fragment, std::uint64_t step) const {
     if (adapts()) return step == end(step);
@@ -27,7 +27,7 @@ bool Rounds::begins(std::uint64_t step) const {
 }
 
 std::uint64_t Rounds::end(std::uint64_t step) const {
-    if (adapts()) return std::max(step, counters_.round_end != 0 ? counters_.round_end : every_);
+    if (adapts()) return std::max(step, counters_.run.round_end != 0 ? counters_.run.round_end : every_);
     if (step == 0) return 0;
     const std::uint64_t before = ended(step - 1);
     return before / fragments_ * every_ + offset(before % fragments_);
@@ -39,17 +39,17 @@ std::uint64_t Rounds::ended(std::uint64_t step) const {
 }
 
 std::uint8_t Rounds::ending() const {
-    return static_cast<std::uint8_t>(adapts() ? counters_.rounds + 1 : ended(counters_.inner_steps));
+    return static_cast<std::uint8_t>(adapts() ? counters_.run.rounds + 1 : ended(counters_.inner_steps));
 }
 
 std::uint8_t Rounds::present() const {
-    return static_cast<std::uint8_t>(adapts() ? counters_.rounds + 1 : ended(counters_.inner_steps) + 1);
+    return static_cast<std::uint8_t>(adapts() ? counters_.run.rounds + 1 : ended(counters_.inner_steps) + 1);
 }
 
 void Rounds::begun() {
     if (!adapts()) return;
-    ++counters_.rounds;
-    counters_.round_end = counters_.inner_steps + length();
+    ++counters_.run.rounds;
+    counters_.run.round_end = counters_.inner_steps + length();
 }
 
 void Rounds::adapt(double average_s, double step_s) {
@@ -57,7 +57,7 @@ void Rounds::adapt(double average_s, double step_s) {
     const auto now = static_cast<double>(length());
     const double wanted = average_s * (hidden_ ? 1.0 : 1.0 - share_) / (share_ * step_s);
     const double next = std::clamp(std::ceil(wanted), std::max(1.0, now / 2), std::min(kLongest, 2 * now));
-    if (std::abs(next - now) > kLeastChange * now) counters_.round_length = static_cast<std::uint32_t>(next);
+    if (std::abs(next - now) > kLeastChange * now) counters_.run.round_length = static_cast<std::uint32_t>(next);
 }
 
 }  // namespace pccl::train

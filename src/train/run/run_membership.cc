@@ -321,6 +321,7 @@ Status RunMembership::offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &
     pcclSharedStateSyncInfo_t info{};
     safeguard_.expose(newcomer_ && world_ > 1);
     const Status outcome = collectives_.synchronize(state, strategy, info, sync);
+    hooks_.take_shared_state();
     const auto is_outer = [](const pcclTensorInfo_t &tensor) { return std::string_view(tensor.name).starts_with("pccl."); };
     const auto outer = static_cast<std::size_t>(std::ranges::count_if(tensors, is_outer));
     for (const std::size_t index : sync.changed) {

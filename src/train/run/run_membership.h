@@ -74,6 +74,8 @@ public:
     /// How far the state is, as StateClaim::outer_steps.
     virtual std::uint64_t progress() const = 0;
     virtual std::uint64_t inner_progress() const = 0;
+    /// An attempt to synchronize has ended, and may have written the tensors of the shared state.
+    virtual void take_shared_state() = 0;
     /// Makes the safeguard's restore().
     virtual Result<bool> restore_own_state() = 0;
     /// The members have counted themselves. Unless they are `enough`, they now wait for newcomers.

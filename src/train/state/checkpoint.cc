@@ -175,7 +175,7 @@ struct CheckpointHeader {
     std::uint64_t revision = 0;
     std::uint32_t lineage = 0;
     std::uint64_t checksum = 0;
-    Counters counters;
+    PackedCounters counters{};
     bool has_momentum = false, has_residual = false, weighted = false, exact = false;
 };
 
@@ -378,8 +378,8 @@ Status save_state(const std::string &path, const OuterState &state, const Layout
               (state.residual && state.weighted ? kWeighted : 0U) | (own ? kExact : 0U) | lineage << kLineageShift);
     out.value(revision);
     Counters counters = state.counters;
-    counters.held = Held::nothing;  // averages in flight are not saved
-    out.value(counters);
+    counters.run.held = Held::nothing;  // averages in flight are not saved
+    out.value(pack(counters));
     out.value(std::uint64_t{parameters.size()});
     const auto segments = segments_of(layout, parameters.size());
     const std::array<const float *, 3> buffers{state.parameters, state.momentum, state.residual};
@@ -416,7 +416,7 @@ std::vector<std::string> names_in_checkpoint(const std::string &path) {
     std::uint32_t flags = 0;
     std::uint64_t count = 0;
     if (!in.skip(sizeof kMagic + sizeof kVersion) || !in.value(flags)) return names;
-    if (!in.skip(sizeof(std::uint64_t) + sizeof(Counters)) || !in.value(count)) return names;
+    if (!in.skip(sizeof(std::uint64_t) + sizeof(PackedCounters)) || !in.value(count)) return names;
     const auto buffers = static_cast<std::uint64_t>(std::popcount(flags & (kHasMomentum | kHasResidual | kExact))) + 1;
     for (std::uint64_t length = 0, elements = 0; count != 0 && in.value(length) && length != 0 && length <= 1024; --count) {
         std::string name(length, '\0');
@@ -459,8 +459,8 @@ Status load_state(const std::string &path, OuterState &state, const Layout &layo
                    header.checksum,
                    [file](const std::string &name) { return file->keep_as(name); }};
     }
-    state.counters = header.counters;
-    state.counters.held = Held::nothing;
+    state.counters = unpack(header.counters);
+    state.counters.run.held = Held::nothing;
     revision = header.revision;
     return {};
 }

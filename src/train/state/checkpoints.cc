@@ -42,7 +42,7 @@ std::string Checkpoints::signature() const {
             places += parameters_[segment.parameter].name + ' ' + std::to_string(segment.flat) + ' ';
     }
     return std::string(method.name) + " every " + std::to_string(config_.sync_every) + (config_.weighted ? ", weighted" : "") +
-           (config_.sharded ? ", sharded" : "") + (state_.residual ? ", residual" : "") + (state_.left ? ", quorum" : "") +
+           (config_.sharded ? ", sharded" : "") + (state_.residual ? ", residual" : "") + (state_.base ? ", quorum" : "") +
            (config_.communication_share != 0.0F ? ", adaptive" : "") +
            (method.is_automatic() && !method.is_gossip() ? ", auto" : "") +
            (method.is_overlapped() && !state_.one_fragment ? ", long overlap" : "") + ", " +

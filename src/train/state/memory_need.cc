@@ -38,7 +38,7 @@ Status check_fit(const pcclTrainerConfig_t &config, const Layout &layout, bool p
           "set `quantization` to 8 bits, which saves 3 bytes per parameter");
     offer(buffers.residual && !method.is_sparse(), "clear `error_feedback`, which saves 5 or more");
     offer(buffers.momentum && method.outer_step == OuterStep::plain, "set `outer_optimizer` to pcclOuterSgd, which saves 4");
-    offer(buffers.left && !method.is_planned(), "clear `quorum`, which saves 4");
+    offer(buffers.base && !method.is_planned(), "clear `quorum`, which saves 4");
     offer(!parameters_on_host, "set `outer_state_device` to pcclDeviceCuda");
     offer(buffers.average, "divide the model among the machines of an island");
     return Error{pcclInternalError, text};

@@ -16,7 +16,7 @@ namespace {
 
 std::size_t buffers(const Buffers &which) {
     return std::size_t{1} + (which.momentum ? 1 : 0) + (which.overlay ? 1 : 0) + (which.overlay_momentum ? 1 : 0) +
-           (which.residual ? 1 : 0) + (which.next_residual ? 1 : 0) + (which.left ? 1 : 0) + (which.exchange ? 4 : 0);
+           (which.residual ? 1 : 0) + (which.next_residual ? 1 : 0) + (which.base ? 1 : 0) + (which.exchange ? 4 : 0);
 }
 
 static_assert(kSurveyChunk * sizeof(float) == kernel::kHashChunkBytes);
@@ -62,7 +62,7 @@ Status OuterState::open(const pcclTrainerConfig_t &config, std::string state_fil
     if (which.overlay_momentum) overlay_momentum = memory_.take(size);
     if (which.residual) residual = memory_.take(size);
     if (which.next_residual) next_residual = memory_.take(size);
-    if (which.left) left = memory_.take(size);
+    if (which.base) base = memory_.take(size);
     if (which.exchange) {
         outgoing = memory_.take(size + kHeaderFloats);
         incoming = memory_.take(size + kHeaderFloats);
@@ -71,10 +71,10 @@ Status OuterState::open(const pcclTrainerConfig_t &config, std::string state_fil
     return {};
 }
 
-std::uint64_t OuterState::digest() const {
-    if (!keeps_survey) return digest_of(counters, checksums(parameters, size), checksums(momentum, size));
+std::uint64_t OuterState::digest(const Counters &with) const {
+    if (!keeps_survey) return digest_of(with, checksums(parameters, size), checksums(momentum, size));
     take_survey();
-    return digest_of(counters, survey.parameters, survey.momentum);
+    return digest_of(with, survey.parameters, survey.momentum);
 }
 
 void OuterState::hash_chunk(std::size_t chunk) const {
@@ -101,7 +101,7 @@ void OuterState::take_survey() const {
 
 std::uint64_t digest_of(const Counters &counters, std::span<const std::uint64_t> parameters,
                         std::span<const std::uint64_t> momentum) {
-    std::uint64_t hash = XXH3_64bits(&counters, sizeof counters);
+    std::uint64_t hash = XXH3_64bits(pack(counters).data(), sizeof(PackedCounters));
     hash = XXH3_64bits_withSeed(parameters.data(), parameters.size_bytes(), hash);
     return momentum.empty() ? hash : XXH3_64bits_withSeed(momentum.data(), momentum.size_bytes(), hash);
 }

@@ -1,4 +1,4 @@
-// The outer state of a trainer: flat buffers in one block of memory, counters that are equal at all peers, a digest, and
+// The outer state of a trainer: flat buffers in one block of memory, counters, a digest, and
 // checkpoint files.
 //
 // The buffers can be on a device. digest(), save_state() and load_state() need them in host memory.
@@ -14,26 +14,12 @@
 #include <pccl/train.h>
 
 #include "base/result.h"
-#include "train/state/held.h"
+#include "train/state/counters.h"
 #include "train/state/layout.h"
 #include "train/state/memory.h"
 #include "train/state/own_state.h"
 
 namespace pccl::train {
-
-/// Part of the shared state, as one tensor of 64-bit words.
-struct Counters {
-    std::uint64_t outer_steps = 0;
-    std::uint64_t inner_steps = 0;
-    Held held = Held::nothing;
-    double usual_move = 0.0;      ///< running mean of the norms of the outer parameters' changes, per step (gap-aware penalty)
-    double last_move = 0.0;       ///< norm of the last change; pcclOuterAuto uses both for its own history (auto_history.h)
-    std::uint64_t age = 0;        ///< inner steps in this peer's model (gossip), or in the outer state (planned)
-    std::uint64_t round_end = 0;  ///< the inner step that ends the round, if the length of rounds changes (train/outer/rounds.h)
-    std::uint32_t round_length = 0;  ///< inner steps of the next rounds; 0: `sync_every`
-    std::uint32_t rounds = 0;        ///< rounds that have ended; not counted if their length does not change
-};
-constexpr std::size_t kCounterWords = sizeof(Counters) / sizeof(std::uint64_t);
 
 /// Which buffers a method needs. Each is `layout.size` floats, unless stated.
 struct Buffers {
@@ -45,8 +31,8 @@ struct Buffers {
     bool overlay_momentum = false;
     bool residual = false;       ///< parts of pseudo-gradients that were not sent
     bool next_residual = false;  ///< with `residual`, except in the copy for a checkpoint
-    bool left = false;           ///< the start points when rounds were first made without the program
-    bool exchange = false;       ///< an outgoing model, an incoming model, and a sum of models
+    bool base = false;
+    bool exchange = false;  ///< an outgoing model, an incoming model, and a sum of models
 };
 
 constexpr std::size_t kHeaderFloats = 16;  ///< size of the header that precedes a model in a message
@@ -71,7 +57,8 @@ public:
                 device::Place device = {});
 
     /// A hash of the parameters, the momentum and the counters: digest_of() their checksums.
-    std::uint64_t digest() const;
+    std::uint64_t digest() const { return digest(counters); }
+    std::uint64_t digest(const Counters &with) const;
 
     /// Makes the survey valid, if one is kept.
     void take_survey() const;
@@ -93,9 +80,9 @@ public:
     float *overlay_momentum = nullptr;  ///< or NULL
     float *residual = nullptr;          ///< this peer's: what it has not sent yet; not shared
     float *next_residual = nullptr;     ///< written by an average in flight; replaces `residual` when the average is applied
-    float *left = nullptr;              ///< the pseudo-gradient of a program that was late is measured from here
-    float *outgoing = nullptr;          ///< a header of kHeaderFloats and a model
-    float *incoming = nullptr;          ///< a header of kHeaderFloats and a model
+    float *base = nullptr;      ///< the program's parameters without its unsent steps, if outer steps can be made without it
+    float *outgoing = nullptr;  ///< a header of kHeaderFloats and a model
+    float *incoming = nullptr;  ///< a header of kHeaderFloats and a model
     double *sum = nullptr;
     bool weighted = false;  ///< `residual` belongs to contributions that were multiplied by their weights
     Counters counters;

@@ -22,7 +22,7 @@ constexpr std::size_t kElements = 2048, kFrozen = 16384, kLargeBytes = 8192;
 constexpr std::uint32_t kEvery = 4, kSteps = 64;
 constexpr milliseconds kStep{60}, kArrival{700};
 constexpr double kRate = 105'000;  // bytes per second of each member
-constexpr std::size_t kCounterBytes = sizeof(train::Counters);
+constexpr std::size_t kCounterBytes = sizeof(train::PackedCounters);
 
 struct Program {
     explicit Program(float first) : w(kElements, first), b(kElements, first), frozen(kFrozen, first) {}

@@ -156,8 +156,8 @@ public:
         const Status loaded = train::load_state(path, state, layout, parameters, revision, nullptr, {}, &file);
         EXPECT_TRUE(loaded) << "rule 4: " << loaded.what();
         whole({state.momentum, kElements}, "a file's momentum");
-        return {whole({state.parameters, kElements}, "a file"), rounds_of(state.counters.outer_steps, state.counters.inner_steps),
-                file.is_named ? file.lineage : 0};
+        return {whole({state.parameters, kElements}, "a file"),
+                rounds_of(state.counters.run.outer_steps, state.counters.inner_steps), file.is_named ? file.lineage : 0};
     }
 
     Duration limit = std::chrono::minutes(10);
