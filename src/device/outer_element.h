@@ -1,5 +1,5 @@
 // The arithmetic of trainers on one element, for devices: the steps of the outer optimizers, and conversions between parameters
-// and the outer state. train/compute/vector.cc is the host's version over whole buffers.
+// and the outer state. train/simd/vector.cc is the host's version over whole buffers.
 //
 // Guarantee: the same bits as on the host. Each operation is rounded separately, so the compiler must not contract a
 // multiplication and an addition. Pure.

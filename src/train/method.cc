@@ -9,8 +9,8 @@
 #include "base/arguments.h"
 #include "base/units.h"
 #include "train/config.h"
-#include "train/gossip/gossip_settings.h"
-#include "train/plan/planner.h"
+#include "train/gossip_settings.h"
+#include "train/schedule/planner.h"
 
 namespace pccl::train {
 namespace {

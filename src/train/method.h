@@ -28,7 +28,7 @@ enum class Schedule : std::uint8_t {
     synchronous,  ///< in the call that launched it
     overlapped,   ///< `overlap_steps` inner steps later, for one fragment at a time
     delayed,      ///< when the next average is launched, one outer step later
-    planned       ///< when it has arrived, for one fragment at a time (train/plan/planner.h)
+    planned       ///< when it has arrived, for one fragment at a time (train/schedule/planner.h)
 };
 
 /// How the outer step is computed from an average.

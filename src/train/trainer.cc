@@ -21,12 +21,12 @@
 #include "base/trainer_tags.h"
 #include "device/copy.h"
 #include "train/average/averager.h"
-#include "train/compute/vector.h"
 #include "train/config.h"
 #include "train/definition.h"
 #include "train/gossip/gossip_trainer.h"
+#include "train/memory_need.h"
 #include "train/outer/outer_trainer.h"
-#include "train/state/memory_need.h"
+#include "train/simd/vector.h"
 #include "train/state/parameter_access.h"
 
 namespace pccl::train {

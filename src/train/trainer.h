@@ -19,6 +19,7 @@
 #include <pccl/train.h>
 
 #include "base/result.h"
+#include "train/checkpoint/checkpoints.h"
 #include "train/compute/arithmetic.h"
 #include "train/life.h"
 #include "train/method.h"
@@ -30,7 +31,6 @@
 #include "train/run/leave_deadline.h"
 #include "train/run/progress_meter.h"
 #include "train/run/run_membership.h"
-#include "train/state/checkpoints.h"
 #include "train/state/frozen.h"
 #include "train/state/layout.h"
 #include "train/state/outer_state.h"

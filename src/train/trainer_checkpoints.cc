@@ -1,4 +1,4 @@
-// In which phases a Trainer saves and loads, and how it continues from an exact checkpoint. state/checkpoints.h has the files.
+// In which phases a Trainer saves and loads, and how it continues from an exact checkpoint. checkpoint/ has the files.
 #include "train/trainer.h"
 
 #include <pccl/extend.h>

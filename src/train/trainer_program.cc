@@ -4,9 +4,9 @@
 #include <utility>
 
 #include "base/arguments.h"
-#include "train/compute/vector.h"
 #include "train/definition.h"
 #include "train/program/introductions.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

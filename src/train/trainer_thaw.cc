@@ -11,8 +11,8 @@
 #include "base/trainer_tags.h"
 #include "device/copy.h"
 #include "train/average/averager.h"
-#include "train/compute/vector.h"
 #include "train/definition.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

@@ -8,7 +8,7 @@
 #include "train/compute/angle.h"
 #include "train/compute/auto_rule.h"
 #include "train/compute/squares.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 #include "unit/train_local_training.h"
 
 namespace pccl::train::automatic {

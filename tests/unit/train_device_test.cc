@@ -8,7 +8,7 @@
 
 #include "device/copy.h"
 #include "device/simulated/simulated_device.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 #include "unit/train_fake_mail.h"
 #include "unit/train_local_training.h"
 

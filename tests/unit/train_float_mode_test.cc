@@ -8,8 +8,8 @@
 
 #include <pccl/train.h>
 
-#include "train/compute/vector.h"
 #include "train/gossip/variance.h"
+#include "train/simd/vector.h"
 #include "unit/each_target.h"
 #include "unit/float_modes.h"
 #include "unit/train_local_training.h"

@@ -10,8 +10,8 @@
 
 #include <gtest/gtest.h>
 
-#include "train/compute/vector.h"
 #include "train/config.h"
+#include "train/simd/vector.h"
 #include "unit/each_target.h"
 
 namespace pccl::train {

@@ -1,5 +1,5 @@
 // The planner of pcclMethodAutoDiLoCo, on modelled fleets.
-#include "train/plan/planner.h"
+#include "train/schedule/planner.h"
 
 #include <random>
 

@@ -1,5 +1,5 @@
 // The ends of rounds, fixed and adapted to the time of averages.
-#include "train/outer/rounds.h"
+#include "train/schedule/rounds.h"
 
 #include <bit>
 

@@ -2,9 +2,9 @@
 #include <gtest/gtest.h>
 
 #include "train/life.h"
-#include "train/outer/admission.h"
 #include "train/outer/participation.h"
 #include "train/outer/state_health.h"
+#include "train/schedule/admission.h"
 
 namespace pccl::train {
 namespace {

@@ -6,10 +6,10 @@
 
 #include "kernel/quantize.h"
 #include "kernel/sparse.h"
+#include "train/average/host_step.h"
 #include "train/compute/arithmetic.h"
-#include "train/compute/host_step.h"
 #include "train/config.h"
-#include "train/state/memory_need.h"
+#include "train/memory_need.h"
 
 namespace pccl::train::stored {
 namespace {

@@ -1,5 +1,5 @@
 // The arithmetic of outer steps against plain loops, bit for bit, on every instruction set.
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 #include <bit>
 #include <cmath>

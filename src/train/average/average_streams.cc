@@ -7,7 +7,7 @@
 
 #include "kernel/rounding.h"
 #include "kernel/sparse.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

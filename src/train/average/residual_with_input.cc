@@ -7,7 +7,7 @@
 #include <utility>
 
 #include "kernel/reduce.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 

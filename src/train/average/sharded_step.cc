@@ -6,7 +6,7 @@
 #include "base/trainer_tags.h"
 #include "train/compute/angle.h"
 #include "train/compute/squares.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

@@ -16,7 +16,7 @@
 #include "train/compute/angle.h"
 #include "train/compute/arithmetic.h"
 #include "train/compute/squares.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

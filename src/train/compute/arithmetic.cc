@@ -6,7 +6,7 @@
 
 #include "train/compute/device_arithmetic.h"
 #include "train/compute/squares.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 #include "train/state/parameter_access.h"
 
 namespace pccl::train {

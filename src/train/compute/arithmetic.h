@@ -1,7 +1,7 @@
 // The arithmetic of a trainer on its flat outer state and on the caller's parameters, by the processor that holds the outer
 // state.
 //
-// Guarantee: the host and a device give the same bits (train/compute/vector.h, device/outer_element.h). Functions of a device
+// Guarantee: the host and a device give the same bits (train/simd/vector.h, device/outer_element.h). Functions of a device
 // return before their work has ended, except those with a result. After an error of a device the values are undefined, so callers
 // call wait() before values leave this peer. One thread at a time.
 #pragma once

@@ -8,7 +8,7 @@
 #include <thread>
 
 #include "device/copy.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

@@ -8,7 +8,7 @@
 
 #include "train/compute/squares.h"
 #include "train/compute/streamed_difference.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 #include "train/state/layout.h"
 
 namespace pccl::train {

@@ -7,7 +7,7 @@
 #include <cmath>
 
 #include "base/float_mode.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

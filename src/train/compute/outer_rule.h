@@ -10,8 +10,8 @@
 #include <pccl/train.h>
 
 #include "train/compute/step_factors.h"
-#include "train/compute/vector.h"
 #include "train/method.h"
+#include "train/simd/vector.h"
 #include "train/state/outer_state.h"
 
 namespace pccl::train {

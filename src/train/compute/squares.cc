@@ -9,7 +9,7 @@
 #include "base/float_mode.h"
 #include "base/resources.h"
 #include "device/outer_element.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

@@ -6,7 +6,7 @@
 
 #include "device/outer_element.h"
 #include "train/compute/squares.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 

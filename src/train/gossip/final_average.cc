@@ -7,8 +7,8 @@
 
 #include "base/arguments.h"
 #include "base/trainer_tags.h"
-#include "train/compute/vector.h"
 #include "train/gossip/variance.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 

@@ -10,8 +10,8 @@
 #include "kernel/hash.h"
 #include "train/compute/angle.h"
 #include "train/compute/auto_rule.h"
-#include "train/compute/vector.h"
 #include "train/gossip/gossip_trainer.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 

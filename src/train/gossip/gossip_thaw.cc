@@ -8,8 +8,8 @@
 
 #include "base/arguments.h"
 #include "base/trainer_tags.h"
-#include "train/compute/vector.h"
 #include "train/gossip/gossip_trainer.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 

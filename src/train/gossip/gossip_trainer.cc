@@ -11,9 +11,9 @@
 
 #include "base/arguments.h"
 #include "base/trainer_tags.h"
-#include "train/compute/vector.h"
 #include "train/config.h"
 #include "train/gossip/variance.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

@@ -9,7 +9,7 @@
 
 #include <bit>
 
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

@@ -9,10 +9,10 @@
 #include <pccl/extend.h>
 
 #include "base/trainer_tags.h"
+#include "train/average/host_step.h"
 #include "train/average/sparse_average.h"
-#include "train/compute/host_step.h"
-#include "train/compute/vector.h"
 #include "train/config.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

@@ -31,13 +31,13 @@
 #include "train/catch_up/state_source.h"
 #include "train/compute/auto_rule.h"
 #include "train/compute/outer_rule.h"
-#include "train/outer/admission.h"
 #include "train/outer/attendance.h"
 #include "train/outer/loss_of_defaults.h"
 #include "train/outer/participation.h"
-#include "train/outer/rounds.h"
 #include "train/outer/state_health.h"
 #include "train/plan/turns.h"
+#include "train/schedule/admission.h"
+#include "train/schedule/rounds.h"
 #include "train/trainer.h"
 
 namespace pccl::train {

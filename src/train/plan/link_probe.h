@@ -4,8 +4,8 @@
 // each direction, so a slow partner does not make it slow. Guarantee: the probe ends the same way at all members. Blocks.
 #pragma once
 
-#include "train/plan/planner.h"
 #include "train/run/collectives.h"
+#include "train/schedule/planner.h"
 
 namespace pccl::train {
 

@@ -9,7 +9,7 @@
 
 #include "train/average/averager.h"
 #include "train/plan/link_probe.h"
-#include "train/plan/planner.h"
+#include "train/schedule/planner.h"
 
 namespace pccl::train {
 

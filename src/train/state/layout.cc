@@ -8,7 +8,7 @@
 #include <utility>
 
 #include "base/arguments.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

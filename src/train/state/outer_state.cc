@@ -5,7 +5,7 @@
 
 #include "base/resources.h"
 #include "kernel/hash.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 #include <algorithm>
 

@@ -6,7 +6,7 @@
 #include <utility>
 
 #include "device/copy.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

@@ -9,7 +9,7 @@
 
 #include "sim/trainers/fetch.h"
 #include "sim/trainers/fixture.h"
-#include "train/plan/planner.h"
+#include "train/schedule/planner.h"
 #include "train/trainer.h"
 
 namespace pccl::sim::catch_up {

@@ -1,5 +1,5 @@
-// See train/compute/vector.h.
-#include "train/compute/vector.h"
+// See train/simd/vector.h.
+#include "train/simd/vector.h"
 
 #include <algorithm>
 #include <array>
@@ -8,7 +8,7 @@
 #include <cstring>
 
 #undef HWY_TARGET_INCLUDE
-#define HWY_TARGET_INCLUDE "train/compute/vector.cc"
+#define HWY_TARGET_INCLUDE "train/simd/vector.cc"
 #include <hwy/foreach_target.h>
 #include <hwy/highway.h>
 

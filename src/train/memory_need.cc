@@ -1,5 +1,5 @@
-// See train/state/memory_need.h.
-#include "train/state/memory_need.h"
+// See train/memory_need.h.
+#include "train/memory_need.h"
 
 #include "base/units.h"
 #include "op/element.h"

@@ -1,5 +1,5 @@
-// See train/plan/planner.h.
-#include "train/plan/planner.h"
+// See train/schedule/planner.h.
+#include "train/schedule/planner.h"
 
 #include <algorithm>
 #include <array>

@@ -1,5 +1,5 @@
-// See train/outer/rounds.h.
-#include "train/outer/rounds.h"
+// See train/schedule/rounds.h.
+#include "train/schedule/rounds.h"
 
 #include <algorithm>
 #include <cmath>

@@ -1,5 +1,5 @@
-// See train/compute/host_step.h.
-#include "train/compute/host_step.h"
+// See train/average/host_step.h.
+#include "train/average/host_step.h"
 
 #include <algorithm>
 #include <array>
@@ -9,7 +9,7 @@
 #include "base/resources.h"
 #include "kernel/copy.h"
 #include "kernel/hash.h"
-#include "train/compute/vector.h"
+#include "train/simd/vector.h"
 
 namespace pccl::train {
 namespace {

@@ -1,5 +1,5 @@
-// See train/state/checkpoints.h.
-#include "train/state/checkpoints.h"
+// See train/checkpoint/checkpoints.h.
+#include "train/checkpoint/checkpoints.h"
 
 #include <memory>
 #include <utility>

@@ -1,5 +1,5 @@
 // See gossip_settings.h.
-#include "train/gossip/gossip_settings.h"
+#include "train/gossip_settings.h"
 
 #include <array>
 
