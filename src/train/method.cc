@@ -10,7 +10,6 @@
 #include "base/units.h"
 #include "train/config.h"
 #include "train/gossip_settings.h"
-#include "train/schedule/planner.h"
 
 namespace pccl::train {
 namespace {
@@ -140,7 +139,7 @@ void describe_sparse(const pcclTrainerConfig_t &c, std::string &text) {
 
 void set_planned_defaults(pcclTrainerConfig_t &c) {
     c.outer_optimizer = pcclOuterAuto;
-    c.fragments = kTurnsPerRound;
+    c.fragments = kSyncsPerRound;
     c.fragment_pattern = pcclFragmentsEven;
     c.weighted = true;
     c.quorum = 1;

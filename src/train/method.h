@@ -31,6 +31,9 @@ enum class Schedule : std::uint8_t {
     planned       ///< when it has arrived, for one fragment at a time (train/schedule/planner.h)
 };
 
+/// The fragments of an adaptive schedule.
+constexpr std::uint32_t kSyncsPerRound = 4;
+
 /// How the outer step is computed from an average.
 enum class OuterStep : std::uint8_t {
     plain,      ///< the configured outer optimizer

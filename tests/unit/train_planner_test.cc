@@ -11,18 +11,18 @@ namespace pccl::train {
 namespace {
 
 /// `fleet.average_s` is the time with 4 bits.
-Plan settled(TurnMeasures fleet, Plan plan = {}, int turns = 40) {
+Plan settled(SyncMeasures fleet, Plan plan = {}, int syncs = 40) {
     const double bit_s = fleet.average_s / 4;
-    for (; turns != 0; --turns) {
-        ++plan.turns;
-        fleet.step = plan.step + plan.turn_steps;
+    for (; syncs != 0; --syncs) {
+        ++plan.syncs;
+        fleet.step = plan.step + plan.interval;
         fleet.average_s = bit_s * static_cast<double>(plan.bits);
         plan = plan.after(fleet);
     }
     return plan;
 }
 
-TurnMeasures four_with(double average_s, std::uint64_t run_steps = 1000, double cost = 0.01) {
+SyncMeasures four_with(double average_s, std::uint64_t run_steps = 1000, double cost = 0.01) {
     return {.run_steps = run_steps, .members = 4, .step_s = 1.0, .average_s = average_s, .cost = cost};
 }
 
@@ -31,26 +31,26 @@ TEST(Planner, FollowsThePathInBothDirections) {
     for (const auto &[average_s, steps, bits] :
          {std::tuple(0.1, 2U, 8U), {1.2, 2, 4}, {2.9, 3, 4}, {9.0, 5, 2}, {2.9, 3, 4}, {0.1, 2, 8}}) {
         plan = settled(four_with(average_s), plan);
-        EXPECT_EQ(plan.turn_steps, steps) << average_s;
+        EXPECT_EQ(plan.interval, steps) << average_s;
         EXPECT_EQ(plan.bits, bits) << average_s;
     }
 }
 
 TEST(Planner, LongRunBeginsWithShortRoundsAndKeepsFourBits) {
-    EXPECT_EQ(settled(four_with(0.1, 1'000'000), {}, 4).turn_steps, 1U);
+    EXPECT_EQ(settled(four_with(0.1, 1'000'000), {}, 4).interval, 1U);
     EXPECT_EQ(settled(four_with(9.0, 1'000'000)).bits, 4U);
-    EXPECT_EQ(settled(four_with(0.1, 60)).turn_steps, 1U);
+    EXPECT_EQ(settled(four_with(0.1, 60)).interval, 1U);
 }
 
 TEST(Planner, ArithmeticBlocksAProgramForLessThanFivePercent) {
     const Plan plan = settled(four_with(0.5, 1000, 0.3));
-    EXPECT_LT(0.3 / static_cast<double>(plan.turn_steps), 0.05);
+    EXPECT_LT(0.3 / static_cast<double>(plan.interval), 0.05);
     EXPECT_THAT(plan.words(1 << 20), testing::HasSubstr("shorter rounds would block"));
 }
 
 TEST(Planner, OneStallChangesLittle) {
     const Plan before = settled(four_with(1.2)), after = settled(four_with(600.0), before, 1);
-    EXPECT_EQ(after.turn_steps, before.turn_steps);
+    EXPECT_EQ(after.interval, before.interval);
     EXPECT_FALSE(settled(four_with(1.2), after).differs_much(before));
 }
 
@@ -66,10 +66,10 @@ TEST(Planner, AnyMeasuresGiveAUsablePlan) {
     std::mt19937_64 random(1);  // NOLINT(cert-msc32-c,cert-msc51-cpp): the test is repeatable
     const auto any = [&] { return random() % 4 == 0 ? 0.0 : std::ldexp(1.0, static_cast<int>(random() % 80) - 40); };
     Plan plan;
-    for (; plan.turns < 20'000; ++plan.turns) {
-        plan = plan.after({random() >> (1 + random() % 63), random() >> random() % 64, 1 + plan.turns / 50 % 5, any(), any(),
+    for (; plan.syncs < 20'000; ++plan.syncs) {
+        plan = plan.after({random() >> (1 + random() % 63), random() >> random() % 64, 1 + plan.syncs / 50 % 5, any(), any(),
                            any(), random() % 2 == 0});
-        ASSERT_TRUE(plan.turn_steps >= 1 && plan.turn_steps <= 1U << 20U && plan.turn_end > plan.step);
+        ASSERT_TRUE(plan.interval >= 1 && plan.interval <= 1U << 20U && plan.next_sync_at > plan.step);
         ASSERT_TRUE(std::isfinite(plan.round() + plan.overlap()) && (plan.bits == 2 || plan.bits == 4 || plan.bits == 8));
     }
 }

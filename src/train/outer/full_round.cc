@@ -40,13 +40,13 @@ Status OuterTrainer::complete_full_round() {
     std::uint64_t next_step = t.verdict.wish_step + 1;
     PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::step, next_step));
     t.wish_step = next_step - 1;
-    for (std::uint32_t turn = 1; turn < kTurnsPerRound; ++turn) {
+    for (std::uint32_t turn = 1; turn < kSyncsPerRound; ++turn) {
         if (!is_absent()) merge_turns();
         PCCL_TRY(launch_turn());
         PCCL_TRY(settle_turn());
     }
     // Programs that count their own steps come to their ends a little later, and must find this model there.
-    if (t.granted == Wish::end) t.plan.turn_end = t.plan.step + kTurnsPerRound * (t.plan.turn_steps + 1);
+    if (t.granted == Wish::end) t.plan.next_sync_at = t.plan.step + kSyncsPerRound * (t.plan.interval + 1);
     t.stage = Turns::Stage::holding;
     return {};
 }

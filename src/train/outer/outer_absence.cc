@@ -16,7 +16,7 @@ void OuterTrainer::end_use() const {
 }
 
 Attendance::Round OuterTrainer::present_round() const {
-    return turns_ ? static_cast<Attendance::Round>(turns_->plan.turns) : rounds_->present();
+    return turns_ ? static_cast<Attendance::Round>(turns_->plan.syncs) : rounds_->present();
 }
 
 /// The presence of this program at its next step, if it has prepared its parameters.

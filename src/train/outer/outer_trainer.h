@@ -98,7 +98,7 @@ private:
     }
     std::uint64_t steps_to_outer_step() const override {
         const std::uint64_t step = state_.counters.inner_steps;
-        return (turns_ ? std::max(turns_->plan.turn_end, step + 1) : rounds_->end(step + 1)) - step;
+        return (turns_ ? std::max(turns_->plan.next_sync_at, step + 1) : rounds_->end(step + 1)) - step;
     }
     bool is_absent() const override { return participation_.is_absent(); }
     bool stands_in() const override { return !participation_.waits(); }

@@ -10,7 +10,7 @@ namespace pccl::train {
 
 Status OuterTrainer::admit_between_turns(bool &synchronized) {
     Turns &t = *turns_;
-    if (t.plan.turns < t.admits_from) return {};
+    if (t.plan.syncs < t.admits_from) return {};
     const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     Regrouping needs;
     PCCL_TRY(membership_->newcomers_wait(needs.admits));
@@ -33,7 +33,7 @@ Status OuterTrainer::admit_between_turns(bool &synchronized) {
     for (std::uint64_t &word : votes)
         PCCL_TRY(consensus_.largest(IslandConsensus::Topic::catching_up, word));
     const auto [run_step, is_prevented, awaits_thaw, is_behind] = votes;
-    if (is_prevented != 0) t.admits_from = t.plan.turns + kTurnsPerRound - 1;  // each vote blocks the programs
+    if (is_prevented != 0) t.admits_from = t.plan.syncs + kSyncsPerRound - 1;  // each vote blocks the programs
     if (admission_.postpones(is_behind != 0) || awaits_thaw != 0) needs.admits = false;
     if (is_prevented != 0 || !needs) return {};
 
@@ -50,7 +50,7 @@ Status OuterTrainer::restart_turns(const SyncResult &result) {
     Turns &t = *turns_;
     if (result.founded) t.plan = {};
     t.plan.step = t.run_step = inner_progress();
-    t.plan.turn_end = t.run_step + 1;
+    t.plan.next_sync_at = t.run_step + 1;
     t.plan.members = t.admits_from = 0;
     t.arrived_at = now();
     if (result.newcomer) t.pace.call_ends(now(), 0.0);

@@ -26,7 +26,7 @@ constexpr double kUselessSpeed = 0.125;
 }  // namespace
 
 bool OuterTrainer::is_turn_due(std::uint64_t step) const {
-    return (step >= turns_->plan.turn_end && !has_final_model()) || attendance_->is_over(present_round()) ||
+    return (step >= turns_->plan.next_sync_at && !has_final_model()) || attendance_->is_over(present_round()) ||
            turns_->would_miss_turn(now());
 }
 
@@ -58,7 +58,7 @@ Status OuterTrainer::step_by_plan(bool end_round) {
         PCCL_TRY(end_round ? ask_for_full_round(Wish::model) : take_turn());
         step = std::max(step, t.shown_at == steps_made_ && t.granted == Wish::model ? t.wish_step : t.run_step);
     }
-    if (step == t.plan.turn_end && has_final_model()) {
+    if (step == t.plan.next_sync_at && has_final_model()) {
         pcclLogWarning(
             "the run has ended, so the further steps of this program are discarded. A slower peer skips steps: end its loop "
             "by the run's `inner_steps`, in Python by `peer.done` or `peer.batches()`");
@@ -101,7 +101,7 @@ void OuterTrainer::tend_turn() {
 
 /// Calls the other members to the turn in flight, or else to the next one.
 void OuterTrainer::announce_turn() {
-    attendance_->arrive(static_cast<Attendance::Round>(turns_->plan.turns - (turns_->stage == Stage::flying ? 1 : 0)));
+    attendance_->arrive(static_cast<Attendance::Round>(turns_->plan.syncs - (turns_->stage == Stage::flying ? 1 : 0)));
     turns_->announced_at = now();
 }
 
@@ -112,7 +112,7 @@ Status OuterTrainer::begin_turn() {
     bool synchronized = false;
     PCCL_TRY(admit_between_turns(synchronized));
     if (synchronized) return {};
-    if (state_.counters.inner_steps >= t.plan.turn_end && !attendance_->is_over(present_round())) announce_turn();
+    if (state_.counters.inner_steps >= t.plan.next_sync_at && !attendance_->is_over(present_round())) announce_turn();
     PCCL_TRY(launch_turn());
     membership_->ask_ahead();
     return {};
@@ -120,7 +120,7 @@ Status OuterTrainer::begin_turn() {
 
 Status OuterTrainer::launch_turn() {
     Turns &t = *turns_;
-    const std::size_t index = t.plan.turns++ % layout_.fragments.size();
+    const std::size_t index = t.plan.syncs++ % layout_.fragments.size();
     const Fragment &fragment = layout_.fragments[index];
     claim_average(index);
     t.sent = {};
@@ -215,7 +215,7 @@ Status OuterTrainer::land_turn() {
 void OuterTrainer::report_plan() {
     Turns &t = *turns_;
     const std::size_t elements = layout_.fragments.front().count;
-    const auto round = static_cast<std::uint32_t>(kTurnsPerRound * t.plan.turn_steps);
+    const auto round = static_cast<std::uint32_t>(kSyncsPerRound * t.plan.interval);
     status_.round_steps = round;
     status_.overlap_steps = static_cast<std::uint32_t>(t.plan.overlap());
     status_.bits = t.plan.bits_for(elements);

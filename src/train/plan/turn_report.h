@@ -29,7 +29,7 @@ struct TurnVerdict {
 struct TurnReport {
     Plan plan;
     std::uint64_t step = 0;
-    double step_s = 0.0, cost = 0.0;  ///< as in TurnMeasures, of this member
+    double step_s = 0.0, cost = 0.0;  ///< as in SyncMeasures, of this member
     bool is_late = false, serves = false;
     Wish wish = Wish::none;
     std::uint64_t wish_step = kNoWishStep;

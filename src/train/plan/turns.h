@@ -69,8 +69,8 @@ struct Turns {
     Pace pace;
     Stage stage = Stage::open;
     std::uint64_t run_step = 0;  ///< the largest that a member has reported; the program takes it at a step
-    std::array<Lag, kTurnsPerRound> lags{};
-    std::array<Unsent, kTurnsPerRound> unsent{};
+    std::array<Lag, kSyncsPerRound> lags{};
+    std::array<Unsent, kSyncsPerRound> unsent{};
 
     // The last turn.
     Unsent sent;
@@ -96,7 +96,7 @@ struct Turns {
     void fall_behind(std::size_t fragment) { lags.at(fragment) = std::max(lags.at(fragment), Lag::behind); }
     bool lags_behind() const { return lags != decltype(lags){}; }
     bool is_slow() const { return pace.step_s() > 1.25 * plan.step_s; }
-    double turn_s() const { return static_cast<double>(plan.turn_steps) * plan.step_s; }
+    double turn_s() const { return static_cast<double>(plan.interval) * plan.step_s; }
 
     /// A slow program contributes at its last step before the turn, so that the average need not wait for its next one.
     bool would_miss_turn(Clock::Time now) const {

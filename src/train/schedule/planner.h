@@ -1,27 +1,28 @@
-// The planner of pcclMethodAutoDiLoCo. docs/training/auto-diloco.md has its formulas and their reasons.
+// The planner of pcclMethodAutoDiLoCo. docs/reference/auto-rules.md has its formulas and their reasons.
 //
-// A *turn* is the average of one fragment, and a round has kTurnsPerRound turns. Times without a unit are inner steps of the
-// fastest member. Guarantee: a plan depends on the plan before it and on reduced values only, through operations that IEEE 754
-// defines exactly, so all members get the same bits. Pure; the caller sets a FloatMode.
+// A *fragment sync*, or sync, is the average of one fragment, and a round has kSyncsPerRound syncs. Times without a unit are
+// inner steps of the fastest member. Guarantee: a plan depends on the plan before it and on reduced values only, through
+// operations that IEEE 754 defines exactly, so all members get the same bits. Pure; the caller sets a FloatMode.
 #pragma once
 
 #include <cstddef>
 #include <cstdint>
 #include <string>
 
+#include "train/method.h"
+
 namespace pccl::train {
 
-constexpr std::uint32_t kTurnsPerRound = 4;
 constexpr double kJitterS = 0.01;  ///< shorter times can be the scheduler's
 
-/// The facts that one turn gives all members. 0: not known.
-struct TurnMeasures {
+/// The facts that one sync gives all members. 0: not known.
+struct SyncMeasures {
     std::uint64_t step = 0;  ///< the largest inner step of a member
     std::uint64_t run_steps = 0;
     std::uint64_t members = 0;
     double step_s = 0.0;     ///< of the fastest member
-    double average_s = 0.0;  ///< of the turn before, without the wait for other members
-    double cost = 0.0;       ///< the most steps that a program has lost to the arithmetic of a turn
+    double average_s = 0.0;  ///< of the sync before, without the wait for other members
+    double cost = 0.0;       ///< the most steps that a program has lost to the arithmetic of a sync
     bool serves = false;     ///< a newcomer is fetching the state
 };
 
@@ -36,20 +37,21 @@ struct LinkMeasures {
 struct Plan {
     enum class Reason : std::uint64_t { start, length, arithmetic, links, newcomer };
 
-    std::uint64_t turns = 0;  ///< that have been launched
-    std::uint64_t turn_steps = 1, bits = 4;
-    std::uint64_t bits_since = 0;  ///< a turn
+    std::uint64_t syncs = 0;     ///< that have been launched
+    std::uint64_t interval = 1;  ///< steps between two syncs
+    std::uint64_t bits = 4;
+    std::uint64_t bits_since = 0;  ///< a sync
     Reason reason = Reason::start;
-    std::uint64_t step = 0;      ///< of the last turn
-    std::uint64_t turn_end = 0;  ///< the step after which the next turn is due
+    std::uint64_t step = 0;          ///< of the last sync
+    std::uint64_t next_sync_at = 0;  ///< the step after which the next sync is due
     std::uint64_t run_steps = 0, members = 0;
     std::uint64_t served_steps = 0;  ///< for which newcomers have been fetching
     std::uint64_t costly_steps = 0;  ///< for which the links have cost much
     double probed_s = 0.0;           ///< `average_s` at the last probe of these members
-    /// Running means. A turn takes more than `turn_steps` while averages are slower than planned.
+    /// Running means. A sync takes more than `interval` while averages are slower than planned.
     double step_s = 0.0, average_s = 0.0, cost = 0.0, taken_steps = 0.0;
 
-    Plan after(const TurnMeasures &measures) const;
+    Plan after(const SyncMeasures &measures) const;
 
     double round() const;
     /// The steps between a contribution and its outer step.
