@@ -9,11 +9,6 @@
 
 namespace pccl::train {
 
-inline double seconds_of(Clock::Time::duration time) { return std::chrono::duration<double>(time).count(); }
-inline Clock::Time::duration duration_of(double seconds) {
-    return std::chrono::duration_cast<Clock::Time::duration>(std::chrono::duration<double>(seconds));
-}
-
 /// The time of the program's steps, and the time that the turns take from it.
 class Pace {
 public:

@@ -17,6 +17,11 @@ public:
     virtual void pause(std::chrono::milliseconds time) = 0;
 };
 
+inline double seconds_of(Clock::Time::duration time) { return std::chrono::duration<double>(time).count(); }
+inline Clock::Time::duration duration_of(double seconds) {
+    return std::chrono::duration_cast<Clock::Time::duration>(std::chrono::duration<double>(seconds));
+}
+
 /// The steady clock of this machine. Thread-safe.
 Clock &machine_clock();
 

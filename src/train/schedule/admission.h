@@ -1,9 +1,11 @@
-// Where an OuterTrainer stands in the admission of newcomers. Pure.
+// The decisions of an admission, at which the members regroup: they admit newcomers, thaw parameters and repair states. Pure.
 //
 // Guarantee: all members have the same timing, and skip the same admissions.
 #pragma once
 
+#include <array>
 #include <cstdint>
+#include <vector>
 
 #include "base/assert.h"
 #include "train/state/held.h"
@@ -12,10 +14,38 @@ namespace pccl::train {
 
 class Admission {
 public:
-    /// When the members admit newcomers.
+    /// The places of a schedule at which the members can regroup.
+    enum class Point : std::uint8_t { within_round, before_launch, after_launch, between_syncs };
+    /// The reasons to regroup. Equal at all members, and in all groups.
+    struct Needs {
+        bool admits = false, has_too_few = false, repairs = false, thaws = false;
+        explicit operator bool() const { return admits || has_too_few || repairs || thaws; }
+    };
+    /// The members take the largest of each vote.
+    enum Vote : std::uint8_t {
+        kStep,       ///< the inner step
+        kLate,       ///< a late program may be changing the shared tensors
+        kEnds,       ///< a program is finishing
+        kContinues,  ///< a program is not
+        kWaits,      ///< a parameter must thaw first, because a synchronization would replace the members' steps on it
+        kBehind,     ///< a newcomer that was ready has fallen behind again
+        kVotes
+    };
+    using Ballot = std::array<std::uint64_t, kVotes>;
+    /// The procedure at a point.
+    struct Rule {
+        bool asks = true;              ///< the members ask the master whether newcomers wait
+        bool needs_newcomers = false;  ///< they regroup for no other reason
+        bool repairs = true;           ///< they also thaw and repair
+        std::vector<Vote> votes{};     ///< on which the decision depends
+        bool members_vote = true;      ///< false: they know that their votes are equal
+    };
+    enum class Decision : std::uint8_t { not_needed, vetoed, postponed, regroup };
+
+    /// When the members of a fixed schedule admit newcomers.
     enum class Timing : std::uint8_t {
         after_launch,  ///< at the boundary that follows an outer step
-        before_launch  ///< for a large state, which a newcomer has fetched (outer_admission.cc)
+        before_launch  ///< for a large state, which a newcomer has fetched (outer/outer_joining.cc)
     };
     /// What the last synchronization has left to do.
     enum class State : std::uint8_t {
@@ -29,6 +59,19 @@ public:
 
     State state() const { return state_; }
     bool synchronizes_again() const { return state_ == State::sends_again || state_ == State::receives_again; }
+    Rule rule_at(Point point, bool can_be_late, bool shares_tensors) const {
+        switch (point) {
+        case Point::within_round: return {.needs_newcomers = true, .votes = {kContinues, kWaits}};
+        case Point::before_launch:
+            return {
+                .asks = admits_before_launch(), .needs_newcomers = true, .repairs = false, .votes = {kWaits, kLate, kContinues}};
+        case Point::between_syncs: return {.votes = {kStep, kLate, kEnds, kWaits}};
+        case Point::after_launch: break;
+        }
+        return {.asks = !admits_before_launch(),
+                .votes = can_be_late ? std::vector{kLate} : std::vector<Vote>{},
+                .members_vote = can_be_late && shares_tensors};
+    }
     bool admits_before_launch() const { return timing_ == Timing::before_launch; }
     bool has_skipped_most() const { return skipped_ == kMostSkipped; }
 
@@ -53,6 +96,29 @@ public:
     }
     /// Whether they postpone it because a newcomer that was ready has fallen `behind` again.
     bool postpones(bool behind) { return behind && postponed_++ < kMostPostponed; }
+    /// Between the vote of the members and that of an island.
+    void wait_for_followers(Point point, Ballot &ballot) {
+        if ((point == Point::before_launch || point == Point::between_syncs) && postpones(ballot[kBehind] != 0))
+            ballot[kWaits] = 1;
+    }
+    /// `needs` become the things that the members do now.
+    Decision decide(Point point, const Ballot &ballot, Needs &needs) {
+        const bool is_late = ballot[kLate] != 0, waits = ballot[kWaits] != 0, continues = ballot[kContinues] != 0;
+        switch (point) {
+        case Point::within_round:
+            needs.thaws |= waits;  // no average comes soon that would thaw it
+            return continues ? Decision::regroup : Decision::vetoed;
+        case Point::between_syncs:
+            needs.admits &= !waits;
+            if (is_late || ballot[kEnds] != 0) return Decision::vetoed;
+            return needs ? Decision::regroup : Decision::postponed;
+        case Point::before_launch:
+            if (waits || !continues) return Decision::postponed;
+            break;
+        case Point::after_launch: break;
+        }
+        return skips(is_late) ? Decision::vetoed : Decision::regroup;
+    }
     void nobody_waits() { skipped_ = 0; }
     /// This peer is out of the run.
     void reset() { *this = {}; }

@@ -1,0 +1,208 @@
+// The schedule of DiLoCo and its family as a pure state machine: a fragment is synced after fixed inner steps (rounds.h).
+//
+// Its average is applied at once (DiLoCo), some steps later (streaming), or when the next round ends (async, eager and CO2).
+//
+// Guarantee: the effects depend on the settings and the shared counters only, so all members make the same calls in the same
+// order. That includes a member that skips steps because it is late, ends a round early or finishes. It holds no parameter,
+// thread or clock; one thread at a time calls it.
+#pragma once
+
+#include <deque>
+#include <variant>
+#include <vector>
+
+#include "train/compute/auto_rule.h"
+#include "train/run/clock.h"
+#include "train/schedule/admission.h"
+#include "train/schedule/rounds.h"
+
+namespace pccl::train::fixed {
+
+/// An average that was launched, and not collected yet.
+struct PendingAverage {
+    std::size_t fragment = 0;
+    std::uint64_t apply_at = 0;  ///< an inner step; that of the launch for an average that is a whole round late
+    bool contributed = true;     ///< false: it was launched without the program
+};
+
+// Inputs that begin a call.
+
+struct InnerStep {
+    bool ends_round = false;
+    bool is_late = false;  ///< a round was made after the program's last is_due(), so it has not prepared its parameters
+};
+/// The present round must be made without the program.
+struct GraceExpired {};
+/// The steps that no average contains get a last, short round.
+struct Finish {
+    bool is_late = false;
+};
+/// This peer was admitted just before a launch, and takes part in it without a contribution.
+struct Enter {};
+
+// Inputs that answer an effect.
+
+struct Done {};
+struct Launched {
+    bool contributed = true;
+};
+struct OthersKnown {
+    bool anyone_continues = false;
+};
+/// The effect has failed, which ends the call.
+struct Failed {};
+
+// Inputs without effects, which can also come during an effect.
+
+/// The earliest pending average has ended. The times are those of Average; 0 if it has failed.
+struct Collected {
+    double average_s = 0.0, step_s = 0.0;
+    std::uint32_t members = 0;
+};
+/// The members have agreed on the state.
+struct Synchronized {
+    enum class Role : std::uint8_t { member, repaired, newcomer, newcomer_at_first_step };
+    Role role = Role::member;
+    bool begins_run = false;  ///< no steps precede this state that an average must still get
+};
+/// This peer continues the round of its exact checkpoint.
+struct Resumed {
+    std::uint64_t round_steps = 0, quiet_at = 0;
+};
+/// The run continues with these averages of an exact checkpoint.
+struct Restored {
+    std::deque<PendingAverage> pending;
+};
+/// This peer is out of the run.
+struct Left {};
+/// Training has ended, and the program has the outer parameters.
+struct Concluded {};
+
+using Input = std::variant<InnerStep, GraceExpired, Finish, Enter, Done, Launched, OthersKnown, Failed, Collected, Synchronized,
+                           Resumed, Restored, Left, Concluded>;
+
+// Effects. Each input gives at most one, and the caller must answer it with Done unless the effect names another answer.
+
+struct Admit {
+    Admission::Point point = Admission::Point::after_launch;
+    bool continues = true;  ///< the program is not finishing
+};
+/// Collect the earliest pending average, make its outer step, and merge that into the program's parameters.
+struct Apply {};
+/// Take the pseudo-gradient, apply the last round's average, and give the program the start of its next round.
+struct EndDelayedRound {};
+/// Answer: Launched.
+struct Launch {
+    std::size_t fragment = 0;
+    std::uint64_t steps = 0;  ///< of this program since its last contribution to the fragment
+    bool enters = false, is_very_last = false;
+};
+/// Ask the master in the background whether newcomers wait.
+struct AskAhead {};
+/// One of the last rounds begins. Fail if the program has interrupted its call.
+struct BeginLastRound {};
+/// Learn from the last average whether other members continue. Answer: OthersKnown.
+struct AwaitOthers {};
+
+using Effect = std::variant<Admit, Apply, EndDelayedRound, Launch, AskAhead, BeginLastRound, AwaitOthers>;
+using Effects = std::vector<Effect>;
+
+class FixedSchedule {
+public:
+    /// `counters` must outlive this. The schedule moves their inner step, and adapts the length of rounds and the delay in them.
+    FixedSchedule(const pcclTrainerConfig_t &config, Counters &counters);
+
+    void step(Clock::Time now, const Input &input, Effects &effects);
+
+    const Rounds &rounds() const { return rounds_; }
+    /// In order of launch.
+    const std::deque<PendingAverage> &pending() const { return pending_; }
+    /// True if the next step does more than to count, whatever the other programs do.
+    bool is_next_step_due() const;
+    /// False in a step that is due within a round.
+    bool is_between_rounds() const;
+    double seconds_left_in_round(Clock::Time now) const;
+    /// The program's steps since its last contribution.
+    std::uint64_t round_steps() const { return round_steps_; }
+    /// The inner step at which the run began or ended, with no steps to average.
+    std::uint64_t quiet_at() const { return quiet_at_; }
+    /// True while the program makes steps that the members had made before its admission.
+    bool is_behind_admission() const { return counters_.inner_steps < admitted_at_; }
+
+private:
+    enum class Call : std::uint8_t { none, step, background_round, finish, entry };
+    /// The effect that is being carried out, in the order of a round.
+    enum class Stage : std::uint8_t {
+        idle,
+        admitting_within_round,
+        beginning_last_round,
+        applying_due,
+        asking_ahead,
+        making_room,
+        admitting_before_launch,
+        launching,
+        applying_at_once,
+        awaiting_others,
+        admitting_after_launch
+    };
+
+    void on(const InnerStep &in);
+    void on(const GraceExpired &in);
+    void on(const Finish &in);
+    void on(const Enter &in);
+    void on(const Done &in);
+    void on(const Launched &in);
+    void on(const OthersKnown &in);
+    void on(const Failed &in);
+    void on(const Collected &in);
+    void on(const Synchronized &in);
+    void on(const Resumed &in);
+    void on(const Restored &in);
+    void on(const Left &in);
+    void on(const Concluded &in);
+
+    void begin_call(Call call);
+    void count_to_target();
+    void skip_to_end_of_round();
+    void apply_due();
+    void begin_sync();
+    void make_room();
+    void launch();
+    void end_sync();
+    void after_sync();
+    void end_call();
+    void emit(Stage stage, Effect effect);
+
+    bool looks_for_newcomers_at(std::uint64_t step) const;
+    bool is_applied_by(std::uint64_t step) const;
+    bool choose_fragment();
+
+    const pcclTrainerConfig_t config_;
+    const MethodTraits &method_;
+    const AutoRule auto_rule_;
+    const std::size_t fragments_;
+    const bool shares_memory_;  ///< all fragments' averages have one buffer
+    Counters &counters_;
+    Rounds rounds_;
+
+    // Valid during step().
+    Clock::Time now_;
+    Effects *effects_ = nullptr;
+
+    // The present call.
+    Call call_ = Call::none;
+    Stage stage_ = Stage::idle;
+    std::uint64_t target_ = 0;       ///< the inner step to which it counts
+    std::size_t fragment_ = 0;       ///< that it syncs
+    std::uint64_t final_step_ = 0;   ///< at which the program finishes
+    std::size_t last_launches_ = 0;  ///< that the last rounds still need
+
+    std::deque<PendingAverage> pending_;
+    Clock::Time round_start_;
+    std::uint64_t round_steps_ = 0, quiet_at_ = 0;
+    std::uint64_t steps_made_ = 0;               ///< by this program
+    std::vector<std::uint64_t> contributed_at_;  ///< by fragment: `steps_made_` at its last contribution
+    std::uint64_t admitted_at_ = 0;              ///< the members' step when this peer joined at step 0; otherwise 0
+};
+
+}  // namespace pccl::train::fixed
