@@ -34,11 +34,14 @@ Status check_fit(const pcclTrainerConfig_t &config, const Layout &layout, bool p
                        short_number(static_cast<double>(needed) / static_cast<double>(layout.size)) + " per parameter), and " +
                        bytes_text(static_cast<double>(available)) + " are available. Set `state_file` to keep it in a file";
     const auto offer = [&](bool possible, const char *what) { text += possible ? std::string("; or ") + what : ""; };
-    offer(buffers.average && !method.is_sparse() && !method.is_planned() && config.quantization.algorithm == pcclQuantNone,
+    pcclTrainerConfig_t quantized = config, without_quorum = config;
+    quantized.quantization = {pcclUint8, pcclQuantMinMax};
+    without_quorum.quorum = 0;
+    offer(buffers.average && (!method.check || method.check(quantized)) && config.quantization.algorithm == pcclQuantNone,
           "set `quantization` to 8 bits, which saves 3 bytes per parameter");
     offer(buffers.residual && !method.is_sparse(), "clear `error_feedback`, which saves 5 or more");
     offer(buffers.momentum && method.outer_step == OuterStep::plain, "set `outer_optimizer` to pcclOuterSgd, which saves 4");
-    offer(buffers.base && !method.is_planned(), "clear `quorum`, which saves 4");
+    offer(buffers.base && !buffers_of(without_quorum).base, "clear `quorum`, which saves 4");
     offer(!parameters_on_host, "set `outer_state_device` to pcclDeviceCuda");
     offer(buffers.average, "divide the model among the machines of an island");
     return Error{pcclInternalError, text};

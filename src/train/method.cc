@@ -137,7 +137,10 @@ void describe_sparse(const pcclTrainerConfig_t &c, std::string &text) {
 
 // AutoDiLoCo
 
-void set_planned_defaults(pcclTrainerConfig_t &c) {
+bool is_adaptive(const MethodTraits &method) { return method.schedule == Schedule::adaptive; }
+
+/// Programs can read `quorum`, and peers compare it. The schedule does not use it.
+void set_adaptive_defaults(pcclTrainerConfig_t &c) {
     c.outer_optimizer = pcclOuterAuto;
     c.fragments = kSyncsPerRound;
     c.fragment_pattern = pcclFragmentsEven;
@@ -145,7 +148,7 @@ void set_planned_defaults(pcclTrainerConfig_t &c) {
     c.quorum = 1;
 }
 
-Status check_planned(const pcclTrainerConfig_t &c) {
+Status check_adaptive(const pcclTrainerConfig_t &c) {
     pcclTrainerConfig_t usual;
     set_defaults(usual, c.method);
     const std::initializer_list<std::pair<const char *, bool>> fields{
@@ -222,10 +225,11 @@ constexpr std::array kMethods = {
                  .describe = describe_sparse},
     MethodTraits{.method = pcclMethodAutoDiLoCo,
                  .name = "AutoDiLoCo",
-                 .schedule = Schedule::planned,
+                 .schedule = Schedule::adaptive,
                  .merge = Merge::carry,
-                 .set_defaults = set_planned_defaults,
-                 .check = check_planned},
+                 .always_has_last_round = true,
+                 .set_defaults = set_adaptive_defaults,
+                 .check = check_adaptive},
 };
 
 constexpr bool rows_are_in_order() {
@@ -261,6 +265,10 @@ const MethodTraits &traits_of(const pcclTrainerConfig_t &config) {
     return (automatic ? kAutomaticMethods : kMethods)[static_cast<std::size_t>(config.method)];
 }
 
+TrainerKind trainer_of(const MethodTraits &method) {
+    return method.is_gossip() ? TrainerKind::gossip : is_adaptive(method) ? TrainerKind::adaptive : TrainerKind::fixed;
+}
+
 bool repairs(const pcclTrainerConfig_t &config) { return config.reduce && config.reduce->on_peer_loss == pcclLossPolicyRepair; }
 
 Buffers buffers_of(const pcclTrainerConfig_t &config) {
@@ -274,16 +282,16 @@ Buffers buffers_of(const pcclTrainerConfig_t &config) {
     // The parameters do not change during a synchronous average, so its input can be computed again after a failure.
     out.in_place = method.schedule == Schedule::synchronous && !config.sharded && (method.is_sparse() || !repairs(config));
     out.one_fragment =
-        method.is_planned() || (method.is_overlapped() && config.overlap_steps <= config.sync_every / config.fragments);
+        is_adaptive(method) || (method.is_overlapped() && config.overlap_steps <= config.sync_every / config.fragments);
     out.overlay = method.merge == Merge::overlay;
     out.overlay_momentum = out.overlay && config.outer_optimizer != pcclOuterSgd && !method.is_automatic();
     out.residual = out.next_residual = method.is_sparse() || (config.reduce && config.reduce->error_feedback);
-    out.base = config.quorum != 0;
+    out.base = is_adaptive(method) || config.quorum != 0;
     return out;
 }
 
 std::uint32_t fragments_of(const pcclTrainerConfig_t &config) {
-    return traits_of(config).is_overlapped() || traits_of(config).is_planned() ? config.fragments : 1;
+    return traits_of(config).is_overlapped() || is_adaptive(traits_of(config)) ? config.fragments : 1;
 }
 
 std::uint32_t fragments_for(const pcclTrainerConfig_t &config, const std::vector<Parameter> &parameters) {
@@ -291,7 +299,7 @@ std::uint32_t fragments_for(const pcclTrainerConfig_t &config, const std::vector
     for (const Parameter &parameter : parameters)
         elements += parameter.count;
     const std::uint32_t wanted = fragments_of(config);
-    return traits_of(config).is_planned() && elements < wanted ? static_cast<std::uint32_t>(elements) : wanted;
+    return is_adaptive(traits_of(config)) && elements < wanted ? static_cast<std::uint32_t>(elements) : wanted;
 }
 
 std::string number(double value) { return with_digits(value, 9); }

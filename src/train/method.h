@@ -23,12 +23,12 @@ enum class ModelExchange : std::uint8_t {
     sums       ///< shares of a sum of models, to neighbours in a graph (GossipTrainer)
 };
 
-/// When the average of a fragment is applied.
+/// When the average of a fragment is applied. The first three are forms of FixedSchedule.
 enum class Schedule : std::uint8_t {
     synchronous,  ///< in the call that launched it
     overlapped,   ///< `overlap_steps` inner steps later, for one fragment at a time
     delayed,      ///< when the next average is launched, one outer step later
-    planned       ///< when it has arrived, for one fragment at a time (train/schedule/planner.h)
+    adaptive      ///< when it has arrived, for one fragment at a time (AdaptiveSchedule)
 };
 
 /// The fragments of an adaptive schedule.
@@ -72,6 +72,7 @@ struct MethodTraits {
     Merge merge = Merge::replace;
     Sends sends = Sends::everything;
     bool can_shard = false;
+    bool always_has_last_round = false;  ///< pcclTrainerFinish averages the last steps too
     /// Changes the common defaults to those of this method. Each of these functions may be NULL.
     void (*set_defaults)(pcclTrainerConfig_t &) = nullptr;
     Status (*check)(const pcclTrainerConfig_t &) = nullptr;
@@ -85,7 +86,6 @@ struct MethodTraits {
     bool is_gossip() const { return exchange == ModelExchange::models || exchange == ModelExchange::sums; }
     bool is_sparse() const { return sends == Sends::largest; }
     bool is_delayed() const { return schedule == Schedule::delayed; }
-    bool is_planned() const { return schedule == Schedule::planned; }
     bool is_overlapped() const { return schedule == Schedule::overlapped; }
 };
 
@@ -95,6 +95,10 @@ const MethodTraits *find_method(const pcclMethod_t &method);
 /// The row of a method that read_config() has accepted. With pcclOuterAuto it has that optimizer's step and merge.
 const MethodTraits &traits_of(const pcclTrainerConfig_t &config);
 
+/// The class that carries a method out.
+enum class TrainerKind : std::uint8_t { fixed, adaptive, gossip };
+TrainerKind trainer_of(const MethodTraits &method);
+
 /// Whether averages continue without a lost member.
 bool repairs(const pcclTrainerConfig_t &config);
 /// The buffers that a trainer keeps.
@@ -102,7 +106,7 @@ Buffers buffers_of(const pcclTrainerConfig_t &config);
 
 /// The number of fragments that the model is cut into.
 std::uint32_t fragments_of(const pcclTrainerConfig_t &config);
-/// As fragments_of(), but a planned schedule has no more fragments than elements.
+/// As fragments_of(), but an adaptive schedule has no more fragments than elements.
 std::uint32_t fragments_for(const pcclTrainerConfig_t &config, const std::vector<Parameter> &parameters);
 
 // Functions that the checks and descriptions of all methods use.

@@ -23,9 +23,7 @@
 #include "train/average/averager.h"
 #include "train/config.h"
 #include "train/definition.h"
-#include "train/gossip/gossip_trainer.h"
 #include "train/memory_need.h"
-#include "train/outer/outer_trainer.h"
 #include "train/simd/vector.h"
 #include "train/state/parameter_access.h"
 
@@ -35,24 +33,6 @@ namespace {
 Error closed_error() { return {pcclInvalidUsage, "this trainer is closed. Make a new one"}; }
 
 }  // namespace
-
-Status Trainer::make(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives,
-                     std::vector<Parameter> parameters, std::unique_ptr<Trainer> &out, FrozenParameters frozen) {
-    if (!frozen.empty() && frozen.rbegin()->first >= parameters.size() + frozen.size())
-        return invalid("a frozen parameter has a place beyond the end of the catalogue");
-    std::unique_ptr<Trainer> made;
-    if (traits_of(config).is_gossip())
-        made.reset(new GossipTrainer(config, std::move(collectives), std::move(parameters)));
-    else
-        made.reset(new OuterTrainer(config, std::move(collectives), std::move(parameters)));
-    made->frozen_ = std::move(frozen);
-    PCCL_TRY(made->open());
-    out = std::move(made);
-    if (const std::string words = warning(config); !words.empty()) pcclLogWarning(words.c_str());
-    static std::atomic<bool> advised{false};  // one line for each process
-    if (const std::string words = advice(config); !words.empty() && !advised.exchange(true)) pcclLogWarning(words.c_str());
-    return {};
-}
 
 Trainer::Trainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives, std::vector<Parameter> parameters)
     : config_(config), method_(traits_of(config_)), collectives_(std::move(collectives)), parameters_(std::move(parameters)),
@@ -303,6 +283,12 @@ void Trainer::show_phase(TrainingReport::Phase phase) {
     show_progress();
 }
 
+Status Trainer::check_end_of_round() const {
+    if (config_.weighted) return {};
+    return Error{pcclInvalidUsage,
+                 "pcclTrainerEndRound needs `weighted`, because peers then make different numbers of steps. Set `weighted`"};
+}
+
 Status Trainer::step(bool end_round) {
     const FloatMode mode;
     if (life_.is_closed()) return closed_error();
@@ -311,12 +297,7 @@ Status Trainer::step(bool end_round) {
                                        "pcclTrainerJoin to return"};
     }
     if (!life_.trains()) return Error{pcclInvalidUsage, "this peer is not in the run. Call pcclTrainerJoin first"};
-    if (end_round && !config_.weighted)
-        return Error{pcclInvalidUsage,
-                     "pcclTrainerEndRound needs `weighted`, because peers then make different numbers of steps. Set `weighted`"};
-    if (end_round && config_.quorum != 0 && !method_.is_planned())
-        return Error{pcclInvalidUsage, "pcclTrainerEndRound cannot be combined with `quorum`, which ends rounds. Call "
-                                       "pcclTrainerStep instead, or clear `quorum`"};
+    if (end_round) PCCL_TRY(check_end_of_round());
     status_.events = 0;
     const bool may_write = next_step_ != NextStep::rests || end_round;
     if (next_step_ == NextStep::rests) next_step_ = NextStep::undecided;
@@ -398,7 +379,7 @@ Status Trainer::finish(bool last_round) {
     Status outcome = attend();
     if (!outcome) return deadline_.has_passed() ? depart_at_deadline(true) : leave(std::move(outcome));
     const Busy busy(*this);
-    outcome = in_run_ ? end_training(last_round || method_.is_planned()) : std::exchange(in_run_, {});
+    outcome = in_run_ ? end_training(last_round || method_.always_has_last_round) : std::exchange(in_run_, {});
     if (!outcome && deadline_.has_passed()) return depart_at_deadline(true);
     if (joins_again_after(outcome)) {  // the others may have ended, so it does not join again
         pcclLogWarning(

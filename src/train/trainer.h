@@ -90,11 +90,11 @@ public:
     Status make_equal(FinalValues::Values values, std::chrono::milliseconds patience);
     Status join();
     Status step(bool end_round);
-    /// With a planned schedule: gives the program the run's model without a step. All members get one caller's `attachment`.
+    /// With an adaptive schedule: gives the program the run's model without a step. All members get one caller's `attachment`.
     Status synchronize(const std::string &attachment);
     /// After PCCL_TRAINER_RUN_MODEL.
     virtual std::string take_attachment() { return {}; }
-    /// The program has spent this time on copies for the trainer, which a planned schedule keeps small.
+    /// The program has spent this time on copies for the trainer, which an adaptive schedule keeps small.
     virtual void add_cost(double /*seconds*/) {}
     /// `last_round`: the inner steps since the last outer step are averaged first.
     Status finish(bool last_round = false);
@@ -144,16 +144,15 @@ protected:
     /// Joins the run, for the first time or again.
     virtual Status enter();
     Status connect() override { return collectives_->connect(); }
-    /// Planned rounds differ in length, so more outer steps do not show a further state.
-    std::uint64_t progress() const override {
-        return std::max(state_.counters.run.outer_steps, method_.is_planned() ? state_.counters.run.model_steps : 0);
-    }
+    std::uint64_t progress() const override { return state_.counters.run.outer_steps; }
     std::uint64_t inner_progress() const override { return agreed_step_.value_or(state_.counters.inner_steps); }
     /// The only member admits the newcomers that are ready, in the middle of its round.
     virtual Status serve_newcomers() { return {}; }
     /// A shared tensor has a new address.
     virtual void on_relocated(const std::string & /*name*/, void * /*data*/) {}
 
+    /// Whether the program may end a round itself.
+    virtual Status check_end_of_round() const;
     /// Called after each inner step. After is_cut_off(), this peer is out of the run.
     virtual Status advance(bool end_round) = 0;
     /// Called after members have agreed on the state, when this peer joined or when others were admitted.
@@ -262,7 +261,8 @@ protected:
     enum class Ending : std::uint8_t { open, stops_run, is_stopped, gives_way };
     /// The run is faster without this peer.
     bool must_leave() const { return ending_ == Ending::gives_way; }
-    std::uint64_t run_steps_ = 0;  ///< 0: not known
+    std::uint64_t steps_made_ = 0;  ///< by this program, including those outside the run
+    std::uint64_t run_steps_ = 0;   ///< 0: not known
     Ending ending_ = Ending::open;
     /// While members that are at different inner steps regroup: the step that they all offer.
     std::optional<std::uint64_t> agreed_step_;

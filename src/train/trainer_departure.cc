@@ -68,7 +68,7 @@ Status Trainer::ask_island_about_deadline() {
 /// Ends training as finish() does, and leaves the run, so that the others do not wait for this peer.
 Status Trainer::depart(bool within_round) {
     bool gives_way = must_leave();
-    if (method_.is_planned()) PCCL_TRY(consensus_.any(IslandConsensus::Topic::continuation, gives_way));
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::continuation, gives_way));
     PCCL_TRY(end_training());
     membership_->report_progress(true);
     show_phase(TrainingReport::Phase::none);

@@ -27,6 +27,7 @@ Status Trainer::advance_or_rejoin(bool end_round, bool is_due) {
     const bool is_last =
         method_.is_gossip() ? (state_.counters.inner_steps + 1) % config_.sync_every == 0 : steps_to_outer_step() <= 1;
     const bool ends_round = is_due && (end_round || is_last || most_seconds_to_outer_step() <= 0.0);
+    ++steps_made_;
     Status outcome = in_run_;
     if (outcome)
         outcome = advance(end_round);

@@ -124,7 +124,9 @@ TEST(Auto, LongPlannedRunKeepsItsPushUnlessItOvershoots) {
         AverageMeasures measures{4, 1, 1};
         measures.peer_square = 4;
         measures.cosine = cosine;
-        return AutoRule(config).factors({}, 0, measures, {step, end, 25, 2}).push;
+        return AutoRule(config)
+            .factors({}, 0, measures, {.step = step, .end = end, .round = 25, .overlap = 2, .has_short_rounds = true})
+            .push;
     };
     EXPECT_GT(push(-0.05, 2000, 4000), 0.0F);
     EXPECT_EQ(push(-0.15, 2000, 4000), 0.0F);

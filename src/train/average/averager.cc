@@ -127,8 +127,12 @@ const std::deque<Average> &Averager::await_arrival() {
     return averages_;
 }
 
-Average Averager::wait() {
+void Averager::await_earliest() {
     if (worker_->pending() == averages_.size()) worker_->wait();
+}
+
+Average Averager::wait() {
+    await_earliest();
     Average result = std::move(averages_.front());
     averages_.pop_front();
     return result;

@@ -192,6 +192,8 @@ public:
     void launch(const Contribution &contribution);
     /// Waits for the earliest launch that was not waited for, and returns its result.
     Average wait();
+    /// After this, wait() does not block.
+    void await_earliest();
     /// Waits for all launches, and returns the results that wait() will return.
     const std::deque<Average> &await_arrival();
     /// Adds a result for wait(), as if it had been launched. Must not be called while an average is in flight.

@@ -91,7 +91,7 @@ StepFactors AutoRule::factors(const Counters &counters, std::size_t fragment, co
     if (out.size == 0.0 || are_alike(measures)) return out;
 
     const AutoHistory history = counters.history.automatic();
-    const auto [step, end, round, overlap, others_return] = times;
+    const auto [step, end, round, overlap, others_return, has_short_rounds] = times;
     const bool knows_end = end > 0.0 && step < end + round;
     const double youth = std::min(method_.is_sparse() ? kSparseYouth : kYouth, knows_end ? 0.7 * end : kYouth);
     const double memory = memory_of(step, round, youth), others = measures.peers - 1.0;
@@ -103,7 +103,7 @@ StepFactors AutoRule::factors(const Counters &counters, std::size_t fragment, co
     double noise = (ratio(measures.peer_square, measures.average_square, measures.peers) - 1.0) / others;
     if (method_.is_gossip()) noise = kUsualNoise;
     if (method_.is_sparse()) noise = 0.0;  // successive averages have other elements
-    const double credit = method_.is_planned() && knows_end ? credit_of_long_run(step, history.trust) : 0.0;
+    const double credit = has_short_rounds && knows_end ? credit_of_long_run(step, history.trust) : 0.0;
     const double cosine = coarse(measures.cosine - cosine_of_noise(noise, round, memory) + credit);
 
     const double change = std::min({0.25, round / (0.6 * youth), kTrustPerStep * std::min(round, 50.0) * cosine});

@@ -19,7 +19,8 @@ namespace pccl::train {
 struct RoundTimes {
     double step = 0.0, end = 0.0;  ///< of the run; an end of 0 is not known
     double round = 0.0, overlap = 0.0;
-    bool others_return = false;  ///< a single contribution keeps the momentum for the members that are late
+    bool others_return = false;     ///< a single contribution keeps the momentum for the members that are late
+    bool has_short_rounds = false;  ///< the rounds are as short as the links allow
 };
 
 class AutoRule {

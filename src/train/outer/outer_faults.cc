@@ -12,11 +12,11 @@
 namespace pccl::train {
 
 /// Counts and logs contributions and averages that are not finite. All members have the same information.
-Status OuterTrainer::note_contributions(const Fragment &fragment, const Average &average) {
+Status OuterTrainer::note_contributions(const Fragment &fragment, const Average &average, bool is_missed) {
     status_.left_out = average.own_left_out || average.outliers.own;
     using Flaw = TrainingReport::Flaw;
     const Flaw flaw = average.own_left_out ? Flaw::not_finite : average.outliers.own ? Flaw::outlier : Flaw::none;
-    meter_.average(now(), flaw, stands_in() && !turns_);  // planned turns do not expect every program
+    meter_.average(now(), flaw, is_missed);
     if (average.step_overflow != kAllFinite) return note_step_overflow(fragment, average.step_overflow);
     const bool overflows = average.overflow != kAllFinite;
     if (average.left_out == 0 && !overflows) return {};
@@ -66,11 +66,6 @@ void OuterTrainer::note_outliers(const Fragment &fragment, const Outliers &outli
     }
     words += short_number(outliers.ratio) + " times as large as usual. Check the peer's learning rate, data and hardware";
     warn("outlier", outliers.peer, words);
-}
-
-void OuterTrainer::advise_on_defaults() {
-    const std::string words = loss_of_defaults_.after_average(now(), status_.blocked_s, run_steps_);
-    if (!words.empty()) pcclLogWarning(words.c_str());
 }
 
 void OuterTrainer::note_agreement(const AverageMeasures &measures) {

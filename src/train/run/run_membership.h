@@ -54,6 +54,9 @@ struct SyncResult {
     const OwnState *own = nullptr;
     std::uint64_t tx_bytes = 0;
     std::uint64_t rx_bytes = 0;
+
+    /// The program must get the outer parameters. A member that has received only shared tensors keeps its round.
+    bool renews() const { return newcomer || replaced; }
 };
 
 /// The parts of joining that depend on the trainer.

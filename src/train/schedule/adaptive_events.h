@@ -12,6 +12,7 @@
 #include <vector>
 
 #include "train/run/clock.h"
+#include "train/schedule/admission.h"
 #include "train/schedule/planner.h"
 
 namespace pccl::train::adaptive {
@@ -71,7 +72,7 @@ struct Evaluate {
 };
 /// The program needs the final model.
 struct Finish {};
-/// The program is about to leave. The average in flight is applied, and no other follows.
+/// The program is about to leave, and has announced the sync in flight. Its average is applied, and no other follows.
 struct Drain {};
 
 // Inputs: events.
@@ -117,14 +118,9 @@ struct Agreed {
 };
 /// Answers an effect that reads the program's parameters.
 struct Done {
-    Fragments reset{};  ///< these have taken the outer parameters, because values were not finite
+    Fragments reset{};  ///< these have no unsent steps any more: they had none, or a value was not finite
 };
-struct Admitted {
-    enum class Outcome : std::uint8_t { not_needed, vetoed, postponed, regrouped, synchronized };
-    Outcome outcome = Outcome::not_needed;
-    bool has_vetoed = false;  ///< this program was late, and may have been changing shared tensors
-    std::uint64_t step = 0;   ///< on which the members have regrouped
-};
+using Admitted = Admission::Outcome;
 struct Launched {
     Clock::Time at;
 };

@@ -4,25 +4,27 @@
 // which are equal at all members, and a *base*. Invariant: parameters = base + the program's unsent steps.
 //
 //  1. Count.   The step has changed the parameters. It is now unsent in every fragment.
-//  2. Launch.  A *sync* averages the next fragment. It is due at the planned step, or when another member announces it. This peer
-//              contributes the fragment's unsent steps, with their number as its weight. The program continues meanwhile.
+//  2. Launch.  A *sync* averages the next fragment. It is due at the planned step, or when another member calls this peer to it.
+//              The fragment's unsent steps become the contribution, with their number as its weight, and the base moves up to
+//              the parameters. The program continues meanwhile.
 //  3. Apply.   The average arrives, and an outer step moves the outer parameters by it. That fragment of the model now has the
-//  step.
-//              The average also brings a *verdict*: the next plan, the run's step, and requests for a full sync.
-//  4. Merge.   At its next step the program's parameters become outer + unsent steps. A slow program skips to the run's step.
+//              step. The average also brings a *verdict*: the next plan, the run's step, and requests for a full sync.
+//  4. Merge.   At the program's next step, the base becomes the outer parameters, and the parameters move equally far. A slow
+//              program skips to the run's step.
 //
 // So a step is whole in the model after four syncs. If the program is late for a sync, the peer makes it in the background and
 // contributes nothing; the steps stay unsent until that fragment's next sync.
 //
 // A program that evaluates or finishes requests a *full sync*: four syncs in a row, after which each peer holds that model until
 // its program has taken it. A step is lost in three ways only, which the last part of this file reports.
+//
+// The effects Agree and AgreeOnVerdict ask the other processes of an island. A single process gets its own values back.
 #include "train/schedule/adaptive_schedule.h"
 
 #include <algorithm>
 #include <utility>
 
 #include "base/assert.h"
-#include "train/schedule/admission.h"
 
 namespace pccl::train::adaptive {
 namespace {
@@ -67,6 +69,7 @@ void AdaptiveSchedule::on(const InnerStep &in) {
 bool AdaptiveSchedule::is_sync_due(const Facts &facts, std::uint64_t step) const {
     if (facts.is_called || (step >= plan_.next_sync_at && !has_final_model(facts))) return true;
     // A slow program contributes at its last step before the sync, so that the average need not wait for its next one.
+    // It does not while newcomers fetch the state, which needs the time between the averages.
     if (plan_.step_s == 0.0 || plan_.served_steps != 0 || full_.request == Request::end || !is_slow(facts)) return false;
     return seconds_of(facts.now - arrived_at_) + plan_.average_s + facts.step_s > interval_s() + 0.5 * plan_.step_s;
 }
@@ -83,14 +86,14 @@ void AdaptiveSchedule::begin_sync() {
 }
 
 void AdaptiveSchedule::on(const Admitted &in) {
-    using Outcome = Admitted::Outcome;
+    using Decision = Admission::Decision;
     answered(Awaited::admit);
-    const bool is_pending = in.outcome == Outcome::vetoed || in.outcome == Outcome::postponed;
-    vetoes_ = is_pending ? vetoes_ + (in.has_vetoed ? 1 : 0) : 0;
-    if (in.outcome == Outcome::vetoed) admits_from_ = plan_.syncs + kSyncsPerRound - 1;  // each vote blocks the programs
-    if (in.outcome >= Outcome::regrouped) run_step_ = in.step;
+    const bool is_pending = in.decision == Decision::vetoed || in.decision == Decision::postponed;
+    vetoes_ = is_pending ? vetoes_ + (in.was_late ? 1 : 0) : 0;
+    if (in.decision == Decision::vetoed) admits_from_ = plan_.syncs + kSyncsPerRound - 1;  // each vote blocks the programs
+    if (in.decision == Decision::regroup) run_step_ = in.step;
     // Newcomers begin without a launch, so the members do too.
-    in.outcome == Outcome::synchronized ? continue_call() : take_steps();
+    in.is_synchronized ? continue_call() : take_steps();
 }
 
 void AdaptiveSchedule::take_steps() {
@@ -202,7 +205,6 @@ void AdaptiveSchedule::skip_steps() {
 // ---- Full syncs
 
 void AdaptiveSchedule::on(const Evaluate &in) {
-    PCCL_ASSERT(!has_present_model(facts_));
     begin_call(Call::evaluation);
     attachment_ = in.attachment;
     continue_call();
@@ -317,7 +319,6 @@ void AdaptiveSchedule::reset_spoiled() {
 void AdaptiveSchedule::on(const Drain &) {
     if (!is_averaging()) return;
     begin_call(Call::apply_only);
-    emit(Announce{plan_.syncs - 1});
     ask(Apply{}, Awaited::apply);
 }
 
@@ -386,6 +387,7 @@ void AdaptiveSchedule::on(const Agreed &in) {
     end_call();
 }
 
+/// The steps stay where they are, so that an exact checkpoint has them. Left follows before the peer joins again.
 void AdaptiveSchedule::on(const Failed &) {
     call_ = Call::none;
     awaited_ = Awaited::nothing;

@@ -15,7 +15,13 @@ namespace pccl::train {
 class Admission {
 public:
     /// The places of a schedule at which the members can regroup.
-    enum class Point : std::uint8_t { within_round, before_launch, after_launch, between_syncs };
+    enum class Point : std::uint8_t {
+        within_round,  ///< the members only decide, so that an average can come first
+        as_decided,    ///< after such a decision
+        before_launch,
+        after_launch,
+        between_syncs
+    };
     /// The reasons to regroup. Equal at all members, and in all groups.
     struct Needs {
         bool admits = false, has_too_few = false, repairs = false, thaws = false;
@@ -41,6 +47,12 @@ public:
         bool members_vote = true;      ///< false: they know that their votes are equal
     };
     enum class Decision : std::uint8_t { not_needed, vetoed, postponed, regroup };
+    struct Outcome {
+        Decision decision = Decision::not_needed;
+        bool was_late = false;  ///< this peer has voted kLate
+        bool is_synchronized = false;
+        std::uint64_t step = 0;  ///< on which the members have regrouped
+    };
 
     /// When the members of a fixed schedule admit newcomers.
     enum class Timing : std::uint8_t {
@@ -59,16 +71,18 @@ public:
 
     State state() const { return state_; }
     bool synchronizes_again() const { return state_ == State::sends_again || state_ == State::receives_again; }
+    static bool precedes_launch(Point point) { return point == Point::before_launch || point == Point::between_syncs; }
     Rule rule_at(Point point, bool can_be_late, bool shares_tensors) const {
         switch (point) {
-        case Point::within_round: return {.needs_newcomers = true, .votes = {kContinues, kWaits}};
+        case Point::within_round: return {.needs_newcomers = true, .repairs = false, .votes = {kContinues}};
         case Point::before_launch:
             return {
                 .asks = admits_before_launch(), .needs_newcomers = true, .repairs = false, .votes = {kWaits, kLate, kContinues}};
         case Point::between_syncs: return {.votes = {kStep, kLate, kEnds, kWaits}};
+        case Point::as_decided:
         case Point::after_launch: break;
         }
-        return {.asks = !admits_before_launch(),
+        return {.asks = point == Point::after_launch && !admits_before_launch(),
                 .votes = can_be_late ? std::vector{kLate} : std::vector<Vote>{},
                 .members_vote = can_be_late && shares_tensors};
     }
@@ -98,16 +112,13 @@ public:
     bool postpones(bool behind) { return behind && postponed_++ < kMostPostponed; }
     /// Between the vote of the members and that of an island.
     void wait_for_followers(Point point, Ballot &ballot) {
-        if ((point == Point::before_launch || point == Point::between_syncs) && postpones(ballot[kBehind] != 0))
-            ballot[kWaits] = 1;
+        if (precedes_launch(point) && postpones(ballot[kBehind] != 0)) ballot[kWaits] = 1;
     }
     /// `needs` become the things that the members do now.
     Decision decide(Point point, const Ballot &ballot, Needs &needs) {
         const bool is_late = ballot[kLate] != 0, waits = ballot[kWaits] != 0, continues = ballot[kContinues] != 0;
         switch (point) {
-        case Point::within_round:
-            needs.thaws |= waits;  // no average comes soon that would thaw it
-            return continues ? Decision::regroup : Decision::vetoed;
+        case Point::within_round: return continues ? Decision::regroup : Decision::vetoed;
         case Point::between_syncs:
             needs.admits &= !waits;
             if (is_late || ballot[kEnds] != 0) return Decision::vetoed;
@@ -115,6 +126,7 @@ public:
         case Point::before_launch:
             if (waits || !continues) return Decision::postponed;
             break;
+        case Point::as_decided:
         case Point::after_launch: break;
         }
         return skips(is_late) ? Decision::vetoed : Decision::regroup;

@@ -11,7 +11,8 @@ namespace {
 using Point = Admission::Point;
 
 constexpr std::uint64_t kLookEvery = 4, kYoungSteps = 128;
-constexpr std::uint64_t kFewSteps = 8;  // a newcomer waits for an outer step that is this near
+/// A newcomer may lack this many steps of a round, and waits for an outer step that is this near.
+constexpr std::uint64_t kFewSteps = 8;
 
 }  // namespace
 
@@ -59,18 +60,29 @@ void FixedSchedule::on(const Enter &) {
 
 /// Peers that start together must not wait for the end of the first round. With a quorum, the members are not at one step.
 bool FixedSchedule::looks_for_newcomers_at(std::uint64_t step) const {
-    return config_.quorum == 0 && step > admitted_at_ && step <= kYoungSteps && step % kLookEvery == 0 &&
+    return config_.quorum == 0 && step != 0 && step <= kYoungSteps && step % kLookEvery == 0 &&
            step + kFewSteps <= config_.sync_every / fragments_;
 }
 
+/// Without them, newcomers would begin without the members' steps, and would dilute many of them.
+bool FixedSchedule::has_extra_syncs_at(std::uint64_t step) const { return looks_for_newcomers_at(step) && step > kFewSteps; }
+
 void FixedSchedule::count_to_target() {
+    stage_ = Stage::idle;
     std::uint64_t &step = counters_.inner_steps;
     while (step < std::min(target_, kYoungSteps)) {
         if (looks_for_newcomers_at(++step))
-            return emit(Stage::admitting_within_round, Admit{Point::within_round, call_ != Call::finish});
+            return emit(Stage::looking_for_newcomers, Admit{Point::within_round, call_ != Call::finish});
     }
     step = target_;
     call_ == Call::finish ? emit(Stage::beginning_last_round, BeginLastRound{}) : apply_due();
+}
+
+void FixedSchedule::make_extra_syncs() {
+    if (extra_syncs_ == 0) return emit(Stage::admitting_within_round, Admit{Point::as_decided});
+    stage_ = Stage::idle;
+    fragment_ = fragments_ - extra_syncs_;
+    begin_sync();
 }
 
 /// The digest contains the step, and the members that make all steps have this one.
@@ -104,13 +116,14 @@ bool FixedSchedule::choose_fragment() {
 }
 
 void FixedSchedule::begin_sync() {
-    if (!choose_fragment()) return end_call();
+    if (extra_syncs_ == 0 && !choose_fragment()) return end_call();
     method_.is_delayed() ? emit(Stage::making_room, EndDelayedRound{}) : make_room();
 }
 
 /// A checkpoint with a longer overlap can have left an average in the memory that all fragments share.
 void FixedSchedule::make_room() {
     if (!pending_.empty() && shares_memory_) return emit(Stage::making_room, Apply{});
+    if (extra_syncs_ != 0) return launch();
     emit(Stage::admitting_before_launch, Admit{Point::before_launch, call_ != Call::finish});
 }
 
@@ -141,7 +154,11 @@ void FixedSchedule::on(const Collected &in) {
 }
 
 void FixedSchedule::end_sync() {
-    if (is_applied_by(counters_.inner_steps)) return emit(Stage::applying_at_once, Apply{});
+    if (!method_.is_delayed() && is_applied_by(counters_.inner_steps)) return emit(Stage::applying_at_once, Apply{});
+    if (extra_syncs_ != 0) {
+        --extra_syncs_;
+        return make_extra_syncs();
+    }
     rounds_.begun();
     if (call_ != Call::finish) return emit(Stage::admitting_after_launch, Admit{});
     --last_launches_ == 0 ? end_call() : emit(Stage::awaiting_others, AwaitOthers{});
@@ -157,15 +174,13 @@ void FixedSchedule::after_sync() { call_ == Call::finish ? emit(Stage::beginning
 
 // ---- Joining and leaving
 
-/// A fresh newcomer of a young run makes the whole first round, because a program can count the steps of its rounds itself.
 void FixedSchedule::on(const Synchronized &in) {
     using Role = Synchronized::Role;
     PCCL_ASSERT(pending_.empty());
-    admitted_at_ = in.role == Role::newcomer_at_first_step ? std::exchange(counters_.inner_steps, 0) : 0;
     round_start_ = now_;
-    if (in.begins_run) quiet_at_ = counters_.inner_steps;
+    if ((in.begins_run || has_extra_syncs_at(counters_.inner_steps)) && !in.resumes_round) quiet_at_ = counters_.inner_steps;
     if (in.role != Role::member) std::ranges::fill(contributed_at_, steps_made_);
-    if (in.role >= Role::newcomer) round_steps_ = 0;
+    if (in.role == Role::newcomer) round_steps_ = 0;
 }
 
 void FixedSchedule::on(const Resumed &in) {
@@ -183,14 +198,13 @@ void FixedSchedule::on(const Restored &in) {
 void FixedSchedule::on(const Left &) {
     PCCL_ASSERT(call_ == Call::none);
     pending_.clear();
-    admitted_at_ = 0;
 }
 
 /// An exact checkpoint of this state has no open round.
 void FixedSchedule::on(const Concluded &) {
     PCCL_ASSERT(call_ == Call::none && pending_.empty());
     quiet_at_ = counters_.inner_steps;
-    round_steps_ = admitted_at_ = 0;
+    round_steps_ = 0;
     std::ranges::fill(contributed_at_, steps_made_);
 }
 
@@ -223,13 +237,22 @@ void FixedSchedule::step(Clock::Time now, const Input &input, Effects &effects) 
 
 void FixedSchedule::on(const Done &) {
     switch (stage_) {
-    case Stage::admitting_within_round: return count_to_target();
     case Stage::beginning_last_round: return skip_to_end_of_round();
     case Stage::applying_due: return apply_due();
     case Stage::asking_ahead: return begin_sync();
     case Stage::making_room: return make_room();
+    default: PCCL_ASSERT(stage_ == Stage::applying_at_once); return end_sync();
+    }
+}
+
+void FixedSchedule::on(const Admitted &in) {
+    switch (stage_) {
+    case Stage::looking_for_newcomers:
+        if (in.decision != Admission::Decision::regroup) return count_to_target();
+        extra_syncs_ = has_extra_syncs_at(counters_.inner_steps) ? fragments_ : 0;
+        return make_extra_syncs();
+    case Stage::admitting_within_round: return count_to_target();
     case Stage::admitting_before_launch: return launch();
-    case Stage::applying_at_once: return end_sync();
     default: PCCL_ASSERT(stage_ == Stage::admitting_after_launch); return after_sync();
     }
 }
@@ -244,10 +267,10 @@ void FixedSchedule::begin_call(Call call) {
 void FixedSchedule::end_call() {
     if (std::exchange(call_, Call::none) == Call::finish) counters_.inner_steps = final_step_;
     stage_ = Stage::idle;
-    last_launches_ = 0;
+    last_launches_ = extra_syncs_ = 0;
 }
 
-/// A round passes its stages in order. Only the last rounds follow one another within a call.
+/// A sync passes its stages in order. A further one in the same call begins at `idle`, or as a last round.
 void FixedSchedule::emit(Stage stage, Effect effect) {
     PCCL_ASSERT(call_ != Call::none && (stage >= stage_ || stage == Stage::beginning_last_round));
     stage_ = stage;

@@ -43,6 +43,7 @@ struct Enter {};
 // Inputs that answer an effect.
 
 struct Done {};
+using Admitted = Admission::Outcome;
 struct Launched {
     bool contributed = true;
 };
@@ -61,9 +62,10 @@ struct Collected {
 };
 /// The members have agreed on the state.
 struct Synchronized {
-    enum class Role : std::uint8_t { member, repaired, newcomer, newcomer_at_first_step };
+    enum class Role : std::uint8_t { member, repaired, newcomer };
     Role role = Role::member;
-    bool begins_run = false;  ///< no steps precede this state that an average must still get
+    bool begins_run = false;     ///< no member was in the run before
+    bool resumes_round = false;  ///< the state is that of an exact checkpoint within a round
 };
 /// This peer continues the round of its exact checkpoint.
 struct Resumed {
@@ -78,11 +80,12 @@ struct Left {};
 /// Training has ended, and the program has the outer parameters.
 struct Concluded {};
 
-using Input = std::variant<InnerStep, GraceExpired, Finish, Enter, Done, Launched, OthersKnown, Failed, Collected, Synchronized,
-                           Resumed, Restored, Left, Concluded>;
+using Input = std::variant<InnerStep, GraceExpired, Finish, Enter, Done, Admitted, Launched, OthersKnown, Failed, Collected,
+                           Synchronized, Resumed, Restored, Left, Concluded>;
 
 // Effects. Each input gives at most one, and the caller must answer it with Done unless the effect names another answer.
 
+/// Answer: Admitted.
 struct Admit {
     Admission::Point point = Admission::Point::after_launch;
     bool continues = true;  ///< the program is not finishing
@@ -126,15 +129,13 @@ public:
     std::uint64_t round_steps() const { return round_steps_; }
     /// The inner step at which the run began or ended, with no steps to average.
     std::uint64_t quiet_at() const { return quiet_at_; }
-    /// True while the program makes steps that the members had made before its admission.
-    bool is_behind_admission() const { return counters_.inner_steps < admitted_at_; }
 
 private:
     enum class Call : std::uint8_t { none, step, background_round, finish, entry };
     /// The effect that is being carried out, in the order of a round.
     enum class Stage : std::uint8_t {
         idle,
-        admitting_within_round,
+        looking_for_newcomers,
         beginning_last_round,
         applying_due,
         asking_ahead,
@@ -143,7 +144,8 @@ private:
         launching,
         applying_at_once,
         awaiting_others,
-        admitting_after_launch
+        admitting_after_launch,
+        admitting_within_round
     };
 
     void on(const InnerStep &in);
@@ -151,6 +153,7 @@ private:
     void on(const Finish &in);
     void on(const Enter &in);
     void on(const Done &in);
+    void on(const Admitted &in);
     void on(const Launched &in);
     void on(const OthersKnown &in);
     void on(const Failed &in);
@@ -163,6 +166,7 @@ private:
 
     void begin_call(Call call);
     void count_to_target();
+    void make_extra_syncs();
     void skip_to_end_of_round();
     void apply_due();
     void begin_sync();
@@ -174,6 +178,7 @@ private:
     void emit(Stage stage, Effect effect);
 
     bool looks_for_newcomers_at(std::uint64_t step) const;
+    bool has_extra_syncs_at(std::uint64_t step) const;
     bool is_applied_by(std::uint64_t step) const;
     bool choose_fragment();
 
@@ -194,6 +199,7 @@ private:
     Stage stage_ = Stage::idle;
     std::uint64_t target_ = 0;       ///< the inner step to which it counts
     std::size_t fragment_ = 0;       ///< that it syncs
+    std::size_t extra_syncs_ = 0;    ///< that must still precede an admission within the round, including the present one
     std::uint64_t final_step_ = 0;   ///< at which the program finishes
     std::size_t last_launches_ = 0;  ///< that the last rounds still need
 
@@ -202,7 +208,6 @@ private:
     std::uint64_t round_steps_ = 0, quiet_at_ = 0;
     std::uint64_t steps_made_ = 0;               ///< by this program
     std::vector<std::uint64_t> contributed_at_;  ///< by fragment: `steps_made_` at its last contribution
-    std::uint64_t admitted_at_ = 0;              ///< the members' step when this peer joined at step 0; otherwise 0
 };
 
 }  // namespace pccl::train::fixed

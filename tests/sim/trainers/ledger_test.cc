@@ -163,7 +163,7 @@ struct Training {
             EXPECT_TRUE(program.outcome || program.fate == StepLedger::Fate::killed) << program.outcome.what();
             EXPECT_EQ(program.events & PCCL_TRAINER_DIVERGED, 0U);
             EXPECT_TRUE(!finishes(program) || program.w == witness.w) << "the final models differ";
-            // REPORTS program.ledger.expect_each_step(witness.w, program.fate);
+            program.ledger.expect_each_step(witness.w, program.fate);
         }
     }
 

@@ -1,5 +1,5 @@
-// See train/plan/turn_report.h.
-#include "train/plan/turn_report.h"
+// See train/adaptive/sync_report.h.
+#include "train/adaptive/sync_report.h"
 
 #include <algorithm>
 #include <bit>
@@ -11,40 +11,40 @@ namespace pccl::train {
 namespace {
 
 /// Positive numbers have the order of their bits.
-enum TurnWord { kTurnStep, kStepsPerSecond, kTurnCost, kServes, kWish, kWishStep, kAttacher, kTurnWords };
+enum SyncWord { kSyncStep, kStepsPerSecond, kSyncCost, kServes, kRequest, kRequestStep, kAttacher, kSyncWords };
 
 }  // namespace
 
-std::vector<std::uint64_t> TurnReport::words(std::uint64_t self) const {
-    std::vector<std::uint64_t> out(kTurnWords);
-    out[kTurnStep] = step;
+std::vector<std::uint64_t> SyncReport::words(std::uint64_t self) const {
+    std::vector<std::uint64_t> out(kSyncWords);
+    out[kSyncStep] = step;
     out[kStepsPerSecond] = step_s > 0.0 && !is_late ? std::bit_cast<std::uint64_t>(1.0 / step_s) : 0;
-    out[kTurnCost] = std::bit_cast<std::uint64_t>(cost);
+    out[kSyncCost] = std::bit_cast<std::uint64_t>(cost);
     out[kServes] = serves ? 1 : 0;
-    out[kWish] = static_cast<std::uint64_t>(wish);
-    out[kWishStep] = ~wish_step;
+    out[kRequest] = static_cast<std::uint64_t>(request);
+    out[kRequestStep] = ~request_step;
     out[kAttacher] = attachment.empty() ? 0 : self;
     return out;
 }
 
-Status TurnReport::decide(Collectives &collectives, const Average &average, TurnVerdict &out) const {
+Status SyncReport::decide(Collectives &collectives, const Average &average, SyncVerdict &out) const {
     const std::vector<std::uint64_t> &all = average.words;
     out = {};
-    out.plan = plan.after({.step = all[kTurnStep],
+    out.plan = plan.after({.step = all[kSyncStep],
                            .run_steps = average.measures.run_steps,
                            .members = average.world,
                            .step_s = all[kStepsPerSecond] != 0 ? 1.0 / std::bit_cast<double>(all[kStepsPerSecond]) : 0.0,
                            .average_s = average.average_s,
-                           .cost = std::bit_cast<double>(all[kTurnCost]),
+                           .cost = std::bit_cast<double>(all[kSyncCost]),
                            .serves = all[kServes] != 0});
-    out.wish = static_cast<Wish>(std::min(all[kWish], static_cast<std::uint64_t>(Wish::end)));
-    out.wish_step = ~all[kWishStep];
+    out.request = static_cast<adaptive::Request>(std::min(all[kRequest], static_cast<std::uint64_t>(adaptive::Request::end)));
+    out.request_step = ~all[kRequestStep];
     const Clock::Time start = collectives.clock().now();
     if (all[kAttacher] != 0) {
         out.attachment = attachment;
         PCCL_TRY(broadcast_bytes(collectives, trainer_tags::kAttachment, all[kAttacher] == collectives.self(), out.attachment));
     }
-    if (out.wish == Wish::none && out.plan.needs_probe()) {
+    if (out.request == adaptive::Request::none && out.plan.needs_probe()) {
         const double speed = step_s > 0.0 ? std::min(1.0, out.plan.step_s / step_s) : 1.0;
         const auto probe = probe_links(collectives, elements / 2, out.plan.average_s, speed);
         if (!probe && probe.error().code != pcclTooFewPeers) return probe.error();

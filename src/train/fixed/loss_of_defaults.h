@@ -15,7 +15,7 @@ public:
         pcclTrainerConfig_t usual;
         set_defaults(usual, config.method);
         const bool is_usual = config.sync_every == usual.sync_every && config.round_ms == 0 && config.communication_share == 0.0F;
-        if (is_usual && !traits_of(config).is_planned()) round_ = config.sync_every;
+        if (is_usual) round_ = config.sync_every;
     }
 
     /// After an average of several members. `blocked_s` is the trainer's total. Returns a line for the log, or "".

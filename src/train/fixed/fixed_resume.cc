@@ -1,11 +1,11 @@
-// The own state of an OuterTrainer in an exact checkpoint, and its use when the run resumes.
+// The own state of a FixedTrainer in an exact checkpoint, and its use when the run resumes.
 //
 // Averages in flight are equal at all members. After a run has begun with such a checkpoint, its members synchronize once more,
 // so that a peer without the checkpoint applies the same averages at the same steps.
 #include <algorithm>
 #include <utility>
 
-#include "train/outer/outer_trainer.h"
+#include "train/fixed/fixed_trainer.h"
 
 namespace pccl::train {
 namespace {
@@ -34,10 +34,10 @@ struct PushRecord {
     float push = 0.0F, trust_change = 0.0F;
 };
 
-void put_factors(OwnState &own, std::span<const StepFactors> planned) {
+void put_factors(OwnState &own, std::span<const StepFactors> steps) {
     std::vector<FactorsRecord> factors;
     std::vector<PushRecord> pushes;
-    for (const StepFactors &step : planned) {
+    for (const StepFactors &step : steps) {
         factors.push_back({step.penalty, step.rate, step.momentum, step.size});
         pushes.push_back({step.push, step.trust_change});
     }
@@ -45,18 +45,18 @@ void put_factors(OwnState &own, std::span<const StepFactors> planned) {
     own.put("pushes", pushes.data(), pushes.size());
 }
 
-void get_factors(const OwnState &own, std::span<StepFactors> planned) {
-    std::vector<FactorsRecord> factors(planned.size());
-    std::vector<PushRecord> pushes(planned.size());
+void get_factors(const OwnState &own, std::span<StepFactors> steps) {
+    std::vector<FactorsRecord> factors(steps.size());
+    std::vector<PushRecord> pushes(steps.size());
     own.get("factors", factors.data());
     own.get("pushes", pushes.data());
-    for (std::size_t i = 0; i < planned.size(); ++i) {
+    for (std::size_t i = 0; i < steps.size(); ++i) {
         const auto [penalty, rate, momentum, size] = factors[i];
-        planned[i] = {penalty, rate, momentum, size, own.has("pushes") ? pushes[i].push : momentum, pushes[i].trust_change};
+        steps[i] = {penalty, rate, momentum, size, own.has("pushes") ? pushes[i].push : momentum, pushes[i].trust_change};
     }
 }
 
-constexpr std::uint64_t kWithoutAverage = 1, kWithAverage = 2;  // FlightRecord::kind
+constexpr std::uint64_t kWithoutAverage = 1, kWithAverage = 2;  // PendingRecord::kind
 
 RoundRecord round_of(const OwnState &own) {
     RoundRecord round;
@@ -91,13 +91,45 @@ OwnState::Part overlaid(const float *base, std::size_t size, std::vector<std::pa
 
 }  // namespace
 
-Status OuterTrainer::keep(OwnState &own) {
-    if (turns_) keep_turns(own);
-    if (method_.is_local() || turns_) return {};
+void FixedTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
+    pcclTensorInfo_t info{};
+    if (shared_pending_.empty()) {
+        if (!method_.is_delayed() || config_.newcomers != pcclNewcomersSharePending) return;
+        if (sync_->source()) sync_->source()->dropped(0);
+        if (state_.counters.run.held != Held::average) {
+            arithmetic_->zero(state_.average, state_.size);
+            sync_->averages().front().reset(state_.average, layout_.fragments.front().count);
+            sync_->factors().front() = {};
+        }
+        sync_->averages().front().expand();
+    } else {
+        info.name = "pccl.flights";
+        info.data = shared_pending_.data();
+        info.count = shared_pending_.size() * sizeof(PendingRecord);
+        info.datatype = pcclUint8;
+        tensors.push_back(info);
+    }
+    if (method_.is_automatic()) {
+        info.name = "pccl.pending_factors";
+        info.data = sync_->factors().data();
+        info.count = sync_->factors().size() * sizeof(StepFactors);
+        info.datatype = pcclUint8;
+        tensors.push_back(info);
+    }
+    info.name = "pccl.pending_average";
+    info.data = state_.average;
+    info.count = state_.average_size;
+    info.datatype = pcclFloat;
+    tensors.push_back(info);
+}
+
+Status FixedTrainer::keep(OwnState &own) {
+    if (method_.is_local()) return {};
     const bool returned = participation_.program() == Participation::Program::returned;
-    RoundRecord round{round_steps_, quiet_at_, participation_.is_late() ? 1U : 0U, returned ? 1U : 0U, 0, last_weight_};
+    RoundRecord round{
+        schedule_.round_steps(), schedule_.quiet_at(), participation_.is_late() ? 1U : 0U, returned ? 1U : 0U, 0, last_weight_};
     bool complete = true;
-    PCCL_TRY(keep_flights(own, complete));
+    PCCL_TRY(keep_pending(own, complete));
     round.lacks_average = complete ? 0 : 1;
     own.put("round", &round);
     std::vector<FragmentRecord> records(layout_.fragments.size());
@@ -105,41 +137,41 @@ Status OuterTrainer::keep(OwnState &own) {
         records[i].replaced = health_.replaced(i);
     for (const std::size_t i : participation_.unmerged())
         records[i].unmerged = 1;
-    for (const Flight &flight : flights_)
-        records[flight.fragment].uncontributed = flight.contributed ? 0 : 1;
+    for (const fixed::PendingAverage &pending : schedule_.pending())
+        records[pending.fragment].uncontributed = pending.contributed ? 0 : 1;
     own.put("fragments", records.data(), records.size());
     const std::size_t bytes = state_.size * sizeof(float);
     if (state_.start) own.refer_to("start", state_.start, bytes);
     if (state_.overlay_momentum) own.refer_to("overlay momentum", state_.overlay_momentum, bytes);
     if (participation_.is_late()) own.refer_to("left", state_.base, bytes);
-    if (sharded_) sharded_->keep(own);
+    if (sync_->sharded()) sync_->sharded()->keep(own);
     return {};
 }
 
 /// Waits for the averages in flight, and leaves them to be applied at their steps.
-Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
+Status FixedTrainer::keep_pending(OwnState &own, bool &complete) {
     const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     const bool was_interrupted = interrupted_;
-    const std::deque<Average> &averages = averager_->await_arrival();
+    const std::deque<Average> &averages = sync_->await_arrival();
     if (interrupted_ && !was_interrupted) return interruption();
-    std::vector<FlightRecord> records(layout_.fragments.size());
+    std::vector<PendingRecord> records(layout_.fragments.size());
     if (state_.counters.run.held == Held::average) records.front().kind = kWithAverage;
-    std::vector<StepFactors> planned = planned_;
-    std::vector<NormHistory> norms = norms_;
+    std::vector<StepFactors> steps = sync_->factors();
+    std::vector<NormHistory> norms = sync_->norms();
     std::vector<std::uint64_t> outliers(records.size());
     complete = admission_.state() != Admission::State::receives_again;
     std::vector<std::pair<const Fragment *, ReadFragment>> residuals, arrived;
-    for (std::size_t i = 0; i < flights_.size(); ++i) {
+    for (std::size_t i = 0; i < schedule_.pending().size(); ++i) {
         const Average &average = averages[i];
         complete &= average.outcome.code() == pcclSuccess;
         if (!average.outcome) continue;
-        const std::size_t index = flights_[i].fragment;
-        records[index] = {average.nothing ? kWithoutAverage : kWithAverage, flights_[i].apply_at, average.average_s,
+        const std::size_t index = schedule_.pending()[i].fragment;
+        records[index] = {average.nothing ? kWithoutAverage : kWithAverage, schedule_.pending()[i].apply_at, average.average_s,
                           average.step_s};
-        planned[index] = average.factors.value_or(StepFactors{});
+        steps[index] = average.factors.value_or(StepFactors{});
         norms[index] = average.norms;
         outliers[index] = average.outliers.own ? 1 : 0;
-        if (!replaces_residual(average)) continue;
+        if (!sync_->replaces_residual(average)) continue;
         const Fragment &fragment = layout_.fragments[index];
         residuals.emplace_back(&fragment,
                                [next = state_.next_residual + fragment.first](std::size_t first, std::size_t n, float *out) {
@@ -149,39 +181,39 @@ Status OuterTrainer::keep_flights(OwnState &own, bool &complete) {
     own.put("flights", records.data(), records.size());
     if (method_.is_automatic()) {
         for (std::size_t i = 0; i < records.size(); ++i) {
-            if (records[i].kind != kWithAverage) planned[i] = {};  // members compare these bytes
+            if (records[i].kind != kWithAverage) steps[i] = {};  // members compare these bytes
         }
-        put_factors(own, planned);
+        put_factors(own, steps);
         own.put("norms", norms.data(), norms.size());
         own.put("outliers", outliers.data(), outliers.size());
     }
-    const std::array times{flights_.empty() ? average_s_ : averages.back().seconds, steps_s_};
+    const std::array times{schedule_.pending().empty() ? average_s_ : averages.back().seconds, steps_s_};
     if (auto_rule_.adapts_delay()) own.put("times", &times);
-    if (method_.merge == Merge::carry && !flights_.empty())
+    if (method_.merge == Merge::carry && !schedule_.pending().empty())
         own.refer_to("pseudo-gradient", state_.pseudo_gradient, state_.average_size * sizeof(float));
     for (std::size_t i = 0; i < records.size() && complete; ++i) {
         if (records[i].kind == kWithAverage)
-            arrived.emplace_back(&layout_.fragments[i], std::bind_front(&StoredAverage::copy, &averages_[i]));
+            arrived.emplace_back(&layout_.fragments[i], std::bind_front(&StoredAverage::copy, &sync_->averages()[i]));
     }
     if (!residuals.empty()) own.parts["residual"] = overlaid(state_.residual, state_.size, std::move(residuals));
     if (!arrived.empty()) own.parts["average"] = overlaid(nullptr, state_.size, std::move(arrived));
     return {};
 }
 
-bool OuterTrainer::fits(const OwnState &own) const {
+bool FixedTrainer::fits(const OwnState &own) const {
     const std::size_t fragments = layout_.fragments.size();
     const auto fills = [&](const char *name, const float *buffer) {
         return buffer ? own.has_size(name, state_.size * sizeof(float)) : !own.has(name);
     };
     const bool sizes =
         own.has_size("round", sizeof(RoundRecord)) && own.has_size("fragments", fragments * sizeof(FragmentRecord)) &&
-        own.has_size("flights", fragments * sizeof(FlightRecord)) && fills("start", state_.start) &&
+        own.has_size("flights", fragments * sizeof(PendingRecord)) && fills("start", state_.start) &&
         fills("overlay momentum", state_.start) && fills("left", state_.base) && fills("residual", state_.residual) &&
         fills("average", state_.average) && own.has_size("factors", fragments * sizeof(FactorsRecord)) &&
         own.has_size("pushes", fragments * sizeof(PushRecord)) && own.has_size("times", 2 * sizeof(double)) &&
         own.has_size("norms", fragments * sizeof(NormHistory)) && own.has_size("outliers", fragments * sizeof(std::uint64_t)) &&
-        own.has_size("unsent", sizeof(Turns::unsent)) && own.has_size("pseudo-gradient", state_.average_size * sizeof(float));
-    if (!sizes || (sharded_ && !sharded_->fits(own, layout_.fragments.front().count))) return false;
+        own.has_size("pseudo-gradient", state_.average_size * sizeof(float));
+    if (!sizes || (sync_->sharded() && !sync_->sharded()->fits(own, layout_.fragments.front().count))) return false;
     const auto records = fragments_of(own, layout_);
     for (std::size_t i = 0; i < fragments; ++i) {
         if (records[i].replaced != kAllFinite && records[i].replaced >= layout_.fragments[i].count) return false;
@@ -190,20 +222,19 @@ bool OuterTrainer::fits(const OwnState &own) const {
     return round_of(own).away == 0 || own.has("left");
 }
 
-void OuterTrainer::offer(const OwnState &own) {
-    state_.counters.run.held = turns_ || round_of(own).quiet_at == state_.counters.inner_steps ? Held::nothing : Held::resumed;
+void FixedTrainer::offer(const OwnState &own) {
+    state_.counters.run.held = round_of(own).quiet_at == state_.counters.inner_steps ? Held::nothing : Held::resumed;
 }
 
-Status OuterTrainer::resume(const OwnState &own) {
+Status FixedTrainer::resume(const OwnState &own) {
     const RoundRecord round = round_of(own);
-    round_steps_ = round.steps;
-    quiet_at_ = round.quiet_at;
+    feed(fixed::Resumed{round.steps, round.quiet_at});
     last_weight_ = round.last_weight;
     std::array<double, 2> times{};
     own.get("times", &times);
     average_s_ = times[0];
     steps_s_ = times[1];
-    own.get("norms", norms_.data());
+    own.get("norms", sync_->norms().data());
     const auto records = fragments_of(own, layout_);
     std::vector<std::size_t> unmerged;
     for (std::size_t i = 0; i < records.size(); ++i) {
@@ -215,7 +246,7 @@ Status OuterTrainer::resume(const OwnState &own) {
                           : round.returned != 0 ? Program::returned
                                                 : Program::present,
                           std::move(unmerged));
-    if (sharded_) PCCL_TRY(sharded_->resume(own));
+    if (sync_->sharded()) PCCL_TRY(sync_->sharded()->resume(own));
     PCCL_TRY(arithmetic_->wait());
     PCCL_TRY(own.get_buffer("start", state_.start));
     if (state_.overlay_momentum) PCCL_TRY(own.get_buffer("overlay momentum", state_.overlay_momentum));
@@ -224,48 +255,47 @@ Status OuterTrainer::resume(const OwnState &own) {
 }
 
 /// All members call this. `own` is NULL at a peer that has received the outer state.
-Status OuterTrainer::resume_flights(const OwnState *own) {
+Status FixedTrainer::resume_pending(const OwnState *own) {
     const bool sends = own && round_of(*own).lacks_average == 0;
-    shared_flights_.assign(layout_.fragments.size(), {});
+    shared_pending_.assign(layout_.fragments.size(), {});
     arithmetic_->zero(state_.average, state_.average_size);
     if (state_.residual) arithmetic_->copy(state_.residual, state_.next_residual, state_.size);  // for collect()
     const bool carries = method_.merge == Merge::carry;
     if (carries) arithmetic_->zero(state_.pseudo_gradient, state_.average_size);
     Status outcome = arithmetic_->wait();
     if (own && carries && outcome) outcome = own->get_buffer("pseudo-gradient", state_.pseudo_gradient);
-    std::vector<std::uint64_t> outliers(planned_.size());
+    std::vector<std::uint64_t> outliers(sync_->factors().size());
     if (own) own->get("outliers", outliers.data());
-    std::ranges::fill(planned_, StepFactors{});
-    if (sends) get_factors(*own, planned_);
-    if (sends) own->get("flights", shared_flights_.data());
+    std::ranges::fill(sync_->factors(), StepFactors{});
+    if (sends) get_factors(*own, sync_->factors());
+    if (sends) own->get("flights", shared_pending_.data());
     for (std::size_t i = 0; i < layout_.fragments.size(); ++i) {
         const Fragment &fragment = layout_.fragments[i];
         float *const average = state_.average + state_.place_of(fragment);
-        averages_[i].reset(average, fragment.count);
-        if (sends && outcome && shared_flights_[i].kind == kWithAverage)
+        sync_->averages()[i].reset(average, fragment.count);
+        if (sends && outcome && shared_pending_[i].kind == kWithAverage)
             outcome = own->get_buffer("average", average, fragment.first * sizeof(float), fragment.count * sizeof(float));
     }
     SyncResult result;
     if (outcome) outcome = membership_->synchronize_again(sends, result);
-    const auto records = std::exchange(shared_flights_, {});
+    const auto records = std::exchange(shared_pending_, {});
     status_.tx_bytes += result.tx_bytes;
     status_.rx_bytes += result.rx_bytes;
     if (outcome.code() == pcclNoSharedStateAvailable) return {};  // no member has the averages
     PCCL_TRY(outcome);
     const auto kept = own ? fragments_of(*own, layout_) : std::vector<FragmentRecord>(records.size());
+    fixed::Restored restored;
     for (std::size_t i = 0; i < records.size(); ++i)
-        if (records[i].kind != 0) flights_.push_back({i, records[i].apply_at, kept[i].uncontributed == 0});
-    std::ranges::sort(flights_, {}, [](const Flight &flight) { return std::pair(flight.apply_at, flight.fragment); });
-    for (const Flight &flight : flights_) {
+        if (records[i].kind != 0) restored.pending.push_back({i, records[i].apply_at, kept[i].uncontributed == 0});
+    feed(restored);
+    for (const fixed::PendingAverage &pending : schedule_.pending()) {
         Average average;
         average.world = average.counted = membership_->world();
-        average.nothing = records[flight.fragment].kind != kWithAverage;
-        average.average_s = records[flight.fragment].average_s;
-        average.step_s = records[flight.fragment].step_s;
-        if (method_.is_automatic()) average.factors = planned_[flight.fragment];
-        average.outliers.own = outliers[flight.fragment] != 0;
-        average.norms = norms_[flight.fragment];
-        averager_->restore(std::move(average));
+        average.nothing = records[pending.fragment].kind != kWithAverage;
+        average.average_s = records[pending.fragment].average_s;
+        average.step_s = records[pending.fragment].step_s;
+        average.outliers.own = outliers[pending.fragment] != 0;
+        sync_->restore(pending.fragment, std::move(average));
     }
     return {};
 }

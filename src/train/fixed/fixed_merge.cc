@@ -5,12 +5,38 @@
 
 #include <pccl/extend.h>
 
-#include "train/outer/outer_trainer.h"
+#include "train/fixed/fixed_trainer.h"
 
 namespace pccl::train {
 
+/// Applies the earliest average in flight if it is not a whole round late. The parameters merge with an average that
+/// contains the program's steps. They follow any other average, so that these steps stay in them.
+Status FixedTrainer::apply_and_merge() {
+    const fixed::PendingAverage pending = schedule_.pending().front();
+    const Fragment &fragment = layout_.fragments[pending.fragment];
+    const auto remember = [&] {
+        arithmetic_->copy(state_.parameters + fragment.first, state_.base + fragment.first, fragment.count);
+    };
+    bool has_average = false;
+    PCCL_TRY(collect_earliest(has_average));
+    if (method_.is_delayed()) return replace_guess(fragment, has_average);
+    if (pending.contributed && method_.merge == Merge::carry) return carry(fragment, has_average);
+    if (!is_absent() && !pending.contributed) remember();
+    const bool replaces = pending.contributed && method_.merge == Merge::replace;
+    const auto step = has_average ? apply(pending.fragment, replaces) : FragmentSync::OuterStepResult{};
+    PCCL_TRY(step);
+    if (step->is_published) return {};
+    if (!is_absent()) {
+        pending.contributed ? merge(fragment) : follow(fragment, state_.base);
+    } else if (pending.contributed) {
+        remember();
+        participation_.leave_unmerged(pending.fragment);
+    }
+    return {};
+}
+
 /// Sets the caller's parameters after the outer step of a fragment, for methods without a delay of a round.
-void OuterTrainer::merge(const Fragment &fragment) {
+void FixedTrainer::merge(const Fragment &fragment) {
     if (method_.merge == Merge::keep_unsent) return keep_unsent(fragment);
     const bool mixes = method_.merge == Merge::mix;
     const float own = mixes ? config_.mixing : 0.0F;
@@ -21,10 +47,10 @@ void OuterTrainer::merge(const Fragment &fragment) {
 
 /// Applies an average, and leaves the inner steps since the contribution in the parameters. The pseudo-gradient's memory takes
 /// the parameters as they were at the contribution.
-Status OuterTrainer::carry(const Fragment &fragment, bool has_average) {
-    float *const own = pseudo_gradient_of(fragment);
+Status FixedTrainer::carry(const Fragment &fragment, bool has_average) {
+    float *const own = sync_->pseudo_gradient_of(fragment);
     arithmetic_->overlay(own, own, state_.parameters + fragment.first, own, 1.0F, 0.0F, fragment.count);
-    if (has_average) PCCL_TRY(apply(fragment));
+    if (has_average) PCCL_TRY(apply(index_of(fragment)));
     if (is_absent())
         arithmetic_->copy(own, state_.base + fragment.first, fragment.count);
     else if (not_finite_in(fragment) != kAllFinite)
@@ -37,8 +63,8 @@ Status OuterTrainer::carry(const Fragment &fragment, bool has_average) {
 }
 
 /// Applies a delayed average within the next round. The inner steps since the launch stay in the parameters.
-Status OuterTrainer::replace_guess(const Fragment &fragment, bool has_average) {
-    if (has_average) PCCL_TRY(apply(fragment));
+Status FixedTrainer::replace_guess(const Fragment &fragment, bool has_average) {
+    if (has_average) PCCL_TRY(apply(index_of(fragment)));
     if (health_.was_outlier())
         publish(fragment);
     else
@@ -48,7 +74,7 @@ Status OuterTrainer::replace_guess(const Fragment &fragment, bool has_average) {
 }
 
 /// The values that were not sent move from the residual to the parameters, so that the next inner steps continue from them.
-void OuterTrainer::keep_unsent(const Fragment &fragment) {
+void FixedTrainer::keep_unsent(const Fragment &fragment) {
     float *const unsent = state_.residual + fragment.first;
     arithmetic_->overlay(unsent, unsent, state_.parameters + fragment.first, unsent, AutoRule::kUnsentShare, 0.0F,
                          fragment.count);
@@ -58,13 +84,13 @@ void OuterTrainer::keep_unsent(const Fragment &fragment) {
 
 /// Sets the start of the next round: the outer parameters or, with Merge::overlay, the outer parameters moved by this peer's
 /// guess of the step in flight.
-void OuterTrainer::restart(const Fragment &fragment) {
+void FixedTrainer::restart(const Fragment &fragment) {
     if (!state_.start) return publish(fragment);
     const auto peers = static_cast<float>(std::max<std::uint32_t>(membership_->world(), 1));
     const float momentum = state_.overlay_momentum ? config_.outer_momentum : 0.0F;
     const float rate = method_.is_automatic() ? auto_rule_.own_share(state_.counters, membership_->world())
                                               : config_.outer_learning_rate / peers;
-    float *const own = pseudo_gradient_of(fragment);  // without momentum it is its own momentum, and does not change
+    float *const own = sync_->pseudo_gradient_of(fragment);  // without momentum it is its own momentum, and does not change
     arithmetic_->overlay(state_.start + fragment.first, state_.overlay_momentum ? state_.overlay_momentum + fragment.first : own,
                          state_.parameters + fragment.first, own, rate, momentum, fragment.count);
     publish(fragment, state_.start);
@@ -72,7 +98,7 @@ void OuterTrainer::restart(const Fragment &fragment) {
 
 /// Moves the program's parameters by the distance from `from` to the start point, so that its own steps stay in them. `from` is
 /// element 0 of a flat buffer, whose fragment is overwritten.
-void OuterTrainer::follow(const Fragment &fragment, float *from, const float *start) {
+void FixedTrainer::follow(const Fragment &fragment, float *from, const float *start) {
     if (!start) start = state_.start ? state_.start : state_.parameters;
     float *const own = from + fragment.first;
     const std::size_t first = arithmetic_->subtract(fragment, from, own);
@@ -86,7 +112,7 @@ void OuterTrainer::follow(const Fragment &fragment, float *from, const float *st
 
 /// Called when parameters of the fragment to merge are not finite. The next inner step would spread that to all fragments, so all
 /// fragments take the outer parameters. The other fragments are in the middle of a round, which is lost.
-void OuterTrainer::heal(const Fragment &merged) {
+void FixedTrainer::heal(const Fragment &merged) {
     warn("replaced", 0, "parameters of this peer are infinite or not a number. They are replaced by the outer parameters");
     for (const Fragment &other : layout_.fragments) {
         const std::size_t first = &other == &merged ? kAllFinite : not_finite_in(other);
@@ -97,10 +123,14 @@ void OuterTrainer::heal(const Fragment &merged) {
     publish(merged);
 }
 
-/// The first parameter that is not finite, as an element of the fragment.
-std::size_t OuterTrainer::not_finite_in(const Fragment &fragment) const {
-    const std::size_t first = arithmetic_->first_not_finite(fragment);
-    return first == fragment.count ? kAllFinite : first;
+/// The program is back.
+Status FixedTrainer::return_to_run() {
+    PCCL_TRY(participation_.take_missed_outcome());
+    for (const std::size_t index : participation_.take_unmerged())
+        arithmetic_->mix(layout_.fragments[index], state_.base, config_.mixing);
+    for (const Fragment &fragment : layout_.fragments)
+        follow(fragment, state_.base);
+    return {};
 }
 
 }  // namespace pccl::train

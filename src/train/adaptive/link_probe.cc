@@ -1,5 +1,5 @@
-// See train/plan/link_probe.h.
-#include "train/plan/link_probe.h"
+// See train/adaptive/link_probe.h.
+#include "train/adaptive/link_probe.h"
 
 #include <algorithm>
 #include <array>

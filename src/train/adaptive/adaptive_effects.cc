@@ -1,0 +1,262 @@
+// How an AdaptiveTrainer carries out each effect of train/schedule/adaptive_events.h.
+#include <array>
+
+#include <pccl/extend.h>
+
+#include "base/log.h"
+#include "base/trainer_tags.h"
+#include "base/units.h"
+#include "train/adaptive/adaptive_trainer.h"
+
+namespace pccl::train {
+namespace {
+
+constexpr std::uint32_t kAdaptiveBlock = 128;  // elements for each scale, which so adds a quarter of a bit
+constexpr double kUselessSpeed = 0.125;
+
+}  // namespace
+
+// ---- Averages
+
+Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer) {
+    const Clock::Time start = now();
+    const std::size_t fragment = effect.fragment, elements = layout_.fragments[fragment].count;
+    Contribution c;
+    if (const std::uint32_t bits = schedule_.plan().bits_for(elements); bits != 32) {
+        c.quantization = {bits == 8 ? pcclInt8 : bits == 4 ? pcclUint4 : pcclUint2, pcclQuantBlockScale};
+        c.quantization_block = kAdaptiveBlock;
+    }
+    c.weighted = c.is_uneven = true;
+    c.steps = effect.steps.count;
+    c.weight = effect.steps.weight;
+    c.average_s = average_s_;
+    c.stops = effect.ends && ending_ == Ending::stops_run;
+    const SyncReport report{.plan = schedule_.plan(),
+                            .step = effect.step,
+                            .step_s = pace_.step_s(),
+                            .cost = pace_.take_cost(),
+                            .is_late = is_absent(),
+                            .serves = sync_->has_followers(),
+                            .request = effect.request,
+                            .request_step = effect.request_step,
+                            .attachment = effect.attachment,
+                            .elements = elements};
+    c.words = report.words(collectives_->self());
+    c.conclude = [this, report](const Average &average) { return report.decide(*collectives_, average, verdict_); };
+    c.plan = [this, fragment, counters = state_.counters](AverageMeasures measures) {
+        const Plan &plan = verdict_.plan;
+        measures.ends_run = verdict_.request != adaptive::Request::none;  // momentum makes the model worse until the next steps
+        return auto_rule_.factors(counters, fragment, measures,
+                                  {.step = static_cast<double>(plan.step),
+                                   .end = static_cast<double>(plan.run_steps),
+                                   .round = plan.round(),
+                                   .overlap = plan.overlap(),
+                                   .others_return = plan.members > 1,
+                                   .has_short_rounds = true});
+    };
+    c.arrived = [this](const Average &) { has_arrived_ = true; };
+    has_arrived_ = false;
+    sync_->claim(fragment, membership_->world());
+    PCCL_TRY(launch(fragment, std::move(c), shared_counters()));
+    answer = adaptive::Launched{start};
+    return {};
+}
+
+/// This needs no other process of the island. The status counts no missed round, because a sync does not expect every program.
+Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
+    using Own = adaptive::Applied::Own;
+    FragmentSync::Collected collected;
+    applied_ = collect(collected, false);
+    const Average &average = collected.average;
+    if (average.outcome) average_s_ = average.seconds;
+    Own own = Own::left_out;
+    if (applied_ && !average.nothing) {
+        const std::uint64_t model_steps = std::max(progress() + 1, verdict_.plan.step);
+        const auto step = apply(collected.fragment);
+        if (!step) applied_ = step.error();
+        if (step && step->is_made) {
+            state_.counters.run.model_steps = model_steps;
+            if (!average.own_left_out) own = Own::counted;
+        }
+    }
+    answer = adaptive::Applied{verdict_, health_.was_outlier() ? Own::outlier : own, average_s_};
+    average_s_ -= verdict_.extra_s;
+    return {};
+}
+
+// ---- The program's parameters
+
+Status AdaptiveTrainer::carry_out(const adaptive::TakeSteps &effect, Answer &answer) {
+    const Fragment &fragment = layout_.fragments[effect.fragment];
+    const std::size_t first = arithmetic_->take_steps(fragment, state_.base, sync_->pseudo_gradient_of(fragment));
+    answer = first != fragment.count ? heal(fragment, first) : adaptive::Done{};
+    health_.end_round(effect.fragment);
+    return {};
+}
+
+Status AdaptiveTrainer::carry_out(const adaptive::Merge &effect, Answer &answer) {
+    answer = adaptive::Done{};
+    for (const Fragment &fragment : layout_.fragments) {
+        if (!effect.behind[index_of(fragment)]) continue;
+        const std::size_t first = arithmetic_->rebase(fragment, state_.base, state_.parameters);
+        if (first == fragment.count) continue;
+        answer = heal(fragment, first);
+        break;
+    }
+    return {};
+}
+
+Status AdaptiveTrainer::carry_out(const adaptive::ShowModel &effect, Answer &answer) {
+    if (thawing_ != Thawing::never) PCCL_TRY(thaw_parameters());
+    adaptive::Done done;
+    for (const Fragment &fragment : layout_.fragments) {
+        float *const own = state_.base + fragment.first;
+        if (!effect.unsent[index_of(fragment)] || arithmetic_->subtract(fragment, state_.base, own) != fragment.count) {
+            reset(fragment);
+            done.reset.set(index_of(fragment));
+            continue;
+        }
+        publish(fragment);
+        arithmetic_->multiply(own, -1.0F, fragment.count);
+        static_cast<void>(arithmetic_->subtract(fragment, state_.base, own));
+        arithmetic_->multiply(own, -1.0F, fragment.count);
+    }
+    attachment_ = effect.attachment;
+    status_.events |= PCCL_TRAINER_RUN_MODEL;
+    answer = done;
+    return {};
+}
+
+Status AdaptiveTrainer::carry_out(const adaptive::Reset &effect, Answer &) {
+    for (const Fragment &fragment : layout_.fragments) {
+        if (effect.fragments[index_of(fragment)]) reset(fragment);
+    }
+    return {};
+}
+
+void AdaptiveTrainer::reset(const Fragment &fragment) {
+    publish(fragment);
+    arithmetic_->load(fragment, state_.base);
+}
+
+/// An element of `found` is not finite, and the next step would spread that to all fragments. The next contributions report it.
+adaptive::Done AdaptiveTrainer::heal(const Fragment &found, std::size_t element) {
+    for (const Fragment &fragment : layout_.fragments) {
+        const std::size_t first = &fragment == &found ? element : not_finite_in(fragment);
+        if (first != kAllFinite) health_.set_replaced(index_of(fragment), first);
+        reset(fragment);
+    }
+    return {adaptive::Fragments().set()};
+}
+
+Status AdaptiveTrainer::carry_out(const adaptive::SkipTo &effect, Answer &) {
+    state_.counters.inner_steps = effect.step;
+    return {};
+}
+
+// ---- The other members, and the island
+
+Status AdaptiveTrainer::carry_out(const adaptive::Admit &effect, Answer &answer) {
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
+    shared_plan_ = schedule_.plan();
+    Admission::Outcome result;
+    PCCL_TRY(admit({Admission::Point::between_syncs, effect.step, !effect.ends, effect.yields}, result));
+    if (result.decision == Admission::Decision::regroup)
+        PCCL_TRY(consensus_.any(IslandConsensus::Topic::turn, result.is_synchronized));
+    answer = result;
+    return {};
+}
+
+Status AdaptiveTrainer::carry_out(const adaptive::AgreeOnVerdict &effect, Answer &answer) {
+    PCCL_TRY(applied_);
+    std::uint64_t run_step = effect.own.run_step, after_request = effect.own.request_step + 1;  // an island's values are above 0
+    auto request = static_cast<std::uint64_t>(effect.own.request);
+    PCCL_TRY(consensus_.largest(IslandConsensus::Topic::step, run_step));
+    PCCL_TRY(consensus_.largest(IslandConsensus::Topic::continuation, request));
+    if (request != 0 && !effect.is_within_full_sync) PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::step, after_request));
+    answer = adaptive::VerdictAgreed{run_step, static_cast<adaptive::Request>(request), after_request - 1};
+    return {};
+}
+
+Status AdaptiveTrainer::carry_out(const adaptive::Agree &effect, Answer &answer) {
+    using Topic = IslandConsensus::Topic;
+    bool value = effect.value;
+    PCCL_TRY(consensus_.any(effect.question == adaptive::Agree::Question::rests ? Topic::turn : Topic::lateness, value));
+    answer = adaptive::Agreed{value};
+    return {};
+}
+
+Status AdaptiveTrainer::carry_out(const adaptive::Announce &effect, Answer &) {
+    announce_sync(effect.sync);
+    return {};
+}
+
+void AdaptiveTrainer::announce_sync(std::uint64_t sync) {
+    attendance_->arrive(static_cast<Attendance::Round>(sync));
+    announced_at_ = now();
+}
+
+Status AdaptiveTrainer::carry_out(const adaptive::AskAhead &, Answer &) {
+    membership_->ask_ahead();
+    return {};
+}
+
+Status AdaptiveTrainer::carry_out(const adaptive::CheckInterrupt &, Answer &) { return interrupted_ ? interruption() : Status{}; }
+
+// ---- Reports
+
+Status AdaptiveTrainer::carry_out(const adaptive::ReportPlan &, Answer &) {
+    const Plan &plan = schedule_.plan();
+    const std::size_t elements = layout_.fragments.front().count;
+    const auto round = static_cast<std::uint32_t>(kSyncsPerRound * plan.interval);
+    status_.round_steps = round;
+    status_.overlap_steps = static_cast<std::uint32_t>(plan.overlap());
+    status_.bits = plan.bits_for(elements);
+    if (plan.differs_much(logged_plan_)) {
+        pcclLogWarning((logged_plan_ = plan).words(elements).c_str());
+        collectives_->show(trainer_tags::kPlannedRound, round);
+    }
+    if (verdict_.dropped) {
+        const LinkProbe &probe = *verdict_.dropped;
+        const std::string who = probe.is_slow ? "this machine" : "peer " + std::to_string(probe.slow_peer);
+        pcclLogWarning((who + " cannot help, and leaves the run: its link is " +
+                        short_number(probe.links.slow_s / std::max(probe.links.others_s, 1e-3)) +
+                        " times slower than the others', so the run reaches its model sooner without it")
+                           .c_str());
+        collectives_->show(trainer_tags::kLeftForSlowLink, static_cast<double>(probe.slow_peer));
+        if (probe.is_slow) ending_ = Ending::gives_way;
+    }
+    // A machine must become twice as fast to count as a help again, so that noise does not repeat the warning.
+    const bool is_slow = steps_made_ >= 8 && plan.step_s < (status_.cannot_help ? 2 : 1) * kUselessSpeed * pace_.step_s();
+    if (std::exchange(status_.cannot_help, is_slow || must_leave()) == status_.cannot_help) return {};
+    collectives_->show(trainer_tags::kCannotHelp, status_.cannot_help ? 1.0 : 0.0);
+    if (is_slow) {
+        pcclLogWarning(("this machine cannot help much: its steps take " + short_number(pace_.step_s()) +
+                        " s, and those of the fastest " + short_number(plan.step_s) + " s. Nobody waits for it")
+                           .c_str());
+    }
+    return {};
+}
+
+/// Each fault has a warning of its own, and most runs end with a few lost steps, so this line is no warning.
+Status AdaptiveTrainer::carry_out(const adaptive::ReportLoss &effect, Answer &) {
+    constexpr std::array kCauses{"their contribution was left out or clipped, or its average has failed",
+                                 "its parameters were replaced by the run's",
+                                 "it has ended or left the run before their average"};
+    PCCL_LOG_INFO("steps %s to %s of this program are lost, wholly or in part: %s", std::to_string(effect.first).c_str(),
+                  std::to_string(effect.last).c_str(), kCauses.at(static_cast<std::size_t>(effect.cause)));
+    return {};
+}
+
+Status AdaptiveTrainer::carry_out(adaptive::Warning effect, Answer &) {
+    if (effect == adaptive::Warning::missed_evaluation) {
+        warn("evaluation", 0, "this program misses an evaluation of the run, because it has made no step for a minute");
+    } else {
+        pcclLogWarning(
+            "the run has ended, so the further steps of this program are discarded. A slower peer skips steps: end its loop "
+            "by the run's `inner_steps`, in Python by `peer.done` or `peer.batches()`");
+    }
+    return {};
+}
+
+}  // namespace pccl::train

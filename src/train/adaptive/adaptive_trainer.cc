@@ -1,0 +1,186 @@
+// The inputs that an AdaptiveTrainer gives its schedule. See train/adaptive/adaptive_trainer.h.
+#include "train/adaptive/adaptive_trainer.h"
+
+#include <bit>
+
+#include "device/copy.h"
+#include "train/outer/drive.h"
+
+namespace pccl::train {
+
+/// One announcement begins a sync.
+Status AdaptiveTrainer::open() {
+    PCCL_TRY(OuterTrainer::open());
+    track_attendance({.quorum = 1, .grace = std::chrono::seconds(1), .tend = [this] { tick(); }});
+    return {};
+}
+
+adaptive::Facts AdaptiveTrainer::facts() const {
+    return {.now = now(),
+            .step = state_.counters.inner_steps,
+            .steps_made = steps_made_,
+            .run_steps = run_steps_,
+            .fragments = layout_.fragments.size(),
+            .step_s = pace_.step_s(),
+            .next_step_at = pace_.next_step_at(),
+            .announced_at = announced_at_,
+            .is_called = attendance_->is_over(present_round()),
+            .must_leave = must_leave()};
+}
+
+void AdaptiveTrainer::note_arrival() {
+    adaptive::Effects none;
+    if (schedule_.stage() == Stage::in_flight && has_arrived_) schedule_.step(facts(), adaptive::AverageArrived{}, none);
+}
+
+Status AdaptiveTrainer::run(adaptive::Input input) {
+    const auto feed = [this](const adaptive::Input &next) {
+        note_arrival();
+        adaptive::Effects effects;
+        schedule_.step(facts(), next, effects);
+        return effects;
+    };
+    return drive<adaptive::Input>(std::move(input), adaptive::Failed{}, feed,
+                                  [this](const auto &effect, Answer &answer) { return this->carry_out(effect, answer); });
+}
+
+// ---- Calls of the program
+
+void AdaptiveTrainer::begin_use() const {
+    const Clock::Time start = now();
+    OuterTrainer::begin_use();
+    if (schedule_.stage() == Stage::applied) pace_.add_cost(seconds_of(now() - start));  // for the outer step
+}
+
+void AdaptiveTrainer::end_use() const {
+    attendance_->expect(pace_.next_step_at(), duration_of(schedule_.grace_s(facts())));
+    OuterTrainer::end_use();
+}
+
+/// The step after a background sync receives its outcome.
+Attendance::Presence AdaptiveTrainer::own_presence() {
+    note_arrival();
+    const adaptive::Work work = schedule_.next_work(facts());
+    if (work == adaptive::Work::sync) return Presence::over;
+    return work == adaptive::Work::merge || participation_.is_late() ? Presence::called : Presence::stepping;
+}
+
+Status AdaptiveTrainer::advance(bool end_round) {
+    using adaptive::Work;
+    const bool is_due = end_round || is_known_due();
+    if (is_due && !parameters_.front().place.host()) PCCL_TRY(device::wait_for(parameters_.front().data, config_.stream));
+    const Clock::Time start = now();
+    const double blocked_s = status_.blocked_s, weight = weight_given_ ? std::exchange(weight_, 0.0) : 1.0;
+    pace_.step_begins(start, is_due);
+    ++state_.counters.inner_steps;
+    const Status missed = participation_.step(is_due) ? participation_.take_missed_outcome() : Status{};
+    const Work work = !is_due || !missed ? Work::count : presence_ == Presence::over ? Work::sync : Work::merge;
+    PCCL_TRY(run(adaptive::InnerStep{work, weight, end_round && missed}));
+    PCCL_TRY(missed);
+    const bool is_usual = (status_.events & (PCCL_TRAINER_WORLD_GREW | PCCL_TRAINER_RUN_MODEL)) == 0;
+    pace_.call_ends(now(), !is_usual ? 0.0 : std::max(0.0, seconds_of(now() - start) - (status_.blocked_s - blocked_s)));
+    return {};
+}
+
+Status AdaptiveTrainer::show_model(const std::string &attachment) {
+    return schedule_.has_present_model(facts()) ? Status{} : evaluate(attachment);
+}
+
+Status AdaptiveTrainer::evaluate(const std::string &attachment) {
+    if (participation_.step(true)) PCCL_TRY(participation_.take_missed_outcome());
+    Status outcome = run(adaptive::Evaluate{attachment});
+    pace_.call_ends(now(), 0.0);
+    return outcome;
+}
+
+/// The first sync of the full sync admits them.
+Status AdaptiveTrainer::serve_newcomers() {
+    if (!consensus_.is_single_process()) return {};
+    PCCL_TRY(evaluate(""));
+    return arithmetic_->wait();
+}
+
+Status AdaptiveTrainer::conclude_with_last_round() {
+    if (participation_.missed_outcome()) PCCL_TRY(run(adaptive::Finish{}));
+    return conclude();
+}
+
+Status AdaptiveTrainer::conclude() {
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
+    attendance_->end();
+    if (sync_->has_pending()) announce_sync(schedule_.plan().syncs - 1);
+    on_quorum(false);
+    participation_.reset();  // the program's parameters are replaced
+    applied_ = {};
+    PCCL_TRY(run(adaptive::Drain{}));
+    PCCL_TRY(applied_);
+    PCCL_TRY(complete_state(shared_counters()));
+    leave_schedule();
+    return {};
+}
+
+void AdaptiveTrainer::abandon() {
+    OuterTrainer::abandon();
+    leave_schedule();
+}
+
+void AdaptiveTrainer::leave_schedule() {
+    static_cast<void>(run(adaptive::Left{}));  // it only reports
+    pace_ = {};
+    shared_plan_ = logged_plan_ = {};
+    verdict_ = {};
+    attachment_.clear();
+}
+
+// ---- The attendance's thread
+
+/// A peer that holds a model makes no sync, so its program misses none.
+Status AdaptiveTrainer::miss_round() {
+    const auto expire = [this] { return run(adaptive::GraceExpired{}); };
+    return schedule_.stage() == Stage::holding ? expire() : sync_in_background(expire);
+}
+
+/// `applied_` keeps a failure.
+void AdaptiveTrainer::tick() {
+    note_arrival();
+    const bool applies = schedule_.stage() == Stage::arrived && state_.keeps_survey;
+    const auto feed = [&] { return run(adaptive::Tick{applies}); };
+    static_cast<void>(applies ? without_program(feed) : feed());
+}
+
+// ---- Joining and exact checkpoints
+
+/// The plan makes room for newcomers, so they fetch smaller states too. A piece must arrive between two averages.
+OuterTrainer::FetchLimits AdaptiveTrainer::fetch_limits() const {
+    constexpr std::size_t kSmallestPiece = 4096;
+    const std::size_t bytes = collectives_->large_state_bytes() / kPiecesOfLargeState;
+    return {bytes, std::min(bytes, std::max(kSmallestPiece, std::bit_floor(state_.size / 16))), true};
+}
+
+void AdaptiveTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
+    tensors.push_back({"pccl.plan", &shared_plan_, sizeof(Plan), pcclUint8, pcclDeviceCpu, false});
+}
+
+Status AdaptiveTrainer::restart_schedule(const SyncResult &result, Held /*held*/) {
+    adaptive::Synchronized input{result.founded ? Plan{} : shared_plan_, inner_progress(), result.renews(), std::nullopt};
+    if (result.newcomer) pace_.call_ends(now(), 0.0);
+    if (result.own) result.own->get("unsent", &input.resumed.emplace());
+    PCCL_TRY(run(input));
+    if (!result.own) return {};
+    PCCL_TRY(arithmetic_->wait());
+    return result.own->get_buffer("left", state_.base);
+}
+
+/// The part "left" has the base. Without it, the base is the outer parameters.
+Status AdaptiveTrainer::keep(OwnState &own) {
+    if (schedule_.is_behind()) own.refer_to("left", state_.base, state_.size * sizeof(float));
+    const adaptive::StepsByFragment unsent = schedule_.steps_to_resume();
+    own.put("unsent", &unsent);
+    return {};
+}
+
+bool AdaptiveTrainer::fits(const OwnState &own) const {
+    return own.has_size("left", state_.size * sizeof(float)) && own.has_size("unsent", sizeof(adaptive::StepsByFragment));
+}
+
+}  // namespace pccl::train

@@ -1,0 +1,103 @@
+// Carries out the effects of an AdaptiveSchedule, for AutoDiLoCo. docs/internals/auto-diloco.md is the overview.
+//
+// The program's thread and the attendance's thread feed the schedule, and exclude each other (attendance.h). The averager's
+// thread writes only `verdict_` and `has_arrived_`.
+#pragma once
+
+#include <atomic>
+
+#include "train/adaptive/pace.h"
+#include "train/adaptive/sync_report.h"
+#include "train/outer/outer_trainer.h"
+#include "train/schedule/adaptive_schedule.h"
+
+namespace pccl::train {
+
+class AdaptiveTrainer final : public OuterTrainer {
+public:
+    AdaptiveTrainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives,
+                    std::vector<Parameter> parameters)
+        : OuterTrainer(config, std::move(collectives), std::move(parameters)) {}
+    ~AdaptiveTrainer() override { end_threads(); }
+
+    bool is_due() override { return participation_.answer(own_presence() >= Presence::called); }
+    std::string take_attachment() override { return std::exchange(attachment_, {}); }
+    void add_cost(double seconds) override { pace_.add_cost(seconds); }
+
+private:
+    using Answer = std::optional<adaptive::Input>;
+    using Stage = adaptive::AdaptiveSchedule::Stage;
+
+    Status open() override;
+    Status check_end_of_round() const override { return {}; }
+    Status advance(bool end_round) override;
+    Status show_model(const std::string &attachment) override;
+    Status serve_newcomers() override;
+    Status conclude() override;
+    Status conclude_with_last_round() override;
+    void abandon() override;
+    void begin_use() const override;
+    void end_use() const override;
+    bool is_known_due() const override { return presence_ >= Presence::called; }
+    std::uint64_t steps_to_outer_step() const override {
+        return std::max(schedule_.plan().next_sync_at, state_.counters.inner_steps + 1) - state_.counters.inner_steps;
+    }
+    /// Rounds differ in length, so more outer steps do not show a further state.
+    std::uint64_t progress() const override { return std::max(state_.counters.run.outer_steps, state_.counters.run.model_steps); }
+    void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;
+    Status keep(OwnState &own) override;
+    bool fits(const OwnState &own) const override;
+    void offer(const OwnState & /*own*/) override {}
+
+    Attendance::Round present_round() const override { return static_cast<Attendance::Round>(schedule_.plan().syncs); }
+    Presence own_presence() override;
+    Status miss_round() override;
+    void announce() override { announce_sync(schedule_.plan().syncs); }
+    Status restart_schedule(const SyncResult &result, Held held) override;
+    FetchLimits fetch_limits() const override;
+
+    adaptive::Facts facts() const;
+    void note_arrival();
+    Status run(adaptive::Input input);
+    Status evaluate(const std::string &attachment);
+    void tick();
+    void leave_schedule();
+    /// The members are at different inner steps, so their digests have none.
+    Counters shared_counters() const { return state_.counters.at_step(0); }
+
+    // In adaptive_effects.cc.
+    Status carry_out(const adaptive::Admit &effect, Answer &answer);
+    Status carry_out(const adaptive::TakeSteps &effect, Answer &answer);
+    Status carry_out(const adaptive::Launch &effect, Answer &answer);
+    Status carry_out(const adaptive::Apply &effect, Answer &answer);
+    Status carry_out(const adaptive::AgreeOnVerdict &effect, Answer &answer);
+    Status carry_out(const adaptive::Agree &effect, Answer &answer);
+    Status carry_out(const adaptive::Merge &effect, Answer &answer);
+    Status carry_out(const adaptive::ShowModel &effect, Answer &answer);
+    Status carry_out(const adaptive::Reset &effect, Answer &answer);
+    Status carry_out(const adaptive::SkipTo &effect, Answer &answer);
+    Status carry_out(const adaptive::Announce &effect, Answer &answer);
+    Status carry_out(const adaptive::AskAhead &effect, Answer &answer);
+    Status carry_out(const adaptive::CheckInterrupt &effect, Answer &answer);
+    Status carry_out(const adaptive::ReportPlan &effect, Answer &answer);
+    Status carry_out(const adaptive::ReportLoss &effect, Answer &answer);
+    Status carry_out(adaptive::Warning effect, Answer &answer);
+    void announce_sync(std::uint64_t sync);
+    void reset(const Fragment &fragment);
+    adaptive::Done heal(const Fragment &found, std::size_t element);
+
+    adaptive::AdaptiveSchedule schedule_;
+    mutable Pace pace_;  ///< a call that only reads can wait for an outer step too
+    Plan shared_plan_;   ///< the tensor of a synchronization
+    Plan logged_plan_;
+    Clock::Time announced_at_;
+    std::string attachment_;  ///< of the model that the program has taken
+
+    // The last fragment sync.
+    std::atomic<bool> has_arrived_{false};
+    SyncVerdict verdict_;
+    double average_s_ = 0.0;
+    Status applied_;  ///< its outer step can fail in the background; the call that follows its verdict then fails
+};
+
+}  // namespace pccl::train

@@ -1,0 +1,37 @@
+// The facts that a member sends with the average of a fragment sync, and the decisions that all members draw from them.
+//
+// Guarantee: a verdict is equal at all members, except where a field says otherwise. Runs on the averager's thread.
+#pragma once
+
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "train/adaptive/link_probe.h"
+#include "train/average/averager.h"
+#include "train/schedule/adaptive_events.h"
+
+namespace pccl::train {
+
+struct SyncVerdict : adaptive::Verdict {
+    std::optional<LinkProbe> dropped;  ///< the slow members must leave
+    double extra_s = 0.0;              ///< this member's time for the probe or the attachment
+};
+
+struct SyncReport {
+    Plan plan;
+    std::uint64_t step = 0;
+    double step_s = 0.0, cost = 0.0;  ///< as in SyncMeasures, of this member
+    bool is_late = false, serves = false;
+    adaptive::Request request = adaptive::Request::none;
+    std::uint64_t request_step = adaptive::kAnyStep;
+    std::string attachment{};
+    std::size_t elements = 0;  ///< of the fragment
+
+    /// For Contribution::words.
+    std::vector<std::uint64_t> words(std::uint64_t self) const;
+    /// For Contribution::conclude.
+    Status decide(Collectives &collectives, const Average &average, SyncVerdict &out) const;
+};
+
+}  // namespace pccl::train

@@ -1,0 +1,100 @@
+// Carries out the effects of a FixedSchedule, for DiLoCo and for the methods that delay, stream or thin its average.
+#pragma once
+
+#include "train/fixed/loss_of_defaults.h"
+#include "train/outer/outer_trainer.h"
+#include "train/schedule/fixed_schedule.h"
+
+namespace pccl::train {
+
+class FixedTrainer final : public OuterTrainer {
+public:
+    FixedTrainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives, std::vector<Parameter> parameters)
+        : OuterTrainer(config, std::move(collectives), std::move(parameters)) {}
+    ~FixedTrainer() override { end_threads(); }
+
+    bool is_due() override { return participation_.answer(own_presence() >= Presence::called || is_scheduled()); }
+
+private:
+    using Answer = std::optional<fixed::Input>;
+
+    /// The pending average of a fragment, in an exact checkpoint and in the shared state.
+    struct PendingRecord {
+        std::uint64_t kind = 0;  ///< 0: there is none
+        std::uint64_t apply_at = 0;
+        double average_s = 0.0, step_s = 0.0;
+    };
+
+    Status open() override;
+    Status check_end_of_round() const override;
+    Status advance(bool end_round) override;
+    Status serve_newcomers() override;
+    Status conclude() override;
+    Status conclude_with_last_round() override;
+    void abandon() override;
+    bool is_known_due() const override { return presence_ >= Presence::called || (!participation_.is_late() && is_scheduled()); }
+    bool may_depart() const override { return schedule_.is_between_rounds(); }
+    double most_seconds_to_outer_step() const override { return schedule_.seconds_left_in_round(now()); }
+    std::uint64_t steps_to_outer_step() const override {
+        return schedule_.rounds().end(state_.counters.inner_steps + 1) - state_.counters.inner_steps;
+    }
+    /// The second synchronization of pcclNewcomersResync cannot wait for a round in which no program is late.
+    bool offers_program_tensors() const override { return !attendance_ || !admission_.synchronizes_again(); }
+
+    Attendance::Round present_round() const override { return schedule_.rounds().present(); }
+    Presence own_presence() override;
+    Status miss_round() override;
+    void announce() override;
+    Status drain() override;
+    Status restart_schedule(const SyncResult &result, Held held) override;
+    Status join_launch() override;
+    FetchLimits fetch_limits() const override {
+        return {collectives_->large_state_bytes(), collectives_->large_state_bytes() / kPiecesOfLargeState};
+    }
+
+    fixed::Effects feed(const fixed::Input &input);
+    Status run(fixed::Input input);
+    Status carry_out(const fixed::Admit &effect, Answer &answer);
+    Status carry_out(const fixed::Apply &effect, Answer &answer);
+    Status carry_out(const fixed::EndDelayedRound &effect, Answer &answer);
+    Status carry_out(const fixed::Launch &effect, Answer &answer);
+    Status carry_out(const fixed::AskAhead &effect, Answer &answer);
+    Status carry_out(const fixed::BeginLastRound &effect, Answer &answer);
+    Status carry_out(const fixed::AwaitOthers &effect, Answer &answer);
+
+    bool is_scheduled() const { return !method_.is_local() && schedule_.is_next_step_due(); }
+    void take_pseudo_gradient(const Fragment &fragment);
+    Status collect_earliest(bool &has_average);
+    Status resynchronize();
+    void restart_from_outer_state();
+
+    // In fixed_merge.cc.
+    Status apply_and_merge();
+    void merge(const Fragment &fragment);
+    Status carry(const Fragment &fragment, bool has_average);
+    Status replace_guess(const Fragment &fragment, bool has_average);
+    void keep_unsent(const Fragment &fragment);
+    void restart(const Fragment &fragment);
+    void follow(const Fragment &fragment, float *from, const float *start = nullptr);
+    void heal(const Fragment &merged);
+    Status return_to_run();
+
+    // In fixed_resume.cc.
+    void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;
+    Status keep(OwnState &own) override;
+    bool fits(const OwnState &own) const override;
+    void offer(const OwnState &own) override;
+    Status keep_pending(OwnState &own, bool &complete);
+    Status resume(const OwnState &own);
+    Status resume_pending(const OwnState *own);
+
+    fixed::FixedSchedule schedule_{config_, state_.counters};
+    Clock::Time left_at_;       ///< the end of the program's last call
+    double steps_s_ = 0.0;      ///< time of the inner steps since the last contribution
+    double average_s_ = 0.0;    ///< time of the last average
+    double last_weight_ = 0.0;  ///< of the last contribution
+    LossOfDefaults loss_of_defaults_{config_};
+    std::vector<PendingRecord> shared_pending_;  ///< by fragment, during resume_pending()
+};
+
+}  // namespace pccl::train

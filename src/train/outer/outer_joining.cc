@@ -1,0 +1,86 @@
+// How an OuterTrainer with a large state enters a run, so that no member waits for a transfer.
+//
+// A newcomer catches up in the background (catch_up_notes.h). The members admit it just before they launch an average. No average
+// is in flight then, and a current newcomer has all of their state. It takes part in that average without a contribution.
+//
+// Guarantee: members and newcomers make the same calls from the synchronization on. The shared counters tell a newcomer that it
+// was admitted before a launch.
+#include "train/outer/outer_trainer.h"
+
+#include "train/simd/vector.h"
+
+namespace pccl::train {
+
+StatePieces OuterTrainer::pieces() const {
+    std::vector<Region> regions;
+    regions.reserve(layout_.fragments.size());
+    for (const Fragment &fragment : layout_.fragments) {
+        regions.push_back({"pccl.fragment", state_.parameters + fragment.first,
+                           state_.momentum ? state_.momentum + fragment.first : nullptr, fragment.count * sizeof(float)});
+    }
+    for (Region &region : regions_of(shared_tensors()))
+        regions.push_back(std::move(region));
+    return {std::move(regions), layout_.fragments.size(), fetch_limits().piece_bytes, definition()};
+}
+
+/// Frozen parameters count as if they had thawed, so that peers have the same answer whenever they join.
+bool OuterTrainer::is_large() const {
+    std::uint64_t bytes = pieces().total_bytes();
+    for (const auto &[place, one] : frozen())
+        bytes += one.count * ((state_.momentum ? 2 : 1) * sizeof(float) - parameter_bytes(one.type));
+    return bytes >= fetch_limits().least_state_bytes;
+}
+
+void OuterTrainer::make_follower() {
+    if (follower_) status_.rx_bytes += follower_->received_bytes();
+    StateFollower::Owner owner{sync_->rule_for_followers(), &state_, &safeguard_, membership_->joining_claim()};
+    if (fetch_limits().gives_up) owner.abort_join = [this] { collectives_->abort(); };
+    follower_ = std::make_unique<StateFollower>(*collectives_->fetch_calls(), collectives_->clock(), collectives_->worker(),
+                                                pieces(), owner);
+}
+
+Status OuterTrainer::enter() {
+    wire::FetchCalls *const calls = collectives_->fetch_calls();
+    bool large = calls && is_large();
+    for (;;) {
+        sync_->set_source(nullptr);
+        if (large && calls) {
+            sync_->set_source(std::make_unique<StateSource>(*calls, wire::ServerKind::trainer, collectives_->clock(),
+                                                            collectives_->worker(), pieces(), sync_->rule_for_followers()));
+            make_follower();
+        }
+        Status outcome = receive_run();
+        if (outcome && calls) outcome = consensus_.any(IslandConsensus::Topic::size, large);
+        PCCL_TRY(outcome);
+        admission_.set_timing(large ? Admission::Timing::before_launch : Admission::Timing::after_launch);
+        if (admission_.state() != Admission::State::entering) return {};
+        admission_.settle();
+        outcome = join_launch();
+        if (!joins_again_after(outcome)) return outcome;
+        abandon();
+    }
+}
+
+Status OuterTrainer::receive_run() {
+    const StateSource::Pause pause(sync_->source());
+    Status outcome = Trainer::enter();
+    if (follower_) status_.rx_bytes += follower_->received_bytes();
+    if (!outcome) on_quorum(false);
+    follower_.reset();
+    return outcome;
+}
+
+Status OuterTrainer::connect() {
+    return follower_ ? follower_->during([this] { return collectives_->connect(); }) : collectives_->connect();
+}
+
+/// Members that wait for peers must not keep newcomers waiting in turn.
+void OuterTrainer::on_quorum(bool enough) {
+    if (sync_->source()) sync_->source()->serve(enough);
+}
+
+void OuterTrainer::on_relocated(const std::string &name, void *data) {
+    if (sync_->source()) sync_->source()->relocate(name, data);
+}
+
+}  // namespace pccl::train
