@@ -1,6 +1,6 @@
 """Checks the rules of the layers and of tidiness; run by ctest. Prints one line per breach and fails if there is one.
 
-The layers have an order, and each includes only those before it. Neither of master and peer includes the other. The folders of peer and of
+The layers have an order, and each includes only those before it. Neither of master and peer includes the other. The folders of peer, train and
 pccl.torch have orders of their own. Further rules:
 protocol does not use kernel; train reaches a communicator only through the C interface and FOR_TRAINERS; each library that we depend on belongs to one layer;
 and the layers that decide contain no clock, socket, thread, random source or logging, so that a whole run can be simulated.
@@ -18,6 +18,13 @@ import tempfile
 LAYERS = ["base", "op", "wire", "topology", "collective", "protocol", "kernel", "device", "codec", "net", "tls", "master", "peer", "api", "train"]
 # The folders of peer have an order too; "" is peer itself. Those in one set do not include each other.
 PARTS = [{"memory"}, {"trace"}, {"link"}, {"control", "transfer", "ops"}, {"relay"}, {""}]
+# The order of the folders of train, as in PARTS. Each file of train itself counts as a part of a folder in TRAIN_FILES.
+TRAIN_PARTS = [{"simd"}, {"state"}, {"settings"}, {"compute", "run"}, {"average", "checkpoint", "program", "schedule"}, {"catch_up"},
+               {"trainer"}, {"outer", "gossip"}, {"fixed", "adaptive"}, {"interface"}]
+TRAIN_FILES = {"simd": "bytes", "settings": "config|definition|gossip_settings|memory_need|method|stability",
+               "interface": "make_trainer|python_calls|trainer_api", "trainer": r"life|trainer\w*"}
+# The schedules only decide. Of the folders that act, they may include these files.
+SCHEDULES, FOR_SCHEDULES = "train/schedule/", ("train/run/clock.h", "train/compute/auto_rule.h")
 TORCH = "bindings/python/pccl/torch"
 # The order of the folders of pccl.torch, as in PARTS. Each has the modules outside it that count as a part of it.
 TORCH_PARTS = [
@@ -103,8 +110,26 @@ def include_breach(layer, path):
     return None
 
 
+def part_of_train(path: str) -> str:
+    _, *folders, name = path.split("/")
+    return "/".join(folders) or next((part for part, files in TRAIN_FILES.items() if re.fullmatch(files, name.split(".")[0])), name)
+
+
+def train_breach(source: str, included: str) -> str | None:
+    ranks = {part: rank for rank, parts in enumerate(TRAIN_PARTS) for part in parts}
+    if (own := part_of_train(source)) not in ranks:
+        return f"{own} is no part of train: {', '.join(sorted(ranks))}"
+    acts = included in IMPURE_HEADERS or included.startswith((*IMPURE_FOLDERS, "train/run/", "train/compute/", "api/", "device/"))
+    if source.startswith(SCHEDULES) and acts and included not in FOR_SCHEDULES:
+        return f"{included} is not for a folder that only decides"
+    other = part_of_train(included) if included.startswith("train/") else own
+    return None if own == other or ranks.get(other, len(TRAIN_PARTS)) < ranks[own] else f"{own} of train may not use {included}"
+
+
 def part_breach(source, included):
-    """Why one file of peer must not include another, or None. The paths are relative to src/."""
+    """Why one file of peer or of train must not include another, or None. The paths are relative to src/."""
+    if source.startswith("train/"):
+        return train_breach(source, included)
     if not (source.startswith("peer/") and included.startswith("peer/")):
         return None
     own, other = ("/".join(path.split("/")[1:-1]) for path in (source, included))
@@ -125,7 +150,7 @@ def check_layers(root):
             include = INCLUDE.match(line)
             if include and (why := include_breach(layer, include[1]) or part_breach(path.relative_to(sources).as_posix(), include[1])):
                 yield path, number, why
-            elif layer in PURE and not include and (word := IMPURE_WORDS.search(line)):
+            elif (layer in PURE or path.is_relative_to(sources / SCHEDULES)) and not include and (word := IMPURE_WORDS.search(line)):
                 yield path, number, f"{word.group(1)} is not for a layer that only decides"
             if not path.relative_to(sources).as_posix().startswith(WITH_THE_SYSTEM) and (found := OF_THE_SYSTEM.search(line)):
                 yield path, number, f"{found.group()} belongs in src/system"
@@ -199,7 +224,13 @@ def self_test():
         "src/protocol/g.cc": 'void f() { PCCL_LOG_WARN("lost"); }\n',
         "src/master/h.cc": '#include "peer/ops/engine.h"\n',
         "src/peer/i.cc": '#include "master/server.h"\n',
-        "src/train/j.cc": '#include "peer/ops/engine.h"\n',
+        "src/train/state/a.cc": '#include "train/compute/arithmetic.h"\n',
+        "src/train/fixed/a.cc": '#include "train/adaptive/pace.h"\n',
+        "src/train/trainer.cc": '#include "train/outer/outer_trainer.h"\n',
+        "src/train/loose.cc": "#include <vector>\n",
+        "src/train/schedule/a.cc": '#include "train/run/collectives.h"\n',
+        "src/train/schedule/b.cc": "auto t = std::chrono::steady_clock::now();\n",
+        "src/train/run/j.cc": '#include "peer/ops/engine.h"\n',
         "src/peer/k.cc": "#include <hwy/highway.h>\n",
         "src/peer/l.cc": "#include <pccl/pccl.h>\n",
         "src/other/m.cc": "\n",
@@ -233,7 +264,8 @@ def self_test():
         "src/protocol/b.cc": 'const char *words = "steady_clock is named here";\nint brand(int);\n#include "base/log.h"\nLogLevel level;\n',
         "src/master/c.cc": '#include <uv.h>\n#include <thread>\n#include "protocol/master.h"\n',
         "src/api/d.cc": '#include "master/server.h"\n#include "peer/peer.h"\n#include <pccl/pccl.h>\n',
-        "src/train/e.cc": "#include <pccl/train.h>\n#include <hwy/highway.h>\n#include \"base/result.h\"\n",
+        "src/train/fixed/a.cc": '#include "train/trainer.h"\n#include "train/schedule/rounds.h"\n',
+        "src/train/run/e.cc": "#include <pccl/train.h>\n#include <hwy/highway.h>\n#include \"base/result.h\"\n",
         "src/system/posix/descriptors.cc": "int s = ::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);\n",
         "src/peer/ops/h.cc": '#include "peer/link/lane.h"\n#include "peer/ops/request.h"\n#include "net/stream.h"\n',
         "src/peer/i.cc": '#include "peer/ops/engine.h"\n#include "peer/io_thread.h"\n',

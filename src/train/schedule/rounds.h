@@ -9,7 +9,7 @@
 
 #include <pccl/train.h>
 
-#include "train/state/outer_state.h"
+#include "train/state/counters.h"
 
 namespace pccl::train {
 
