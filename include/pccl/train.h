@@ -452,7 +452,8 @@ PCCL_EXPORT pcclResult_t pcclTrainerSetTotalSteps(pcclTrainer_t *trainer, uint64
  *
  * If the communicator is not connected and the method averages, a state of 4 MiB or more is fetched in the background before the
  * members admit this peer, which can take many rounds. pcclGetProgress shows how far that is. In all other cases the members
- * admit it at one of their next three outer steps.
+ * admit it at one of their next three outer steps, or earlier within the first round of a run. `outer_steps` does not count the
+ * outer step of such an admission. If the program then makes whole rounds beyond the run's end, finishing discards those steps.
  *
  * The first peers of a run bring their own parameters and shared tensors. If these differ, the version held by the most peers
  * wins. A run ends when its last member leaves. A peer that is still waiting then begins a new run, with `inner_steps` 0 in its

@@ -52,12 +52,13 @@ struct RunStep {
 struct RunNews {
     static constexpr std::uint64_t kLongAgo = UINT64_MAX;
 
-    std::uint32_t lineage = 0;    ///< of the group's last run, if a peer has finished it
-    std::uint32_t finishers = 0;  ///< peers that have finished it since it was last founded
-    std::uint64_t over_ms = 0;    ///< it has been finished and without trainers for this time; 0: it is not
-    bool is_quiet = false;        ///< no question about newcomers gets a yes until this peer has confirmed other news
-    bool must_serve = false;      ///< newcomers wait, and this peer is the first of those that hold the state
-    bool is_alone = false;        ///< with `must_serve`: the run has no other member
+    std::uint32_t lineage = 0;     ///< of the group's last run, if a peer has finished it
+    std::uint32_t finishers = 0;   ///< peers that have finished it since it was last founded
+    std::uint64_t over_ms = 0;     ///< it has been finished and without trainers for this time; 0: it is not
+    bool is_quiet = false;         ///< no question about newcomers gets a yes until this peer has confirmed other news
+    bool must_serve = false;       ///< newcomers wait, and this peer is the first of those that hold the state
+    bool is_alone = false;         ///< with `must_serve`: the run has no other member
+    std::uint64_t final_step = 0;  ///< the inner step at which the last of the finishers has finished; 0: not known
     bool operator==(const RunNews &) const = default;
 };
 

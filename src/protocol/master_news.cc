@@ -12,7 +12,7 @@ namespace pccl::protocol {
 RunNews Master::news_of(GroupId id, bool has_trainers) const {
     const KnownRun *const run = memory_.latest(id);
     if (!run || run->finishers == 0) return {};
-    RunNews news{run->lineage, run->finishers};
+    RunNews news{.lineage = run->lineage, .finishers = run->finishers, .final_step = run->final_step};
     if (run->state != RunState::finished || has_trainers) return news;
     news.over_ms =
         run->finished_at ? 1 + static_cast<std::uint64_t>((now_ - *run->finished_at).count() / 1000) : RunNews::kLongAgo;

@@ -65,6 +65,7 @@ void RunMemory::finish(const Heir &heir, RunStep step, Time now) {
     KnownRun *const run = find(heir.group, heir.lineage);
     if (!run) return;
     ++run->finishers;
+    run->final_step = step.inner;
     if (step.outer < run->reached.outer) return;
     run->state = RunState::finished;
     run->finished_at = now;

@@ -29,6 +29,7 @@ struct KnownRun {
     std::uint32_t finishers = 0;      ///< since it was last founded
     std::optional<Time> finished_at;  ///< not in the journal
     RunStep reached;                  ///< since it was last founded; not in the journal
+    std::uint64_t final_step = 0;     ///< the inner step of its last finisher; not in the journal
 };
 
 class RunMemory {

@@ -325,7 +325,7 @@ Status Trainer::make_step(bool end_round) {
     if (outcome && together && !method_.is_local()) membership_->report_progress(false);
     if (outcome && together) outcome = arithmetic_->wait();
     if (status_.events & PCCL_TRAINER_OUTER_STEP)
-        collectives_->show(trainer_tags::kOuterStep, static_cast<double>(state_.counters.run.outer_steps));
+        collectives_->show(trainer_tags::kOuterStep, static_cast<double>(status().outer_steps));
     if (!together) return leave(outcome ? ask_island_about_deadline() : std::move(outcome));
     const bool within_round = !is_due_anyway || !may_depart();
     bool leaves = next_step_ == NextStep::leaves || (may_depart() && collectives_->leave_requested()) || must_leave() ||
@@ -488,7 +488,7 @@ void Trainer::interrupt() {
 
 pcclTrainerStatus_t Trainer::status() const {
     pcclTrainerStatus_t out = status_;
-    out.outer_steps = state_.counters.run.outer_steps;
+    out.outer_steps = state_.counters.run.scheduled_outer_steps();
     out.inner_steps = state_.counters.inner_steps;
     out.lineage = membership_->lineage().id;
     return out;

@@ -658,7 +658,7 @@ struct News {
     RunNews run;
 };
 template <class V> void visit(V &v, News &m) {
-    v(m.run.lineage, m.run.finishers, m.run.over_ms, m.run.is_quiet, m.run.must_serve, m.run.is_alone);
+    v(m.run.lineage, m.run.finishers, m.run.over_ms, m.run.is_quiet, m.run.must_serve, m.run.is_alone, m.run.final_step);
 }
 
 /// The restarted master knows this peer again and has sent it every decision that it had missed. The peer sends again whatever it

@@ -3,6 +3,7 @@
 import subprocess
 import sys
 import threading
+import time
 
 import pccl
 import pccl.torch
@@ -109,6 +110,29 @@ def test_first_training_is_warned_that_it_joins_a_later_one(master):
             pass"""
     log = beside(trainer(master)[0], lambda: script(source).communicate(timeout=100)[1])
     assert "training 1 of this program has joined a later training" in log
+
+
+@pytest.mark.parametrize("make", [pccl.torch.DiLoCo, pccl.torch.Participant])
+def test_late_start_keeps_the_count_of_rounds(master, make):
+    begun = threading.Event()
+
+    def train(is_late):
+        model = torch.nn.Linear(1, 1)
+        peer = make(model, communicator=pccl.Communicator(master), sync_every=100)
+        assert not is_late or begun.wait(60)
+        with peer:
+            joined_at = peer.status.inner_steps
+            for _ in range(peer.status.outer_steps, 2):
+                for step in range(100):
+                    model.weight.data += 0.01 * (1 + is_late)
+                    if peer.step().world_size == 1 and step >= 15:
+                        begun.set()
+                        time.sleep(0.1)
+            peer.finish()
+        return (peer.status.inner_steps, peer.status.outer_steps, model.weight.item()), joined_at
+
+    (first, _), (late, joined_at) = all_at_once(lambda: train(False), lambda: train(True))
+    assert first == late and first[:2] == (200, 2) and 15 < joined_at < 100
 
 
 def test_long_name_is_refused(master):

@@ -151,6 +151,30 @@ Status FixedTrainer::carry_out(const fixed::AwaitOthers &, Answer &answer) {
     return {};
 }
 
+/// The members that end there are ahead of this peer, so only the master's news of that can be late.
+Status FixedTrainer::carry_out(const fixed::AskForEnd &effect, Answer &answer) {
+    constexpr std::chrono::milliseconds kNewsLimit{2000}, kNewsPoll{10};
+    const auto final_step = [this] {
+        const RunNews news = collectives_->news();
+        return run_steps_ != 0 ? run_steps_ : news.lineage == membership_->lineage().id ? news.final_step : 0;
+    };
+    const auto may_wait = [this, until = now() + kNewsLimit] {
+        return run_steps_ == 0 && now() < until && !interrupted_ && !collectives_->leave_requested();
+    };
+    while (final_step() < effect.step && may_wait())
+        collectives_->clock().pause(kNewsPoll);
+    bool has_ended = final_step() == effect.step;
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::step, has_ended));
+    if (has_ended) {
+        pcclLogWarning(
+            ("the run has ended at step " + std::to_string(effect.step) +
+             ", so this program's further steps are discarded. It joined within the first round: end its loop by `inner_steps`")
+                .c_str());
+    }
+    answer = fixed::EndKnown{has_ended};
+    return {};
+}
+
 void FixedTrainer::announce() {
     if (attendance_ && participation_.waits()) attendance_->arrive(schedule_.rounds().ending());
 }
@@ -261,6 +285,7 @@ void FixedTrainer::abandon() {
 Status FixedTrainer::conclude() {
     if (method_.is_local()) return {};
     const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
+    PCCL_TRY(run(fixed::Finish{.has_last_round = false}));
     if (attendance_) attendance_->end();
     on_quorum(false);
     participation_.reset();  // the program's parameters are replaced

@@ -61,6 +61,7 @@ private:
     Status carry_out(const fixed::AskAhead &effect, Answer &answer);
     Status carry_out(const fixed::BeginLastRound &effect, Answer &answer);
     Status carry_out(const fixed::AwaitOthers &effect, Answer &answer);
+    Status carry_out(const fixed::AskForEnd &effect, Answer &answer);
 
     bool is_scheduled() const { return !method_.is_local() && schedule_.is_next_step_due(); }
     void take_pseudo_gradient(const Fragment &fragment);

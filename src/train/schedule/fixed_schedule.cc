@@ -43,12 +43,30 @@ void FixedSchedule::on(const GraceExpired &) {
 void FixedSchedule::on(const Finish &in) {
     begin_call(Call::finish);
     final_step_ = counters_.inner_steps;
-    for (std::size_t i = 0; i < fragments_ && final_step_ != quiet_at_; ++i) {
+    for (std::size_t i = 0; i < fragments_ && in.has_last_round && final_step_ != quiet_at_; ++i) {
         if (rounds_.adapts() ? round_steps_ != 0 && !in.is_late : !rounds_.begins(i, final_step_)) ++last_launches_;
     }
-    if (last_launches_ == 0) return end_call();
+    if (last_launches_ == 0) return continue_finish();
     target_ = rounds_.end(final_step_ + 1) - 1;
     count_to_target();
+}
+
+/// A program that counts whole rounds from an admission within one passes the run's end by the steps that it had missed. Those
+/// reach no sync, and a last average of them would give it a model of its own.
+void FixedSchedule::continue_finish() {
+    stage_ = Stage::idle;
+    const bool has_whole_rounds =
+        admitted_at_ != 0 && final_step_ > admitted_at_ && final_step_ % config_.sync_every == admitted_at_;
+    if (has_whole_rounds && last_launches_ <= 1) return emit(Stage::asking_for_end, AskForEnd{final_step_ - admitted_at_});
+    last_launches_ == 0 ? end_call() : emit(Stage::beginning_last_round, BeginLastRound{});
+}
+
+void FixedSchedule::on(const EndKnown &in) {
+    PCCL_ASSERT(stage_ == Stage::asking_for_end);
+    const std::uint64_t surplus = std::exchange(admitted_at_, 0);
+    if (!in.has_ended) return continue_finish();
+    final_step_ -= surplus;
+    end_call();
 }
 
 void FixedSchedule::on(const Enter &) {
@@ -75,7 +93,7 @@ void FixedSchedule::count_to_target() {
             return emit(Stage::looking_for_newcomers, Admit{Point::within_round, call_ != Call::finish});
     }
     step = target_;
-    call_ == Call::finish ? emit(Stage::beginning_last_round, BeginLastRound{}) : apply_due();
+    call_ == Call::finish ? continue_finish() : apply_due();
 }
 
 void FixedSchedule::make_extra_syncs() {
@@ -157,6 +175,7 @@ void FixedSchedule::end_sync() {
     if (!method_.is_delayed() && is_applied_by(counters_.inner_steps)) return emit(Stage::applying_at_once, Apply{});
     if (extra_syncs_ != 0) {
         --extra_syncs_;
+        ++counters_.run.extra_syncs;
         return make_extra_syncs();
     }
     rounds_.begun();
@@ -170,7 +189,7 @@ void FixedSchedule::on(const OthersKnown &in) {
     in.anyone_continues ? emit(Stage::admitting_after_launch, Admit{}) : after_sync();
 }
 
-void FixedSchedule::after_sync() { call_ == Call::finish ? emit(Stage::beginning_last_round, BeginLastRound{}) : end_call(); }
+void FixedSchedule::after_sync() { call_ == Call::finish ? continue_finish() : end_call(); }
 
 // ---- Joining and leaving
 
@@ -180,7 +199,9 @@ void FixedSchedule::on(const Synchronized &in) {
     round_start_ = now_;
     if ((in.begins_run || has_extra_syncs_at(counters_.inner_steps)) && !in.resumes_round) quiet_at_ = counters_.inner_steps;
     if (in.role != Role::member) std::ranges::fill(contributed_at_, steps_made_);
-    if (in.role == Role::newcomer) round_steps_ = 0;
+    if (in.role != Role::newcomer) return;
+    round_steps_ = 0;
+    admitted_at_ = !in.begins_run && looks_for_newcomers_at(counters_.inner_steps) ? counters_.inner_steps : 0;
 }
 
 void FixedSchedule::on(const Resumed &in) {
@@ -198,6 +219,7 @@ void FixedSchedule::on(const Restored &in) {
 void FixedSchedule::on(const Left &) {
     PCCL_ASSERT(call_ == Call::none);
     pending_.clear();
+    admitted_at_ = 0;
 }
 
 /// An exact checkpoint of this state has no open round.
@@ -270,9 +292,9 @@ void FixedSchedule::end_call() {
     last_launches_ = extra_syncs_ = 0;
 }
 
-/// A sync passes its stages in order. A further one in the same call begins at `idle`, or as a last round.
+/// A sync passes its stages in order. A further one in the same call begins at `idle`.
 void FixedSchedule::emit(Stage stage, Effect effect) {
-    PCCL_ASSERT(call_ != Call::none && (stage >= stage_ || stage == Stage::beginning_last_round));
+    PCCL_ASSERT(call_ != Call::none && stage >= stage_);
     stage_ = stage;
     effects_->push_back(effect);
 }

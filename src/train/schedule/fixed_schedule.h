@@ -33,9 +33,9 @@ struct InnerStep {
 };
 /// The present round must be made without the program.
 struct GraceExpired {};
-/// The steps that no average contains get a last, short round.
 struct Finish {
     bool is_late = false;
+    bool has_last_round = true;  ///< the steps that no average contains get a last, short round
 };
 /// This peer was admitted just before a launch, and takes part in it without a contribution.
 struct Enter {};
@@ -49,6 +49,9 @@ struct Launched {
 };
 struct OthersKnown {
     bool anyone_continues = false;
+};
+struct EndKnown {
+    bool has_ended = false;
 };
 /// The effect has failed, which ends the call.
 struct Failed {};
@@ -80,8 +83,8 @@ struct Left {};
 /// Training has ended, and the program has the outer parameters.
 struct Concluded {};
 
-using Input = std::variant<InnerStep, GraceExpired, Finish, Enter, Done, Admitted, Launched, OthersKnown, Failed, Collected,
-                           Synchronized, Resumed, Restored, Left, Concluded>;
+using Input = std::variant<InnerStep, GraceExpired, Finish, Enter, Done, Admitted, Launched, OthersKnown, EndKnown, Failed,
+                           Collected, Synchronized, Resumed, Restored, Left, Concluded>;
 
 // Effects. Each input gives at most one, and the caller must answer it with Done unless the effect names another answer.
 
@@ -106,8 +109,12 @@ struct AskAhead {};
 struct BeginLastRound {};
 /// Learn from the last average whether other members continue. Answer: OthersKnown.
 struct AwaitOthers {};
+/// Find out whether the run has ended at this step. Answer: EndKnown.
+struct AskForEnd {
+    std::uint64_t step = 0;
+};
 
-using Effect = std::variant<Admit, Apply, EndDelayedRound, Launch, AskAhead, BeginLastRound, AwaitOthers>;
+using Effect = std::variant<Admit, Apply, EndDelayedRound, Launch, AskAhead, BeginLastRound, AwaitOthers, AskForEnd>;
 using Effects = std::vector<Effect>;
 
 class FixedSchedule {
@@ -136,6 +143,7 @@ private:
     enum class Stage : std::uint8_t {
         idle,
         looking_for_newcomers,
+        asking_for_end,
         beginning_last_round,
         applying_due,
         asking_ahead,
@@ -156,6 +164,7 @@ private:
     void on(const Admitted &in);
     void on(const Launched &in);
     void on(const OthersKnown &in);
+    void on(const EndKnown &in);
     void on(const Failed &in);
     void on(const Collected &in);
     void on(const Synchronized &in);
@@ -167,6 +176,7 @@ private:
     void begin_call(Call call);
     void count_to_target();
     void make_extra_syncs();
+    void continue_finish();
     void skip_to_end_of_round();
     void apply_due();
     void begin_sync();
@@ -208,6 +218,7 @@ private:
     std::uint64_t round_steps_ = 0, quiet_at_ = 0;
     std::uint64_t steps_made_ = 0;               ///< by this program
     std::vector<std::uint64_t> contributed_at_;  ///< by fragment: `steps_made_` at its last contribution
+    std::uint64_t admitted_at_ = 0;              ///< the step of this peer's admission within the first round; otherwise 0
 };
 
 }  // namespace pccl::train::fixed

@@ -1,6 +1,7 @@
 // See train/state/counters.h.
 //
-// The words are: outer steps, inner steps, Held, two doubles of history, model steps, round end, and round length with rounds.
+// The words are: outer steps, inner steps, Held with the extra syncs, two doubles of history, model steps, round end, and round
+// length with rounds. The first of a pair has the lower 32 bits.
 // The doubles are MoveNorms. An AutoHistory has its size in the second, and its other fields in the first as a negative integer.
 #include "train/state/counters.h"
 
@@ -57,7 +58,7 @@ PackedCounters pack(const Counters &counters) {
     const MoveNorms doubles = pack_history(counters.history);
     return {run.outer_steps,
             counters.inner_steps,
-            static_cast<std::uint64_t>(run.held),
+            static_cast<std::uint64_t>(run.held) | std::uint64_t{run.extra_syncs} << 32U,
             std::bit_cast<std::uint64_t>(doubles.usual),
             std::bit_cast<std::uint64_t>(doubles.last),
             run.model_steps,
@@ -67,8 +68,8 @@ PackedCounters pack(const Counters &counters) {
 
 Counters unpack(const PackedCounters &words) {
     const auto [outer_steps, inner_steps, held, usual, last, model_steps, round_end, rounds] = words;
-    return {{outer_steps, model_steps, static_cast<Held>(held), round_end, static_cast<std::uint32_t>(rounds),
-             static_cast<std::uint32_t>(rounds >> 32U)},
+    return {{outer_steps, model_steps, static_cast<Held>(held & UINT32_MAX), round_end, static_cast<std::uint32_t>(rounds),
+             static_cast<std::uint32_t>(rounds >> 32U), static_cast<std::uint32_t>(held >> 32U)},
             inner_steps,
             unpack_history({std::bit_cast<double>(usual), std::bit_cast<double>(last)})};
 }

@@ -3,6 +3,7 @@
 // Checkpoints, digests and the shared state have them as eight words. Only pack() and unpack() know those words.
 #pragma once
 
+#include <algorithm>
 #include <array>
 #include <cstdint>
 #include <variant>
@@ -20,6 +21,10 @@ struct RunProgress {
     std::uint64_t round_end = 0;     ///< the inner step that ends the round, if the length of rounds changes (rounds.h)
     std::uint32_t round_length = 0;  ///< inner steps of the next rounds; 0: `sync_every`
     std::uint32_t rounds = 0;        ///< rounds that have ended; not counted if their length does not change
+    std::uint32_t extra_syncs = 0;   ///< that were launched for admissions within a round
+
+    /// Programs count their rounds with this number.
+    std::uint64_t scheduled_outer_steps() const { return outer_steps - std::min<std::uint64_t>(outer_steps, extra_syncs); }
 };
 
 /// The norms of the outer parameters' changes, for the gap-aware penalty.

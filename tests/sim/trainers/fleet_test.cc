@@ -129,6 +129,53 @@ TEST_P(Fleet, PeersThatStartTogetherTrainTogether) {
     }
 }
 
+class YoungRun : public Fleet {};
+
+TEST_P(YoungRun, ProgramsThatCountRoundsEndWithOneModel) {
+    for (const bool has_last_round : {false, true}) {
+        std::set<std::uint64_t> outer_steps;
+        for (const int late : {0, 14, 27}) {
+            SCOPED_TRACE(late);
+            Scene scene(settings(100), 1, false);
+            Role role{.until = 200, .has_last_round = has_last_round, .counts_own_steps = true, .gives_length = late == 27};
+            const Peer &first = scene.add(role);
+            role.at = milliseconds(10) + kStep * late;
+            const Peer &second = scene.add(role);
+            role.at += 6 * kStep;
+            const Peer &third = scene.add(role);
+            scene.run();
+            scene.expect_all_trained(0);
+            for (const Peer *peer : {&first, &second, &third}) {
+                EXPECT_TRUE(peer->first_step < 50 && peer->at_join.outer_steps == 0) << peer->first_step;
+                EXPECT_TRUE(peer->model.w == first.model.w);
+                EXPECT_EQ(peer->at_end.inner_steps, 200U);
+                outer_steps.insert(peer->at_end.outer_steps);
+            }
+        }
+        EXPECT_EQ(outer_steps.size(), 1U);
+    }
+}
+
+TEST_P(YoungRun, NewcomerWithWholeRoundsByChanceKeepsItsSteps) {
+    for (const bool has_last_round : {false, true}) {
+        Scene scene(settings(100), 1, false);
+        const Peer &first = scene.add({.until = 116, .has_last_round = has_last_round});
+        const Peer &second =
+            scene.add({.at = 12 * kStep + kStep / 2, .until = 116, .step = 2 * kStep, .has_last_round = has_last_round});
+        scene.run();
+        EXPECT_EQ(second.steps, 100U);
+        EXPECT_EQ(second.at_end.inner_steps, 116U);
+        EXPECT_TRUE(first.model.w == second.model.w);
+    }
+}
+
+INSTANTIATE_TEST_SUITE_P(Methods, YoungRun,
+                         testing::Values(Case{"DiLoCo", pcclMethodDiLoCo},
+                                         Case{"Async", pcclMethodAsyncDiLoCo, pcclNewcomersSharePending},
+                                         Case{"CO2", pcclMethodCO2, pcclNewcomersResync},
+                                         Case{"Streaming", pcclMethodStreamingDiLoCo}, Case{"Sparse", pcclMethodSparse}),
+                         [](const auto &test) { return test.param.name; });
+
 TEST_P(Fleet, NewcomerAtTheEndChangesNoResult) {
     std::set<float> results;
     for (const Duration at : {Duration(seconds(9)), Duration(kStep * 61)}) {

@@ -40,11 +40,12 @@ struct Role {
     Duration stops_at_end{};      ///< it is stopped for this time before its last round
     std::string disk{};           ///< it loads this file if that exists, and saves to it after each outer step and at its end
     bool has_last_round = false;
-    bool is_broken = false;             ///< its steps give values that are not numbers
-    Duration pause{};                   ///< after its 20th step
-    std::uint64_t evaluates_every = 0;  ///< steps of the run
-    bool counts_own_steps = false;      ///< it makes `until` steps itself, and gives that as the run's length
-    bool saves_exactly = false;         ///< to `disk`
+    bool is_broken = false;                ///< its steps give values that are not numbers
+    Duration pause{};                      ///< after its 20th step
+    std::uint64_t evaluates_every = 0;     ///< steps of the run
+    bool counts_own_steps = false;         ///< it makes `until` steps itself
+    bool gives_length = counts_own_steps;  ///< it gives `until` as the run's length
+    bool saves_exactly = false;            ///< to `disk`
 };
 
 struct Peer {
@@ -56,6 +57,7 @@ struct Peer {
     std::unique_ptr<train::Trainer> trainer;  ///< while it lives
     Status outcome;
     Sighting last, at_join;
+    pcclTrainerStatus_t at_end{};
     std::uint32_t events = 0;  ///< of its steps
     std::optional<Duration> joined;
     std::uint64_t first_step = 0;
@@ -215,7 +217,7 @@ private:
         if (std::filesystem::exists(peer.role.disk)) {
             EXPECT_TRUE(made->load(peer.role.disk));
         }
-        if (peer.role.counts_own_steps) made->set_run_steps(peer.role.until);
+        if (peer.role.gives_length) made->set_run_steps(peer.role.until);
         peer.trainer = std::move(made);
         std::optional<train::Trainer::Use> use(*peer.trainer);
         peer.outcome = peer.trainer->join();
@@ -244,6 +246,7 @@ private:
             EXPECT_TRUE(peer.trainer->save(path));
             EXPECT_EQ(read(path).value, peer.last.value);
         }
+        peer.at_end = peer.trainer->status();
         const std::unique_ptr<train::Trainer> ended = std::move(peer.trainer);
         ended->close();
         use.reset();

@@ -212,6 +212,9 @@ private:
              effect.is_very_last ? ", as the last" : "");
         return fixed::Launched{!is_late};
     }
+    Input on(const fixed::AskForEnd &effect) {
+        return note("ask whether the run has ended at step ", effect.step), fixed::EndKnown{!line_.has("early")};
+    }
     Input on(const fixed::AskAhead &) { return note("ask ahead"); }
     Input on(const fixed::BeginLastRound &) { return note("begin a last round"); }
     Input on(const fixed::AwaitOthers &) { return note("await the others"), fixed::OthersKnown{line_.has("early")}; }
