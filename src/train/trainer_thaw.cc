@@ -130,6 +130,7 @@ Status Trainer::grow(std::span<const std::uint64_t> votes, bool drops_optional, 
     growth = Growth::between(segments_, layout, former);
     std::swap(before, state_);
     parameters_ = std::move(parameters);
+    layout_.fragments.resize(layout.fragments.size());  // only a model of fewer than four elements has another number
     std::ranges::move(layout.fragments, layout_.fragments.begin());  // callers hold references to the fragments
     layout_.size = layout.size;
     index_parameters();

@@ -43,6 +43,23 @@ def test_parameter_is_averaged_from_its_first_round(master, body):
     assert all_at_once(lambda: train(0), lambda: train(1)) == [[(0, 4), (0, 8), (2, 12), (6, 16)]] * 2
 
 
+@pytest.mark.parametrize("elements", [1, 3])
+def test_thaw_adds_fragments_to_a_tiny_model(master, elements):
+    def train():
+        model = model_of()
+        model["head"] = torch.zeros(elements)
+        with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, master=master, min_peers=2, total_steps=12) as peer:
+            while not peer.done:
+                model["body"].requires_grad_(peer.steps >= 4)
+                descend(model, 1)
+                peer.step()
+                peer.synchronize()
+        return torch.cat([model["head"].data, model["body"].data.flatten()])
+
+    first, second = all_at_once(train, train)
+    assert torch.equal(first, second) and first.min() > 4 and first.max() < 25
+
+
 @pytest.mark.parametrize("body", ["copied", "large"])
 @pytest.mark.parametrize(
     ("method", "settings"),

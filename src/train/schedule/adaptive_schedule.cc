@@ -22,6 +22,7 @@
 #include "train/schedule/adaptive_schedule.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "base/assert.h"
@@ -124,6 +125,7 @@ void AdaptiveSchedule::on(const Launched &in) {
     move_to(Stage::in_flight);
     sync_.launched_at = in.at;
     if (call_ != Call::background_sync) unsent_.at(sync_.fragment) = {};
+    std::ranges::fill(std::span(unsent_).subspan(facts_.fragments), unsent_.front());  // a thaw can add these fragments
     if (full_.syncs_left != 0) return complete_sync();
     emit(AskAhead{});
     continue_call();
