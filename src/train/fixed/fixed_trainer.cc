@@ -49,8 +49,12 @@ Status FixedTrainer::advance(bool end_round) {
     }
     const bool is_timed = schedule_.rounds().adapts() || auto_rule_.adapts_delay();
     if (is_timed && left_at_ != Clock::Time()) steps_s_ += seconds_of(now() - left_at_);
+    const RunProgress &progress = state_.counters.run, before = progress;
     const Status returned = participation_.step(presence_ >= Presence::called) ? return_to_run() : Status{};
     const Status outcome = run(fixed::InnerStep{end_round || presence_ == Presence::over, !returned || participation_.is_late()});
+    // Programs count their rounds by this event too. The other event also tells them that their parameters are new.
+    if (progress.outer_steps > before.outer_steps && progress.scheduled_outer_steps() == before.scheduled_outer_steps())
+        status_.events = (status_.events & ~PCCL_TRAINER_OUTER_STEP) | PCCL_TRAINER_STATE_RECEIVED;
     if (is_timed) left_at_ = now();
     return returned ? outcome : returned;
 }
@@ -151,8 +155,10 @@ Status FixedTrainer::carry_out(const fixed::AwaitOthers &, Answer &answer) {
     return {};
 }
 
-/// The members that end there are ahead of this peer, so only the master's news of that can be late.
 Status FixedTrainer::carry_out(const fixed::AskForEnd &effect, Answer &answer) {
+    using Waits = fixed::AskForEnd::Waits;
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
+    if (effect.waits == Waits::for_average) sync_->await_arrival();
     constexpr std::chrono::milliseconds kNewsLimit{2000}, kNewsPoll{10};
     const auto final_step = [this] {
         const RunNews news = collectives_->news();
@@ -161,7 +167,7 @@ Status FixedTrainer::carry_out(const fixed::AskForEnd &effect, Answer &answer) {
     const auto may_wait = [this, until = now() + kNewsLimit] {
         return run_steps_ == 0 && now() < until && !interrupted_ && !collectives_->leave_requested();
     };
-    while (final_step() < effect.step && may_wait())
+    while (effect.waits == Waits::for_news && final_step() < effect.step && may_wait())
         collectives_->clock().pause(kNewsPoll);
     bool has_ended = final_step() == effect.step;
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::step, has_ended));
@@ -196,12 +202,14 @@ void FixedTrainer::take_pseudo_gradient(const Fragment &fragment) {
 }
 
 Status FixedTrainer::collect_earliest(bool &has_average) {
+    const bool is_dropped = schedule_.pending().front().is_dropped;
     FragmentSync::Collected collected;
     Status outcome = collect(collected, stands_in());
     const Average &average = collected.average;
     feed(average.outcome ? fixed::Collected{average.average_s, average.step_s, average.world} : fixed::Collected{});
     if (!average.outcome) return outcome;
-    has_average = !average.nothing;
+    has_average = !average.nothing && !is_dropped;
+    if (is_dropped && sync_->source()) sync_->source()->dropped(collected.fragment);
     if (average.seconds != 0.0 || !auto_rule_.adapts_delay()) average_s_ = average.seconds;  // a restored average has no time
     participation_.set_others_continue(average.continues);
     const std::string advice = average.world > 1 ? loss_of_defaults_.after_average(now(), status_.blocked_s, run_steps_) : "";
@@ -275,6 +283,14 @@ Status FixedTrainer::restart_schedule(const SyncResult &result, Held held) {
 void FixedTrainer::restart_from_outer_state() {
     if (state_.start) arithmetic_->copy(state_.parameters, state_.start, state_.size);
     if (state_.overlay_momentum) arithmetic_->zero(state_.overlay_momentum, state_.size);
+}
+
+void FixedTrainer::stop() {
+    OuterTrainer::stop();
+    if (!schedule_.has_whole_rounds(state_.counters.inner_steps)) return;
+    pcclLogWarning(
+        "this program ends within a round, because it has joined within one, so its parameters are not the run's model. "
+        "Call `finish` (pcclTrainerFinish) after the last step");
 }
 
 void FixedTrainer::abandon() {

@@ -32,6 +32,7 @@ private:
     Status conclude() override;
     Status conclude_with_last_round() override;
     void abandon() override;
+    void stop() override;
     bool is_known_due() const override { return presence_ >= Presence::called || (!participation_.is_late() && is_scheduled()); }
     bool may_depart() const override { return schedule_.is_between_rounds(); }
     double most_seconds_to_outer_step() const override { return schedule_.seconds_left_in_round(now()); }

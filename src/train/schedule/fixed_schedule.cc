@@ -9,6 +9,7 @@ namespace pccl::train::fixed {
 namespace {
 
 using Point = Admission::Point;
+using Waits = AskForEnd::Waits;
 
 constexpr std::uint64_t kLookEvery = 4, kYoungSteps = 128;
 /// A newcomer may lack this many steps of a round, and waits for an outer step that is this near.
@@ -55,18 +56,22 @@ void FixedSchedule::on(const Finish &in) {
 /// reach no sync, and a last average of them would give it a model of its own.
 void FixedSchedule::continue_finish() {
     stage_ = Stage::idle;
-    const bool has_whole_rounds =
-        admitted_at_ != 0 && final_step_ > admitted_at_ && final_step_ % config_.sync_every == admitted_at_;
-    if (has_whole_rounds && last_launches_ <= 1) return emit(Stage::asking_for_end, AskForEnd{final_step_ - admitted_at_});
+    if (has_whole_rounds(final_step_) && last_launches_ <= 1)
+        return emit(Stage::asking_for_end,
+                    AskForEnd{final_step_ - admitted_at_, last_launches_ == 0 ? Waits::for_news : Waits::not_at_all});
     last_launches_ == 0 ? end_call() : emit(Stage::beginning_last_round, BeginLastRound{});
 }
 
+/// The members can take long to finish. The last average ends only when they have left or take part, so the question follows it
+/// too.
 void FixedSchedule::on(const EndKnown &in) {
-    PCCL_ASSERT(stage_ == Stage::asking_for_end);
-    const std::uint64_t surplus = std::exchange(admitted_at_, 0);
-    if (!in.has_ended) return continue_finish();
-    final_step_ -= surplus;
-    end_call();
+    const bool is_launched = stage_ == Stage::asking_for_end_again;
+    PCCL_ASSERT(is_launched || stage_ == Stage::asking_for_end);
+    if (!in.has_ended && !is_launched && last_launches_ != 0) return emit(Stage::beginning_last_round, BeginLastRound{});
+    if (in.has_ended) final_step_ -= admitted_at_;
+    admitted_at_ = 0;
+    if (is_launched) pending_.back().is_dropped = in.has_ended;
+    is_launched ? end_sync() : end_call();
 }
 
 void FixedSchedule::on(const Enter &) {
@@ -161,7 +166,8 @@ void FixedSchedule::on(const Launched &in) {
         contributed_at_[fragment_] = steps_made_;
         round_steps_ = 0;
     }
-    end_sync();
+    if (last_launches_ != 1 || !has_whole_rounds(final_step_)) return end_sync();
+    emit(Stage::asking_for_end_again, AskForEnd{final_step_ - admitted_at_, Waits::for_average});
 }
 
 void FixedSchedule::on(const Collected &in) {

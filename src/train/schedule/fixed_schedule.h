@@ -23,6 +23,7 @@ struct PendingAverage {
     std::size_t fragment = 0;
     std::uint64_t apply_at = 0;  ///< an inner step; that of the launch for an average that is a whole round late
     bool contributed = true;     ///< false: it was launched without the program
+    bool is_dropped = false;     ///< it has only steps beyond the run's end, and must not be applied
 };
 
 // Inputs that begin a call.
@@ -111,7 +112,9 @@ struct BeginLastRound {};
 struct AwaitOthers {};
 /// Find out whether the run has ended at this step. Answer: EndKnown.
 struct AskForEnd {
+    enum class Waits : std::uint8_t { not_at_all, for_news, for_average };
     std::uint64_t step = 0;
+    Waits waits = Waits::not_at_all;
 };
 
 using Effect = std::variant<Admit, Apply, EndDelayedRound, Launch, AskAhead, BeginLastRound, AwaitOthers, AskForEnd>;
@@ -136,6 +139,10 @@ public:
     std::uint64_t round_steps() const { return round_steps_; }
     /// The inner step at which the run began or ended, with no steps to average.
     std::uint64_t quiet_at() const { return quiet_at_; }
+    /// True if the program has made whole rounds up to this step, from an admission within one.
+    bool has_whole_rounds(std::uint64_t step) const {
+        return admitted_at_ != 0 && step > admitted_at_ && step % config_.sync_every == admitted_at_;
+    }
 
 private:
     enum class Call : std::uint8_t { none, step, background_round, finish, entry };
@@ -150,6 +157,7 @@ private:
         making_room,
         admitting_before_launch,
         launching,
+        asking_for_end_again,
         applying_at_once,
         awaiting_others,
         admitting_after_launch,

@@ -138,7 +138,9 @@ TEST_P(YoungRun, ProgramsThatCountRoundsEndWithOneModel) {
             SCOPED_TRACE(late);
             Scene scene(settings(100), 1, false);
             Role role{.until = 200, .has_last_round = has_last_round, .counts_own_steps = true, .gives_length = late == 27};
+            role.lingers = seconds(has_last_round && late == 14 ? 5 : 0);
             const Peer &first = scene.add(role);
+            role.lingers = {};
             role.at = milliseconds(10) + kStep * late;
             const Peer &second = scene.add(role);
             role.at += 6 * kStep;
@@ -149,6 +151,9 @@ TEST_P(YoungRun, ProgramsThatCountRoundsEndWithOneModel) {
                 EXPECT_TRUE(peer->first_step < 50 && peer->at_join.outer_steps == 0) << peer->first_step;
                 EXPECT_TRUE(peer->model.w == first.model.w);
                 EXPECT_EQ(peer->at_end.inner_steps, 200U);
+                EXPECT_EQ(peer->outer_step_events,
+                          first.outer_step_events + (peer != &first && settings().method == pcclMethodStreamingDiLoCo ? 1 : 0))
+                    << "only an overlap ends in the further steps";
                 outer_steps.insert(peer->at_end.outer_steps);
             }
         }

@@ -46,6 +46,7 @@ struct Role {
     bool counts_own_steps = false;         ///< it makes `until` steps itself
     bool gives_length = counts_own_steps;  ///< it gives `until` as the run's length
     bool saves_exactly = false;            ///< to `disk`
+    Duration lingers{};                    ///< before it finishes
 };
 
 struct Peer {
@@ -61,6 +62,7 @@ struct Peer {
     std::uint32_t events = 0;  ///< of its steps
     std::optional<Duration> joined;
     std::uint64_t first_step = 0;
+    std::size_t outer_step_events = 0;
     std::size_t early_steps = 0;  ///< outer steps within a round
     Duration blocked{};           ///< in its steps
     std::uint64_t steps = 0;
@@ -230,6 +232,7 @@ private:
                (peer.role.counts_own_steps ? peer.steps : peer.trainer->status().inner_steps) < peer.role.until &&
                (peer.events & PCCL_TRAINER_LEFT) == 0)
             step(peer);
+        if (peer.role.lingers != Duration{}) peer.process->spend(peer.role.lingers);
         const bool stops = peer.role.stops_at_end != Duration{};
         if (stops) {
             stop(peer, now(), now() + peer.role.stops_at_end);
@@ -280,6 +283,7 @@ private:
             peer.evaluated[step] = {peer.model.w, attached.empty() ? peer.trainer->take_attachment() : attached};
         }
         peer.events |= events;
+        if ((events & PCCL_TRAINER_OUTER_STEP) != 0) ++peer.outer_step_events;
         if ((events & PCCL_TRAINER_OUTER_STEP) != 0 && peer.trainer->status().inner_steps % config_.sync_every != 0)
             ++peer.early_steps;
         if ((events & PCCL_TRAINER_REJOINED) != 0) repeat_steps_of_round(peer);
