@@ -106,8 +106,12 @@ Status AdaptiveTrainer::carry_out(const adaptive::Merge &effect, Answer &answer)
     return {};
 }
 
+Status AdaptiveTrainer::carry_out(const adaptive::Thaw &, Answer &answer) {
+    answer = adaptive::Done{};
+    return thawing_ != Thawing::never ? thaw_parameters() : Status{};
+}
+
 Status AdaptiveTrainer::carry_out(const adaptive::ShowModel &effect, Answer &answer) {
-    if (thawing_ != Thawing::never) PCCL_TRY(thaw_parameters());
     adaptive::Done done;
     for (const Fragment &fragment : layout_.fragments) {
         float *const own = state_.base + fragment.first;

@@ -171,6 +171,11 @@ Status AdaptiveTrainer::restart_schedule(const SyncResult &result, Held /*held*/
     return result.own->get_buffer("left", state_.base);
 }
 
+Status AdaptiveTrainer::regrow(const std::function<Status(OuterState &, Growth &)> &grow) {
+    PCCL_TRY(OuterTrainer::regrow(grow));
+    return run(adaptive::Thawed{});
+}
+
 /// The part "left" has the base. Without it, the base is the outer parameters.
 Status AdaptiveTrainer::keep(OwnState &own) {
     if (schedule_.is_behind()) own.refer_to("left", state_.base, state_.size * sizeof(float));

@@ -45,6 +45,7 @@ private:
     /// Rounds differ in length, so more outer steps do not show a further state.
     std::uint64_t progress() const override { return std::max(state_.counters.run.outer_steps, state_.counters.run.model_steps); }
     void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;
+    Status regrow(const std::function<Status(OuterState &, Growth &)> &grow) override;
     Status keep(OwnState &own) override;
     bool fits(const OwnState &own) const override;
     void offer(const OwnState & /*own*/) override {}
@@ -73,6 +74,7 @@ private:
     Status carry_out(const adaptive::AgreeOnVerdict &effect, Answer &answer);
     Status carry_out(const adaptive::Agree &effect, Answer &answer);
     Status carry_out(const adaptive::Merge &effect, Answer &answer);
+    Status carry_out(const adaptive::Thaw &effect, Answer &answer);
     Status carry_out(const adaptive::ShowModel &effect, Answer &answer);
     Status carry_out(const adaptive::Reset &effect, Answer &answer);
     Status carry_out(const adaptive::SkipTo &effect, Answer &answer);

@@ -107,6 +107,7 @@ protected:
 
     // In outer_thaw.cc.
     Status thaw_parameters();
+    Status regrow(const std::function<Status(OuterState &, Growth &)> &grow) override;
 
     const AutoRule auto_rule_{config_};
     std::unique_ptr<FragmentSync> sync_;  ///< exists after open()
@@ -146,7 +147,6 @@ private:
     Status receive_run();
 
     // In outer_thaw.cc.
-    Status regrow(const std::function<Status(OuterState &, Growth &)> &grow) override;
     void begin_at_outer_values(std::span<const Segment> added);
 
     std::uint64_t own_outliers_ = 0;           ///< contributions of this peer that were outliers

@@ -1,7 +1,7 @@
 // The inputs and the effects of an AdaptiveSchedule.
 //
 // The caller must carry out effects in order. An effect that names an answer is the last of its list, and that answer must be the
-// next input. Only AverageArrived, Synchronized and Failed can come before it.
+// next input. Only AverageArrived, Synchronized, Thawed and Failed can come before it.
 #pragma once
 
 #include <array>
@@ -91,6 +91,8 @@ struct Synchronized {
     bool is_replaced = false;                ///< this peer has joined, or its outer state was repaired
     std::optional<StepsByFragment> resumed;  ///< the unsent steps of an exact checkpoint
 };
+/// Parameters have thawed, which moves elements between the fragments.
+struct Thawed {};
 /// An effect has failed, which ends the call.
 struct Failed {};
 /// This peer is out of the run, or has ended its training.
@@ -125,8 +127,8 @@ struct Launched {
     Clock::Time at;
 };
 
-using Input = std::variant<InnerStep, Evaluate, Finish, Drain, AverageArrived, GraceExpired, Tick, Synchronized, Failed, Left,
-                           Applied, VerdictAgreed, Agreed, Done, Admitted, Launched>;
+using Input = std::variant<InnerStep, Evaluate, Finish, Drain, AverageArrived, GraceExpired, Tick, Synchronized, Thawed, Failed,
+                           Left, Applied, VerdictAgreed, Agreed, Done, Admitted, Launched>;
 
 // Effects with an answer.
 
@@ -167,6 +169,8 @@ struct Agree {
 struct Merge {
     Fragments behind;
 };
+/// Thaw the parameters that a member has begun to train, if there are any. Answer: Done.
+struct Thaw {};
 /// Give the program the outer parameters. In the fragments `unsent`, move the base equally far. Answer: Done.
 struct ShowModel {
     Fragments unsent;
@@ -199,8 +203,8 @@ struct ReportLoss {
 };
 enum class Warning : std::uint8_t { steps_after_end, missed_evaluation };
 
-using Effect = std::variant<Admit, TakeSteps, Launch, Apply, AgreeOnVerdict, Agree, Merge, ShowModel, Reset, SkipTo, Announce,
-                            AskAhead, CheckInterrupt, ReportPlan, ReportLoss, Warning>;
+using Effect = std::variant<Admit, TakeSteps, Launch, Apply, AgreeOnVerdict, Agree, Merge, Thaw, ShowModel, Reset, SkipTo,
+                            Announce, AskAhead, CheckInterrupt, ReportPlan, ReportLoss, Warning>;
 using Effects = std::vector<Effect>;
 
 }  // namespace pccl::train::adaptive

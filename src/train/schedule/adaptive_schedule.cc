@@ -49,7 +49,7 @@ Work AdaptiveSchedule::next_work(const Facts &facts) const {
 void AdaptiveSchedule::on(const InnerStep &in) {
     PCCL_ASSERT(call_ == Call::none);
     last_step_ = facts_.steps_made;
-    for (Steps &unsent : unsent_)
+    for (Steps &unsent : std::span(unsent_).first(facts_.fragments))
         unsent = {unsent.count + 1, unsent.weight + in.weight};
     if (in.evaluates) {
         begin_call(Call::evaluating_step);
@@ -125,7 +125,6 @@ void AdaptiveSchedule::on(const Launched &in) {
     move_to(Stage::in_flight);
     sync_.launched_at = in.at;
     if (call_ != Call::background_sync) unsent_.at(sync_.fragment) = {};
-    std::ranges::fill(std::span(unsent_).subspan(facts_.fragments), unsent_.front());  // a thaw can add these fragments
     if (full_.syncs_left != 0) return complete_sync();
     emit(AskAhead{});
     continue_call();
@@ -188,7 +187,7 @@ void AdaptiveSchedule::merge() {
 
 void AdaptiveSchedule::after_merge() {
     behind_.reset();
-    if (stage_ == Stage::holding) return show_model();
+    if (stage_ == Stage::holding) return ask(Thaw{}, Awaited::thaw);
     if (full_.syncs_left != 0) return take_steps();
     if (call_ == Call::merging_step) return end_call();
     if (call_ != Call::applying_step) return begin_sync();
@@ -297,6 +296,14 @@ void AdaptiveSchedule::on(const Synchronized &in) {
     behind_ = all_fragments();
 }
 
+/// Each fragment can now have unsent steps of any other. With a smaller count they could get the weight 0, or be overwritten.
+void AdaptiveSchedule::on(const Thawed &) {
+    PCCL_ASSERT(!is_averaging());
+    unsent_.fill(std::ranges::max(unsent_, {}, &Steps::count));
+    if (behind_.any()) behind_ = all_fragments();
+    if (spoiled_.any()) spoiled_ = all_fragments();
+}
+
 /// A checkpoint does not wait for the average in flight. Unless the parameters are behind, they differ from the outer ones by the
 /// unsent steps and those in flight, so a resumed run sends both.
 StepsByFragment AdaptiveSchedule::steps_to_resume() const {
@@ -370,6 +377,7 @@ void AdaptiveSchedule::step(const Facts &facts, const Input &input, Effects &eff
 
 void AdaptiveSchedule::on(const Done &in) {
     const Awaited done = std::exchange(awaited_, Awaited::nothing);
+    if (done == Awaited::thaw) return show_model();
     PCCL_ASSERT(done == Awaited::take_steps || done == Awaited::merge || done == Awaited::show_model);
     drop_unsent(in.reset, ReportLoss::Cause::reset);
     if (done == Awaited::take_steps) return launch();

@@ -48,7 +48,7 @@ private:
         apply_only
     };
     /// The effect whose answer comes next.
-    enum class Awaited : std::uint8_t { nothing, admit, take_steps, launch, apply, verdict, rest, drop, merge, show_model };
+    enum class Awaited : std::uint8_t { nothing, admit, take_steps, launch, apply, verdict, rest, drop, merge, thaw, show_model };
 
     /// The last fragment sync.
     struct Sync {
@@ -80,6 +80,7 @@ private:
     void on(const GraceExpired &in);
     void on(const Tick &in);
     void on(const Synchronized &in);
+    void on(const Thawed &in);
     void on(const Failed &in);
     void on(const Left &in);
     void on(const Applied &in);

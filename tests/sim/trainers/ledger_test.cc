@@ -282,6 +282,41 @@ TEST(Ledger, HoldsWithSixtyFourTrainers) {
     EXPECT_EQ(in_model.size(), 64U) << "each survivor has steps in the model";
 }
 
+/// A thaw moves the marks between the fragments. A peer that is alone must end with each of its steps.
+TEST(Ledger, ThawKeepsTheUnsentSteps) {
+    constexpr int kSteps = 24;
+    for (int moment = 0; moment < 32; ++moment) {
+        TrainerSimulation simulation(1, {}, milliseconds(1));
+        std::vector<float> head(moment < 24 ? 64 : 3), body(256);
+        simulation.add({}, [&](Process &process) {
+            pcclTrainerConfig_t config{};
+            train::set_defaults(config, pcclMethodAutoDiLoCo);
+            train::FrozenParameters frozen;
+            frozen[1].name = frozen[1].shared_name = "body";
+            frozen[1].count = body.size();
+            frozen[1].type = pcclFloat;
+            std::unique_ptr<train::Trainer> trainer;
+            ASSERT_TRUE(train::Trainer::make(config, process.collectives(), {{"head", head.data(), head.size(), pcclFloat}},
+                                             trainer, frozen));
+            const train::Trainer::Use use(*trainer);
+            const pcclTensorInfo_t shared{"body", body.data(), body.size(), pcclFloat, pcclDeviceCpu, false};
+            ASSERT_TRUE(trainer->share(&shared, 1) && trainer->join());
+            for (int step = 0, thaws_at = 3 + moment % 12; step < kSteps; ++step) {
+                process.spend(milliseconds(40));
+                for (float &value : head)
+                    ++value;
+                EXPECT_TRUE(step != thaws_at || trainer->thaw(1));
+                EXPECT_TRUE(trainer->step(false));
+                EXPECT_TRUE(step != thaws_at + moment / 12 % 2 || trainer->synchronize(""));
+            }
+            EXPECT_TRUE(trainer->finish());
+            EXPECT_EQ(trainer->parameters().size(), 2U);
+        });
+        EXPECT_TRUE(simulation.run(seconds(60), [] {}));
+        EXPECT_THAT(head, testing::Each(testing::FloatNear(kSteps, 1e-3F))) << moment;
+    }
+}
+
 TEST(QuantizedSum, HasTheErrorOfItsFormat) {
     std::mt19937_64 random(seeds());
     std::vector<std::vector<float>> inputs(8, std::vector<float>(4096));

@@ -125,6 +125,7 @@ private:
         return applied;
     }
     static Input on(const adaptive::AgreeOnVerdict &effect) { return effect.own; }
+    static Input on(const adaptive::Thaw &) { return adaptive::Done{}; }
     static Input on(const adaptive::Agree &effect) { return adaptive::Agreed{effect.value}; }
     Input on(const adaptive::Merge &effect) {
         if (effect.behind.any()) write("merge", list(effect.behind));
