@@ -19,6 +19,9 @@ using Process = TrainerSimulation::Process;
 using std::chrono::milliseconds;
 using std::chrono::seconds;
 
+/// A newcomer on the large path needs seconds to catch up, and the run must last until then.
+milliseconds usual_step() { return milliseconds(is_large_path() ? 200 : 40); }
+
 struct Machine {
     Duration at{}, step = milliseconds(40);
     std::size_t pauses_at = 0;  ///< one of its steps
@@ -50,6 +53,8 @@ struct Program {
         call([&] { return trainer->join(); });
         while (trains() && status.inner_steps < script.until)
             step();
+        const bool is_sound = trains() && machine.fails_at == 0 && fate == StepLedger::Fate::ended;
+        EXPECT_TRUE(!is_sound || ledger.lost_steps() == 0) << "a peer without a fault has lost steps before its end";
         call([&] { return trainer->finish(true); });
         if (outcome && !process->dead()) ledger.expect_model(w);
         island.ended = true;
@@ -176,10 +181,12 @@ struct Training {
 
 TEST(Ledger, HoldsWhereverAPeerIsKilled) {
     for (std::uint64_t seed = 1; seed <= seeds(); ++seed) {
-        const Script script{.machines = {{}, {.step = milliseconds(70)}, {.at = milliseconds(120)}},
+        const Script script{.machines = {{.step = usual_step()},
+                                         {.step = usual_step() + milliseconds(30)},
+                                         {.at = milliseconds(120), .step = usual_step()}},
                             .seed = seed,
-                            .until = is_large_path() ? 48U : 16U,
-                            .evaluates_every = is_large_path() ? 40U : 10U};
+                            .until = 16,
+                            .evaluates_every = 10};
         std::uint64_t messages = 0;
         {
             Training whole(script);
@@ -203,7 +210,7 @@ void train_with_drawn_fault(std::uint64_t seed, std::uint32_t processes) {
     const auto within = [&](unsigned most) { return milliseconds(random() % most); };
     auto fault = static_cast<Fault>(seed % static_cast<unsigned>(Fault::count));
     if (fault == Fault::outage && processes > 1) fault = Fault::kill;  // an island does not rejoin
-    const milliseconds step(fault == Fault::outage ? 300 : 40);
+    const milliseconds step = fault == Fault::outage ? milliseconds(300) : usual_step();
     Script script{.machines = {{.step = step, .pauses_at = 5 + random() % 20, .pause = within(600)},
                                {.step = step},
                                {.step = step + within(150), .bytes_per_s = random() % 2 == 0 ? 0.0 : 1e5},

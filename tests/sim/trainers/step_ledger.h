@@ -115,8 +115,11 @@ private:
         for (std::size_t i = 0; i < size_; ++i) {
             if (sum_[i] < -0.5F) marks.push_back(i);
         }
-        for (const std::size_t i : marks)
-            expected_[fragment_ * size_ + i] -= sum_[i] / static_cast<float>(marks.size());
+        for (const std::size_t i : marks) {
+            float &value = expected_[fragment_ * size_ + i];
+            EXPECT_LT(value, kTolerance) << "two averages have step " << i % room_ + 1 << " of peer " << i / room_;
+            value -= sum_[i] / static_cast<float>(marks.size());
+        }
         if (!sent_.empty()) averaged_[fragment_] = sent_.back();
         sum_.clear();
     }
