@@ -96,10 +96,7 @@ Status Trainer::write(const std::string &path, const OwnState *own) const {
         PCCL_TRY(arithmetic_->wait());
     }
     return safeguard_.read(state_, [&](const OuterState &whole) -> Status {
-        const Status written = checkpoints_.write(path, whole, membership_->revision(), membership_->lineage().id, own);
-        if (written.code() == pcclInternalError)
-            return Error{written.code(), written.what(), ErrorReason::checkpoint_not_written};
-        PCCL_TRY(written);
+        PCCL_TRY(checkpoints_.write(path, whole, membership_->revision(), membership_->lineage().id, own));
         if (method_.is_local() || life_.phase() != Phase::training) return {};  // the communicator can be gone
         meter_.checkpoint(collectives_->clock().now(), TrainingReport::Checkpoint::saved, whole.counters.inner_steps);
         show_progress(false);

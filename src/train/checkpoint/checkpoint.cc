@@ -368,7 +368,8 @@ Status save_state(const std::string &path, const OuterState &state, const Layout
     const auto failed = [&](const char *what) {
         const std::string why = std::strerror(errno);
         if (file) sys::remove(made.path);
-        return Error{pcclInternalError, "checkpoint " + path + " could not be written: " + what + ": " + why};
+        return Error{pcclInternalError, "checkpoint " + path + " could not be written: " + what + ": " + why,
+                     ErrorReason::checkpoint_not_written};
     };
     if (!file) return failed("the temporary file next to it could not be opened");
     Writer out(file);
