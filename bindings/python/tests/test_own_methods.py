@@ -1,4 +1,4 @@
-"""A `Participant` gives the optimizer's tensors to its trainer, however the program makes that, and to no other trainer."""
+"""A `Participant` gives the optimizer's tensors to its trainer, however the program makes that. A class gives them to no other."""
 
 import functools
 
@@ -14,8 +14,13 @@ class Fixed(pccl.torch.DiLoCo):
         super().__init__(model, communicator=communicator, sync_every=2)
 
 
+class WithOther(Fixed):
+    def __init__(self, model: torch.nn.Module, communicator: pccl.Communicator) -> None:
+        assert list(pccl.torch.Local(model).outer_parameters()) == ["weight"]
+        super().__init__(model, communicator)
+
+
 def started(model: torch.nn.Module, communicator: pccl.Communicator) -> pccl.torch.Trainer:
-    assert list(pccl.torch.Local(model).outer_parameters()) == ["weight"]
     trainer = Fixed(model, communicator)
     trainer.start_at(6)
     return trainer
@@ -23,7 +28,7 @@ def started(model: torch.nn.Module, communicator: pccl.Communicator) -> pccl.tor
 
 METHODS = {
     "default": None,
-    "subclass": Fixed,
+    "subclass": WithOther,
     "partial": functools.partial(pccl.torch.CO2, sync_every=2),
     "function": started,
     "local": lambda model, **_: pccl.torch.Local(model),

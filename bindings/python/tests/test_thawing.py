@@ -243,3 +243,15 @@ def test_newcomer_gets_changed_frozen_values_in_a_run_from_2_2(master):
         return model["body"].unique().item()
 
     assert all_at_once(lambda: train(0), lambda: train(1)) == [59, 59]
+
+
+def test_own_function_makes_a_trainer_for_a_frozen_model(master):
+    model, scale = model_of().requires_grad_(False), torch.ones(4, requires_grad=True)
+
+    def make(module, **settings):
+        return pccl.torch.DiLoCo(module, **settings, **PLAIN | {"outer_lr": 0.5})
+
+    with pccl.torch.Participant(make, model, optimizer=torch.optim.SGD([scale, model["head"]]), master=master) as peer:
+        scale.data += 2
+        peer.step()
+    assert scale.tolist() == [2] * 4

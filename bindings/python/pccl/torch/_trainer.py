@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import abc
+import contextvars
 import enum
 import math
 import os
@@ -112,6 +113,18 @@ def trainer_arguments(keywords: dict[str, Any]) -> dict[str, Any]:
     return grouped
 
 
+_OF_FUNCTION: contextvars.ContextVar[Additions | None] = contextvars.ContextVar("additions", default=None)
+
+
+def call_with_additions(make: Callable[[], Trainer], additions: Additions) -> Trainer:
+    """For a program's own function, through which no argument passes. It can use its trainer before it returns."""
+    token = _OF_FUNCTION.set(additions)
+    try:
+        return make()
+    finally:
+        _OF_FUNCTION.reset(token)
+
+
 class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     """The base class of all training methods: `isinstance(thing, pccl.torch.Trainer)`. Programs use its subclasses, such as DiLoCo.
 
@@ -154,7 +167,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         flag(model.leave, "leave")
         if self._METHOD != Method.LOCAL and (communicator is None) == (island is None):
             raise TypeError(f"invalid argument: a trainer needs either a communicator or an island, and {'neither' if island is None else 'both'} was given. Pass one of them")
-        self._model = Model(parameters, model.share_buffers, model.share_frozen, alone=self._METHOD == Method.LOCAL, additions=self._additions)
+        self._model = Model(parameters, model.share_buffers, model.share_frozen, alone=self._METHOD == Method.LOCAL, additions=self._additions or _OF_FUNCTION.get())
         self._masters = Masters(self._model.trained, flag(model.find_masters, "find_masters"))
         if model.masters is not None:
             only_trained = not isinstance(model.masters, Mapping) and not (isinstance(model.masters, Sized) and len(model.masters) > len(self._model.trained))

@@ -25,7 +25,7 @@ from .._model import Additions, reshard
 from .._state import _schedule, _trained
 from .._state._program_state import Scope
 from .._state._schedule_part import Schedules
-from .._trainer import Trainer, TrainerStatus
+from .._trainer import Trainer, TrainerStatus, call_with_additions
 from .._training import _entry
 from . import _dormant
 from ._data_place import DataPlace
@@ -51,13 +51,10 @@ _recommended = functools.partial(DiLoCo, outer_optimizer="auto")
 def _make_trainer(
     make: Callable[..., Trainer], model: torch.nn.Module, additions: Additions, settings: dict[str, Any]
 ) -> Trainer:
-    """`make` can also be a program's own function, whose trainer gets the additions when that has returned it."""
     call = functools.partial(make, model, **settings)  # this unwraps a `make` that is a partial itself
     if isinstance(call.func, type) and issubclass(call.func, Trainer):
         return call.func._with_additions(additions, *call.args, **call.keywords)
-    trainer = call()
-    trainer._role.include(additions)
-    return trainer
+    return call_with_additions(call, additions)
 
 
 def check_method(method: Any) -> type[Trainer]:
