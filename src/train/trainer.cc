@@ -156,6 +156,8 @@ Status Trainer::join() {
     outcome = leave(consensus_.conclude(std::move(outcome)));
     if (outcome) return outcome;
     deadline_.stop();
+    // Not before the consensus: the master would remove the other processes of an island, which would try to connect again.
+    if (outcome.error().reason == ErrorReason::run_finished) PCCL_TRY(collectives_->disconnect());
     if (!deadline_.has_passed()) return outcome;
     return Error{pcclInvalidUsage, "this peer has not joined the run, because its machine goes away. End the program"};
 }

@@ -115,7 +115,6 @@ Status RunMembership::check_run_is_open(Clock::Time since) {
     const RunNews news = collectives_.news();
     if (is_restarted_after_end(collectives_.leave_file(), news, options_.name)) {
         note_run_finished(collectives_.leave_file());
-        PCCL_TRY(collectives_.disconnect());
         return Error{pcclInvalidUsage,
                      "the run has finished (" + lineage_text(news.lineage) +
                          "), so this restarted peer has nothing to train. If this is another training, give it a `name`",
