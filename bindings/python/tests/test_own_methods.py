@@ -1,4 +1,4 @@
-"""A `Participant` gives the optimizer's tensors to its trainer, however the program makes that. A class gives them to no other."""
+"""A `Participant` gives the optimizer's tensors to its trainer, however the program makes that."""
 
 import functools
 
