@@ -23,7 +23,7 @@ TRAIN_PARTS = [{"simd"}, {"state"}, {"settings"}, {"compute", "run"}, {"average"
                {"trainer"}, {"outer", "gossip"}, {"fixed", "adaptive"}, {"interface"}]
 TRAIN_FILES = {"simd": "bytes", "settings": "config|definition|gossip_settings|memory_need|method|stability",
                "interface": "make_trainer|python_calls|trainer_api", "trainer": r"life|trainer\w*"}
-# The schedules only decide. Of the folders that act, they may include these files.
+# The schedules only decide. They may include no other file of run and compute than these.
 SCHEDULES, FOR_SCHEDULES = "train/schedule/", ("train/run/clock.h", "train/compute/auto_rule.h")
 TORCH = "bindings/python/pccl/torch"
 # The order of the folders of pccl.torch, as in PARTS. Each has the modules outside it that count as a part of it.
