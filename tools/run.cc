@@ -45,7 +45,8 @@ using std::chrono::seconds;
 
 constexpr const char *kHelp = R"(
 A program that fails is started again, after a delay that doubles with each failure in a row. A program that ended with status 0 is
-not started again. A trainer that is started again after its run has finished trains nothing, and the status is 0.
+not started again. A trainer that is started again after its run has ended trains nothing. Its program continues if it has the final
+model or a `checkpoint_dir`; otherwise it ends, and the status is that of its failure.
 
 On SIGTERM, and when --notice reports that the machine will go away, the program is asked to leave the run: a trainer does so after
 its next outer step, or within the round if that step would come too late. Other programs see the request in `leave_requested`
@@ -149,13 +150,15 @@ public:
         }
         adopt_orphans();
         PassedSignals::install();
-        for (int failures = 0;;) {
+        for (int failures = 0, last_failure = 0;;) {
             const Clock::time_point begin = Clock::now();
             const int status = run_once();
             if (leave_file_.has_run_finished()) {
-                report(program() + " has nothing left to train, because its run has finished");
-                return 0;
+                report(program() + " has nothing left to train, because its run has ended. Before that, it " +
+                       describe_status(last_failure));
+                return end(last_failure);
             }
+            last_failure = status;
             if (status == 0 || leaving() || interrupts > 0) return end(status);
             const Clock::duration ran = Clock::now() - begin;
             failures = ran >= kSettled ? 1 : failures + 1;

@@ -141,7 +141,13 @@ typedef enum pcclRunAction_t {
     pcclActionEndWait = 5,
     /** The master forgets the runs that have no members, so that their checkpoints do not win over older ones. `value` is
        ignored. */
-    pcclActionForget = 6
+    pcclActionForget = 6,
+    /** Asks all trainers to save now. `value` is ignored. The call does not wait; the status of the run shows the outcome. */
+    pcclActionSave = 7,
+    /** As pcclActionSave, and all trainers leave after a last average. The run continues when a trainer is started again. */
+    pcclActionPause = 8,
+    /** As pcclActionSave, and all trainers end with one final model. */
+    pcclActionFinish = 9
 } pcclRunAction_t;
 
 /** Changes the run. Takes two seconds at most. Any thread.

@@ -365,7 +365,8 @@ typedef struct pcclTrainerStatus_t {
 #define PCCL_TRAINER_NON_FINITE 64U
 /** An operator or `pccl-run` has asked this peer to leave. It holds the outer parameters, and has left the run: end the program.
  * It leaves after an outer step, or within a round if its machine goes away before that step. A peer of pcclMethodAutoDiLoCo also
- * leaves if its link slows the run; `cannot_help` is then set. */
+ * leaves if its link slows the run; `cannot_help` is then set. A peer that was out of the run while that finished or was paused
+ * leaves too, without the final model. */
 #define PCCL_TRAINER_LEFT 128U
 /** Rounds were made without this program, because it was late (`quorum`). Its steps since its last contribution are not lost. */
 #define PCCL_TRAINER_MISSED_ROUND 256U
@@ -373,6 +374,10 @@ typedef struct pcclTrainerStatus_t {
 #define PCCL_TRAINER_OUTLIER 512U
 /** pcclMethodAutoDiLoCo: a member has ended a round or has finished. The parameters are the model that all members get. */
 #define PCCL_TRAINER_RUN_MODEL 1024U
+/** An operator asks for a checkpoint (`pccl-ctl save`), and waits for the next pcclTrainerSave or pcclTrainerSaveExact. */
+#define PCCL_TRAINER_SAVE_REQUESTED 2048U
+/** With PCCL_TRAINER_LEFT: an operator has finished the run (`pccl-ctl finish`), and the parameters are its final model. */
+#define PCCL_TRAINER_RUN_FINISHED 4096U
 
 /** An opaque handle. Owned by the caller from pcclCreateTrainer to pcclDestroyTrainer. */
 typedef struct pcclTrainer_t pcclTrainer_t;
@@ -443,7 +448,8 @@ PCCL_EXPORT pcclResult_t pcclTrainerRelocate(pcclTrainer_t *trainer, const char 
 PCCL_EXPORT pcclResult_t pcclTrainerStartAt(pcclTrainer_t *trainer, uint64_t inner_steps);
 
 /** Sets the inner step at which the run will end, for pcclOuterAuto and pcclMethodAutoDiLoCo. The members use the largest that
- * one of them has set. It does not end the run.
+ * one of them has set. It does not end the run, but a pcclTrainerFinish before that step leaves the run unfinished. Call it
+ * before pcclTrainerJoin: a greater length continues a finished run. To stop early for good, set the present step.
  * @param[in] inner_steps  0: not known, which is the default. */
 PCCL_EXPORT pcclResult_t pcclTrainerSetTotalSteps(pcclTrainer_t *trainer, uint64_t inner_steps);
 

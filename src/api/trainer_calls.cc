@@ -36,13 +36,15 @@ wire::FetchCalls &fetch_calls_of(const pcclComm_t *comm) { return mutable_of(com
 
 std::unique_ptr<wire::FetchServer> &offer_of(const pcclComm_t *comm) { return mutable_of(comm)->offer; }
 
-void finish_training(const pcclComm_t *comm) {
-    if (comm->runtime.check_connected()) mutable_of(comm)->runtime.finish_training();
+void finish_training(const pcclComm_t *comm, LoopEnd how, const RunRecord &record) {
+    if (!comm->runtime.forked()) mutable_of(comm)->runtime.finish_training({how, record});
 }
 
-void reach_step(const pcclComm_t *comm, RunStep step) {
-    if (comm->runtime.check_connected()) mutable_of(comm)->runtime.reach_step(step);
+void reach_step(const pcclComm_t *comm, RunStep step, std::uint64_t length) {
+    if (comm->runtime.check_connected()) mutable_of(comm)->runtime.reach_step({step, length});
 }
+
+RunNews last_news_of(const pcclComm_t *comm) { return comm->runtime.news(); }
 
 RunNews news_of(const pcclComm_t *comm) { return comm->runtime.check_connected() ? comm->runtime.news() : RunNews{}; }
 

@@ -36,11 +36,13 @@ struct TrainerSync {
 /// it may have changed.
 pcclResult_t synchronize_known(const pcclComm_t *comm, pcclSharedState_t *state, pcclSharedStateSyncStrategy_t strategy,
                                pcclSharedStateSyncInfo_t *info, const KnownChecksums &known, TrainerSync &trainer);
-/// Tells the master that the run has finished. Does not block.
-void finish_training(const pcclComm_t *comm);
+/// Tells the master that the trainer has ended its loop. Does not block.
+void finish_training(const pcclComm_t *comm, LoopEnd how, const RunRecord &record);
 /// Tells the master how far the run is. Does not block.
-void reach_step(const pcclComm_t *comm, RunStep step);
+void reach_step(const pcclComm_t *comm, RunStep step, std::uint64_t length);
 RunNews news_of(const pcclComm_t *comm);
+/// As news_of(), including while the communicator waits for its admission.
+RunNews last_news_of(const pcclComm_t *comm);
 /// Why the communicator is not connected; success if it is.
 Status check_connected(const pcclComm_t *comm);
 /// Shows in the status that this peer waits until the run has this many members; 0: it does not. Does not block.

@@ -1,9 +1,10 @@
-// Where a trainer's state comes from. The trainer claims it with each offer, and protocol/precedence.h decides by it.
+// Where a trainer's state comes from, and the record of its run. The trainer claims both, and join_rule.h decides by them.
 #pragma once
 
 #include <compare>
 #include <cstdint>
 #include <string>
+#include <vector>
 
 #include <pccl/status.h>
 
@@ -48,18 +49,79 @@ struct RunStep {
     auto operator<=>(const RunStep &) const = default;  // NOLINT(modernize-use-nullptr): a false finding of version 14
 };
 
+/// Checkpoints and the Python package use these numbers.
+enum class RunState : std::uint8_t {
+    unknown,  ///< nobody has a record, as for a checkpoint of a release before 2.4.0
+    running,  ///< including a run whose peers were all interrupted
+    paused,   ///< by an operator
+    finished
+};
+
+/// The record of a run. The master, the members and checkpoints carry it.
+struct RunRecord {
+    std::uint32_t lineage = 0;
+    std::uint64_t name = 0;    ///< a hash of the training's name; 0: it has none
+    std::uint64_t length = 0;  ///< in inner steps; 0: not known
+    RunStep furthest{};
+    RunState state = RunState::unknown;
+    bool operator==(const RunRecord &) const = default;
+};
+
+/// A person's decision against the furthest state of a run.
+enum class Rollback : std::uint8_t {
+    none,
+    allowed,  ///< an operator has made the master forget the run
+    made      ///< the run was last founded after that, or from an earlier checkpoint after its end
+};
+
+/// A run as the master knows it.
+struct RunEntry {
+    RunRecord record{};
+    Rollback rollback = Rollback::none;
+    std::uint32_t displaced_by = 0;  ///< the lineage of a further state that has taken its members since it was founded; or 0
+    RunStep reached{};               ///< since it was last founded; not in the journal
+    bool operator==(const RunEntry &) const = default;
+};
+
+/// An operator's command to all trainers.
+struct RunOrder {
+    enum class Kind : std::uint8_t { none, save, pause, finish };
+
+    Kind kind = Kind::none;
+    std::uint64_t number = 0;  ///< larger for a later order
+    std::uint64_t step = 0;    ///< for trainers without a common average: they finish in the first round from this inner step on
+
+    bool ends_training() const { return kind >= Kind::pause; }
+    /// The largest word is that of the latest order. It is at least 4 for an order, and has no `step`.
+    std::uint64_t word() const { return number << 2U | static_cast<std::uint64_t>(kind); }
+    static RunOrder of_word(std::uint64_t word) { return word < 4 ? RunOrder{} : RunOrder{Kind(word & 3U), word >> 2U}; }
+    bool operator==(const RunOrder &) const = default;
+};
+
 /// What the master tells trainers about their run, unasked.
 struct RunNews {
     static constexpr std::uint64_t kLongAgo = UINT64_MAX;
+    static constexpr std::size_t kMostRuns = 16;
 
-    std::uint32_t lineage = 0;     ///< of the group's last run, if a peer has finished it
-    std::uint32_t finishers = 0;   ///< peers that have finished it since it was last founded
+    std::uint32_t lineage = 0;     ///< of the group's last run, if a peer has ended its loop there
+    std::uint32_t finishers = 0;   ///< peers that have ended their loop since it was last founded
     std::uint64_t over_ms = 0;     ///< it has been finished and without trainers for this time; 0: it is not
     bool is_quiet = false;         ///< no question about newcomers gets a yes until this peer has confirmed other news
     bool must_serve = false;       ///< newcomers wait, and this peer is the first of those that hold the state
     bool is_alone = false;         ///< with `must_serve`: the run has no other member
     std::uint64_t final_step = 0;  ///< the inner step at which the last of the finishers has finished; 0: not known
+    RunOrder order{};
+    std::vector<RunEntry> runs{};    ///< of the group, the latest last; only for a peer that does not train
+    bool has_trainers = false;       ///< with `runs`: the latest has members
+    std::uint64_t further_step = 0;  ///< this member is removed next, to join a peer that has come with this inner step; or 0
     bool operator==(const RunNews &) const = default;
+};
+
+/// Why a trainer joins.
+enum class Intent : std::uint8_t {
+    starts,   ///< its program has chosen the state, and trains from there
+    returns,  ///< it has fallen out of its run
+    resumes   ///< it continues the run of its checkpoint directory
 };
 
 struct StateClaim {
@@ -70,8 +132,18 @@ struct StateClaim {
     bool mixed = false;             ///< the content is partly another state's, and the peer can restore its own
     bool apart = false;             ///< each member has a model of its own, as in gossip
     std::uint64_t inner_steps = 0;
+    Intent intent = Intent::starts;
+    std::uint64_t name = 0, length = 0;  ///< that its program asks for, as in RunRecord
+    RunRecord record{};                  ///< that its state carries
 
     RunStep step() const { return {outer_steps, inner_steps}; }
+};
+
+/// How a trainer has ended its loop. Nobody waits for it afterwards.
+enum class LoopEnd : std::uint8_t {
+    visit,    ///< it has made no step
+    own,      ///< its record says whether that finishes the run
+    ordered,  ///< by a RunOrder
 };
 
 // Outcomes of a synchronization of trainers, which no program receives.

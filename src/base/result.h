@@ -16,7 +16,7 @@ namespace pccl {
 enum class ErrorReason : std::uint8_t {
     none,
     removed,                 ///< the master has removed this peer, or can have done so during an outage
-    run_finished,            ///< a restarted program has found its run finished
+    run_finished,            ///< a joining peer has found its run finished or paused
     checkpoint_not_written,  ///< another folder may work
     frozen_differs,          ///< the run has refused this peer because of a frozen parameter
     buffer_differs,          ///< the run has refused this peer because of a buffer

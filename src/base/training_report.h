@@ -1,10 +1,11 @@
 // A trainer as the status of the run shows it. The trainer fills it, and wire::PeerReport carries it to the master.
 //
 // Moments are microseconds of the sender's steady clock. The report has that clock's reading, so ages survive a restart of the
-// master. No decision of the protocol depends on it.
+// master. No agreement of the protocol depends on it.
 #pragma once
 
 #include <cstdint>
+#include <string>
 
 namespace pccl {
 
@@ -34,6 +35,10 @@ struct TrainingReport {
     std::uint64_t flaw_at_us = 0;  ///< when the flaw came in a second round in a row, or 0
     std::uint64_t checkpoint_at_us = 0;
     Window window;
+    bool has_directory = false;     ///< the library saves its checkpoints; otherwise its program may
+    std::uint64_t order_seen = 0;   ///< the RunOrder::number that it has last passed to its program
+    std::uint64_t order_saved = 0;  ///< the number of the last order after which a save has ended, with or without success
+    std::string save_failure{};     ///< why its last save has failed; "": it has not
 
     std::uint64_t round() const { return fragments > 1 ? outer_steps / fragments : outer_steps; }
     friend bool operator==(const TrainingReport &, const TrainingReport &) = default;

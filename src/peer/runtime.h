@@ -121,11 +121,11 @@ public:
     /// Leaves the run. The object can connect again.
     CallPtr disconnect();
     /// Tells the master that the trainer of this peer has ended its training.
-    void finish_training() {
-        run_on_io_thread([this] { feed(protocol::FinishTraining{}); });
+    void finish_training(const wire::Finished &message) {
+        run_on_io_thread([this, message] { feed(protocol::FinishTraining{message}); });
     }
-    void reach_step(RunStep step) {
-        run_on_io_thread([this, step] { feed(protocol::ReachStep{step}); });
+    void reach_step(const wire::Reached &message) {
+        run_on_io_thread([this, message] { feed(protocol::ReachStep{message}); });
     }
     RunNews news() const { return published_.news(); }
     /// An operator or Options::leave_file has asked this peer to leave the run.

@@ -215,9 +215,10 @@ Election plan_election(std::uint64_t elected, std::uint64_t expected, const std:
     return out;
 }
 
-Election elect_among_trainers(const SyncHistory &history, std::vector<Ballot> ballots, std::uint32_t awaited) {
+Election elect_among_trainers(const SyncHistory &history, std::vector<Ballot> ballots, std::uint32_t awaited,
+                              std::span<const RunEntry> runs) {
     Election out;
-    const Precedence precedence = precedence_of(ballots, awaited);
+    const Precedence precedence = precedence_of(ballots, awaited, runs);
     if (precedence.kind == Precedence::Kind::waits) {
         out.failure = Error{kMembersAwaited, "lost members may return"};
         return out;
@@ -249,9 +250,10 @@ std::vector<PeerId> holders_of(const Holders &holders, std::size_t tensor) {
     return peers;
 }
 
-Election elect(const SyncHistory &history, const std::vector<Ballot> &ballots, std::uint32_t awaited) {
+Election elect(const SyncHistory &history, const std::vector<Ballot> &ballots, std::uint32_t awaited,
+               std::span<const RunEntry> runs) {
     if (std::ranges::none_of(ballots, [](const Ballot &b) { return b.offer->claim.standing == Standing::none; }))
-        return elect_among_trainers(history, ballots, awaited);
+        return elect_among_trainers(history, ballots, awaited, runs);
     Election out;
     const bool continuing = history.synced && std::ranges::any_of(ballots, [](const Ballot &b) { return b.in_last_sync; });
     check_schema(history, ballots, electorate(ballots, continuing), continuing, out);

@@ -5,6 +5,7 @@
 
 #include <cstdint>
 #include <map>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -30,8 +31,7 @@ struct Ballot {
     /// Its content was partly overwritten since it was offered: it cannot be elected, and the peer pulls everything.
     bool tainted = false;
 
-    bool follows = false;              ///< a trainer that has no vote, and receives the elected content (precedence.h)
-    RunState run = RunState::unknown;  ///< of the lineage that it claims
+    bool follows = false;  ///< a trainer that has no vote, and receives the elected content (precedence.h)
 
     /// Whether others can pull the tensors that it has offered.
     bool can_serve() const { return !tainted && offer->strategy != wire::Strategy::receive_only; }
@@ -43,7 +43,8 @@ struct Violation {
     PeerId peer;
     std::string why;
     pcclResult_t code = pcclInvalidUsage;
-    bool is_superseded = false;  ///< its run gives way to another
+    std::uint32_t displaced_by = 0;  ///< the lineage of another run, to which its own gives way; or 0
+    std::uint64_t further_step = 0;  ///< as in RunNews
 };
 
 struct Receiver {
@@ -80,8 +81,9 @@ struct Election {
 /// one of the peer with the lowest id wins. Every other peer receives what differs. A peer that is behind receives all that
 /// differs and the elected revision, whether it is a newcomer or a member.
 ///
-/// Among trainers, precedence_of() takes the place of the rule of revisions. `awaited` is its argument. The failure can then be
-/// kMembersAwaited or kStateIsMixed.
-Election elect(const SyncHistory &history, const std::vector<Ballot> &ballots, std::uint32_t awaited = 0);
+/// Among trainers, precedence_of() takes the place of the rule of revisions. `awaited` and `runs` are for it. The failure can
+/// then be kMembersAwaited or kStateIsMixed.
+Election elect(const SyncHistory &history, const std::vector<Ballot> &ballots, std::uint32_t awaited = 0,
+               std::span<const RunEntry> runs = {});
 
 }  // namespace pccl::protocol

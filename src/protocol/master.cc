@@ -124,7 +124,7 @@ template <class M>
 constexpr bool kMemberOnly =
     !(std::is_same_v<M, wire::Heartbeat> || std::is_same_v<M, wire::LinkReport> || std::is_same_v<M, wire::Leave> ||
       std::is_same_v<M, wire::Abort> || std::is_same_v<M, wire::CatchUp> || std::is_same_v<M, wire::PunchOffer> ||
-      std::is_same_v<M, wire::NeedRelay> || std::is_same_v<M, wire::LinkRate>);
+      std::is_same_v<M, wire::NeedRelay> || std::is_same_v<M, wire::LinkRate> || std::is_same_v<M, wire::Finished>);
 
 }  // namespace
 
@@ -236,6 +236,7 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
     peers_.emplace(id, std::move(peer));
 
     Peer &newcomer = peers_.at(id);
+    newcomer.order = ending_order();
     welcome(newcomer);
     has_news_ = true;
     log(LogLevel::info,
@@ -434,7 +435,7 @@ void Master::admit(Peer &peer) {
     peer.ready = false;
     islands_.admit(peer.id);
     const auto trains = [&](const auto &entry) { return entry.second.group == peer.group && entry.second.heir; };
-    if (!memory_.runs().empty()) tell(peer, news_of(peer.group, std::ranges::any_of(peers_, trains)));
+    if (!memory_.runs().empty()) tell(peer, news_for_joining(peer, std::ranges::any_of(peers_, trains)));
 }
 
 /// For a run without members: the first members are the oldest newcomer without an island, or the oldest whole island.

@@ -182,7 +182,7 @@ private:
         std::uint64_t clock_us = 0;  ///< of its last heartbeat
         Time clock_arrived;
         std::optional<Heir> heir;            ///< set while it trains the group's state
-        RunStep reached;                     ///< by its trainer
+        RunOrder order;                      ///< until its trainer has ended its loop
         RunNews news;                        ///< as last sent
         std::uint32_t unseen_news = 0;       ///< NewsSeen that it owes
         std::set<Awaited::Cause> explained;  ///< newcomers: it has had a Notice for these
@@ -472,8 +472,14 @@ private:
     void on(Peer &peer, const wire::Reached &reached);
     void forget_runs(const std::string &author);
 
+    // In master_orders.cc.
+    Status may_order() const;
+    void give_order(RunOrder::Kind kind, const std::string &author);
+    RunOrder ending_order() const;
+
     // In master_news.cc.
-    RunNews news_of(GroupId id, bool has_trainers) const;
+    RunNews news_of(GroupId id) const;
+    RunNews news_for_joining(const Peer &peer, bool has_trainers) const;
     void tell(Peer &peer, const RunNews &news);
     void tell_news();
     bool may_answer_yes() const;
@@ -532,6 +538,7 @@ private:
 
     wire::CallOutcome run_outcome_;  ///< of the last call of the whole run
     std::uint64_t starts_ = 0;
+    RunOrder order_;                                              ///< the last one
     Duration heartbeats_late_{};                                  ///< on average, in a large run
     bool newcomer_ready_ = false;                                 ///< as of the last refresh_ready()
     std::optional<Time> ready_due_;                               ///< refresh_ready() must run then

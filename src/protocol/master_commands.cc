@@ -10,6 +10,7 @@ Status Master::may_run(const wire::RunCommand &command) const {
         return Error{pcclInvalidUsage, "the master has restarted and waits for its members. Try again in " +
                                            pccl::to_string(options_.recovery_window)};
     }
+    if (command.action >= RunAction::save) return may_order();
     const bool names_peer = command.action == RunAction::drain || command.action == RunAction::remove;
     if (names_peer && !peers_.contains(PeerId{command.value})) {
         return Error{pcclInvalidArgument,
@@ -41,6 +42,9 @@ void Master::on_command(const Commanded &input) {
     }
     case RunAction::end_wait: return end_wait(author);
     case RunAction::forget: return forget_runs(author);
+    case RunAction::save: return give_order(RunOrder::Kind::save, author);
+    case RunAction::pause: return give_order(RunOrder::Kind::pause, author);
+    case RunAction::finish: return give_order(RunOrder::Kind::finish, author);
     case RunAction::write_traces:
         for (const auto &[peer, theirs] : peers_)
             send(theirs, wire::TraceRequest{});

@@ -91,51 +91,65 @@ Lineage Master::completed(Lineage lineage) {
 void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
     const std::uint32_t lineage = groups_.at(id).sync.history.lineage.id;
     std::set<PeerId> returned;
-    RunStep step;
+    StateClaim state;
+    std::uint64_t length = 0;
     bool founds = true;
     for (const PeerId member : members) {
         Peer &peer = peers_.at(member);
         if (peer.offer.claim.lineage.id == lineage) returned.insert(peer.offer.claim.former);
         const StateClaim &claim = peer.offer.claim;
-        if (claim.lineage.id == lineage) step = std::max(step, claim.step());
-        if (claim.lineage.id != lineage && claim.standing == Standing::trained) memory_.supersede(id, claim.lineage.id);
+        if (claim.lineage.id == lineage && claim.step() >= state.step()) state = claim;
+        state.name = claim.name;
+        length = std::max(length, claim.length);
+        if (claim.lineage.id != lineage && claim.standing == Standing::trained) memory_.displace(id, claim.lineage.id, lineage);
         founds = founds && claim.standing != Standing::member;
         peer.heir.reset();
         if (lineage != 0) peer.heir = Heir{member, id, lineage, peer.address, peer.location.reach.host, peer.location.reach.port};
     }
     if (lineage == 0) return;
+    state.lineage.id = lineage;
+    state.length = length;
     const KnownRun *const last = memory_.latest(id);
-    const bool is_open = last && (last->state == RunState::unfinished || last->state == RunState::reopened);
-    if (founds && is_open && step.outer < last->furthest.outer) {
-        log(LogLevel::warn,
-            "group " + std::to_string(id.value) + " begins at outer step " + std::to_string(step.outer) + ", and its last run (" +
-                lineage_text(last->lineage) + ") has ended unfinished at outer step " + std::to_string(last->furthest.outer) +
-                ". A peer that brings a further state of that run will win",
+    const bool is_open =
+        last && last->record.state != RunState::finished && last->rollback != Rollback::allowed && last->displaced_by == 0;
+    if (founds && is_open && state.outer_steps < last->record.furthest.outer) {
+        const bool continues = last->record.lineage == lineage;
+        log(continues || last->finishers != 0 ? LogLevel::info : LogLevel::warn,
+            "group " + std::to_string(id.value) + " begins at step " + std::to_string(state.inner_steps) +
+                ", and its last run (" + lineage_text(last->record.lineage) + ") has ended unfinished at step " +
+                std::to_string(last->record.furthest.inner) + ". A peer that brings a further state of that run will win",
             Event::state);
     }
-    memory_.synchronized(id, lineage, step, founds);
+    memory_.synchronized(id, state, founds);
     memory_.absentees.drop(
         [&](const Heir &heir) { return heir.group == id && (heir.lineage != lineage || returned.contains(heir.id)); });
 }
 
-void Master::on(Peer &peer, const wire::Finished & /*finished*/) {
-    if (!peer.heir) return;
-    memory_.finish(*peer.heir, peer.reached, now_);
-    peer.heir.reset();
+void Master::on(Peer &peer, const wire::Finished &finished) {
     changed_ = true;
+    peer.order = {};
+    if (const std::optional<Heir> heir = std::exchange(peer.heir, {}))
+        return memory_.finish(*heir, finished.how, finished.record, now_);
+    const GroupId group = peer.group;
+    if (finished.how != LoopEnd::visit || !memory_.learn(group, finished.record)) return;
+    for (const PeerId id : members_of(group)) {  // they train it again from an earlier state, and learn that when they return
+        const Peer *const other = member(id);
+        if (other && other->heir && other->heir->lineage == finished.record.lineage)
+            remove(id, pcclMasterConnectionFailed,
+                   to_string(id) + " must leave: a peer has come with the final model of its run");
+    }
 }
 
 /// The journal gets the step with its next change, at the latest when this peer leaves.
 void Master::on(Peer &peer, const wire::Reached &reached) {
-    peer.reached = reached.step;
-    if (peer.heir) memory_.reached(*peer.heir, reached.step);
+    if (peer.heir) memory_.reached(*peer.heir, reached.step, reached.length);
 }
 
 void Master::forget_runs(const std::string &author) {
     const auto forgotten = memory_.forget([&](const KnownRun &run) {
         return std::ranges::any_of(peers_, [&](const auto &entry) {
             const std::optional<Heir> &heir = entry.second.heir;
-            return heir && heir->group == run.group && heir->lineage == run.lineage;
+            return heir && heir->group == run.group && heir->lineage == run.record.lineage;
         });
     });
     changed_ = true;

@@ -9,11 +9,20 @@
 namespace pccl::protocol {
 
 /// The part that is equal for all members of the group.
-RunNews Master::news_of(GroupId id, bool has_trainers) const {
+RunNews Master::news_of(GroupId id) const {
     const KnownRun *const run = memory_.latest(id);
     if (!run || run->finishers == 0) return {};
-    RunNews news{.lineage = run->lineage, .finishers = run->finishers, .final_step = run->final_step};
-    if (run->state != RunState::finished || has_trainers) return news;
+    return {.lineage = run->record.lineage, .finishers = run->finishers, .final_step = run->final_step};
+}
+
+/// For a peer that does not train: the facts with which a trainer decides its join.
+RunNews Master::news_for_joining(const Peer &peer, bool has_trainers) const {
+    RunNews news = news_of(peer.group);
+    news.order = peer.order;
+    news.runs = memory_.entries_of(peer.group);
+    news.has_trainers = has_trainers;
+    const KnownRun *const run = memory_.latest(peer.group);
+    if (!run || run->record.state != RunState::finished || run->rollback == Rollback::allowed || has_trainers) return news;
     news.over_ms =
         run->finished_at ? 1 + static_cast<std::uint64_t>((now_ - *run->finished_at).count() / 1000) : RunNews::kLongAgo;
     return news;
@@ -27,14 +36,16 @@ void Master::tell(Peer &peer, const RunNews &news) {
 }
 
 void Master::tell_news() {
-    std::set<GroupId> unserved;
+    std::set<GroupId> unserved, trained;
     for (const auto &[id, peer] : peers_) {
         if (!peer.member) unserved.insert(peer.group);
+        if (peer.heir) trained.insert(peer.group);
     }
     const bool is_quiet = unserved.empty() && !questions_.has_yes(), is_alone = member_count() == 1;
     for (auto &[id, peer] : peers_) {
-        if (!peer.heir && !peer.news.is_quiet) continue;
-        RunNews news = news_of(peer.group, true);
+        RunNews news = peer.heir ? news_of(peer.group) : news_for_joining(peer, trained.contains(peer.group));
+        if (news.runs == peer.news.runs && news.over_ms != 0 && peer.news.over_ms != 0) news.over_ms = peer.news.over_ms;
+        news.order = peer.order;
         news.is_quiet = peer.heir && is_quiet;
         news.must_serve = peer.heir && unserved.erase(peer.group) != 0;
         news.is_alone = news.must_serve && is_alone;

@@ -114,7 +114,7 @@ void Master::restore(const Record &record) {
     }
     memory_.restore(record.runs);
     for (const Heir &heir : record.heirs) {
-        memory_.synchronized(heir.group, heir.lineage, {}, false);  // a journal of 2.2.0 has no runs
+        memory_.synchronized(heir.group, {Standing::member, {heir.lineage}, 0, {}}, false);  // a journal of 2.2.0 has no runs
         if (Peer *peer = member(heir.id))
             peer->heir = heir;
         else

@@ -15,20 +15,24 @@ bool Master::try_sync(GroupId id, Group &group) {
     const auto members = members_of(id);
 
     std::vector<Ballot> ballots;
-    for (const PeerId m : members) {
+    ballots.reserve(members.size());
+    for (const PeerId m : members)
         ballots.push_back({m, &peers_.at(m).offer, sync.last_members.contains(m), sync.tainted.contains(m)});
-        ballots.back().run = memory_.state_of(id, ballots.back().offer->claim.lineage.id);
-    }
     const std::uint32_t awaited = awaited_lineage(id, ballots);
     if (const std::string why = awaited == 0 ? awaited_by_island(ballots) : ""; !why.empty()) {
         postpone_founding(id, group, why);
         return true;
     }
-    Election election = elect(sync.history, ballots, awaited);
+    Election election = elect(sync.history, ballots, awaited, memory_.entries_of(id));
     if (!election.violations.empty()) {
-        if (election.violations.front().is_superseded) memory_.supersede(id, sync.history.lineage.id);
-        for (const auto &[peer, why, code, is_superseded] : election.violations)
-            remove(peer, code, why, code == pcclInvalidUsage || is_superseded ? Loss::for_good : Loss::cut_off);
+        if (const std::uint32_t by = election.violations.front().displaced_by) memory_.displace(id, sync.history.lineage.id, by);
+        for (const Violation &violation : election.violations) {
+            RunNews news = peers_.at(violation.peer).news;
+            news.further_step = violation.further_step;
+            tell(peers_.at(violation.peer), news);
+        }
+        for (const auto &[peer, why, code, displaced_by, further_step] : election.violations)
+            remove(peer, code, why, code == pcclInvalidUsage || displaced_by != 0 ? Loss::for_good : Loss::cut_off);
         return true;
     }
     if (election.failure.code() == kMembersAwaited) {

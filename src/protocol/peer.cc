@@ -220,11 +220,11 @@ void Peer::on(const LeaveRun &) {
 }
 
 void Peer::on(const ReachStep &in) {
-    if (state_ == State::member) send(wire::Reached{in.step});
+    if (state_ == State::member) send(in.message);
 }
 
-void Peer::on(const FinishTraining &) {
-    if (state_ == State::member) send(wire::Finished{});
+void Peer::on(const FinishTraining &in) {
+    if (state_ == State::member || state_ == State::newcomer) send(in.message);
 }
 
 // -------------------------------------------------------------------------------------------------------------------- shell --
@@ -414,7 +414,8 @@ void Peer::on(const wire::Removed &m) {
     const std::uint64_t pause_ms = std::min<std::uint64_t>(m.pause_ms, kMostPauseMs) * part / 0xffff;
     if (pause_ms > 0) dial_at_ = now_ + std::chrono::milliseconds(pause_ms);
     effects_->push_back(HangUp{});
-    if (m.code != pcclSuccess) effects_->push_back(Log{LogLevel::warn, "removed by the master: " + m.why});
+    const LogLevel level = news_.further_step != 0 ? LogLevel::info : LogLevel::warn;  // its trainer reports that
+    if (m.code != pcclSuccess) effects_->push_back(Log{level, "removed by the master: " + m.why});
     end_everything(m.code == pcclSuccess ? pcclMasterConnectionFailed : m.code, m.why + "; call pcclConnect to join again",
                    ErrorReason::removed);
 }

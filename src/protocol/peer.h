@@ -89,10 +89,12 @@ struct SetGraph {
 struct AbortCalls {};
 struct LeaveRun {};
 /// The trainer of this peer has ended its training.
-struct FinishTraining {};
+struct FinishTraining {
+    wire::Finished message;
+};
 /// The trainer has come this far.
 struct ReachStep {
-    RunStep step;
+    wire::Reached message;
 };
 
 // Inputs: events that the shell reports.

@@ -5,6 +5,8 @@
 #include <map>
 #include <tuple>
 
+#include "base/join_rule.h"
+
 namespace pccl::protocol {
 namespace {
 
@@ -37,9 +39,12 @@ const StateClaim &furthest(const Claimants &some) {
     return claim_of(std::ranges::max(some, {}, [](const Ballot *ballot) { return claim_of(ballot).step(); }));
 }
 
-std::string state_text(const StateClaim &claim) {
-    return lineage_text(claim.lineage.id) + " at outer step " + std::to_string(claim.outer_steps);
+/// A state of sync_training has no inner steps.
+std::string step_text(const StateClaim &claim) {
+    return "step " + std::to_string(claim.inner_steps != 0 ? claim.inner_steps : claim.outer_steps);
 }
+
+std::string state_text(const StateClaim &claim) { return lineage_text(claim.lineage.id) + " at " + step_text(claim); }
 
 /// The lineage of most of these peers; of equally common ones, that of the earliest peer. Step counts mean nothing here.
 std::uint32_t most_common_lineage(const Claimants &some) {
@@ -49,51 +54,59 @@ std::uint32_t most_common_lineage(const Claimants &some) {
     return claim_of(std::ranges::max(some, {}, [&](const Ballot *b) { return counts.at(claim_of(b).lineage.id); })).lineage.id;
 }
 
-void refuse_other_lineages(const Claimants &some, const StateClaim &run, Precedence &out) {
-    for (const Ballot *ballot : some) {
-        if (claim_of(ballot).lineage.id == run.lineage.id || ballot->run == RunState::superseded) continue;
-        out.violations.push_back({ballot->peer, to_string(ballot->peer) + " cannot join: its state has " +
-                                                    state_text(claim_of(ballot)) + ", and the run has " + state_text(run) +
-                                                    ". They were trained apart, so the peer keeps its state. Save it, and start "
-                                                    "a new trainer to join this run"});
-    }
+Claimants with_decision(const Claimants &all, const GroupFacts &group, JoinDecision decision) {
+    return claimants(all, [&](const StateClaim &claim) {
+        return claim.standing != Standing::member && decide_join(claim, group) == decision;
+    });
 }
 
-/// The joining peers that bring a state of an unfinished run that is further than `run`.
-Claimants further_than(const Claimants &all, const StateClaim &run) {
-    Claimants some;
-    std::ranges::copy_if(all, std::back_inserter(some), [&](const Ballot *ballot) {
-        const StateClaim &claim = claim_of(ballot);
-        if (ballot->offer->strategy == wire::Strategy::receive_only) return false;
-        if (claim.lineage.id != run.lineage.id) {  // inner steps come first, because the rounds of two runs differ in length
-            return std::pair(claim.inner_steps, claim.outer_steps) > std::pair(run.inner_steps, run.outer_steps) &&
-                   (claim.standing == Standing::loaded || claim.standing == Standing::trained) &&
-                   (ballot->run == RunState::unfinished || ballot->run == RunState::reopened);
-        }
-        if (claim.standing == Standing::trained)
-            return claim.lineage.founding != run.lineage.founding && claim.outer_steps > run.outer_steps;
-        // A peer that leaves applies the average in flight, so its checkpoint can have an outer step more than its own group.
-        return claim.standing == Standing::loaded && ballot->run == RunState::unfinished && claim.step() > run.step() &&
-               claim.inner_steps > run.inner_steps;
-    });
+Claimants able_to_send(Claimants some) {
+    std::erase_if(some, [](const Ballot *ballot) { return ballot->offer->strategy == wire::Strategy::receive_only; });
     return some;
 }
 
-/// A peer that is further than a group that was founded again, for example from an older checkpoint, must not lose its
-/// steps. The members cannot take its state in the middle of their round, so they leave, and join the group that it founds.
-Precedence among_members(const Claimants &all, const Claimants &members) {
-    Precedence out{Precedence::Kind::continues, peers_of(members), peers_of(members), {}};
+const StateClaim &with_most_steps(const Claimants &some) {
+    return claim_of(
+        std::ranges::max(some, [](const Ballot *a, const Ballot *b) { return has_more_steps(claim_of(b), claim_of(a)); }));
+}
+
+/// Such a peer has decided with older news. It joins again, and then ends by itself.
+std::vector<Violation> ended_peers(const Claimants &all, const GroupFacts &group) {
+    std::vector<Violation> out;
+    for (const Ballot *ballot : with_decision(all, group, JoinDecision::ends))
+        out.push_back({ballot->peer, to_string(ballot->peer) + " cannot join: its run has ended", pcclMasterConnectionFailed});
+    return out;
+}
+
+std::vector<Violation> refusals(const Claimants &all, const GroupFacts &group) {
+    std::vector<Violation> out;
+    for (const Ballot *ballot : with_decision(all, group, JoinDecision::is_refused)) {
+        out.push_back({ballot->peer, to_string(ballot->peer) + " cannot join: its state has " + state_text(claim_of(ballot)) +
+                                         ", and the run has " + state_text(*group.holder) +
+                                         ". They were trained apart, so the peer keeps its state. Save it, and start "
+                                         "a new trainer to join this run"});
+    }
+    return out;
+}
+
+/// The members cannot take a further state in the middle of their round, so they leave, and join the group that its peer founds.
+Precedence among_members(const Claimants &all, const Claimants &members, GroupFacts group) {
     const StateClaim &run = furthest(members);
-    const Claimants ahead = further_than(all, run);
+    group.holder = &run;
+    Precedence out{Precedence::Kind::continues, peers_of(members), peers_of(members), ended_peers(all, group)};
+    if (!out.violations.empty()) return out;
+    const Claimants ahead = with_decision(able_to_send(all), group, JoinDecision::leads);
     if (ahead.empty()) {
-        refuse_other_lineages(with_standing(all, Standing::trained), run, out);
+        out.violations = refusals(all, group);
         return out;
     }
-    const bool is_superseded = furthest(ahead).lineage.id != run.lineage.id;
-    const std::string why = " must join again: a peer has come with " + state_text(furthest(ahead)) +
-                            ", and the group has only outer step " + std::to_string(run.outer_steps);
-    for (const Ballot *member : members)
-        out.violations.push_back({member->peer, to_string(member->peer) + why, pcclMasterConnectionFailed, is_superseded});
+    const StateClaim &best = with_most_steps(ahead);
+    const std::string why =
+        " must join again: a peer has come with " + state_text(best) + ", and the group has only " + step_text(run);
+    for (const Ballot *member : members) {
+        out.violations.push_back({member->peer, to_string(member->peer) + why, pcclMasterConnectionFailed,
+                                  best.lineage.id != run.lineage.id ? best.lineage.id : 0, best.inner_steps});
+    }
     return out;
 }
 
@@ -115,43 +128,40 @@ std::set<PeerId> leaders_of(const Claimants &pool) {
     return leaders;
 }
 
-Precedence among_founders(const Claimants &all, std::uint32_t awaited) {
-    Precedence out{Precedence::Kind::founds, {}, peers_of(all), {}};
-    Claimants pool = all;
-    std::erase_if(pool, [](const Ballot *ballot) { return ballot->offer->strategy == wire::Strategy::receive_only; });
-    const Claimants trained = with_standing(pool, Standing::trained), loaded = with_standing(pool, Standing::loaded);
-    const Claimants able = pool;
-    if (awaited != 0 || !trained.empty()) {  // these continue a run, which has precedence over checkpoints
-        pool = with_lineage(pool, awaited != 0 ? awaited : most_common_lineage(trained));
-        if (pool.empty()) return {Precedence::Kind::waits, {}, {}, {}};
-        out.electorate = peers_of(pool);
-        refuse_other_lineages(trained, furthest(pool), out);
-    } else if (!loaded.empty()) {
-        pool = with_lineage(pool, most_common_lineage(loaded));  // a checkpoint without a lineage is older, or unrelated
-        refuse_other_lineages(loaded, furthest(pool), out);
+/// The first choice among founders. Returning members continue a run, and a checkpoint without a lineage is older or unrelated.
+Claimants of_likely_lineage(const Claimants &some) {
+    for (const Standing standing : {Standing::trained, Standing::loaded}) {
+        if (const Claimants such = with_standing(some, standing); !such.empty())
+            return with_lineage(some, most_common_lineage(such));
     }
-    const Claimants ahead = pool.empty() ? Claimants{} : further_than(able, furthest(pool));
-    if (!ahead.empty()) {
-        pool = with_lineage(able, furthest(ahead).lineage.id);
-        out.electorate = peers_of(pool);
-    }
-    // A peer is refused to protect its state, which needs no protection from a further state of an unfinished run.
-    std::erase_if(out.violations, [&](const Violation &refusal) {
-        const StateClaim &own = claim_of(*std::ranges::find(all, refusal.peer, &Ballot::peer));
-        return own.lineage.id == furthest(pool).lineage.id || !further_than(pool, own).empty();
-    });
+    return some;
+}
+
+Precedence among_founders(const Claimants &all, GroupFacts group) {
+    Precedence out{Precedence::Kind::founds, {}, peers_of(all), ended_peers(all, group)};
+    if (!out.violations.empty()) return out;
+    const Claimants able = able_to_send(all);
+    Claimants pool = of_likely_lineage(with_decision(able, group, JoinDecision::leads));
+    if (pool.empty()) return group.awaited != 0 ? Precedence{Precedence::Kind::waits, {}, {}, {}} : out;
+    group.holder = &furthest(pool);
+    const Claimants ahead = with_decision(able, group, JoinDecision::leads);
+    if (!ahead.empty()) pool = with_lineage(able, with_most_steps(ahead).lineage.id);
+    const bool has_trained = !with_standing(able, Standing::trained).empty();
+    if (group.awaited != 0 || has_trained || !ahead.empty()) out.electorate = peers_of(pool);
+    group.holder = &furthest(pool);
+    out.violations = refusals(has_trained ? with_standing(able, Standing::trained) : able, group);
     out.leaders = leaders_of(pool);
     return out;
 }
 
 }  // namespace
 
-Precedence precedence_of(const std::vector<Ballot> &ballots, std::uint32_t awaited) {
+Precedence precedence_of(const std::vector<Ballot> &ballots, std::uint32_t awaited, std::span<const RunEntry> runs) {
     Claimants all;
     for (const Ballot &ballot : ballots)
         all.push_back(&ballot);
     const Claimants members = with_standing(all, Standing::member);
-    return members.empty() ? among_founders(all, awaited) : among_members(all, members);
+    return members.empty() ? among_founders(all, {runs, nullptr, awaited}) : among_members(all, members, {runs});
 }
 
 }  // namespace pccl::protocol

@@ -1,7 +1,6 @@
-// Decides whose state counts when trainers synchronize: the rules of docs/concepts/lineage.md. Pure.
+// Applies base/join_rule.h to all trainers of a synchronization, and so finds whose state counts. Pure.
 //
-// Guarantee: a peer that joins a group with members never leads. A trained state is a receiver only if the leaders are as far as
-// it is or are the group that it has left. They have its lineage, or that of an unfinished run that was further than its own.
+// Guarantee: a peer that joins a group with members never votes. If it must lead, the members leave first.
 #pragma once
 
 #include <cstdint>
@@ -24,7 +23,7 @@ struct Precedence {
     std::vector<Violation> violations;  ///< these peers must be removed first
 };
 
-/// All `ballots` have a standing, and are in order of peer id. `awaited`: the lineage of lost members that may return; or 0.
-Precedence precedence_of(const std::vector<Ballot> &ballots, std::uint32_t awaited);
+/// All `ballots` have a standing, and are in order of peer id. The other arguments are as in GroupFacts.
+Precedence precedence_of(const std::vector<Ballot> &ballots, std::uint32_t awaited, std::span<const RunEntry> runs = {});
 
 }  // namespace pccl::protocol

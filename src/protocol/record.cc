@@ -11,7 +11,7 @@ namespace pccl::protocol {
 namespace {
 
 constexpr const char *kRun = "run", *kMembers = "members", *kPaths = "paths", *kIslands = "islands", *kClosed = "closed",
-                     *kSites = "sites", *kHeirs = "heirs", *kRuns = "runs";
+                     *kSites = "sites", *kHeirs = "heirs", *kRuns = "runs", *kRunRecords = "run records";
 
 std::string group_key(GroupId group, const char *what) { return "group/" + std::to_string(group.value) + "/" + what; }
 
@@ -136,6 +136,9 @@ NamedValues encode(const Record &record) {
     if (!sites.empty()) values[kSites] = bytes_of([&](auto &io) { stored::sites(io, sites); });
     if (!record.heirs.empty()) values[kHeirs] = bytes_of([&](auto &io) { stored::heirs(io, fields.heirs); });
     if (!record.runs.empty()) values[kRuns] = bytes_of([&](auto &io) { stored::runs(io, fields.runs); });
+    const auto is_brief = [](const RunEntry &run) { return run == stored::brief_entry(run, stored::brief_state_of(run)); };
+    if (!std::ranges::all_of(record.runs, is_brief))
+        values[kRunRecords] = bytes_of([&](auto &io) { stored::run_records(io, fields.runs); });
     if (!record.closed.empty()) values[kClosed] = bytes_of([&](auto &io) { io.text(fields.closed, stored::kMaxText); });
     return values;
 }
@@ -159,6 +162,7 @@ Result<Record> decode_record(const NamedValues &values, int format) {
     }
     if (values.contains(kHeirs)) source.read(kHeirs, [&](auto &io) { stored::heirs(io, record.heirs); });
     if (values.contains(kRuns)) source.read(kRuns, [&](auto &io) { stored::runs(io, record.runs); });
+    if (values.contains(kRunRecords)) source.read(kRunRecords, [&](auto &io) { stored::run_records(io, record.runs); });
     if (values.contains(kClosed)) source.read(kClosed, [&](auto &io) { io.text(record.closed, stored::kMaxText); });
     for (const GroupId id : groups) {
         if (!source.status()) break;

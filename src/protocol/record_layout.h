@@ -165,23 +165,61 @@ template <class Io> void heirs(Io &io, std::vector<Heir> &all) {
     });
 }
 
-inline constexpr auto kRunStates = std::to_array<Code<RunState>>({{0, RunState::unknown},
-                                                                  {1, RunState::unfinished},
-                                                                  {2, RunState::finished},
-                                                                  {3, RunState::forgotten},
-                                                                  {4, RunState::reopened},
-                                                                  {5, RunState::superseded}});
+/// Release 2.3.0 knows only these states. "run records" corrects them.
+enum class BriefState : std::uint8_t { unknown, unfinished, finished, forgotten, reopened, superseded };
+inline constexpr auto kBriefStates = std::to_array<Code<BriefState>>({{0, BriefState::unknown},
+                                                                      {1, BriefState::unfinished},
+                                                                      {2, BriefState::finished},
+                                                                      {3, BriefState::forgotten},
+                                                                      {4, BriefState::reopened},
+                                                                      {5, BriefState::superseded}});
+inline constexpr auto kRunStates = std::to_array<Code<RunState>>(
+    {{0, RunState::unknown}, {1, RunState::running}, {2, RunState::paused}, {3, RunState::finished}});
+inline constexpr auto kRollbacks =
+    std::to_array<Code<Rollback>>({{0, Rollback::none}, {1, Rollback::allowed}, {2, Rollback::made}});
+
+inline BriefState brief_state_of(const RunEntry &run) {
+    if (run.rollback == Rollback::allowed) return BriefState::forgotten;
+    if (run.displaced_by != 0) return BriefState::superseded;
+    if (run.record.state == RunState::finished) return BriefState::finished;
+    if (run.record.state == RunState::unknown) return BriefState::unknown;
+    return run.rollback == Rollback::made ? BriefState::reopened : BriefState::unfinished;
+}
+
+/// The entry as "runs" alone gives it. That value does not name the displacing run.
+inline RunEntry brief_entry(const RunEntry &run, BriefState state) {
+    RunEntry brief{{run.record.lineage, 0, 0, run.record.furthest, RunState::running}, Rollback::none, 0, run.reached};
+    if (state == BriefState::unknown) brief.record.state = RunState::unknown;
+    if (state == BriefState::finished) brief.record.state = RunState::finished;
+    if (state == BriefState::forgotten) brief.rollback = Rollback::allowed;
+    if (state == BriefState::reopened) brief.rollback = Rollback::made;
+    if (state == BriefState::superseded) brief.displaced_by = run.record.lineage;
+    return brief;
+}
 
 /// "runs"
 template <class Io> void runs(Io &io, std::vector<KnownRun> &all) {
     io.list(all, kMaxPeers, [&](KnownRun &known) {
+        BriefState state = brief_state_of(known);
         io.u32(known.group.value);
-        io.u32(known.lineage);
-        io.code(known.state, kRunStates);
-        io.u64(known.furthest.outer);
-        io.u64(known.furthest.inner);
+        io.u32(known.record.lineage);
+        io.code(state, kBriefStates);
+        io.u64(known.record.furthest.outer);
+        io.u64(known.record.furthest.inner);
         io.u32(known.finishers);
+        if constexpr (std::is_same_v<Io, Reader>) static_cast<RunEntry &>(known) = brief_entry(known, state);
     });
+}
+
+/// "run records": the rest of each entry of "runs", without a count. Stored only if an entry is not brief.
+template <class Io> void run_records(Io &io, std::vector<KnownRun> &all) {
+    for (KnownRun &known : all) {
+        io.u64(known.record.name);
+        io.u64(known.record.length);
+        io.code(known.record.state, kRunStates);
+        io.code(known.rollback, kRollbacks);
+        io.u32(known.displaced_by);
+    }
 }
 
 /// "group/N/lineage"

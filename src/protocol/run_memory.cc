@@ -4,11 +4,13 @@
 #include <algorithm>
 #include <tuple>
 
+#include "base/join_rule.h"
+
 namespace pccl::protocol {
 namespace {
 
 auto is_run(GroupId group, std::uint32_t lineage) {
-    return [=](const KnownRun &run) { return run.group == group && run.lineage == lineage; };
+    return [=](const KnownRun &run) { return run.group == group && run.record.lineage == lineage; };
 }
 
 }  // namespace
@@ -18,9 +20,12 @@ KnownRun *RunMemory::find(GroupId group, std::uint32_t lineage) {
     return found == runs_.end() ? nullptr : &*found;
 }
 
-RunState RunMemory::state_of(GroupId group, std::uint32_t lineage) const {
-    const auto found = std::ranges::find_if(runs_, is_run(group, lineage));
-    return found == runs_.end() ? RunState::unknown : found->state;
+std::vector<RunEntry> RunMemory::entries_of(GroupId group) const {
+    std::vector<RunEntry> entries;
+    for (const KnownRun &run : runs_) {
+        if (run.group == group) entries.push_back(static_cast<const RunEntry &>(run));
+    }
+    return entries;
 }
 
 const KnownRun *RunMemory::latest(GroupId group) const {
@@ -28,51 +33,82 @@ const KnownRun *RunMemory::latest(GroupId group) const {
     return found == runs_.rend() ? nullptr : &*found;
 }
 
-void RunMemory::synchronized(GroupId group, std::uint32_t lineage, RunStep step, bool founds) {
-    const KnownRun *const known = find(group, lineage);
-    if (known && !founds) return;
-    const bool reopens = known && (known->state == RunState::finished || known->state == RunState::forgotten);
-    const KnownRun run{group,
-                       lineage,
-                       reopens ? RunState::reopened : RunState::unfinished,
-                       known && !reopens ? std::max(known->furthest, step) : step,
-                       0,
-                       {},
-                       step};
-    std::erase_if(runs_, is_run(group, lineage));
-    if (static_cast<std::size_t>(std::ranges::count(runs_, group, &KnownRun::group)) >= kMostOfGroup) {
-        // The shortest run has the least to lose. A machine that fails again and again founds many of them.
-        const auto worth = [&](const KnownRun &one) {
-            return std::tuple(one.group != group, one.state == RunState::unfinished || one.state == RunState::reopened,
-                              one.furthest);
-        };
+/// The shortest run has the least to lose. A machine that fails again and again founds many of them.
+void RunMemory::make_room(GroupId group) {
+    const auto worth = [&, last = latest(group)](const KnownRun &one) {
+        const bool is_open = one.record.state != RunState::finished && one.rollback != Rollback::allowed;
+        return std::tuple(one.group != group, &one == last, is_open, one.record.furthest);
+    };
+    if (static_cast<std::size_t>(std::ranges::count(runs_, group, &KnownRun::group)) >= kMostOfGroup)
         runs_.erase(std::ranges::min_element(runs_, {}, worth));
-    }
     if (runs_.size() >= kMost) runs_.erase(runs_.begin());
+}
+
+void RunMemory::synchronized(GroupId group, const StateClaim &state, bool founds) {
+    const std::uint32_t lineage = state.lineage.id;
+    if (find(group, lineage) && !founds) return;
+    const RunEntry before = entry_for(entries_of(group), state);
+    const bool is_same = state.name == before.record.name, was_finished = is_finished_for(state, before.record);
+    const bool is_other_training = before.record.state == RunState::finished && !is_same;
+    KnownRun run{{{lineage, state.name, state.length, state.step(), RunState::running}, Rollback::none, 0, state.step()}, group};
+    if (before.rollback == Rollback::allowed || is_other_training || (was_finished && is_before_end(state, before.record))) {
+        run.rollback = Rollback::made;
+    } else if (was_finished && state.length <= state.inner_steps) {  // it may only read the model; a step will show otherwise
+        run.record = before.record;
+        run.reached = std::max(run.reached, before.record.furthest);
+    } else {
+        run.record.furthest = std::max(before.record.furthest, state.step());
+        if (state.length == 0 && is_same) run.record.length = before.record.length;
+    }
+    std::erase_if(runs_, is_run(group, lineage));
+    make_room(group);
     runs_.push_back(run);
 }
 
-void RunMemory::reached(const Heir &heir, RunStep step) {
-    KnownRun *const run = find(heir.group, heir.lineage);
-    if (!run || step <= run->reached) return;
-    run->reached = step;
-    run->furthest = std::max(run->furthest, step);
-    if (run->state == RunState::finished) run->state = RunState::unfinished;
-}
-
-void RunMemory::finish(const Heir &heir, RunStep step, Time now) {
-    absentees.drop([&](const Heir &lost) { return lost.group == heir.group; });
+void RunMemory::reached(const Heir &heir, RunStep step, std::uint64_t length) {
     KnownRun *const run = find(heir.group, heir.lineage);
     if (!run) return;
+    RunRecord &record = run->record;
+    if (record.state == RunState::finished && step > record.furthest) record.state = RunState::running;
+    if (record.state != RunState::finished) record.length = std::max(record.length, length);
+    run->reached = std::max(run->reached, step);
+    record.furthest = std::max(record.furthest, step);
+}
+
+void RunMemory::finish(const Heir &heir, LoopEnd how, const RunRecord &own, Time now) {
+    KnownRun *const run = find(heir.group, heir.lineage);
+    if (how != LoopEnd::visit || own.state == RunState::finished)
+        absentees.drop([&](const Heir &lost) { return lost.group == heir.group; });
+    if (!run) return;
     ++run->finishers;
-    run->final_step = step.inner;
-    if (step.outer < run->reached.outer) return;
-    run->state = RunState::finished;
+    run->final_step = own.furthest.inner;
+    RunRecord &record = run->record;
+    if (own.state == RunState::paused && record.state == RunState::running) record.state = RunState::paused;
+    const bool is_early = own.furthest.outer < run->reached.outer || (own.length == 0 && own.furthest.inner < record.length);
+    if (own.state != RunState::finished || (is_early && how != LoopEnd::ordered)) return;
+    // Any peer with a greater length than that of the finishers can continue the run, unless an operator has finished it.
+    if (own.length != 0 && how != LoopEnd::ordered)
+        record.length = record.state == RunState::finished ? std::max(record.length, own.length) : own.length;
+    record.furthest = run->reached = std::max(run->reached, own.furthest);
+    record.state = RunState::finished;
     run->finished_at = now;
 }
 
-void RunMemory::supersede(GroupId group, std::uint32_t lineage) {
-    if (KnownRun *const run = find(group, lineage)) run->state = RunState::superseded;
+bool RunMemory::learn(GroupId group, const RunRecord &carried) {
+    if (carried.lineage == 0 || carried.state != RunState::finished) return false;
+    const RunEntry entry = entry_for(entries_of(group), carried);
+    KnownRun *const run = find(group, carried.lineage);
+    if (!run) {
+        make_room(group);
+        runs_.insert(std::ranges::find(runs_, group, &KnownRun::group), {entry, group});
+    }
+    if (!run || std::exchange(run->record, entry.record) == entry.record) return false;
+    absentees.drop([&](const Heir &lost) { return lost.group == group && lost.lineage == carried.lineage; });
+    return run->finishers == 0;
+}
+
+void RunMemory::displace(GroupId group, std::uint32_t lineage, std::uint32_t by) {
+    if (KnownRun *const run = find(group, lineage)) run->displaced_by = by;
     absentees.drop([&](const Heir &lost) { return lost.group == group && lost.lineage == lineage; });
 }
 

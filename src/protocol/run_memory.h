@@ -1,4 +1,4 @@
-// What the master remembers of runs of trainers, with or without members. Pure.
+// The master's records of runs of trainers, with or without members. Pure.
 //
 // Invariant: a group has one entry for each lineage, and the entry of its latest run comes last.
 #pragma once
@@ -12,50 +12,41 @@
 
 namespace pccl::protocol {
 
-enum class RunState : std::uint8_t {
-    unknown,
-    unfinished,  ///< a further state of it wins over any group
-    finished,
-    forgotten,  ///< by an operator
-    reopened,   ///< founded again after it was finished or forgotten, possibly from an older checkpoint on purpose
-    superseded  ///< a further state of another run has displaced it, and its peers take that state
-};
-
-struct KnownRun {
-    GroupId group;
-    std::uint32_t lineage = 0;
-    RunState state = RunState::unknown;
-    RunStep furthest;
-    std::uint32_t finishers = 0;      ///< since it was last founded
-    std::optional<Time> finished_at;  ///< not in the journal
-    RunStep reached;                  ///< since it was last founded; not in the journal
-    std::uint64_t final_step = 0;     ///< the inner step of its last finisher; not in the journal
+struct KnownRun : RunEntry {
+    GroupId group{};
+    std::uint32_t finishers = 0;        ///< since it was last founded
+    std::optional<Time> finished_at{};  ///< not in the journal
+    std::uint64_t final_step = 0;       ///< the inner step of its last finisher; not in the journal
 };
 
 class RunMemory {
 public:
-    static constexpr std::size_t kMostOfGroup = 16, kMost = 4096;
+    static constexpr std::size_t kMostOfGroup = RunNews::kMostRuns, kMost = 4096;
 
-    /// The members of the group have agreed on a state. `founds`: all of them have just joined.
-    void synchronized(GroupId group, std::uint32_t lineage, RunStep step, bool founds);
+    /// The group has agreed on the state of this claim. `founds`: all members have just joined.
+    void synchronized(GroupId group, const StateClaim &state, bool founds);
     /// A peer that passes the step at which another has finished shows that the run is not finished.
-    void reached(const Heir &heir, RunStep step);
-    /// The peer has finished at this step.
-    void finish(const Heir &heir, RunStep step, Time now);
-    void supersede(GroupId group, std::uint32_t lineage);
+    void reached(const Heir &heir, RunStep step, std::uint64_t length);
+    /// The peer has ended its loop with this record.
+    void finish(const Heir &heir, LoopEnd how, const RunRecord &own, Time now);
+    /// A peer has the last checkpoint of a finished run. True if the run's present members do not know of that end.
+    bool learn(GroupId group, const RunRecord &carried);
+    /// The members of the run take the state of the lineage `by`.
+    void displace(GroupId group, std::uint32_t lineage, std::uint32_t by);
     /// Forgets all runs for which `has_members` is false, and returns them.
     template <class Test> std::vector<KnownRun> forget(Test has_members) {
         std::vector<KnownRun> forgotten;
         for (KnownRun &run : runs_) {
-            if (has_members(run) || run.state == RunState::forgotten) continue;
-            run.state = RunState::forgotten;
-            absentees.drop([&](const Heir &heir) { return heir.group == run.group && heir.lineage == run.lineage; });
+            if (has_members(run) || run.rollback == Rollback::allowed) continue;
+            run.rollback = Rollback::allowed;
+            run.displaced_by = 0;
+            absentees.drop([&](const Heir &heir) { return heir.group == run.group && heir.lineage == run.record.lineage; });
             forgotten.push_back(run);
         }
         return forgotten;
     }
 
-    RunState state_of(GroupId group, std::uint32_t lineage) const;
+    std::vector<RunEntry> entries_of(GroupId group) const;
     /// NULL: the group has had no trainers.
     const KnownRun *latest(GroupId group) const;
     const std::vector<KnownRun> &runs() const { return runs_; }
@@ -65,6 +56,7 @@ public:
 
 private:
     KnownRun *find(GroupId group, std::uint32_t lineage);
+    void make_room(GroupId group);
 
     std::vector<KnownRun> runs_;
 };

@@ -28,11 +28,6 @@
 #include "train/state/parameter_access.h"
 
 namespace pccl::train {
-namespace {
-
-Error closed_error() { return {pcclInvalidUsage, "this trainer is closed. Make a new one"}; }
-
-}  // namespace
 
 Trainer::Trainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives, std::vector<Parameter> parameters)
     : config_(config), method_(traits_of(config_)), collectives_(std::move(collectives)), parameters_(std::move(parameters)),
@@ -130,6 +125,8 @@ Status Trainer::join() {
         PCCL_TRY(check_place(parameter));
     deadline_.stop();
     const bool has_failed = life_.phase() == Phase::failed;
+    const bool resumes = driver_ == Driver::directory && !life_.has_joined();
+    membership_->set_intent(has_failed ? Intent::returns : resumes ? Intent::resumes : Intent::starts);
     life_.begin_join();
     last_phase_ = TrainingReport::Phase::none;
     in_run_ = {};
@@ -151,6 +148,8 @@ Status Trainer::join() {
     consensus_.begin();
     watch_deadline();
     Status outcome = enter();
+    membership_->set_intent(Intent::returns);
+    if (resumes && !outcome && outcome.error().reason == ErrorReason::run_finished) return end_without_joining(outcome.error());
     if (outcome) outcome = check_parts_agree();
     if (outcome) outcome = agree_to_watch_deadline();
     outcome = leave(consensus_.conclude(std::move(outcome)));
@@ -210,6 +209,8 @@ Status Trainer::enter() {
     if (outcome.code() == pcclInvalidUsage) return explain_refusal(outcome.error(), shared_state());
     PCCL_TRY(outcome);
     life_.enter();
+    common_order_ = {};
+    steps_at_entry_ = steps_made_;
     meter_.joined(collectives_->clock().now(), status(), layout_.fragments.size());
     if (checkpoints_.is_loaded() && (loaded_lineage == membership_->lineage().id || !result.received) &&
         step_before_join_ <= inner_progress())
@@ -250,12 +251,13 @@ Status Trainer::join_guarded(SyncResult &result, bool usable) {
     const bool is_foreign = own.lineage.id != membership_->lineage().id;
     const bool is_further =
         own.outer_steps > progress() || (own.inner_steps > inner_progress() && (is_foreign || own.outer_steps == progress()));
+    if (driver_ == Driver::directory) return outcome;  // the directory keeps the checkpoints of other runs
     if (outcome && is_foreign && life_.has_joined()) checkpoints_.keep_superseded(own.lineage.id, own.outer_steps);
     if (outcome && checkpoints_.is_loaded() && (is_further || (is_foreign && own.standing == Standing::loaded))) {
-        pcclLogWarning(("the run's state (" + lineage_text(membership_->lineage().id) + ", outer step " +
-                        std::to_string(progress()) + ") has replaced the loaded checkpoint, which is " +
-                        (is_foreign ? "of another run (" : "further (") + lineage_text(own.lineage.id) + ", outer step " +
-                        std::to_string(own.outer_steps) + "). " + checkpoints_.keep_displaced(own.outer_steps))
+        pcclLogWarning(("the run's state (" + lineage_text(membership_->lineage().id) + ", step " +
+                        std::to_string(inner_progress()) + ") has replaced the loaded checkpoint, which is " +
+                        (is_foreign ? "of another run (" : "further (") + lineage_text(own.lineage.id) + ", step " +
+                        std::to_string(own.inner_steps) + "). " + checkpoints_.keep_displaced(own.outer_steps))
                            .c_str());
     }
     return outcome;
@@ -295,8 +297,9 @@ Status Trainer::step(bool end_round) {
     const FloatMode mode;
     if (life_.is_closed()) return closed_error();
     if (life_.has_left()) {
-        return Error{pcclInvalidUsage, "this peer has left the run, because it was asked to. End the program, or call "
-                                       "pcclTrainerJoin to return"};
+        return Error{pcclInvalidUsage,
+                     "this peer has left the run, on request or because that has ended. End the program, or call "
+                     "pcclTrainerJoin to return"};
     }
     if (!life_.trains()) return Error{pcclInvalidUsage, "this peer is not in the run. Call pcclTrainerJoin first"};
     if (end_round) PCCL_TRY(check_end_of_round());
@@ -310,7 +313,7 @@ Status Trainer::step(bool end_round) {
     const Status outcome = make_step(end_round);
     show_progress();
     deadline_.step_ends((status_.events & PCCL_TRAINER_OUTER_STEP) != 0);
-    return !outcome && deadline_.has_passed() ? depart_at_deadline(may_write) : outcome;
+    return depart_if_over(outcome, may_write);
 }
 
 Status Trainer::make_step(bool end_round) {
@@ -328,6 +331,8 @@ Status Trainer::make_step(bool end_round) {
     if (outcome && together) outcome = arithmetic_->wait();
     if (status_.events & PCCL_TRAINER_OUTER_STEP)
         collectives_->show(trainer_tags::kOuterStep, static_cast<double>(status().outer_steps));
+    RunOrder order = outcome ? next_order() : RunOrder{};
+    if (!together && consensus_.is_single_process() && !order.ends_training()) PCCL_TRY(obey(order));
     if (!together) return leave(outcome ? ask_island_about_deadline() : std::move(outcome));
     const bool within_round = !is_due_anyway || !may_depart();
     bool leaves = next_step_ == NextStep::leaves || (may_depart() && collectives_->leave_requested()) || must_leave() ||
@@ -336,8 +341,14 @@ Status Trainer::make_step(bool end_round) {
         if (within_round && collectives_->news().is_alone) outcome = serve_newcomers();
         leaves = !stays_for_newcomers();
     }
-    outcome = leave(consensus_.conclude(std::move(outcome), leaves));
-    return outcome && leaves ? depart(within_round) : outcome;
+    bool acts = leaves || order.kind != RunOrder::Kind::none;
+    PCCL_TRY(leave(consensus_.conclude(std::move(outcome), acts)));
+    if (!acts) return {};
+    std::uint64_t word = order.word();
+    PCCL_TRY(leave(consensus_.any(IslandConsensus::Topic::order, leaves)));
+    PCCL_TRY(leave(consensus_.largest(IslandConsensus::Topic::order, word)));
+    order = RunOrder::of_word(word);
+    return leaves && !order.ends_training() ? depart(within_round) : obey(order);
 }
 
 Status Trainer::synchronize(const std::string &attachment) {
@@ -355,7 +366,7 @@ Status Trainer::synchronize(const std::string &attachment) {
         outcome = consensus_.conclude(outcome ? arithmetic_->wait() : outcome);
     }
     show_progress();
-    return !outcome && deadline_.has_passed() ? depart_at_deadline(true) : leave(std::move(outcome));
+    return depart_if_over(leave(std::move(outcome)), true);
 }
 
 Status Trainer::without_program(const std::function<Status()> &round) {
@@ -368,36 +379,6 @@ Status Trainer::without_program(const std::function<Status()> &round) {
     status_.blocked_s = blocked;  // the program did not wait
     show_progress(false);
     return outcome;
-}
-
-Status Trainer::finish(bool last_round) {
-    const FloatMode mode;
-    if (life_.phase() == Phase::departing) return publish_after_departure();
-    if (life_.has_left()) return {};  // the step in which it left has ended training
-    if (life_.is_closed()) return closed_error();
-    if (!life_.trains())
-        return Error{pcclInvalidUsage, "this peer is not in the run, so there is nothing to finish. Call pcclTrainerJoin first"};
-    status_.events = 0;
-    Status outcome = attend();
-    if (!outcome) return deadline_.has_passed() ? depart_at_deadline(true) : leave(std::move(outcome));
-    const Busy busy(*this);
-    outcome = in_run_ ? end_training(last_round || method_.always_has_last_round) : std::exchange(in_run_, {});
-    if (!outcome && deadline_.has_passed()) return depart_at_deadline(true);
-    if (joins_again_after(outcome)) {  // the others may have ended, so it does not join again
-        pcclLogWarning(
-            ("this peer is out of the run, and finishes alone with its last outer step: " + cause_of_cut_off(outcome)).c_str());
-        abandon();
-        set_world_size(1);
-        outcome = end_training();
-    }
-    if (outcome) note_finished();
-    if (outcome) show_phase(TrainingReport::Phase::finished);
-    return leave(std::move(outcome));
-}
-
-void Trainer::note_finished() {
-    if (!method_.is_local()) membership_->note_finished();
-    last_phase_ = TrainingReport::Phase::finished;  // another thread can be making a round, and use the meter
 }
 
 void Trainer::close() {

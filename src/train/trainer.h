@@ -53,6 +53,24 @@ private:
     const Clock::Time start_;
 };
 
+inline Error closed_error() { return {pcclInvalidUsage, "this trainer is closed. Make a new one"}; }
+
+/// The code that runs a trainer's loop. The Python package uses these numbers, and those of StopCause.
+enum class Driver : std::uint8_t {
+    program,
+    /// A step with PCCL_TRAINER_RUN_FINISHED does not leave the run. The caller must call finish() next.
+    participant,
+    /// As `participant`. It resumes and saves by itself, and calls note_saved(). So join() succeeds without a membership if the
+    /// run has ended, and a paused peer stays connected.
+    directory
+};
+
+/// Why a program ends its loop before the run's length. Without a cause, nobody waits for it, and the run can continue.
+enum class StopCause : std::uint8_t {
+    early_stop,  ///< the run is finished. Members that would have fewer than `min_peers` without this peer learn of that
+    signal       ///< the peer leaves, and the members wait for another if they need one
+};
+
 class Trainer : JoinHooks {
 public:
     /// `config` is the result of read_config. Allocates the outer state and fills it from the parameters. The caller
@@ -100,8 +118,15 @@ public:
     Status finish(bool last_round = false);
     /// The program has come to its end. finish() includes this.
     void note_finished();
-    /// Before finish(true): the program stops early. Members that would have fewer than `min_peers` without it learn of that.
-    void stop_run() { ending_ = Ending::stops_run; }
+    /// Before finish(true).
+    void stop_for(StopCause cause) { ending_ = cause == StopCause::signal ? Ending::is_signalled : Ending::stops_run; }
+    /// Before join().
+    void set_driver(Driver driver);
+    RunRecord record() const { return membership_->record(); }
+    /// After load(): the state has this name, length and RunState.
+    void set_record(const RunRecord &record) { membership_->set_record(record); }
+    /// A save of this step has ended, for the status and for a waiting operator. `failure` is "" after success.
+    void note_saved(std::uint64_t inner_steps, const std::string &failure) const;
     bool is_run_stopped() const { return ending_ == Ending::is_stopped; }
     /// The inner step at which the program ends, for pcclOuterAuto. The members use the largest that one of them has.
     void set_run_steps(std::uint64_t steps) { run_steps_ = steps; }
@@ -146,6 +171,7 @@ protected:
     Status connect() override { return collectives_->connect(); }
     std::uint64_t progress() const override { return state_.counters.run.outer_steps; }
     std::uint64_t inner_progress() const override { return agreed_step_.value_or(state_.counters.inner_steps); }
+    std::uint64_t length() const override { return run_steps_; }
     /// The only member admits the newcomers that are ready, in the middle of its round.
     virtual Status serve_newcomers() { return {}; }
     /// A shared tensor has a new address.
@@ -258,12 +284,14 @@ protected:
     mutable ProgressMeter meter_;
     double weight_ = 0.0;  ///< sum of the caller's weights since the last contribution
     bool weight_given_ = false;
-    enum class Ending : std::uint8_t { open, stops_run, is_stopped, gives_way };
+    enum class Ending : std::uint8_t { open, stops_run, is_stopped, gives_way, is_signalled };
     /// The run is faster without this peer.
     bool must_leave() const { return ending_ == Ending::gives_way; }
-    std::uint64_t steps_made_ = 0;  ///< by this program, including those outside the run
-    std::uint64_t run_steps_ = 0;   ///< 0: not known
+    std::uint64_t steps_made_ = 0;      ///< by this program, including those outside the run
+    std::uint64_t run_steps_ = 0;       ///< 0: not known
+    std::uint64_t steps_at_entry_ = 0;  ///< `steps_made_` when it last entered the run
     Ending ending_ = Ending::open;
+    RunOrder common_order_;  ///< that ends training, and that all members have learnt from one average
     /// While members that are at different inner steps regroup: the step that they all offer.
     std::optional<std::uint64_t> agreed_step_;
     std::uint32_t missed_events_ = 0;  ///< PCCL_TRAINER_* flags of rounds made without the program
@@ -324,6 +352,15 @@ private:
     Status ask_island_about_deadline();
     Status depart(bool within_round);
     Status depart_at_deadline(bool may_write);
+    Status depart_alone(bool may_write, const std::string &why);
+    Status depart_if_over(Status outcome, bool may_write);
+
+    // In trainer_ending.cc.
+    RunOrder next_order() const;
+    Status obey(const RunOrder &order);
+    Status finish_training(bool last_round);
+    RunState state_after_loop() const;
+    Status end_without_joining(const Error &why);
 
     enum class NextStep : std::uint8_t {
         undecided,
@@ -349,6 +386,7 @@ private:
     std::uint64_t step_before_join_ = 0;
     FinalValues final_values_{*collectives_, interrupted_};
     Life life_;
+    Driver driver_ = Driver::program;
     LastingWarnings warnings_;
     TrainingReport::Phase last_phase_ = TrainingReport::Phase::none;  ///< for the status, when the trainer closes
     Checkpoints checkpoints_{config_, parameters_, layout_, place_, state_};

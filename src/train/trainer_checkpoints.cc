@@ -96,10 +96,9 @@ Status Trainer::write(const std::string &path, const OwnState *own) const {
         PCCL_TRY(arithmetic_->wait());
     }
     return safeguard_.read(state_, [&](const OuterState &whole) -> Status {
-        PCCL_TRY(checkpoints_.write(path, whole, membership_->revision(), membership_->lineage().id, own));
+        PCCL_TRY(checkpoints_.write(path, whole, membership_->revision(), membership_->record(), own));
         if (method_.is_local() || life_.phase() != Phase::training) return {};  // the communicator can be gone
-        meter_.checkpoint(collectives_->clock().now(), TrainingReport::Checkpoint::saved, whole.counters.inner_steps);
-        show_progress(false);
+        if (driver_ != Driver::directory) note_saved(whole.counters.inner_steps, "");
         return {};
     });
 }
@@ -126,7 +125,7 @@ Status Trainer::load(const std::string &path) {
         path, [this](const OwnState &own) { return own.has_size("weight", sizeof(WeightRecord)) && fits(own); });
     if (!origin) return origin.error();
     membership_->set_revision(origin->revision);
-    membership_->loaded(origin->lineage, origin->is_named);
+    membership_->loaded(origin->record, origin->is_named);
     loaded_until_ = (state_.counters.inner_steps / config_.sync_every + 1) * config_.sync_every;
     if (const OwnState *exact = checkpoints_.exact()) return checkpoints_.publish(*exact);
     publish_all();

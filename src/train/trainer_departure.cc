@@ -75,6 +75,7 @@ Status Trainer::depart(bool within_round) {
     life_.depart();
     status_.events |= PCCL_TRAINER_LEFT;
     if (gives_way) {
+        ending_ = Ending::gives_way;
         note_finished();  // or the others would wait for `min_peers`
         return collectives_->disconnect();
     }
@@ -86,6 +87,20 @@ Status Trainer::depart(bool within_round) {
 
 /// The deadline has ended a call, or has come between two calls. The outer state is that of the last complete outer step.
 Status Trainer::depart_at_deadline(bool may_write) {
+    return depart_alone(may_write, "this peer has left the run at its deadline, because its machine goes away. Its inner steps "
+                                   "since the last outer step are discarded");
+}
+
+/// A call that the deadline or the end of the run has stopped is no failure.
+Status Trainer::depart_if_over(Status outcome, bool may_write) {
+    if (outcome) return outcome;
+    if (outcome.error().reason == ErrorReason::run_finished)
+        return depart_alone(may_write,
+                            outcome.what() + ", so this peer leaves. It was out of the run, and does not have its last model");
+    return deadline_.has_passed() ? depart_at_deadline(may_write) : outcome;
+}
+
+Status Trainer::depart_alone(bool may_write, const std::string &why) {
     deadline_.stop();
     PCCL_TRY(collectives_->disconnect());
     abandon();
@@ -93,8 +108,7 @@ Status Trainer::depart_at_deadline(bool may_write) {
     life_.begin_departure();
     show_phase(TrainingReport::Phase::none);
     status_.events |= PCCL_TRAINER_LEFT;
-    pcclLogWarning("this peer has left the run at its deadline, because its machine goes away. Its inner steps since the last "
-                   "outer step are discarded");
+    pcclLogWarning(why.c_str());
     return may_write ? publish_after_departure() : Status{};
 }
 

@@ -44,10 +44,19 @@ template <> struct EnumLimit<Call> { static constexpr unsigned value = 6; };
 template <> struct EnumLimit<Blocked> { static constexpr unsigned value = 3; };
 template <> struct EnumLimit<Strategy> { static constexpr unsigned value = 3; };
 template <> struct EnumLimit<Standing> { static constexpr unsigned value = 6; };
+template <> struct EnumLimit<RunState> { static constexpr unsigned value = 4; };
+template <> struct EnumLimit<Rollback> { static constexpr unsigned value = 3; };
+template <> struct EnumLimit<RunOrder::Kind> { static constexpr unsigned value = 4; };
+template <> struct EnumLimit<Intent> { static constexpr unsigned value = 3; };
+template <> struct EnumLimit<LoopEnd> { static constexpr unsigned value = 3; };
 
+template <class V> void visit(V &v, RunStep &m) { v(m.outer, m.inner); }
+template <class V> void visit(V &v, RunRecord &m) { v(m.lineage, m.name, m.length, m.furthest, m.state); }
+template <class V> void visit(V &v, RunEntry &m) { v(m.record, m.rollback, m.displaced_by, m.reached); }
+template <class V> void visit(V &v, RunOrder &m) { v(m.kind, m.number, m.step); }
 template <class V> void visit(V &v, Lineage &m) { v(m.id, m.founding); }
 template <class V> void visit(V &v, StateClaim &m) {
-    v(m.standing, m.lineage, m.outer_steps, m.former, m.mixed, m.apart, m.inner_steps);
+    v(m.standing, m.lineage, m.outer_steps, m.former, m.mixed, m.apart, m.inner_steps, m.intent, m.name, m.length, m.record);
 }
 
 // ------------------------------------------------------------------------------------------------------------ peer to master --
@@ -221,15 +230,19 @@ template <class V> void visit(V &v, Waiting &m) {
 struct Leave {};
 template <class V> void visit(V &, Leave &) {}
 
-/// The sender's trainer has ended its training, so that a new run need not wait for lost members.
-struct Finished {};
-template <class V> void visit(V &, Finished &) {}
+/// The sender's trainer has ended its loop. A peer that has not trained reports the record of its checkpoint with it.
+struct Finished {
+    LoopEnd how = LoopEnd::own;
+    RunRecord record{};
+};
+template <class V> void visit(V &v, Finished &m) { v(m.how, m.record); }
 
 /// The sender's trainer has come this far.
 struct Reached {
     RunStep step;
+    std::uint64_t length = 0;  ///< as in RunRecord
 };
-template <class V> void visit(V &v, Reached &m) { v(m.step.outer, m.step.inner); }
+template <class V> void visit(V &v, Reached &m) { v(m.step, m.length); }
 
 /// Confirms News that have ended RunNews::is_quiet. The sender has the answer "no" to this many questions (AskPending).
 struct NewsSeen {
@@ -405,7 +418,8 @@ template <> struct EnumLimit<TrainingReport::Checkpoint> { static constexpr unsi
 template <class V> void visit(V &v, TrainingReport &m) {
     v(m.phase, m.flaw, m.checkpoint, m.lineage, m.fragments, m.outer_steps, m.inner_steps, m.total_steps, m.checkpoint_step,
       m.rounds_left_out, m.void_averages, m.longest_pause_us, m.now_us, m.step_at_us, m.outer_step_at_us, m.flaw_at_us,
-      m.checkpoint_at_us, m.window.time_us, m.window.waited_us, m.window.own_steps, m.window.inner_steps, m.window.outer_steps);
+      m.checkpoint_at_us, m.window.time_us, m.window.waited_us, m.window.own_steps, m.window.inner_steps, m.window.outer_steps,
+      m.has_directory, m.order_seen, m.order_saved, bounded(m.save_failure, kMaxText));
 }
 
 /// The sender as the run's status shows it. Sent after Welcome, and at most once a second when a field has changed. Counters
@@ -454,8 +468,11 @@ enum class RunAction : std::uint8_t {
     write_traces,     ///< every peer writes a trace file
     end_wait,         ///< a new run no longer waits for lost members
     forget,           ///< the states of runs without members no longer win over other ones
+    save,             ///< all trainers save now
+    pause,            ///< all trainers save and end, and the run can continue later
+    finish,           ///< all trainers end with one final model
 };
-template <> struct EnumLimit<RunAction> { static constexpr unsigned value = 7; };
+template <> struct EnumLimit<RunAction> { static constexpr unsigned value = 10; };
 
 /// The first message of a client that does not join, and whose token has the role admin. The master answers with an empty
 /// StatusText, or with Removed and the reason why it did nothing, and ends the connection.
@@ -658,7 +675,8 @@ struct News {
     RunNews run;
 };
 template <class V> void visit(V &v, News &m) {
-    v(m.run.lineage, m.run.finishers, m.run.over_ms, m.run.is_quiet, m.run.must_serve, m.run.is_alone, m.run.final_step);
+    v(m.run.lineage, m.run.finishers, m.run.over_ms, m.run.is_quiet, m.run.must_serve, m.run.is_alone, m.run.final_step,
+      m.run.order, bounded(m.run.runs, RunNews::kMostRuns), m.run.has_trainers, m.run.further_step);
 }
 
 /// The restarted master knows this peer again and has sent it every decision that it had missed. The peer sends again whatever it

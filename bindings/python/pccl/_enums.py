@@ -65,6 +65,12 @@ class RunAction(_Enum):
     """Trainers that wait for lost members begin a new run at once."""
     FORGET = 6
     """The master forgets the runs without members, so that their checkpoints do not win over older ones."""
+    SAVE = 7
+    """All trainers save now. The command does not wait; the status of the run shows the outcome."""
+    PAUSE = 8
+    """All trainers save and leave. The run continues when a trainer is started again."""
+    FINISH = 9
+    """All trainers end now, with one final model."""
 
 
 class ReduceOp(_Enum):

@@ -416,9 +416,39 @@ void Trainer::add_cost(double seconds) {
     });
 }
 
-void Trainer::stop_run() {
-    with_library("pcclTrainerFinish", Access::changes, [](pccl::train::Trainer &t) {
-        t.stop_run();
+void Trainer::stop_for(int cause) {
+    with_library("pcclTrainerFinish", Access::changes, [cause](pccl::train::Trainer &t) {
+        t.stop_for(static_cast<pccl::train::StopCause>(cause));
+        return pccl::Status{};
+    });
+}
+
+void Trainer::set_driver(int driver) {
+    with_library("pcclTrainerJoin", Access::changes, [driver](pccl::train::Trainer &t) {
+        t.set_driver(static_cast<pccl::train::Driver>(driver));
+        return pccl::Status{};
+    });
+}
+
+nb::tuple Trainer::run_record() {
+    pccl::RunRecord run;
+    with_library("pcclTrainerSave", Access::reads, [&](const pccl::train::Trainer &t) {
+        run = t.record();
+        return pccl::Status{};
+    });
+    return nb::make_tuple(run.lineage, run.name, run.length, run.furthest.outer, run.furthest.inner, static_cast<int>(run.state));
+}
+
+void Trainer::set_run_record(std::uint64_t name, std::uint64_t length, int state) {
+    with_library("pcclTrainerLoad", Access::changes, [&](pccl::train::Trainer &t) {
+        t.set_record({0, name, length, {}, static_cast<pccl::RunState>(state)});
+        return pccl::Status{};
+    });
+}
+
+void Trainer::note_saved(std::uint64_t step, const std::string &failure) {
+    with_library("pcclTrainerSave", Access::reads, [&](const pccl::train::Trainer &t) {
+        t.note_saved(step, failure);
         return pccl::Status{};
     });
 }
@@ -533,7 +563,11 @@ void bind_trainer(nb::module_ &module) {
         .def("synchronize", &Trainer::synchronize, nb::arg("attachment"), nb::arg("timeout").none())
         .def("take_attachment", &Trainer::take_attachment)
         .def("add_cost", &Trainer::add_cost)
-        .def("stop_run", &Trainer::stop_run)
+        .def("stop_for", &Trainer::stop_for)
+        .def("set_driver", &Trainer::set_driver)
+        .def("run_record", &Trainer::run_record)
+        .def("set_run_record", &Trainer::set_run_record)
+        .def("note_saved", &Trainer::note_saved)
         .def("is_run_stopped", &Trainer::is_run_stopped)
         .def("note_finished", &Trainer::note_finished)
         .def("status", &Trainer::status)
@@ -559,6 +593,8 @@ void bind_trainer(nb::module_ &module) {
     events["missed_round"] = PCCL_TRAINER_MISSED_ROUND;
     events["outlier"] = PCCL_TRAINER_OUTLIER;
     events["run_model"] = PCCL_TRAINER_RUN_MODEL;
+    events["save_requested"] = PCCL_TRAINER_SAVE_REQUESTED;
+    events["run_finished"] = PCCL_TRAINER_RUN_FINISHED;
     module.attr("trainer_events") = events;
 }
 

@@ -41,7 +41,11 @@ public:
     void synchronize(const nb::bytes &attachment, std::optional<double> timeout);
     nb::bytes take_attachment();
     void add_cost(double seconds);
-    void stop_run();
+    void stop_for(int cause);
+    void set_driver(int driver);
+    nb::tuple run_record();
+    void set_run_record(std::uint64_t name, std::uint64_t length, int state);
+    void note_saved(std::uint64_t step, const std::string &failure);
     bool is_run_stopped();
     /// (record, stream)
     nb::tuple introduction();

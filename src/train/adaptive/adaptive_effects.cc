@@ -231,7 +231,8 @@ Status AdaptiveTrainer::carry_out(const adaptive::ReportPlan &, Answer &) {
         if (probe.is_slow) ending_ = Ending::gives_way;
     }
     // A machine must become twice as fast to count as a help again, so that noise does not repeat the warning.
-    const bool is_slow = steps_made_ >= 8 && plan.step_s < (status_.cannot_help ? 2 : 1) * kUselessSpeed * pace_.step_s();
+    const bool is_slow =
+        steps_made_ >= steps_at_entry_ + 8 && plan.step_s < (status_.cannot_help ? 2 : 1) * kUselessSpeed * pace_.step_s();
     if (std::exchange(status_.cannot_help, is_slow || must_leave()) == status_.cannot_help) return {};
     collectives_->show(trainer_tags::kCannotHelp, status_.cannot_help ? 1.0 : 0.0);
     if (is_slow) {

@@ -19,6 +19,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/lineage.h"
 #include "base/result.h"
 #include "train/average/contribution_summary.h"
 #include "train/average/stored_average.h"
@@ -54,6 +55,7 @@ struct Contribution {
     bool very_last = false;                ///< and no average follows this one
     bool thaws = false;                    ///< the program trains a parameter that has not thawed
     bool stops = false;                    ///< the program stops early
+    RunOrder order{};                      ///< that ends training, if this peer has received one
 
     StoredAverage *result = nullptr;         ///< describes `recv` afterwards
     const Difference *difference = nullptr;  ///< in place of `send`; or NULL
@@ -114,6 +116,7 @@ struct Average {
     bool continues = true;              ///< a member is not in its last rounds; equal at all members
     bool is_last = false;               ///< no member makes another average; equal at all members
     bool thaws = false, stops = false;  ///< of any contribution
+    RunOrder order{};                   ///< of any contribution
     std::uint64_t tx_bytes = 0;
     std::uint64_t rx_bytes = 0;
     double seconds = 0.0;  ///< time from launch to end

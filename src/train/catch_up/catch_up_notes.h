@@ -5,7 +5,7 @@
 // arrived and will be applied later. A newcomer (state_follower.h) asks several members (state_source.h) for pieces, and for the
 // averages of the pieces that it holds. It is *current* when all its pieces have the members' mark.
 //
-// A newcomer with a trained state fetches only a state that may replace it (protocol/precedence.h).
+// A newcomer fetches only a state that may replace its own (base/join_rule.h).
 //
 // No result depends on this. After its admission the newcomer takes part in an ordinary synchronization, which compares hashes
 // and sends whatever differs.

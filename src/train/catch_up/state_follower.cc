@@ -60,12 +60,10 @@ bool StateFollower::has_server() const {
     return std::ranges::any_of(calls_.linked(), [&](const auto &entry) { return servers_.contains(entry.first); });
 }
 
-/// A trained state yields only to the group that it has left, or to its own lineage at the same or a later step. Otherwise the
-/// peer asks for its admission with its state whole, and the master decides.
-bool StateFollower::may_replace_own(const CatchUpAnswer &head) const {
-    const StateClaim &own = owner_.claim;
-    if (own.standing != Standing::trained) return true;
-    return head.lineage == own.lineage.id && (head.founding == own.lineage.founding || head.mark >= own.outer_steps);
+/// Unless this peer receives, it asks for its admission with its state whole. A member without a lineage has no state yet.
+std::optional<JoinDecision> StateFollower::decision_on(const CatchUpAnswer &head) const {
+    if (!owner_.decide || (head.kind == CatchUpAnswer::busy && head.lineage == 0)) return JoinDecision::receives;
+    return owner_.decide({static_cast<std::uint32_t>(head.lineage), head.founding}, head.mark);
 }
 
 void StateFollower::work() {
@@ -195,9 +193,11 @@ void StateFollower::take_answer(const wire::FetchNote &note) {
         return;
     }
     CatchUpAnswer head;
-    if (!take(rest, head) || head.mark == kNoMark || (head.kind != CatchUpAnswer::busy && !may_replace_own(head))) {
+    const std::optional<JoinDecision> decision =
+        take(rest, head) && head.mark != kNoMark ? decision_on(head) : JoinDecision::is_refused;
+    if (decision != JoinDecision::receives) {
         withdraw(source);
-        source.state = Source::State::closed;
+        source.state = decision ? Source::State::closed : Source::State::unknown;
         source.polled.reset();
         return;
     }

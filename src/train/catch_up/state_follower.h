@@ -16,7 +16,7 @@
 #include <optional>
 #include <set>
 
-#include "base/lineage.h"
+#include "base/join_rule.h"
 #include "train/catch_up/catch_up_notes.h"
 #include "train/catch_up/catch_up_pace.h"
 #include "train/catch_up/state_pieces.h"
@@ -34,7 +34,8 @@ public:
         const OuterRule *rule = nullptr;
         const OuterState *state = nullptr;  ///< its survey is kept up to date
         Safeguard *safeguard = nullptr;
-        StateClaim claim;
+        /// The decision on members with this lineage and mark, if it is known yet. Empty: any state may replace the own.
+        std::function<std::optional<JoinDecision>(Lineage, std::uint64_t)> decide{};
         /// If it is set, a peer whose link is too slow does not join, because the members would wait for it.
         std::function<void()> abort_join{};
     };
@@ -69,7 +70,7 @@ private:
     void work();
     void give_up(Clock::Time now);
     void look_at_sources(Clock::Time now);
-    bool may_replace_own(const CatchUpAnswer &head) const;
+    std::optional<JoinDecision> decision_on(const CatchUpAnswer &head) const;
     void withdraw(Source &source);
     void send(PeerId to, std::uint64_t piece);
     void request_pieces(Clock::Time now);

@@ -4,6 +4,7 @@
 // has the residual of its peer; bit 2: that residual is weighted; bits 4 to 31: the lineage, or 0); u64 revision; the counters;
 // u64 number of tensors. For each tensor: u64 length of the name, the name, u64 elements, the parameters as float32 and, if
 // flagged, the momentum and the residual as float32. The last field is the XXH3-64 of all preceding bytes.
+// The lower half of the third counter has the run's record: its RunState in bits 0 and 1, and its length above them, or 0.
 //
 // An exact checkpoint has version 2 and bit 3 of the flags. Each tensor ends with the program's own parameters as float32. The
 // parts of train/state/own_state.h follow the tensors: u64 number of parts and, for each, u64 length of the name, the name, u64
@@ -37,7 +38,8 @@ constexpr std::uint32_t kVersion = 1, kExactVersion = 2;
 constexpr std::uint64_t kMostParts = 64, kLongestPartName = 64;
 constexpr std::uint32_t kHasMomentum = 1, kHasResidual = 2, kWeighted = 4, kExact = 8;
 constexpr unsigned kLineageShift = 32 - Lineage::kBits;  ///< earlier releases ignore these bits, and write zeros
-constexpr int kMostSaving = 4096;                        ///< processes that save to one path at the same time
+constexpr std::uint64_t kRecordWord = 2, kLengthShift = 2, kLongestRun = UINT32_MAX >> kLengthShift;
+constexpr int kMostSaving = 4096;  ///< processes that save to one path at the same time
 
 struct CloseFile {
     void operator()(std::FILE *file) const { std::fclose(file); }
@@ -362,7 +364,8 @@ Status KeptFile::keep_as(const std::string &name) const {
 }  // namespace
 
 Status save_state(const std::string &path, const OuterState &state, const Layout &layout,
-                  const std::vector<Parameter> &parameters, std::uint64_t revision, const OwnState *own, std::uint32_t lineage) {
+                  const std::vector<Parameter> &parameters, std::uint64_t revision, const OwnState *own,
+                  const RunRecord &record) {
     const NewFile made = open_beside(path);
     std::FILE *const file = made.file.get();
     const auto failed = [&](const char *what) {
@@ -376,11 +379,14 @@ Status save_state(const std::string &path, const OuterState &state, const Layout
     out.value(kMagic);
     out.value(own ? kExactVersion : kVersion);
     out.value((state.momentum ? kHasMomentum : 0U) | (state.residual ? kHasResidual : 0U) |
-              (state.residual && state.weighted ? kWeighted : 0U) | (own ? kExact : 0U) | lineage << kLineageShift);
+              (state.residual && state.weighted ? kWeighted : 0U) | (own ? kExact : 0U) | record.lineage << kLineageShift);
     out.value(revision);
     Counters counters = state.counters;
     counters.run.held = Held::nothing;  // averages in flight are not saved
-    out.value(pack(counters));
+    PackedCounters words = pack(counters);
+    words[kRecordWord] |=
+        static_cast<std::uint64_t>(record.state) | (record.length <= kLongestRun ? record.length << kLengthShift : 0);
+    out.value(words);
     out.value(std::uint64_t{parameters.size()});
     const auto segments = segments_of(layout, parameters.size());
     const std::array<const float *, 3> buffers{state.parameters, state.momentum, state.residual};
@@ -459,6 +465,8 @@ Status load_state(const std::string &path, OuterState &state, const Layout &layo
                    path,
                    header.checksum,
                    [file](const std::string &name) { return file->keep_as(name); }};
+        loaded->run_state = static_cast<RunState>(header.counters[kRecordWord] & ((1U << kLengthShift) - 1));
+        loaded->run_length = header.counters[kRecordWord] >> kLengthShift & kLongestRun;
     }
     state.counters = unpack(header.counters);
     state.counters.run.held = Held::nothing;

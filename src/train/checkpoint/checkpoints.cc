@@ -97,7 +97,7 @@ Status Checkpoints::complete(OwnState &own) const {
     return {};
 }
 
-Status Checkpoints::write(const std::string &path, const OuterState &whole, std::uint64_t revision, std::uint32_t lineage,
+Status Checkpoints::write(const std::string &path, const OuterState &whole, std::uint64_t revision, const RunRecord &record,
                           const OwnState *own) const {
     if (std::error_code ignored;
         !unkept_.empty() && std::filesystem::equivalent(sys::to_path(path), sys::to_path(unkept_), ignored)) {
@@ -108,7 +108,7 @@ Status Checkpoints::write(const std::string &path, const OuterState &whole, std:
     OuterState host;
     if (!place_.host()) PCCL_TRY(open_on_host(host));
     if (!place_.host()) PCCL_TRY(copy_saved(host, whole));
-    return save_state(path, place_.host() ? whole : host, layout_, parameters_, revision, own, lineage);
+    return save_state(path, place_.host() ? whole : host, layout_, parameters_, revision, own, record);
 }
 
 Result<Checkpoints::Origin> Checkpoints::load(const std::string &path, const std::function<bool(const OwnState &)> &fits) {
@@ -120,7 +120,7 @@ Result<Checkpoints::Origin> Checkpoints::load(const std::string &path, const std
         return fits(parts);
     };
     PCCL_TRY(read([&](OuterState &to) { return load_state(path, to, layout_, parameters_, revision, &own, accept, &file); }));
-    const Origin origin{revision, file.lineage, file.is_named};
+    const Origin origin{revision, {file.lineage, 0, file.run_length, {}, file.run_state}, file.is_named};
     loaded_path_ = path;
     loaded_ = std::move(file);
     exact_.reset();

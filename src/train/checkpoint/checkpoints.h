@@ -17,7 +17,7 @@ public:
     /// Where a loaded state comes from, as in LoadedFile.
     struct Origin {
         std::uint64_t revision = 0;
-        std::uint32_t lineage = 0;
+        RunRecord record;  ///< without name and step
         bool is_named = false;
     };
 
@@ -29,7 +29,7 @@ public:
     /// Adds the settings and the program's parameters to the parts of an exact checkpoint.
     Status complete(OwnState &own) const;
     /// `whole` is the outer state or a copy of it. With `own` the checkpoint is exact.
-    Status write(const std::string &path, const OuterState &whole, std::uint64_t revision, std::uint32_t lineage,
+    Status write(const std::string &path, const OuterState &whole, std::uint64_t revision, const RunRecord &record,
                  const OwnState *own) const;
     /// Replaces the outer state. `fits` checks the parts of an exact checkpoint.
     Result<Origin> load(const std::string &path, const std::function<bool(const OwnState &)> &fits);

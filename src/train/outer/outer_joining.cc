@@ -33,7 +33,8 @@ bool OuterTrainer::is_large() const {
 
 void OuterTrainer::make_follower() {
     if (follower_) status_.rx_bytes += follower_->received_bytes();
-    StateFollower::Owner owner{sync_->rule_for_followers(), &state_, &safeguard_, membership_->joining_claim()};
+    StateFollower::Owner owner{sync_->rule_for_followers(), &state_, &safeguard_};
+    owner.decide = std::bind_front(&RunMembership::decide_fetch, membership_.get(), membership_->joining_claim());
     if (fetch_limits().gives_up) owner.abort_join = [this] { collectives_->abort(); };
     follower_ = std::make_unique<StateFollower>(*collectives_->fetch_calls(), collectives_->clock(), collectives_->worker(),
                                                 pieces(), owner);

@@ -32,6 +32,7 @@ void OuterTrainer::stop() {
 
 Status OuterTrainer::launch(std::size_t fragment, Contribution c, const Counters &shared) {
     c.run_steps = run_steps_;
+    c.order = collectives_->news().order;
     c.thaws = wants_thaw();
     c.late = is_absent() || c.entering;
     c.not_finite = c.late ? kAllFinite : health_.not_finite();
@@ -63,6 +64,7 @@ Status OuterTrainer::collect(FragmentSync::Collected &collected, bool is_missed)
     note_agreement(average.measures);
     if (average.own_left_out || average.outliers.own) spoil_wanted();
     if (average.stops && average.world <= config_.min_peers && ending_ == Ending::open) ending_ = Ending::is_stopped;
+    if (average.order.ends_training()) common_order_ = average.order;
     if (average.thaws) thawing_ = average.is_last ? Thawing::at_end : Thawing::at_boundary;
     return note_contributions(fragment, average, is_missed);
 }

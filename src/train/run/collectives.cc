@@ -116,13 +116,14 @@ public:
         return pcclIsLeaveRequested(comm_, &requested) == pcclSuccess && requested;
     }
     std::string leave_file() override { return leave_file_; }
-    void finished() override {
-        if (comm_) api::finish_training(comm_);
+    void finished(LoopEnd how, const RunRecord &record) override {
+        if (comm_) api::finish_training(comm_, how, record);
     }
-    void reached(RunStep step) override {
-        if (comm_) api::reach_step(comm_, step);
+    void reached(RunStep step, std::uint64_t length) override {
+        if (comm_) api::reach_step(comm_, step, length);
     }
     RunNews news() override { return comm_ ? api::news_of(comm_) : RunNews{}; }
+    RunNews last_news() override { return comm_ ? api::last_news_of(comm_) : RunNews{}; }
     Status removal() override { return comm_ ? api::check_connected(comm_) : Status{}; }
     Status disconnect() override { return status_of(pcclDisconnect(comm_), "pcclDisconnect"); }
     void abort() override { static_cast<void>(pcclAbort(comm_)); }

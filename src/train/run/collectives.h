@@ -75,11 +75,13 @@ public:
     virtual bool leave_requested() { return false; }
     /// The file that can name a deadline for that (base/leave_file.h); "": there is none.
     virtual std::string leave_file() { return {}; }
-    /// Tells the master that this peer has trained to the end.
-    virtual void finished() {}
+    /// Tells the master that this peer has ended its loop.
+    virtual void finished(LoopEnd /*how*/, const RunRecord & /*record*/) {}
     /// Tells the master how far the run is.
-    virtual void reached(RunStep /*step*/) {}
+    virtual void reached(RunStep /*step*/, std::uint64_t /*length*/) {}
     virtual RunNews news() { return {}; }
+    /// As news(), including during connect(). Thread-safe, as finished() is.
+    virtual RunNews last_news() { return {}; }
     /// Why this peer is not connected; success if it is.
     virtual Status removal() { return {}; }
     virtual Status disconnect() { return {}; }

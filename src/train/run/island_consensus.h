@@ -30,7 +30,8 @@ public:
         step,
         deadline,
         thawing,
-        turn
+        turn,
+        order
     };
 
     IslandConsensus(pcclIslandConsensus_t agree, void *context) : agree_(agree), context_(context) {}

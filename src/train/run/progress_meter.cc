@@ -23,6 +23,8 @@ void ProgressMeter::joined(Clock::Time now, const pcclTrainerStatus_t &status, s
         report_.flaw = TrainingReport::Flaw::none;
         report_.void_averages = report_.flaw_at_us = 0;
     }
+    report_.has_directory = last.has_directory;
+    report_.order_seen = report_.order_saved = 0;  // another master has other numbers
     report_.phase = TrainingReport::Phase::training;
     report_.lineage = static_cast<std::uint32_t>(status.lineage);
     report_.fragments = static_cast<std::uint32_t>(fragments);
@@ -56,6 +58,12 @@ void ProgressMeter::checkpoint(Clock::Time now, TrainingReport::Checkpoint kind,
     report_.checkpoint = kind;
     report_.checkpoint_step = inner_steps;
     report_.checkpoint_at_us = moment_us(now);
+}
+
+void ProgressMeter::saved(Clock::Time now, std::uint64_t inner_steps, const std::string &failure) {
+    if (failure.empty()) checkpoint(now, TrainingReport::Checkpoint::saved, inner_steps);
+    report_.save_failure = failure;
+    if (inner_steps >= order_step_) report_.order_saved = report_.order_seen;
 }
 
 void ProgressMeter::update(Clock::Time now, const pcclTrainerStatus_t &status, std::uint64_t total_steps, bool by_program) {

@@ -22,6 +22,14 @@ public:
     /// An average gives no outer step, because it is not finite.
     void void_average() { ++report_.void_averages; }
     void checkpoint(Clock::Time now, TrainingReport::Checkpoint kind, std::uint64_t inner_steps);
+    /// A save of this step has ended. `failure` is "" after success.
+    void saved(Clock::Time now, std::uint64_t inner_steps, const std::string &failure);
+    /// The program learns of an order at this step.
+    void ordered(std::uint64_t number, std::uint64_t inner_steps) {
+        report_.order_seen = number;
+        order_step_ = inner_steps;
+    }
+    void set_has_directory(bool has_directory) { report_.has_directory = has_directory; }
     /// `by_program`: a call of the program ends.
     void update(Clock::Time now, const pcclTrainerStatus_t &status, std::uint64_t total_steps, bool by_program);
     const TrainingReport &report() const { return report_; }
@@ -34,7 +42,7 @@ private:
     std::uint64_t steps_ = 0, averages_ = 0;                            ///< since the last join
     std::uint64_t averages_in_window_ = 0;                              ///< `averages_` when the window last moved
     std::uint64_t flaw_recurs_ = 0, flaw_ends_ = 0, next_counted_ = 0;  ///< values of `averages_`
-    std::uint64_t first_step_at_us_ = 0;
+    std::uint64_t first_step_at_us_ = 0, order_step_ = 0;
     Sums begin_, next_begin_;  ///< of the window
 };
 

@@ -9,7 +9,6 @@
 #include <pccl/extend.h>
 
 #include "train/run/lasting_warnings.h"
-#include "train/run/runner_files.h"
 #include "train/run/words.h"
 
 namespace pccl::train {
@@ -20,9 +19,6 @@ constexpr auto kRetry = std::chrono::milliseconds(250);     // while the master 
 constexpr auto kAskAgain = std::chrono::milliseconds(250);  // while lost members may return
 constexpr auto kIslandConnects = std::chrono::seconds(4);
 constexpr auto kSilentWait = std::chrono::seconds(2);  // peers that start together need no warning
-constexpr auto kReportEvery = std::chrono::seconds(1);
-
-std::atomic<std::uint64_t> finished_trainings{0};  // of this process
 
 /// Warns once in each wait for `min_peers`, because a silent peer looks as if it hangs. The master knows of the wait until this
 /// object ends, so that it refuses no slow newcomer that the members need.
@@ -96,11 +92,12 @@ Status RunMembership::join(SyncResult &result, bool usable) {
     const auto limit = consensus_.is_single_process() ? options_.rejoin : options_.rejoin + kIslandConnects;
     drop_question();
     joining_claim_ = joining_claim();
-    const Clock::Time since = collectives_.clock().now();
-    if (origin_ != Standing::member) trainings_before_ = finished_trainings;
+    joins_since_ = collectives_.clock().now();
+    if (origin_ != Standing::member) trainings_before_ = finished_trainings();
+    if (decide_join(joining_claim_, {}) == JoinDecision::ends) return report_final_state();
     for (;;) {
         if (!collectives_.connected()) PCCL_TRY(connect(collectives_.clock().now() + limit));
-        if (origin_ != Standing::member) PCCL_TRY(check_run_is_open(since));
+        PCCL_TRY(check_run_is_open());
         if (options_.founder_leads && collectives_.world() == 1) revision_ = std::max<std::uint64_t>(revision_, 1);
         newcomer_ = unsynchronized_ = true;
         usable_ = usable;
@@ -108,42 +105,6 @@ Status RunMembership::join(SyncResult &result, bool usable) {
         const Status outcome = await_quorum(result);
         if (!is_cut_off(outcome) || options_.rejoin.count() == 0) return outcome;
     }
-}
-
-/// At the first join, for which this peer has waited `since`.
-Status RunMembership::check_run_is_open(Clock::Time since) {
-    const RunNews news = collectives_.news();
-    if (is_restarted_after_end(collectives_.leave_file(), news, options_.name)) {
-        note_run_finished(collectives_.leave_file());
-        return Error{pcclInvalidUsage,
-                     "the run has finished (" + lineage_text(news.lineage) +
-                         "), so this restarted peer has nothing to train. If this is another training, give it a `name`",
-                     ErrorReason::run_finished};
-    }
-    if (news.over_ms != 0 &&
-        news.over_ms < static_cast<std::uint64_t>((collectives_.clock().now() - since) / std::chrono::milliseconds(1)))
-        pcclLogWarning("the run has finished while this peer waited for its admission, so this peer begins another one. Set "
-                       "`min_peers` to make peers begin together");
-    return {};
-}
-
-void RunMembership::report_progress(bool at_once) {
-    const Clock::Time now = collectives_.clock().now();
-    if (!at_once && now < next_report_) return;
-    next_report_ = now + kReportEvery;
-    collectives_.reached({hooks_.progress(), hooks_.inner_progress()});
-}
-
-void RunMembership::note_finished() {
-    report_progress(true);
-    collectives_.finished();
-    if (!std::exchange(has_finished_, true)) ++finished_trainings;
-}
-
-StateClaim RunMembership::joining_claim() const {
-    const std::uint64_t steps = origin_ == Standing::fresh ? 0 : hooks_.progress();
-    const Standing standing = origin_ != Standing::member ? origin_ : steps != 0 ? Standing::trained : Standing::fresh;
-    return {standing, lineage_, steps, former_, false, options_.founder_leads, hooks_.inner_progress()};
 }
 
 void RunMembership::drop_question() {
@@ -205,11 +166,12 @@ Status RunMembership::count_members() {
     return count_finishers();
 }
 
-/// Nobody waits for a peer that has finished the run. The news of that reach the members at different times.
+/// Nobody waits for a peer that has ended its loop, or after an order to end. Such news reach the members at different times.
 Status RunMembership::count_finishers() {
     const RunNews news = collectives_.news();
     const bool counts = continues_ && world_ < options_.min_peers;
     finishers_ = counts ? std::max<std::uint64_t>(finishers_, news.lineage == lineage_.id ? news.finishers : 0) : 0;
+    if (counts && news.order.ends_training()) finishers_ = options_.min_peers;
     return world_ < options_.min_peers ? highest({&finishers_, 1}) : Status{};
 }
 
@@ -229,6 +191,7 @@ Status RunMembership::await_quorum(SyncResult &result) {
         if (islands < options_.min_peers) {
             // The pause gives the others time to see the newcomers, and avoids a busy loop.
             if (!first) collectives_.clock().pause(kPoll);
+            if (newcomer_ && consensus_.is_single_process()) PCCL_TRY(why_not_to_train());
             bool grown = false;
             PCCL_TRY(admit(grown));
             continue;
@@ -342,7 +305,7 @@ Status RunMembership::offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &
                         "now. Give each training a `name`")
                            .c_str());
     }
-    if (newcomer_) note_joined(collectives_.leave_file(), sync.agreed.id, options_.name);
+    if (newcomer_) note_synchronized(sync.claim, sync.agreed, founding_ || world_ == 1);
     continues_ = true;
     newcomer_ = founding_ = unsynchronized_ = false;
     revision_ = state.revision + 1;

@@ -8,8 +8,10 @@
 #include <chrono>
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <vector>
 
+#include "base/join_rule.h"
 #include "base/result.h"
 #include "train/run/collectives.h"
 #include "train/run/island_consensus.h"
@@ -77,6 +79,8 @@ public:
     /// How far the state is, as StateClaim::outer_steps.
     virtual std::uint64_t progress() const = 0;
     virtual std::uint64_t inner_progress() const = 0;
+    /// The inner step at which the program ends; 0: not known.
+    virtual std::uint64_t length() const = 0;
     /// An attempt to synchronize has ended, and may have written the tensors of the shared state.
     virtual void take_shared_state() = 0;
     /// Makes the safeguard's restore().
@@ -104,10 +108,6 @@ public:
     }
     /// Whether join() tries again while the master cannot be reached.
     void set_patient(bool patient) { is_patient_ = patient; }
-    /// Tells the master this peer's step: at once, or unless it has just done so.
-    void report_progress(bool at_once);
-    /// This peer has trained to the end.
-    void note_finished();
     /// Whether the members must wait for more. Equal at all members.
     bool has_too_few() const { return world_ + finishers_ < options_.min_peers; }
     /// As retire(), for ever.
@@ -151,22 +151,43 @@ public:
     std::uint64_t revision() const { return revision_; }
     /// Sets the revision of the state with which this peer joins.
     void set_revision(std::uint64_t revision) { revision_ = revision; }
-    /// The state was read from a file with this lineage. `is_named`: the file states it.
-    void loaded(std::uint32_t lineage, bool is_named) {
-        lineage_ = {lineage, 0};
-        origin_ = is_named ? Standing::loaded : Standing::unnamed;
-    }
     /// Its id is 0 if no run has had the state.
     Lineage lineage() const { return origin_ == Standing::unnamed ? Lineage{} : lineage_; }
+
+    // In run_record.cc.
     /// The claim with which this peer joins.
     StateClaim joining_claim() const;
+    /// For the next joins.
+    void set_intent(Intent intent) { intent_ = intent; }
+    /// The state was read from a file with this record. `is_named`: the file states its lineage.
+    void loaded(const RunRecord &record, bool is_named);
+    /// The program has the record of the loaded state. Its lineage and step stay.
+    void set_record(const RunRecord &record) { record_ = record; }
+    /// The record that this peer's state carries.
+    RunRecord record() const;
+    /// It has loaded the last checkpoint of a run that it does not extend.
+    bool has_final_state() const { return is_finished_for(joining_claim(), record()); }
+    /// The decision for a `joiner` that finds members with this state. Nullopt: the master has not reported that run yet.
+    /// Thread-safe.
+    std::optional<JoinDecision> decide_fetch(const StateClaim &joiner, Lineage lineage, std::uint64_t outer_steps) const;
+    /// Tells the master this peer's step: at once, or unless it has just done so.
+    void report_progress(bool at_once);
+    /// This peer has ended its loop, which leaves the run in this state.
+    void note_finished(LoopEnd how, RunState state);
+    /// For a peer that is out of the run and will not join again: whether the master knows of a later model than its own.
+    bool has_missed_end();
 
 private:
     Status connect(Clock::Time deadline);
     Status ask(bool &wait);
     Status count_members();
     Status count_finishers();
-    Status check_run_is_open(Clock::Time since);
+    Status check_run_is_open();
+    Status why_not_to_train();
+    Status report_final_state();
+    RunNews consult_master(const std::function<void()> &on_contact);
+    void note_synchronized(const StateClaim &own, Lineage agreed, bool founded);
+    static std::uint64_t finished_trainings();
     Status agree_on_state(SyncResult &result);
     Status wait_for_absentees(const std::string &why, bool &has_told);
     Status use_own_state();
@@ -184,6 +205,11 @@ private:
     Safeguard &safeguard_;
     JoinHooks::Needs needs_;
     Lineage lineage_;
+    RunRecord record_;  ///< record() completes it
+    Intent intent_ = Intent::starts;
+    Clock::Time joins_since_;
+    std::uint64_t absent_step_ = 0;  ///< it has founded a new run while nobody had this inner step of the last one; or 0
+    RunNews news_at_join_;
     Standing origin_ = Standing::fresh;  ///< `member` from the first synchronization on
     PeerId former_;                      ///< of this peer at its last synchronization
     StateClaim joining_claim_;           ///< as of the start of join(), because the counters can be overwritten

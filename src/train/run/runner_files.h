@@ -27,19 +27,26 @@ inline void note_joined(const std::string &leave_file, std::uint32_t lineage, st
     sys::remove(leave_file + kRestartedFile);
 }
 
-/// Whether the program was started again, and the finished run is its own or has finished since its first start.
-inline bool is_restarted_after_end(const std::string &leave_file, const RunNews &news, std::uint64_t name) {
-    if (leave_file.empty() || news.over_ms == 0) return false;
+/// Whether the group's last run has finished in this time before the news.
+template <class Span> bool has_ended_within(const RunNews &news, Span time) {
+    return news.over_ms != 0 && time.count() > 0 &&
+           news.over_ms < static_cast<std::uint64_t>(time / std::chrono::milliseconds(1));
+}
+
+/// Whether the program was started again, and the group's last run is its own. A program that has never joined a run of this name
+/// was started for one that has finished since its first start.
+inline bool is_restarted_in(const std::string &leave_file, const RunNews &news, std::uint64_t name) {
+    if (leave_file.empty() || news.runs.empty()) return false;
     std::istringstream file(read_file(leave_file + kRestartedFile));
-    std::uint64_t began_ms = 0;
+    std::int64_t began_ms = 0;
     if (!(file >> began_ms)) return false;
-    const auto now_ms =
-        static_cast<std::uint64_t>(std::chrono::system_clock::now().time_since_epoch() / std::chrono::milliseconds(1));
-    bool is_own = now_ms >= began_ms && news.over_ms <= now_ms - began_ms;
+    bool has_joined = false;
     for (std::uint64_t lineage = 0, its_name = 0; file >> lineage >> its_name;) {
-        if (lineage == news.lineage) is_own = its_name == name;
+        if (its_name == name && lineage == news.runs.back().record.lineage) return true;
+        has_joined |= its_name == name;
     }
-    return is_own;
+    return !has_joined &&
+           has_ended_within(news, std::chrono::system_clock::now() - LeaveTime(std::chrono::milliseconds(began_ms)));
 }
 
 inline void note_run_finished(const std::string &leave_file) { append_line(leave_file + kFinishedFile, "finished"); }

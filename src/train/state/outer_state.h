@@ -13,6 +13,7 @@
 
 #include <pccl/train.h>
 
+#include "base/lineage.h"
 #include "base/result.h"
 #include "train/state/counters.h"
 #include "train/state/layout.h"
@@ -104,7 +105,7 @@ std::uint64_t digest_of(const Counters &counters, std::span<const std::uint64_t>
 /// After a failure the previous file is unchanged. With `own` the file is an exact checkpoint.
 Status save_state(const std::string &path, const OuterState &state, const Layout &layout,
                   const std::vector<Parameter> &parameters, std::uint64_t revision, const OwnState *own = nullptr,
-                  std::uint32_t lineage = 0);
+                  const RunRecord &record = {});
 
 /// A checkpoint that was loaded. The file stays open, so that it can be renamed, replaced or removed.
 struct LoadedFile {
@@ -117,6 +118,8 @@ struct LoadedFile {
     std::uint64_t checksum = 0;
     /// Gives the content that was loaded this further name.
     std::function<Status(const std::string &)> keep_as;
+    RunState run_state = RunState::unknown;
+    std::uint64_t run_length = 0;
 };
 
 /// The names of the tensors in a file of save_state, as far as they can be read. It does not check the file.

@@ -195,12 +195,12 @@ std::size_t SimulatedCollectives::large_state_bytes() const {
     return process_.fetch ? process_.fetch->large_bytes : Collectives::large_state_bytes();
 }
 
-void SimulatedCollectives::finished() {
-    if (!process_.dead()) simulation_.cluster_.step(process_.node_, protocol::FinishTraining{});
+void SimulatedCollectives::finished(LoopEnd how, const RunRecord &record) {
+    if (!process_.dead()) simulation_.cluster_.step(process_.node_, protocol::FinishTraining{{how, record}});
 }
 
-void SimulatedCollectives::reached(RunStep step) {
-    if (!process_.dead()) simulation_.cluster_.step(process_.node_, protocol::ReachStep{step});
+void SimulatedCollectives::reached(RunStep step, std::uint64_t length) {
+    if (!process_.dead()) simulation_.cluster_.step(process_.node_, protocol::ReachStep{{step, length}});
 }
 
 void SimulatedCollectives::abort() {

@@ -48,9 +48,10 @@ public:
     Status launch(const train::CollectiveOp &reduce) override;
     Status await(std::uint64_t tag, train::ReduceReport &report) override;
     void abort() override;
-    void finished() override;
-    void reached(RunStep step) override;
+    void finished(LoopEnd how, const RunRecord &record) override;
+    void reached(RunStep step, std::uint64_t length) override;
     RunNews news() override { return connected() ? process_.node_.peer->news() : RunNews{}; }
+    RunNews last_news() override { return process_.dead() ? RunNews{} : process_.node_.peer->news(); }
     Status removal() override { return process_.dead() ? Status{} : process_.node_.peer->removal(); }
     bool leave_requested() override { return process_.has_notice; }
     Status disconnect() override {

@@ -8,6 +8,7 @@ from typing import Any
 
 from .._state._program_state import Record, Scope
 from .._state._schedule_part import Schedules
+from .._training._record import StopCause
 from .._training._role import Role
 from ._data_place import DataPlace
 from ._final_model import FinalModel
@@ -45,6 +46,8 @@ class LoopState:
         """The step that the schedulers have, during a call of the method and at the end of `join`."""
         self.received = Record()
         """The join metadata from a member."""
+        self.stop_cause: StopCause | None = None
+        """Why the framework ends its loop early. None: as with `break`."""
         self.reported_step = 0
         """The run's step at the join or at the last `take_skipped`."""
 

@@ -27,6 +27,8 @@ from .._state._program_state import Scope
 from .._state._schedule_part import Schedules
 from .._trainer import Trainer, TrainerStatus, call_with_additions
 from .._training import _entry
+from .._training._record import Driver, StopCause
+from .._training._role import Phase
 from . import _dormant
 from ._data_place import DataPlace
 from ._loop_state import Framework, LoopState
@@ -218,10 +220,13 @@ class Participant:
         for copy, kept in zip(role.iterates.copies(), saved.get("iterates", []), strict=False):
             copy.copy_(kept)
         role.program.stream = saved.get("stream")
+        role.set_total_steps(self.total_steps or 0)
+        role.library.set_driver(Driver.PARTICIPANT)
         try:
             self.method.__enter__()
+            if role.phase is not Phase.TRAINING:  # the run has ended
+                return self._close(None)
             self.in_run = True
-            role.set_total_steps(self.total_steps or 0)
             self._report_outside()
             run_step = self.status.inner_steps
             self._loop.received, self.stream = role.introduction()
@@ -277,7 +282,8 @@ class Participant:
         self._warm_up.done += 1
         self._follow_run(status.inner_steps)
         ends_round = status.outer_step and not self._role.traits.applies_on_arrival
-        if status.left or (self._stops_with_others and status.outer_step and self._role.library.is_run_stopped()):
+        is_stopped = self._stops_with_others and status.outer_step and self._role.library.is_run_stopped()
+        if status.left or status.run_finished or is_stopped:
             self.finish()
         elif loss is not None and (ends_round or time.monotonic() - self._published_at >= _PUBLISH_EVERY_S):
             self.publish("loss", loss() if callable(loss) else loss)
@@ -362,10 +368,12 @@ class Participant:
         self._loop.data.saved.clear()
         self._role.program.load(Scope.PEER, state)
 
-    def finish(self, *, keep_state: bool = False) -> None:
+    def finish(self, *, keep_state: bool = False, early_stop: bool = False) -> None:
         """Averages the steps since the last outer step, and leaves the run. Peers that finish at the same step have the same
         model. With `keep_state`, `state_dict` returns the state before that average, from which a longer run continues as if
-        it had not ended. A program that loads the final model and then that state, and has no steps left, keeps that model."""
+        it had not ended. A program that loads the final model and then that state, and has no steps left, keeps that model.
+
+        Before `total_steps`, the run can continue later. `early_stop` finishes it instead."""
         if not self.in_run:
             return
         try:
@@ -373,12 +381,11 @@ class Participant:
                 if keep_state or self._loop.final_model:
                     # The optimizer's own checkpoint will have its copies as they are after the average.
                     self._last_state = self.state_dict() | {"iterates": [one.clone() for one in self._role.iterates.copies()]}
-                if self.total_steps is not None and self.steps >= max(
-                    self.total_steps, self._loop.received.parts.get("length") or 0
-                ):
+                length = max(self.total_steps or 0, self._loop.received.parts.get("length") or 0)
+                if self.status.run_finished or (self.total_steps is not None and self.steps >= length):
                     self._role.program.patience_s = _WAIT_AT_END_S
-                if self._stops_with_others and not self.done:
-                    self._role.library.stop_run()
+                if (cause := StopCause.EARLY_STOP if early_stop else self._loop.stop_cause) is not None and not self.done:
+                    self._role.library.stop_for(cause)
                 self._loop.scheduled_at = self.steps
                 self.method.finish(last_round=True)
         except BaseException:

@@ -26,6 +26,7 @@ from .._state._changed_buffers import ChangedBuffers
 from .._state._places import Places
 from .._state._program_state import Hooks, ProgramState, Record, Scope
 from .._state._trained import Iterates
+from ._record import RunRecord, RunState
 from ._status import TrainerStatus
 from ._traits import TRAITS
 
@@ -154,6 +155,15 @@ class Role:
         self._total_steps = steps
         self.library.set_run_steps(steps)
 
+    @property
+    def record(self) -> RunRecord:
+        fields = self.library.run_record()
+        return RunRecord(*fields[:5], RunState(fields[5]))
+
+    def set_record(self, record: RunRecord) -> None:
+        """After `load`: the state has the name, the length and the run's state of `record`."""
+        self.library.set_run_record(record.name, record.length, record.state)
+
     def add_weight(self, weight: float) -> None:
         self.library.add_weight(weight)
 
@@ -162,7 +172,7 @@ class Role:
         try:
             self._call(lambda: self._join(limit), Access.SEARCH)
         except (PCCLError, IslandError) as error:
-            if error._reason != Reason.RUN_FINISHED:
+            if error._reason != Reason.RUN_FINISHED or self.phase is not Phase.MADE:
                 raise
             raise SystemExit(0) from None  # the rest of the program would save an untrained model
         self._masters.tell()

@@ -67,8 +67,8 @@ class TrainerStatus:
     non_finite: bool
     """A contribution was not finite and was left out, or an average was not and was not applied."""
     left: bool
-    """An operator or `pccl-run` has asked this peer to leave. It holds the outer parameters and has left the run:
-    end the program."""
+    """An operator or `pccl-run` has asked this peer to leave, or the run has ended without it. It holds its last outer
+    parameters and has left the run: end the program."""
     missed_round: bool
     """Rounds were made without this program, because it was late (`quorum`).
     Its steps are part of its next contribution."""
@@ -91,6 +91,11 @@ class TrainerStatus:
     """This machine is far slower than the fastest, or has left because its link slowed the run (AutoDiLoCo)."""
     run_model: bool = False
     """A member has called `synchronize` or has finished. The parameters are the model that all members get (AutoDiLoCo)."""
+    save_requested: bool = False
+    """An operator asks for a checkpoint (`pccl-ctl save`). A program without `checkpoint_dir` should save now."""
+    run_finished: bool = False
+    """The parameters are the final model of a run that an operator has finished, or that `checkpoint_dir` holds as finished.
+    A trainer without a `Participant` also reports `left`, which ends its loop."""
 
     @classmethod
     def _of(cls, events: int, *fields: Any) -> TrainerStatus:

@@ -1,0 +1,37 @@
+"""The record of a run, and the facts about a program's loop from which the library makes it."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+
+
+class RunState(enum.IntEnum):
+    """As in src/base/lineage.h. Checkpoints store these numbers."""
+
+    UNKNOWN, RUNNING, PAUSED, FINISHED = range(4)
+
+
+class Driver(enum.IntEnum):
+    """As in src/train/trainer.h."""
+
+    PROGRAM, PARTICIPANT, DIRECTORY = range(3)
+
+
+class StopCause(enum.IntEnum):
+    """As in src/train/trainer.h."""
+
+    EARLY_STOP, SIGNAL = range(2)
+
+
+@dataclass(frozen=True)
+class RunRecord:
+    """As in src/base/lineage.h. All fields are 0 for a state that no run has had, and in a replica that follows."""
+
+    lineage: int
+    name: int
+    """A hash of the training's name. 0: it has none."""
+    length: int
+    outer_step: int
+    step: int
+    state: RunState

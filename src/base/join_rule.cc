@@ -1,0 +1,92 @@
+// See join_rule.h.
+#include "base/join_rule.h"
+
+#include <algorithm>
+#include <utility>
+
+namespace pccl {
+namespace {
+
+/// A peer without a length shows one by the steps that it has made.
+bool extends(const StateClaim &claim, const RunRecord &run) {
+    if (claim.length == 0) return claim.inner_steps > run.furthest.inner;
+    return claim.length > (run.length != 0 ? run.length : run.furthest.inner);
+}
+
+bool can_continue(const StateClaim &claim, const RunEntry &run) {
+    if (run.rollback == Rollback::allowed || run.record.state == RunState::unknown) return false;
+    return run.record.state != RunState::finished || (claim.name == run.record.name && extends(claim, run.record));
+}
+
+/// The members of a displaced run belong to the run that has displaced it.
+bool has_no_run_left(const StateClaim &joiner, const GroupFacts &group) {
+    if (joiner.intent == Intent::starts) return false;
+    if (joiner.intent == Intent::resumes && is_finished_for(joiner, joiner.record)) return true;
+    RunEntry run = entry_for(group.runs, joiner);
+    for (std::size_t hops = 0; run.displaced_by != 0 && hops < group.runs.size(); ++hops) {
+        const RunEntry next = entry_for(group.runs, RunRecord{.lineage = run.displaced_by});
+        if (is_finished_for(joiner, run.record) || joiner.inner_steps > next.record.furthest.inner) break;
+        run = next;
+    }
+    const StateClaim *const holder = group.holder;
+    if (holder && holder->standing == Standing::member && holder->lineage.id == run.record.lineage) return false;
+    if (run.rollback == Rollback::allowed) return false;
+    return is_finished_for(joiner, run.record) || (run.record.state == RunState::paused && joiner.intent == Intent::returns);
+}
+
+bool wins_over(const StateClaim &claim, const StateClaim &other, const RunEntry &run) {
+    if (claim.standing != Standing::loaded && claim.standing != Standing::trained) return false;
+    if (claim.lineage.id != other.lineage.id) return has_more_steps(claim, other) && can_continue(claim, run);
+    // A peer that leaves applies the average in flight, so it can have an outer step more than its own group.
+    if (claim.standing == Standing::trained)
+        return claim.lineage.founding != other.lineage.founding && claim.outer_steps > other.outer_steps;
+    return claim.step() > other.step() && claim.inner_steps > other.inner_steps && can_continue(claim, run) &&
+           run.rollback == Rollback::none;
+}
+
+}  // namespace
+
+JoinDecision decide_join(const StateClaim &joiner, const GroupFacts &group) {
+    if (has_no_run_left(joiner, group)) return JoinDecision::ends;
+    if (!group.holder)
+        return group.awaited == 0 || group.awaited == joiner.lineage.id ? JoinDecision::leads : JoinDecision::waits;
+    const StateClaim &holder = *group.holder;
+    const RunEntry run = entry_for(group.runs, joiner);
+    if (wins_over(joiner, holder, run)) return JoinDecision::leads;
+    if (joiner.lineage.id == holder.lineage.id || run.displaced_by != 0) return JoinDecision::receives;
+    if (wins_over(holder, joiner, entry_for(group.runs, holder))) return JoinDecision::receives;
+    // A trained state may exist nowhere else. Between two checkpoints, only a person can choose.
+    const bool are_both_loaded = joiner.standing == Standing::loaded && holder.standing == Standing::loaded && group.awaited == 0;
+    return joiner.standing == Standing::trained || are_both_loaded ? JoinDecision::is_refused : JoinDecision::receives;
+}
+
+RunEntry entry_for(std::span<const RunEntry> runs, const RunRecord &carried) {
+    const auto found = std::ranges::find(runs, carried.lineage, [](const RunEntry &run) { return run.record.lineage; });
+    if (found == runs.end()) return {carried};
+    RunEntry run = *found;
+    const RunRecord &known = found->record;
+    const bool is_later =
+        carried.name == known.name && carried.length >= known.length && carried.furthest.inner > known.furthest.inner;
+    if (carried.state == RunState::finished && is_later && run.rollback == Rollback::none) run.record = carried;
+    return run;
+}
+
+RunEntry entry_for(std::span<const RunEntry> runs, const StateClaim &claim) {
+    return entry_for(runs, claim.record.lineage == claim.lineage.id ? claim.record : RunRecord{.lineage = claim.lineage.id});
+}
+
+bool is_finished_for(const StateClaim &claim, const RunRecord &run) {
+    return run.state == RunState::finished && claim.name == run.name && !extends(claim, run);
+}
+
+/// The last checkpoint of a framework has the final model, and the counters from before the last average.
+bool is_before_end(const StateClaim &claim, const RunRecord &run) {
+    if (claim.inner_steps < std::min(run.furthest.inner, run.length != 0 ? run.length : UINT64_MAX)) return true;
+    return claim.record.state != RunState::finished && claim.outer_steps < run.furthest.outer;
+}
+
+bool has_more_steps(const StateClaim &claim, const StateClaim &other) {
+    return std::pair(claim.inner_steps, claim.outer_steps) > std::pair(other.inner_steps, other.outer_steps);
+}
+
+}  // namespace pccl

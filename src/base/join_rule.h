@@ -1,0 +1,43 @@
+// Decides every join and rejoin of a trainer: the table of docs/concepts/lineage.md. Pure.
+//
+// The joining peer decides before it fetches any state, and the master decides again at the synchronization.
+//
+// Guarantee: a further state of a run that can continue never receives, unless a person has rolled that run back.
+#pragma once
+
+#include <cstdint>
+#include <span>
+
+#include "base/lineage.h"
+
+namespace pccl {
+
+enum class JoinDecision : std::uint8_t {
+    leads,       ///< the run continues with its state; members leave, and join it
+    receives,    ///< the holder's state replaces its own
+    waits,       ///< for lost members
+    is_refused,  ///< it keeps its state, which was trained apart
+    ends         ///< its run is finished or paused, and it does not train
+};
+
+/// The group that a peer joins.
+struct GroupFacts {
+    std::span<const RunEntry> runs;
+    const StateClaim *holder = nullptr;  ///< the members' state, or else the best of the other founders; NULL: there is none
+    std::uint32_t awaited = 0;           ///< the lineage of lost members that may return; or 0
+};
+
+JoinDecision decide_join(const StateClaim &joiner, const GroupFacts &group);
+
+/// The master's entry for the run of `carried`, with the end if only `carried` knows of it.
+RunEntry entry_for(std::span<const RunEntry> runs, const RunRecord &carried);
+RunEntry entry_for(std::span<const RunEntry> runs, const StateClaim &claim);
+
+/// The run has finished, and the peer asks neither for a greater length nor for a training of another name.
+bool is_finished_for(const StateClaim &claim, const RunRecord &run);
+/// The state is not that with which the finished run has ended.
+bool is_before_end(const StateClaim &claim, const RunRecord &run);
+/// Compares states of different lineages. Inner steps come first, because the rounds of two runs differ in length.
+bool has_more_steps(const StateClaim &claim, const StateClaim &other);
+
+}  // namespace pccl

@@ -1,0 +1,196 @@
+// The record of the run at a RunMembership: its claims and reports, and the peer's own use of base/join_rule.h.
+#include "train/run/run_membership.h"
+
+#include <algorithm>
+#include <utility>
+
+#include <pccl/extend.h>
+
+#include "train/run/runner_files.h"
+
+namespace pccl::train {
+namespace {
+
+constexpr std::chrono::milliseconds kReportEvery{1000}, kConsultLimit{3000}, kConsultPoll{20};
+
+std::atomic<std::uint64_t> trainings_of_process{0};
+
+Error run_has_ended(const std::string &what) { return {pcclInvalidUsage, what, ErrorReason::run_finished}; }
+
+/// "the run has finished at step 300 (lineage 3fa91c0)"
+std::string end_text(const RunRecord &run) {
+    if (run.state == RunState::running) return "the run that has replaced this peer's has ended";
+    return std::string(run.state == RunState::paused ? "the run was paused" : "the run has finished") + " at step " +
+           std::to_string(run.furthest.inner) + " (" + lineage_text(run.lineage) + ")";
+}
+
+StateClaim members_claim(const RunEntry &run) {
+    return {Standing::member, {run.record.lineage}, run.reached.outer, {}, false, false, run.reached.inner};
+}
+
+}  // namespace
+
+std::uint64_t RunMembership::finished_trainings() { return trainings_of_process; }
+
+/// A file has no name, so it counts as one of this training.
+void RunMembership::loaded(const RunRecord &record, bool is_named) {
+    lineage_ = {record.lineage, 0};
+    origin_ = is_named ? Standing::loaded : Standing::unnamed;
+    record_ = record;
+    record_.name = options_.name;
+}
+
+RunRecord RunMembership::record() const {
+    if (lineage().id == 0) return {};
+    const bool is_own = origin_ == Standing::member && record_.state == RunState::running;
+    return {lineage_.id,
+            record_.name,
+            is_own ? hooks_.length() : record_.length,
+            {hooks_.progress(), hooks_.inner_progress()},
+            record_.state};
+}
+
+StateClaim RunMembership::joining_claim() const {
+    const std::uint64_t steps = origin_ == Standing::fresh ? 0 : hooks_.progress();
+    const Standing standing = origin_ != Standing::member ? origin_ : steps != 0 ? Standing::trained : Standing::fresh;
+    return {standing, lineage_,      steps,           former_, false, options_.founder_leads, hooks_.inner_progress(),
+            intent_,  options_.name, hooks_.length(), record()};
+}
+
+// ---- Before any state travels
+
+/// The members report their inner step only with an outer step, so an exact checkpoint of their present round is not further.
+std::optional<JoinDecision> RunMembership::decide_fetch(const StateClaim &joiner, Lineage lineage,
+                                                        std::uint64_t outer_steps) const {
+    const RunNews news = collectives_.last_news();
+    const RunEntry run = entry_for(news.runs, RunRecord{.lineage = lineage.id});
+    if (run.record.state == RunState::unknown && joiner.standing != Standing::fresh) return std::nullopt;
+    StateClaim members = members_claim(run);
+    members.lineage = lineage;
+    members.outer_steps = std::max(members.outer_steps, outer_steps);
+    if (joiner.lineage.id == lineage.id && joiner.outer_steps <= members.outer_steps) members.inner_steps = joiner.inner_steps;
+    return decide_join(joiner, {news.runs, &members});
+}
+
+/// An island that resumes ends without a failure, so all its processes must end.
+Status RunMembership::check_run_is_open() {
+    const Status own = why_not_to_train();
+    bool ends = !own;
+    if (intent_ == Intent::resumes) PCCL_TRY(consensus_.any(IslandConsensus::Topic::founding, ends));
+    return own && ends ? run_has_ended("the run has ended") : own;
+}
+
+Status RunMembership::why_not_to_train() {
+    const RunNews &news = news_at_join_ = collectives_.news();
+    if (news.runs.empty()) return {};
+    if (news.order.ends_training()) return run_has_ended("an operator has ended the run while this peer joined");
+    const RunEntry &last = news.runs.back();
+    StateClaim claim = joining_claim_;
+    const bool is_first = origin_ != Standing::member;
+    const bool is_restarted = is_first && is_restarted_in(collectives_.leave_file(), news, options_.name);
+    const bool has_final =
+        last.record.state == RunState::finished && claim.lineage.id == last.record.lineage && !is_before_end(claim, last.record);
+    if (is_restarted && has_final) {
+        continues_ = true;  // the rest of its program must run, without a wait for the peers that have finished
+    } else if (is_restarted || (intent_ == Intent::resumes && claim.standing == Standing::fresh &&
+                                has_ended_within(news, collectives_.clock().now() - joins_since_))) {
+        claim.intent = Intent::returns;
+        claim.lineage.id = last.record.lineage;
+    }
+    const StateClaim members = members_claim(last);
+    if (decide_join(claim, {news.runs, news.has_trainers ? &members : nullptr}) != JoinDecision::ends) return {};
+    const std::string end = end_text(entry_for(news.runs, claim).record);
+    if (intent_ != Intent::starts) return run_has_ended(end);
+    note_run_finished(collectives_.leave_file());
+    return run_has_ended(end + ", so this restarted peer has nothing to train. If this is another training, give it a `name`");
+}
+
+/// Gets the master's news without waiting for an admission, or for long. A connection that it has made ends.
+RunNews RunMembership::consult_master(const std::function<void()> &on_contact) {
+    const bool was_connected = collectives_.connected();
+    RunNews news;
+    if (!was_connected) {
+        std::atomic<bool> has_returned{false};
+        const std::unique_ptr<Worker> worker = collectives_.worker();
+        Clock &clock = collectives_.clock();
+        worker->begin([&, until = clock.now() + kConsultLimit] {
+            for (; !has_returned; clock.pause(kConsultPoll)) {
+                if (!news.runs.empty() || clock.now() >= until)
+                    collectives_.abort();
+                else if (news = collectives_.last_news(); !news.runs.empty())
+                    on_contact();
+            }
+        });
+        const auto stop = [&](Worker *running) {
+            has_returned = true;
+            running->drop([] {}, kConsultPoll);
+        };
+        const std::unique_ptr<Worker, decltype(stop)> stopping(worker.get(), stop);
+        static_cast<void>(collectives_.connect());
+    }
+    if (!collectives_.connected()) return news;
+    on_contact();
+    news = collectives_.news();
+    if (!was_connected) static_cast<void>(collectives_.disconnect());
+    return news;
+}
+
+/// This peer needs no master. One without a journal learns the end here, for the peers that have missed it.
+Status RunMembership::report_final_state() {
+    consult_master([this] { collectives_.finished(LoopEnd::visit, joining_claim_.record); });
+    return run_has_ended(end_text(joining_claim_.record));
+}
+
+bool RunMembership::has_missed_end() {
+    const RunRecord run = entry_for(consult_master([] {}).runs, RunRecord{.lineage = lineage_.id}).record;
+    return run.furthest.outer > hooks_.progress();
+}
+
+// ---- In the run
+
+void RunMembership::note_synchronized(const StateClaim &own, Lineage agreed, bool founded) {
+    note_joined(collectives_.leave_file(), agreed.id, options_.name);
+    record_ = {.name = options_.name, .state = RunState::running};
+    absent_step_ = 0;
+    const RunNews news = std::exchange(news_at_join_, {});
+    if (!founded || origin_ == Standing::member) return;
+    if (agreed.id == own.lineage.id) {
+        const RunEntry run = entry_for(news.runs, own);
+        if (run.rollback == Rollback::allowed || !is_finished_for(own, run.record)) return;
+        if (hooks_.inner_progress() >= std::min(run.record.furthest.inner, own.length != 0 ? own.length : UINT64_MAX)) return;
+        pcclLogWarning((end_text(run.record) + ", and this program trains it again from step " +
+                        std::to_string(hooks_.inner_progress()) +
+                        ". It will end with another model. To keep the final one, end this program before it saves")
+                           .c_str());
+    } else if (has_ended_within(news, collectives_.clock().now() - joins_since_) && !has_waited_ && options_.min_peers == 1) {
+        pcclLogWarning("the run has finished while this peer waited for its admission, so this peer begins another one. Set "
+                       "`min_peers` to make peers begin together");
+    }
+    for (const RunEntry &run : news.runs) {
+        if (hooks_.inner_progress() == 0 && run.record.name == options_.name && run.record.furthest.inner != 0)
+            absent_step_ = run.record.furthest.inner;
+    }
+}
+
+void RunMembership::report_progress(bool at_once) {
+    const Clock::Time now = collectives_.clock().now();
+    if (!at_once && now < next_report_) return;
+    next_report_ = now + kReportEvery;
+    collectives_.reached({hooks_.progress(), hooks_.inner_progress()}, hooks_.length());
+}
+
+void RunMembership::note_finished(LoopEnd how, RunState state) {
+    report_progress(true);
+    record_.length = hooks_.length();
+    record_.state = state;
+    collectives_.finished(how, record());
+    if (!std::exchange(has_finished_, true)) ++trainings_of_process;
+    if (const std::uint64_t step = std::exchange(absent_step_, 0); step != 0 && hooks_.inner_progress() == 0) {
+        pcclLogWarning(
+            ("this peer ends with an untrained model: no member had the state of the last run, which has reached step " +
+             std::to_string(step) + ". Read that run's checkpoint, or join while it has members")
+                .c_str());
+    }
+}
+
+}  // namespace pccl::train

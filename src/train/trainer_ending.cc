@@ -1,0 +1,135 @@
+// How a Trainer ends its training, by its program's call or by an operator's order, and what that means for the run's record.
+//
+// Guarantee: the members learn of an order to end from one average, so they end with one model.
+#include "train/trainer.h"
+
+#include <utility>
+
+#include <pccl/extend.h>
+
+#include "base/float_mode.h"
+
+namespace pccl::train {
+
+Status Trainer::finish(bool last_round) {
+    const FloatMode mode;
+    if (life_.phase() == Phase::departing) return publish_after_departure();
+    if (life_.has_left()) return {};  // the step in which it left has ended training
+    if (life_.is_closed()) return closed_error();
+    if (!life_.trains())
+        return Error{pcclInvalidUsage, "this peer is not in the run, so there is nothing to finish. Call pcclTrainerJoin first"};
+    status_.events = 0;
+    if (Status attended = attend(); !attended) return depart_if_over(leave(std::move(attended)), true);
+    const Busy busy(*this);
+    return finish_training(last_round);
+}
+
+Status Trainer::finish_training(bool last_round) {
+    // A program that was late for the average with the order would make its last round alone.
+    const bool averages =
+        method_.always_has_last_round || (last_round && (config_.quorum == 0 || !common_order_.ends_training()));
+    Status outcome = in_run_ ? end_training(averages) : std::exchange(in_run_, {});
+    if (!outcome && deadline_.has_passed()) return depart_at_deadline(true);
+    if (joins_again_after(outcome)) {  // the others may have ended, so it does not join again
+        pcclLogWarning(
+            ("this peer is out of the run, and finishes alone with its last outer step: " + cause_of_cut_off(outcome)).c_str());
+        abandon();
+        if (status_.world_size > 1 && membership_->has_missed_end())
+            return depart_alone(true, "this peer does not have the final model, because the run has continued without it");
+        set_world_size(1);
+        outcome = end_training();
+    }
+    PCCL_TRY(leave(std::move(outcome)));
+    const RunState state = state_after_loop();
+    if (ending_ == Ending::is_signalled && state != RunState::finished) {
+        if (!method_.is_local()) membership_->report_progress(true);
+        life_.depart();
+        status_.events |= PCCL_TRAINER_LEFT;
+        show_phase(TrainingReport::Phase::none);
+        return {};
+    }
+    if (common_order_.ends_training()) meter_.ordered(common_order_.number, state_.counters.inner_steps);
+    if (common_order_.kind == RunOrder::Kind::finish) status_.events |= PCCL_TRAINER_RUN_FINISHED;
+    note_finished();
+    show_phase(TrainingReport::Phase::finished);
+    return {};
+}
+
+/// Without a length, only the end of the program's loop can finish a run. A checkpoint directory must continue such a run.
+RunState Trainer::state_after_loop() const {
+    if (ending_ == Ending::gives_way) return RunState::running;
+    const bool is_stopped =
+        ending_ == Ending::stops_run || ending_ == Ending::is_stopped || common_order_.kind == RunOrder::Kind::finish;
+    if (is_stopped || (run_steps_ != 0 && state_.counters.inner_steps >= run_steps_)) return RunState::finished;
+    if (common_order_.kind == RunOrder::Kind::pause) return RunState::paused;
+    const bool is_interrupted = ending_ == Ending::is_signalled || (!method_.is_local() && collectives_->leave_requested());
+    return run_steps_ == 0 && steps_made_ != 0 && !is_interrupted && driver_ != Driver::directory ? RunState::finished
+                                                                                                  : RunState::running;
+}
+
+void Trainer::note_finished() {
+    const LoopEnd how = common_order_.ends_training() ? LoopEnd::ordered : steps_made_ == 0 ? LoopEnd::visit : LoopEnd::own;
+    if (!method_.is_local()) membership_->note_finished(how, state_after_loop());
+    last_phase_ = TrainingReport::Phase::finished;  // another thread can be making a round, and use the meter
+}
+
+/// The master would remove the other processes of an island with this one, so they agree first.
+Status Trainer::end_without_joining(const Error &why) {
+    deadline_.stop();
+    PCCL_TRY(consensus_.conclude({}));
+    const bool has_final_model = membership_->has_final_state();
+    life_.enter();
+    life_.finish();
+    if (!has_final_model) life_.depart();
+    status_.events = has_final_model ? PCCL_TRAINER_RUN_FINISHED : PCCL_TRAINER_LEFT;
+    show_phase(TrainingReport::Phase::none);
+    pcclLogWarning((why.what + (has_final_model ? ", and this peer has its final model. A greater `total_steps` continues it"
+                                                : ", so this peer does not train. It does not have the run's last model"))
+                       .c_str());
+    return collectives_->connected() ? collectives_->disconnect() : Status{};
+}
+
+// ---- Orders
+
+void Trainer::set_driver(Driver driver) {
+    driver_ = driver;
+    meter_.set_has_directory(driver == Driver::directory);
+}
+
+/// The order that this peer must obey after the present step.
+RunOrder Trainer::next_order() const {
+    if (method_.is_local() || !in_run_) return {};
+    if (common_order_.ends_training()) return common_order_;
+    const RunOrder order = collectives_->news().order;
+    if (order.number <= meter_.report().order_seen) return {};
+    return !order.ends_training() || (method_.is_gossip() && state_.counters.inner_steps >= order.step) ? order : RunOrder{};
+}
+
+Status Trainer::obey(const RunOrder &order) {
+    if (order.kind == RunOrder::Kind::save) {
+        meter_.ordered(order.number, state_.counters.inner_steps);
+        status_.events |= PCCL_TRAINER_SAVE_REQUESTED;
+    }
+    if (!order.ends_training()) return {};
+    common_order_ = order;
+    if (run_steps_ != 0 && state_.counters.inner_steps >= run_steps_ && driver_ != Driver::program) return {};  // it finishes now
+    const bool finishes = order.kind == RunOrder::Kind::finish;
+    pcclLogWarning(
+        (std::string("an operator ") + (finishes ? "finishes" : "pauses") + " the run, so this peer ends its training").c_str());
+    if (finishes && driver_ != Driver::program) {
+        status_.events |= PCCL_TRAINER_RUN_FINISHED;
+        return {};
+    }
+    PCCL_TRY(finish_training(true));
+    if (life_.has_left()) return {};
+    life_.depart();
+    status_.events |= PCCL_TRAINER_LEFT;
+    return driver_ == Driver::directory ? Status{} : collectives_->disconnect();
+}
+
+void Trainer::note_saved(std::uint64_t inner_steps, const std::string &failure) const {
+    meter_.saved(collectives_->clock().now(), inner_steps, failure);
+    show_progress(false);
+}
+
+}  // namespace pccl::train
