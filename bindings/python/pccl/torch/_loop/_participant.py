@@ -32,12 +32,12 @@ from .._training._role import Phase
 from . import _dormant
 from ._data_place import DataPlace
 from ._loop_state import Framework, LoopState
+from ._peer_state import PeerState
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
 _Result = TypeVar("_Result")
-_FORMAT = 1
 _PUBLISH_EVERY_S = 1.0
 _WAIT_AT_END_S = 60.0
 """How long a peer with buffers waits at the run's last step for the members to finish too."""
@@ -143,7 +143,7 @@ class Participant:
         self._saved: dict[str, Any] = {}
         """The parts of a checkpoint that `join` applies."""
         self._published_at = -_PUBLISH_EVERY_S
-        self._last_state: dict[str, Any] | None = None
+        self._state = PeerState(weakref.proxy(self))
         self._loop = LoopState(self._role, data, Schedules(self._optimizers, self._schedulers.copy, self.total_steps))
         self._stops_with_others = framework.shares_early_stop and not isinstance(self._entry, Island)
         self._add_parts()
@@ -216,7 +216,7 @@ class Participant:
             self._loop.schedules.first = json.loads(saved["first_schedule"])
         elif self.steps:
             self._loop.schedules.first["rates"] = []  # a schedule may have changed them
-        self._loop.final_model.recognize()
+        self._state.before_join()
         for copy, kept in zip(role.iterates.copies(), saved.get("iterates", []), strict=False):
             copy.copy_(kept)
         role.program.stream = saved.get("stream")
@@ -339,34 +339,11 @@ class Participant:
 
     def state_dict(self) -> dict[str, Any]:
         """This process's state for a checkpoint, in addition to those of the model, the optimizer and the schedulers."""
-        if self._last_state:
-            return self._last_state
-        return {"format": _FORMAT, "method": self.method.state_dict(exact=True), **self._role.program.save(Scope.PEER)}
+        return self._state.save()
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Loads the result of `state_dict`, before `join`. A run that exists already replaces the outer state and the step."""
-        if state.get("format") != _FORMAT:
-            raise ValueError(
-                f"the state cannot be loaded: it has format {state.get('format')}, and this release reads format {_FORMAT}. "
-                "Use the release of PCCL that has saved it, or a newer one"
-            )
-        if "method" not in state:
-            raise ValueError("the state cannot be loaded: it lacks the key 'method'. Pass the whole result of state_dict")
-        # Release 2.2.0 gave frozen tensors an outer state, with the values that they had at first.
-        dormant = set(state.get("dormant", self._role.model.expected if state.get("covers_optimizers") else ()))
-        self._role.is_dormant = dormant.__contains__
-        self._loop.final_model.keep(state, self.total_steps)
-        self.method.load_state_dict(state["method"])
-        if self._own_outside():
-            warnings.warn(
-                "the checkpoint has an outer state only for the trained parameters of the module, so the optimizer's other "
-                "parameters are not averaged. To average them, load the model without the state of PCCL",
-                stacklevel=2,
-            )
-        self._saved.clear()
-        self._saved["iterates"] = state.get("iterates", [])
-        self._loop.data.saved.clear()
-        self._role.program.load(Scope.PEER, state)
+        self._state.load(state)
 
     def finish(self, *, keep_state: bool = False, early_stop: bool = False) -> None:
         """Averages the steps since the last outer step, and leaves the run. Peers that finish at the same step have the same
@@ -378,9 +355,7 @@ class Participant:
             return
         try:
             if not self.status.left:
-                if keep_state or self._loop.final_model:
-                    # The optimizer's own checkpoint will have its copies as they are after the average.
-                    self._last_state = self.state_dict() | {"iterates": [one.clone() for one in self._role.iterates.copies()]}
+                self._state.before_finish(keep_state)
                 length = max(self.total_steps or 0, self._loop.received.parts.get("length") or 0)
                 if self.status.run_finished or (self.total_steps is not None and self.steps >= length):
                     self._role.program.patience_s = _WAIT_AT_END_S
@@ -392,9 +367,7 @@ class Participant:
             self.leave()
             raise
         self._close(None)
-        self._loop.final_model.restore()
-        if self._last_state:
-            self._last_state["final"] = self._loop.final_model.checksums()
+        self._state.after_finish()
 
     def leave(self) -> None:
         """Leaves the run at once, so that no peer waits for this one. Does nothing outside a run."""
