@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import abc
+import contextlib
 import contextvars
 import enum
 import math
 import os
-from collections.abc import Callable, Mapping, Sized
+from collections.abc import Callable, Iterator, Mapping, Sized
 from dataclasses import dataclass, fields as fields_of
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Optional
@@ -364,6 +365,15 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     @property
     def _has_left(self) -> bool:
         return self._connection is _Connection.ENDED
+
+    @contextlib.contextmanager
+    def _staying(self) -> Iterator[None]:
+        """`finish` keeps the connection within this block."""
+        leaves, self._leaves = self._leaves, False
+        try:
+            yield
+        finally:
+            self._leaves = leaves
 
     def _leave(self) -> None:
         """Leaves the run, if the trainer has connected the communicator. Other peers then do not wait for this one."""

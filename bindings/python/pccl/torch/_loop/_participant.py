@@ -362,7 +362,8 @@ class Participant:
                 if (cause := StopCause.EARLY_STOP if early_stop else self._loop.stop_cause) is not None and not self.done:
                     self._role.library.stop_for(cause)
                 self._loop.scheduled_at = self.steps
-                self.method.finish(last_round=True)
+                with self.method._staying():
+                    self.method.finish(last_round=True)
         except BaseException:
             self.leave()
             raise
@@ -378,6 +379,12 @@ class Participant:
         self.in_run = False
         self._warm_up.close()
         self._loop.data.close()
+        if failure is None:
+            self._loop.end_connection(functools.partial(self._disconnect, None))
+        else:
+            self._disconnect(failure)
+
+    def _disconnect(self, failure: type[BaseException] | None) -> None:
         try:
             self.method.__exit__(failure, None, None)
         finally:
