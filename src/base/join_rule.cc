@@ -34,14 +34,19 @@ bool has_no_run_left(const StateClaim &joiner, const GroupFacts &group) {
     return is_finished_for(joiner, run.record) || (run.record.state == RunState::paused && joiner.intent == Intent::returns);
 }
 
-bool wins_over(const StateClaim &claim, const StateClaim &other, const RunEntry &run) {
+/// A final model wins over a group that trains without knowing of it, so the master's own entry goes first.
+bool wins_over(const StateClaim &claim, const StateClaim &other, std::span<const RunEntry> runs) {
     if (claim.standing != Standing::loaded && claim.standing != Standing::trained) return false;
+    RunEntry run = entry_for(runs, RunRecord{.lineage = claim.lineage.id});
+    if (run.record.state == RunState::unknown) run = entry_for(runs, claim);
     if (claim.lineage.id != other.lineage.id) return has_more_steps(claim, other) && can_continue(claim, run);
     // A peer that leaves applies the average in flight, so it can have an outer step more than its own group.
     if (claim.standing == Standing::trained)
         return claim.lineage.founding != other.lineage.founding && claim.outer_steps > other.outer_steps;
-    return claim.step() > other.step() && claim.inner_steps > other.inner_steps && can_continue(claim, run) &&
-           run.rollback == Rollback::none;
+    const bool extends_final =
+        claim.record.state == RunState::finished && run.record.length != 0 && claim.length > run.record.length;
+    return claim.step() > other.step() && claim.inner_steps > other.inner_steps &&
+           (run.rollback == Rollback::none || extends_final);
 }
 
 }  // namespace
@@ -52,9 +57,9 @@ JoinDecision decide_join(const StateClaim &joiner, const GroupFacts &group) {
         return group.awaited == 0 || group.awaited == joiner.lineage.id ? JoinDecision::leads : JoinDecision::waits;
     const StateClaim &holder = *group.holder;
     const RunEntry run = entry_for(group.runs, joiner);
-    if (wins_over(joiner, holder, run)) return JoinDecision::leads;
+    if (wins_over(joiner, holder, group.runs)) return JoinDecision::leads;
     if (joiner.lineage.id == holder.lineage.id || run.displaced_by != 0) return JoinDecision::receives;
-    if (wins_over(holder, joiner, entry_for(group.runs, holder))) return JoinDecision::receives;
+    if (wins_over(holder, joiner, group.runs)) return JoinDecision::receives;
     // A trained state may exist nowhere else. Between two checkpoints, only a person can choose.
     const bool are_both_loaded = joiner.standing == Standing::loaded && holder.standing == Standing::loaded && group.awaited == 0;
     return joiner.standing == Standing::trained || are_both_loaded ? JoinDecision::is_refused : JoinDecision::receives;

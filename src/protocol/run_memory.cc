@@ -109,6 +109,8 @@ bool RunMemory::learn(GroupId group, const RunRecord &carried) {
 
 void RunMemory::displace(GroupId group, std::uint32_t lineage, std::uint32_t by) {
     if (KnownRun *const run = find(group, lineage)) run->displaced_by = by;
+    if (KnownRun *const winner = find(group, by))
+        winner->record.state = RunState::running;  // they can be back before it is founded
     absentees.drop([&](const Heir &lost) { return lost.group == group && lost.lineage == lineage; });
 }
 

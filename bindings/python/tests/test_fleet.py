@@ -140,12 +140,20 @@ def test_long_name_is_refused(master):
         trainer(master, name="x" * 257)
 
 
-def test_restart_after_the_end_trains_nothing(master):
+@pytest.mark.parametrize(("saves", "expected"), [(False, (7, "trains\n")), (True, (0, "trains\nexports\n"))])
+def test_restart_after_the_end_trains_nothing(master, tmp_path, saves, expected):
     source = f"""
-import pccl, pccl.torch, torch
-with pccl.torch.DiLoCo(torch.nn.Linear(1, 1), communicator=pccl.Communicator({master!r})):
-    print("trains")
-raise SystemExit(1)"""
+import os, pccl, pccl.torch, torch
+trainer = pccl.torch.DiLoCo(torch.nn.Linear(1, 1), communicator=pccl.Communicator({master!r}), sync_every=1)
+if is_again := os.path.exists(file := {str(tmp_path / "state")!r}):
+    trainer.load(file)
+with trainer:
+    if trainer.status.inner_steps == 0:
+        print("trains")
+        trainer.step()
+    if {saves}:
+        trainer.save(file)
+print("exports") if is_again else exit(7)"""
     command = [program("pccl-run"), "--master", master, "--delay", "10ms", "--failures", "3", sys.executable, "-c", source]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
-    assert (ended.returncode, ended.stdout) == (0, "trains\n"), ended.stderr
+    assert (ended.returncode, ended.stdout) == expected, ended.stderr

@@ -40,13 +40,16 @@ struct Role {
     Duration stops_at_end{};      ///< it is stopped for this time before its last round
     std::string disk{};           ///< it loads this file if that exists, and saves to it after each outer step and at its end
     bool has_last_round = false;
-    bool is_broken = false;                ///< its steps give values that are not numbers
-    Duration pause{};                      ///< after its 20th step
-    std::uint64_t evaluates_every = 0;     ///< steps of the run
-    bool counts_own_steps = false;         ///< it makes `until` steps itself
-    bool gives_length = counts_own_steps;  ///< it gives `until` as the run's length
-    bool saves_exactly = false;            ///< to `disk`
-    Duration lingers{};                    ///< before it finishes
+    bool is_broken = false;                   ///< its steps give values that are not numbers
+    Duration pause{};                         ///< after its 20th step
+    std::uint64_t evaluates_every = 0;        ///< steps of the run
+    bool counts_own_steps = false;            ///< it makes `until` steps itself
+    bool gives_length = counts_own_steps;     ///< it gives `until` as the run's length
+    bool saves_exactly = false;               ///< to `disk`
+    Duration lingers{};                       ///< before it finishes
+    std::uint64_t breaks_at = UINT64_MAX;     ///< it ends its loop at this inner step
+    std::optional<train::StopCause> cause{};  ///< of that
+    bool resumes = false;                     ///< `disk` counts as a checkpoint directory
 };
 
 struct Peer {
@@ -220,6 +223,7 @@ private:
             EXPECT_TRUE(made->load(peer.role.disk));
         }
         if (peer.role.gives_length) made->set_run_steps(peer.role.until);
+        if (peer.role.resumes) made->set_driver(train::Driver::directory);
         peer.trainer = std::move(made);
         std::optional<train::Trainer::Use> use(*peer.trainer);
         peer.outcome = peer.trainer->join();
@@ -227,10 +231,14 @@ private:
         if (peer.outcome) peer.joined = now();
         if (peer.outcome) repeat_steps_of_round(peer);
         peer.first_step = peer.trainer->status().inner_steps;
+        constexpr std::uint32_t kEnds = PCCL_TRAINER_LEFT | PCCL_TRAINER_RUN_FINISHED;
+        peer.events = peer.trainer->status().events & kEnds;
+        const bool trains = peer.events == 0;
         use.reset();
         while (peer.outcome && !peer.killed &&
-               (peer.role.counts_own_steps ? peer.steps : peer.trainer->status().inner_steps) < peer.role.until &&
-               (peer.events & PCCL_TRAINER_LEFT) == 0)
+               (peer.role.counts_own_steps ? peer.steps : peer.trainer->status().inner_steps) <
+                   std::min(peer.role.until, peer.role.breaks_at) &&
+               (peer.events & kEnds) == 0)
             step(peer);
         if (peer.role.lingers != Duration{}) peer.process->spend(peer.role.lingers);
         const bool stops = peer.role.stops_at_end != Duration{};
@@ -239,7 +247,8 @@ private:
             peer.process->spend(kStep);
         }
         use.emplace(*peer.trainer);
-        if (peer.outcome) peer.outcome = peer.trainer->finish(stops || peer.role.has_last_round);
+        if (peer.role.cause) peer.trainer->stop_for(*peer.role.cause);
+        if (peer.outcome && trains) peer.outcome = peer.trainer->finish(stops || peer.role.has_last_round);
         if (peer.outcome && !peer.killed && !peer.role.disk.empty()) {
             EXPECT_TRUE(peer.trainer->save(peer.role.disk));
         }
