@@ -38,7 +38,11 @@ bool has_no_run_left(const StateClaim &joiner, const GroupFacts &group) {
 bool wins_over(const StateClaim &claim, const StateClaim &other, std::span<const RunEntry> runs) {
     if (claim.standing != Standing::loaded && claim.standing != Standing::trained) return false;
     RunEntry run = entry_for(runs, RunRecord{.lineage = claim.lineage.id});
-    if (run.record.state == RunState::unknown) run = entry_for(runs, claim);
+    if (run.record.state == RunState::unknown) {
+        run = entry_for(runs, claim);
+        // Programs write their last checkpoint before they finish.
+        if (run.record.length != 0 && run.record.furthest.inner >= run.record.length) run.record.state = RunState::finished;
+    }
     if (claim.lineage.id != other.lineage.id) return has_more_steps(claim, other) && can_continue(claim, run);
     // A peer that leaves applies the average in flight, so it can have an outer step more than its own group.
     if (claim.standing == Standing::trained)

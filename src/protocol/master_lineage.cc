@@ -94,6 +94,7 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
     StateClaim state;
     std::uint64_t length = 0;
     bool founds = true;
+    const bool is_ending = ending_order().ends_training();
     for (const PeerId member : members) {
         Peer &peer = peers_.at(member);
         if (peer.offer.claim.lineage.id == lineage) returned.insert(peer.offer.claim.former);
@@ -102,6 +103,7 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
         state.name = claim.name;
         length = std::max(length, claim.length);
         if (claim.lineage.id != lineage && claim.standing == Standing::trained) memory_.displace(id, claim.lineage.id, lineage);
+        if (peer.order.ends_training() && !is_ending) peer.order = {};  // it was for an earlier run
         founds = founds && claim.standing != Standing::member;
         peer.heir.reset();
         if (lineage != 0) peer.heir = Heir{member, id, lineage, peer.address, peer.location.reach.host, peer.location.reach.port};
@@ -128,9 +130,13 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
 void Master::on(Peer &peer, const wire::Finished &finished) {
     changed_ = true;
     peer.order = {};
-    if (const std::optional<Heir> heir = std::exchange(peer.heir, {}))
-        return memory_.finish(*heir, finished.how, finished.record, now_);
     const GroupId group = peer.group;
+    if (const std::optional<Heir> heir = std::exchange(peer.heir, {})) {
+        memory_.finish(*heir, finished.how, finished.record, now_);
+        const auto trains = [&](const auto &entry) { return entry.second.group == group && entry.second.heir; };
+        if (finished.how == LoopEnd::visit && std::ranges::none_of(peers_, trains)) memory_.end_visit(*heir);
+        return;
+    }
     if (finished.how != LoopEnd::visit || !memory_.learn(group, finished.record)) return;
     for (const PeerId id : members_of(group)) {  // they train it again from an earlier state, and learn that when they return
         const Peer *const other = member(id);
@@ -142,7 +148,7 @@ void Master::on(Peer &peer, const wire::Finished &finished) {
 
 /// The journal gets the step with its next change, at the latest when this peer leaves.
 void Master::on(Peer &peer, const wire::Reached &reached) {
-    if (peer.heir) memory_.reached(*peer.heir, reached.step, reached.length);
+    if (peer.heir) changed_ |= memory_.reached(*peer.heir, reached.step, reached.length);
 }
 
 void Master::forget_runs(const std::string &author) {

@@ -56,23 +56,34 @@ void RunMemory::synchronized(GroupId group, const StateClaim &state, bool founds
     } else if (was_finished && state.length <= state.inner_steps) {  // it may only read the model; a step will show otherwise
         run.record = before.record;
         run.reached = std::max(run.reached, before.record.furthest);
+        if (const KnownRun *const known = find(group, lineage)) run.finishers = known->finishers;
     } else {
         run.record.furthest = std::max(before.record.furthest, state.step());
         if (state.length == 0 && is_same) run.record.length = before.record.length;
     }
+    if (before.record.state == RunState::finished && before.rollback != Rollback::allowed) run.before_visit = before;
     std::erase_if(runs_, is_run(group, lineage));
     make_room(group);
     runs_.push_back(run);
 }
 
-void RunMemory::reached(const Heir &heir, RunStep step, std::uint64_t length) {
+bool RunMemory::reached(const Heir &heir, RunStep step, std::uint64_t length) {
     KnownRun *const run = find(heir.group, heir.lineage);
-    if (!run) return;
+    if (!run) return false;
     RunRecord &record = run->record;
+    const RunRecord before = record;
+    if (step.inner > run->reached.inner) run->before_visit.reset();
     if (record.state == RunState::finished && step > record.furthest) record.state = RunState::running;
     if (record.state != RunState::finished) record.length = std::max(record.length, length);
     run->reached = std::max(run->reached, step);
     record.furthest = std::max(record.furthest, step);
+    return record.state != before.state || record.length != before.length;
+}
+
+void RunMemory::end_visit(const Heir &heir) {
+    KnownRun *const run = find(heir.group, heir.lineage);
+    if (!run) return;
+    if (const std::optional<RunEntry> end = std::exchange(run->before_visit, {})) static_cast<RunEntry &>(*run) = *end;
 }
 
 void RunMemory::finish(const Heir &heir, LoopEnd how, const RunRecord &own, Time now) {

@@ -17,6 +17,8 @@ struct KnownRun : RunEntry {
     std::uint32_t finishers = 0;        ///< since it was last founded
     std::optional<Time> finished_at{};  ///< not in the journal
     std::uint64_t final_step = 0;       ///< the inner step of its last finisher; not in the journal
+    std::optional<RunEntry>
+        before_visit{};  ///< its end, while those who have founded it again have made no step; not in the journal
 };
 
 class RunMemory {
@@ -25,10 +27,13 @@ public:
 
     /// The group has agreed on the state of this claim. `founds`: all members have just joined.
     void synchronized(GroupId group, const StateClaim &state, bool founds);
-    /// A peer that passes the step at which another has finished shows that the run is not finished.
-    void reached(const Heir &heir, RunStep step, std::uint64_t length);
+    /// A peer that passes the step at which another has finished shows that the run is not finished. True if more than the step
+    /// has changed.
+    bool reached(const Heir &heir, RunStep step, std::uint64_t length);
     /// The peer has ended its loop with this record.
     void finish(const Heir &heir, LoopEnd how, const RunRecord &own, Time now);
+    /// The last member of the run has left. If all were visitors of a finished run, it is finished again.
+    void end_visit(const Heir &heir);
     /// A peer has the last checkpoint of a finished run. True if the run's present members do not know of that end.
     bool learn(GroupId group, const RunRecord &carried);
     /// The members of the run take the state of the lineage `by`.

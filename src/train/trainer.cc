@@ -209,7 +209,7 @@ Status Trainer::enter() {
     if (outcome.code() == pcclInvalidUsage) return explain_refusal(outcome.error(), shared_state());
     PCCL_TRY(outcome);
     life_.enter();
-    common_order_ = {};
+    common_word_ = 0;
     steps_at_entry_ = steps_made_;
     meter_.joined(collectives_->clock().now(), status(), layout_.fragments.size());
     if (checkpoints_.is_loaded() && (loaded_lineage == membership_->lineage().id || !result.received) &&
@@ -303,6 +303,7 @@ Status Trainer::step(bool end_round) {
     }
     if (!life_.trains()) return Error{pcclInvalidUsage, "this peer is not in the run. Call pcclTrainerJoin first"};
     if (end_round) PCCL_TRY(check_end_of_round());
+    PCCL_TRY(membership_->check_may_step());
     status_.events = 0;
     const bool may_write = next_step_ != NextStep::rests || end_round;
     if (next_step_ == NextStep::rests) next_step_ = NextStep::undecided;

@@ -284,14 +284,16 @@ protected:
     mutable ProgressMeter meter_;
     double weight_ = 0.0;  ///< sum of the caller's weights since the last contribution
     bool weight_given_ = false;
-    enum class Ending : std::uint8_t { open, stops_run, is_stopped, gives_way, is_signalled };
+    enum class Ending : std::uint8_t { open, stops_run, is_stopped, gives_way, is_signalled, is_unconfirmed };
     /// The run is faster without this peer.
     bool must_leave() const { return ending_ == Ending::gives_way; }
-    std::uint64_t steps_made_ = 0;      ///< by this program, including those outside the run
-    std::uint64_t run_steps_ = 0;       ///< 0: not known
-    std::uint64_t steps_at_entry_ = 0;  ///< `steps_made_` when it last entered the run
-    Ending ending_ = Ending::open;
-    RunOrder common_order_;  ///< that ends training, and that all members have learnt from one average
+    std::uint64_t steps_made_ = 0;               ///< by this program, including those outside the run
+    std::uint64_t run_steps_ = 0;                ///< 0: not known
+    std::uint64_t steps_at_entry_ = 0;           ///< `steps_made_` when it last entered the run
+    std::atomic<Ending> ending_ = Ending::open;  ///< note_finished() reads it during a round without the program
+                                                 /// The order to end that all members have learnt from one average.
+    RunOrder common_order() const { return RunOrder::of_word(common_word_); }
+    std::atomic<std::uint64_t> common_word_ = 0;
     /// While members that are at different inner steps regroup: the step that they all offer.
     std::optional<std::uint64_t> agreed_step_;
     std::uint32_t missed_events_ = 0;  ///< PCCL_TRAINER_* flags of rounds made without the program

@@ -27,14 +27,16 @@ Status Trainer::finish(bool last_round) {
 Status Trainer::finish_training(bool last_round) {
     // A program that was late for the average with the order would make its last round alone.
     const bool averages =
-        method_.always_has_last_round || (last_round && (config_.quorum == 0 || !common_order_.ends_training()));
+        method_.always_has_last_round || (last_round && (config_.quorum == 0 || !common_order().ends_training()));
     Status outcome = in_run_ ? end_training(averages) : std::exchange(in_run_, {});
     if (!outcome && deadline_.has_passed()) return depart_at_deadline(true);
     if (joins_again_after(outcome)) {  // the others may have ended, so it does not join again
         pcclLogWarning(
             ("this peer is out of the run, and finishes alone with its last outer step: " + cause_of_cut_off(outcome)).c_str());
         abandon();
-        if (status_.world_size > 1 && membership_->has_missed_end())
+        const std::optional<bool> has_missed = status_.world_size > 1 ? membership_->has_missed_end() : false;
+        if (!has_missed) ending_ = Ending::is_unconfirmed;  // its checkpoint must not count as the final one
+        if (has_missed.value_or(false))
             return depart_alone(true, "this peer does not have the final model, because the run has continued without it");
         set_world_size(1);
         outcome = end_training();
@@ -48,8 +50,8 @@ Status Trainer::finish_training(bool last_round) {
         show_phase(TrainingReport::Phase::none);
         return {};
     }
-    if (common_order_.ends_training()) meter_.ordered(common_order_.number, state_.counters.inner_steps);
-    if (common_order_.kind == RunOrder::Kind::finish) status_.events |= PCCL_TRAINER_RUN_FINISHED;
+    if (common_order().ends_training()) meter_.ordered(common_order().number, state_.counters.inner_steps);
+    if (common_order().kind == RunOrder::Kind::finish) status_.events |= PCCL_TRAINER_RUN_FINISHED;
     note_finished();
     show_phase(TrainingReport::Phase::finished);
     return {};
@@ -57,18 +59,18 @@ Status Trainer::finish_training(bool last_round) {
 
 /// Without a length, only the end of the program's loop can finish a run. A checkpoint directory must continue such a run.
 RunState Trainer::state_after_loop() const {
-    if (ending_ == Ending::gives_way) return RunState::running;
+    if (ending_ == Ending::gives_way || ending_ == Ending::is_unconfirmed) return RunState::running;
     const bool is_stopped =
-        ending_ == Ending::stops_run || ending_ == Ending::is_stopped || common_order_.kind == RunOrder::Kind::finish;
+        ending_ == Ending::stops_run || ending_ == Ending::is_stopped || common_order().kind == RunOrder::Kind::finish;
     if (is_stopped || (run_steps_ != 0 && state_.counters.inner_steps >= run_steps_)) return RunState::finished;
-    if (common_order_.kind == RunOrder::Kind::pause) return RunState::paused;
+    if (common_order().kind == RunOrder::Kind::pause) return RunState::paused;
     const bool is_interrupted = ending_ == Ending::is_signalled || (!method_.is_local() && collectives_->leave_requested());
     return run_steps_ == 0 && steps_made_ != 0 && !is_interrupted && driver_ != Driver::directory ? RunState::finished
                                                                                                   : RunState::running;
 }
 
 void Trainer::note_finished() {
-    const LoopEnd how = common_order_.ends_training() ? LoopEnd::ordered : steps_made_ == 0 ? LoopEnd::visit : LoopEnd::own;
+    const LoopEnd how = common_order().ends_training() ? LoopEnd::ordered : steps_made_ == 0 ? LoopEnd::visit : LoopEnd::own;
     if (!method_.is_local()) membership_->note_finished(how, state_after_loop());
     last_phase_ = TrainingReport::Phase::finished;  // another thread can be making a round, and use the meter
 }
@@ -99,7 +101,7 @@ void Trainer::set_driver(Driver driver) {
 /// The order that this peer must obey after the present step.
 RunOrder Trainer::next_order() const {
     if (method_.is_local() || !in_run_) return {};
-    if (common_order_.ends_training()) return common_order_;
+    if (common_order().ends_training()) return common_order();
     const RunOrder order = collectives_->news().order;
     if (order.number <= meter_.report().order_seen) return {};
     return !order.ends_training() || (method_.is_gossip() && state_.counters.inner_steps >= order.step) ? order : RunOrder{};
@@ -111,7 +113,7 @@ Status Trainer::obey(const RunOrder &order) {
         status_.events |= PCCL_TRAINER_SAVE_REQUESTED;
     }
     if (!order.ends_training()) return {};
-    common_order_ = order;
+    common_word_ = order.word();
     if (run_steps_ != 0 && state_.counters.inner_steps >= run_steps_ && driver_ != Driver::program) return {};  // it finishes now
     const bool finishes = order.kind == RunOrder::Kind::finish;
     pcclLogWarning(

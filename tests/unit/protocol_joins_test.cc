@@ -224,6 +224,14 @@ TEST(Joins, NoOrderLosesAStateOrTrainsAFinishedRun) {
     EXPECT_EQ(count, 254'360U);
 }
 
+TEST(Joins, CheckpointOfTheLastStepDisplacesNoOtherRun) {
+    const StateClaim members = holding(Standing::member, {kOtherRun, 1}, 600, Intent::starts);
+    StateClaim last = holding(Standing::loaded, {kRun}, kLength, Intent::starts);
+    EXPECT_EQ(decide_join(last, {{}, &members}), JoinDecision::receives);
+    ++last.length;
+    EXPECT_EQ(decide_join(last, {{}, &members}), JoinDecision::leads);
+}
+
 /// The wrong result of a release that today's decision corrects; NULL: there is none.
 const char *corrected_result(released::Join before, JoinDecision now, const Situation &s, const StateClaim &joiner,
                              const StateClaim *members) {

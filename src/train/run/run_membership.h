@@ -175,7 +175,10 @@ public:
     /// This peer has ended its loop, which leaves the run in this state.
     void note_finished(LoopEnd how, RunState state);
     /// For a peer that is out of the run and will not join again: whether the master knows of a later model than its own.
-    bool has_missed_end();
+    /// Nullopt: no master with a record answers.
+    std::optional<bool> has_missed_end();
+    /// Fails for a program that pccl-run has started again with the final state of its run.
+    Status check_may_step();
 
 private:
     Status connect(Clock::Time deadline);
@@ -210,6 +213,8 @@ private:
     Clock::Time joins_since_;
     std::uint64_t absent_step_ = 0;  ///< it has founded a new run while nobody had this inner step of the last one; or 0
     RunNews news_at_join_;
+    bool has_connected_ = false;         ///< in the present join, and not its program before
+    bool only_exports_ = false;          ///< see check_may_step()
     Standing origin_ = Standing::fresh;  ///< `member` from the first synchronization on
     PeerId former_;                      ///< of this peer at its last synchronization
     StateClaim joining_claim_;           ///< as of the start of join(), because the counters can be overwritten

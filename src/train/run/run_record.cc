@@ -83,17 +83,21 @@ Status RunMembership::check_run_is_open() {
 Status RunMembership::why_not_to_train() {
     const RunNews &news = news_at_join_ = collectives_.news();
     if (news.runs.empty()) return {};
-    if (news.order.ends_training()) return run_has_ended("an operator has ended the run while this peer joined");
     const RunEntry &last = news.runs.back();
     StateClaim claim = joining_claim_;
-    const bool is_first = origin_ != Standing::member;
-    const bool is_restarted = is_first && is_restarted_in(collectives_.leave_file(), news, options_.name);
-    const bool has_final =
-        last.record.state == RunState::finished && claim.lineage.id == last.record.lineage && !is_before_end(claim, last.record);
-    if (is_restarted && has_final) {
-        continues_ = true;  // the rest of its program must run, without a wait for the peers that have finished
-    } else if (is_restarted || (intent_ == Intent::resumes && claim.standing == Standing::fresh &&
-                                has_ended_within(news, collectives_.clock().now() - joins_since_))) {
+    if (news.order.ends_training() && last.record.name == claim.name && (news.has_trainers || has_connected_)) {
+        if (intent_ == Intent::starts && is_restarted(collectives_.leave_file())) note_run_finished(collectives_.leave_file());
+        return run_has_ended("an operator has ended the run while this peer joined");
+    }
+    const bool is_own = origin_ != Standing::member && is_restarted_in(collectives_.leave_file(), news, options_.name);
+    const bool has_waited_for_it = intent_ == Intent::resumes && claim.standing == Standing::fresh &&
+                                   has_ended_within(news, collectives_.clock().now() - joins_since_);
+    only_exports_ = is_own && !news.has_trainers && claim.lineage.id == last.record.lineage &&
+                    is_finished_for(claim, last.record) && !is_before_end(claim, last.record) &&
+                    claim.length <= claim.inner_steps;
+    if (only_exports_) {
+        continues_ = true;  // or it would wait for the peers that have finished
+    } else if (is_own || has_waited_for_it) {
         claim.intent = Intent::returns;
         claim.lineage.id = last.record.lineage;
     }
@@ -141,23 +145,33 @@ Status RunMembership::report_final_state() {
     return run_has_ended(end_text(joining_claim_.record));
 }
 
-bool RunMembership::has_missed_end() {
-    const RunRecord run = entry_for(consult_master([] {}).runs, RunRecord{.lineage = lineage_.id}).record;
-    return run.furthest.outer > hooks_.progress();
+/// Members that remain are making the last average without this peer.
+std::optional<bool> RunMembership::has_missed_end() {
+    const RunNews news = consult_master([] {});
+    if (news.runs.empty()) return std::nullopt;
+    if (news.has_trainers && news.runs.back().record.lineage == lineage_.id) return true;
+    return entry_for(news.runs, RunRecord{.lineage = lineage_.id}).record.furthest.outer > hooks_.progress();
+}
+
+Status RunMembership::check_may_step() {
+    if (!only_exports_) return {};
+    note_run_finished(collectives_.leave_file());
+    return Error{pcclInvalidUsage, "this restarted program must not train: its run has finished. End its loop by the run's step, "
+                                   "or give a further training a `name`"};
 }
 
 // ---- In the run
 
 void RunMembership::note_synchronized(const StateClaim &own, Lineage agreed, bool founded) {
     note_joined(collectives_.leave_file(), agreed.id, options_.name);
-    record_ = {.name = options_.name, .state = RunState::running};
+    record_ = {.name = options_.name, .length = hooks_.length(), .state = RunState::running};
     absent_step_ = 0;
     const RunNews news = std::exchange(news_at_join_, {});
     if (!founded || origin_ == Standing::member) return;
     if (agreed.id == own.lineage.id) {
         const RunEntry run = entry_for(news.runs, own);
         if (run.rollback == Rollback::allowed || !is_finished_for(own, run.record)) return;
-        if (hooks_.inner_progress() >= std::min(run.record.furthest.inner, own.length != 0 ? own.length : UINT64_MAX)) return;
+        if (hooks_.inner_progress() >= (own.length != 0 ? own.length : run.record.furthest.inner)) return;
         pcclLogWarning((end_text(run.record) + ", and this program trains it again from step " +
                         std::to_string(hooks_.inner_progress()) +
                         ". It will end with another model. To keep the final one, end this program before it saves")
@@ -176,12 +190,13 @@ void RunMembership::report_progress(bool at_once) {
     const Clock::Time now = collectives_.clock().now();
     if (!at_once && now < next_report_) return;
     next_report_ = now + kReportEvery;
+    record_.length = std::max(record_.length, hooks_.length());  // a program that lowers it stops early
     collectives_.reached({hooks_.progress(), hooks_.inner_progress()}, hooks_.length());
 }
 
 void RunMembership::note_finished(LoopEnd how, RunState state) {
     report_progress(true);
-    record_.length = hooks_.length();
+
     record_.state = state;
     collectives_.finished(how, record());
     if (!std::exchange(has_finished_, true)) ++trainings_of_process;

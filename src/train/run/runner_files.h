@@ -33,6 +33,10 @@ template <class Span> bool has_ended_within(const RunNews &news, Span time) {
            news.over_ms < static_cast<std::uint64_t>(time / std::chrono::milliseconds(1));
 }
 
+inline bool is_restarted(const std::string &leave_file) {
+    return !leave_file.empty() && !read_file(leave_file + kRestartedFile).empty();
+}
+
 /// Whether the program was started again, and the group's last run is its own. A program that has never joined a run of this name
 /// was started for one that has finished since its first start.
 inline bool is_restarted_in(const std::string &leave_file, const RunNews &news, std::uint64_t name) {

@@ -70,7 +70,8 @@ TEST_P(RunRecords, OnlyAnEarlyStopFinishesBeforeTheLength) {
     for (const std::optional<StopCause> cause : {std::optional<StopCause>(), {StopCause::signal}, {StopCause::early_stop}}) {
         Scene scene(settings(), 1, false);
         const Peer &first = add(scene, {.until = 60, .disk = "a", .breaks_at = 40, .cause = cause});
-        scene.add({.at = seconds(7), .loads = scene.disk("a"), .until = 0});  // a visitor changes nothing
+        scene.add({.at = seconds(6), .loads = scene.disk("a"), .until = 0});  // visitors change nothing
+        scene.add({.at = seconds(7), .loads = scene.checkpoint(0, 3), .until = 0});
         const Peer &behind = add(scene, {.at = seconds(8), .loads = scene.checkpoint(0, 2), .until = 60, .resumes = true});
         const Peer &last = add(scene, {.at = milliseconds(8500), .until = 60, .disk = "a", .resumes = true});
         scene.run();
@@ -90,6 +91,16 @@ TEST_P(RunRecords, ProgramTrainsAFinishedRunAgainWithAWarning) {
     scene.run();
     EXPECT_TRUE(again.steps > 20 && !has_left(again));
     EXPECT_THAT(scene.log, HasSubstr("and this program trains it again from step"));
+}
+
+TEST_P(RunRecords, JournalKnowsThatAMemberHasPassedAnEarlyStop) {
+    Scene scene(settings(), 1, false);
+    add(scene, {.breaks_at = 20, .cause = StopCause::early_stop});
+    Peer &other = add(scene, {.disk = "b"});
+    scene.at(seconds(9), [&] { scene.simulation.restart_master(seconds(1)), scene.kill(other); });
+    const Peer &resumed = add(scene, {.at = seconds(11), .disk = "b", .resumes = true});
+    scene.run();
+    EXPECT_EQ(resumed.at_end.inner_steps, 240U);
 }
 
 TEST_P(RunRecords, VisitorLearnsThatNobodyHasTheModel) {

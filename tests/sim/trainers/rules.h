@@ -1,4 +1,6 @@
-// Checkers of the rules in docs/concepts/lineage.md, for trainers whose states show where they come from.
+// Checkers of docs/concepts/lineage.md, for trainers whose states show where they come from. Tests and mutants number the rules:
+// 1. A state has one lineage. 2. A lost member keeps its trained state. 3. The order of starting decides nothing.
+// 4. No mixture of states is visible. 5. A joining peer never votes. 6. A removed trainer joins again.
 //
 // All elements of a model are equal. A fresh model begins at a multiple of kOriginStep, its origin, and training adds less than
 // that. So one element names the beginning of a state, and unequal elements show a mixture.
