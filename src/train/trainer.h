@@ -139,6 +139,11 @@ public:
     /// Waits for the averages in flight, and writes an exact checkpoint.
     Status save_exact(const std::string &path);
     Status load(const std::string &path);
+    Status load(const Snapshot &from);
+    /// After join(): as save_exact(), to memory. After the end of training it is as save().
+    Status snapshot(const SnapshotRoom &room);
+    /// A departure discards the inner steps that no average has. It first makes a snapshot with them in this room.
+    void set_departure_room(SnapshotRoom room) { departure_room_ = std::move(room); }
     Status outer_parameters(std::size_t index, float *out) const;
     void interrupt();
     /// Fails in the child of a fork, which does not have the outer state.
@@ -333,6 +338,9 @@ private:
 
     // In trainer_checkpoints.cc.
     Status write(const std::string &path, const OwnState *own) const;
+    template <class Source> Status load_from(const Source &source);
+    Status copy_to(const SnapshotRoom &room, bool is_exact);
+    void snapshot_before_departure();
     Status prepare_resumption(const OwnState &own, OwnState &unequal, std::uint64_t &digest);
     Status complete_resumption(const OwnState &own, const OwnState &unequal);
     Status rebuild_outer_state();
@@ -383,6 +391,7 @@ private:
     FrozenParameters frozen_;
     OptionalParameters optional_;
     ProgramHooks program_;
+    SnapshotRoom departure_room_;
     Introduction introduction_;
     std::optional<std::uint64_t> stream_;  ///< from the first join on, if the program has a record
     std::uint64_t step_before_join_ = 0;

@@ -116,13 +116,13 @@ Status Trainer::rebuild_outer_state() {
     return arithmetic_->wait();
 }
 
-Status Trainer::load(const std::string &path) {
+template <class Source> Status Trainer::load_from(const Source &source) {
     if (life_.has_joined())
         return Error{
             pcclInvalidUsage,
             "the trainer has joined already, and all peers share the run's state. Load checkpoints before pcclTrainerJoin"};
     const auto origin = checkpoints_.load(
-        path, [this](const OwnState &own) { return own.has_size("weight", sizeof(WeightRecord)) && fits(own); });
+        source, [this](const OwnState &own) { return own.has_size("weight", sizeof(WeightRecord)) && fits(own); });
     if (!origin) return origin.error();
     membership_->set_revision(origin->revision);
     membership_->loaded(origin->record, origin->is_named);
@@ -130,6 +130,34 @@ Status Trainer::load(const std::string &path) {
     if (const OwnState *exact = checkpoints_.exact()) return checkpoints_.publish(*exact);
     publish_all();
     return arithmetic_->wait();
+}
+
+Status Trainer::load(const std::string &path) { return load_from(path); }
+Status Trainer::load(const Snapshot &from) { return load_from(from); }
+
+Status Trainer::snapshot(const SnapshotRoom &room) {
+    std::optional<Busy> busy;
+    if (life_.phase() == Phase::training) busy.emplace(*this);
+    return copy_to(room, !method_.is_local() && life_.reached() != Phase::finished && life_.reached() != Phase::departed);
+}
+
+/// The empty part "whole" tells the caller that the snapshot has succeeded.
+void Trainer::snapshot_before_departure() {
+    if (departure_room_ && copy_to(departure_room_, true)) departure_room_("whole", 0, false);
+}
+
+Status Trainer::copy_to(const SnapshotRoom &room, bool is_exact) {
+    OwnState own;
+    PCCL_TRY(arithmetic_->wait());
+    if (is_exact) {
+        PCCL_TRY(keep(own));
+        const WeightRecord weight{weight_, weight_given_ ? 1U : 0U};
+        own.put("weight", &weight);
+        PCCL_TRY(checkpoints_.complete(own));
+    }
+    return safeguard_.read(state_, [&](const OuterState &whole) {
+        return checkpoints_.copy_to(room, whole, {membership_->revision(), membership_->record()}, own);
+    });
 }
 
 /// Gets the digest of the state that this peer offers, and a copy of the shared tensors in which members may differ.

@@ -69,6 +69,7 @@ Status Trainer::ask_island_about_deadline() {
 Status Trainer::depart(bool within_round) {
     bool gives_way = must_leave();
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::continuation, gives_way));
+    snapshot_before_departure();
     PCCL_TRY(end_training());
     membership_->report_progress(true);
     show_phase(TrainingReport::Phase::none);
@@ -103,6 +104,7 @@ Status Trainer::depart_if_over(Status outcome, bool may_write) {
 Status Trainer::depart_alone(bool may_write, const std::string &why) {
     deadline_.stop();
     PCCL_TRY(collectives_->disconnect());
+    if (may_write) snapshot_before_departure();
     abandon();
     interrupted_ = false;
     life_.begin_departure();

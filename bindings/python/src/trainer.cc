@@ -87,6 +87,27 @@ nb::list names_in_checkpoint(const std::string &path) {
     return names;
 }
 
+/// `function` must outlive the result.
+pccl::train::SnapshotRoom room_of(const nb::object &function) {
+    return [&function](const std::string &name, std::size_t bytes, bool is_dense) {
+        void *memory = nullptr;
+        (void)call_program([&] {
+            const nb::object view = function(name, bytes, is_dense);
+            if (!view.is_none() && nb::cast<const View &>(view).count() == bytes) memory = nb::cast<const View &>(view).data();
+        });
+        return memory;
+    };
+}
+
+auto spans_of(const nb::dict &views) {
+    std::map<std::string, std::span<const std::byte>> spans;
+    for (const auto [name, item] : views) {
+        const auto &view = nb::cast<const View &>(item);
+        spans[nb::cast<std::string>(name)] = {static_cast<const std::byte *>(view.data()), view.count()};
+    }
+    return spans;
+}
+
 pcclTrainerStatus_t empty_status() {
     pcclTrainerStatus_t status;
     (void)pcclTrainerStatusInit(&status);
@@ -295,6 +316,7 @@ void Trainer::released() {
     island_consensus_.reset();
     prepare_tensors_.reset();
     record_.reset();
+    departure_room_.reset();
 }
 
 void Trainer::share(const nb::list &tensors) {
@@ -539,6 +561,27 @@ void Trainer::load(const std::string &path) {
     in_turn("pcclTrainerLoad", Access::trains, {}, [&] { return pcclTrainerLoad(trainer_, path.c_str()); });
 }
 
+void Trainer::snapshot(const nb::object &room) {
+    with_library("pcclTrainerSaveExact", Access::changes, [&](pccl::train::Trainer &t) { return t.snapshot(room_of(room)); });
+}
+
+void Trainer::set_departure_room(const nb::object &room) {
+    departure_room_ = room;
+    with_library("pcclTrainerJoin", Access::trains, [&](pccl::train::Trainer &t) {
+        t.set_departure_room(room_of(departure_room_));
+        return pccl::Status{};
+    });
+}
+
+void Trainer::load_snapshot(const nb::dict &dense, const nb::dict &opaque, bool is_resharded) {
+    const auto drop = [](PyObject *views) {
+        const nb::gil_scoped_acquire lock;
+        Py_DECREF(views);
+    };
+    const pccl::train::Snapshot from{spans_of(dense), spans_of(opaque), is_resharded, {dense.values().release().ptr(), drop}};
+    with_library("pcclTrainerLoad", Access::trains, [&](pccl::train::Trainer &t) { return t.load(from); });
+}
+
 void bind_trainer(nb::module_ &module) {
     nb::class_<Trainer>(module, "Trainer")
         .def(nb::init<const nb::object &, int, const nb::list &, const nb::dict &>(), nb::arg("communicator").none(),
@@ -576,6 +619,9 @@ void bind_trainer(nb::module_ &module) {
         .def("outer_parameters", &Trainer::outer_parameters)
         .def("save", &Trainer::save, nb::arg("path"), nb::arg("exact") = false)
         .def("load", &Trainer::load)
+        .def("snapshot", &Trainer::snapshot)
+        .def("set_departure_room", &Trainer::set_departure_room)
+        .def("load_snapshot", &Trainer::load_snapshot)
         .def("close", &Trainer::close)
         .def("explain_closing", &Trainer::explain_closing)
         .def_prop_ro("closed", &Trainer::closed);

@@ -67,6 +67,11 @@ public:
     void outer_parameters(std::size_t index, const View &out);
     void save(const std::string &path, bool exact);
     void load(const std::string &path);
+    /// `room` is as pccl::train::SnapshotRoom. It returns a View of bytes, which the caller keeps alive, or None.
+    void snapshot(const nb::object &room);
+    void set_departure_room(const nb::object &room);
+    /// The dictionaries have Views of bytes.
+    void load_snapshot(const nb::dict &dense, const nb::dict &opaque, bool is_resharded);
 
 private:
     enum class Access {
@@ -94,7 +99,7 @@ private:
     std::vector<std::string> names_;   ///< of the parameters
     nb::object communicator_;          ///< until the trainer is closed
     nb::object island_consensus_;      ///< int agree(question, value); a result below 0 ends the island
-    nb::object prepare_tensors_, record_;
+    nb::object prepare_tensors_, record_, departure_room_;
     std::unordered_map<std::string, nb::object> kept_;  ///< the Views that the trainer works on, by name
 };
 

@@ -8,6 +8,7 @@
 #include <string>
 #include <vector>
 
+#include "train/checkpoint/snapshot.h"
 #include "train/state/outer_state.h"
 
 namespace pccl::train {
@@ -33,6 +34,9 @@ public:
                  const OwnState *own) const;
     /// Replaces the outer state. `fits` checks the parts of an exact checkpoint.
     Result<Origin> load(const std::string &path, const std::function<bool(const OwnState &)> &fits);
+    Result<Origin> load(const Snapshot &from, const std::function<bool(const OwnState &)> &fits);
+    /// As write(), to a snapshot.
+    Status copy_to(const SnapshotRoom &room, const OuterState &whole, const Origin &origin, OwnState own) const;
     /// Gives the program the parameters of an exact checkpoint.
     Status publish(const OwnState &own) const;
 

@@ -1,0 +1,25 @@
+// A snapshot: the content of a checkpoint as named parts in the caller's memory. docs/internals/formats.md lists the parts.
+//
+// A *dense* part has one float for each element of the parameters, in their order, without the padding of the flat state. So the
+// caller can store it by tensor, and load it with other shards.
+#pragma once
+
+#include <cstddef>
+#include <functional>
+#include <map>
+#include <memory>
+#include <span>
+#include <string>
+
+namespace pccl::train {
+
+/// Returns host memory for a part, or NULL to skip the part.
+using SnapshotRoom = std::function<void *(const std::string &name, std::size_t bytes, bool is_dense)>;
+
+struct Snapshot {
+    std::map<std::string, std::span<const std::byte>> dense, opaque;
+    bool is_resharded = false;    ///< the opaque parts come from a process with other shards
+    std::shared_ptr<void> owner;  ///< of the memory; the trainer keeps it until it has joined
+};
+
+}  // namespace pccl::train
