@@ -71,10 +71,7 @@ INTENDED = [
 ]  # fmt: skip
 
 # As INTENDED, with today's wrong result. The release was right. A row is removed when its break is mended.
-KNOWN_BREAKS = [
-    ("6a69657", "Transformers' answer to a preemption counts as an early stop, and ends the other peer's training", LENGTHS,
-     lambda p: p.entrance == "transformers" and p.stop == "preempted" and not p.newcomer),
-]  # fmt: skip
+KNOWN_BREAKS = []
 
 
 def left_to_chance(program):

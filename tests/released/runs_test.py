@@ -43,9 +43,9 @@ class CanFail(GuardCase):
             ("entrance=trainer second=newcomer rounds=long loop=nested", "second rounds"),
             ("entrance=lightning loader=stream vary_data=no resume=own workers=one", "first rows"),
             ("entrance=hook scheduler=table second=newcomer", "error"),
+            ("entrance=transformers stop=preempted", "first last step"),
         }
         self.assertLessEqual(expected, {tuple(sentence.split(": ")[:2]) for sentence in runs.compare("6a69657", FOURTH, sample)})
-        self.assert_finds(runs.compare("6a69657", FOURTH, sample, run_differences.known), "entrance=transformers stop=preempted")
 
     def test_nested_loops_must_end_with_one_model(self):
         name = "second=newcomer rounds=long loop=nested"

@@ -14,6 +14,7 @@ import pytest
 import torch
 from frameworks import PROGRAMS, RATE, ROWS, WithLightning, WithTransformers, in_processes, processes
 from lightning.pytorch.callbacks import BackboneFinetuning, OnExceptionCheckpoint
+from older_states import with_checksums, without_final_values
 from world import free_port, until
 
 every_framework = pytest.mark.parametrize("kind", PROGRAMS.values(), ids=PROGRAMS)
@@ -147,7 +148,8 @@ def test_lightning_keeps_a_final_model_without_checksums(run, tmp_path):
     options = {"save_every": 10, "options": {"max_steps": -1, "max_epochs": 1}}
     final, _ = in_processes(2, train, WithLightning, tmp_path, {**run.at, "min_peers": 2}, options)
     checkpoint = torch.load(file := tmp_path / "0/step=10.ckpt", weights_only=False)
-    del checkpoint["callbacks"]["pccl"]["processes"][0]["final"]
+    states = checkpoint["callbacks"]["pccl"]["processes"]
+    states[0] = without_final_values(states[0])
     torch.save(checkpoint, file)
     assert train(0, WithLightning, tmp_path, run.at, options, 10)["weights"] == final["weights"]
 
@@ -162,6 +164,8 @@ def test_final_model_is_kept_from_a_file_of_16_bits(run, tmp_path):
     options = {"save_every": 10, "options": {"max_steps": -1, "max_epochs": 1}}
     final, _ = in_processes(2, train, WithIdleParameter, tmp_path, {**run.at, "min_peers": 2}, options)
     checkpoint = torch.load(file := tmp_path / "0/step=10.ckpt", weights_only=False)
+    states = checkpoint["callbacks"]["pccl"]["processes"]
+    states[0] = with_checksums(states[0], checkpoint["state_dict"])
     for dtype in (torch.float16, torch.bfloat16):
         torch.save(checkpoint | {"state_dict": {name: one.to(dtype) for name, one in checkpoint["state_dict"].items()}}, file)
         rounded = [torch.tensor(one).to(dtype).tolist() for one in final["weights"]]
@@ -182,6 +186,10 @@ class WithUnsavedGain(WithLightning):
 def test_first_value_is_not_taken_for_a_rounded_final_one(run, tmp_path):
     options = {"save_every": 10, "options": {"max_steps": -1, "max_epochs": 1}}
     final = train(0, WithUnsavedGain, tmp_path, run.at, options)["weights"]
+    checkpoint = torch.load(file := tmp_path / "0/step=10.ckpt", weights_only=False)
+    states = checkpoint["callbacks"]["pccl"]["processes"]
+    states[0] = with_checksums(states[0], checkpoint["state_dict"] | {"net.gain": torch.tensor(final[0])})
+    torch.save(checkpoint, file)
     assert 0 < abs(final[0][0] - 1000) < 2 and train(0, WithUnsavedGain, tmp_path, run.at, options, 10)["weights"] == final
 
 

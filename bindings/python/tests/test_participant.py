@@ -11,6 +11,7 @@ import pccl
 import pccl.torch
 import pytest
 import torch
+from older_states import with_checksums
 from pccl.torch._state import _schedule, _state_bytes
 from world import until
 
@@ -92,9 +93,9 @@ def test_restart_after_the_end_keeps_the_final_model(master, loads_model):
 
     (final, *saved), _ = both(train)
     assert final[0] == 20
-    for _ in range(2):  # without the model, only this peer's steps of the last round are known
+    for _ in range(2):
         again, *saved = train(0, *saved)
-        assert again == (final if loads_model else [value - 2 for value in final])
+        assert again == final
 
 
 def train_to_the_end(master, rank, saved=(), min_peers=2):
@@ -113,10 +114,16 @@ def train_to_the_end(master, rank, saved=(), min_peers=2):
     return model[0].item(), peer.method.outer_parameters()["0"].item(), [(name, parts[name].state_dict()) for name in parts]
 
 
+def as_of_2_3_0(saved):
+    parts = dict(saved)
+    return list((parts | {"peer": with_checksums(parts["peer"], parts["model"])}).items())
+
+
+@pytest.mark.parametrize("stored", [list, as_of_2_3_0])
 @pytest.mark.parametrize("order", [1, -1], ids=["model first", "model last"])
-def test_final_model_is_kept_in_any_order_of_loading(master, order):
+def test_final_model_is_kept_in_any_order_of_loading(master, order, stored):
     (*final, saved), _ = both(lambda rank: train_to_the_end(master, rank))
-    *again, _ = train_to_the_end(master, 0, saved[::order], min_peers=1)
+    *again, _ = train_to_the_end(master, 0, stored(saved)[::order], min_peers=1)
     assert again == final == [20, 20]
 
 
@@ -138,7 +145,7 @@ def test_final_iterates_are_kept_in_any_order_of_loading(master):
         return model[0].item(), optimizer.state[model[0]]["z"].item(), [(name, parts[name].state_dict()) for name in parts]
 
     (*final, saved), _ = both(train)
-    for order in itertools.permutations(saved):
+    for order in (*itertools.permutations(saved), *itertools.permutations(as_of_2_3_0(saved))):
         assert list(train(0, order, min_peers=1)[:2]) == final, [name for name, _ in order]
 
 
@@ -152,8 +159,29 @@ def test_peer_without_the_final_model_is_warned(master):
 def test_constant_tensor_does_not_count_as_the_final_model(master):
     (*_, saved), _ = both(lambda rank: train_to_the_end(master, rank))
     with pytest.warns(UserWarning, match="can end without the final model") as warned:
-        kept, _ = both(lambda rank: train_to_the_end(master, rank, saved[rank:]))
+        kept, _ = both(lambda rank: train_to_the_end(master, rank, as_of_2_3_0(saved)[rank:]))
     assert kept[0] == 20 and len(warned) == 1
+
+
+def test_longer_run_continues_although_an_empty_peer_is_first(master):
+    (*_, saved), _ = both(lambda rank: train_to_the_end(master, rank))
+    begun, joined = threading.Event(), threading.Event()
+
+    def extend(rank):
+        model = torch.nn.ParameterList([torch.zeros(1), torch.zeros(1)])
+        peer = pccl.torch.Participant(model, master=master, total_steps=20, outer_optimizer="sgd", outer_lr=1.0, sync_every=1)
+        if rank:
+            peer.load_state_dict(dict(saved)["peer"])
+            begun.wait(30)
+        with peer:
+            (joined if rank else begun).set()
+            while not peer.done:
+                joined.wait(0.5)
+                peer.step()
+        return model[0].item(), peer.steps
+
+    _, (weight, steps) = both(extend)
+    assert weight >= 16 and steps == 20  # at least the outer state of step 8
 
 
 def follow_plateau(master, late, rank, total_steps):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from ._frameworks._saves import Duty, Saves
 from ._loop._loop_state import Framework, LoopState
 from ._loop._participant import Participant, check_method
 from ._trainer import Trainer, TrainerStatus
@@ -13,8 +14,15 @@ class Callback:
     """The part that the callbacks of all frameworks share."""
 
     _framework = Framework(shares_early_stop=True)
+    _HOW_TO_SAVE = "Use those"
+    _saves: Saves | None = None
 
     def __init__(self, method: type[Trainer] | None = None, **settings: Any) -> None:
+        if settings.get("checkpoint_dir") is not None:
+            raise TypeError(
+                "invalid argument: a callback takes no checkpoint_dir, because its state is part of its framework's checkpoints. "
+                + self._HOW_TO_SAVE
+            )
         self._method, self.settings = check_method(method), settings
         self.participant: Participant | None = None
         """The part in the present run, or in the last one."""
@@ -28,6 +36,10 @@ class Callback:
         assert self.participant is not None
         self._loop.final_model.is_always_loaded = True
         self.participant.load_state_dict(state)
+
+    @property
+    def _duty(self) -> Duty:
+        return self._saves.duty if self._saves else Duty.NONE
 
     @property
     def _loop(self) -> LoopState:

@@ -22,7 +22,7 @@ from .._descriptors import QuantizationOptions, reduce_spec
 from .._enums import Attribute, LossPolicy, Method, OuterOptimizer, ReduceAlgorithm, ReduceOp, Result
 from .._errors import PCCLError
 from ._arguments import Parameters, library_settings
-from ._state import _state_bytes
+from ._state import _dcp, _state_bytes
 from ._island import Island, IslandError
 from ._masters import Masters, hook_of, layers_of, masters_of
 from ._model import Additions, Choice, Mirror, Model
@@ -335,23 +335,33 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         self._role.load(path_of(path, "path") + self._role.suffix)
 
     def state_dict(self, *, exact: bool = False) -> dict[str, torch.Tensor]:
-        """The content of a file of `save` in one tensor of bytes, for torch.save. In an island it is this process's part; a replica that
-        follows has only the counters, and receives the rest in `join`. The processes need not make this call together.
+        """The content of a file of `save` in one tensor of bytes, for torch.save or torch.distributed.checkpoint. In an island it is
+        this process's part; a replica that follows has only the counters, and receives the rest in `join`.
+        The processes need not make this call together.
 
         The tensor is a mapped temporary file in TMPDIR, or else in the first of /var/tmp, /tmp, the working directory and /dev/shm with room."""
         whole = flag(exact, "exact")
         state = {} if self._island is None else {"part": torch.tensor([self._island.part, self._island.parts], device="cpu")}
-        return self._role.state(lambda path: self.save(path, exact=True) if whole else self.save(path)) | state
+        state = self._role.state(lambda path: self.save(path, exact=True) if whole else self.save(path)) | state
+        return _dcp.with_owner(state, self._owner, can_load=self._role.phase is Phase.MADE)
+
+    @property
+    def _owner(self) -> str | None:
+        """Names the processes that have this outer state. None: all have the same."""
+        if self._island is None:
+            return _dcp.process_name()
+        return f"part {self._island.part} of {self._island.parts}" if self._island.parts > 1 else None
 
     def load_state_dict(self, state: dict[str, torch.Tensor]) -> None:
         """Loads the result of `state_dict`, before `join`."""
+        state = _dcp.of_owner(state, self._owner)
         own = [0, 1] if self._island is None else [self._island.part, self._island.parts]
         if "part" in state and (part := state["part"].tolist()) != own:
             raise ValueError(
                 f"invalid argument: state holds part {part[0]} of {part[1]} of the model, and this process has part {own[0]} of {own[1]}. "
-                "Give each process of an island the state that it has saved"
+                "Give each process of an island the state that it has saved. A Participant with checkpoint_dir resumes with any layout"
             )
-        if "steps" in state:
+        if "steps" in state and ("pccl" not in state or isinstance(self._role, FollowingReplica)):
             return self._role.load_steps(*state["steps"].tolist())
         _state_bytes.load_with(self.load, state["pccl"], self._role.suffix)
 

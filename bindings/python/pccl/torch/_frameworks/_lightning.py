@@ -8,6 +8,7 @@ import importlib.util
 import math
 import sys
 import warnings
+from collections.abc import Callable
 from dataclasses import replace
 from fractions import Fraction
 from typing import Any
@@ -19,8 +20,11 @@ from .._loop._data_order import DataOrder, is_plain, restores_place
 from .._loop._loop_state import Skipped
 from .._state import _schedule, _state_bytes
 from .._training import _entry
+from .._training._record import StopCause
 from . import _lightning_private as private
 from ._lightning_position import Epochs, Iterators, Join, Position, position_after_join
+from ._replace import unwrap, wrap
+from ._saves import Duty, Saves, warn_of_kept
 
 # Imported by name, because a type checker needs minutes to read Lightning.
 # A Trainer before 2.6 refuses the callbacks of the other package, so the class derives from those that the program has imported.
@@ -82,6 +86,11 @@ def _is_last_epoch(trainer: Any) -> bool:
     return bool(trainer.current_epoch + 1 + added == trainer.max_epochs)
 
 
+def _save_unless_present(save: Callable[..., None], filepath: Any, *arguments: Any, **named: Any) -> None:
+    system, path = importlib.import_module("fsspec.core").url_to_fs(str(filepath))
+    warn_of_kept(filepath) if system.exists(path) else save(filepath, *arguments, **named)
+
+
 class LightningCallback(Callback, _Base):  # type: ignore[misc]
     """Makes a `lightning.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
@@ -93,6 +102,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     Example:
         trainer = lightning.Trainer(..., callbacks=[pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo)])
     """
+
+    _HOW_TO_SAVE = 'Add ModelCheckpoint(directory, save_last=True) to the callbacks, and pass ckpt_path="last" to fit'
 
     def __init__(
         self,
@@ -128,6 +139,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         """`max_epochs` if that limit has ended the run before a known number of steps did; otherwise 0."""
         self._least: tuple[Any, Any] | None = None
         self._early_orders: list[DataOrder] = []
+        self._wrapped: list[tuple[Any, str]] = []
 
     @property
     def state_key(self) -> str:
@@ -153,8 +165,44 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             private.check(trainer, _version())
             self._remove_hook(trainer)
             private.call_before(trainer, private.NEW_LOADERS, functools.partial(self._on_new_loaders, trainer))
-            private.call_before_validation(trainer, functools.partial(self._synchronize, trainer))
-            private.call_before(trainer, private.END, self._finish)  # other callbacks can replace the model at the end
+            # Other callbacks can replace the model at the end.
+            private.call_before(trainer, private.END, functools.partial(self._finish, trainer))
+
+    def _wrap_methods(self, trainer: Any) -> None:
+        wrappers: list[tuple[Any, str, Callable[..., Any]]] = [
+            (trainer, "save_checkpoint", self._save_checkpoint),
+            (trainer.fit_loop.epoch_loop.val_loop, "run", functools.partial(self._validate, trainer)),
+            *((one, private.CHECK_STOP, functools.partial(self._watch_stop, trainer)) for one in trainer.callbacks),
+            *((one, name, self._save_unless_behind) for one in trainer.checkpoint_callbacks for name in private.SAVES),
+        ]
+        for thing, name, wrapper in wrappers:
+            if hasattr(thing, name):
+                wrap(thing, name, wrapper)
+                self._wrapped.append((thing, name))
+
+    def _validate(self, trainer: Any, validate: Callable[[], Any]) -> Any:
+        self._synchronize(trainer)  # before other callbacks can swap the parameters for their own average
+        return self._watch_stop(trainer, validate)
+
+    def _watch_stop(self, trainer: Any, evaluate: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
+        was_stopped = trainer.should_stop
+        result = evaluate(*arguments, **named)
+        if trainer.should_stop and not was_stopped:
+            self._loop.stop_cause = StopCause.EARLY_STOP
+        return result
+
+    def _save_checkpoint(self, save: Callable[..., None], *arguments: Any, **named: Any) -> None:
+        assert self._saves is not None
+        if self._duty is Duty.REFRAIN:
+            return _save_unless_present(save, *arguments, **named)
+        if any(arguments[1:2]) or named.get("weights_only"):
+            return save(*arguments, **named)
+        with self._saves.writing():
+            save(*arguments, **named)
+
+    def _save_unless_behind(self, save: Callable[..., None], *arguments: Any, **named: Any) -> None:
+        if self._duty is not Duty.REFRAIN:
+            save(*arguments, **named)
 
     def _on_new_loaders(self, trainer: Any) -> None:
         loaders, orders = private.loaders_of(trainer), []
@@ -172,10 +220,23 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         private.remove_calls(trainer)
         while self._early_orders:
             self._early_orders.pop().close()
+        while self._wrapped:
+            unwrap(*self._wrapped.pop())
+        if self._duty is Duty.REFRAIN:
+            wrap(trainer, "save_checkpoint", _save_unless_present)
+        if self._saves is not None:
+            self._saves.close()
 
-    def _finish(self) -> None:
-        if self.participant is not None:
-            self.participant.finish()
+    def _finish(self, trainer: Any) -> None:
+        if self.participant is None:
+            return
+        if trainer.received_sigterm:  # Lightning usually raises instead
+            self._loop.stop_cause = StopCause.SIGNAL
+        elif not trainer.should_stop:  # the epochs have ended, whatever number of steps was estimated
+            self._loop.stop_cause = StopCause.EARLY_STOP
+        self.participant.finish()
+        if self._duty is Duty.SAVE:
+            private.save_last(trainer)
 
     def _counters(self, trainer: Any) -> dict[str, Any]:
         """`is_uneven`: the member's epochs have had different numbers of steps, so a newcomer cannot compute its place."""
@@ -193,7 +254,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._global_step = trainer.global_step
         assert self.participant is not None
         has_jumped = join.run_step != join.own_step or self._has_skipped
-        if (self._is_over(trainer) and has_jumped) or (self._finished_epochs and self.participant.done):
+        was_finished = self._finished_epochs or self.participant._state.was_finished_by_order
+        if (self._is_over(trainer) and has_jumped) or (was_finished and self.participant.done):
             self._stop(trainer)  # the run has ended, and the loop has not
 
     def _join(self, trainer: Any, pl_module: Any) -> Join:
@@ -214,6 +276,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._load_state(loaded[trainer.global_rank % len(loaded)])
         step = loaded[0]["steps"] if loaded else trainer.global_step // per_step
         peer.join(step, batches_per_step=trainer.accumulate_grad_batches)
+        self._saves = Saves(peer)
+        self._wrap_methods(trainer)
         if self._early_orders:
             self._loop.data.need_orders()
         member = self._loop.received.parts.get("counters", {})
@@ -244,6 +308,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
         own_step = trainer.global_step
         peer.step(None if loss is None else lambda: loss * trainer.accumulate_grad_batches)
+        assert self._saves is not None
+        self._saves.after_step()
         self._follow_run(trainer, self._loop.take_skipped(peer.steps), peer.done)
         self._global_step = trainer.global_step
         # The last validation and the last checkpoint follow, and must have the final model.
@@ -251,6 +317,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             ends_epochs = trainer.is_last_batch and trainer.current_epoch + 1 == trainer.max_epochs  # no added epoch follows
             has_steps_left = peer.total_steps is None or peer.steps < peer.total_steps
             self._finished_epochs = trainer.max_epochs if ends_epochs and has_steps_left else 0
+            self._loop.stop_cause = StopCause.EARLY_STOP
             peer.finish(keep_state=bool(trainer.checkpoint_callbacks))
         elif not peer.in_run or self._is_over(trainer) and self._has_skipped:
             self._stop(trainer)
@@ -261,6 +328,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             if trainer.is_last_batch and counts_epochs:  # the loop of a slower peer cannot skip across the end of an epoch
                 self._synchronize(trainer)
             private.save_skipped(trainer, own_step)
+        if self._duty is Duty.SAVE:
+            private.save_last(trainer)
 
     def _follow_run(self, trainer: Any, skipped: Skipped, is_done: bool) -> None:
         if skipped.steps:
@@ -296,7 +365,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
                 self._stop(trainer)
 
     def on_train_end(self, trainer: Any, pl_module: Any) -> None:
-        self._finish()
+        self._finish(trainer)
 
     def on_exception(self, trainer: Any, pl_module: Any, exception: BaseException) -> None:
         if self.participant is not None:

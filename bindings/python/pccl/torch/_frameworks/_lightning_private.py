@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import operator
+import os
 from collections.abc import Callable
 from typing import Any
 
@@ -14,6 +15,10 @@ NEW_LOADERS = "_load_combined_loader_states"
 """Lightning calls this method of its loop when it has new loaders, and before it makes their iterators."""
 END = "on_run_end"
 """This method of its loop calls `on_train_end` of all callbacks."""
+CHECK_STOP = "_run_early_stopping_check"
+"""Of EarlyStopping."""
+SAVES = ("_save_topk_checkpoint", "_save_last_checkpoint")
+"""The methods of ModelCheckpoint that write a file and remove older ones."""
 _OF_LOOP = (
     NEW_LOADERS,
     END,
@@ -50,14 +55,7 @@ def call_before(trainer: Any, name: str, action: Callable[[], None]) -> None:
     setattr(trainer.fit_loop, name, functools.partial(_call_both, action, trainer.fit_loop, name))
 
 
-def call_before_validation(trainer: Any, action: Callable[[], None]) -> None:
-    """Before other callbacks can swap the parameters for their own average."""
-    loop = trainer.fit_loop.epoch_loop.val_loop
-    loop.run = functools.partial(_call_both, action, loop, "run")
-
-
 def remove_calls(trainer: Any) -> None:
-    vars(trainer.fit_loop.epoch_loop.val_loop).pop("run", None)
     for name in (NEW_LOADERS, END):
         vars(trainer.fit_loop).pop(name, None)
 
@@ -152,6 +150,19 @@ def save_skipped(trainer: Any, first_step: int) -> None:
             candidates = callback._monitor_candidates(trainer)
             callback._save_topk_checkpoint(trainer, candidates)
             callback._save_last_checkpoint(trainer, candidates)
+
+
+def save_last(trainer: Any) -> None:
+    """Writes a whole checkpoint that `ckpt_path="last"` finds."""
+    savers = [one for one in trainer.checkpoint_callbacks if hasattr(one, "save_last")]
+    for saver in savers:
+        if saver.save_last is True and not saver.save_weights_only:
+            before = saver._last_global_step_saved
+            saver._save_last_checkpoint(trainer, saver._monitor_candidates(trainer))
+            saver._last_global_step_saved = before  # or it would skip a checkpoint that is due at this step
+            return
+    name = "last-whole.ckpt" if any(one.save_last for one in savers) else "last.ckpt"
+    trainer.save_checkpoint(os.path.join(savers[0].dirpath if savers else trainer.default_root_dir, name))
 
 
 def move_to(trainer: Any, epoch: int, batch: int, batches_in_all: int) -> None:

@@ -7,12 +7,13 @@ The callback therefore finds the Trainer on the call stack, and wraps some of it
 from __future__ import annotations
 
 import contextlib
+import glob
 import importlib
 import math
 import os
 import threading
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -21,20 +22,13 @@ from .._base import _versions
 from .._callbacks import Callback
 from .._loop._data_order import length_of
 from .._loop._loop_state import Skipped
+from .._training._record import StopCause
 from . import _transformers_private as private
+from ._replace import replaced, unwrap, wrap
+from ._saves import Duty, Saves, warn_of_kept
 
 # Imported by name, because a type checker needs minutes to read Transformers.
 _transformers: Any = importlib.import_module("transformers")
-
-
-@contextlib.contextmanager
-def _replaced(thing: Any, name: str, value: Any) -> Iterator[None]:
-    own = vars(thing).get(name)
-    setattr(thing, name, value)
-    try:
-        yield
-    finally:
-        delattr(thing, name) if own is None else setattr(thing, name, own)
 
 
 class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ignore[misc]
@@ -47,6 +41,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     Example:
         trainer = transformers.Trainer(..., callbacks=[pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo)])
     """
+
+    _HOW_TO_SAVE = "Set output_dir and save_steps in TrainingArguments, and pass resume_from_checkpoint to train"
 
     def __init__(self, method: Any = None, **settings: Any) -> None:
         _versions.require("Transformers", _transformers.__version__)
@@ -73,13 +69,12 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             self._load(checkpoint, args)
         peer.join(state.global_step, batches_per_step=args.gradient_accumulation_steps)
         self._training = training = contextlib.ExitStack()
+        self._saves = Saves(peer)
+        training.callback(self._saves.close)
         training.callback(peer.leave)
         if frame is not None:
             training.enter_context(private.when_gone(id(frame), lambda: self._end(training)))
-            wrappers = {"log": self._log, "save_model": self._save_model, private.LOAD_BEST: self._load_best}
-            for name, own in (wrappers | ({"evaluate": self._evaluate} if self._loop.traits.has_full_sync else {})).items():
-                if hasattr(self._trainer, name):
-                    training.enter_context(_replaced(self._trainer, name, own(getattr(self._trainer, name))))
+            self._wrap_methods()
         self._epoch_steps = math.ceil((length_of(parts.get("train_dataloader")) or 0) / args.gradient_accumulation_steps)
         peer.run_ahead((peer.steps - state.global_step) * args.gradient_accumulation_steps)
         self._take_step(state)
@@ -87,6 +82,20 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             # Transformers makes one step even so. It must not change the run's final model.
             peer.finish()
             control.should_training_stop = True
+
+    def _wrap_methods(self) -> None:
+        unwrap(self._trainer, "save_model")
+        wrappers = {"log": self._log, "save_model": self._save_model, "evaluate": self._evaluate}
+        for name, own in (wrappers | {private.LOAD_BEST: self._load_best, private.SAVE: self._save_checkpoint}).items():
+            if hasattr(self._trainer, name):
+                self._training.enter_context(replaced(self._trainer, name, own(getattr(self._trainer, name))))
+        for manager in private.signal_managers(self._trainer):
+            wrap(manager, private.ON_SIGNAL, self._on_signal)
+            self._training.callback(unwrap, manager, private.ON_SIGNAL)
+
+    def _on_signal(self, save: Callable[[], None]) -> None:
+        self._loop.stop_cause = StopCause.SIGNAL
+        save()
 
     def on_epoch_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         # Older releases of Accelerate do not tell a batch sampler the epoch.
@@ -102,9 +111,10 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         peer = self.participant
-        assert peer is not None
+        assert peer is not None and self._saves is not None
         if peer.in_run:
             peer.step(private.loss_of(self._trainer))
+            self._saves.after_step()
         skipped = self._loop.take_skipped(peer.steps)
         self._take_step(state)
         if self._loop.traits.shares_epochs:
@@ -113,11 +123,32 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if peer.done or control.should_training_stop:
             peer.finish(keep_state=args.save_strategy != "no")
             control.should_training_stop = True
+        self._follow_duty(control)
+
+    def on_epoch_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        self._follow_duty(control)
+
+    def _follow_duty(self, control: Any) -> None:
+        if self._duty is not Duty.NONE:
+            control.should_save = self._duty is Duty.SAVE
+
+    def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        if self._saves is not None and self._duty is Duty.SAVE:  # the loop has saved by a method that is not wrapped
+            self._saves.report()
 
     def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        assert self.participant is not None
-        self.participant.finish()
+        self._finish(control)
         self._end(self._training)
+        if self._duty is Duty.REFRAIN and self._trainer is not None:
+            wrap(self._trainer, "save_model", self._save_unless_present)
+
+    def _finish(self, control: Any) -> None:
+        assert self.participant is not None
+        if not control.should_training_stop:  # the epochs have had fewer steps than Transformers has estimated
+            self._loop.stop_cause = StopCause.EARLY_STOP
+        self.participant.finish()
+        if self._duty is Duty.REFRAIN and self._trainer is not None:
+            self._trainer.state.best_model_checkpoint = None  # with save_total_limit=1, all other checkpoints would be removed
 
     def _end(self, training: contextlib.ExitStack) -> None:
         with self._lock:
@@ -145,16 +176,20 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         def with_run_model(*arguments: Any, **named: Any) -> Any:
             assert self.participant is not None
             self.participant.synchronize()
-            return evaluate(*arguments, **named)
+            was_stopped = self._trainer.control.should_training_stop
+            metrics = evaluate(*arguments, **named)
+            if self._trainer.control.should_training_stop and not was_stopped:
+                self._loop.stop_cause = StopCause.EARLY_STOP
+            return metrics
 
         return with_run_model
 
     def _load_best(self, load: Callable[..., None]) -> Callable[..., None]:
         def after_last_round(*arguments: Any, **named: Any) -> None:
-            assert self.participant is not None
             if self._trainer.control.should_training_stop or self._trainer.state.epoch >= self._trainer.state.num_train_epochs:
-                self.participant.finish()
-            load(*arguments, **named)
+                self._finish(self._trainer.control)
+            if self._duty is not Duty.REFRAIN:
+                load(*arguments, **named)
 
         return after_last_round
 
@@ -162,7 +197,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         def with_metrics(logs: dict[str, float], *arguments: Any, **named: Any) -> None:
             assert self.participant is not None
             if "train_runtime" in logs:  # training has ended
-                self.participant.finish()
+                self._finish(self._trainer.control)
             if "train_loss" in logs and private.divides_by_all_steps(self._trainer):
                 step = self._trainer.state.global_step
                 logs["train_loss"] *= step / max(1, step - self._missed)
@@ -174,8 +209,28 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
         return with_metrics
 
+    def _save_checkpoint(self, save: Callable[..., None]) -> Callable[..., None]:
+        def with_report(*arguments: Any, **named: Any) -> None:
+            assert self._saves is not None
+            if self._duty is not Duty.REFRAIN:
+                flaw = "with save_only_model, a checkpoint lacks the state of the training"
+                with self._saves.writing(flaw if self._trainer.args.save_only_model else ""):
+                    save(*arguments, **named)
+
+        return with_report
+
+    def _save_unless_present(
+        self, save: Callable[..., None], output_dir: str | None = None, _internal_call: bool = False
+    ) -> None:
+        folder = output_dir or self._trainer.args.output_dir
+        if any(glob.glob(f"*model*.{suffix}", root_dir=folder) for suffix in ("safetensors", "bin")):
+            return warn_of_kept(f"the model in {folder}")
+        save(output_dir, _internal_call=_internal_call)
+
     def _save_model(self, save_model: Callable[..., None]) -> Callable[..., None]:
         def with_state(output_dir: str | None = None, _internal_call: bool = False) -> None:
+            if self._duty is Duty.REFRAIN:
+                return self._save_unless_present(save_model, output_dir, _internal_call)
             # First, so that a checkpoint that the Trainer has completed always has the state.
             if _internal_call and output_dir and not self._trainer.args.save_only_model:
                 assert self.participant is not None

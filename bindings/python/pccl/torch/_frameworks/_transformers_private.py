@@ -16,7 +16,9 @@ from .._base import _versions
 
 _transformers: Any = importlib.import_module("transformers")
 _LOOK_EVERY_S = 0.1
-LOAD_BEST = "_load_best_model"
+LOAD_BEST, SAVE = "_load_best_model", "_save_checkpoint"
+ON_SIGNAL = "execute_jit_checkpoint"
+"""Of each of `signal_managers`. It is called when SIGTERM stops the training."""
 _CHECKPOINT, _EPOCH = "resume_from_checkpoint", "epoch"
 """Local variables of the training loop."""
 _LAST_LOGGED, _FIRST_STEP, _LOSS = "_globalstep_last_logged", "_initial_global_step", "_tr_loss"
@@ -36,7 +38,7 @@ def check(frame: FrameType | None, resumes: bool) -> None:
     else:
         variables = frame.f_code.co_varnames + frame.f_code.co_cellvars
         missing = [f"the variable '{name}' of {frame.f_code.co_name}" for name in (_CHECKPOINT, _EPOCH) if name not in variables]
-        missing += [f"Trainer.{name}" for name in (LOAD_BEST, _LAST_LOGGED) if not hasattr(frame.f_locals["self"], name)]
+        missing += [f"Trainer.{name}" for name in (LOAD_BEST, SAVE, _LAST_LOGGED) if not hasattr(frame.f_locals["self"], name)]
     if missing:
         loses = resumes and (frame is None or not checkpoint_of(frame))
         effect = "This run resumes without its outer state" if loses else "Checkpoints, logs and the best model may be wrong"
@@ -45,6 +47,12 @@ def check(frame: FrameType | None, resumes: bool) -> None:
 
 def checkpoint_of(frame: FrameType) -> Any:
     return frame.f_locals.get(_CHECKPOINT)
+
+
+def signal_managers(trainer: Any) -> list[Any]:
+    return [
+        one.jit_manager for one in trainer.callback_handler.callbacks if hasattr(getattr(one, "jit_manager", None), ON_SIGNAL)
+    ]
 
 
 def present_epoch() -> int | None:

@@ -194,7 +194,8 @@ class Participant:
 
     def _compare_end(self, is_finished: bool) -> None:
         has_no_steps = self.total_steps is not None and self.total_steps <= self.status.inner_steps
-        if is_finished and has_no_steps and not self._loop.final_model.is_whole:
+        is_follower = isinstance(self._entry, Island) and self._entry.replica > 0  # it gets the model at the end
+        if is_finished and has_no_steps and not is_follower and not self._loop.final_model.is_whole:
             warnings.warn(
                 "this peer can end without the final model: the run has finished already, and this peer has not loaded its last "
                 "checkpoint. Export the model of a peer that has loaded it",

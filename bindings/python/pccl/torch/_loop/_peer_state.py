@@ -1,13 +1,23 @@
-"""The content of `Participant.state_dict`. Format 1 only gets more content, and a state can lack what a later release has added."""
+"""The content of `Participant.state_dict`. Format 1 only gets more content, so a state can lack what a later release has added.
+
+docs/internals/formats.md lists the keys.
+"""
 
 from __future__ import annotations
 
+import dataclasses
 import warnings
+from collections.abc import Iterable
 from typing import Any
 
+from .._state import _dcp
 from .._state._program_state import Scope
+from .._training._record import RunRecord, RunState
+from .._training._role import Phase
 
 _FORMAT = 1
+_NOT_BY_PROCESS = ("method", "run", "final_values", "by_process")
+"""Within these, values that differ between processes have different keys."""
 
 
 class PeerState:
@@ -15,13 +25,37 @@ class PeerState:
         self._peer = peer
         self._kept: dict[str, Any] | None = None
         """The state before the last average."""
+        self._loaded_run: dict[str, Any] = {}
+        self.was_finished_by_order = False
+        """An operator has finished the loaded run, and the program asks for no greater length."""
 
     def save(self) -> dict[str, Any]:
+        state = dict(self._kept or self._present())
+        state["by_process"] = {}
+        if process := _dcp.process_name():  # DCP stores a tuple as one value
+            state["by_process"][process] = ({key: state[key] for key in state if key not in _NOT_BY_PROCESS},)
+        if self._peer._role.phase is not Phase.MADE:
+            return state
+        # DCP replaces the outermost dictionary by its own, which can be this state.
+        state["run"] = _dcp.Template.of(state["run"], lambda stored: stored)
+        state["by_process"] = _dcp.Template.of(state["by_process"], lambda stored: stored & {process})
+        state["final_values"] = _dcp.Template.of({}, self._own_values)
+        return _dcp.Template.of(state, lambda stored: stored or None)
+
+    def _present(self) -> dict[str, Any]:
         peer = self._peer
-        return self._kept or {"format": _FORMAT, "method": peer.method.state_dict(exact=True), **peer._role.program.save(Scope.PEER)}
+        state = {"format": _FORMAT, "method": peer.method.state_dict(exact=True), **peer._role.program.save(Scope.PEER)}
+        return state | {"orders": tuple(state["orders"]), "run": self._run()}
+
+    def _run(self) -> dict[str, Any]:
+        record = self._peer._role.record
+        return {"record": {name: int(value) for name, value in dataclasses.asdict(record).items()}} if record.lineage else {}
+
+    def _own_values(self, stored: set[str]) -> Iterable[str]:
+        return stored if len(stored) == 1 else stored & {self._peer.method._owner}
 
     def load(self, state: dict[str, Any]) -> None:
-        peer = self._peer
+        peer, state = self._peer, _of_this_process(state)
         if state.get("format") != _FORMAT:
             raise ValueError(
                 f"the state cannot be loaded: it has format {state.get('format')}, and this release reads format {_FORMAT}. "
@@ -32,8 +66,13 @@ class PeerState:
         # Release 2.2.0 gave frozen tensors an outer state, with the values that they had at first.
         dormant = set(state.get("dormant", peer._role.model.expected if state.get("covers_optimizers") else ()))
         peer._role.is_dormant = dormant.__contains__
-        peer._loop.final_model.keep(state, peer.total_steps)
+        self._loaded_run = run = dict(state.get("run", {}))
+        self.was_finished_by_order = (peer.total_steps or 0) <= run.get("finished_for", -1)
+        self._keep_final_model(state)
         peer.method.load_state_dict(state["method"])
+        if record := run.get("record"):
+            fields = {field.name: record[field.name] for field in dataclasses.fields(RunRecord)}
+            peer._role.set_record(RunRecord(**fields | {"state": RunState(record["state"])}))
         if peer._own_outside():
             warnings.warn(
                 "the checkpoint has an outer state only for the trained parameters of the module, so the optimizer's other "
@@ -45,17 +84,48 @@ class PeerState:
         peer._loop.data.saved.clear()
         peer._role.program.load(Scope.PEER, state)
 
+    def _keep_final_model(self, state: dict[str, Any]) -> None:
+        final, total = self._peer._loop.final_model, self._peer.total_steps
+        final.forget()
+        if not self.was_finished_by_order and (total is None or state.get("steps", 0) < total):
+            return
+        values = state.get("final_values", {})
+        for owner in self._own_values(set(values)):
+            final.load(self._loaded_run["final_tensors"][owner], values[owner])
+        if "iterates" in state and not self._loaded_run.get("has_ended"):  # only `finish` adds either key
+            final.guess(state.get("final", "{}"))
+
     def before_join(self) -> None:
+        if self.was_finished_by_order:
+            self._peer.total_steps = self._peer.steps
         self._peer._loop.final_model.recognize()
 
     def before_finish(self, keeps: bool) -> None:
         peer = self._peer
-        if keeps or peer._loop.final_model:
+        if (island := peer.method._island) is not None and island.replicas > 1:
+            peer._loop.final_model.share(island)
+        if keeps or peer._loop.final_model or (peer.status.run_finished and peer._loop.keeps_last_state):
             # The optimizer's own checkpoint will have its copies as they are after the average.
             self._kept = peer.state_dict() | {"iterates": [one.clone() for one in peer._role.iterates.copies()]}
 
     def after_finish(self) -> None:
-        final = self._peer._loop.final_model
+        peer = self._peer
+        final, island = peer._loop.final_model, peer.method._island
+        earlier = self._loaded_run if final else {}
         final.restore()
-        if self._kept:
-            self._kept["final"] = final.checksums()
+        if not self._kept:
+            return
+        run = self._run() | earlier | {"has_ended": True}
+        if peer.status.run_finished:
+            run["finished_for"] = peer.total_steps or peer.steps
+        if not peer.status.left and (island is None or island.replica == 0):
+            owner = peer.method._owner or "all"
+            run["final_tensors"], self._kept["final_values"] = {owner: final.describe()}, {owner: final.save()}
+        self._kept["run"] = run
+
+
+def _of_this_process(state: dict[str, Any]) -> dict[str, Any]:
+    """After DCP, the common keys have the values of any process. Otherwise they count, because a program can change them."""
+    copies = state.get("by_process", {})
+    is_merged = len(copies) > 1 or (isinstance(copies, _dcp.Template) and copies.source is not None)
+    return {**state, **copies[process][0]} if is_merged and (process := _dcp.process_name()) in copies else state

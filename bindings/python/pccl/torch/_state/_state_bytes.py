@@ -14,6 +14,7 @@ import torch
 import torch.distributed as dist
 
 from ..._errors import PCCLError, Reason
+from . import _dcp
 
 _PIECE_BYTES = 4 << 20
 
@@ -90,18 +91,21 @@ def _group_on_hosts(_world: Any) -> Any:
 def gather(state: dict[str, Any]) -> list[dict[str, Any]]:
     """Gives the first process the `Participant` states of all, and the others an empty list. The bytes move in pieces."""
     group, is_first = _group_on_hosts(dist.group.WORLD), dist.get_rank() == 0
-    method = dict(state["method"])
-    content = method.pop("pccl", None)
+    state = state | {"method": _dcp.of_owner(state["method"], None), "by_process": {}}
+    places = [("method", "pccl"), *(("final_values", owner) for owner in state.get("final_values", {}))]
+    small = state | {key: dict(state[key]) for key, _ in places}
+    large = {(key, name): small[key].pop(name) for key, name in places if name in small[key]}
     parts: list[Any] = [None] * dist.get_world_size()
-    own = (state | {"method": method}, 0 if content is None else content.numel())
+    own = small, {place: content.numel() for place, content in large.items()}
     dist.gather_object(own, parts if is_first else None, group=group)
     if not is_first:
-        for piece in () if content is None else content.split(_PIECE_BYTES):
-            dist.send(piece, 0, group=group)
+        for content in large.values():
+            for piece in content.split(_PIECE_BYTES):
+                dist.send(piece, 0, group=group)
         return []
-    for rank, (other, size) in enumerate(parts):
-        if rank and size:
-            other["method"]["pccl"] = _receive(rank, size, group)
+    for rank, (other, sizes) in enumerate(parts[1:], 1):
+        for (key, name), size in sizes.items():
+            other[key][name] = _receive(rank, size, group)
     return [state] + [other for other, _ in parts[1:]]
 
 

@@ -1,0 +1,85 @@
+"""Decides which checkpoints a framework must write and must not write, and reports them to the run."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import os
+import warnings
+import weakref
+from collections.abc import Callable, Iterator
+
+from .._loop._participant import Participant
+from .._training._record import Driver, RunState, StopCause
+
+
+class Duty(enum.Enum):
+    NONE = enum.auto()
+    SAVE = enum.auto()
+    """An operator waits for a checkpoint. After a pause or a finish, the peer stays connected until it has reported that."""
+    REFRAIN = enum.auto()
+    """The run has ended without this peer. Its files could replace better ones."""
+
+
+class Saves:
+    def __init__(self, peer: Participant) -> None:
+        """After the join, which follows the rules for a program that has chosen its checkpoint itself."""
+        self._peer: Participant = weakref.proxy(peer)
+        self.duty = Duty.NONE
+        self._disconnect: Callable[[], None] | None = None
+        peer._loop.end_connection = self._after_training
+        peer._loop.keeps_last_state = True
+        if peer.in_run:
+            peer._role.library.set_driver(Driver.DIRECTORY)
+
+    def after_step(self) -> None:
+        if self._peer.in_run and self._peer.status.save_requested:
+            self.duty = Duty.SAVE
+
+    def _after_training(self, disconnect: Callable[[], None]) -> None:
+        self._disconnect, peer = disconnect, self._peer
+        is_paused, island = peer._role.record.state is RunState.PAUSED, peer.method._island
+        if island is not None and island.replicas > 1:
+            is_paused = island.share_object(is_paused)
+        if is_paused or peer.status.run_finished:
+            self.duty = Duty.SAVE
+        elif peer.status.left and island is None and not self._has_left_on_purpose():  # an island raises instead
+            self.duty = Duty.REFRAIN
+        if self.duty is not Duty.SAVE:
+            self.close()
+
+    def _has_left_on_purpose(self) -> bool:
+        peer, communicator = self._peer, self._peer.method.communicator
+        if peer.status.cannot_help or peer._loop.stop_cause is StopCause.SIGNAL:
+            return True
+        return communicator is None or communicator.leave_requested or os.path.exists(os.environ.get("PCCL_LEAVE_FILE", ""))
+
+    @contextlib.contextmanager
+    def writing(self, flaw: str = "") -> Iterator[None]:
+        """Around each checkpoint. `flaw` says why the run cannot continue from it."""
+        try:
+            yield
+        except Exception as error:
+            self.report(f"{type(error).__name__}: {error}")
+            raise
+        if not flaw or self.duty is Duty.SAVE:
+            self.report(flaw)
+
+    def report(self, failure: str = "") -> None:
+        if self._peer.in_run or self._disconnect is not None:
+            self._peer._role.library.note_saved(self._peer.steps, failure)
+        if self.duty is Duty.SAVE:
+            self.duty = Duty.NONE
+        self.close()
+
+    def close(self) -> None:
+        disconnect, self._disconnect = self._disconnect, None
+        if disconnect is not None:
+            disconnect()
+
+
+def warn_of_kept(path: object) -> None:
+    warnings.warn(
+        f"{path} is not replaced: the run has ended without this peer, which lacks its last model. Use another path to save it",
+        stacklevel=3,
+    )

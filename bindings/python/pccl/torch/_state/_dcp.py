@@ -1,0 +1,123 @@
+"""Lets states pass through torch.distributed.checkpoint (DCP), which makes two assumptions that they do not meet.
+
+DCP stores a key once for all processes. Each of several processes therefore repeats its content under keys with its own name.
+The tensors are shared, so `torch.save` writes them once.
+
+DCP loads into a dictionary that has the stored keys and sizes already. A trainer cannot know them before it has loaded, so its
+state is a `Template` until it joins.
+"""
+
+from __future__ import annotations
+
+import collections
+import sys
+import traceback
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+_Path = tuple[str | int, ...]
+Selection = Callable[[set[str]], Iterable[str] | None]
+"""Gets the stored keys of a dictionary, and returns those to load. None leaves the dictionary as it is."""
+_ANY_LAYOUT = "Use the layout that has saved it. A Participant with checkpoint_dir resumes with any layout"
+
+
+def process_name() -> str | None:
+    """None for the only process."""
+    count = dist.get_world_size() if dist.is_available() and dist.is_initialized() else 1
+    return f"process {dist.get_rank()} of {count}" if count > 1 else None
+
+
+def other_layout(stored: Iterable[str], own: str | None) -> ValueError:
+    owner = own or "the whole model"
+    return ValueError(f"the checkpoint cannot be loaded: it has states for {sorted(stored)}, and none for {owner}. {_ANY_LAYOUT}")
+
+
+class Template(dict[str, Any]):
+    """Takes the keys and sizes of the checkpoint when DCP plans to load into it. Its copies are ordinary dictionaries."""
+
+    select: Selection | None = None
+    source: Any = None
+    """The metadata of that checkpoint."""
+
+    @classmethod
+    def of(cls, content: Mapping[str, Any], select: Selection) -> Template:
+        template = cls(content)
+        template.select = select
+        return template
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return collections.OrderedDict, (), None, None, iter(super().items())  # weights_only refuses a call of `dict`
+
+    def items(self) -> Any:
+        """DCP shows its metadata only to `LoadPlanner.set_up_planner`, which calls this method."""
+        for frame, _ in traceback.walk_stack(sys._getframe(1)):
+            if frame.f_code.co_name == "set_up_planner":
+                self._fit(frame.f_locals.get("state_dict"), frame.f_locals.get("metadata"))
+                break
+        return super().items()
+
+    def _fit(self, root: Any, metadata: Any) -> None:
+        paths = getattr(metadata, "planner_data", None)
+        if self.select is None or metadata is self.source or not isinstance(paths, dict) or (at := _find(self, root)) is None:
+            return
+        inside = {name: path[len(at) :] for name, path in paths.items() if path[: len(at)] == at and path != at}
+        stored = _by_first_key({path: metadata.state_dict_metadata[name] for name, path in inside.items()})
+        if (keys := self.select(set(stored))) is not None:
+            fitted = {key: self[key] if isinstance(self.get(key), Template) else _empty(stored[key]) for key in keys}
+            self.clear()
+            self.update(fitted)
+            self.source = metadata
+
+
+def _find(wanted: Template, tree: Any) -> _Path | None:
+    if tree is wanted:
+        return ()
+    if isinstance(tree, Mapping | list):
+        for key, value in enumerate(tree) if isinstance(tree, list) else ((str(key), tree[key]) for key in tree):
+            if (rest := _find(wanted, value)) is not None:
+                return (key, *rest)
+    return None
+
+
+def _by_first_key(entries: dict[_Path, Any]) -> dict[Any, dict[_Path, Any]]:
+    groups: dict[Any, dict[_Path, Any]] = {}
+    for path, entry in entries.items():
+        groups.setdefault(path[0], {})[path[1:]] = entry
+    return groups
+
+
+def _empty(entries: dict[_Path, Any]) -> Any:
+    """DCP fills a tensor, and replaces any other value. It does not store an empty dictionary."""
+    if (leaf := entries.get(())) is not None:
+        return torch.empty(leaf.size, dtype=leaf.properties.dtype, device="cpu") if hasattr(leaf, "size") else None
+    tree = {key: _empty(group) for key, group in _by_first_key(entries).items()}
+    return [tree.get(index, {}) for index in range(max(tree) + 1)] if isinstance(next(iter(tree)), int) else tree
+
+
+# ---- A trainer's state, whose values must all be tensors
+
+
+def with_owner(state: dict[str, Any], owner: str | None, can_load: bool) -> dict[str, Any]:
+    """`owner` names the processes that have this content. None: all of them."""
+    common, own = set(state), [f"{key}/{owner}" for key in state] if owner else []
+
+    def select(stored: set[str]) -> Iterable[str] | None:
+        if own and stored.issuperset(own):
+            return own
+        if len(owners := {key.partition("/")[2] for key in stored if "/" in key}) > 1:
+            raise other_layout(owners, owner)
+        if owner and "part" in common and stored and "part" not in stored:
+            raise other_layout(["the whole model"], owner)
+        return stored & {"part", "steps" if "steps" in common & stored else "pccl"} or None
+
+    state = state | dict(zip(own, state.values(), strict=False))
+    return Template.of(state, select) if can_load else state
+
+
+def of_owner(state: Mapping[str, Any], owner: str | None) -> dict[str, Any]:
+    """The reverse of `with_owner`."""
+    own = {key.partition("/")[0]: state[key] for key in state if key.partition("/")[2] == owner}
+    return own or {key: state[key] for key in state if "/" not in key}

@@ -1,0 +1,168 @@
+"""How the training of a callback ends, and which checkpoints it then writes: for stops, orders and a missed end."""
+
+import os
+import signal
+from pathlib import Path
+from typing import Any
+
+import pccl
+import pccl.torch
+import pytest
+import transformers
+from frameworks import WithLightning, WithTransformers, in_processes, processes, rows
+from lightning.pytorch.callbacks import EarlyStopping, LambdaCallback, ModelCheckpoint, Timer
+from pccl.torch._training._record import RunState
+from test_frameworks import new_run
+from world import free_port, until
+
+both_frameworks = pytest.mark.parametrize("kind", [WithTransformers, WithLightning])
+LONG = {"steps": 5000, "schedule": 10_000, "save_every": 5000}
+
+
+def state_of_run(program: Any) -> RunState:
+    return RunState(program.participant.state_dict()["run"]["record"]["state"])
+
+
+@pytest.mark.parametrize(("hook", "state"), [("on_evaluate", RunState.FINISHED), ("on_step_end", RunState.RUNNING)])
+def test_only_an_evaluation_of_transformers_finishes_early(master: str, tmp_path: Path, hook: str, state: RunState) -> None:
+    def stop(args: Any, state: Any, control: Any, **_: Any) -> None:
+        control.should_training_stop = state.global_step == 2
+
+    program, stopper = WithTransformers(tmp_path, {"master": master}), transformers.TrainerCallback()
+    setattr(stopper, hook, stop)
+    program.trainer.add_callback(stopper)
+    program.trainer.eval_dataset = rows()[:4]
+    vars(program.trainer.args).update(eval_strategy="steps", eval_steps=2, prediction_loss_only=True)
+    assert program.train() == 2 and state_of_run(program) is state and not program.participant.status.left
+
+
+@pytest.mark.skipif(not hasattr(transformers.TrainingArguments, "enable_jit_checkpoint"), reason="Transformers is too old")
+def test_preempted_peer_of_transformers_leaves(master: str, tmp_path: Path) -> None:
+    def preempt(step: int, _: Any) -> None:
+        if step == 2:
+            [manager] = [one.jit_manager for one in program.trainer.callback_handler.callbacks if hasattr(one, "jit_manager")]
+            manager.kill_wait = 0
+            signal.raise_signal(signal.SIGTERM)
+            until(lambda: manager.is_checkpoint_requested)
+
+    program = WithTransformers(tmp_path, {"master": master}, after=preempt, options={"enable_jit_checkpoint": True})
+    assert program.train() == 3 and state_of_run(program) is RunState.RUNNING and program.participant.status.left
+
+
+def stop(trainer: Any, *_: Any) -> None:
+    trainer.should_stop = True
+
+
+@pytest.mark.parametrize(
+    ("stopper", "limits", "state"),
+    [
+        (EarlyStopping("pccl/world_size", stopping_threshold=2), {}, RunState.FINISHED),
+        (LambdaCallback(on_validation_end=stop), {}, RunState.FINISHED),
+        (LambdaCallback(), {"max_epochs": 1}, RunState.FINISHED),
+        (LambdaCallback(on_train_batch_end=stop), {}, RunState.RUNNING),
+        (Timer({"seconds": 0}, interval="epoch"), {}, RunState.RUNNING),
+        (Timer({"seconds": 0}, interval="epoch"), {"max_steps": -1, "max_epochs": -1}, RunState.RUNNING),
+    ],
+    ids=["early stopping", "own evaluation", "epochs", "own signal", "time", "time without a length"],
+)
+def test_cause_of_a_stop_of_lightning(master: str, tmp_path: Path, stopper: Any, limits: Any, state: RunState) -> None:
+    stopper.on_fit_start = lambda *_: None  # a Timer would stop there
+    options = {"num_sanity_val_steps": 0, **limits}
+    program = WithLightning(tmp_path, {"master": master}, steps=30, iterable=True, options=options)
+    module = type(program.module)
+    module.configure_callbacks, module.validation_step, module.val_dataloader = lambda _: stopper, lambda *_: None, lambda _: [0]
+    assert 0 < program.train() <= 10 and state_of_run(program) is state
+
+
+def resume(program: Any, step: int) -> int:
+    if (last := program.folder / "last.ckpt").exists():
+        last.rename(program.folder / f"step={step}.ckpt")
+    return program.train(step)
+
+
+@both_frameworks
+def test_operator_saves_pauses_and_finishes(tmp_path: Path, kind: Any) -> None:
+    def save_and_pause(step: int, _: Any) -> None:
+        if step == 2:
+            run.command("save")
+        if not saved and (files := [*tmp_path.glob("*/trainer_state.json"), *tmp_path.glob("last.ckpt")]):
+            saved.extend(files)
+            run.command("pause")
+
+    with new_run() as run:
+        saved: list[Path] = []
+        first = kind(tmp_path, run.at, after=save_and_pause, **LONG)
+        paused = first.train()
+        assert first.participant.status.left and state_of_run(first) is RunState.PAUSED
+        until(lambda: not run.status()["members"])
+
+        second = kind(tmp_path, run.at, after=lambda step, _: step == paused + 1 and run.command("finish"), **LONG)
+        finished = resume(second, paused)
+        assert len(second.rates) == finished - paused and second.participant.status.run_finished
+        assert state_of_run(second) is RunState.FINISHED and not second.participant.status.left
+        until(lambda: not run.status()["members"])
+
+        again = kind(tmp_path, run.at, **LONG)
+        assert resume(again, finished) == finished and again.weights() == second.weights()
+        longer = kind(tmp_path, run.at, after=lambda _, peer: peer.in_run and 1 / 0, **LONG | {"steps": 6000})
+        with pytest.raises(ZeroDivisionError):
+            resume(longer, finished)
+
+
+def obey_in_island(rank: int, kind: Any, folder: Path, port: int, order: str, step: int | None) -> Any:
+    os.environ.update(MASTER_ADDR="127.0.0.1", MASTER_PORT=str(port), WORLD_SIZE="2", LOCAL_WORLD_SIZE="2")
+    os.environ.update(RANK=str(rank), LOCAL_RANK=str(rank), GROUP_RANK="0", TORCHELASTIC_RUN_ID="test")
+    with new_run() as run:
+        due = (step or 0) + 1
+        program = kind(folder, run.at, after=lambda now, _: order and (rank, now) == (0, due) and run.command(order), **LONG)
+        return program.train(step), program.weights()
+
+
+@pytest.mark.slow
+@both_frameworks
+def test_replicas_pause_finish_and_keep_the_model(tmp_path: Path, kind: Any) -> None:
+    results = [(None, None)]
+    for order in ("pause", "finish", ""):
+        first, second = in_processes(2, obey_in_island, kind, tmp_path, free_port(), order, results[-1][0])
+        assert first == second
+        results.append(first)
+        if kind is WithLightning and order:
+            (tmp_path / "last.ckpt").rename(tmp_path / f"step={first[0]}.ckpt")
+    assert results[1][0] < results[2][0] < LONG["steps"] and results[3] == results[2]
+
+
+def files_in(folder: Path) -> dict[Path, int]:
+    return {file: file.stat().st_mtime_ns for file in folder.rglob("*") if file.suffix in (".ckpt", ".safetensors", ".pt")}
+
+
+def train_or_sleep(number: int, kind: Any, folder: Path, master: str, pid: Any) -> Any:
+    def after(step: int, _: Any) -> None:
+        if (number, step) == (1, 9):
+            pid.value = os.getpid()
+            os.kill(os.getpid(), signal.SIGSTOP)
+
+    program = kind(folder, {"master": master, "min_peers": 2}, after=after, steps=10, save_every=10)
+    if kind is WithLightning:
+        saver = ModelCheckpoint(folder, save_last=True, enable_version_counter=False)
+        type(program.module).configure_callbacks = lambda _: saver
+    program.train()
+    program.trainer.save_checkpoint(folder / "model.ckpt") if kind is WithLightning else program.trainer.save_model()
+    files = files_in(folder)
+    if number == 0:
+        os.kill(pid.value, signal.SIGCONT)
+    return program.participant.status.left, files
+
+
+@pytest.mark.slow
+@both_frameworks
+def test_sleeper_replaces_no_file_of_the_finished_run(tmp_path: Path, kind: Any) -> None:
+    with pccl.MasterNode("127.0.0.1:0", daemon=True, heartbeat_timeout=4) as node:
+        node.run()
+        finisher, sleeper = in_processes(2, train_or_sleep, kind, tmp_path, f"127.0.0.1:{node.port}", processes().Value("i"))
+    assert not finisher[0] and finisher[1] and sleeper == (True, finisher[1])
+
+
+@pytest.mark.parametrize(("name", "advice"), [("TransformersCallback", "output_dir"), ("LightningCallback", "ModelCheckpoint")])
+def test_checkpoint_dir_is_refused_with_advice(name: str, advice: str) -> None:
+    with pytest.raises(TypeError, match=f"no checkpoint_dir.*{advice}"):
+        getattr(pccl.torch, name)(checkpoint_dir="runs")
