@@ -41,7 +41,7 @@ target_link_libraries(pccl-master PRIVATE pccl_ha PkgConfig::SQLITE3 CLI11::CLI1
 target_include_directories(pccl-master PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR})
 install(TARGETS pccl-master RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 # One program with four names: three views, and changes to the run.
-add_executable(pccl-status status/main.cc status/view.cc ${PCCL_MANIFEST})
+add_executable(pccl-status status/main.cc status/order.cc status/view.cc ${PCCL_MANIFEST})
 if(LINUX)
   target_sources(pccl-status PRIVATE status/top.cc)
 endif()

@@ -57,10 +57,12 @@ void add_trainings(std::string &out, const RunStatus &status) {
     const auto if_saved = [](T t, auto value) {
         return t.checkpoint.kind != TrainingReport::Checkpoint::none ? std::optional(value) : std::nullopt;
     };
+    const auto if_reported = [](T t, auto value) { return t.is_reported ? std::optional(value) : std::nullopt; };
     gauge("pccl_trainers", "Members that train.", [](T t) { return t.trainers; });
     gauge("pccl_contributors", "Trainers that are not left out.", [](T t) { return t.contributors; });
-    gauge("pccl_round", "Rounds that have ended.", [](T t) { return t.round; });
-    gauge("pccl_round_age_seconds", "Time since the last outer step.", [](T t) { return Seconds(t.round_age).count(); });
+    gauge("pccl_round", "Rounds that have ended.", [&](T t) { return if_reported(t, t.round); });
+    gauge("pccl_round_age_seconds", "Time since the last outer step.",
+          [&](T t) { return if_reported(t, Seconds(t.round_age).count()); });
     gauge("pccl_round_duration_seconds", "Mean time of the last rounds.", [](T t) { return t.round_s; });
     gauge("pccl_loss", "Median of the contributors' losses.", [](T t) { return t.loss; });
     gauge("pccl_step", "Inner step of the run.", [](T t) { return t.step; });

@@ -130,7 +130,9 @@ json trainings_json(const RunStatus &status) {
                           {"loaded", t.checkpoint.kind == TrainingReport::Checkpoint::loaded}};
         }
         list.push_back({{"group", t.group.value},
-                        {"finished", t.finished},
+                        {"finished", t.finished()},
+                        {"state", name_of(t.state)},
+                        {"furthest_step", t.furthest_step},
                         {"trainers", t.trainers},
                         {"contributors", t.contributors},
                         {"round", t.round},
@@ -146,6 +148,28 @@ json trainings_json(const RunStatus &status) {
                         {"answers", std::move(answers)}});
     }
     return list;
+}
+
+json order_json(const RunStatus &status) {
+    const OrderAccount &account = status.account;
+    if (account.order().kind == RunOrder::Kind::none) return nullptr;
+    json peers = json::array();
+    for (const auto &[id, part] : account.parts()) {
+        peers.push_back({{"peer", id.value},
+                         {"name", part.name},
+                         {"state", name_of(part.state)},
+                         {"step", part.step},
+                         {"cause", part.cause},
+                         {"text", account.text_of(id)}});
+    }
+    const auto step = account.step();
+    return {{"action", name_of(account.order().kind)},
+            {"number", account.order().number},
+            {"age_s", seconds(status.order_age)},
+            {"outcome", name_of(account.outcome())},
+            {"step", step ? json(*step) : json()},
+            {"summary", account.text()},
+            {"peers", std::move(peers)}};
 }
 
 json to_json(const TimelineEvent &event) {
@@ -202,6 +226,7 @@ std::string status_json(const RunStatus &status, const MasterFacts &facts) {
                  {"straggler_limit_s", seconds(status.straggler_limit)},
                  {"problems", list_of(status.problems)},
                  {"training", trainings_json(status)},
+                 {"order", order_json(status)},
                  {"members", list_of(status.members)},
                  {"newcomers", list_of(status.newcomers)},
                  {"groups", list_of(status.groups)},

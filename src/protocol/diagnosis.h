@@ -66,6 +66,7 @@ struct Finding {
         call,
         no_outer_step,
         overdue_round,
+        save_fails,
         left_out,
         slow_machine
     } kind;

@@ -134,8 +134,7 @@ void Master::on_message(const Received &input) {
         Peer &peer = peers_.at(known->second);
         peer.last_heard = now_;
         if (peer.replay) peer.replay->note_received(input.message);
-        if (const auto *report = std::get_if<wire::PeerReport>(&input.message))
-            return reports_.report(now_, peer.id, peer.group, *report);
+        if (const auto *report = std::get_if<wire::PeerReport>(&input.message)) return on_report(peer, *report);
         if (refuse_if_behind(peer, input.message)) return;
         return recovery_ ? during_recovery(peer, input.message) : on_peer_message(peer, input.message);
     }
@@ -416,6 +415,7 @@ Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why
     peers_.erase(found);
     diagnosis_.forget(id);
     reports_.forget(id);
+    if (account_.lose(id, why)) log_outcome();
     rates_.forget(id);
     for (const auto &[conn, relay] : relays_)
         effects_->push_back(SendToPeer{conn, wire::CloseLink{id}});

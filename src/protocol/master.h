@@ -35,6 +35,7 @@
 #include "protocol/link_book.h"
 #include "protocol/link_plan.h"
 #include "protocol/link_queue.h"
+#include "protocol/order_account.h"
 #include "protocol/peer_reports.h"
 #include "protocol/probing.h"
 #include "protocol/questions.h"
@@ -476,6 +477,9 @@ private:
     Status may_order() const;
     void give_order(RunOrder::Kind kind, const std::string &author);
     RunOrder ending_order() const;
+    bool takes_orders(const Peer &peer) const;
+    void on_report(const Peer &peer, const wire::PeerReport &report);
+    void log_outcome();
 
     // In master_news.cc.
     RunNews news_of(GroupId id) const;
@@ -538,7 +542,7 @@ private:
 
     wire::CallOutcome run_outcome_;  ///< of the last call of the whole run
     std::uint64_t starts_ = 0;
-    RunOrder order_;                                              ///< the last one
+    OrderAccount account_;                                        ///< of the last order
     Duration heartbeats_late_{};                                  ///< on average, in a large run
     bool newcomer_ready_ = false;                                 ///< as of the last refresh_ready()
     std::optional<Time> ready_due_;                               ///< refresh_ready() must run then

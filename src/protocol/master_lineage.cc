@@ -123,6 +123,7 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
             Event::state);
     }
     memory_.synchronized(id, state, founds);
+    if (founds) reports_.founded(id, state.inner_steps);
     memory_.absentees.drop(
         [&](const Heir &heir) { return heir.group == id && (heir.lineage != lineage || returned.contains(heir.id)); });
 }
@@ -130,6 +131,7 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
 void Master::on(Peer &peer, const wire::Finished &finished) {
     changed_ = true;
     peer.order = {};
+    if (account_.end_loop(peer.id, finished.record)) log_outcome();
     const GroupId group = peer.group;
     if (const std::optional<Heir> heir = std::exchange(peer.heir, {})) {
         memory_.finish(*heir, finished.how, finished.record, now_);
@@ -158,6 +160,8 @@ void Master::forget_runs(const std::string &author) {
             return heir && heir->group == run.group && heir->lineage == run.record.lineage;
         });
     });
+    for (const KnownRun &run : forgotten)
+        reports_.forget_run(run.group, run.record.lineage);
     changed_ = true;
     log(LogLevel::info, author + " has made the master forget the runs without members: " + std::to_string(forgotten.size()),
         Event::commanded);

@@ -21,29 +21,53 @@ std::uint64_t step_for_order(const TrainingReport &report) {
 
 /// The order that ends the present trainers. Peers that come meanwhile must not continue the run.
 RunOrder Master::ending_order() const {
-    const auto obeys = [](const auto &entry) { return entry.second.heir && entry.second.order.ends_training(); };
-    return order_.ends_training() && std::ranges::any_of(peers_, obeys) ? order_ : RunOrder{};
+    const auto obeys = [&](const auto &entry) { return takes_orders(entry.second) && entry.second.order.ends_training(); };
+    return account_.order().ends_training() && std::ranges::any_of(peers_, obeys) ? account_.order() : RunOrder{};
 }
 
 Status Master::may_order() const {
     if (ending_order().ends_training())
         return Error{pcclInvalidUsage,
                      "the trainers are ending already, by an earlier command. `pccl-status` shows their progress"};
-    if (std::ranges::any_of(peers_, [](const auto &entry) { return entry.second.heir.has_value(); })) return {};
+    if (std::ranges::any_of(peers_, [&](const auto &entry) { return takes_orders(entry.second); })) return {};
+    for (const auto &[id, peer] : peers_) {
+        if (!peer.heir) continue;
+        return Error{pcclInvalidUsage, "no peer takes this command: " + label(reports_, id) +
+                                           " has no trainer, as with sync_training. Its program must save and end it"};
+    }
     return Error{pcclInvalidUsage, "the run has no trainer. Start one, and repeat the command"};
 }
 
+/// A peer of `sync_training` holds a run's state too, and reports that it has no trainer.
+bool Master::takes_orders(const Peer &peer) const { return peer.heir && (trains(peer.id) || !reports_.has(peer.id)); }
+
 void Master::give_order(RunOrder::Kind kind, const std::string &author) {
-    order_ = {kind, std::max(order_.number, starts_ << 24U) + 1};
+    using State = OrderAccount::State;
+    RunOrder order{kind, std::max(account_.order().number, starts_ << 24U) + 1};
     for (const auto &[id, peer] : peers_) {
-        if (peer.heir) order_.step = std::max(order_.step, step_for_order(reports_.of(id).training));
+        if (peer.heir) order.step = std::max(order.step, step_for_order(reports_.of(id).training));
     }
+    account_ = {order, now_};
     for (auto &[id, peer] : peers_) {
-        if (peer.heir || order_.ends_training()) peer.order = order_;
+        if (peer.heir ? takes_orders(peer) : order.ends_training()) peer.order = order;
+        if (peer.heir) account_.add(id, reports_.of(id), takes_orders(peer) ? State::asked : State::takes_no_orders);
     }
     has_news_ = true;
-    const char *const verb = kind == RunOrder::Kind::save ? "save" : kind == RunOrder::Kind::pause ? "pause" : "finish";
-    log(LogLevel::info, author + " has asked the trainers to " + verb, Event::commanded);
+    log(LogLevel::info, author + " has asked the trainers to " + name_of(kind), Event::commanded);
+}
+
+void Master::on_report(const Peer &peer, const wire::PeerReport &report) {
+    reports_.report(now_, peer.id, peer.group, report);
+    if (peer.order.ends_training() && peer.order == account_.order() && report.training.phase == TrainingReport::Phase::training)
+        account_.add(peer.id, report, OrderAccount::State::asked);  // it was admitted after the order
+    if (account_.report(peer.id, report.training)) log_outcome();
+}
+
+void Master::log_outcome() {
+    for (const auto &[id, part] : account_.parts()) {
+        if (part.is_failure()) log(LogLevel::warn, account_.text_of(id), Event::state, id);
+    }
+    log(account_.outcome() == OrderAccount::Outcome::done ? LogLevel::info : LogLevel::warn, account_.text(), Event::state);
 }
 
 }  // namespace pccl::protocol

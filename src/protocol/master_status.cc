@@ -45,9 +45,16 @@ RunSnapshot Master::run_snapshot(Time now) const {
         if (run.awaited.empty() && asked.insert(absentee.heir.group).second)
             run.awaited = awaited_text(absentee.heir.group, now_);
     }
+    for (const KnownRun &known : memory_.runs())
+        run.records[known.group] = known.record;  // the latest comes last
     return run;
 }
 
-RunStatus Master::status(Time now) const { return status_of(run_snapshot(now)); }
+RunStatus Master::status(Time now) const {
+    RunStatus status = status_of(run_snapshot(now));
+    status.account = account_;
+    status.order_age = now - account_.given_at();
+    return status;
+}
 
 }  // namespace pccl::protocol

@@ -48,6 +48,7 @@ void PeerReports::report(Time now, PeerId from, GroupId group, const wire::PeerR
     if (entry.at != Time{}) add_growth(watched_, last, report);
     if (last.min_peers == 0) entry.quorum_since = now;
     if (report.sent + report.received > last.sent + last.received + kBytesOfSmallCalls) entry.moved_at = now;
+    if (last.training.save_failure.empty()) entry.save_fails_since = now;
     entry.last = report;
     entry.at = now;
     if (report.training.phase >= TrainingReport::Phase::training) remember(from, group);
@@ -59,6 +60,7 @@ void PeerReports::remember(PeerId from, GroupId group) {
     History &history = histories_[group];
     if (history.last.lineage != report.lineage) history = {};
     history.last = report;
+    history.last_name = of(from).name;
     history.outer_step_at = time_of(from, report.outer_step_at_us);
     const Checkpoint own{report.checkpoint, report.checkpoint_step, time_of(from, report.checkpoint_at_us), from, of(from).name};
     Checkpoint &known = history.checkpoint;
@@ -67,6 +69,16 @@ void PeerReports::remember(PeerId from, GroupId group) {
     const bool is_further = std::pair(own.step, own.kind) > std::pair(known.step, known.kind);
     if (is_newer || (is_further && (known.kind != TrainingReport::Checkpoint::saved || known.at - own.at <= kSameSave)))
         known = own;
+}
+
+void PeerReports::founded(GroupId group, std::uint64_t step) {
+    const auto found = histories_.find(group);
+    if (found != histories_.end() && found->second.checkpoint.step > step) found->second.checkpoint = {};
+}
+
+void PeerReports::forget_run(GroupId group, std::uint32_t lineage) {
+    const auto found = histories_.find(group);
+    if (found != histories_.end() && found->second.last.lineage == lineage) histories_.erase(found);
 }
 
 Time PeerReports::time_of(PeerId id, std::uint64_t moment_us) const {

@@ -1,7 +1,7 @@
 // Keeps the last report of each peer about itself, and its rates between the last two, for the status of the run.
 //
-// Invariant: a wrong report only shows wrong numbers, or spares a slow newcomer its refusal (master_refusal.cc). Pure. The
-// master's thread runs it.
+// Invariant: a wrong report only shows wrong numbers, or spares its sender an order or the refusal of a slow newcomer. Pure.
+// The master's thread runs it.
 #pragma once
 
 #include <array>
@@ -23,6 +23,10 @@ class PeerReports {
 public:
     void report(Time now, PeerId from, GroupId group, const wire::PeerReport &report);
     void forget(PeerId id) { entries_.erase(id); }
+    /// The group begins again at this inner step, so a later checkpoint is not one of its present state.
+    void founded(GroupId group, std::uint64_t step);
+    void forget_run(GroupId group, std::uint32_t lineage);
+    bool has(PeerId id) const { return entries_.contains(id); }
     /// An empty report if the peer has sent none.
     const wire::PeerReport &of(PeerId id) const;
     /// Sums over all peers of the run since this master began, including those that have left.
@@ -41,6 +45,8 @@ public:
     Time time_of(PeerId id, std::uint64_t moment_us) const;
     /// When the peer last reported more traffic than that of a few small calls.
     Time moved_at(PeerId id) const { return entries_.at(id).moved_at; }
+    /// When the peer reported the first of its present failures to save.
+    Time save_fails_since(PeerId id) const { return entries_.at(id).save_fails_since; }
 
     struct Checkpoint {
         TrainingReport::Checkpoint kind{};
@@ -52,6 +58,7 @@ public:
     /// The facts about a group's training that outlast its members.
     struct History {
         TrainingReport last;
+        std::string last_name;  ///< of the peer that has sent `last`
         Time outer_step_at;
         Checkpoint checkpoint;  ///< the newest
     };
@@ -62,7 +69,7 @@ private:
 
     struct Entry {
         wire::PeerReport last;
-        Time at, quorum_since, moved_at;
+        Time at, quorum_since, moved_at, save_fails_since;
         Rates rates;
     };
     std::map<PeerId, Entry> entries_;

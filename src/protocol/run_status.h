@@ -12,6 +12,7 @@
 #include "base/time.h"
 #include "op/operation_spec.h"
 #include "protocol/diagnosis.h"
+#include "protocol/order_account.h"
 #include "protocol/peer_reports.h"
 
 namespace pccl::protocol {
@@ -28,7 +29,10 @@ struct Share {
 struct TrainingStatus {
     GroupId group;
     bool is_secondary = false;  ///< an earlier group has another shard of its model, or also has no trainer left
-    bool finished = false;
+    RunState state = RunState::running;
+    std::uint64_t furthest_step = 0;
+    bool is_reported = false;           ///< false: the master has only the run's record, without rounds and checkpoints
+    std::string last_failure;           ///< without trainers: why the last of them could not save; or ""
     std::optional<Finding::Kind> stop;  ///< why its model does not change
     std::size_t trainers = 0, contributors = 0;
     std::uint64_t round = 0, outer_steps = 0, step = 0, total_steps = 0;
@@ -37,6 +41,8 @@ struct TrainingStatus {
     double waiting = 0;  ///< the mean of Share::waiting
     PeerReports::Checkpoint checkpoint;
     Duration checkpoint_age{};
+
+    bool finished() const { return state == RunState::finished && trainers == 0; }
 };
 
 struct PeerStatus {
@@ -102,11 +108,14 @@ struct RunStatus {
     std::vector<std::string> relays;
     std::string closed;          ///< why newcomers are refused; "": they are not
     Duration straggler_limit{};  ///< stragglers are removed after this time; 0: never
+    OrderAccount account;        ///< of the last order
+    Duration order_age{};
     PeerReports::Totals totals, watched;
     Rates rates;  ///< operations: of the busiest member; bytes: of all; communicating: the mean
 };
 
 const char *name_of(RunStatus::Health health);
+const char *name_of(RunState state);
 const char *name_of(Finding::Kind kind);
 
 }  // namespace pccl::protocol

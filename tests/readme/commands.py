@@ -79,6 +79,10 @@ def reaches_the_run(session, command):
     assert "no peer 3" in output, output
 
 
+def finds_no_trainer(session, command):
+    assert "no trainer" in succeeds(session, f"{command} --yes", allowed=(3,))
+
+
 def changes_the_run(session, command):
     assert "done" in succeeds(session, f"{command} --yes")
 
@@ -104,6 +108,7 @@ COMMANDS = {
     "pccl-relay": relays,
     "pccl-ctl": changes_the_run,
     "pccl-ctl --token-file admin.token drain": reaches_the_run,
+    "pccl-ctl --token-file admin.token pause": finds_no_trainer,
     "pccl-master token revoke": names_a_token,
 }
 

@@ -6,6 +6,7 @@ Writes screenshots with --screenshots FOLDER.
 """
 
 import argparse
+import contextlib
 import pathlib
 import re
 import signal
@@ -93,19 +94,45 @@ def check(run, browser, screenshots):
     assert unnamed == 0, f"{unnamed} parts of the page have no accessible name"
 
 
+def check_orders(run, browser, screenshots):
+    page = Page(browser, run.url, 1280, 800)
+
+    def press(name):
+        page.page.get_by_role("button", name=name).click()
+        page.page.get_by_label("Join string or token").fill(run.admin())
+        page.page.get_by_role("button", name="Yes").click()
+
+    for name in ("lyon", "ohio"):
+        run.add_trainer(name, "sound")
+    page.says("#summary", "2 contributors", 90)
+    press("Save")
+    page.says("#order", r"saved at step \d+: 2 of 2")
+    run.peers["ohio"].send_signal(signal.SIGSTOP)
+    press("Pause")
+    page.says("#order", r"\(ohio\) has not answered")
+    run.peers["ohio"].kill()
+    page.says("#order", r"has failed at peer \d \(ohio\)")
+    page.says("#summary", "The run is paused at step")
+    if screenshots:
+        page.page.screenshot(path=screenshots / "status-paused.png", full_page=True)
+    run.add_trainer("seoul", "sound")
+    page.says("#summary", "1 contributor", 90)
+    press("Finish")
+    page.says("#order", "finished at step")
+    assert not page.errors, page.errors
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--build", type=lambda path: pathlib.Path(path).resolve(), default="build")
     parser.add_argument("--screenshots", type=pathlib.Path)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder, sync_playwright() as playwright:
-        run = Run(options.build, folder + "/journal")
         browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
-        try:
-            check(run, browser, options.screenshots)
-        finally:
-            browser.close()
-            run.close()
+        for part in (check, check_orders):
+            with contextlib.closing(Run(options.build, f"{folder}/{part.__name__}")) as run:
+                part(run, browser, options.screenshots)
+        browser.close()
     print("the page says what happens")
 
 

@@ -18,5 +18,5 @@ with pccl.torch.Participant(None, model, communicator=communicator, total_steps=
         loss = (model(x) - x.sum(1, keepdim=True) + torch.randn(256, 1)).square().mean()
         model.weight.data -= (1e9 if present == "diverged" else 3e-4) * torch.autograd.grad(loss, model.weight)[0]
         peer.step(loss)
-        if peer.steps % 300 == 0:
+        if peer.steps % 300 == 0 or peer.status.save_requested:
             peer.state_dict()

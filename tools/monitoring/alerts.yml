@@ -58,6 +58,13 @@ groups:
         annotations:
           summary: "A machine slows the run at {{ $labels.instance }}"
           description: "The others wait for its steps. Drain it, or use AutoDiLoCo."
+      - alert: PcclSaveFails
+        expr: pccl_problems{kind="save_fails"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A machine of the run at {{ $labels.instance }} cannot save"
+          description: "The status page names it and the cause."
       - alert: PcclNoRecentCheckpoint
         expr: pccl_trainers > 0 unless pccl_checkpoint_age_seconds < 3600
         for: 1h

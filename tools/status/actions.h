@@ -9,11 +9,11 @@
 
 namespace pccl::tools {
 
-inline constexpr const char *kActionNames[] = {"drain",        "remove",   "admit", "straggler_limit",
-                                               "write_traces", "end_wait", "forget"};
+inline constexpr const char *kActionNames[] = {"drain",    "remove", "admit", "straggler_limit", "write_traces",
+                                               "end_wait", "forget", "save",  "pause",           "finish"};
 
 inline std::optional<pcclRunAction_t> action_named(std::string_view name) {
-    for (int i = 0; i <= pcclActionForget; ++i) {
+    for (int i = 0; i <= pcclActionFinish; ++i) {
         if (name == kActionNames[i]) return static_cast<pcclRunAction_t>(i);
     }
     return std::nullopt;

@@ -18,6 +18,7 @@
 #include "common/json_format.h"
 #include "common/say.h"
 #include "status/keep_text.h"
+#include "status/order.h"
 #include "status/top.h"
 #include "status/view.h"
 
@@ -32,6 +33,7 @@ struct Options {
     std::string master, token_file;
     bool print_json = false, all = false, follow = false, yes = false;
     double watch = 0;  ///< seconds; 0: once
+    double timeout_s = 1800;
 };
 
 /// The options must outlive the result.
@@ -116,12 +118,12 @@ int show_top(Options options) {
 struct Change {
     pcclRunAction_t action = pcclActionDrain;
     std::uint64_t value = 0;
-    std::string question;
+    std::string question;  ///< "": the change needs no confirmation
 };
 
 /// False: the user does not want it.
 bool confirm(const Options &options, std::string question) {
-    if (options.yes) return true;
+    if (options.yes || question.empty()) return true;
     if (!pccl::sys::is_terminal(0)) throw std::runtime_error("nobody can confirm this change. Add --yes");
     std::printf("%s [y/N] ", question.c_str());
     std::fflush(stdout);
@@ -132,7 +134,12 @@ bool confirm(const Options &options, std::string question) {
 int change_run(const Options &options, const Change &change) {
     if (!confirm(options, change.question)) return 0;
     const pcclCommConfig_t config = master_of(options);
-    if (pcclCommandRun(&config, change.action, change.value) != pcclSuccess) throw std::runtime_error(pcclGetLastError());
+    const auto give = [&] {
+        if (pcclCommandRun(&config, change.action, change.value) != pcclSuccess) throw std::runtime_error(pcclGetLastError());
+    };
+    if (change.action >= pcclActionSave)
+        return give_and_await({give, [&] { return parse_status(read(options, pcclStatusRun)); }}, options.timeout_s);
+    give();
     std::printf("done\n");
     return 0;
 }
@@ -141,6 +148,9 @@ constexpr const char *kControlHelp = R"(
 The master must know you: `pccl-master token new --role admin --output admin.token`, then --token-file admin.token.
 
 Examples:
+  pccl-ctl --token-file admin.token save             all trainers save now
+  pccl-ctl --token-file admin.token pause            they save and end; start them again to continue
+  pccl-ctl --token-file admin.token finish           they end now, with one final model
   pccl-ctl --token-file admin.token drain 3          peer 3 leaves after its next outer step
   pccl-ctl --token-file admin.token remove 3 --yes   its calls fail at once
   pccl-ctl --token-file admin.token close            newcomers are refused, until `open`
@@ -150,6 +160,7 @@ Examples:
   pccl-ctl --token-file admin.token forget           the next run may begin from an older checkpoint
 
 Exit status: 0 done or declined, 3 the master does not answer or refuses, 64 for an error in the command line.
+Of save, pause and finish also: 1 a peer could not, 2 the outcome is not known, 130 after Ctrl-C.
 )";
 
 int control(int argc, char **argv) {
@@ -157,7 +168,8 @@ int control(int argc, char **argv) {
     Change change;
     std::uint64_t peer = 0;
     double seconds = 0;
-    CLI::App app{"Changes a run: removes members, closes it to newcomers, requests traces.", "pccl-ctl"};
+    CLI::App app{"Changes a run: saves, pauses or finishes it, removes members, closes it to newcomers, requests traces.",
+                 "pccl-ctl"};
     app.add_option("--master", options.master,
                    "join string or address of the master; default: PCCL_MASTER, or a master on this machine")
         ->type_name("MASTER");
@@ -166,6 +178,18 @@ int control(int argc, char **argv) {
     app.footer(kControlHelp);
     app.require_subcommand(1);
     app.fallthrough();
+    const auto order = [&](const char *name, const char *help, pcclRunAction_t action, const char *question) {
+        auto *command = app.add_subcommand(name, help);
+        command->add_option("--timeout", options.timeout_s, "stop waiting after this time; 0: never; default: 1800")
+            ->type_name("SECONDS")
+            ->check(CLI::Range(0.0, 4e6));
+        command->callback([&, action, question] { change = {action, 0, question}; });
+    };
+    order("save", "have all trainers save now, and wait for them", pcclActionSave, "");
+    order("pause", "have all trainers save and end, to continue later", pcclActionPause,
+          "End all trainers? Those with a checkpoint_dir save; other programs must save by themselves.");
+    order("finish", "have all trainers end now, with one final model", pcclActionFinish,
+          "Finish the run now, before its last step?");
     const auto of_peer = [&](const char *name, const char *help, pcclRunAction_t action, const char *question) {
         auto *command = app.add_subcommand(name, help);
         command->add_option("peer", peer, "its number, as pccl-status prints it")->required()->type_name("PEER");

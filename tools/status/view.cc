@@ -106,6 +106,20 @@ void add_training(std::vector<Line> &lines, const json &status, const std::set<s
     }
 }
 
+/// The last order of an operator, with the peers that have not saved.
+void add_order(std::vector<Line> &lines, const json &status, std::size_t width, bool all) {
+    constexpr std::size_t kFewPeers = 8;
+    const json order = status.value("order", json());
+    if (order.is_null()) return;
+    const Tone tone = order.at("outcome") == "done" ? Tone::dim : Tone::warning;
+    add_wrapped(lines, "command of " + span(order.at("age_s")) + " ago: " + printable(order.at("summary")), width, tone);
+    std::size_t shown = 0;
+    for (const json &peer : order.at("peers")) {
+        if (all || (peer.at("state") != "saved" && ++shown <= kFewPeers))
+            add_wrapped(lines, printable(peer.at("text")), width, tone);
+    }
+}
+
 using Row = std::array<std::string, 7>;
 
 }  // namespace
@@ -137,15 +151,17 @@ std::vector<Line> lines_of(const json &status, std::size_t width, bool all) {
                  span(status.at("uptime_s")),
              width),
          Tone::dim});
-    std::set<std::uint64_t> blamed, left_out;
+    std::set<std::uint64_t> blamed, left_out, cannot_save;
     for (const json &problem : status.at("problems")) {
         blamed.insert(problem.at("peer").get<std::uint64_t>());
         if (problem.at("kind") == "left_out") left_out.insert(problem.at("peer").get<std::uint64_t>());
+        if (problem.at("kind") == "save_fails") cannot_save.insert(problem.at("peer").get<std::uint64_t>());
         if (&problem == &status.at("problems").front()) continue;  // in the summary
         add_wrapped(lines, printable(problem.at("what").get<std::string>() + ": " + problem.at("evidence").get<std::string>()),
                     width, Tone::bad);
     }
     add_training(lines, status, blamed, width, all);
+    add_order(lines, status, width, all);
 
     std::vector<Row> rows{{"peer", "name", "address", "state", "sends", "communicates", "published"}};
     std::vector<Tone> tones{Tone::strong};
@@ -160,12 +176,13 @@ std::vector<Line> lines_of(const json &status, std::size_t width, bool all) {
         const json &rates = member.at("rates");
         rows.push_back({std::to_string(member.at("peer").get<std::uint64_t>()), printable(member.at("name")),
                         member.at("address"),
-                        silent > kSilent                       ? "silent for " + span(silent)
-                        : leaving                              ? "asked to leave"
-                        : left_out.contains(member.at("peer")) ? "left out"
-                        : !call.empty()                        ? "in " + call + " for " + span(in_call)
-                        : bad                                  ? "delays others"
-                                                               : "ok",
+                        silent > kSilent                          ? "silent for " + span(silent)
+                        : leaving                                 ? "asked to leave"
+                        : left_out.contains(member.at("peer"))    ? "left out"
+                        : cannot_save.contains(member.at("peer")) ? "cannot save"
+                        : !call.empty()                           ? "in " + call + " for " + span(in_call)
+                        : bad                                     ? "delays others"
+                                                                  : "ok",
                         rate_text(rates.at("sent_bytes_per_s")),
                         short_number(100 * rates.at("communicating").get<double>()) + " %", printable(published)});
         tones.push_back(bad ? Tone::bad : Tone::plain);

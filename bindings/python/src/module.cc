@@ -105,6 +105,9 @@ nb::dict constants() {
     PCCL_PYTHON_VALUE(pcclActionWriteTraces);
     PCCL_PYTHON_VALUE(pcclActionEndWait);
     PCCL_PYTHON_VALUE(pcclActionForget);
+    PCCL_PYTHON_VALUE(pcclActionSave);
+    PCCL_PYTHON_VALUE(pcclActionPause);
+    PCCL_PYTHON_VALUE(pcclActionFinish);
     PCCL_PYTHON_VALUE(pcclCompressionAuto);
     PCCL_PYTHON_VALUE(pcclCompressionOff);
     PCCL_PYTHON_VALUE(pcclCompressionOn);

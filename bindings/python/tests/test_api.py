@@ -57,6 +57,9 @@ ENUMS = {
         "WRITE_TRACES": "pcclActionWriteTraces",
         "END_WAIT": "pcclActionEndWait",
         "FORGET": "pcclActionForget",
+        "SAVE": "pcclActionSave",
+        "PAUSE": "pcclActionPause",
+        "FINISH": "pcclActionFinish",
     },
     pccl.LocalLinks: {"AUTO": "pcclLocalLinksAuto", "TCP": "pcclLocalLinksTcp"},
     pccl.GraphKind: {

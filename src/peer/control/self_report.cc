@@ -41,7 +41,9 @@ bool SelfReport::set_training(const TrainingReport &training) {
     const std::lock_guard lock(mutex_);
     const TrainingReport last = std::exchange(facts_.training, training);
     facts_changed_ = facts_changed_ || last != training;
-    return last.phase != training.phase || last.checkpoint_at_us != training.checkpoint_at_us;
+    return last.phase != training.phase || last.checkpoint_at_us != training.checkpoint_at_us ||
+           last.order_seen != training.order_seen || last.order_saved != training.order_saved ||
+           last.save_failure != training.save_failure;
 }
 
 TrainingReport::Phase SelfReport::training_phase() {

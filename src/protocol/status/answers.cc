@@ -26,10 +26,14 @@ Answer does_it_learn(const TrainingStatus &training) {
 }
 
 Answer when_does_it_end(const TrainingStatus &training) {
-    Answer out{"When does it end?", training.finished ? "It has finished" : "Not known", "Step " + std::to_string(training.step)};
+    Answer out{"When does it end?", training.finished() ? "It has finished" : "Not known",
+               "Step " + std::to_string(training.step)};
+    if (training.state == RunState::paused && training.trainers == 0) out.answer = "It is paused";
     if (training.left_s) out.answer = "In about " + span_text(std::ceil(*training.left_s));
     out.detail +=
         training.total_steps != 0 ? " of " + std::to_string(training.total_steps) + "." : ". The programs state no total.";
+    if (training.furthest_step > training.step + (training.step / std::max<std::uint64_t>(1, training.round)))
+        out.detail += " The run has been at step " + std::to_string(training.furthest_step) + " before.";
     return out;
 }
 
@@ -52,20 +56,26 @@ Answer cost_of_total_loss(const TrainingStatus &training) {
     const PeerReports::Checkpoint &checkpoint = training.checkpoint;
     const std::uint64_t steps = training.step - std::min(training.step, checkpoint.step);
     Answer out{"What would a total loss cost?", std::to_string(steps) + (steps == 1 ? " step" : " steps"), ""};
+    const std::string unseen = " The master cannot see one that a peer saves after it has left.";
+    if (checkpoint.kind == TrainingReport::Checkpoint::none && training.trainers == 0)
+        return {out.question, "Not known", "No checkpoint is known." + unseen};
     if (checkpoint.kind == TrainingReport::Checkpoint::none)
         return {out.question, "Everything", "No trainer has saved a checkpoint.", true};
     out.detail = "Peer " + std::to_string(checkpoint.peer.value) + " (" + checkpoint.name +
                  (checkpoint.kind == TrainingReport::Checkpoint::saved ? ") saved" : ") loaded") + " a checkpoint of step " +
                  std::to_string(checkpoint.step) + ", " + age_text(training.checkpoint_age) + ".";
+    if (training.trainers == 0 && steps != 0) out.detail += unseen;
     return out;
 }
 
 }  // namespace
 
 std::vector<Answer> answers_of(const RunStatus &status, const TrainingStatus &training) {
-    std::vector<Answer> answers{does_it_learn(training), when_does_it_end(training)};
+    std::vector<Answer> answers;
+    if (training.is_reported) answers.push_back(does_it_learn(training));
+    answers.push_back(when_does_it_end(training));
     if (training.trainers != 0) answers.push_back(does_each_help(status, training));
-    if (!training.finished) answers.push_back(cost_of_total_loss(training));  // programs save their result outside the run
+    if (!training.finished()) answers.push_back(cost_of_total_loss(training));  // programs save their result outside the run
     return answers;
 }
 

@@ -68,7 +68,8 @@ struct RunSnapshot {
     std::vector<std::string> relays = {};
     std::optional<Probes> probes = {};
     std::optional<Restart> recovery = {};
-    std::string awaited = {};  ///< the text about lost members that may return, or ""
+    std::map<GroupId, RunRecord> records = {};  ///< of the run that each group trains, or has last trained
+    std::string awaited = {};                   ///< the text about lost members that may return, or ""
 };
 
 }  // namespace pccl::protocol

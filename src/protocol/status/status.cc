@@ -137,6 +137,7 @@ std::vector<LinkStatus> link_status(const RunSnapshot &run) {
 RunStatus::Health health_with(const Finding &problem, const RunStatus &status) {
     using Health = RunStatus::Health;
     switch (problem.kind) {
+    case Finding::Kind::save_fails:
     case Finding::Kind::left_out:
     case Finding::Kind::slow_machine: return Health::training;
     case Finding::Kind::no_outer_step: return Health::stalled;
@@ -162,7 +163,8 @@ std::pair<RunStatus::Health, std::string> summary_of(const RunSnapshot &run, con
     const Finding *const worst = status.problems.empty() ? nullptr : &status.problems.front();
     const std::string problem = worst ? sentence(worst->what + ": " + worst->evidence) : "";
     if (worst && worst->is_fault()) return {health_with(*worst, status), problem};
-    if (!run.awaited.empty()) return {count == 0 ? Health::idle : Health::waiting, sentence(run.awaited)};
+    const bool has_ended = count == 0 && !status.trainings.empty() && status.trainings.front().state != RunState::running;
+    if (!run.awaited.empty() && !has_ended) return {count == 0 ? Health::idle : Health::waiting, sentence(run.awaited)};
     if (worst && health_with(*worst, status) != Health::training) return {health_with(*worst, status), problem};
     if (count == 0) {
         if (status.newcomers.empty())
@@ -191,10 +193,16 @@ const char *name_of(RunStatus::Health health) {
     return kNames[static_cast<std::size_t>(health)];
 }
 
+const char *name_of(RunState state) {
+    static constexpr const char *kNames[] = {"unknown", "running", "paused", "finished"};
+    return kNames[static_cast<std::size_t>(state)];
+}
+
 const char *name_of(Finding::Kind kind) {
-    static constexpr const char *kNames[] = {
-        "hung",      "dead_path", "straggler", "slow_link", "no_progress",   "state_transfer", "view_change", "probes",
-        "min_peers", "recovery",  "slow_peer", "call",      "no_outer_step", "overdue_round",  "left_out",    "slow_machine"};
+    static constexpr const char *kNames[] = {"hung",           "dead_path",   "straggler",     "slow_link",     "no_progress",
+                                             "state_transfer", "view_change", "probes",        "min_peers",     "recovery",
+                                             "slow_peer",      "call",        "no_outer_step", "overdue_round", "save_fails",
+                                             "left_out",       "slow_machine"};
     static_assert(std::size(kNames) == Finding::kKinds);
     return kNames[static_cast<std::size_t>(kind)];
 }

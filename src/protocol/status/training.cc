@@ -61,10 +61,8 @@ struct TrainerFacts {
 };
 using Trainers = std::vector<TrainerFacts>;
 
-TrainingStatus remembered(const RunSnapshot &run, GroupId id, const PeerReports::History &history) {
-    TrainingStatus group;
-    group.group = id;
-    group.finished = history.last.phase == TrainingReport::Phase::finished;
+void add_history(const RunSnapshot &run, const PeerReports::History &history, TrainingStatus &group) {
+    group.is_reported = true;
     group.round = history.last.round();
     group.outer_steps = history.last.outer_steps;
     group.step = history.last.inner_steps;
@@ -72,6 +70,27 @@ TrainingStatus remembered(const RunSnapshot &run, GroupId id, const PeerReports:
     group.round_age = run.now - history.outer_step_at;
     group.checkpoint = history.checkpoint;
     group.checkpoint_age = run.now - history.checkpoint.at;
+    if (!history.last.save_failure.empty() && history.checkpoint.step < group.step)
+        group.last_failure = "The last save of " + history.last_name + " has failed: " + history.last.save_failure;
+}
+
+/// The record outlasts the master's process. The reports add the rounds, the checkpoint and the steps since the last round.
+TrainingStatus remembered(const RunSnapshot &run, GroupId id, bool has_trainers) {
+    TrainingStatus group;
+    group.group = id;
+    RunRecord record = run.records.contains(id) ? run.records.at(id) : RunRecord{};
+    if (const auto found = run.reports.histories().find(id); found != run.reports.histories().end()) {
+        const bool is_same = found->second.last.lineage == record.lineage;
+        if (!is_same && (has_trainers || record.furthest.inner == 0)) record = {};
+        if (is_same || record.lineage == 0) add_history(run, found->second, group);
+    }
+    if (record.state != RunState::unknown) group.state = record.state;
+    if (!group.is_reported || group.state == RunState::finished) {
+        group.step = record.furthest.inner;
+        group.outer_steps = std::max(group.outer_steps, record.furthest.outer);
+    }
+    if (record.length != 0) group.total_steps = record.length;
+    group.furthest_step = std::max(record.furthest.inner, group.step);
     return group;
 }
 
@@ -79,7 +98,6 @@ TrainingStatus remembered(const RunSnapshot &run, GroupId id, const PeerReports:
 void add_progress(const Trainers &trainers, TrainingStatus &group) {
     const TrainerFacts &first = *std::ranges::max_element(
         trainers, {}, [](const TrainerFacts &one) { return std::pair(one.report.outer_steps, one.round_age); });
-    group.finished = false;
     group.trainers = trainers.size();
     group.round = first.report.round();
     group.outer_steps = first.report.outer_steps;
@@ -94,6 +112,7 @@ void add_progress(const Trainers &trainers, TrainingStatus &group) {
         if (window.outer_steps != 0)
             rounds_s.push_back(ratio_of(window.time_us, window.outer_steps) * one.report.fragments / 1e6);
     }
+    group.furthest_step = std::max(group.furthest_step, group.step);
     group.round_s = median_of(rounds_s);
     if (const auto step_s = median_of(steps_s); step_s && group.total_steps != 0)
         group.left_s = *step_s * static_cast<double>(group.total_steps - std::min(group.step, group.total_steps));
@@ -199,6 +218,15 @@ std::optional<Finding> find_slow_machine(const RunSnapshot &run, const Trainers 
 }
 
 void add_problems(const RunSnapshot &run, const Trainers &trainers, TrainingStatus &group, std::vector<Finding> &problems) {
+    for (const TrainerFacts &one : trainers) {
+        if (one.report.save_failure.empty()) continue;
+        problems.push_back({Finding::Kind::save_fails,
+                            one.id,
+                            {},
+                            run.now - run.reports.save_fails_since(one.id),
+                            label(run.reports, one.id) + " cannot save",
+                            one.report.save_failure});
+    }
     for (const auto &stop : {find_no_outer_step(run, trainers, group), find_overdue_round(run, trainers, group)}) {
         if (!stop) continue;
         group.left_s.reset();
@@ -221,16 +249,22 @@ void add_problems(const RunSnapshot &run, const Trainers &trainers, TrainingStat
 
 Training training_of(const RunSnapshot &run) {
     Training training;
-    if (run.reports.histories().empty()) return training;
+    std::set<GroupId> groups;
+    for (const auto &[id, history] : run.reports.histories())
+        groups.insert(id);
+    for (const auto &[id, record] : run.records) {
+        if (record.furthest.inner != 0) groups.insert(id);  // a run of `sync_training` has no inner steps
+    }
+    if (groups.empty()) return training;
     std::map<GroupId, Trainers> by_group;
     for (const auto &[id, peer] : run.peers) {
         if (peer.is_member() && run.reports.of(id).training.phase == TrainingReport::Phase::training)
             by_group[peer.group].emplace_back(run, id);
     }
     std::set<std::uint64_t> islands;
-    for (const auto &[id, history] : run.reports.histories()) {
+    for (const GroupId id : groups) {
         if (!by_group.empty() && !by_group.contains(id)) continue;
-        TrainingStatus &group = training.groups.emplace_back(remembered(run, id, history));
+        TrainingStatus &group = training.groups.emplace_back(remembered(run, id, !by_group.empty()));
         group.is_secondary = by_group.empty() && training.groups.size() > 1;
         if (by_group.empty()) continue;
         Trainers &trainers = by_group.at(id);
@@ -249,8 +283,13 @@ Training training_of(const RunSnapshot &run) {
 
 std::string training_text(const TrainingStatus &training) {
     const std::string step = std::to_string(training.step), age = span_text(std::round(in_seconds(training.round_age)));
-    if (training.trainers == 0)
-        return (training.finished ? "the training has finished at step " : "no trainer is left. The last was at step ") + step;
+    if (training.trainers == 0) {
+        const std::string failure = training.last_failure.empty() ? "" : ". " + training.last_failure;
+        if (training.state == RunState::paused)
+            return "the run is paused at step " + step + ". It continues when its trainers are started again" + failure;
+        return (training.finished() ? "the training has finished at step " : "no trainer is left. The last was at step ") + step +
+               failure;
+    }
     const std::string who =
         std::to_string(training.contributors) + (training.contributors == 1 ? " contributor" : " contributors");
     std::string text = training.round == 0 ? "the first round is at step " + step

@@ -3,6 +3,7 @@
 //
 //   no outer step   the last averages were not finite, so the model does not change
 //   overdue round   no program makes a step and no average travels, for longer than their earlier pauses explain
+//   save fails      a member's last save has failed
 //   left out        a member's contributions are not finite or are outliers, or the rounds continue without its program
 //   slow machine    the others spend much of their time waiting for one member's steps
 #pragma once
