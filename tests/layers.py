@@ -31,6 +31,7 @@ TORCH_PARTS = [
     {"_base": ["_arguments"]},
     {"_process_group": ["_build", "_distributed", "_fallback", "_reconfigure"], "_state": ["_masters", "_model"]},
     {"_training": ["_gossip", "_island", "_methods", "_trainer"]},
+    {"_directory": []},
     {"_data_parallel": ["_gradients", "_hooks", "_names"], "_loop": []},
     {"_frameworks": ["_callbacks"]},
     {"__init__": ["_old_names"]},

@@ -103,3 +103,11 @@ def group_tables() -> Any:
 
 def cxx11_abi() -> int:
     return int(torch._C._GLIBCXX_USE_CXX11_ABI)
+
+
+def offset_of_shard(tensor: Any) -> list[int]:
+    """The place of this process's part in a DTensor."""
+    from torch.distributed.checkpoint.planner_helpers import _create_chunk_list
+
+    [chunk] = _create_chunk_list(tensor)
+    return list(chunk.offsets)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
+import os
 import time
 import warnings
 import weakref
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import torch
 
-from ..._arguments import flag, integer, shown
+from ..._arguments import flag, integer, optional_path, shown
 from ..._communicator import Communicator
 from ..._errors import PCCLError
 from ..._serving import _tell
@@ -30,6 +31,7 @@ from .._training import _entry
 from .._training._record import Driver, StopCause
 from .._training._role import Phase
 from . import _dormant
+from ._autosave import Autosave
 from ._data_place import DataPlace
 from ._loop_state import Framework, LoopState
 from ._peer_state import PeerState
@@ -78,6 +80,7 @@ class Participant:
         scheduler: A scheduler of learning rates that steps with the optimizer, or a list. A newcomer gets a member's progress.
         loader: A DataLoader, or a list of them. Each peer begins its epochs at another place.
         total_steps: The step at which the run ends, for `batches` and for "auto". None: it has no end.
+        checkpoint_dir: A path, or a URL of fsspec. The peer saves there, resumes from there, and writes `model.safetensors`.
         master: The master's address or join string. Default: PCCL_MASTER, or the master on this machine.
         communicator: Instead of `master`, for other options. If it is closed, a new one with its arguments is used.
         island: Instead of `master`, for an island that the program has made.
@@ -102,6 +105,7 @@ class Participant:
         scheduler: Any = None,
         loader: Any = None,
         total_steps: int | None = None,
+        checkpoint_dir: str | os.PathLike[str] | None = None,
         master: str | None = None,
         communicator: Communicator | None = None,
         island: Island | None = None,
@@ -118,6 +122,10 @@ class Participant:
             method = None
         _versions.require("PyTorch", torch.__version__)
         make = check_method(method)
+        if (directory := optional_path(checkpoint_dir, "checkpoint_dir")) == "":
+            raise ValueError("invalid argument: checkpoint_dir is empty. Pass a path or a URL, or None to save nothing")
+        if directory and _framework is not None:
+            raise TypeError("invalid argument: a callback has no checkpoint_dir. Use the checkpoints of its framework")
         self._optimizers, self._schedulers = _listed(optimizer), _listed(scheduler)
         self.total_steps = None if total_steps is None else integer(total_steps, "total_steps")
         data = DataPlace(_listed(loader), flag(vary_data, "vary_data"))
@@ -147,6 +155,23 @@ class Participant:
         self._loop = LoopState(self._role, data, Schedules(self._optimizers, self._schedulers.copy, self.total_steps))
         self._stops_with_others = framework.shares_early_stop and not isinstance(self._entry, Island)
         self._add_parts()
+        self._autosave = Autosave(weakref.proxy(self), directory) if directory else None
+
+    def register(self, **objects: Any) -> None:
+        """Before `join`: `checkpoint_dir` also saves and resumes these objects, such as `scaler=scaler, ema=ema`. Each needs
+        `state_dict` and `load_state_dict`."""
+        if self._role.phase is not Phase.MADE:
+            raise RuntimeError("this participant cannot register objects: it has joined already. Register them before the block")
+        for name, thing in objects.items():
+            if not (hasattr(thing, "state_dict") and hasattr(thing, "load_state_dict")):
+                raise TypeError(f"invalid argument: {name} is {shown(thing)}. Pass an object with state_dict and load_state_dict")
+            if self._autosave:
+                self._autosave.objects.others[f"registered.{name}"] = thing
+
+    @property
+    def save_failure(self) -> str | None:
+        """Why the last save to `checkpoint_dir` has failed. None if it has not."""
+        return self._autosave.saver.failure if self._autosave else None
 
     def _additions(self, model: torch.nn.Module) -> Additions:
         expected = _trained.expected(model, self._optimizers, self._framework.unfreezes) if self._expects_unfreezing else []
@@ -208,8 +233,10 @@ class Participant:
 
     def join(self, step: int = 0, *, batches_per_step: int = 1) -> None:
         """Joins the run, and moves the schedulers to its step. `step` is the one that the program's optimizer and schedulers
-        have; a run that this peer begins starts there. `load_state_dict` replaces it."""
-        saved, role = self._saved, self._role
+        have; a run that this peer begins starts there. A checkpoint replaces it."""
+        saved, role, autosave = self._saved, self._role, self._autosave
+        if autosave and role.phase is Phase.MADE:
+            autosave.resume()
         self.steps = self._loop.scheduled_at = saved.get("steps", step)
         if self.steps and not saved:
             self.method.start_at(self.steps)
@@ -222,11 +249,12 @@ class Participant:
             copy.copy_(kept)
         role.program.stream = saved.get("stream")
         role.set_total_steps(self.total_steps or 0)
-        role.library.set_driver(Driver.PARTICIPANT)
+        role.library.set_driver(Driver.DIRECTORY if autosave else Driver.PARTICIPANT)
         try:
             self.method.__enter__()
-            if role.phase is not Phase.TRAINING:  # the run has ended
-                return self._close(None)
+            if role.phase is not Phase.TRAINING or self.status.run_finished:  # the run has ended
+                self._close(None)
+                return autosave.look_for_final_model() if autosave else None
             self.in_run = True
             self._report_outside()
             run_step = self.status.inner_steps
@@ -245,6 +273,8 @@ class Participant:
             self._follow_run(run_step)
             self._loop.reported_step = run_step
             saved.clear()
+            if autosave:
+                autosave.begin()
         except BaseException:
             self.leave()
             raise
@@ -275,6 +305,8 @@ class Participant:
         or a function that is called when the value is needed."""
         if not self.in_run:
             raise RuntimeError("this participant cannot step: it is not in a run. Call join first, or make a new participant")
+        if self._autosave:
+            self._autosave.begin_update()
         self._loop.scheduled_at = self.steps + 1
         self._loop.data.check_use()
         self._loop.final_model.forget()
@@ -282,6 +314,8 @@ class Participant:
         self.steps += 1
         self._warm_up.done += 1
         self._follow_run(status.inner_steps)
+        if self._autosave:
+            self._autosave.after_step(status)
         ends_round = status.outer_step and not self._role.traits.applies_on_arrival
         is_stopped = self._stops_with_others and status.outer_step and self._role.library.is_run_stopped()
         if status.left or status.run_finished or is_stopped:
@@ -295,8 +329,12 @@ class Participant:
         none skips that step. It does nothing with other methods, and outside a run."""
         if self.in_run and self._role.traits.has_full_sync:
             self._loop.scheduled_at = self.steps
+            if self._autosave:
+                self._autosave.begin_update()
             status = self._role.synchronize(None)
             self._follow_run(status.inner_steps)
+            if self._autosave:
+                self._autosave.end_update()
             if status.left:
                 self.finish()
 
@@ -309,7 +347,7 @@ class Participant:
 
     @property
     def status(self) -> TrainerStatus:
-        return self.method.status
+        return self._autosave and self._autosave.final_status or self.method.status
 
     @property
     def done(self) -> bool:
@@ -354,6 +392,8 @@ class Participant:
         Before `total_steps`, the run can continue later. `early_stop` finishes it instead."""
         if not self.in_run:
             return
+        if self._autosave:
+            self._autosave.begin_update()
         try:
             if not self.status.left:
                 self._state.before_finish(keep_state)
@@ -368,12 +408,17 @@ class Participant:
         except BaseException:
             self.leave()
             raise
-        self._close(None)
+        if self._autosave:
+            self._autosave.finish(early_stop)
+        else:
+            self._close(None)
         self._state.after_finish()
 
     def leave(self) -> None:
         """Leaves the run at once, so that no peer waits for this one. Does nothing outside a run."""
-        if self.in_run:
+        if self.in_run and self._autosave:
+            self._autosave.leave()
+        elif self.in_run:
             self._close(RuntimeError)
 
     def _close(self, failure: type[BaseException] | None) -> None:
@@ -397,4 +442,6 @@ class Participant:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+        if self._autosave and kind is not None and issubclass(kind, Exception):  # the state can be the cause
+            self._autosave.begin_update()
         self.finish() if kind is None else self.leave()

@@ -26,7 +26,7 @@ class StopCause(enum.IntEnum):
 
 @dataclass(frozen=True)
 class RunRecord:
-    """As in src/base/lineage.h. All fields are 0 for a state that no run has had, and in a replica that follows."""
+    """As in src/base/lineage.h. All fields are 0 for a state that no run has had."""
 
     lineage: int
     name: int

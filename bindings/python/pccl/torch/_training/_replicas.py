@@ -19,6 +19,7 @@ from .._island import Island, IslandError
 from .._masters import Masters
 from .._model import Model
 from .._state._program_state import Record
+from ._record import RunRecord
 from ._role import Access, Phase, Role, Setup
 from ._status import TrainerStatus
 
@@ -88,7 +89,7 @@ class FirstReplica(_Replica):
             )
             self._share_outcome(outcome)
             if outcome != _Outcome.IDLE:
-                self._island.share_object((status, self.phase, self.model.names()))
+                self._island.share_object((status, self.phase, self.model.names(), self.record))
             if outcome == _Outcome.CHANGED:
                 self._share_tensors(status)
         return status
@@ -118,7 +119,7 @@ class FollowingReplica(_Replica):
 
     def __init__(self, model: Model, masters: Masters, setup: Setup, island: Any) -> None:
         super().__init__(model, masters, setup, island)
-        self._status, self._phase = super().status, Phase.MADE
+        self._status, self._phase, self._record = super().status, Phase.MADE, super().record
         is_auto = setup.settings.get("outer_optimizer") == OuterOptimizer.AUTO
         self._keeps_own_steps = self.traits.keeps_own_steps or (is_auto and self.traits.keeps_own_steps_with_auto)
 
@@ -132,6 +133,10 @@ class FollowingReplica(_Replica):
     @property
     def status(self) -> TrainerStatus:
         return self._status
+
+    @property
+    def record(self) -> RunRecord:
+        return self._record
 
     def _check_not_joined(self, action: str) -> None:
         if self._phase is not Phase.MADE:
@@ -180,7 +185,7 @@ class FollowingReplica(_Replica):
             nothing: dict[str, Any] = dict.fromkeys(_pccl.trainer_events, False)
             self._status = replace(self._status, inner_steps=self._status.inner_steps + 1, **nothing)
             return outcome
-        self._status, self._phase, names = self._island.share_object(None)
+        self._status, self._phase, names, self._record = self._island.share_object(None)
         if outcome == _Outcome.CHANGED:
             self._fetch()
             self.iterates.remember()

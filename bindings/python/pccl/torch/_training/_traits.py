@@ -21,19 +21,23 @@ class Traits:
     """The library plans with the time of the copies around its calls. Slow checks are made only in a sample of the steps."""
     has_full_sync: bool = False
     """A program can request the run's parameters and buffers for an evaluation."""
+    awaits_average: bool = False
+    """An exact state contains the average in flight, so a save waits for that."""
+    has_common_model: bool = True
+    """The members have one outer model, which only outer steps change."""
     shares_epochs: bool = False
     """Skipped steps count towards a framework's epochs, and their logs, evaluations and checkpoints are made afterwards.
     Otherwise the framework keeps its own epochs, and only its step and its schedulers skip."""
 
 
 TRAITS = {
-    Method.LOCAL: Traits(),
+    Method.LOCAL: Traits(has_common_model=False),
     Method.DILOCO: Traits(keeps_own_steps_with_auto=False),
     Method.SPARSE: Traits(),
-    Method.ASYNC_DILOCO: Traits(),
-    Method.CO2: Traits(),
-    Method.EAGER_DILOCO: Traits(keeps_own_steps=True),
-    Method.STREAMING_DILOCO: Traits(keeps_own_steps=True, has_fragments=True),
+    Method.ASYNC_DILOCO: Traits(awaits_average=True),
+    Method.CO2: Traits(awaits_average=True),
+    Method.EAGER_DILOCO: Traits(awaits_average=True, keeps_own_steps=True),
+    Method.STREAMING_DILOCO: Traits(awaits_average=True, keeps_own_steps=True, has_fragments=True),
     Method.AUTO_DILOCO: Traits(
         keeps_own_steps=True,
         has_fragments=True,
@@ -42,6 +46,6 @@ TRAITS = {
         has_full_sync=True,
         shares_epochs=True,
     ),
-    Method.GOSSIP: Traits(),
-    Method.PUSH_SUM: Traits(),
+    Method.GOSSIP: Traits(has_common_model=False),
+    Method.PUSH_SUM: Traits(has_common_model=False),
 }

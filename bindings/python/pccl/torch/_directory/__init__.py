@@ -1,0 +1,1 @@
+"""`Participant(checkpoint_dir=)`. docs/internals/formats.md describes its files."""

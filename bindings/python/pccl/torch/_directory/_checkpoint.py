@@ -1,0 +1,111 @@
+"""One checkpoint in a store: a folder with a manifest and a file of tensors for each process. Reading runs no code from them."""
+
+from __future__ import annotations
+
+import enum
+import functools
+import json
+import math
+import re
+import zlib
+from typing import Any, NamedTuple
+
+import torch
+
+from ._shards import Shard, overlaps
+from ._store import Store
+from ._tensor_file import TYPE_NAMES, TYPES, Damaged, checksum, read_tensor
+
+FORMAT = 1
+FROZEN_FILE = re.compile(r"frozen-[0-9a-f]{32}\.safetensors")
+
+
+class Stage(enum.IntEnum):
+    """When a peer has saved: in its loop, after it, or after a loop that has finished the run. Manifests store these numbers."""
+
+    TRAINING, ENDED, FINISHED = range(3)
+
+
+class Progress(NamedTuple):
+    """A further checkpoint is greater. Outer steps cannot decide that: AutoDiLoCo makes them by the clock."""
+
+    model_step: int
+    """The step at which the outer model has last changed. It stays while a peer makes steps outside the run."""
+    step: int
+    stage: int
+
+
+def stem(folder: str, rank: int, processes: int) -> str:
+    return f"{folder}/{rank}-of-{processes}"
+
+
+def pack_manifest(content: dict[str, Any]) -> bytes:
+    text = json.dumps({"format": FORMAT, **content}).encode()
+    return b'{"crc32": %d, "content": %s}\n' % (zlib.crc32(text), text)
+
+
+def _read_manifest(store: Store, file: str) -> dict[str, Any]:
+    try:
+        found = re.fullmatch(rb'\{"crc32": (\d{1,10}), "content": (.*)\}\n', store.read(file))
+    except FileNotFoundError:
+        raise Damaged(f"{file} is missing") from None
+    if not found or zlib.crc32(found[2]) != int(found[1]):
+        raise Damaged(f"the checksum of {file} is wrong")
+    content: dict[str, Any] = json.loads(found[2])
+    if content["format"] != FORMAT:
+        raise ValueError(
+            f"checkpoint {file} cannot be loaded: it has format {content['format']}, and this release reads format {FORMAT}. "
+            "Use the release of PCCL that has saved it, or a newer one"
+        )
+    return content
+
+
+class Checkpoint:
+    """The ranks of the first replica are the numbers of its parts."""
+
+    def __init__(self, store: Store, folder: str, processes: int) -> None:
+        self._store, self.folder, self.processes = store, folder, processes
+        self._size = functools.cache(store.size)
+        self.manifest = functools.cache(lambda rank: _read_manifest(store, f"{stem(folder, rank, processes)}.json"))
+        self.head = self.manifest(0)
+        self.progress, self.parts = Progress(*self.head["progress"]), int(self.head["parts"])
+        self.in_memory: dict[str, Shard] = {}
+        """The tensors of rank 0, which its writer need not read."""
+
+    def entries(self, name: str, rank: int = 0) -> list[tuple[int, dict[str, Any]]]:
+        """The different shards of a tensor, with their ranks. Among copies, that of `rank` is preferred."""
+        found: dict[str, tuple[int, dict[str, Any]]] = {}
+        for one in dict.fromkeys((rank, rank % self.parts, *range(self.parts))):
+            if entry := self.manifest(one)["tensors"].get(name):
+                found.setdefault(str(entry["offset"] and (entry["offset"], entry["shape"])), (one, entry))
+        return list(found.values())
+
+    def fill(self, name: str, wanted: Shard, rank: int = 0) -> bool:
+        """Writes the elements that the checkpoint has. True if those are all."""
+        entries, count = self.entries(name, rank), 0
+        for index, source, target in overlaps(wanted, [entry for _, entry in entries]) if entries else ():
+            count += wanted.values[target].copy_(self._read(name, *entries[index])[source]).numel()
+        return count == wanted.values.numel()
+
+    def is_frozen_as(self, name: str, own: Shard, rank: int) -> bool:
+        """Whether the program has the values of a frozen tensor already."""
+        entry = self.manifest(rank % self.parts)["tensors"].get(name, {})
+        form = TYPE_NAMES[own.values.dtype], list(own.values.shape), own.offset
+        is_alike = "frozen" in entry and (entry["dtype"], entry["shape"], entry["offset"]) == form
+        return is_alike and entry["crc32"] == checksum(own.values)
+
+    def frozen_files(self) -> set[str]:
+        named = {entry.get("frozen", "") for part in range(self.parts) for entry in self.manifest(part)["tensors"].values()}
+        return set(filter(FROZEN_FILE.fullmatch, named))
+
+    def _read(self, name: str, rank: int, entry: dict[str, Any]) -> torch.Tensor:
+        if rank == 0 and name in self.in_memory:
+            return self.in_memory[name].values
+        is_frozen = FROZEN_FILE.fullmatch(entry.get("frozen", ""))
+        file = entry["frozen"] if is_frozen else f"{stem(self.folder, rank, self.processes)}.safetensors"
+        try:
+            if entry["begin"] + math.prod(entry["shape"]) * TYPES[entry["dtype"]].itemsize > self._size(file):
+                raise Damaged(f"{file} ends too early")
+            return read_tensor(self._store, file, entry)
+        except FileNotFoundError:
+            raise Damaged(f"{file} is missing") from None

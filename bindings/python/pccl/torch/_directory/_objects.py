@@ -1,0 +1,240 @@
+"""The program's objects by name: its module, its optimizers, and others with a `state_dict`.
+
+Each has a tree of `_encoding` in the manifest. All tensors are read and checked before any object changes.
+"""
+
+from __future__ import annotations
+
+import json
+import warnings
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+
+from .._masters import layers_of
+from .._model import _tensors_of, _unwrapped
+from .._state._encoding import _type_of, decode, encode, items_of, unsent
+from .._state._schedule import set_entry
+from .._state._schedule_part import _SCHEDULED
+from .._state._trained import held_by
+from ._checkpoint import Checkpoint
+from ._shards import Shard, empty_as
+from ._snapshot import Snapshot
+from ._tensor_file import TYPE_NAMES, Damaged
+
+FROZEN_BYTES = 16 << 20
+"""Fewer frozen parameters are saved like the others."""
+_REPLICATORS = torch.nn.parallel.DistributedDataParallel, torch.nn.DataParallel
+
+
+def _cannot_store(what: str) -> TypeError:
+    return TypeError(
+        f"checkpoint_dir cannot store {what}. "
+        "Let `state_dict` return only dense tensors, arrays, numbers, texts, lists, tuples, sets and dictionaries"
+    )
+
+
+class _Aside(dict[str, torch.Tensor]):
+    def __setitem__(self, name: str, tensor: torch.Tensor) -> None:
+        if name in self:
+            raise ValueError(f"checkpoint_dir cannot store two tensors with the name {name}. Give one of them another key")
+        if tensor.dtype not in TYPE_NAMES:
+            raise _cannot_store(f"{name}, because safetensors lacks the type {tensor.dtype}")
+        super().__setitem__(name, tensor)
+
+
+def _stored(tree: Any) -> Iterator[dict[str, Any]]:
+    """The tensors that a tree has set aside."""
+    if isinstance(tree, dict) and "path" in tree:
+        yield tree
+    for one in items_of(tree).values():
+        yield from _stored(one)
+
+
+def _settings_of(group: dict[str, Any]) -> dict[str, Any]:
+    return {key: encode(value) for key, value in group.items() if key not in ("params", "param_names")}
+
+
+class _NamedOptimizer:
+    """An optimizer whose state has the names of the parameters. Of its groups, it has only the entries that have changed since
+    the program began. DCP's helper would make a step to create the state, and knows only the module's parameters."""
+
+    def __init__(self, optimizer: Any, is_scheduled: bool) -> None:
+        self._optimizer, self._scheduled = optimizer, _SCHEDULED if is_scheduled else ()
+        self._first = dict(enumerate(map(_settings_of, optimizer.param_groups)))
+        self.kind = type(list(layers_of(optimizer))[-1]).__name__
+        self.names: dict[int, str] = {}
+
+    def _numbers(self, state: dict[str, Any]) -> dict[str, Any]:
+        numbers = [number for group in state["param_groups"] for number in group["params"]]
+        held = [self.names[id(one)] for group in self._optimizer.param_groups for one in group["params"]]
+        return dict(zip(held, numbers, strict=True))
+
+    def state_dict(self) -> dict[str, Any]:
+        state: dict[str, Any] = self._optimizer.state_dict()
+        if not {"state", "param_groups"} <= state.keys():
+            return state
+        names, groups = {number: name for name, number in self._numbers(state).items()}, []
+        for number, group in enumerate(state["param_groups"]):
+            changed = [key for key, one in _settings_of(group).items() if one != self._first.get(number, {}).get(key)]
+            groups.append({key: group[key] for key in changed if key not in self._scheduled})
+        return state | {"state": {names.get(key, key): one for key, one in state["state"].items()}, "param_groups": groups}
+
+    def load_state_dict(self, saved: dict[str, Any]) -> None:
+        if {"state", "param_groups"} <= (own := self._optimizer.state_dict()).keys():
+            numbers = self._numbers(own)
+            if unheld := (saved["state"].keys() - numbers.keys()) & set(self.names.values()):
+                warnings.warn(
+                    f"the optimizer's saved state of '{min(unheld)}' is not loaded: it does not hold that parameter yet. "
+                    "Give it all parameters from the start, including frozen ones",
+                    stacklevel=2,
+                )
+            for group, changes in zip(own["param_groups"], saved["param_groups"], strict=False):
+                for key, value in changes.items():
+                    set_entry(group, key, value)
+            state = {numbers.get(name, name): one for name, one in saved["state"].items() if name not in unheld}
+            saved = saved | {"state": state, "param_groups": own["param_groups"]}
+        self._optimizer.load_state_dict(saved)
+
+
+class Objects:
+    def __init__(self, module: torch.nn.Module, optimizers: list[Any], is_scheduled: bool) -> None:
+        self._module, self._held = module, optimizers
+        self._optimizers = {f"optimizer{n}": _NamedOptimizer(one, is_scheduled) for n, one in enumerate(optimizers)}
+        self.others: dict[str, Any] = {}
+        self.changing: set[str] = set()
+        """Frozen parameters that the program writes, such as those of a teacher."""
+
+    def _parameters(self) -> tuple[dict[str, torch.Tensor], dict[str, torch.Tensor]]:
+        """Those in the module, by the library's names, and those outside it."""
+        inside = {one.name: one.tensor for one in _tensors_of(self._module) if one.kind != "buffer"}
+        known = set(map(id, inside.values()))
+        outside = {f"outside.{n}": one for n, one in enumerate(one for one in held_by(self._held) if id(one) not in known)}
+        for optimizer in self._optimizers.values():
+            optimizer.names = {id(one): name for name, one in (inside | outside).items()}
+        return inside, outside
+
+    def _module_state(self) -> tuple[dict[str, Any], dict[str, str]]:
+        """The module's state, and its keys by their names without wrappers."""
+        state = self._module.state_dict(keep_vars=True)
+        wrappers = [f"{name}.".lstrip(".") for name, one in self._module.named_modules() if isinstance(one, _REPLICATORS)]
+
+        def plain(key: str) -> str:
+            for prefix in reversed(wrappers):
+                key = prefix + key.removeprefix(f"{prefix}module.") if key.startswith(f"{prefix}module.") else key
+            return _unwrapped(key)
+
+        return state, {plain(key): key for key in state}
+
+    def describe(self, loop: dict[str, Any], with_model: bool) -> Snapshot:
+        """Copies no tensor. Replicas have the same module and optimizers, so only the first one saves `with_model`."""
+        snapshot, aside = Snapshot(), _Aside()
+        inside, outside = self._parameters()
+        names = {id(one): name for name, one in inside.items()}
+        states = {"loop": loop} | {name: one.state_dict() for name, one in self.others.items()}
+        tensors: dict[str, torch.Tensor] = {}
+        if with_model:
+            state, keys = self._module_state()
+            tensors = {name: state[key] for name, key in keys.items() if torch.is_tensor(state[key])}
+            for name, tensor in ({f"model.{name}": one for name, one in tensors.items()} | outside).items():
+                aside[name] = tensor
+            states["extra"] = {name: state[key] for name, key in keys.items() if name not in tensors}
+            states |= {name: one.state_dict() for name, one in self._optimizers.items()}
+        trees = {name: encode(state, aside, (name,)) for name, state in states.items()}
+        if refused := [what for name, tree in trees.items() for what in unsent(tree, name)]:
+            raise _cannot_store(f"{refused[0]} without pickle")
+        snapshot.manifest = {
+            "export": {name: names.get(id(one), "") for name, one in tensors.items()},
+            "optimizers": [one.kind for one in self._optimizers.values()],
+            "trees": trees,
+        }
+        frozen = {id(one): one.nbytes for one in inside.values() if not one.requires_grad}
+        frozen = frozen if sum(frozen.values()) >= FROZEN_BYTES else {}
+        first: dict[int, str] = {}
+        for name, tensor in aside.items():
+            if first.setdefault(id(tensor), name) != name:
+                snapshot.aliases[name] = first[id(tensor)]
+            elif id(tensor) in frozen and name not in self.changing:
+                snapshot.frozen[name] = Shard.of(tensor)
+            else:
+                snapshot.tensors[name] = Shard.of(tensor if tensor.layout is torch.strided else tensor.to_dense())
+                snapshot.finite += [name] if tensor.requires_grad or name.startswith("optimizer") else []
+        return snapshot
+
+
+class Loading:
+    """Loads the objects of one process. Only `read` uses the store, and only the other functions call the objects."""
+
+    def __init__(self, objects: Objects) -> None:
+        self._objects = objects
+        inside, self._outside = objects._parameters()
+        self._parameters = inside | self._outside
+        self._state, self._keys = objects._module_state()
+        named = {f"model.{name}": self._state[key] for name, key in self._keys.items()}
+        self._model = {name: one for name, one in named.items() if torch.is_tensor(one)} | self._outside
+        self._patterns = dict(self._model)
+        self._others = {name: one.state_dict() for name, one in objects.others.items()}
+        for name, state in self._others.items():
+            encode(state, self._patterns, (name,))
+        self._trees: dict[str, Any] = {}
+        self._tensors: dict[str, torch.Tensor] = {}
+
+    def _differences(self, head: dict[str, Any]) -> Iterator[str]:
+        saved = {name: entry["whole"] for name, entry in head["tensors"].items() if name.startswith(("model.", "outside."))}
+        for name in self._model | saved:
+            what, own = f"'{name.removeprefix('model.')}'", self._model.get(name)
+            if own is None or name not in saved:
+                yield f"only {'the checkpoint' if own is None else 'this program'} has {what}"
+            elif isinstance(own, torch.nn.Parameter) and list(own.shape) != saved[name]:  # a module can resize its buffers
+                yield f"{what} has the shape {saved[name]} there and {list(own.shape)} here"
+        if (kinds := [one.kind for one in self._objects._optimizers.values()]) and head["optimizers"] not in ([], kinds):
+            yield f"its optimizers are {head['optimizers']}, and this program's are {kinds}"
+
+    def read(self, checkpoint: Checkpoint, rank: int) -> dict[int, torch.Tensor]:
+        """Returns the new values of the parameters by their ids."""
+        if differences := list(self._differences(checkpoint.head)):
+            raise ValueError(
+                f"checkpoint {checkpoint.folder} is of another model: {'; '.join(differences[:3])}. "
+                "Make the same model as before, or give this run another checkpoint_dir"
+            )
+        trees = checkpoint.manifest(rank % checkpoint.parts)["trees"] | checkpoint.manifest(rank)["trees"]
+        self._trees = {
+            name: trees[name] for name in ("loop", "extra", *self._objects._optimizers, *self._others) if name in trees
+        }
+        for optimizer in self._objects._optimizers:
+            for key, tree in items_of(items_of(trees.get(optimizer)).get('"state"')).items():
+                self._patterns |= {one["path"]: self._parameters.get(str(json.loads(key))) for one in _stored(tree)}
+        forms = {one["path"]: (one["shape"], _type_of(one["type"])) for tree in self._trees.values() for one in _stored(tree)}
+        for name, own in self._model.items():
+            if checkpoint.is_frozen_as(name, Shard.of(own), rank):
+                self._tensors[name] = own
+            else:
+                forms[name] = checkpoint.entries(name, rank)[0][1]["whole"], own.dtype
+        for name, (shape, dtype) in forms.items():
+            self._tensors[name] = empty_as(self._patterns.get(name), torch.Size(shape), dtype)
+            if not checkpoint.fill(name, Shard.of(self._tensors[name]), rank):
+                raise Damaged(f"{checkpoint.folder} lacks a part of '{name}'")
+        return {id(own): self._tensors[name] for name, own in self._model.items()}
+
+    def decoded(self, name: str, own: Any = None) -> Any:
+        def make(path: str, *_: Any) -> torch.Tensor:
+            tensor = self._tensors[path]
+            return tensor.to(self._patterns[path].device) if name in self._others and path in self._patterns else tensor
+
+        return decode(self._trees[name], own, make)
+
+    def load_model(self) -> None:
+        extra = self.decoded("extra")
+        for name, key in self._keys.items():
+            self._state[key] = self._tensors.get(f"model.{name}", extra.get(name, self._state[key]))
+        self._objects._module.load_state_dict(self._state)
+        for name, parameter in self._outside.items():
+            parameter.detach().copy_(self._tensors[name])
+
+    def load_others(self) -> None:
+        for name, thing in (self._objects._optimizers | self._objects.others).items():
+            if name in self._trees:
+                thing.load_state_dict(self.decoded(name, self._others.get(name)))
+            else:
+                warnings.warn(f"the checkpoint has no state of {name}, which keeps its present one", stacklevel=2)

@@ -1,0 +1,173 @@
+"""Loads the furthest whole checkpoint. All processes of an island load the same one, or all raise."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import socket
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from ..._serving import _tell
+from .._training._replicas import FollowingReplica
+from .._training._role import Role
+from ._catalogue import Catalogue, folder_name
+from ._checkpoint import Checkpoint, Stage
+from ._export import MODEL_FILE, export, exported
+from ._job import Job
+from ._objects import Loading, Objects
+from ._outer import read_outer
+from ._team import Team
+from ._tensor_file import Damaged
+
+_PROBE_S = 5.0
+
+
+@dataclass
+class Resumed:
+    checkpoint: Checkpoint
+    loop: dict[str, Any]
+    has_same_layout: bool
+
+
+def is_final(checkpoint: Checkpoint, total_steps: int | None) -> bool:
+    """As is_finished_for() in src/base/join_rule.h."""
+    length = checkpoint.head["record"]["length"] or checkpoint.progress.step
+    return checkpoint.progress.stage == Stage.FINISHED and (total_steps or 0) <= length
+
+
+class Resumer:
+    def __init__(self, url: str, name: str, catalogue: Catalogue, team: Team, role: Role, objects: Objects) -> None:
+        self._url, self._name, self._catalogue, self._store = url, name, catalogue, catalogue.store
+        self._team, self._role, self._objects = team, role, objects
+
+    def _job(self, work: Callable[[], Any]) -> Any:
+        try:
+            return Job(work).result()
+        except (ValueError, Damaged):
+            raise
+        except Exception as error:  # each file system of fsspec has its own
+            raise OSError(
+                f"checkpoint_dir {self._url} cannot be used: {type(error).__name__}: {error}. Correct that, or use another directory"
+            ) from error
+
+    def resume(self) -> Resumed | None:
+        """None: the directory has no run yet."""
+        self._team.first(lambda: self._job(self._store.check))
+        self._check_is_shared()
+        while folder := self._team.first(lambda: self._job(self._choose)):
+            if resumed := self._load(folder, with_outer=True):
+                if self._team.rank == 0:
+                    self._report(resumed.checkpoint)
+                return resumed
+        return None
+
+    def load_final_model(self, total_steps: int | None) -> Resumed | None:
+        """For a peer whose run has finished while it joined."""
+
+        def choose() -> str | None:
+            with contextlib.suppress(OSError):
+                return next((one.folder for one in self._job(self._catalogue.scan)[:1] if is_final(one, total_steps)), None)
+            return None
+
+        folder = self._team.first(choose)
+        return self._load(folder, with_outer=False) if folder else None
+
+    def _check_is_shared(self) -> None:
+        """Otherwise no checkpoint would ever be whole."""
+        team, store = self._team, self._store
+        if len(set(team.each(lambda: (socket.gethostname(), store._root)))) == 1:
+            return
+
+        def write() -> str | None:
+            with contextlib.suppress(OSError):  # a full disk ends no training
+                folder = folder_name(0, secrets.randbits(64))
+                store.write(f"{folder}/probe", lambda: [b"\n"], 1, folder)
+                return folder
+            return None
+
+        def sees() -> bool:
+            until = time.monotonic() + _PROBE_S
+            while not (names := store.names(folder)) and time.monotonic() < until:
+                time.sleep(0.1)
+            return bool(names)
+
+        if folder := team.first(lambda: self._job(write)):
+            seen = team.each(lambda: self._job(sees))
+            team.first(lambda: self._job(lambda: self._catalogue.remove(folder)))
+            if not all(seen):
+                raise ValueError(
+                    f"invalid argument: process {seen.index(False)} of this island has another checkpoint_dir than process 0. "
+                    "Give all its processes one directory, on a network file system or in a bucket"
+                )
+
+    def _choose(self) -> str | None:
+        has_model = MODEL_FILE in self._store.names()  # first, because another peer writes it after its checkpoint
+        whole, damaged = self._catalogue.scan(), self._catalogue.damaged
+        self._catalogue.leftovers = self._catalogue.incomplete()
+        if whole and (name := whole[0].head["name"]) != self._name:
+            raise ValueError(
+                f"checkpoint_dir {self._url} belongs to another training: its name is {name!r}, and this one's is {self._name!r}. "
+                "Give each training its own directory"
+            )
+        if not whole and (damaged or has_model):
+            why = f"all its checkpoints are damaged ({min(damaged.values())})" if damaged else f"it has only a {MODEL_FILE}"
+            raise ValueError(
+                f"checkpoint_dir {self._url} cannot be resumed: {why}. Restore a checkpoint, or use an empty directory"
+            )
+        return whole[0].folder if whole else None
+
+    def _load(self, folder: str, with_outer: bool) -> Resumed | None:
+        """None: a process has found damage, and nothing has changed."""
+        team, role, loading = self._team, self._role, Loading(self._objects)
+        found: list[tuple[Resumed, Callable[[], None]]] = []
+
+        def read() -> None:
+            if (checkpoint := self._catalogue.open(folder)) is None:
+                raise Damaged(f"{folder} lacks the files of a process")
+            is_same = (checkpoint.parts, checkpoint.processes) == (team.parts, team.size)
+            part = team.rank % team.parts if checkpoint.parts == team.parts else None
+            values = loading.read(checkpoint, team.rank if is_same else part or 0)
+            resumed = Resumed(checkpoint, loading.decoded("loop"), is_same)
+            if isinstance(role, FollowingReplica) or not with_outer:
+                steps = checkpoint.head["record"]["outer_step"], checkpoint.progress.step
+                found.append((resumed, lambda: role.load_steps(*steps)))
+            else:
+                found.append((resumed, read_outer(role, checkpoint, part, values)))
+
+        def find_damage() -> str:
+            try:
+                self._job(read)
+            except Damaged as error:
+                return str(error)
+            return ""
+
+        if damage := max(team.each(find_damage)):
+            self._catalogue.damaged[folder] = damage
+            return None
+        [(resumed, load_outer)] = found
+
+        def load() -> None:
+            loading.load_model()
+            if with_outer:
+                role.is_dormant = set(resumed.loop["dormant"]).__contains__
+                load_outer()
+            role._masters.tell()
+            loading.load_others()
+
+        team.each(load)
+        return resumed
+
+    def _report(self, checkpoint: Checkpoint) -> None:
+        """Also completes a save that was killed before its export."""
+        for folder, why in self._catalogue.damaged.items():
+            _tell(f"checkpoint {folder} is damaged: {why}. This peer uses another one")
+        _tell(f"this peer has loaded the checkpoint of step {checkpoint.progress.step} from {self._url}")
+        try:
+            Job(lambda: export(self._store, checkpoint)).result()
+            if (step := Job(lambda: exported(self._store)).result()[0]) > checkpoint.progress.step:
+                _tell(f"{MODEL_FILE} has step {step}, and stays until the run has passed that")
+        except Exception as error:
+            _tell(f"{MODEL_FILE} in {self._url} cannot be updated: {error}. The next save tries again")

@@ -1,0 +1,238 @@
+"""Decides when a peer saves, takes the snapshot, and reports each outcome. The program's thread calls everything.
+
+At most one job runs at a time. A failure of the store or of a snapshot is reported, and never raised.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import enum
+import secrets
+import time
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from ... import _pccl
+from ..._communicator import Communicator
+from ..._enums import Method
+from ..._errors import PCCLError
+from ..._serving import _tell
+from .._training._role import Role
+from .._training._status import TrainerStatus
+from ._catalogue import Catalogue, folder_name
+from ._checkpoint import Progress, Stage
+from ._job import Job
+from ._objects import Objects
+from ._outer import OuterCopy, outer_sizes
+from ._resume import Resumer
+from ._snapshot import Snapshot, Staging
+from ._store import open_store
+from ._team import Team
+from ._writer import FrozenChanged, Writer
+
+_VOTE_EVERY_S, _MOST_STEPS_PER_VOTE = 0.25, 16
+_LAST_PAUSES_S = (0.0, 0.5, 2.0)
+"""Before each attempt of a peer's last save."""
+
+
+def interval_s(age_s: float, blocked_s: float, writing_s: float) -> float:
+    """The time between two saves. They block at most 2 % of the time, and use the store for at most a quarter of it."""
+    return max(5.0, min(age_s / 4, 300.0), min(max(50 * blocked_s, 3 * writing_s), 3600.0))
+
+
+class _Departure(enum.Enum):
+    """The snapshot that the library makes before it discards a round's steps."""
+
+    NONE, BEGUN, WHOLE, FAILED = range(4)
+
+
+class Saver:
+    def __init__(self, url: str, role: Role, entry: object, objects: Objects, loop: Callable[[], dict[str, Any]]) -> None:
+        if isinstance(entry, Communicator) and (group := entry._arguments.get("peer_group")):  # each has its own model
+            url = f"{url.rstrip('/')}/group-{group}"
+        self._url, self._role, self._objects, self._loop = url, role, objects, loop
+        self._name = role._setup.settings.get("name") or ""
+        catalogue = Catalogue(open_store(url))
+        self.team = team = Team(objects._module, entry)
+        self.resumer = Resumer(url, self._name, catalogue, team, role, objects)
+        self._writer = Writer(catalogue, team.rank, team.size)
+        self._token: int = team.first(lambda: secrets.randbits(63))
+        self._staging = Staging()
+        self._job: Job | None = None
+        self._job_step: int | None = None
+        """None: the job prepares the first save."""
+        self._departure, self._departure_copy = _Departure.NONE, OuterCopy(role.model, self._staging, with_own=True)
+        self._step = self._model_step = self._outer_steps = self._length = self._local_lineage = 0
+        self.steps_made = self._vote_in = self._voted_after = 0
+        self._began_at = self._due_at = self._overdue_at = self._voted_at = self._blocked_s = 0.0
+        self.failure: str | None = None
+
+    def describe(self) -> Snapshot:
+        """Raises if an object cannot be stored."""
+        return self._objects.describe(self._loop(), self.team.is_first_replica)
+
+    def begin(self, status: TrainerStatus, total_steps: int | None, loaded: dict[str, Any] | None) -> None:
+        """The peer has joined. `loaded` is the first manifest of its checkpoint."""
+        self._step = self._model_step = status.inner_steps
+        self._outer_steps, self._length = status.outer_steps, total_steps or 0
+        if loaded and (progress := Progress(*loaded["progress"])).step == self._step:
+            self._model_step, self._local_lineage = progress.model_step, loaded["record"]["lineage"]
+        self._began_at = self._voted_at = time.monotonic()
+        self._plan(0.0)
+        me = weakref.proxy(self)
+        self._role.library.set_departure_room(lambda *part: me._room_at_departure(*part))
+
+    def _plan(self, writing_s: float) -> None:
+        now = time.monotonic()
+        pause_s = interval_s(now - self._began_at, self._blocked_s, writing_s)
+        self._due_at, self._overdue_at = now + pause_s, now + 2 * pause_s
+
+    def _follow(self, status: TrainerStatus) -> None:
+        self._step = status.inner_steps
+        if status.outer_steps != self._outer_steps or not self._role.traits.has_common_model:
+            self._outer_steps, self._model_step = status.outer_steps, self._step
+
+    # ---------------------------------------------------------------------------------------------------------------- in the loop
+
+    def after_step(self, status: TrainerStatus, is_last: bool) -> None:
+        self._follow(status)
+        self.steps_made += 1
+        if is_last:
+            return
+        if self.steps_made == 1:
+            self._prepare()
+        self._collect()
+        if status.save_requested:
+            self._due_at = self._overdue_at = 0.0
+        if self._is_time():
+            began = time.monotonic()
+            self._due_at = self._overdue_at = float("inf")
+            if write := self._take(Stage.TRAINING):
+                self._job, self._job_step = Job(write), self._step
+            else:
+                self._plan(0.0)
+            self._blocked_s = time.monotonic() - began
+
+    def _prepare(self) -> None:
+        """The optimizers have their states now."""
+        snapshot, staging, writer = self.describe(), self._staging, self._writer
+        sizes = {name: shard.values.nbytes for name, shard in snapshot.tensors.items()}
+        sizes |= outer_sizes(self._role) if self.team.is_first_replica else {}
+
+        def prepare() -> None:
+            writer.note_frozen(snapshot)
+            staging.prepare(sizes)
+
+        self._job = Job(prepare)
+
+    def _is_time(self) -> bool:
+        """The answer is the same in all processes. They vote some times a second."""
+        self._vote_in -= 1
+        if self._vote_in > 0 and self.team.size > 1:
+            return False
+        now = time.monotonic()
+        step_s = max(now - self._voted_at, 1e-6) / (self.steps_made - self._voted_after)
+        self._voted_at, self._voted_after = now, self.steps_made
+        steps = 1 if now >= self._due_at else min(int(_VOTE_EVERY_S / step_s), _MOST_STEPS_PER_VOTE)
+        decides = self.team.is_first_replica and self._due_at == 0.0 or self.team.rank == 0  # rank 0 has the longest job
+        is_idle, is_early, can_wait, self._vote_in = self.team.least(
+            self._job is None,
+            not decides or now < self._due_at,
+            not decides or now < self._overdue_at,
+            steps if decides else 1 << 30,
+        )
+        if not is_idle or is_early:
+            return False
+        if not can_wait or not self._role.traits.awaits_average:
+            return True
+        # The next step would wait for the average in flight anyway.
+        return bool(self.team.least(not self.team.is_first_replica or self._role.library.is_due())[0])
+
+    def _free_staging(self) -> Staging:
+        if self._job is not None and not self._job.is_over():
+            return Staging()
+        return self._staging
+
+    def _room_at_departure(self, name: str, size: int, is_dense: bool) -> _pccl.View | None:
+        if self._departure is _Departure.NONE:
+            self._departure_copy = OuterCopy(self._role.model, self._free_staging(), with_own=True)
+        elif self._departure is not _Departure.BEGUN:
+            return None
+        self._departure = _Departure.FAILED  # unless the next line returns
+        room = None if name == "whole" else self._departure_copy.room(name, size, is_dense)
+        self._departure = _Departure.WHOLE if name == "whole" else _Departure.BEGUN
+        return room
+
+    def _take(self, stage: Stage) -> Callable[[], None] | None:
+        """Copies the state, and returns the function that writes it."""
+        self._token += 1
+        role, staging, folder = self._role, self._free_staging(), folder_name(self._step, self._token)
+        try:
+            with torch.no_grad():
+                snapshot = self.describe()
+                snapshot.copy_to(staging)
+            if self._departure is _Departure.WHOLE:
+                self._departure_copy.add_to(snapshot)
+            elif self.team.is_first_replica:
+                OuterCopy(role.model, staging, with_own=False).take(role).add_to(snapshot)
+            record = role.record
+        except Exception as error:
+            self._report(self._step, error)
+            return None
+        if role._setup.method == Method.LOCAL:  # it has no run that would keep a record
+            record = dataclasses.replace(record, lineage=self._local_lineage, length=self._length, step=self._step)
+        head = {"name": self._name, "progress": Progress(self._model_step, self._step, stage), "parts": self.team.parts}
+        snapshot.manifest = head | {"record": dataclasses.asdict(record)} | snapshot.manifest
+        return lambda: self._writer.write(folder, snapshot)
+
+    def _collect(self) -> None:
+        if (job := self._job) is None or not job.is_over():
+            return
+        self._job = None
+        if isinstance(job.error, FrozenChanged):
+            self._objects.changing.update(job.error.args)
+            self._due_at = self._overdue_at = 0.0
+        elif self._job_step is not None:
+            self._report(self._job_step, job.error)
+            if self._due_at:  # or an operator has asked meanwhile
+                self._plan(0.0 if job.error else job.active_at - job.began_at)
+
+    def _report(self, step: int, error: Exception | None) -> None:
+        if error is not None:
+            _tell(f"step {step} is not saved in {self._url}: {type(error).__name__}: {error}. The earlier checkpoints stay")
+        elif self.failure:
+            _tell(f"step {step} is saved in {self._url}, which works again")
+        self.failure = None if error is None else str(error) or type(error).__name__
+        if self._role._setup.communicator is not None and not self._role.library.closed:
+            with contextlib.suppress(PCCLError):
+                self._role.library.note_saved(step, self.failure or "")
+
+    # ----------------------------------------------------------------------------------------------------------------- at the end
+
+    def take_last(self, status: TrainerStatus, stage: Stage, waits: bool) -> Callable[[], None] | None:
+        """`waits` for the running job, to reuse its memory."""
+        if waits and self._job is not None:
+            self._job.wait()
+        self._follow(status)
+        return self._take(stage)
+
+    def end(self, write: Callable[[], None] | None) -> None:
+        """Waits for the running job, and for `write`. An operator learns only the last outcome."""
+        if self._job is not None:
+            self._job.wait()
+        if write is None:
+            self._collect()
+        else:
+            for pause_s in _LAST_PAUSES_S:
+                time.sleep(pause_s)
+                (job := Job(write)).wait()
+                is_slow = time.monotonic() - job.began_at > 10.0  # its client has tried again already
+                if job.error is None or is_slow or isinstance(job.error, FloatingPointError | TimeoutError):
+                    break
+            self._report(self._step, job.error)
+        self._job, self._staging = None, Staging()
+        self._departure, self._departure_copy = _Departure.NONE, OuterCopy(self._role.model, self._staging, with_own=True)

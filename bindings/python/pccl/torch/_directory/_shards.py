@@ -1,0 +1,61 @@
+"""A process's share of a tensor, and the copy between two shares. torch.distributed.checkpoint computes both."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+
+from .._base._torch_private import offset_of_shard
+from .._model import local_part
+
+Region = tuple[slice, ...]
+
+
+@dataclass(frozen=True)
+class Shard:
+    values: torch.Tensor
+    whole: list[int]
+    offset: list[int] | None
+    """None: the tensor is not distributed, so each process has its own."""
+
+    @classmethod
+    def of(cls, tensor: torch.Tensor, values: torch.Tensor | None = None) -> Shard:
+        """`values` are other ones for the elements that this process has of `tensor`."""
+        local, offset = local_part(tensor), offset_of_shard(tensor) if hasattr(tensor, "to_local") else None
+        return cls(local if values is None else values.view(local.shape), list(tensor.shape), offset)
+
+
+def overlaps(wanted: Shard, entries: list[dict[str, Any]]) -> Iterator[tuple[int, Region, Region]]:
+    """For each stored shard with wanted elements: its index, their region in it, and their region in `wanted`."""
+    if wanted.offset is None and entries[0]["offset"] is None:  # the import below takes a second
+        yield 0, (), ()
+        return
+    from torch.distributed.checkpoint import metadata, planner_helpers
+
+    def chunk(offset: list[int] | None, shape: Any) -> Any:
+        return metadata.ChunkStorageMetadata(torch.Size(offset or [0] * len(shape)), torch.Size(shape))
+
+    def region(offset: torch.Size, lengths: torch.Size) -> Region:
+        return tuple(slice(first, first + length) for first, length in zip(offset, lengths, strict=True))
+
+    chunks = [chunk(one["offset"], one["shape"]) for one in entries]
+    stored = metadata.TensorStorageMetadata(metadata.TensorProperties(), torch.Size(wanted.whole), chunks)
+    for item in planner_helpers.create_read_items_for_chunk_list("", stored, [chunk(wanted.offset, wanted.values.shape)]):
+        if all(item.lengths):
+            index = item.storage_index.index or 0
+            yield index, region(item.storage_offsets, item.lengths), region(item.dest_offsets, item.lengths)
+
+
+def empty_as(pattern: Any, shape: torch.Size, dtype: torch.dtype) -> torch.Tensor:
+    """A tensor with the distribution of `pattern`. A reduced dimension, as in Adafactor's state, is replicated."""
+    if not hasattr(pattern, "to_local") or pattern.ndim != len(shape):
+        return torch.empty(shape, dtype=dtype, device="cpu")
+    if pattern.shape == shape:
+        return torch.empty_like(pattern, dtype=dtype)
+    from torch.distributed.tensor import Replicate, empty
+
+    kept = [one if one.is_shard() and shape[one.dim] == pattern.shape[one.dim] else Replicate() for one in pattern.placements]
+    return empty(shape, dtype=dtype, device_mesh=pattern.device_mesh, placements=kept)

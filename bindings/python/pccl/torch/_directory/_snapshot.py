@@ -1,0 +1,63 @@
+"""The content of one process's checkpoint, and the memory that keeps it unchanged while a job writes it."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import mmap
+import sys
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import torch
+
+from ._job import note_progress
+from ._shards import Shard
+
+_HUGE_PAGE_BYTES = 2 << 20
+
+
+class Staging:
+    """Buffers that each save reuses. The first write to new memory takes several times as long as a copy."""
+
+    def __init__(self) -> None:
+        self._buffers: dict[str, torch.Tensor] = {}
+
+    def room(self, name: str, size: int) -> torch.Tensor:
+        if name not in self._buffers or len(self._buffers[name]) != size:
+            with torch.inference_mode(False), torch.device("cpu"):
+                self._buffers[name] = _allocate(size)
+        return self._buffers[name]
+
+    def prepare(self, sizes: dict[str, int]) -> None:
+        for name, size in sizes.items():
+            note_progress()
+            ctypes.memset(self.room(name, size).data_ptr(), 0, size)
+
+
+def _allocate(size: int) -> torch.Tensor:
+    if sys.platform != "linux" or size < _HUGE_PAGE_BYTES:
+        return torch.empty(size, dtype=torch.uint8)
+    memory = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE)
+    with contextlib.suppress(OSError):
+        memory.madvise(mmap.MADV_DONTFORK)  # after a loader has forked its workers, each page would be copied on write
+        memory.madvise(mmap.MADV_HUGEPAGE)
+    return torch.frombuffer(memory, dtype=torch.uint8)
+
+
+@dataclass
+class Snapshot:
+    manifest: dict[str, Any] = field(default_factory=dict)
+    tensors: dict[str, Shard] = field(default_factory=dict)
+    frozen: dict[str, Shard] = field(default_factory=dict)
+    """The program's own memory, which is not copied. The writer checks that it has not changed."""
+    aliases: dict[str, str] = field(default_factory=dict)
+    """The further names of tied tensors, with the first."""
+    finite: list[str] = field(default_factory=list)
+    """The tensors that a sound state has only finite values in."""
+
+    def copy_to(self, staging: Staging) -> None:
+        for name, shard in self.tensors.items():
+            if (values := shard.values).numel():
+                room = staging.room(name, values.nbytes).view(values.dtype).view(values.shape)
+                self.tensors[name] = replace(shard, values=room.copy_(values))

@@ -1,0 +1,97 @@
+"""Streams tensors to a safetensors file and back.
+
+The safetensors package needs a local path or a second copy in memory, and all tensors at once. A bucket has no such path, and a
+sharded model need not fit into one process.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import json
+import math
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import torch
+
+from ._job import note_progress
+from ._store import PIECE_BYTES, Store
+
+TYPES = {
+    "BOOL": torch.bool, "U8": torch.uint8, "I8": torch.int8, "U16": torch.uint16, "I16": torch.int16, "U32": torch.uint32,
+    "I32": torch.int32, "U64": torch.uint64, "I64": torch.int64, "F8_E4M3": torch.float8_e4m3fn, "F8_E5M2": torch.float8_e5m2,
+    "F16": torch.float16, "BF16": torch.bfloat16, "F32": torch.float32, "F64": torch.float64, "C64": torch.complex64,
+}  # fmt: skip
+TYPE_NAMES = {dtype: name for name, dtype in TYPES.items()}
+_LONGEST_HEADER = 100_000_000
+
+
+class Damaged(Exception):
+    """A file is missing, or does not have the content that was written."""
+
+
+def _pieces(tensor: torch.Tensor) -> Iterator[memoryview]:
+    """A piece is valid until the next is taken. It is the memory of a contiguous tensor on the host. NumPy is optional."""
+    for part in torch.split(tensor.contiguous().view(-1), PIECE_BYTES // tensor.element_size()) if tensor.numel() else ():
+        note_progress()
+        host = part.cpu()
+        yield memoryview((ctypes.c_ubyte * host.nbytes).from_address(host.data_ptr())).cast("B")
+
+
+def checksum(tensor: torch.Tensor) -> int:
+    value = 0
+    for piece in _pieces(tensor):
+        value = zlib.crc32(piece, value)
+    return value
+
+
+class TensorFile:
+    """`get` returns the tensor of a name when its turn has come."""
+
+    def __init__(
+        self, forms: dict[str, tuple[str, Sequence[int]]], get: Callable[[str], torch.Tensor], metadata: dict[str, str]
+    ) -> None:
+        self._get, end = get, 0
+        header: dict[str, Any] = {}
+        for name in sorted(forms, key=lambda name: -TYPES[forms[name][0]].itemsize):  # this order aligns all of them
+            dtype, shape = forms[name]
+            begin, end = end, end + math.prod(shape) * TYPES[dtype].itemsize
+            header[name] = {"dtype": dtype, "shape": list(shape), "data_offsets": [begin, end]}
+        text = json.dumps({"__metadata__": {"format": "pt", **metadata}, **header}).encode()
+        text += b" " * (-len(text) % 8)
+        self._head = len(text).to_bytes(8, "little") + text
+        self.begins = {name: len(self._head) + entry["data_offsets"][0] for name, entry in header.items()}
+        self.size = len(self._head) + end
+
+    def content(self) -> Iterator[bytes | memoryview]:
+        yield self._head
+        for name in self.begins:
+            yield from _pieces(self._get(name))
+
+
+def read_tensor(store: Store, file: str, entry: dict[str, Any]) -> torch.Tensor:
+    """The caller has checked that the file has room for the entry."""
+    tensor, at = torch.empty(entry["shape"], dtype=TYPES[entry["dtype"]], device="cpu"), entry["begin"]
+    for piece in _pieces(tensor):
+        if len(content := store.read(file, at, at + len(piece))) != len(piece):
+            raise Damaged(f"{file} ends too early")
+        piece[:] = content
+        at += len(piece)
+    if checksum(tensor) != entry["crc32"]:
+        raise Damaged(f"a checksum in {file} is wrong")
+    return tensor
+
+
+def read_metadata(store: Store, file: str) -> dict[str, str]:
+    size = store.size(file)
+    try:
+        length = int.from_bytes(store.read(file, 0, 8), "little") if size > 8 else 0
+        if 0 < length <= min(size - 8, _LONGEST_HEADER):
+            header = json.loads(store.read(file, 8, 8 + length))
+            metadata = dict(header.pop("__metadata__", {}))
+            if 8 + length + max((one["data_offsets"][1] for one in header.values()), default=0) == size:
+                return metadata
+    except (ValueError, LookupError, TypeError, AttributeError):
+        pass
+    raise Damaged(f"{file} is not a whole safetensors file")

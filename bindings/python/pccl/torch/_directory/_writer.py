@@ -1,0 +1,121 @@
+"""Writes a snapshot to the store, in a job. No earlier checkpoint changes before the new one is whole."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import json
+import math
+import time
+from typing import Any
+
+import torch
+
+from ..._serving import _tell
+from . import _job
+from ._catalogue import Catalogue
+from ._checkpoint import Checkpoint, Progress, Stage, pack_manifest, stem
+from ._export import export
+from ._shards import Shard
+from ._snapshot import Snapshot
+from ._tensor_file import TYPE_NAMES, Damaged, TensorFile, checksum
+
+
+class FrozenChanged(Exception):
+    """The program has written frozen parameters that the snapshot has no copy of. The arguments are their names."""
+
+
+def _check_finite(snapshot: Snapshot) -> None:
+    for name in snapshot.finite:
+        _job.note_progress()
+        if (values := snapshot.tensors[name].values).is_floating_point() and values.numel() and values.element_size() > 1:
+            if not all(map(math.isfinite, torch.aminmax(values))):
+                raise FloatingPointError(f"{name} is infinite or not a number")
+
+
+def _file_of(shards: dict[str, Shard]) -> tuple[TensorFile, dict[str, Any]]:
+    """The file, and the manifest's entries for it."""
+    entries: dict[str, Any] = {
+        name: {"dtype": TYPE_NAMES[one.values.dtype], "shape": list(one.values.shape), "whole": one.whole, "offset": one.offset}
+        for name, one in shards.items()
+    }
+    file = TensorFile({name: (one["dtype"], one["shape"]) for name, one in entries.items()}, lambda name: shards[name].values, {})
+    return file, {
+        name: one | {"begin": file.begins[name], "crc32": checksum(shards[name].values)} for name, one in entries.items()
+    }
+
+
+class Writer:
+    def __init__(self, catalogue: Catalogue, rank: int, processes: int) -> None:
+        self._catalogue, self._store, self._rank, self._processes = catalogue, catalogue.store, rank, processes
+        self._frozen: dict[str, int] = {}
+        """Checksums from before the snapshot. If they still hold after it, it has the values of its own moment."""
+
+    def note_frozen(self, snapshot: Snapshot) -> None:
+        self._frozen = {name: checksum(shard.values) for name, shard in snapshot.frozen.items()}
+
+    def write(self, folder: str, snapshot: Snapshot) -> None:
+        _check_finite(snapshot)
+        try:
+            began = time.monotonic()
+            self._write_own(folder, snapshot)
+            if self._rank != 0:
+                return
+            checkpoint = self._await_others(folder, _job.STALL_S / 2 + 2 * (time.monotonic() - began))
+            checkpoint.in_memory = snapshot.tensors | snapshot.frozen
+            checkpoint.in_memory |= {name: checkpoint.in_memory[first] for name, first in snapshot.aliases.items()}
+            try:
+                self._catalogue.prune(checkpoint)
+            except OSError as error:
+                _tell(f"old checkpoints cannot be removed: {error}. The next save tries again")
+            export(self._store, checkpoint)
+        except (OSError, Damaged) as error:
+            self._catalogue.leftovers.add(folder)
+            with contextlib.suppress(OSError):
+                if isinstance(error, FileNotFoundError | Damaged):  # a further peer can have removed the folder
+                    if any(one.progress > Progress(*snapshot.manifest["progress"]) for one in self._catalogue.scan()):
+                        return
+                elif error.errno in (errno.ENOSPC, errno.EDQUOT):
+                    self._catalogue.scan()
+                    self._catalogue.remove_leftovers(math.inf)
+            raise
+
+    def _write_own(self, folder: str, snapshot: Snapshot) -> None:
+        entries = self._write_frozen(folder, snapshot) if snapshot.frozen else {}
+        (file, own), name = _file_of(snapshot.tensors), stem(folder, self._rank, self._processes)
+        self._store.write(f"{name}.safetensors", file.content, file.size, folder)
+        entries |= own
+        entries |= {alias: entries[first] for alias, first in snapshot.aliases.items()}
+        text = pack_manifest(snapshot.manifest | {"tensors": entries})
+        self._store.write(f"{name}.json", lambda: [text], len(text), folder)
+
+    def _write_frozen(self, folder: str, snapshot: Snapshot) -> dict[str, Any]:
+        """The name of the file follows from its content, so all checkpoints and peers share it."""
+        file, entries = _file_of(snapshot.frozen)
+        name = f"frozen-{hashlib.sha256(json.dumps(entries).encode()).hexdigest()[:32]}.safetensors"
+        program_waits = Progress(*snapshot.manifest["progress"]).stage != Stage.TRAINING
+
+        def compare() -> None:
+            changed = [name for name, entry in entries.items() if entry["crc32"] != self._frozen.get(name)]
+            if changed and not program_waits:
+                raise FrozenChanged(*changed)
+
+        def content() -> Any:
+            yield from file.content()
+            self.note_frozen(snapshot)
+            compare()
+
+        compare()
+        if name not in self._store.names() or self._store.size(name) != file.size:
+            self._store.write(name, content, file.size, folder)
+        return {tensor: entry | {"frozen": name} for tensor, entry in entries.items()}
+
+    def _await_others(self, folder: str, limit_s: float) -> Checkpoint:
+        """Asks the store instead of the processes, which can have ended."""
+        began = time.monotonic()
+        while (checkpoint := self._catalogue.open(folder)) is None:
+            if self._processes == 1 or (waited_s := time.monotonic() - began) > limit_s:
+                raise Damaged(f"{folder} lacks the files of a process")
+            time.sleep(min(0.01 + waited_s / 4, 1.0))
+        return checkpoint

@@ -1,0 +1,141 @@
+"""Kills, damage and stores that fail lose no checkpoint of `checkpoint_dir`, and end no training."""
+
+import errno
+import itertools
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+import threading
+
+import pytest
+import safetensors.torch
+from pccl.torch._directory import _checkpoint, _job, _saver, _store
+from saving import Program, alone, exported, folders, manifest_of, steps_in
+
+
+@pytest.fixture(autouse=True)
+def every_step(monkeypatch):
+    monkeypatch.setattr(_saver, "interval_s", lambda *_: 0.0)
+    monkeypatch.setattr(_saver, "_LAST_PAUSES_S", (0.0,))
+
+
+def flip(file):
+    content = bytearray(file.read_bytes())
+    content[-20] ^= 1
+    file.write_bytes(content)
+
+
+@pytest.mark.parametrize("name", ["0-of-1.json", "0-of-1.safetensors"])
+@pytest.mark.parametrize("damage", [flip, os.remove, lambda file: os.truncate(file, 100)])
+def test_damaged_checkpoint_gives_way(tmp_path, name, damage):
+    alone(tmp_path, None, Program.await_save, total=5)
+    damage(folders(tmp_path)[-1] / name)
+    assert alone(tmp_path, 4).first == 4
+    for folder in folders(tmp_path)[:-1]:
+        damage(folder / name)
+    with pytest.raises(ValueError, match="cannot be resumed"):
+        alone(tmp_path)
+
+
+def test_newer_format_is_no_damage(tmp_path):
+    alone(tmp_path, None, Program.await_save, total=5)
+    last = folders(tmp_path)[-1]
+    assert safetensors.torch.load_file(last / "0-of-1.safetensors").keys() <= manifest_of(last)["tensors"].keys()
+    (last / "0-of-1.json").write_bytes(_checkpoint.pack_manifest({"format": 2}))
+    with pytest.raises(ValueError, match="has format 2"):
+        alone(tmp_path)
+
+
+def test_directory_resumes_after_a_kill_at_each_change(tmp_path, monkeypatch):
+    numbers, copies = itertools.count(), []
+
+    def copy_before(call):
+        def changed(*arguments):
+            copies.append(shutil.copytree(tmp_path / "run", tmp_path / str(next(numbers))))
+            call(*arguments)
+
+        return changed
+
+    with monkeypatch.context() as patch:
+
+        def step(program):
+            program.await_save()
+            for name in ("_move", "remove") if program.peer.steps == 5 else ():
+                patch.setattr(_store._Disk, name, copy_before(getattr(_store._Disk, name)))
+
+        final = alone(tmp_path / "run", None, step, total=6).values()
+    assert [alone(copy, total=6).first for copy in copies] == [5, 5, 6, 6, 6]
+    for copy in copies:
+        assert exported(copy) == (6, final)
+        alone(copy, None, Program.await_save, total=10)
+        assert steps_in(copy) == [8, 9, 10] and not list(copy.rglob("*.partial"))
+
+
+def test_other_files_stay(tmp_path):
+    alone(tmp_path, 1)
+    others = [tmp_path / "notes.txt", tmp_path / "step-1/0-of-1.json", folders(tmp_path)[0] / "scores.json"]
+    for file in others:
+        file.parent.mkdir(exist_ok=True)
+        file.write_text("mine")
+    (tmp_path / "model.safetensors").write_bytes(foreign := safetensors.torch.save({}))
+    assert "will not replace" in alone(tmp_path, None, Program.await_save, total=8).peer.save_failure
+    assert all(file.exists() for file in others) and os.listdir(others[2].parent) == ["scores.json"]
+    assert (tmp_path / "model.safetensors").read_bytes() == foreign
+
+
+@pytest.mark.parametrize("fault", ["No space", "has not answered", "not a number"])
+def test_failed_saves_are_reported_and_displace_nothing(tmp_path, monkeypatch, capfd, fault):
+    released = threading.Event()
+
+    def fill(store, path, content):
+        pathlib.Path(path).write_text("half")
+        if fault == "No space":
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        released.wait()
+
+    with monkeypatch.context() as patch:
+
+        def step(program):
+            program.await_save()
+            if program.peer.steps == 4 and fault == "not a number":
+                program.optimizers[1].state[program.scale]["momentum_buffer"].fill_(float("nan"))
+            elif program.peer.steps == 4:
+                patch.setattr(_store._Disk, "_fill", fill)
+                patch.setattr(_job, "STALL_S", 0.05 if fault == "has not answered" else 60)
+
+        peer = alone(tmp_path, None, step, total=7).peer
+    released.set()
+    for job in [one for one in threading.enumerate() if isinstance(one, _job.Job)]:
+        job.join()
+    assert peer.steps == 7 and fault in peer.save_failure and "step 5 is not saved" in capfd.readouterr().err
+    assert not list(tmp_path.rglob("*.partial")) and exported(tmp_path)[0] == 4 and alone(tmp_path, total=7).first == 4
+
+
+def test_unusable_store_is_an_error_at_the_start(tmp_path):
+    (tmp_path / "file").touch()
+    with pytest.raises(OSError, match="cannot be used"):
+        alone(tmp_path / "file")
+
+
+def test_any_file_system_of_fsspec_serves(tmp_path):
+    alone(f"memory://{tmp_path}", 9, Program.await_save)
+    after = alone(f"memory://{tmp_path}", seed=1)
+    assert after.first == 9 and after.values() == alone(None).values() and after.peer.save_failure is None
+
+
+def test_bucket(tmp_path):
+    isolated = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    if subprocess.run([*isolated, "true"]).returncode:
+        pytest.skip("this system does not allow a network namespace")
+    environment = {name: os.environ[name] for name in ("PATH", "PYTHONPATH")} | {
+        "HOME": str(tmp_path),
+        "AWS_ACCESS_KEY_ID": "made-up",
+        "AWS_SECRET_ACCESS_KEY": "made-up",
+        "AWS_EC2_METADATA_DISABLED": "true",
+        "AWS_ENDPOINT_URL": "http://127.0.0.1:9000",
+        "AWS_MAX_ATTEMPTS": "1",
+    }
+    program = pathlib.Path(__file__).with_name("saving_to_bucket.py")
+    subprocess.run([*isolated, sys.executable, program], env=environment, check=True, timeout=200)

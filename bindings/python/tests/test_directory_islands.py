@@ -1,0 +1,93 @@
+"""Any layout of an island loads any checkpoint of `checkpoint_dir`."""
+
+import shutil
+
+import pccl
+import pccl.torch as methods
+import pytest
+import torch
+import torch.distributed as dist
+from pccl.torch._directory import _resume, _saver
+from saving import Net, Program, alone, exported, folders, steps_in
+from world import torch_processes
+
+
+def sharded():
+    from torch.distributed.fsdp import fully_shard
+
+    return fully_shard(Net())
+
+
+def replicated():
+    return torch.nn.parallel.DistributedDataParallel(Net())
+
+
+def process(meeting, rank, size, body, arguments):
+    torch.set_num_threads(1)
+    _saver.interval_s, _resume._PROBE_S = lambda *_: 0.0, 0.0
+    dist.init_process_group("gloo", init_method=f"file://{meeting}", rank=rank, world_size=size)
+    body(*arguments)
+    dist.barrier()
+    dist.destroy_process_group()
+
+
+def island(size, body, directory, *arguments):
+    context = torch_processes("torch._dynamo", "torch.distributed.fsdp", "torch.distributed.checkpoint", "pytest")
+    with pccl.MasterNode("127.0.0.1:0") as node:
+        node.run()
+        given = size, body, (f"127.0.0.1:{node.port}", directory, *arguments)
+        processes = [context.Process(target=process, args=(f"{directory}.{node.port}", rank, *given)) for rank in range(size)]
+        try:
+            for one in processes:
+                one.start()
+            for one in processes:
+                one.join(90)
+                assert one.exitcode == 0
+        finally:
+            for one in processes:
+                one.kill()
+
+
+def train(master, directory, make, method, first, stop):
+    """The data is the same in all processes and epochs, so every layout makes the same steps."""
+    program = Program(master, directory, make=make, method=method, shuffles=False).train(stop, Program.await_save)
+    assert program.first == first and program.peer.save_failure is None
+    dist.barrier()
+    if stop is None:
+        assert program.values() == exported(directory)[1]
+        again = Program(master, directory, make=make, method=method, seed=1).train()
+        assert again.peer.status.run_finished and again.values() == program.values()
+
+
+@pytest.mark.parametrize(
+    "method", [methods.EagerDiLoCo, *(pytest.param(one, marks=pytest.mark.slow) for one in (methods.DiLoCo, methods.Local))]
+)
+def test_run_continues_through_other_layouts(tmp_path, method):
+    run, single = tmp_path / "run", tmp_path / "single"
+    island(4, train, run, sharded, method, 0, 6)
+    alone(shutil.copytree(run, single), method=method, shuffles=False)
+    island(2, train, run, sharded, method, 6, 9)
+    island(2, train, run, replicated, method, 9, 14)
+    island(2, train, run, sharded, method, 14, None)
+    for name, (_, values) in alone(None, method=method, shuffles=False).values().items():
+        for directory in (run, single):
+            torch.testing.assert_close(exported(directory)[1][name][1], values, atol=1e-4, rtol=1e-4)
+
+
+def damage_and_resume(master, directory, make):
+    train(master, directory, make, methods.AutoDiLoCo, 0, 6)
+    for folder in folders(directory):
+        if "000000006" in folder.name and dist.get_rank() == 0:
+            (folder / "1-of-2.safetensors").write_bytes(b"")
+    earlier = max(set(steps_in(directory)) - {6})
+    dist.barrier()
+    train(master, directory, make, methods.AutoDiLoCo, earlier, None)
+    with pytest.raises(ValueError, match="process 1 of this island has another checkpoint_dir"):
+        Program(master, f"{directory}{dist.get_rank()}", make=make).train()
+    with methods.Island(master) as by_hand, pytest.raises(ValueError, match="cannot put this model together"):
+        Program(None, directory, island=by_hand)
+
+
+@pytest.mark.parametrize("make", [replicated, sharded])
+def test_processes_agree_on_damage_and_errors(tmp_path, make):
+    island(2, damage_and_resume, tmp_path / "run", make)
