@@ -68,6 +68,12 @@ INTENDED = [
      lambda p: p.own_data and p.entrance == "lightning" and p.loader == "stream" and p.workers != "no" and p.resume != "no"),
     ("272259f", "sync_training refused a scheduler with a large tensor", ["success"],
      lambda p: p.newcomer == "hook" and p.scheduler == "table"),
+    ("272259f", "one preemption ended the other peer's training as a success", LENGTHS,
+     lambda p: p.entrance == "transformers" and p.stop == "preempted" and not p.newcomer),
+    ("6a69657 272259f", "a preempted peer lacked `left`, so its program exported an unfinished model", ["second ending"],
+     lambda p: p.entrance == "transformers" and p.stop == "preempted"),
+    ("272259f", "a stop outside an evaluation, as by a clock or a signal, ended the other peer's training as a success", LENGTHS,
+     lambda p: p.entrance in ("transformers", "lightning") and p.stop == "early" and not p.newcomer),
 ]  # fmt: skip
 
 # As INTENDED, with today's wrong result. The release was right. A row is removed when its break is mended.
