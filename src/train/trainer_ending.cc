@@ -1,6 +1,7 @@
 // How a Trainer ends its training, by its program's call or by an operator's order, and what that means for the run's record.
 //
-// Guarantee: the members learn of an order to end from one average, so they end with one model.
+// Guarantee: the members learn of an order to end from one average, so they end with one model. In gossip they finish at
+// a step that the master names, and pause with their own models.
 #include "train/trainer.h"
 
 #include <utility>
@@ -104,7 +105,8 @@ RunOrder Trainer::next_order() const {
     if (common_order().ends_training()) return common_order();
     const RunOrder order = collectives_->news().order;
     if (order.number <= meter_.report().order_seen) return {};
-    return !order.ends_training() || (method_.is_gossip() && state_.counters.inner_steps >= order.step) ? order : RunOrder{};
+    if (!method_.is_gossip()) return order.ends_training() ? RunOrder{} : order;
+    return order.kind != RunOrder::Kind::finish || state_.counters.inner_steps >= order.step ? order : RunOrder{};
 }
 
 Status Trainer::obey(const RunOrder &order) {
@@ -118,11 +120,15 @@ Status Trainer::obey(const RunOrder &order) {
     const bool finishes = order.kind == RunOrder::Kind::finish;
     pcclLogWarning(
         (std::string("an operator ") + (finishes ? "finishes" : "pauses") + " the run, so this peer ends its training").c_str());
+    if (finishes && method_.is_gossip()) {  // its last average would not wait for a slower member
+        const Status met = membership_->highest({&state_.counters.inner_steps, 1});
+        if (!joins_again_after(met)) PCCL_TRY(leave(consensus_.conclude(met)));
+    }
     if (finishes && driver_ != Driver::program) {
         status_.events |= PCCL_TRAINER_RUN_FINISHED;
         return {};
     }
-    PCCL_TRY(finish_training(true));
+    PCCL_TRY(finish_training(finishes || !method_.is_gossip()));
     if (life_.has_left()) return {};
     life_.depart();
     status_.events |= PCCL_TRAINER_LEFT;

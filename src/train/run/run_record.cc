@@ -150,7 +150,9 @@ std::optional<bool> RunMembership::has_missed_end() {
     const RunNews news = consult_master([] {});
     if (news.runs.empty()) return std::nullopt;
     if (news.has_trainers && news.runs.back().record.lineage == lineage_.id) return true;
-    return entry_for(news.runs, RunRecord{.lineage = lineage_.id}).record.furthest.outer > hooks_.progress();
+    const RunRecord run = entry_for(news.runs, RunRecord{.lineage = lineage_.id}).record;
+    // The last average of gossip does not count as a round.
+    return run.furthest.outer > hooks_.progress() || (options_.founder_leads && run.state == RunState::finished);
 }
 
 Status RunMembership::check_may_step() {

@@ -165,7 +165,7 @@ TEST_P(Orders, EndAllTrainersWithOneModel) {
         for (const Peer *peer : peers) {
             if (peer->killed || (peer == peers.back() && peer->steps == 0)) continue;
             EXPECT_TRUE(peer->outcome && peer->steps < 300) << peer->outcome.what();
-            EXPECT_TRUE(peer->model.w == peers[0]->model.w) << scene.log;
+            EXPECT_TRUE(peer->model.w == peers[0]->model.w || (!finishes && GetParam().method == pcclMethodGossip)) << scene.log;
             EXPECT_EQ((peer->events & PCCL_TRAINER_RUN_FINISHED) != 0, finishes);
         }
     }
