@@ -45,8 +45,11 @@ RunSnapshot Master::run_snapshot(Time now) const {
         if (run.awaited.empty() && asked.insert(absentee.heir.group).second)
             run.awaited = awaited_text(absentee.heir.group, now_);
     }
-    for (const KnownRun &known : memory_.runs())
-        run.records[known.group] = known.record;  // the latest comes last
+    // The latest comes last. A visitor without a model founds a run without a step, which must not hide the one before it.
+    for (const KnownRun &known : memory_.runs()) {
+        const bool is_visit = known.record.furthest.inner == 0 && known.finishers != 0;
+        if (!is_visit || !run.records.contains(known.group)) run.records[known.group] = known.record;
+    }
     return run;
 }
 

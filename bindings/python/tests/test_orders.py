@@ -126,6 +126,9 @@ def test_end_without_checkpoints_outlasts_the_master(fleet, action, state):
     [step] = {end.result()[0] for end in fleet.ends.values()}
     assert f"{state} at step {step}: 0 of 2" in text and text.count("the master cannot see") == 2
     until(lambda: f"{state} at step {step}" in fleet.status()["summary"])
+    with pccl.torch.Participant(torch.nn.Linear(4, 4), master=fleet.master.address):
+        pass  # a visitor
+    until(lambda: not fleet.status()["members"])
     fleet.restart_master()
     until(lambda: f"{state} at step {step}" in fleet.status()["summary"])
     [training] = fleet.status()["training"]
