@@ -12,6 +12,7 @@ weights after each step must be equal at all trainers.
   chaos.py --build build --diloco --rest 1   the trainers use async DiLoCo, and newcomers catch up
   chaos.py --build build --outages --rest 1  all members are lost at once too, and training must never go back (outages.py)
   chaos.py --build build --auto-diloco --rest 0.05   the trainers use AutoDiLoCo, and have three speeds (auto_diloco.py)
+  chaos.py --build build --directories       participants with checkpoint_dir, in preempted fleets (directories.py)
 
 Needs root and /dev/net/tun (tests/netlab/netlab check). Exit status 0: no hang, no wrong sum and no crash; 77: a lab is
 not permitted on this machine.
@@ -368,6 +369,7 @@ def options():
     parser.add_argument("--diloco", action="store_true", help="train with async DiLoCo instead of checking sums")
     parser.add_argument("--auto-diloco", action="store_true", help="train with AutoDiLoCo at three speeds, and check its model")
     parser.add_argument("--fleets", action="store_true", help="train with DiLoCo and checkpoints, and preempt all machines at times")
+    parser.add_argument("--directories", action="store_true", help="as --fleets, with AutoDiLoCo and checkpoint_dir on limited links; needs PyTorch")
     parser.add_argument("--outages", action="store_true", help="train with DiLoCo and checkpoints, and lose all members at times")
     parser.add_argument("--everything", action="store_true", help="needs etcd, nftables and conntrack")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 30))
@@ -391,6 +393,10 @@ def main():
         import everything
         import routers
         kind, network, hosts = everything.Everything, routers.RoutedLab, hosts + everything.MORE_HOSTS
+    elif args.directories:
+        sys.path.insert(0, str(args.build.resolve() / "python"))
+        import directories
+        kind = directories.Directories
     elif args.fleets:
         import fleets
         kind = fleets.Fleets
