@@ -61,7 +61,7 @@ class Directories(Chaos):
         self.returns.pop(host, None)
         self.lives += 1
         mark, floor = self.lives % MARKS, furthest_checkpoint(self.disk(host))
-        training = self.disk(host), mark, STEPS_S[host % len(STEPS_S)], 0 if self.backup else FIRST_STEP
+        training = self.master_address, self.disk(host), mark, STEPS_S[host % len(STEPS_S)], 0 if self.backup else FIRST_STEP
         life = self.trainers[host] = Life(host, Forked(self.lab, host, self.folder, *training), self.now())
         life.mark, life.floor = mark, floor
         self.record(f"host {host} starts with mark {mark} and step {floor and floor.step}")

@@ -21,7 +21,7 @@ torch.set_num_threads(1)
 torch.optim.SGD([torch.zeros(1)], lr=1.0).step()  # the first optimizer imports more modules
 
 
-def train(directory: pathlib.Path, mark: int, step_s: float, first_step: int) -> None:
+def train(master: str, directory: pathlib.Path, mark: int, step_s: float, first_step: int) -> None:
     def report(kind: str) -> None:
         values = base64.b64encode(model["marks"].detach().numpy().tobytes()).decode()
         print(kind, peer.steps, time.monotonic(), values, flush=True)
@@ -31,7 +31,7 @@ def train(directory: pathlib.Path, mark: int, step_s: float, first_step: int) ->
     optimizer = torch.optim.SGD(model.parameters(), lr=1.0)
     model["weights"].grad, model["marks"].grad = 1e-3 * torch.randn(1 << 16), torch.zeros(MARKS)
     model["marks"].grad[mark] = -1
-    peer = Participant(AutoDiLoCo, model, optimizer=optimizer, checkpoint_dir=directory)
+    peer = Participant(AutoDiLoCo, model, optimizer=optimizer, master=master, checkpoint_dir=directory)
     peer.join(first_step)
     if peer.in_run:
         report("joined")
