@@ -46,7 +46,7 @@ class Program:
             checkpoint_dir=directory,
             master=master,
             vary_data=shuffles,
-            **({} if method is pccl.torch.AutoDiLoCo else {"sync_every": 4}) | settings,
+            **({} if method in (pccl.torch.AutoDiLoCo, pccl.torch.Local) else {"sync_every": 4}) | settings,
         )
         self.seen = []
 

@@ -9,6 +9,8 @@ import fsspec  # noqa: F401, because the end of `patch.dict` would unload it
 import pytest
 import safetensors.torch
 import torch
+from moto.s3.exceptions import PreconditionFailed
+from moto.s3.responses import S3Response
 from moto.server import ThreadedMotoServer
 from pccl.torch._directory import _saver, _store
 from saving import Net, alone, listed
@@ -47,6 +49,14 @@ def outage_ends_no_training(server, fs):
     assert [name.split("-")[1] for name in fs.glob(f"{URL}/step-*")] == [f"{step:09d}" for step in (5, 6, 7)]
 
 
+def post_as_s3(response, *arguments, post=S3Response._key_response_post):
+    """S3 checks If-Match when it completes an upload, and moto 5.2 checks only If-None-Match."""
+    if (tag := response.headers.get("If-Match")) and tag != response.backend.get_object("bucket", "runs/a/race").etag:
+        raise PreconditionFailed("If-Match")
+    return post(response, *arguments)
+
+
+@mock.patch.object(S3Response, "_key_response_post", post_as_s3)
 def slower_writer_loses(fs):
     """The other writer comes after this one's last look, so only the bucket can refuse the upload."""
     store, commit = _store.open_store(URL), sys.modules["s3fs"].S3File.commit

@@ -88,6 +88,7 @@ def damage_and_resume(master, directory, make):
         Program(None, directory, island=by_hand)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [replicated, sharded])
 def test_processes_agree_on_damage_and_errors(tmp_path, make):
     island(2, damage_and_resume, tmp_path / "run", make)

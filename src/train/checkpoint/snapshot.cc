@@ -134,7 +134,8 @@ Status Checkpoints::copy_to(const SnapshotRoom &room, const OuterState &whole, c
         const bool is_flat = part.bytes == layout_.size * sizeof(float) &&
                              is_among(name, {"left", "start", "overlay momentum", "residual", "average", "pseudo-gradient"});
         if (is_flat) {
-            PCCL_TRY(order.fill(room, name, false, [&read = part.read](const Segment &piece, float *out) {
+            const bool in_parallel = place_.host() && name != "average";  // that one is decoded
+            PCCL_TRY(order.fill(room, name, in_parallel, [&read = part.read](const Segment &piece, float *out) {
                 return read(piece.flat * sizeof(float), out, piece.count * sizeof(float));
             }));
         } else if (void *const out = room(name, part.bytes, false)) {

@@ -30,7 +30,7 @@ class Catalogue:
         self.damaged: dict[str, str] = {}
         """The reasons, by folder."""
         self.leftovers: set[str] = set()
-        """Folders that were incomplete when this peer began, and those of its failed saves."""
+        """Folders that were incomplete when this peer began."""
 
     def open(self, folder: str) -> Checkpoint | None:
         """None: a process has not written its manifest, which it does last."""

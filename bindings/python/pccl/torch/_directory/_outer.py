@@ -65,6 +65,8 @@ class OuterCopy:
 def outer_sizes(role: Role) -> dict[str, int]:
     sizes: dict[str, int] = {}
     role.library.snapshot(lambda name, size, _: sizes.update({} if name == "own" else {f"outer.{name}": size}))
+    if role.traits.applies_on_arrival:  # only some snapshots have this part
+        sizes["outer.left"] = sizes["outer.parameters"]
     return sizes
 
 

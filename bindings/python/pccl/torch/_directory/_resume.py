@@ -50,7 +50,7 @@ class Resumer:
             raise
         except Exception as error:  # each file system of fsspec has its own
             raise OSError(
-                f"checkpoint_dir {self._url} cannot be used: {type(error).__name__}: {error}. Correct that, or use another directory"
+                f"checkpoint_dir {self._url} cannot be used: {type(error).__name__}: {error}. Correct that, or use another one"
             ) from error
 
     def resume(self) -> Resumed | None:
@@ -114,9 +114,7 @@ class Resumer:
             )
         if not whole and (damaged or has_model):
             why = f"all its checkpoints are damaged ({min(damaged.values())})" if damaged else f"it has only a {MODEL_FILE}"
-            raise ValueError(
-                f"checkpoint_dir {self._url} cannot be resumed: {why}. Restore a checkpoint, or use an empty directory"
-            )
+            raise ValueError(f"checkpoint_dir {self._url} cannot be resumed: {why}. Restore a checkpoint, or use a new directory")
         return whole[0].folder if whole else None
 
     def _load(self, folder: str, with_outer: bool) -> Resumed | None:

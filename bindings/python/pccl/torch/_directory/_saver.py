@@ -108,6 +108,7 @@ class Saver:
         self._collect()
         if status.save_requested:
             self._due_at = self._overdue_at = 0.0
+            self._vote_in = 0
         if self._is_time():
             began = time.monotonic()
             self._due_at = self._overdue_at = float("inf")
@@ -172,14 +173,15 @@ class Saver:
         self._token += 1
         role, staging, folder = self._role, self._free_staging(), folder_name(self._step, self._token)
         try:
+            # The library comes first: during a long copy, it can begin a round without the program.
+            record, outer = role.record, self._departure_copy
+            if self._departure is not _Departure.WHOLE and self.team.is_first_replica:
+                outer = OuterCopy(role.model, staging, with_own=False).take(role)
             with torch.no_grad():
                 snapshot = self.describe()
                 snapshot.copy_to(staging)
-            if self._departure is _Departure.WHOLE:
-                self._departure_copy.add_to(snapshot)
-            elif self.team.is_first_replica:
-                OuterCopy(role.model, staging, with_own=False).take(role).add_to(snapshot)
-            record = role.record
+            if self.team.is_first_replica:
+                outer.add_to(snapshot)
         except Exception as error:
             self._report(self._step, error)
             return None

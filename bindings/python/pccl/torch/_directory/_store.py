@@ -160,7 +160,7 @@ class _Bucket(Store):
 
 def open_store(url: str) -> Store:
     try:
-        import fsspec
+        import fsspec  # type: ignore[import-untyped]
 
         fs, root = fsspec.core.url_to_fs(url, use_listings_cache=False)
     except ImportError as error:

@@ -49,6 +49,8 @@ def _file_of(shards: dict[str, Shard]) -> tuple[TensorFile, dict[str, Any]]:
 class Writer:
     def __init__(self, catalogue: Catalogue, rank: int, processes: int) -> None:
         self._catalogue, self._store, self._rank, self._processes = catalogue, catalogue.store, rank, processes
+        self._failed = ""
+        """The folder of the last save, unless that has succeeded."""
         self._frozen: dict[str, int] = {}
         """Checksums from before the snapshot. If they still hold after it, it has the values of its own moment."""
 
@@ -56,30 +58,36 @@ class Writer:
         self._frozen = {name: checksum(shard.values) for name, shard in snapshot.frozen.items()}
 
     def write(self, folder: str, snapshot: Snapshot) -> None:
-        _check_finite(snapshot)
+        catalogue = self._catalogue
+        if self._rank == 0 and self._failed not in ("", folder):  # no process writes there any more
+            with contextlib.suppress(OSError, Damaged):
+                if catalogue.open(self._failed) is None:
+                    catalogue.remove(self._failed)
+        self._failed, began = folder, time.monotonic()
         try:
-            began = time.monotonic()
+            _check_finite(snapshot)
             self._write_own(folder, snapshot)
-            if self._rank != 0:
-                return
-            checkpoint = self._await_others(folder, _job.STALL_S / 2 + 2 * (time.monotonic() - began))
-            checkpoint.in_memory = snapshot.tensors | snapshot.frozen
-            checkpoint.in_memory |= {name: checkpoint.in_memory[first] for name, first in snapshot.aliases.items()}
-            try:
-                self._catalogue.prune(checkpoint)
-            except OSError as error:
-                _tell(f"old checkpoints cannot be removed: {error}. The next save tries again")
-            export(self._store, checkpoint)
-        except (OSError, Damaged) as error:
-            self._catalogue.leftovers.add(folder)
-            with contextlib.suppress(OSError):
-                if isinstance(error, FileNotFoundError | Damaged):  # a further peer can have removed the folder
-                    if any(one.progress > Progress(*snapshot.manifest["progress"]) for one in self._catalogue.scan()):
-                        return
-                elif error.errno in (errno.ENOSPC, errno.EDQUOT):
-                    self._catalogue.scan()
-                    self._catalogue.remove_leftovers(math.inf)
+            if self._rank == 0:
+                self._complete(self._await_others(folder, _job.STALL_S / 2 + 2 * (time.monotonic() - began)), snapshot)
+            self._failed = ""
+        except (FileNotFoundError, Damaged):  # a peer with a further checkpoint can have removed the folder
+            if not any(one.folder != folder and one.progress >= snapshot.manifest["progress"] for one in catalogue.scan()):
+                raise
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                catalogue.scan()
+                catalogue.remove_leftovers(math.inf)
             raise
+
+    def _complete(self, checkpoint: Checkpoint, snapshot: Snapshot) -> None:
+        """The removal comes first, because it makes room for the export."""
+        checkpoint.in_memory = snapshot.tensors | snapshot.frozen
+        checkpoint.in_memory |= {name: checkpoint.in_memory[first] for name, first in snapshot.aliases.items()}
+        try:
+            self._catalogue.prune(checkpoint)
+        except OSError as error:
+            _tell(f"old checkpoints cannot be removed: {error}. The next save tries again")
+        export(self._store, checkpoint)
 
     def _write_own(self, folder: str, snapshot: Snapshot) -> None:
         entries = self._write_frozen(folder, snapshot) if snapshot.frozen else {}

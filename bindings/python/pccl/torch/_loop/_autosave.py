@@ -100,7 +100,9 @@ class Autosave:
         peer, me = self._peer, weakref.ref(self)
         self.saver.begin(peer.status, peer.total_steps, self._loaded)
         layers = [layer for optimizer in peer._optimizers for layer in layers_of(optimizer) if has_step_hooks(layer)]
-        self._hooks = [layer.register_step_pre_hook(lambda *_: (alive := me()) and alive.begin_update()) for layer in layers]
+        self._hooks = [
+            layer.register_step_pre_hook(lambda *_: alive.begin_update() if (alive := me()) else None) for layer in layers
+        ]
         self._moment, self._position = _Moment.BETWEEN_STEPS, peer._loop.data._position
 
     def begin_update(self) -> None:

@@ -83,6 +83,8 @@ class FirstReplica(_Replica):
 
     def _call(self, call: Callable[[], tuple[Any, ...]], access: Access) -> TrainerStatus:
         status, rests = super()._call(call, access), access is Access.NONE
+        if status.left or (status.run_finished and not status.world_size):  # no wait may take this end for a removal
+            self._island._joined = False
         if self._island.replicas > 1:
             outcome = (
                 _Outcome.CHANGED if not rests else _Outcome.STATUS_ONLY if status.missed_round or status.left else _Outcome.IDLE
