@@ -1,39 +1,26 @@
 """Trains as one peer of a run: train.py STEPS DIRECTORY"""
 
-import os
-import pathlib
 import sys
-from typing import Any
 
 import torch
 from task import evaluate, make_loader, make_model
 
 import pccl.torch
 
-steps, directory = int(sys.argv[1]), pathlib.Path(sys.argv[2])
+steps, directory = int(sys.argv[1]), sys.argv[2]
 model, loader = make_model(), make_loader()
 criterion = torch.nn.CrossEntropyLoss()
 optimizer = torch.optim.AdamW(model.parameters(), lr=3e-3)
 scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.0, total_iters=steps)
 peer = pccl.torch.Participant(  # 1
-    pccl.torch.AutoDiLoCo, model, optimizer=optimizer, scheduler=scheduler, loader=loader, total_steps=steps
+    pccl.torch.AutoDiLoCo,
+    model,
+    optimizer=optimizer,
+    scheduler=scheduler,
+    loader=loader,
+    total_steps=steps,
+    checkpoint_dir=directory,  # 2
 )
-
-parts: dict[str, Any] = {"model": model, "optimizer": optimizer, "scheduler": scheduler, "peer": peer}  # 2
-checkpoint = directory / "checkpoint.pt"
-directory.mkdir(parents=True, exist_ok=True)
-if checkpoint.exists():
-    for name, state in torch.load(checkpoint).items():
-        parts[name].load_state_dict(state)
-
-
-def save() -> None:
-    with open(directory / "unfinished.pt", "wb") as file:
-        torch.save({name: part.state_dict() for name, part in parts.items()}, file)
-        file.flush()
-        os.fsync(file.fileno())
-    os.replace(file.name, checkpoint)  # a kill leaves the old file or the new one
-
 
 with peer:  # 3
     print(f"joined at step {peer.steps}", flush=True)
@@ -46,12 +33,9 @@ with peer:  # 3
         peer.step(loss)  # 5
         if peer.steps % 1000 == 0:
             peer.synchronize()  # 6
-            save()
             print(f"step {peer.steps}: held-out loss {evaluate(model):.6f}, peers {peer.status.world_size}", flush=True)
 
 if peer.status.left:  # 7
-    save()
     print(f"left at step {peer.steps}")
 else:
-    torch.save(model.state_dict(), directory / "model.pt")
     print(f"finished: held-out loss {evaluate(model):.6f}")

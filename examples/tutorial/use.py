@@ -3,8 +3,9 @@
 import sys
 
 import torch
+from safetensors.torch import load_file
 from task import evaluate, make_model
 
-model = make_model()
-model.load_state_dict(torch.load(sys.argv[1]))
+model, file = make_model(), sys.argv[1]
+model.load_state_dict(load_file(file) if file.endswith(".safetensors") else torch.load(file))
 print(f"held-out loss {evaluate(model):.6f}")

@@ -1,6 +1,7 @@
 """Follows docs/start/python.md and docs/start/spot.md with the programs of examples/tutorial: tutorial.py BUILD."""
 
 import contextlib
+import glob
 import os
 import pathlib
 import re
@@ -11,7 +12,7 @@ import tempfile
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tools/dev"))
-from processes import Child, Master  # noqa: E402
+from processes import Child, Master, until  # noqa: E402
 
 EXAMPLES = ROOT / "examples/tutorial"
 BUILD = pathlib.Path(sys.argv[1]).resolve()
@@ -26,6 +27,10 @@ def loss_of(program, argument):
 
 def step_of(peer, event):
     return int(peer.find(rf"{event} at step (\d+)\n", LIMIT_S)[1])
+
+
+def saved_step(directory):
+    return max((int(file.split("-")[1]) for file in glob.glob(f"{directory}/step-*/*.json")), default=0)
 
 
 @contextlib.contextmanager
@@ -48,8 +53,9 @@ def lose_one_and_then_all():
         b.kill()
         step = int(together[1]) + 1000
         a.find(rf"step {step}: .* peers 1\n", LIMIT_S)
+        until(lambda: saved_step("a") > int(together[1]), LIMIT_S)
         a.kill()
-        return step
+        return saved_step("a")
 
 
 def leave_on_notice(saved):
@@ -59,13 +65,13 @@ def leave_on_notice(saved):
         a.process.send_signal(signal.SIGTERM)
         step = step_of(a, "left")
         assert a.process.wait(60) == 0, a.tail()
-        assert not os.path.exists("a/model.pt")
+        assert saved_step("a") == step
         return step
 
 
-def finish(saved):
+def finish(saved, steps):
     with new_master() as start:
-        a = start(saved + 300, "a")
+        a = start(steps, "a")
         assert step_of(a, "joined") == saved, a.tail()
         return float(a.find(r"finished: held-out loss (\S+)\n", LIMIT_S)[1])
 
@@ -74,8 +80,10 @@ def main():
     os.environ["OMP_NUM_THREADS"] = "1"
     with tempfile.TemporaryDirectory() as directory:
         os.chdir(directory)
-        loss = finish(leave_on_notice(lose_one_and_then_all()))
-        assert loss_of("use.py", "a/model.pt") == loss < 2.3
+        saved = leave_on_notice(lose_one_and_then_all())
+        loss = finish(saved, saved + 300)
+        assert finish(saved + 300, saved + 300) == loss
+        assert loss_of("use.py", "a/model.safetensors") == loss < 2.3
         assert loss_of("alone.py", "1000") < 2.5
 
 

@@ -17,7 +17,12 @@ def every_step(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "method", ["Local", "DiLoCo", "AsyncDiLoCo", "EagerDiLoCo", "CO2", "StreamingDiLoCo", "SparseLoCo", "Gossip", "PushSum"]
+    "method",
+    ["Local", "DiLoCo", "StreamingDiLoCo"]
+    + [
+        pytest.param(one, marks=pytest.mark.slow)
+        for one in ("AsyncDiLoCo", "EagerDiLoCo", "CO2", "SparseLoCo", "Gossip", "PushSum")
+    ],
 )
 def test_resumed_run_has_the_bits_of_an_unbroken_one(tmp_path, method):
     options = {"method": getattr(methods, method)}

@@ -28,7 +28,9 @@ def flip(file):
 
 
 @pytest.mark.parametrize("name", ["0-of-1.json", "0-of-1.safetensors"])
-@pytest.mark.parametrize("damage", [flip, os.remove, lambda file: os.truncate(file, 100)])
+@pytest.mark.parametrize(
+    "damage", [flip, *(pytest.param(one, marks=pytest.mark.slow) for one in (os.remove, lambda file: os.truncate(file, 100)))]
+)
 def test_damaged_checkpoint_gives_way(tmp_path, name, damage):
     alone(tmp_path, None, Program.await_save, total=5)
     damage(folders(tmp_path)[-1] / name)
@@ -48,6 +50,7 @@ def test_newer_format_is_no_damage(tmp_path):
         alone(tmp_path)
 
 
+@pytest.mark.slow
 def test_directory_resumes_after_a_kill_at_each_change(tmp_path, monkeypatch):
     numbers, copies = itertools.count(), []
 

@@ -114,7 +114,7 @@ class Resumer:
             )
         if not whole and (damaged or has_model):
             why = f"all its checkpoints are damaged ({min(damaged.values())})" if damaged else f"it has only a {MODEL_FILE}"
-            raise ValueError(f"checkpoint_dir {self._url} cannot be resumed: {why}. Restore a checkpoint, or use a new directory")
+            raise ValueError(f"checkpoint_dir {self._url} cannot be resumed: {why}. Restore a checkpoint, or change the path")
         return whole[0].folder if whole else None
 
     def _load(self, folder: str, with_outer: bool) -> Resumed | None:
