@@ -89,7 +89,9 @@ bool is_finished_for(const StateClaim &claim, const RunRecord &run) {
 }
 
 /// The last checkpoint of a framework has the final model, and the counters from before the last average.
+/// After an order, peers with one model can end at different inner steps.
 bool is_before_end(const StateClaim &claim, const RunRecord &run) {
+    if (claim.record.state == RunState::finished && claim.outer_steps >= run.furthest.outer) return false;
     if (claim.inner_steps < std::min(run.furthest.inner, run.length != 0 ? run.length : UINT64_MAX)) return true;
     return claim.record.state != RunState::finished && claim.outer_steps < run.furthest.outer;
 }

@@ -44,7 +44,8 @@ Status Trainer::finish_training(bool last_round) {
     }
     PCCL_TRY(leave(std::move(outcome)));
     const RunState state = state_after_loop();
-    if (ending_ == Ending::is_signalled && state != RunState::finished) {
+    const bool has_missed_order = ending_ == Ending::is_unconfirmed && common_order().ends_training();
+    if (has_missed_order || (ending_ == Ending::is_signalled && state != RunState::finished)) {
         if (!method_.is_local()) membership_->report_progress(true);
         life_.depart();
         status_.events |= PCCL_TRAINER_LEFT;
