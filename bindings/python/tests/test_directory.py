@@ -65,6 +65,26 @@ def test_greater_length_continues_with_its_own_schedule(master, tmp_path, schedu
     assert longer.seen == alone(None, schedule=schedule).seen[10:] and exported(tmp_path) == (20, longer.values())
 
 
+def test_greater_length_with_several_kinds_of_schedulers(tmp_path):
+    def rates(total):
+        model, kinds, seen = torch.nn.Linear(1, 1), torch.optim.lr_scheduler, []
+        a, b = (torch.optim.SGD([one], 1.0) for one in model.parameters())
+        schedulers = [kinds.LinearLR(a, 1.0, 0.0, total), kinds.ReduceLROnPlateau(a)]
+        given = {"optimizer": [a, b], "scheduler": schedulers, "total_steps": total, "loader": torch.utils.data.DataLoader([0])}
+        with methods.Participant(methods.Local, model, checkpoint_dir=tmp_path, **given) as peer:
+            while not peer.done:
+                seen.append((a.param_groups[0]["lr"], b.param_groups[0]["lr"]))
+                a.step()
+                schedulers[0].step()
+                b.param_groups[0]["lr"] /= 2
+                peer.step()
+        return seen
+
+    rates(2)
+    with pytest.warns(UserWarning, match="can repeat its data"):
+        assert rates(4) == [pytest.approx((0.5, 0.25)), pytest.approx((0.25, 0.125))]
+
+
 def test_peers_share_a_directory_and_read_other_data(master, tmp_path, every_step):
     def pair(total):
         return all_at_once(*[Program(master, tmp_path, total, min_peers=2).train for _ in range(2)])
@@ -124,6 +144,9 @@ def test_constant_base_is_written_once(tmp_path, every_step, monkeypatch):
     assert written[1] == written[4] != written[-2] == written[-1] and len(written[1]) == len(written[-1]) == 1
     assert alone(tmp_path, 14, seed=1).values() == before.values()
     assert exported(tmp_path)[1]["base.weight"] == before.values()["base.weight"]
+    content = (file := next(tmp_path.glob("frozen-*"))).read_bytes()
+    file.write_bytes(content[:-4] + bytes(4))
+    assert alone(tmp_path, 14, seed=1).values() == before.values()
 
 
 def test_thawed_parameter_keeps_its_outer_state(tmp_path):
@@ -147,8 +170,10 @@ def test_registered_objects_resume(master, tmp_path):
         program.train(5, lambda _: ema.update_parameters(program.model))
         return ema.n_averaged.item(), ema.module.a.weight.tolist(), scaler.get_scale(), repr(notes)
 
-    notes = Notes({"best": float("inf"), 3: (b"x", {1}, None), "rows": [torch.ones(2, 3).t(), torch.zeros(0)]})
-    assert make(notes, 8.0) == make(Notes(), 2.0)
+    notes = Notes({"todo": {"b": 1}, "best": float("inf"), 3: (b"x", {1}, None), "rows": [torch.ones(2, 3).t(), torch.zeros(0)]})
+    assert make(notes, 8.0) == make(Notes(todo={"a": 1, "b": 1}), 2.0)
+    with pytest.raises(TypeError, match="the module registered.notes.net"):
+        make(Notes(net=Net()), 2.0)
     with pytest.raises(TypeError, match=r"registered\.notes\.path \(pathlib.* without pickle"):
         make(Notes(path=tmp_path), 2.0)
 
@@ -174,9 +199,11 @@ def test_only_a_sound_state_is_saved_at_an_exception(tmp_path):
         program.optimizers[0].step()
         raise SystemExit
 
-    for step in (exit_within_update, lambda _: 1 / 0):
-        with pytest.raises((SystemExit, ZeroDivisionError)):
-            alone(tmp_path, None, step)
+    with pytest.raises(SystemExit):
+        alone(tmp_path, None, exit_within_update)
     assert not folders(tmp_path)
+    with pytest.raises(ZeroDivisionError):
+        alone(tmp_path, None, lambda _: 1 / 0)
     alone(tmp_path, None, lambda program: program.peer.finish())
-    assert alone(tmp_path).seen == alone(None).seen[1:]
+    assert not alone(tmp_path, total=1).seen and steps_in(tmp_path) == [1, 2]
+    assert alone(tmp_path).seen == alone(None).seen[2:]

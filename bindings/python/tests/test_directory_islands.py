@@ -1,6 +1,8 @@
 """Any layout of an island loads any checkpoint of `checkpoint_dir`."""
 
 import shutil
+import subprocess
+import threading
 
 import pccl
 import pccl.torch as methods
@@ -9,7 +11,8 @@ import torch
 import torch.distributed as dist
 from pccl.torch._directory import _resume, _saver
 from saving import Net, Program, alone, exported, folders, steps_in
-from world import torch_processes
+from world import Master, torch_processes
+from world import program as tool
 
 
 def sharded():
@@ -92,3 +95,25 @@ def damage_and_resume(master, directory, make):
 @pytest.mark.parametrize("make", [replicated, sharded])
 def test_processes_agree_on_damage_and_errors(tmp_path, make):
     island(2, damage_and_resume, tmp_path / "run", make)
+
+
+def obey(_, directory, make, master, admin):
+    first, _saver.interval_s = 0, lambda *_: 1000.0
+    for orders in (["save", "pause"], ["finish"]):
+        program, outcomes = Program(master, directory, 10**6, methods.AutoDiLoCo, make=make), []
+        commands = [[tool("pccl-ctl"), "--master", admin, "--yes", order] for order in orders if dist.get_rank() == 0]
+        operator = threading.Thread(target=outcomes.extend, args=(map(subprocess.call, commands),))
+        program.train(None, lambda program, operator=operator: len(program.seen) == 3 and operator.start())
+        operator.join()
+        assert outcomes == [0] * len(commands) and program.first == first and program.peer.status.left == ("pause" in orders)
+        first = program.peer.steps
+        assert exported(directory) == (first, program.values())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("make", [replicated, sharded])
+def test_island_saves_pauses_and_finishes_on_orders(tmp_path, make):
+    journal = "--journal", tmp_path / "journal"
+    with Master(tool("pccl-master").parents[1], "--listen", "127.0.0.1:0", *journal) as master:
+        admin = subprocess.check_output([tool("pccl-master"), "token", "new", "--role", "admin", *journal], text=True).strip()
+        island(2, obey, tmp_path / "run", make, master.address, admin)

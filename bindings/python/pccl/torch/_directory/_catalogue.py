@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 
+from ..._serving import _tell
 from ._checkpoint import Checkpoint
 from ._store import Store
 from ._tensor_file import Damaged
@@ -31,6 +32,13 @@ class Catalogue:
         """The reasons, by folder."""
         self.leftovers: set[str] = set()
         """Folders that were incomplete when this peer began."""
+        self.own: set[str] = set()
+        """Folders that this peer has begun with or written. Only they count towards the kept steps: the saves of many peers
+        would otherwise remove each checkpoint before a newcomer has read it."""
+
+    def note_damage(self, folder: str, why: str) -> None:
+        self.damaged[folder] = why
+        _tell(f"checkpoint {folder} is damaged or was removed: {why}. This peer does not use it")
 
     def open(self, folder: str) -> Checkpoint | None:
         """None: a process has not written its manifest, which it does last."""
@@ -44,7 +52,8 @@ class Catalogue:
             try:
                 found[folder] = self._found.get(folder) or self.open(folder)
             except Damaged as error:
-                self.damaged[folder] = str(error)
+                if folder in self.store.names():  # or another peer has removed it
+                    self.note_damage(folder, str(error))
         self._found = found
         return sorted(filter(None, found.values()), key=lambda one: one.progress, reverse=True)
 
@@ -67,7 +76,9 @@ class Catalogue:
         whole, lineage = self.scan(), new.head["record"]["lineage"]
         furthest = {one.head["record"]["lineage"]: one for one in reversed(whole)}
         behind = [one for one in whole if one.progress <= new.progress and one.head["name"] == new.head["name"]]
-        steps = list(dict.fromkeys(one.progress.step for one in behind if one.head["record"]["lineage"] == lineage))[:_KEPT_STEPS]
+        self.own = self.own & self._found.keys() | {new.folder}
+        counted = [one for one in behind if one.folder in self.own and one.head["record"]["lineage"] == lineage]
+        steps = list(dict.fromkeys(one.progress.step for one in counted))[:_KEPT_STEPS]
         self.remove_leftovers(new.progress.step)
         if len(steps) < _KEPT_STEPS:
             return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import functools
 import json
@@ -14,9 +15,10 @@ import torch
 
 from ._shards import Shard, overlaps
 from ._store import Store
-from ._tensor_file import TYPE_NAMES, TYPES, Damaged, checksum, read_tensor
+from ._tensor_file import TYPE_NAMES, TYPES, Damaged, checksum, read_header, read_tensor
 
 FORMAT = 1
+MODEL_FILE = "model.safetensors"
 FROZEN_FILE = re.compile(r"frozen-[0-9a-f]{32}\.safetensors")
 
 
@@ -101,8 +103,20 @@ class Checkpoint:
     def _read(self, name: str, rank: int, entry: dict[str, Any]) -> torch.Tensor:
         if rank == 0 and name in self.in_memory:
             return self.in_memory[name].values
-        is_frozen = FROZEN_FILE.fullmatch(entry.get("frozen", ""))
-        file = entry["frozen"] if is_frozen else f"{stem(self.folder, rank, self.processes)}.safetensors"
+        if not FROZEN_FILE.fullmatch(entry.get("frozen", "")):
+            return self._read_from(f"{stem(self.folder, rank, self.processes)}.safetensors", entry)
+        try:
+            return self._read_from(entry["frozen"], entry)
+        except Damaged:  # the earlier checkpoints have the same file, but the exported model has another copy
+            self._store.damaged.add(entry["frozen"])
+            with contextlib.suppress(FileNotFoundError, Damaged, KeyError):
+                whole = self._read_from(MODEL_FILE, read_header(self._store, MODEL_FILE)[1][name.removeprefix("model.")])
+                part = whole[tuple(slice(at, at + n) for at, n in zip(entry["offset"] or (), entry["shape"], strict=False))]
+                if checksum(part) == entry["crc32"]:
+                    return part
+            raise
+
+    def _read_from(self, file: str, entry: dict[str, Any]) -> torch.Tensor:
         try:
             if entry["begin"] + math.prod(entry["shape"]) * TYPES[entry["dtype"]].itemsize > self._size(file):
                 raise Damaged(f"{file} ends too early")

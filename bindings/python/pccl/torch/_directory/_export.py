@@ -4,25 +4,23 @@ from __future__ import annotations
 
 import torch
 
-from ._checkpoint import Checkpoint, Stage
+from ._checkpoint import MODEL_FILE, Checkpoint, Stage
 from ._shards import Shard
 from ._store import Store
-from ._tensor_file import TYPES, Damaged, TensorFile, read_metadata
-
-MODEL_FILE = "model.safetensors"
+from ._tensor_file import TYPES, Damaged, TensorFile, read_header
 
 
 def exported(store: Store) -> tuple[int, int] | None:
     """The step and the stage of the file, if it exists."""
     try:
         try:
-            metadata = read_metadata(store, MODEL_FILE)
+            metadata, _ = read_header(store, MODEL_FILE)
         except Damaged:  # another peer can have replaced it between two reads
-            metadata = read_metadata(store, MODEL_FILE)
+            metadata, _ = read_header(store, MODEL_FILE)
     except FileNotFoundError:
         return None
     if not metadata.get("pccl.step", "").isdecimal():
-        raise FileExistsError(f"PCCL has not written the {MODEL_FILE} that is there, and will not replace it")
+        raise FileExistsError(f"PCCL has not written the {MODEL_FILE} that is there, and will not replace it. Move it away")
     return int(metadata["pccl.step"]), Stage.__members__.get(metadata.get("pccl.stage", "").upper(), Stage.TRAINING)
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import torch
@@ -15,7 +15,7 @@ import torch
 from .._masters import layers_of
 from .._model import _tensors_of, _unwrapped
 from .._state._encoding import _type_of, decode, encode, items_of, unsent
-from .._state._schedule import set_entry
+from .._state._schedule import set_entry, steps_by_itself, unwrapped
 from .._state._schedule_part import _SCHEDULED
 from .._state._trained import held_by
 from ._checkpoint import Checkpoint
@@ -52,6 +52,29 @@ def _stored(tree: Any) -> Iterator[dict[str, Any]]:
         yield from _stored(one)
 
 
+def _entries(value: Any) -> Iterable[tuple[Any, Any]]:
+    return value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list | tuple) else ()
+
+
+def _refuse_modules(state: Any, path: str) -> None:
+    """`encode` would take a module for a function, which each program has itself."""
+    if isinstance(state, torch.nn.Module):
+        raise _cannot_store(f"the module {path} without pickle")
+    for key, one in _entries(state):
+        _refuse_modules(one, f"{path}.{key}")
+
+
+def _drop_unsaved(state: Any, tree: Any) -> Any:
+    """`decode` keeps the keys that only the present state has."""
+    trees = {decode(json.loads(key)): one for key, one in items_of(tree).items()}
+    for key, one in list(_entries(state)):
+        if key in trees:
+            _drop_unsaved(one, trees[key])
+        elif isinstance(state, dict):
+            del state[key]
+    return state
+
+
 def _settings_of(group: dict[str, Any]) -> dict[str, Any]:
     return {key: encode(value) for key, value in group.items() if key not in ("params", "param_names")}
 
@@ -60,7 +83,9 @@ class _NamedOptimizer:
     """An optimizer whose state has the names of the parameters. Of its groups, it has only the entries that have changed since
     the program began. DCP's helper would make a step to create the state, and knows only the module's parameters."""
 
-    def __init__(self, optimizer: Any, is_scheduled: bool) -> None:
+    def __init__(self, optimizer: Any, schedulers: list[Any]) -> None:
+        stepped = [getattr(one, "optimizer", optimizer) for one in map(unwrapped, schedulers) if steps_by_itself(one)]
+        is_scheduled = any(layer in layers_of(one) for one in stepped for layer in layers_of(optimizer))
         self._optimizer, self._scheduled = optimizer, _SCHEDULED if is_scheduled else ()
         self._first = dict(enumerate(map(_settings_of, optimizer.param_groups)))
         self.kind = type(list(layers_of(optimizer))[-1]).__name__
@@ -99,9 +124,9 @@ class _NamedOptimizer:
 
 
 class Objects:
-    def __init__(self, module: torch.nn.Module, optimizers: list[Any], is_scheduled: bool) -> None:
+    def __init__(self, module: torch.nn.Module, optimizers: list[Any], schedulers: list[Any]) -> None:
         self._module, self._held = module, optimizers
-        self._optimizers = {f"optimizer{n}": _NamedOptimizer(one, is_scheduled) for n, one in enumerate(optimizers)}
+        self._optimizers = {f"optimizer{n}": _NamedOptimizer(one, schedulers) for n, one in enumerate(optimizers)}
         self.others: dict[str, Any] = {}
         self.changing: set[str] = set()
         """Frozen parameters that the program writes, such as those of a teacher."""
@@ -133,6 +158,8 @@ class Objects:
         inside, outside = self._parameters()
         names = {id(one): name for name, one in inside.items()}
         states = {"loop": loop} | {name: one.state_dict() for name, one in self.others.items()}
+        for name in self.others:
+            _refuse_modules(states[name], name)
         tensors: dict[str, torch.Tensor] = {}
         if with_model:
             state, keys = self._module_state()
@@ -222,7 +249,7 @@ class Loading:
             tensor = self._tensors[path]
             return tensor.to(self._patterns[path].device) if name in self._others and path in self._patterns else tensor
 
-        return decode(self._trees[name], own, make)
+        return _drop_unsaved(decode(self._trees[name], own, make), self._trees[name])
 
     def load_model(self) -> None:
         extra = self.decoded("extra")

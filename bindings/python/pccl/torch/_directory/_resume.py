@@ -14,8 +14,8 @@ from ..._serving import _tell
 from .._training._replicas import FollowingReplica
 from .._training._role import Role
 from ._catalogue import Catalogue, folder_name
-from ._checkpoint import Checkpoint, Stage
-from ._export import MODEL_FILE, export, exported
+from ._checkpoint import MODEL_FILE, Checkpoint, Stage
+from ._export import export, exported
 from ._job import Job
 from ._objects import Loading, Objects
 from ._outer import read_outer
@@ -107,9 +107,10 @@ class Resumer:
         has_model = MODEL_FILE in self._store.names()  # first, because another peer writes it after its checkpoint
         whole, damaged = self._catalogue.scan(), self._catalogue.damaged
         self._catalogue.leftovers = self._catalogue.incomplete()
+        self._catalogue.own = {one.folder for one in whole}
         if whole and (name := whole[0].head["name"]) != self._name:
             raise ValueError(
-                f"checkpoint_dir {self._url} belongs to another training: its name is {name!r}, and this one's is {self._name!r}. "
+                f"checkpoint_dir {self._url} belongs to another training: its name is {name!r}, not {self._name!r}. "
                 "Give each training its own directory"
             )
         if not whole and (damaged or has_model):
@@ -143,7 +144,8 @@ class Resumer:
             return ""
 
         if damage := max(team.each(find_damage)):
-            self._catalogue.damaged[folder] = damage
+            if team.rank == 0:
+                self._catalogue.note_damage(folder, damage)
             return None
         [(resumed, load_outer)] = found
 
@@ -160,8 +162,6 @@ class Resumer:
 
     def _report(self, checkpoint: Checkpoint) -> None:
         """Also completes a save that was killed before its export."""
-        for folder, why in self._catalogue.damaged.items():
-            _tell(f"checkpoint {folder} is damaged: {why}. This peer uses another one")
         _tell(f"this peer has loaded the checkpoint of step {checkpoint.progress.step} from {self._url}")
         try:
             Job(lambda: export(self._store, checkpoint)).result()

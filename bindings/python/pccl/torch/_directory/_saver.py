@@ -32,7 +32,7 @@ from ._resume import Resumer
 from ._snapshot import Snapshot, Staging
 from ._store import open_store
 from ._team import Team
-from ._writer import FrozenChanged, Writer
+from ._writer import FrozenChanged, NotExported, Writer
 
 _VOTE_EVERY_S, _MOST_STEPS_PER_VOTE = 0.25, 16
 _LAST_PAUSES_S = (0.0, 0.5, 2.0)
@@ -204,7 +204,9 @@ class Saver:
                 self._plan(0.0 if job.error else job.active_at - job.began_at)
 
     def _report(self, step: int, error: Exception | None) -> None:
-        if error is not None:
+        if isinstance(error, NotExported):
+            _tell(f"step {step} is saved in {self._url}, but {error}")
+        elif error is not None:
             _tell(f"step {step} is not saved in {self._url}: {type(error).__name__}: {error}. The earlier checkpoints stay")
         elif self.failure:
             _tell(f"step {step} is saved in {self._url}, which works again")

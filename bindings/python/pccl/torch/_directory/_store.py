@@ -26,6 +26,8 @@ class Store:
 
     def __init__(self, fs: Any, root: str) -> None:
         self._fs, self._root = fs, root
+        self.damaged: set[str] = set()
+        """Shared files that a reader has found damaged, and that the next save writes again."""
 
     def _path(self, name: str) -> str:
         note_progress()

@@ -78,12 +78,13 @@ def read_tensor(store: Store, file: str, entry: dict[str, Any]) -> torch.Tensor:
             raise Damaged(f"{file} ends too early")
         piece[:] = content
         at += len(piece)
-    if checksum(tensor) != entry["crc32"]:
+    if "crc32" in entry and checksum(tensor) != entry["crc32"]:
         raise Damaged(f"a checksum in {file} is wrong")
     return tensor
 
 
-def read_metadata(store: Store, file: str) -> dict[str, str]:
+def read_header(store: Store, file: str) -> tuple[dict[str, str], dict[str, Any]]:
+    """The metadata, and the entries for `read_tensor`."""
     size = store.size(file)
     try:
         length = int.from_bytes(store.read(file, 0, 8), "little") if size > 8 else 0
@@ -91,7 +92,7 @@ def read_metadata(store: Store, file: str) -> dict[str, str]:
             header = json.loads(store.read(file, 8, 8 + length))
             metadata = dict(header.pop("__metadata__", {}))
             if 8 + length + max((one["data_offsets"][1] for one in header.values()), default=0) == size:
-                return metadata
+                return metadata, {name: one | {"begin": 8 + length + one["data_offsets"][0]} for name, one in header.items()}
     except (ValueError, LookupError, TypeError, AttributeError):
         pass
     raise Damaged(f"{file} is not a whole safetensors file")

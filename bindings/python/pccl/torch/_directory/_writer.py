@@ -15,7 +15,7 @@ import torch
 from ..._serving import _tell
 from . import _job
 from ._catalogue import Catalogue
-from ._checkpoint import Checkpoint, Progress, Stage, pack_manifest, stem
+from ._checkpoint import MODEL_FILE, Checkpoint, Progress, Stage, pack_manifest, stem
 from ._export import export
 from ._shards import Shard
 from ._snapshot import Snapshot
@@ -24,6 +24,10 @@ from ._tensor_file import TYPE_NAMES, Damaged, TensorFile, checksum
 
 class FrozenChanged(Exception):
     """The program has written frozen parameters that the snapshot has no copy of. The arguments are their names."""
+
+
+class NotExported(Exception):
+    """The checkpoint is whole, and the model's file is not up to date."""
 
 
 def _check_finite(snapshot: Snapshot) -> None:
@@ -87,7 +91,12 @@ class Writer:
             self._catalogue.prune(checkpoint)
         except OSError as error:
             _tell(f"old checkpoints cannot be removed: {error}. The next save tries again")
-        export(self._store, checkpoint)
+        try:
+            export(self._store, checkpoint)
+        except (FileNotFoundError, Damaged):
+            raise
+        except Exception as error:
+            raise NotExported(f"{MODEL_FILE} is not updated: {error}") from error
 
     def _write_own(self, folder: str, snapshot: Snapshot) -> None:
         entries = self._write_frozen(folder, snapshot) if snapshot.frozen else {}
@@ -115,8 +124,9 @@ class Writer:
             compare()
 
         compare()
-        if name not in self._store.names() or self._store.size(name) != file.size:
+        if name in self._store.damaged or name not in self._store.names() or self._store.size(name) != file.size:
             self._store.write(name, content, file.size, folder)
+            self._store.damaged.discard(name)
         return {tensor: entry | {"frozen": name} for tensor, entry in entries.items()}
 
     def _await_others(self, folder: str, limit_s: float) -> Checkpoint:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import json
+import warnings
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -36,7 +37,7 @@ class Autosave:
             raise TypeError(
                 "invalid argument: checkpoint_dir needs the names of a module. Pass the module instead of its tensors"
             )
-        self.objects = Objects(peer._role.model.root, peer._optimizers, bool(peer._schedulers))
+        self.objects = Objects(peer._role.model.root, peer._optimizers, peer._schedulers)
         for number, loader in enumerate(peer._loop.data._loaders):
             if restores_place(loader):
                 self.objects.others[f"loader{number}"] = loader
@@ -81,7 +82,7 @@ class Autosave:
         peer._saved.clear()
         loop.data.saved.clear()
         peer._role.program.load(Scope.PEER, state | {"first_schedule": json.dumps(loop.schedules.first)})
-        if not loop.schedules.load(json.loads(state["schedule"]), state["steps"]):
+        if not loop.schedules.resume(json.loads(state["schedule"]), state["steps"]):
             for scheduler in peer._schedulers:
                 _schedule.advance(scheduler, min(state["steps"], peer.total_steps or state["steps"]))
         if peer._entry is None and is_final(resumed.checkpoint, peer.total_steps):
@@ -113,6 +114,13 @@ class Autosave:
 
     def after_step(self, status: TrainerStatus) -> None:
         self._moment, self._position = _Moment.BETWEEN_STEPS, self._peer._loop.data._position
+        data = self._peer._loop.data
+        if not self.saver.steps_made and data.saved and not all(map(restores_place, data._loaders)):
+            warnings.warn(
+                "this peer can repeat its data: the loop has not continued at the checkpoint's place in the loader. "
+                "Iterate over peer.batches(), or call peer.begin_epoch",
+                stacklevel=3,
+            )
         self.saver.after_step(status, is_last=self._peer.done or status.left or status.run_finished)
 
     def finish(self, stops_early: bool) -> None:
@@ -120,7 +128,8 @@ class Autosave:
         peer, saver = self._peer, self.saver
         status, state, is_at_end = peer.status, peer._role.record.state, peer.done or stops_early
         has_finished = is_at_end if peer._entry is None else state is RunState.FINISHED and not status.left
-        is_visitor = not saver.steps_made and not (peer.steps and has_finished and is_at_end)
+        length = self._loaded["record"]["length"] if self._loaded else 0
+        is_visitor = not saver.steps_made and not (peer.steps >= max(length, 1) and has_finished and is_at_end)
         try:
             if not status.run_finished and state is not RunState.PAUSED:
                 peer._close(None)

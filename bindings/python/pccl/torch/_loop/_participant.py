@@ -303,6 +303,8 @@ class Participant:
     def step(self, loss: Any = None) -> TrainerStatus:
         """Call this after each step of the optimizer and its schedulers. `loss` appears on the status page; it can be a tensor,
         or a function that is called when the value is needed."""
+        if not self.in_run and self._autosave and (self.status.run_finished or self.status.left):
+            raise RuntimeError("this participant cannot step: its run has ended. Test `done` before each step, or use `batches`")
         if not self.in_run:
             raise RuntimeError("this participant cannot step: it is not in a run. Call join first, or make a new participant")
         if self._autosave:
@@ -442,6 +444,6 @@ class Participant:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
-        if self._autosave and kind is not None and issubclass(kind, Exception):  # the state can be the cause
-            self._autosave.begin_update()
+        if self._autosave and isinstance(error, Exception) and self._autosave.saver.team.size > 1:
+            self._autosave.begin_update()  # the other processes will not save their parts
         self.finish() if kind is None else self.leave()

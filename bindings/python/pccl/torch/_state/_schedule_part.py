@@ -7,6 +7,7 @@ needs a value for each step cannot do that: it loads the progress, and the rates
 
 from __future__ import annotations
 
+import itertools
 import json
 import warnings
 from collections.abc import Callable
@@ -121,6 +122,19 @@ class Schedules:
             return False
         for scheduler, counts in zip(self._wrapped(), run["counts"], strict=True):
             self._repeat(scheduler, step, *counts)
+        return True
+
+    def resume(self, run: dict[str, Any], step: int) -> bool:
+        """As `load`, for a checkpoint. With other settings, such as a greater length, each scheduler that can repeat its steps
+        does so. The rate at the end of the shorter schedule can be 0."""
+        repeats = [steps_by_itself(one) for one in self._schedulers()]
+        if len(set(repeats)) < 2 or run["kinds"] != self._kinds() or _has_settings(self._state(), run["state"], run["progress"]):
+            return self.load(run, step)
+        for scheduler, counts in itertools.compress(zip(self._wrapped(), run["counts"], strict=True), repeats):
+            self._repeat(scheduler, step, *counts) if counts[0] else advance(scheduler, step)
+        progress = items_of(run["progress"])
+        self._take_progress({str(number): progress.get(str(number)) for number, does in enumerate(repeats) if not does}, [])
+        _tell("the schedulers have other settings than in the checkpoint, so their rates can lack the reductions by a metric")
         return True
 
     def load_groups(self, run: dict[str, Any], first: int) -> None:
