@@ -2,6 +2,8 @@
 
 import os
 import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +15,7 @@ from frameworks import WithLightning, WithTransformers, in_processes, processes,
 from lightning.pytorch.callbacks import EarlyStopping, LambdaCallback, ModelCheckpoint, Timer
 from pccl.torch._training._record import RunState
 from test_frameworks import new_run
+from test_orders import Fleet
 from world import free_port, until
 
 both_frameworks = pytest.mark.parametrize("kind", [WithTransformers, WithLightning])
@@ -107,6 +110,35 @@ def test_operator_saves_pauses_and_finishes(tmp_path: Path, kind: Any) -> None:
         longer = kind(tmp_path, run.at, after=lambda _, peer: peer.in_run and 1 / 0, **LONG | {"steps": 6000})
         with pytest.raises(ZeroDivisionError):
             resume(longer, finished)
+
+
+def obey(number: int, kind: Any, folder: Path, master: str) -> Any:
+    settings = {"master": master, "sync_every": None, "min_peers": 2}
+    program = kind(folder / str(number), settings, method="AutoDiLoCo", after=lambda *_: time.sleep(0.05), **LONG)
+    return program.train(), program.weights()
+
+
+@pytest.mark.slow
+@both_frameworks
+@pytest.mark.parametrize("order", ["pause", "finish"])
+def test_command_waits_for_the_checkpoints(tmp_path: Path, kind: Any, order: str) -> None:
+    def checkpoints() -> dict[Path, int]:
+        return {file: at for file, at in files_in(tmp_path).items() if file.name in ("last.ckpt", "optimizer.pt")}
+
+    with ThreadPoolExecutor(1) as pool:
+        fleet = Fleet(tmp_path, pool)
+        try:
+            ends = pool.submit(in_processes, 2, obey, kind, tmp_path, fleet.master.address)
+            until(lambda: any(one["trainers"] == 2 and one["round"] > 0 for one in fleet.status()["training"]), 50)
+            for command in ("save", order):
+                before = checkpoints()
+                fleet.begin(command)
+                fleet.outcome(0)
+                assert len(checkpoints().items() - before.items()) == 2
+            first, second = ends.result()
+        finally:
+            fleet.master.kill()
+    assert first == second and first[0] < LONG["steps"]
 
 
 def obey_in_island(rank: int, kind: Any, folder: Path, port: int, order: str, step: int | None) -> Any:

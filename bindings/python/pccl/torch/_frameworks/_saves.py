@@ -38,12 +38,9 @@ class Saves:
 
     def _after_training(self, disconnect: Callable[[], None]) -> None:
         self._disconnect, peer = disconnect, self._peer
-        is_paused, island = peer._role.record.state is RunState.PAUSED, peer.method._island
-        if island is not None and island.replicas > 1:
-            is_paused = island.share_object(is_paused)
-        if is_paused or peer.status.run_finished:
+        if peer._role.record.state is RunState.PAUSED or peer.status.run_finished:
             self.duty = Duty.SAVE
-        elif peer.status.left and island is None and not self._has_left_on_purpose():  # an island raises instead
+        elif peer.status.left and peer.method._island is None and not self._has_left_on_purpose():  # an island raises instead
             self.duty = Duty.REFRAIN
         if self.duty is not Duty.SAVE:
             self.close()
