@@ -11,7 +11,7 @@ import pccl
 import pccl.torch
 import pytest
 import transformers
-from frameworks import WithLightning, WithTransformers, in_processes, processes, rows
+from frameworks import WithAccelerate, WithLightning, WithTransformers, in_processes, processes, rows
 from lightning.pytorch.callbacks import EarlyStopping, LambdaCallback, ModelCheckpoint, Timer
 from pccl.torch._training._record import RunState
 from test_frameworks import new_run
@@ -75,6 +75,8 @@ def test_cause_of_a_stop_of_lightning(master: str, tmp_path: Path, stopper: Any,
     module = type(program.module)
     module.configure_callbacks, module.validation_step, module.val_dataloader = lambda _: stopper, lambda *_: None, lambda _: [0]
     assert 0 < program.train() <= 10 and state_of_run(program) is state
+    for thing in (program.trainer, program.trainer.fit_loop.epoch_loop.val_loop, stopper):
+        assert not vars(thing).keys() & {"save_checkpoint", "run", "_run_early_stopping_check"}
 
 
 def resume(program: Any, step: int) -> int:
@@ -112,6 +114,59 @@ def test_operator_saves_pauses_and_finishes(tmp_path: Path, kind: Any) -> None:
             resume(longer, finished)
 
 
+@both_frameworks
+def test_failed_save_of_an_operator_ends_no_training(tmp_path: Path, kind: Any, monkeypatch: Any) -> None:
+    def fail(*_: Any, **__: Any) -> None:
+        monkeypatch.undo()
+        run.command("pause")
+        raise OSError("no room")
+
+    with new_run() as run, pytest.warns(RuntimeWarning, match="was not written: no room"):
+        monkeypatch.setattr("torch.save", fail)
+        step = kind(tmp_path, run.at, after=lambda step, _: step == 1 and run.command("save"), **LONG).train()
+    assert [one.name for one in tmp_path.glob("*ck*")] in (["last.ckpt"], [f"checkpoint-{step}"])
+
+
+def test_checkpoint_of_a_pause_is_written_once_and_kept(tmp_path: Path) -> None:
+    def pause(step: int, _: Any) -> None:
+        if step == 11:
+            program.trainer.state.best_model_checkpoint = str(tmp_path / "checkpoint-10")
+            run.command("pause")
+
+    with new_run() as run:
+        program, counter, saved = WithTransformers(tmp_path, run.at, after=pause, **LONG), transformers.TrainerCallback(), []
+        counter.on_save = lambda args, state, control, **_: saved.append(state.global_step)
+        program.trainer.add_callback(counter)
+        vars(program.trainer.args).update(save_strategy="epoch", save_total_limit=1)
+        step = program.train()
+    assert saved.count(step) == 1 and (tmp_path / f"checkpoint-{step}").exists() and program.trainer.args.save_total_limit == 1
+
+
+def test_state_of_a_loop_keeps_the_finish_of_an_operator(tmp_path: Path) -> None:
+    with new_run() as run:
+        first = WithAccelerate(
+            tmp_path, run.at, steps=5000, save_every=1, after=lambda step, _: step == 1 and run.command("finish")
+        )
+        step = first.train()
+        until(lambda: not run.status()["members"])
+        again = WithAccelerate(tmp_path, run.at, steps=5000)
+        assert again.train(step) == step and again.weights() == first.weights()
+
+
+def test_more_epochs_continue_after_the_finish_of_an_operator(tmp_path: Path) -> None:
+    def train(epochs: int, first: int) -> int:
+        until(lambda: not run.status()["members"])
+        program = WithLightning(tmp_path, run.at, iterable=True, options={"max_steps": -1, "max_epochs": epochs}, **LONG)
+        program.after = lambda step, peer: step == first + 1 and peer.in_run and run.command("finish")
+        saver = ModelCheckpoint(tmp_path, save_last=True, save_top_k=0)
+        type(program.module).configure_callbacks = lambda _: saver
+        return resume(program, first) if first else program.train()
+
+    with new_run() as run:
+        step = train(100, 0)
+        assert train(100, step) == step < train(101, step)
+
+
 def obey(number: int, kind: Any, folder: Path, master: str) -> Any:
     settings = {"master": master, "sync_every": None, "min_peers": 2}
     program = kind(folder / str(number), settings, method="AutoDiLoCo", after=lambda *_: time.sleep(0.05), **LONG)
@@ -125,6 +180,7 @@ def test_command_waits_for_the_checkpoints(tmp_path: Path, kind: Any, order: str
     def checkpoints() -> dict[Path, int]:
         return {file: at for file, at in files_in(tmp_path).items() if file.name in ("last.ckpt", "optimizer.pt")}
 
+    in_processes(1, int)  # the first process imports the frameworks
     with ThreadPoolExecutor(1) as pool:
         fleet = Fleet(tmp_path, pool)
         try:
@@ -138,7 +194,7 @@ def test_command_waits_for_the_checkpoints(tmp_path: Path, kind: Any, order: str
             first, second = ends.result()
         finally:
             fleet.master.kill()
-    assert first == second and first[0] < LONG["steps"]
+    assert first[1] == second[1] and first[0] < LONG["steps"]  # the peers of AutoDiLoCo obey at their own steps
 
 
 def obey_in_island(rank: int, kind: Any, folder: Path, port: int, order: str, step: int | None) -> Any:

@@ -14,6 +14,7 @@ from fractions import Fraction
 from typing import Any
 
 from ..._closing import keywords_of
+from ..._serving import _tell
 from .._base import _versions
 from .._callbacks import Callback
 from .._loop._data_order import DataOrder, is_plain, restores_place
@@ -136,7 +137,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._has_skipped = False
         self._missed_epochs = Fraction()
         self._finished_epochs = 0
-        """`max_epochs` if that limit has ended the run before a known number of steps did; otherwise 0."""
+        """`max_epochs` if that limit or an operator has ended the run before a known number of steps did; otherwise 0."""
         self._least: tuple[Any, Any] | None = None
         self._early_orders: list[DataOrder] = []
         self._wrapped: list[tuple[Any, str]] = []
@@ -170,7 +171,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _wrap_methods(self, trainer: Any) -> None:
         wrappers: list[tuple[Any, str, Callable[..., Any]]] = [
-            (trainer, "save_checkpoint", self._save_checkpoint),
+            (trainer, "save_checkpoint", functools.partial(self._save_checkpoint, trainer)),
             (trainer.fit_loop.epoch_loop.val_loop, "run", functools.partial(self._validate, trainer)),
             *((one, private.CHECK_STOP, functools.partial(self._watch_stop, trainer)) for one in trainer.callbacks),
             *((one, name, self._save_unless_behind) for one in trainer.checkpoint_callbacks for name in private.SAVES),
@@ -191,7 +192,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._loop.stop_cause = StopCause.EARLY_STOP
         return result
 
-    def _save_checkpoint(self, save: Callable[..., None], *arguments: Any, **named: Any) -> None:
+    def _save_checkpoint(self, trainer: Any, save: Callable[..., None], *arguments: Any, **named: Any) -> None:
         assert self._saves is not None
         if self._duty is Duty.REFRAIN:
             return _save_unless_present(save, *arguments, **named)
@@ -199,6 +200,13 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             return save(*arguments, **named)
         with self._saves.writing():
             save(*arguments, **named)
+            if self._duty is Duty.SAVE:
+                private.await_writes(trainer)
+
+    def _save_on_order(self, trainer: Any) -> None:
+        if self._saves is not None and self._duty is Duty.SAVE:
+            with self._saves.optional():
+                _tell(f"the checkpoint for the operator is {private.save_last(trainer)}. To resume, pass it as ckpt_path")
 
     def _save_unless_behind(self, save: Callable[..., None], *arguments: Any, **named: Any) -> None:
         if self._duty is not Duty.REFRAIN:
@@ -235,8 +243,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         elif not trainer.should_stop:  # the epochs have ended, whatever number of steps was estimated
             self._loop.stop_cause = StopCause.EARLY_STOP
         self.participant.finish()
-        if self._duty is Duty.SAVE:
-            private.save_last(trainer)
+        self._save_on_order(trainer)
 
     def _counters(self, trainer: Any) -> dict[str, Any]:
         """`is_uneven`: the member's epochs have had different numbers of steps, so a newcomer cannot compute its place."""
@@ -263,6 +270,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self._loaded and 0 < trainer.max_epochs <= self._finished_epochs:
             total = self._loaded[0]["steps"]
         else:
+            for state in self._loaded if self._finished_epochs else ():  # more epochs continue what an operator has finished
+                state.get("run", {}).pop("finished_for", None)
             self._finished_epochs = 0
         self._framework = replace(self._framework, unfreezes=bool(_unfreezers(trainer)))
         loaders = private.loaders_of(trainer)
@@ -321,6 +330,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             peer.finish(keep_state=bool(trainer.checkpoint_callbacks))
         elif not peer.in_run or self._is_over(trainer) and self._has_skipped:
             self._stop(trainer)
+        if peer.status.run_finished and peer.total_steps is None:
+            self._finished_epochs = max(0, trainer.max_epochs)
         metrics = {name: float(value) for name, value in peer.metrics().items()}
         pl_module.log_dict(metrics, on_step=True, on_epoch=False, logger=bool(trainer.loggers), batch_size=1)
         if self._loop.traits.shares_epochs:
@@ -328,8 +339,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             if trainer.is_last_batch and counts_epochs:  # the loop of a slower peer cannot skip across the end of an epoch
                 self._synchronize(trainer)
             private.save_skipped(trainer, own_step)
-        if self._duty is Duty.SAVE:
-            private.save_last(trainer)
+        self._save_on_order(trainer)
 
     def _follow_run(self, trainer: Any, skipped: Skipped, is_done: bool) -> None:
         if skipped.steps:

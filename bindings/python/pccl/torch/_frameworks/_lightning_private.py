@@ -152,17 +152,27 @@ def save_skipped(trainer: Any, first_step: int) -> None:
             callback._save_last_checkpoint(trainer, candidates)
 
 
-def save_last(trainer: Any) -> None:
-    """Writes a whole checkpoint that `ckpt_path="last"` finds."""
+def await_writes(trainer: Any) -> None:
+    """AsyncCheckpointIO writes on one other thread."""
+    plugin = getattr(trainer.strategy, "_checkpoint_io", None)
+    if executor := getattr(plugin, "_executor", None):
+        executor.submit(int).result()
+        if error := getattr(plugin, "_error", None):
+            raise error
+
+
+def save_last(trainer: Any) -> str:
+    """Writes a whole checkpoint, and returns its path. `ckpt_path="last"` finds it if a ModelCheckpoint has a fixed directory."""
     savers = [one for one in trainer.checkpoint_callbacks if hasattr(one, "save_last")]
     for saver in savers:
         if saver.save_last is True and not saver.save_weights_only:
-            before = saver._last_global_step_saved
+            before = {name: vars(saver)[name] for name in ("_last_global_step_saved", "_last_checkpoint_saved")}
             saver._save_last_checkpoint(trainer, saver._monitor_candidates(trainer))
-            saver._last_global_step_saved = before  # or it would skip a checkpoint that is due at this step
-            return
+            vars(saver).update(before)  # or it would skip a checkpoint that is due at this step or at the end
+            return str(saver.last_model_path)
     name = "last-whole.ckpt" if any(one.save_last for one in savers) else "last.ckpt"
-    trainer.save_checkpoint(os.path.join(savers[0].dirpath if savers else trainer.default_root_dir, name))
+    trainer.save_checkpoint(path := os.path.join(savers[0].dirpath if savers else trainer.default_root_dir, name))
+    return path
 
 
 def move_to(trainer: Any, epoch: int, batch: int, batches_in_all: int) -> None:

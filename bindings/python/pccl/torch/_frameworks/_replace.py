@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 
@@ -27,9 +27,14 @@ def wrap(thing: Any, name: str, wrapper: Callable[..., Any]) -> None:
 def unwrap(thing: Any, name: str) -> None:
     if isinstance(wrapped := vars(thing).get(name), _Wrapped):
         delattr(thing, name)
-        if getattr(thing, name, None) != wrapped.args[0]:
-            setattr(thing, name, wrapped.args[0])
+        if getattr(thing, name, None) != wrapped.method:
+            setattr(thing, name, wrapped.method)
 
 
-class _Wrapped(functools.partial[Any]):
-    pass
+@dataclass(frozen=True)
+class _Wrapped:
+    wrapper: Callable[..., Any]
+    method: Callable[..., Any]
+
+    def __call__(self, *arguments: Any, **named: Any) -> Any:
+        return self.wrapper(self.method, *arguments, **named)

@@ -10,6 +10,7 @@ import weakref
 from collections.abc import Callable, Iterator
 
 from .._loop._participant import Participant
+from .._training import _entry
 from .._training._record import Driver, RunState, StopCause
 
 
@@ -28,7 +29,6 @@ class Saves:
         self.duty = Duty.NONE
         self._disconnect: Callable[[], None] | None = None
         peer._loop.end_connection = self._after_training
-        peer._loop.keeps_last_state = True
         if peer.in_run:
             peer._role.library.set_driver(Driver.DIRECTORY)
 
@@ -61,6 +61,18 @@ class Saves:
             raise
         if not flaw or self.duty is Duty.SAVE:
             self.report(flaw)
+
+    @contextlib.contextmanager
+    def optional(self, clean_up: Callable[[], None] = lambda: None) -> Iterator[None]:
+        """Around a checkpoint that only an operator has asked for. One of several processes would miss their barrier."""
+        try:
+            yield
+        except Exception as error:
+            if not self._peer.in_run or _entry.processes() > 1:
+                raise
+            clean_up()
+            self.report(f"{type(error).__name__}: {error}")
+            warnings.warn(f"the checkpoint that an operator has asked for was not written: {error}", RuntimeWarning, stacklevel=3)
 
     def report(self, failure: str = "") -> None:
         if self._peer.in_run or self._disconnect is not None:

@@ -11,6 +11,7 @@ import glob
 import importlib
 import math
 import os
+import shutil
 import threading
 import warnings
 from collections.abc import Callable
@@ -50,6 +51,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._trainer: Any = None
         self._missed = self._epoch_steps = 0
         self._training = contextlib.ExitStack()
+        self._is_save_due = False
+        """By the program's own settings."""
         self._lock = threading.Lock()
 
     def on_train_begin(self, args: Any, state: Any, control: Any, model: Any = None, **parts: Any) -> None:
@@ -123,12 +126,14 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if peer.done or control.should_training_stop:
             peer.finish(keep_state=args.save_strategy != "no")
             control.should_training_stop = True
-        self._follow_duty(control)
+        if peer.in_run or args.save_strategy != "epoch":  # otherwise the epoch's end would write the reported files again
+            self._follow_duty(control)
 
     def on_epoch_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._follow_duty(control)
 
     def _follow_duty(self, control: Any) -> None:
+        self._is_save_due = control.should_save
         if self._duty is not Duty.NONE:
             control.should_save = self._duty is Duty.SAVE
 
@@ -147,8 +152,10 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if not control.should_training_stop:  # the epochs have had fewer steps than Transformers has estimated
             self._loop.stop_cause = StopCause.EARLY_STOP
         self.participant.finish()
-        if self._duty is Duty.REFRAIN and self._trainer is not None:
-            self._trainer.state.best_model_checkpoint = None  # with save_total_limit=1, all other checkpoints would be removed
+        status = self.participant.status
+        if (status.left or status.run_finished) and self._trainer is not None and self._trainer.args.save_total_limit == 1:
+            # Transformers would now remove all checkpoints except the best one.
+            self._training.enter_context(replaced(self._trainer.args, "save_total_limit", 2))
 
     def _end(self, training: contextlib.ExitStack) -> None:
         with self._lock:
@@ -212,10 +219,15 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     def _save_checkpoint(self, save: Callable[..., None]) -> Callable[..., None]:
         def with_report(*arguments: Any, **named: Any) -> None:
             assert self._saves is not None
-            if self._duty is not Duty.REFRAIN:
-                flaw = "with save_only_model, a checkpoint lacks the state of the training"
-                with self._saves.writing(flaw if self._trainer.args.save_only_model else ""):
-                    save(*arguments, **named)
+            if self._duty is Duty.REFRAIN:
+                return
+            args, is_extra = self._trainer.args, self._duty is Duty.SAVE and not self._is_save_due
+            folder = os.path.join(args.output_dir, f"checkpoint-{self._trainer.state.global_step}")
+            is_new = not os.path.exists(folder)
+            optional = self._saves.optional(lambda: shutil.rmtree(folder, ignore_errors=True) if is_new else None)
+            flaw = "with save_only_model, a checkpoint lacks the state of the training" if args.save_only_model else ""
+            with optional if is_extra else contextlib.nullcontext(), self._saves.writing(flaw):
+                save(*arguments, **named)
 
         return with_report
 

@@ -48,8 +48,6 @@ class LoopState:
         """The join metadata from a member."""
         self.stop_cause: StopCause | None = None
         """Why the framework ends its loop early. None: as with `break`."""
-        self.keeps_last_state = False
-        """A checkpoint will follow an operator's `finish`."""
         self.end_connection: Callable[[Callable[[], None]], None] = lambda disconnect: disconnect()
         """Called after the last average. A callback disconnects later if an operator waits for its framework's checkpoint."""
         self.reported_step = 0

@@ -104,7 +104,7 @@ class PeerState:
         peer = self._peer
         if (island := peer.method._island) is not None and island.replicas > 1:
             peer._loop.final_model.share(island)
-        if keeps or peer._loop.final_model or (peer.status.run_finished and peer._loop.keeps_last_state):
+        if keeps or peer._loop.final_model or (peer.status.run_finished and not peer._autosave):
             # The optimizer's own checkpoint will have its copies as they are after the average.
             self._kept = peer.state_dict() | {"iterates": [one.clone() for one in peer._role.iterates.copies()]}
 
