@@ -100,6 +100,14 @@ def _empty(entries: dict[_Path, Any]) -> Any:
 # ---- A trainer's state, whose values must all be tensors
 
 
+class _WithAliases(Template):
+    def items(self) -> Any:
+        """safetensors refuses a tensor with two keys."""
+        if str(sys._getframe(1).f_globals.get("__name__")).startswith("safetensors"):
+            return [(key, self[key]) for key in self if "/" not in key]
+        return super().items()
+
+
 def with_owner(state: dict[str, Any], owner: str | None, can_load: bool) -> dict[str, Any]:
     """`owner` names the processes that have this content. None: all of them."""
     common, own = set(state), [f"{key}/{owner}" for key in state] if owner else []
@@ -114,7 +122,7 @@ def with_owner(state: dict[str, Any], owner: str | None, can_load: bool) -> dict
         return stored & {"part", "steps" if "steps" in common & stored else "pccl"} or None
 
     state = state | dict(zip(own, state.values(), strict=False))
-    return Template.of(state, select) if can_load else state
+    return _WithAliases.of(state, select) if can_load else _WithAliases(state) if own else state
 
 
 def of_owner(state: Mapping[str, Any], owner: str | None) -> dict[str, Any]:
