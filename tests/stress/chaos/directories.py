@@ -243,5 +243,5 @@ class Directories(Chaos):
         self.judge.settle(float("inf"))
 
     def report(self) -> list[tuple[str, object]]:
-        more = {"models proved": self.judge.proofs, "rightly overtaken": self.judge.overtaken, "most unsaved steps": max(self.unsaved)}
-        return [*super().report(), *sorted(self.outcomes.items()), *more.items()]
+        more = {"models proved": self.judge.proofs, "rightly overtaken": self.judge.overtaken}
+        return [*super().report(), *sorted(self.outcomes.items()), *more.items(), ("most unsaved steps", max(self.unsaved))]

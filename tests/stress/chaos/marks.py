@@ -87,4 +87,4 @@ class Judge:
             if any(one.step >= earlier.step and one.lacks(earlier) and not state.lacks(one) for one in witnesses):
                 self.overtaken += 1
             else:
-                self.faults.append(f"{what} has step {state.step}, and lacks marks of step {earlier.step}: {state.lacks(earlier)}")
+                self.faults.append(f"{what} at step {state.step} lacks marks of step {earlier.step}: {state.lacks(earlier)}")

@@ -12,6 +12,8 @@ import time
 import lab as netlab
 import torch
 from marks import MARKS
+
+from pccl import PCCLError
 from pccl.torch import AutoDiLoCo, Participant
 
 FIRST_STEP = 5000
@@ -32,7 +34,12 @@ def train(master: str, directory: pathlib.Path, mark: int, step_s: float, first_
     model["weights"].grad, model["marks"].grad = 1e-3 * torch.randn(1 << 16), torch.zeros(MARKS)
     model["marks"].grad[mark] = -1
     peer = Participant(AutoDiLoCo, model, optimizer=optimizer, master=master, checkpoint_dir=directory)
-    peer.join(first_step)
+    try:
+        peer.join(first_step)
+    except PCCLError as error:
+        if "its machine goes away" not in str(error):
+            raise
+        return  # the documented end of a join after a notice
     if peer.in_run:
         report("joined")
     while not peer.done:
