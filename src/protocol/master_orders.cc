@@ -26,7 +26,8 @@ RunOrder Master::ending_order() const {
 }
 
 Status Master::may_order() const {
-    if (ending_order().ends_training())
+    const bool is_open = account_.order().ends_training() && account_.outcome() == OrderAccount::Outcome::waiting;
+    if (is_open || ending_order().ends_training())
         return Error{pcclInvalidUsage,
                      "the trainers are ending already, by an earlier command. `pccl-status` shows their progress"};
     if (std::ranges::any_of(peers_, [&](const auto &entry) { return takes_orders(entry.second); })) return {};

@@ -123,7 +123,8 @@ std::string OrderAccount::text() const {
     const std::string count = std::to_string(saved) + " of " + std::to_string(parts_.size()) + " trainers reported a checkpoint";
     if (result == Outcome::waiting) return command + " waits for " + names;
     if (result == Outcome::failed) return command + " has failed at " + names + ": " + count;
-    static constexpr const char *kDone[] = {"", "the run was saved", "the run was paused", "the run was finished"};
+    // A run can finish before a pause reaches it. Only its record says that it is paused.
+    static constexpr const char *kDone[] = {"", "the run was saved", "all trainers have ended", "the run was finished"};
     return kDone[static_cast<std::size_t>(order_.kind)] + (" at step " + std::to_string(step().value_or(0))) + ": " + count;
 }
 

@@ -31,6 +31,12 @@ Status Trainer::finish_training(bool last_round) {
         method_.always_has_last_round || (last_round && (config_.quorum == 0 || !common_order().ends_training()));
     Status outcome = in_run_ ? end_training(averages) : std::exchange(in_run_, {});
     if (!outcome && deadline_.has_passed()) return depart_at_deadline(true);
+    std::uint64_t open_order = 0;  // that the last save will answer
+    if (outcome && driver_ == Driver::directory && !method_.is_local()) {
+        if (const std::uint64_t number = collectives_->news().order.number; number > meter_.report().order_saved)
+            open_order = number;
+        if (!consensus_.largest(IslandConsensus::Topic::order, open_order)) open_order = 0;  // the model is final all the same
+    }
     if (joins_again_after(outcome)) {  // the others may have ended, so it does not join again
         pcclLogWarning(
             ("this peer is out of the run, and finishes alone with its last outer step: " + cause_of_cut_off(outcome)).c_str());
@@ -53,6 +59,10 @@ Status Trainer::finish_training(bool last_round) {
         return {};
     }
     if (common_order().ends_training()) meter_.ordered(common_order().number, state_.counters.inner_steps);
+    if (open_order != 0) {
+        meter_.ordered(open_order, state_.counters.inner_steps);
+        status_.events |= PCCL_TRAINER_SAVE_REQUESTED;
+    }
     if (common_order().kind == RunOrder::Kind::finish) status_.events |= PCCL_TRAINER_RUN_FINISHED;
     note_finished();
     show_phase(TrainingReport::Phase::finished);

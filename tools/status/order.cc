@@ -49,6 +49,17 @@ void tell_progress(const json &status) {
     if (!status.at("problems").empty()) tell(status.at("summary"));
 }
 
+int report_outcome(const json &status) {
+    const json &order = status.at("order");
+    print_account(order);
+    if (order.at("action") == "pause" && !status.at("training").empty()) {
+        const json &state = status.at("training").front().at("state");
+        if (state == "paused") std::puts("the run is paused. It continues when its trainers are started again");
+        if (state == "finished") std::puts("the run has finished before the pause. Only a greater total_steps continues it");
+    }
+    return order.at("outcome") == "done" ? 0 : kOrderFailed;
+}
+
 bool has_trainers(const json &status) {
     const json &trainings = status.at("training");
     return std::any_of(trainings.begin(), trainings.end(), [](const json &one) { return one.at("trainers") != 0; });
@@ -77,10 +88,13 @@ int give_and_await(const OrderCalls &master, double timeout_s) {
             const json status = master.read_status();
             const bool has_restarted = status.at("run") != run || status.at("order").is_null();
             if (!has_restarted) {
-                if (!order.is_null() && order.at("number") != status.at("order").at("number"))
+                if (!order.is_null() && order.at("number") != status.at("order").at("number")) {
+                    if (order.at("action") != "save")
+                        return give_up(kOutcomeUnknown, "a later command has replaced this one. `pccl-events` has its outcome");
                     tell("a later command has replaced this one, so its outcome follows");
+                }
                 order = status.at("order");
-                if (order.at("outcome") != "waiting") break;
+                if (order.at("outcome") != "waiting") return report_outcome(status);
                 if (shows_progress) tell_progress(status);
             } else if (status.at("health") != "recovering") {
                 // Without the journal, these can be the trainers of another run.
@@ -104,8 +118,6 @@ int give_and_await(const OrderCalls &master, double timeout_s) {
         if (is_interrupted) return give_up(kInterrupted, "interrupted" + remains);
         if (timeout_s > 0 && waited_s() >= timeout_s) return give_up(kOutcomeUnknown, "the time of --timeout is over" + remains);
     }
-    print_account(order);
-    return order.at("outcome") == "done" ? 0 : kOrderFailed;
 }
 
 }  // namespace pccl::tools

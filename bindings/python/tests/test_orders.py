@@ -96,7 +96,7 @@ def test_directories_save_pause_and_finish(fleet, method):
     assert "(ohio) has saved step" in fleet.ctl("save")
     text = fleet.ctl("pause")
     paused = max(end.result()[0] for end in fleet.ends.values())
-    assert f"paused at step {paused}: 2 of 2" in text
+    assert f"ended at step {paused}: 2 of 2" in text and "is paused" in text
     fleet.start(method)
     [training] = fleet.status()["training"]
     assert training["state"] == "running" and training["step"] >= paused
@@ -105,6 +105,17 @@ def test_directories_save_pause_and_finish(fleet, method):
     for name in fleet.ends:
         exported = safetensors.torch.load_file(fleet.folder / name / "model.safetensors")
         assert torch.equal(exported["weight"], fleet.ends["lyon"].result()[1])
+
+
+@pytest.mark.parametrize("action", ["save", "pause", "finish"])
+def test_last_save_answers_an_order_in_the_last_round(fleet, action):
+    model = torch.nn.Linear(1, 1)
+    with pccl.torch.Participant(model, master=fleet.master.address, total_steps=1, checkpoint_dir=fleet.folder / "own") as peer:
+        peer.step()
+        fleet.ctl(action, "--timeout", "0.2", exit_status=2)
+    until(lambda: not fleet.status()["members"])
+    assert [(one["state"], one["step"]) for one in fleet.status()["order"]["peers"]] == [("saved", 1)]
+    assert "paused" not in fleet.status()["order"]["summary"]
 
 
 def test_directory_that_fails_is_named_with_its_cause(fleet):
@@ -124,7 +135,7 @@ def test_end_without_checkpoints_outlasts_the_master(fleet, action, state):
     fleet.start(saves=False)
     text = fleet.ctl(action)
     [step] = {end.result()[0] for end in fleet.ends.values()}
-    assert f"{state} at step {step}: 0 of 2" in text and text.count("the master cannot see") == 2
+    assert state in text and f"at step {step}: 0 of 2" in text and text.count("the master cannot see") == 2
     until(lambda: f"{state} at step {step}" in fleet.status()["summary"])
     with pccl.torch.Participant(torch.nn.Linear(4, 4), master=fleet.master.address):
         pass  # a visitor
@@ -166,7 +177,7 @@ def test_command_is_repeated_at_a_restarted_master(fleet):
     until(lambda: fleet.status()["order"])
     fleet.released.set()
     text = fleet.outcome(0)
-    assert "the master has restarted" in text and "paused at step" in text
+    assert "the master has restarted" in text and "is paused" in text
 
 
 def test_page_finishes_gossip(fleet):

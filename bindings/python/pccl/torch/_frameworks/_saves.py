@@ -38,7 +38,7 @@ class Saves:
 
     def _after_training(self, disconnect: Callable[[], None]) -> None:
         self._disconnect, peer = disconnect, self._peer
-        if peer._role.record.state is RunState.PAUSED or peer.status.run_finished:
+        if peer._role.record.state is RunState.PAUSED or peer.status.run_finished or peer.status.save_requested:
             self.duty = Duty.SAVE
         elif peer.status.left and peer.method._island is None and not self._has_left_on_purpose():  # an island raises instead
             self.duty = Duty.REFRAIN

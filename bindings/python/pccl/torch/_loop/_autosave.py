@@ -131,7 +131,7 @@ class Autosave:
         length = self._loaded["record"]["length"] if self._loaded else 0
         is_visitor = not saver.steps_made and not (peer.steps >= max(length, 1) and has_finished and is_at_end)
         try:
-            if not status.run_finished and state is not RunState.PAUSED:
+            if not (status.run_finished or status.save_requested) and state is not RunState.PAUSED:
                 peer._close(None)
             self._end(
                 None if is_visitor else saver.take_last(status, Stage.FINISHED if has_finished else Stage.ENDED, waits=True)
