@@ -52,10 +52,11 @@ def measure(millions: int, method: str, master: str, directory: str) -> list[tup
     with peer:
         saver = peer._autosave.saver
         for number in range(SAVES + 1):  # the first step prepares the memory
-            optimizer.step()
             saver._collect()
-            saver._due_at = saver._overdue_at = 0.0
-            peer.step()
+            saver._due_at, saver._overdue_at = time.monotonic() + 5, float("inf")
+            while saver._job is None:
+                optimizer.step()
+                peer.step()
             saver._job.result()
             if number:
                 file = max(pathlib.Path(directory).glob("step-*/*.safetensors"))

@@ -6,7 +6,7 @@ import time
 import pccl.torch as methods
 import pytest
 import torch
-from pccl.torch._directory import _objects, _saver
+from pccl.torch._directory import _objects, _saver, _snapshot
 from saving import Net, Program, alone, exported, folders, manifest_of, steps_in
 from world import all_at_once
 
@@ -207,3 +207,26 @@ def test_only_a_sound_state_is_saved_at_an_exception(tmp_path):
     alone(tmp_path, None, lambda program: program.peer.finish())
     assert not alone(tmp_path, total=1).seen and steps_in(tmp_path) == [1, 2]
     assert alone(tmp_path).seen == alone(None).seen[2:]
+
+
+def test_own_checkpoint_moves_into_the_directory(master, tmp_path):
+    def parts(program):
+        return [program.model, *program.optimizers, program.scheduler, program.peer]
+
+    whole = alone(None)
+    alone(None, 6, lambda program: torch.save([one.state_dict() for one in parts(program)], tmp_path / "checkpoint.pt"))
+    for first, stop in ((6, 13), (13, None)):
+        program = Program(master, tmp_path)
+        for part, state in zip(parts(program), torch.load(tmp_path / "checkpoint.pt"), strict=True):
+            part.load_state_dict(state)
+        assert program.train(stop).first == first and program.seen == whole.seen[first:stop]
+    assert program.values() == whole.values()
+
+
+def test_threads_copy_every_piece(monkeypatch):
+    monkeypatch.setattr(_snapshot, "_PIECE_BYTES", 64)
+    tensors = {"long": torch.rand(1001)[1:], "turned": torch.rand(5, 7).t(), "scalar": torch.tensor(3)}
+    snapshot = _snapshot.Snapshot(tensors={name: _snapshot.Shard.of(one) for name, one in tensors.items()})
+    snapshot.copy_to(_snapshot.Staging())
+    for name, shard in snapshot.tensors.items():
+        assert torch.equal(shard.values, tensors[name]) and shard.values.data_ptr() != tensors[name].data_ptr()

@@ -109,7 +109,7 @@ class Saver:
         if status.save_requested:
             self._due_at = self._overdue_at = 0.0
             self._vote_in = 0
-        if self._is_time():
+        if self._is_time(status):
             began = time.monotonic()
             self._due_at = self._overdue_at = float("inf")
             if write := self._take(Stage.TRAINING):
@@ -130,7 +130,7 @@ class Saver:
 
         self._job = Job(prepare)
 
-    def _is_time(self) -> bool:
+    def _is_time(self, status: TrainerStatus) -> bool:
         """The answer is the same in all processes. They vote some times a second."""
         self._vote_in -= 1
         if self._vote_in > 0 and self.team.size > 1:
@@ -148,6 +148,8 @@ class Saver:
         )
         if not is_idle or is_early:
             return False
+        if can_wait and self._role.traits.applies_on_arrival:  # the model is new then, and no average takes the copy's cores
+            return bool(self.team.least(self.team.rank != 0 or status.outer_step)[0])
         if not can_wait or not self._role.traits.awaits_average:
             return True
         # The next step would wait for the average in flight anyway.

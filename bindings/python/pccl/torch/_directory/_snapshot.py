@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import ctypes
 import mmap
+import os
 import sys
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 import torch
 
-from ._job import note_progress
+from ._job import Job, note_progress
 from ._shards import Shard
 
 _HUGE_PAGE_BYTES = 2 << 20
+_PIECE_BYTES, _MOST_THREADS = 16 << 20, 8
 
 
 class Staging:
@@ -45,6 +48,30 @@ def _allocate(size: int) -> torch.Tensor:
     return torch.frombuffer(memory, dtype=torch.uint8)
 
 
+def _is_plain_memory(tensor: torch.Tensor) -> bool:
+    return type(tensor) is torch.Tensor and tensor.is_cpu and tensor.is_contiguous() and not (tensor.is_conj() or tensor.is_neg())
+
+
+def _copy_all(pairs: list[tuple[torch.Tensor, torch.Tensor]]) -> None:
+    """Copies to the first of each pair. PyTorch's threads would meet after each tensor, and wait while an average has a core."""
+    pieces = collections.deque((*pair, at) for pair in pairs for at in range(0, pair[0].nbytes, _PIECE_BYTES))
+
+    def work() -> None:
+        with contextlib.suppress(IndexError):
+            while True:
+                target, source, at = pieces.popleft()
+                ctypes.memmove(target.data_ptr() + at, source.data_ptr() + at, min(_PIECE_BYTES, source.nbytes - at))
+                note_progress()
+
+    threads = min(os.cpu_count() or 1, _MOST_THREADS, sum(target.nbytes for target, _ in pairs) // _PIECE_BYTES)
+    jobs = [Job(work) for _ in range(threads - 1)]
+    try:
+        work()
+    finally:
+        for job in jobs:
+            job.result()
+
+
 @dataclass
 class Snapshot:
     manifest: dict[str, Any] = field(default_factory=dict)
@@ -57,7 +84,13 @@ class Snapshot:
     """The tensors that a sound state has only finite values in."""
 
     def copy_to(self, staging: Staging) -> None:
+        plain = []
         for name, shard in self.tensors.items():
             if (values := shard.values).numel():
                 room = staging.room(name, values.nbytes).view(values.dtype).view(values.shape)
-                self.tensors[name] = replace(shard, values=room.copy_(values))
+                self.tensors[name] = replace(shard, values=room)
+                if _is_plain_memory(values):
+                    plain.append((room, values))
+                else:
+                    room.copy_(values)
+        _copy_all(plain)
