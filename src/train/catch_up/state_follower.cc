@@ -72,7 +72,8 @@ void StateFollower::work() {
         request_pieces(now);
         wire::FetchNote note;
         if (calls_.next_answer(kPollInterval.count() / 2, note)) take_answer(note);
-        if (!requested_.empty()) receiving_ += clock_.now() - now;
+        // A longer turn of this loop was a stop of the process, which says nothing about its link.
+        if (!requested_.empty()) receiving_ += std::min<Clock::Time::duration>(clock_.now() - now, kReportInterval);
         report(now);
     }
     phase_ = CatchUpAsk::stopped;
