@@ -27,7 +27,7 @@ ROUNDING = 1e-5
 
 
 def fields_of(file):
-    """The fields of a checkpoint by name, as src/train/state/checkpoint.cc defines them, without its revision."""
+    """The fields of a checkpoint by name, as src/train/state/checkpoint.cc defines them, without its revision and its record."""
     stream = io.BytesIO(file.read_bytes())
 
     def take(layout):
@@ -36,7 +36,7 @@ def fields_of(file):
     def counted(width=1):
         return stream.read(width * take("<Q")[0])
 
-    flags, *counters, tensors = take("<12xI8xQQQddQQIIQ")
+    flags, *counters, tensors = take("<12xI8xQQ4xIddQQIIQ")
     fields = {"flags": flags, **dict(zip(COUNTERS, counters, strict=True))}
     for _ in range(tensors):
         name, outer = counted().decode(), counted(4)
