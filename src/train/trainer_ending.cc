@@ -116,8 +116,7 @@ RunOrder Trainer::next_order() const {
     if (common_order().ends_training()) return common_order();
     const RunOrder order = collectives_->news().order;
     if (order.number <= meter_.report().order_seen) return {};
-    if (!method_.is_gossip()) return order.ends_training() ? RunOrder{} : order;
-    return order.kind != RunOrder::Kind::finish || state_.counters.inner_steps >= order.step ? order : RunOrder{};
+    return !order.ends_training() || (method_.is_gossip() && order.kind == RunOrder::Kind::pause) ? order : RunOrder{};
 }
 
 Status Trainer::obey(const RunOrder &order) {
@@ -131,10 +130,6 @@ Status Trainer::obey(const RunOrder &order) {
     const bool finishes = order.kind == RunOrder::Kind::finish;
     pcclLogWarning(
         (std::string("an operator ") + (finishes ? "finishes" : "pauses") + " the run, so this peer ends its training").c_str());
-    if (finishes && method_.is_gossip()) {  // its last average would not wait for a slower member
-        const Status met = membership_->highest({&state_.counters.inner_steps, 1});
-        if (!joins_again_after(met)) PCCL_TRY(leave(consensus_.conclude(met)));
-    }
     if (finishes && driver_ != Driver::program) {
         status_.events |= PCCL_TRAINER_RUN_FINISHED;
         return {};

@@ -471,9 +471,23 @@ Status GossipTrainer::boundary() {
     bool wait = false;
     PCCL_TRY(membership_->newcomers_wait(wait));
     set_world_size(collectives_->world());
-    if (!wait) return {};
+    // The members meet for an order to finish, because the last average waits for no slower one. They meet in the same call
+    // for an admission, because the order reaches them in different rounds.
+    const RunOrder order = collectives_->news().order;
+    std::uint64_t &step = state_.counters.inner_steps;
+    std::array<std::uint64_t, 2> finish{order.kind == RunOrder::Kind::finish && step >= order.step ? order.word() : 0, step};
+    PCCL_TRY(consensus_.largest(IslandConsensus::Topic::order, finish[0]));
+    if (!wait && finish[0] == 0) return {};
     bool grown = false;
-    PCCL_TRY(final_.answer_during([&] { return membership_->admit(grown); }));
+    PCCL_TRY(final_.answer_during([&] {
+        const Status met = membership_->highest(finish);
+        return met && finish[0] == 0 ? membership_->admit(grown) : met;
+    }));
+    if (finish[0] != 0) {
+        common_word_ = finish[0];
+        step = finish[1];
+        return {};
+    }
     SyncResult result;
     PCCL_TRY(membership_->await_quorum(result));
     return record_sync(result);
