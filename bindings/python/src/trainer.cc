@@ -582,6 +582,18 @@ void Trainer::load_snapshot(const nb::dict &dense, const nb::dict &opaque, bool 
     with_library("pcclTrainerLoad", Access::trains, [&](pccl::train::Trainer &t) { return t.load(from); });
 }
 
+/// Calls `function`, and adds its exception to `raised`. In a Python function, a pending signal would raise before the `try`.
+static nb::object call_and_record(nb::list raised, const nb::object &function, const nb::args &arguments) {
+    if (PyObject *const result = PyObject_CallObject(function.ptr(), arguments.ptr())) return nb::steal(result);
+    PyObject *type = nullptr, *value = nullptr, *trace = nullptr;
+    PyErr_Fetch(&type, &value, &trace);
+    PyErr_NormalizeException(&type, &value, &trace);
+    if (trace) PyException_SetTraceback(value, trace);
+    raised.append(nb::handle(value));
+    PyErr_Restore(type, value, trace);
+    throw nb::python_error();
+}
+
 void bind_trainer(nb::module_ &module) {
     nb::class_<Trainer>(module, "Trainer")
         .def(nb::init<const nb::object &, int, const nb::list &, const nb::dict &>(), nb::arg("communicator").none(),
@@ -626,6 +638,7 @@ void bind_trainer(nb::module_ &module) {
         .def("explain_closing", &Trainer::explain_closing)
         .def_prop_ro("closed", &Trainer::closed);
     module.def("names_in_checkpoint", &names_in_checkpoint, nb::arg("path"));
+    module.def("call_and_record", &call_and_record);
     module.def("trainer_defaults", &trainer_defaults, nb::arg("method"));
     nb::dict events;
     events["outer_step"] = PCCL_TRAINER_OUTER_STEP;

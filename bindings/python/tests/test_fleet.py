@@ -1,5 +1,7 @@
 """A run outlives its machines: displaced checkpoints, names, and a restart after the end."""
 
+import _thread
+import functools
 import subprocess
 import sys
 import threading
@@ -10,6 +12,7 @@ import pccl.torch
 import pytest
 import torch
 from pccl.torch._loop._loop_state import Framework
+from pccl.torch._state._program_state import Hooks
 from world import all_at_once, program, script, until
 
 
@@ -157,3 +160,9 @@ print("exports") if is_again else exit(7)"""
     command = [program("pccl-run"), "--master", master, "--delay", "10ms", "--failures", "3", sys.executable, "-c", source]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert (ended.returncode, ended.stdout) == expected, ended.stderr
+
+
+def test_signal_before_a_hook_is_not_lost():
+    with pytest.raises(KeyboardInterrupt), Hooks() as hooks:
+        with pytest.raises(KeyboardInterrupt):  # the library drops it
+            list(map(functools.partial.__call__, map(functools.partial, [_thread.interrupt_main, hooks.of(lambda: None)])))

@@ -6,6 +6,7 @@ The library chooses the peer that sends a part (src/train/program). This file on
 from __future__ import annotations
 
 import enum
+import functools
 import json
 import warnings
 import zlib
@@ -15,6 +16,7 @@ from typing import Any
 
 import torch
 
+from ... import _pccl
 from ._encoding import bytes_of
 
 _MOST_UNPACKED = 256 << 20
@@ -109,14 +111,7 @@ class Hooks:
         self._raised: list[BaseException] = []
 
     def of(self, function: Any) -> Callable[..., Any]:
-        def hook(*arguments: Any) -> Any:
-            try:
-                return function(*arguments)
-            except BaseException as error:
-                self._raised.append(error)
-                raise
-
-        return hook
+        return functools.partial(_pccl.call_and_record, self._raised, function)
 
     def __enter__(self) -> Hooks:
         return self
