@@ -14,7 +14,9 @@ bool extends(const StateClaim &claim, const RunRecord &run) {
 }
 
 bool can_continue(const StateClaim &claim, const RunEntry &run) {
-    if (run.rollback == Rollback::allowed || run.record.state == RunState::unknown) return false;
+    if (run.record.state == RunState::unknown) return false;
+    // The operator has left the wanted checkpoint in the directory.
+    if (run.rollback == Rollback::allowed) return claim.intent == Intent::resumes;
     return run.record.state != RunState::finished || (claim.name == run.record.name && extends(claim, run.record));
 }
 

@@ -251,14 +251,15 @@ Status Trainer::join_guarded(SyncResult &result, bool usable) {
     const bool is_foreign = own.lineage.id != membership_->lineage().id;
     const bool is_further =
         own.outer_steps > progress() || (own.inner_steps > inner_progress() && (is_foreign || own.outer_steps == progress()));
-    if (driver_ == Driver::directory) return outcome;  // the directory keeps the checkpoints of other runs
-    if (outcome && is_foreign && life_.has_joined()) checkpoints_.keep_superseded(own.lineage.id, own.outer_steps);
+    const bool is_kept = driver_ == Driver::directory;
+    if (outcome && !is_kept && is_foreign && life_.has_joined()) checkpoints_.keep_superseded(own.lineage.id, own.outer_steps);
     if (outcome && checkpoints_.is_loaded() && (is_further || (is_foreign && own.standing == Standing::loaded))) {
-        pcclLogWarning(("the run's state (" + lineage_text(membership_->lineage().id) + ", step " +
-                        std::to_string(inner_progress()) + ") has replaced the loaded checkpoint, which is " +
-                        (is_foreign ? "of another run (" : "further (") + lineage_text(own.lineage.id) + ", step " +
-                        std::to_string(own.inner_steps) + "). " + checkpoints_.keep_displaced(own.outer_steps))
-                           .c_str());
+        pcclLogWarning(
+            ("the run's state (" + lineage_text(membership_->lineage().id) + ", step " + std::to_string(inner_progress()) +
+             ") has replaced the loaded checkpoint, which is " + (is_foreign ? "of another run (" : "further (") +
+             lineage_text(own.lineage.id) + ", step " + std::to_string(own.inner_steps) + "). " +
+             (is_kept ? "To keep it, copy its folder out of `checkpoint_dir`" : checkpoints_.keep_displaced(own.outer_steps)))
+                .c_str());
     }
     return outcome;
 }

@@ -98,7 +98,8 @@ Status Trainer::end_without_joining(const Error &why) {
     status_.events = has_final_model ? PCCL_TRAINER_RUN_FINISHED : PCCL_TRAINER_LEFT;
     show_phase(TrainingReport::Phase::none);
     pcclLogWarning((why.what + (has_final_model ? ", and this peer has its final model. A greater `total_steps` continues it"
-                                                : ", so this peer does not train. It does not have the run's last model"))
+                                                : ", so this peer does not train. It does not have the run's last model. If no "
+                                                  "peer has saved that, run `pccl-ctl forget` and start the peers again"))
                        .c_str());
     return collectives_->connected() ? collectives_->disconnect() : Status{};
 }

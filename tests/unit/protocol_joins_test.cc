@@ -232,6 +232,13 @@ TEST(Joins, CheckpointOfTheLastStepDisplacesNoOtherRun) {
     EXPECT_EQ(decide_join(last, {{}, &members}), JoinDecision::leads);
 }
 
+TEST(Joins, DirectoryWinsOverAnEmptyMachineAfterARollback) {
+    const StateClaim members = holding(Standing::member, {kOtherRun, 1}, 10, Intent::starts);
+    const std::array runs{RunEntry{{kRun, 0, kLength, {kLength, kLength}, RunState::finished}, Rollback::allowed}};
+    EXPECT_EQ(decide_join(holding(Standing::loaded, {kRun}, 200, Intent::resumes), {runs, &members}), JoinDecision::leads);
+    EXPECT_EQ(decide_join(holding(Standing::loaded, {kRun}, 200, Intent::starts), {runs, &members}), JoinDecision::receives);
+}
+
 /// The wrong result of a release that today's decision corrects; NULL: there is none.
 const char *corrected_result(released::Join before, JoinDecision now, const Situation &s, const StateClaim &joiner,
                              const StateClaim *members) {

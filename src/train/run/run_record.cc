@@ -181,6 +181,11 @@ void RunMembership::note_synchronized(const StateClaim &own, Lineage agreed, boo
     } else if (has_ended_within(news, collectives_.clock().now() - joins_since_) && !has_waited_ && options_.min_peers == 1) {
         pcclLogWarning("the run has finished while this peer waited for its admission, so this peer begins another one. Set "
                        "`min_peers` to make peers begin together");
+    } else if (intent_ == Intent::resumes && news.over_ms != 0 && !news.runs.empty() && hooks_.inner_progress() == 0 &&
+               is_finished_for(own, news.runs.back().record)) {
+        pcclLogWarning((end_text(news.runs.back().record) + ", and this peer begins another one, because its `checkpoint_dir` is "
+                                                            "empty. If that is intended, give each run a `name`")
+                           .c_str());
     }
     for (const RunEntry &run : news.runs) {
         if (hooks_.inner_progress() == 0 && run.record.name == options_.name && run.record.furthest.inner != 0)
