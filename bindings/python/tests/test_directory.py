@@ -8,7 +8,7 @@ import pytest
 import torch
 from pccl.torch._directory import _objects, _saver, _snapshot
 from saving import Net, Program, alone, exported, folders, manifest_of, steps_in
-from world import all_at_once
+from world import all_at_once, until
 
 
 @pytest.fixture
@@ -230,3 +230,23 @@ def test_threads_copy_every_piece(monkeypatch):
     snapshot.copy_to(_snapshot.Staging())
     for name, shard in snapshot.tensors.items():
         assert torch.equal(shard.values, tensors[name]) and shard.values.data_ptr() != tensors[name].data_ptr()
+
+
+def test_guest_within_a_round_does_not_count_as_further(master, tmp_path):
+    member, guest = (Program(master, tmp_path, 1000, seed=seed, sync_every=500) for seed in (0, 1))
+
+    def visit():
+        until(lambda: member.peer.steps)
+        guest.train(130)
+
+    all_at_once(lambda: member.train(140, lambda _: time.sleep(0 if guest.seen else 0.1)), visit)
+    assert guest.first > 0 and alone(tmp_path, 140, total=1000, sync_every=500).first == 140
+
+
+def test_unreadable_model_is_replaced_only_if_it_is_ours(tmp_path):
+    alone(tmp_path, 5)
+    ours = (file := tmp_path / "model.safetensors").read_bytes()
+    for content, expected in ((ours[:300], ours), (b"a file of the user",) * 2):
+        file.write_bytes(content)
+        alone(tmp_path, 5)
+        assert file.read_bytes() == expected

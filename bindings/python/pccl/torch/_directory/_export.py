@@ -19,6 +19,10 @@ def exported(store: Store) -> tuple[int, int] | None:
             metadata, _ = read_header(store, MODEL_FILE)
     except FileNotFoundError:
         return None
+    except Damaged:
+        if not store.size(MODEL_FILE) or b'"pccl.' in store.read(MODEL_FILE, 0, 256):
+            raise
+        metadata = {}
     if not metadata.get("pccl.step", "").isdecimal():
         raise FileExistsError(f"PCCL has not written the {MODEL_FILE} that is there, and will not replace it. Move it away")
     return int(metadata["pccl.step"]), Stage.__members__.get(metadata.get("pccl.stage", "").upper(), Stage.TRAINING)

@@ -80,7 +80,8 @@ class Saver:
         self._step = self._model_step = status.inner_steps
         self._outer_steps, self._length = status.outer_steps, total_steps or 0
         if loaded and (progress := Progress(*loaded["progress"])).step == self._step:
-            self._model_step, self._local_lineage = progress.model_step, loaded["record"]["lineage"]
+            self._local_lineage = loaded["record"]["lineage"]
+            self._model_step = progress.model_step if status.world_size <= 1 else self._step
         self._began_at = self._voted_at = time.monotonic()
         self._plan(0.0)
         me = weakref.proxy(self)
@@ -93,7 +94,8 @@ class Saver:
 
     def _follow(self, status: TrainerStatus) -> None:
         self._step = status.inner_steps
-        if status.outer_steps != self._outer_steps or not self._role.traits.has_common_model:
+        has_met = status.world_grew or status.state_received  # a newcomer counts its model from this step
+        if status.outer_steps != self._outer_steps or has_met or not self._role.traits.has_common_model:
             self._outer_steps, self._model_step = status.outer_steps, self._step
 
     # ---------------------------------------------------------------------------------------------------------------- in the loop

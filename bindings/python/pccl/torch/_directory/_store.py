@@ -168,5 +168,7 @@ def open_store(url: str) -> Store:
     except ImportError as error:
         package = "s3fs" if url.startswith("s3") else "the package that it names"
         raise ImportError(f"checkpoint_dir {url} cannot be opened: {error}. Install {package} with pip") from error
+    except ValueError as error:
+        raise ValueError(f"checkpoint_dir {url} cannot be opened: {error}. Pass a path, or a URL of fsspec") from error
     protocols = (fs.protocol,) if isinstance(fs.protocol, str) else fs.protocol
     return (_Disk if "file" in protocols else _Bucket if "s3" in protocols else Store)(fs, root)

@@ -10,6 +10,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
+from ..._serving import _tell
 from .._base._torch_private import has_step_hooks
 from .._directory._checkpoint import Stage
 from .._directory._objects import Objects
@@ -145,6 +146,8 @@ class Autosave:
         try:
             is_sound = self._moment is _Moment.BETWEEN_STEPS and self.saver.steps_made
             write = self.saver.take_last(self._peer.status, Stage.ENDED, waits=False) if is_sound else None
+            if self.saver.steps_made and not is_sound:
+                _tell("this peer ends within a step, and cannot save that state. Its earlier checkpoints stay")
         finally:
             self._peer._close(RuntimeError)
         self._end(write)
