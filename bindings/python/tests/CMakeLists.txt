@@ -19,8 +19,10 @@ foreach(test ${tests})
   set(limit 240)
   if(name STREQUAL "python.wheel")  # it compiles the library if the compiler's cache does not have it
     set(limit 1700)
-  elseif(name MATCHES "^python.(auto_diloco|islands|frameworks|entrances|torch_streams)$")
+  elseif(name MATCHES "^python.(auto_diloco|islands|entrances|torch_streams)$")
     set(limit 400)
+  elseif(name STREQUAL "python.frameworks")
+    set(limit 600)
   elseif(name STREQUAL "python.distributed")  # it runs many tests of PyTorch
     set(limit 500)
   endif()

@@ -98,6 +98,7 @@ def test_early_stop_ends_a_run_that_needs_the_peer(master):
             while not peer.done and peer.steps < last:
                 model.weight.data += last
                 peer.step()
+            peer.finish(early_stop=True)
         return peer.steps, model.weight.item()
 
     (stopped, one), (followed, other) = all_at_once(lambda: train(10), lambda: train(1000))
