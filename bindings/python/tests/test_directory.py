@@ -250,3 +250,14 @@ def test_unreadable_model_is_replaced_only_if_it_is_ours(tmp_path):
         file.write_bytes(content)
         alone(tmp_path, 5)
         assert file.read_bytes() == expected
+
+
+def test_directory_and_join_count_the_same_step(tmp_path, every_step):
+    def check(program):
+        program.await_save()
+        heads.extend(map(manifest_of, folders(tmp_path)))
+
+    heads = []
+    alone(tmp_path, 12, check, total=1000, method=methods.AutoDiLoCo)
+    assert any(head["progress"][0] for head in heads)
+    assert all(head["progress"][0] == min(head["record"]["outer_step"], head["record"]["step"]) for head in heads)

@@ -32,7 +32,7 @@ class Progress(NamedTuple):
     """A further checkpoint is greater. Outer steps cannot decide that: AutoDiLoCo makes them by the clock."""
 
     model_step: int
-    """The step at which the outer model has last changed. It stays while a peer makes steps outside the run."""
+    """The step of the outer model. It stays while a peer makes steps outside the run."""
     step: int
     stage: int
 

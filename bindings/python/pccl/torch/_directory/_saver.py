@@ -191,6 +191,8 @@ class Saver:
             return None
         if role._setup.method == Method.LOCAL:  # it has no run that would keep a record
             record = dataclasses.replace(record, lineage=self._local_lineage, length=self._length, step=self._step)
+        if role.traits.applies_on_arrival:  # its model lags behind its last change, and a join compares the record's step
+            self._model_step = min(self._step, record.outer_step)
         head = {"name": self._name, "progress": Progress(self._model_step, self._step, stage), "parts": self.team.parts}
         snapshot.manifest = head | {"record": dataclasses.asdict(record)} | snapshot.manifest
         return lambda: self._writer.write(folder, snapshot)
