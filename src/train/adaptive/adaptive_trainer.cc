@@ -102,6 +102,11 @@ Status AdaptiveTrainer::serve_newcomers() {
 
 Status AdaptiveTrainer::conclude_with_last_round() {
     if (participation_.missed_outcome()) PCCL_TRY(run(adaptive::Finish{}));
+    // A slow program skips to the step of the model, so that the run resumes there from any checkpoint. The parts of an island
+    // can have learnt of the order and of that step differently.
+    const std::uint64_t step = schedule_.plan().step;
+    if (common_order().kind == RunOrder::Kind::pause && consensus_.is_single_process() && (run_steps_ == 0 || step < run_steps_))
+        state_.counters.inner_steps = std::max(state_.counters.inner_steps, step);
     return conclude();
 }
 

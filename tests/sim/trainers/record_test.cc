@@ -167,6 +167,8 @@ TEST_P(Orders, EndAllTrainersWithOneModel) {
             EXPECT_TRUE(peer->outcome && peer->steps < 300) << peer->outcome.what();
             EXPECT_TRUE(peer->model.w == peers[0]->model.w || (!finishes && GetParam().method == pcclMethodGossip)) << scene.log;
             EXPECT_EQ((peer->events & PCCL_TRAINER_RUN_FINISHED) != 0, finishes);
+            if (finishes || !is_adaptive(drawn.config)) continue;
+            EXPECT_GE(peer->at_end.inner_steps + 1, peers[0]->at_end.inner_steps) << "a paused peer is behind its model";
         }
     }
 }
