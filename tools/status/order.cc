@@ -60,11 +60,6 @@ int report_outcome(const json &status) {
     return order.at("outcome") == "done" ? 0 : kOrderFailed;
 }
 
-bool has_trainers(const json &status) {
-    const json &trainings = status.at("training");
-    return std::any_of(trainings.begin(), trainings.end(), [](const json &one) { return one.at("trainers") != 0; });
-}
-
 }  // namespace
 
 int give_and_await(const OrderCalls &master, double timeout_s) {
@@ -97,8 +92,9 @@ int give_and_await(const OrderCalls &master, double timeout_s) {
                 if (order.at("outcome") != "waiting") return report_outcome(status);
                 if (shows_progress) tell_progress(status);
             } else if (status.at("health") != "recovering") {
-                // Without the journal, these can be the trainers of another run.
-                if (status.at("run") != run || !has_trainers(status)) {
+                // Without the journal, these can be the trainers of another run. Members report their trainers only a moment
+                // later.
+                if (status.at("run") != run || status.at("members").empty()) {
                     return give_up(kOutcomeUnknown,
                                    "the outcome is not known: the master has restarted. Read the trainers' logs, and "
                                    "repeat the command if they train. The master now says: " +
