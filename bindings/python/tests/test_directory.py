@@ -6,6 +6,7 @@ import time
 import pccl.torch as methods
 import pytest
 import torch
+from pccl import MasterNode
 from pccl.torch._directory import _objects, _saver, _snapshot
 from saving import Net, Program, alone, exported, folders, manifest_of, steps_in
 from world import all_at_once, until
@@ -261,3 +262,17 @@ def test_directory_and_join_count_the_same_step(tmp_path, every_step):
     alone(tmp_path, 12, check, total=1000, method=methods.AutoDiLoCo)
     assert any(head["progress"][0] for head in heads)
     assert all(head["progress"][0] == min(head["record"]["outer_step"], head["record"]["step"]) for head in heads)
+
+
+def test_departure_has_the_step_of_its_stored_model(tmp_path):
+    def drain(program):
+        time.sleep(0.01)
+        if program.peer.steps == 10:
+            node.command("drain", 1)
+
+    with MasterNode("127.0.0.1:0") as node:
+        node.run()
+        assert Program(f"127.0.0.1:{node.port}", tmp_path, 10_000, methods.AutoDiLoCo).train(None, drain).peer.status.left
+        again = Program(f"127.0.0.1:{node.port}", tmp_path, 10_000, methods.AutoDiLoCo).peer
+        with again:
+            assert exported(tmp_path)[0] == min(again._role.record.outer_step, again.steps)

@@ -62,6 +62,12 @@ class OuterCopy:
             snapshot.finite += named if part in ("own", "parameters", "momentum") else ()
 
 
+def model_step_in(snapshot: Snapshot) -> int:
+    """The last step that AutoDiLoCo's outer model contains, as a join counts it. src/train/state/counters.cc has the words."""
+    words = snapshot.tensors["method.counters"].values.view(torch.int64)
+    return max(int(words[0]), int(words[5]))
+
+
 def outer_sizes(role: Role) -> dict[str, int]:
     sizes: dict[str, int] = {}
     role.library.snapshot(lambda name, size, _: sizes.update({} if name == "own" else {f"outer.{name}": size}))

@@ -27,7 +27,7 @@ from ._catalogue import Catalogue, folder_name
 from ._checkpoint import Progress, Stage
 from ._job import Job
 from ._objects import Objects
-from ._outer import OuterCopy, outer_sizes
+from ._outer import OuterCopy, model_step_in, outer_sizes
 from ._resume import Resumer
 from ._snapshot import Snapshot, Staging
 from ._store import open_store
@@ -191,7 +191,9 @@ class Saver:
             return None
         if role._setup.method == Method.LOCAL:  # it has no run that would keep a record
             record = dataclasses.replace(record, lineage=self._local_lineage, length=self._length, step=self._step)
-        if role.traits.applies_on_arrival:  # its model lags behind its last change, and a join compares the record's step
+        if role.traits.applies_on_arrival and self.team.is_first_replica:
+            # The model lags behind its last change, and a departure applies one more average after its snapshot.
+            record = dataclasses.replace(record, outer_step=model_step_in(snapshot))
             self._model_step = min(self._step, record.outer_step)
         head = {"name": self._name, "progress": Progress(self._model_step, self._step, stage), "parts": self.team.parts}
         snapshot.manifest = head | {"record": dataclasses.asdict(record)} | snapshot.manifest
