@@ -99,7 +99,7 @@ Status Trainer::end_without_joining(const Error &why) {
     show_phase(TrainingReport::Phase::none);
     pcclLogWarning((why.what + (has_final_model ? ", and this peer has its final model. A greater `total_steps` continues it"
                                                 : ", so this peer does not train. It does not have the run's last model. If no "
-                                                  "peer has saved that, run `pccl-ctl forget` and start the peers again"))
+                                                  "peer has saved the end of a finished run, `pccl-ctl forget` lets it continue"))
                        .c_str());
     return collectives_->connected() ? collectives_->disconnect() : Status{};
 }
