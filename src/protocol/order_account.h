@@ -55,7 +55,7 @@ public:
     Outcome outcome() const;
     /// The furthest step at which a trainer has obeyed.
     std::optional<std::uint64_t> step() const;
-    /// "the run was paused at step 120: 3 of 3 trainers reported a checkpoint"
+    /// "all trainers have ended at step 120: 3 of 3 trainers reported a checkpoint"
     std::string text() const;
     /// "peer 2 (lab-2) could not save: the disk is full"
     std::string text_of(PeerId id) const;
