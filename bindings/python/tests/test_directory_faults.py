@@ -131,7 +131,7 @@ def test_any_file_system_of_fsspec_serves(tmp_path):
 def test_bucket(tmp_path):
     isolated = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
     if subprocess.run([*isolated, "true"]).returncode:
-        pytest.skip("this system does not allow a network namespace")
+        pytest.skip("network namespaces are not permitted")
     environment = {name: os.environ[name] for name in ("PATH", "PYTHONPATH")} | {
         "HOME": str(tmp_path),
         "AWS_ACCESS_KEY_ID": "made-up",
