@@ -1,6 +1,6 @@
-// What has become of an operator's order at each trainer, including those that have left since. Pure.
+// Records the outcome of an operator's order at each trainer, including trainers that have left. Pure.
 //
-// Guarantee: a trainer counts as saved only if it has reported that. No decision of the protocol depends on the account.
+// Guarantee: a trainer counts as saved only if it has reported that. No agreement of the peers depends on the account.
 #pragma once
 
 #include <map>

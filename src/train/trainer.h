@@ -120,7 +120,7 @@ public:
     void note_finished();
     /// Before finish(true).
     void stop_for(StopCause cause) { ending_ = cause == StopCause::signal ? Ending::is_signalled : Ending::stops_run; }
-    /// Before join().
+    /// Before join(). A callback sets Driver::directory after it, because its program chooses the checkpoint.
     void set_driver(Driver driver);
     RunRecord record() const { return membership_->record(); }
     /// After load(): the state has this name, length and RunState.
@@ -296,7 +296,8 @@ protected:
     std::uint64_t run_steps_ = 0;                ///< 0: not known
     std::uint64_t steps_at_entry_ = 0;           ///< `steps_made_` when it last entered the run
     std::atomic<Ending> ending_ = Ending::open;  ///< note_finished() reads it during a round without the program
-                                                 /// The order to end that all members have learnt from one average.
+
+    /// The order to end that all members have learnt from one average.
     RunOrder common_order() const { return RunOrder::of_word(common_word_); }
     std::atomic<std::uint64_t> common_word_ = 0;
     /// While members that are at different inner steps regroup: the step that they all offer.

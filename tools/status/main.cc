@@ -160,7 +160,7 @@ Examples:
   pccl-ctl --token-file admin.token forget           the next run may begin from an older checkpoint
 
 Exit status: 0 done or declined, 3 the master does not answer or refuses, 64 for an error in the command line.
-Of save, pause and finish also: 1 a peer could not, 2 the outcome is not known, 130 after Ctrl-C.
+save, pause and finish return 1 if a peer could not obey, 2 if the outcome is not known, and 130 after Ctrl-C.
 )";
 
 int control(int argc, char **argv) {
