@@ -85,7 +85,7 @@ class Saver:
         self._began_at = self._voted_at = time.monotonic()
         self._plan(0.0)
         me = weakref.proxy(self)
-        self._role.library.set_departure_room(lambda *part: me._room_at_departure(*part))
+        self._role.library.set_departure_room(self._role._hooks.of(lambda *part: me._room_at_departure(*part)))
 
     def _plan(self, writing_s: float) -> None:
         now = time.monotonic()
@@ -167,8 +167,11 @@ class Saver:
             self._departure_copy = OuterCopy(self._role.model, self._free_staging(), with_own=True)
         elif self._departure is not _Departure.BEGUN:
             return None
-        self._departure = _Departure.FAILED  # unless the next line returns
-        room = None if name == "whole" else self._departure_copy.room(name, size, is_dense)
+        self._departure = _Departure.FAILED  # unless there is room
+        try:
+            room = None if name == "whole" else self._departure_copy.room(name, size, is_dense)
+        except (MemoryError, RuntimeError):  # PyTorch has no memory; the last save then has only the outer state
+            return None
         self._departure = _Departure.WHOLE if name == "whole" else _Departure.BEGUN
         return room
 
