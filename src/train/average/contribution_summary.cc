@@ -11,14 +11,14 @@ namespace {
 
 std::uint64_t microseconds(double seconds) { return static_cast<std::uint64_t>(seconds * 1e6); }
 
-std::uint32_t voters_of(const Average &average) { return average.counted + average.outliers.dropped - average.outliers.count; }
+constexpr std::uint64_t kYoungRounds = 4;  // the rates of a warm-up differ most in these, and they have few earlier norms
 
 }  // namespace
 
 ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t self, std::vector<std::uint64_t> extra)
     : verify_(c.verify), own_left_out_(c.not_finite != kAllFinite), own_stale_(c.stale), measures_(c.plan != nullptr),
-      weighted_(c.weighted), is_uneven_(c.is_uneven), clipped_before_(c.norms.clipped), vote_tag_(c.tag + trainer_tags::kSizes),
-      first_extra_(measures_ ? kWords : kLargest), words_(first_extra_), given_{} {
+      weighted_(c.weighted), is_uneven_(c.is_uneven), is_young_(c.round < kYoungRounds), clipped_before_(c.norms.clipped),
+      vote_tag_(c.tag + trainer_tags::kSizes), first_extra_(measures_ ? kWords : kLargest), words_(first_extra_), given_{} {
     words_[kDigest] = c.digest;
     words_[kComplement] = ~c.digest;
     words_[kNonFinite] = own_left_out_ ? NonFiniteElement(self, c.not_finite).word() : 0;
@@ -75,20 +75,27 @@ Result<std::uint32_t> ContributionSummary::run(OperationBatch &ops, Average &out
     return members;
 }
 
+/// In an uneven average, a member without steps says nothing about the usual size.
+std::uint32_t ContributionSummary::voters_of(const Average &average) const {
+    return is_uneven_ ? static_cast<std::uint32_t>(sums_[kMoved])
+                      : average.counted + average.outliers.dropped - average.outliers.count;
+}
+
 /// Each failure has one more contribution clipped, so the repetitions end. A peer that has no others to wait for is not judged.
 Status ContributionSummary::guard(Collectives &collectives, std::uint32_t members, Average &out) const {
     const Movement smallest(~highest_[kSmallest]), largest(highest_[kLargest]);
     out.norms = {Movement(highest_[kLastNorm]), Movement(highest_[kPeakNorm]), clipped_before_};
     double usual = 0.0;
-    const bool is_as_before = is_uneven_ && out.norms.last && largest.norm() < 2.0 * out.norms.last.norm_beside(largest);
+    const bool is_as_before = is_uneven_ && out.norms.peak && largest.norm() < 2.0 * out.norms.peak.norm_beside(largest);
     if (!is_as_before && OutlierVote::is_needed(voters_of(out), smallest, largest)) {
         const auto voted = vote(collectives, members, out);
         if (!voted) return voted.error();
         usual = *voted;
-    } else if (sums_[kMoved] == 2.0 ? smallest.word() != largest.word() : sums_[kMoved] == 1.0 && out.late != 0) {
+    } else if (sums_[kMoved] == 2.0 ? smallest.word() != largest.word()
+                                    : sums_[kMoved] == 1.0 && (out.late != 0 || (is_uneven_ && members > 1))) {
         usual = OutlierVote::usual_among_few(smallest, largest, out.norms);
     }
-    if (usual == 0.0) {
+    if (usual == 0.0 || is_as_before || (is_uneven_ && is_young_ && largest.norm() < kOutlierFactor * kOutlierFactor * usual)) {
         const bool lacks_majority = out.outliers.count != 0 && out.counted <= 2;  // the clipped norm then counts as usual
         out.norms.add(
             {lacks_majority ? std::sqrt(out.measures.peer_square) : sums_[kMovedNorms] / sums_[kMoved], highest_[kSteps]});

@@ -59,6 +59,7 @@ public:
 
 private:
     void count(std::uint32_t members, Average &out) const;
+    std::uint32_t voters_of(const Average &average) const;
     Status guard(Collectives &collectives, std::uint32_t members, Average &out) const;
     Result<double> vote(Collectives &collectives, std::uint32_t members, Average &out) const;
 
@@ -97,6 +98,7 @@ private:
     };
 
     bool verify_, own_left_out_, own_stale_, measures_, weighted_, is_uneven_;
+    bool is_young_;      ///< one of the run's first rounds
     Movement movement_;  ///< none if it is clipped: it then takes no part in a vote
     std::uint64_t clipped_before_;
     std::uint64_t vote_tag_;
