@@ -19,7 +19,7 @@ LAYERS = ["base", "op", "wire", "topology", "collective", "protocol", "kernel", 
 # The folders of peer have an order too; "" is peer itself. Those in one set do not include each other.
 PARTS = [{"memory"}, {"trace"}, {"link"}, {"control", "transfer", "ops"}, {"relay"}, {""}]
 # The order of the folders of train, as in PARTS. Each file of train itself counts as a part of a folder in TRAIN_FILES.
-TRAIN_PARTS = [{"simd"}, {"state"}, {"settings"}, {"compute", "run"}, {"average", "checkpoint", "program", "schedule"}, {"catch_up"},
+TRAIN_PARTS = [{"simd", "epochs"}, {"state"}, {"settings"}, {"compute", "run"}, {"average", "checkpoint", "program", "schedule"}, {"catch_up"},
                {"trainer"}, {"outer", "gossip"}, {"fixed", "adaptive"}, {"interface"}]
 TRAIN_FILES = {"simd": "bytes", "settings": "config|definition|gossip_settings|memory_need|method|stability",
                "interface": "make_trainer|python_calls|trainer_api", "trainer": r"life|trainer\w*"}

@@ -351,6 +351,10 @@ typedef struct pcclTrainerStatus_t {
     uint32_t bits;          /**< pcclMethodAutoDiLoCo: bits of each element of an average */
     /** pcclMethodAutoDiLoCo: this machine is far slower than the fastest, or has left because its link slowed the run. */
     bool cannot_help;
+    double epoch;         /**< pccl/epochs.h: the epochs that the run has made, with the share of the present one */
+    double samples_per_s; /**< pccl/epochs.h: of all members, recently; 0: not known */
+    double time_left_s;   /**< pccl/epochs.h: until the run ends at that speed; 0 if the speed is not known */
+    uint64_t seed;        /**< pccl/epochs.h: equal at all members, for the order of the samples */
 } pcclTrainerStatus_t;
 
 #define PCCL_TRAINER_OUTER_STEP 1U     /**< the outer parameters have changed */

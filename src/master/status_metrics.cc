@@ -68,6 +68,8 @@ void add_trainings(std::string &out, const RunStatus &status) {
     gauge("pccl_step", "Inner step of the run.", [](T t) { return t.step; });
     gauge("pccl_final_step", "Inner step at which the run ends.",
           [](T t) { return t.total_steps != 0 ? std::optional(t.total_steps) : std::nullopt; });
+    gauge("pccl_epoch", "Shared epochs that the run has made.", [](T t) { return t.epoch(); });
+    gauge("pccl_samples_per_second", "Speed of a run that shares its epochs.", [](T t) { return t.samples_per_s; });
     gauge("pccl_time_left_seconds", "Estimated time until the run ends.", [](T t) { return t.left_s; });
     gauge("pccl_checkpoint_step", "Inner step of the newest checkpoint.", [&](T t) { return if_saved(t, t.checkpoint.step); });
     gauge("pccl_checkpoint_age_seconds", "Time since it was saved or loaded.",

@@ -143,6 +143,8 @@ json trainings_json(const RunStatus &status) {
                         {"step", t.step},
                         {"total_steps", t.total_steps},
                         {"left_s", or_null(t.left_s)},
+                        {"epoch", or_null(t.epoch())},
+                        {"samples_per_s", or_null(t.samples_per_s)},
                         {"waiting", t.waiting},
                         {"checkpoint", std::move(checkpoint)},
                         {"answers", std::move(answers)}});

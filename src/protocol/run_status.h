@@ -36,12 +36,16 @@ struct TrainingStatus {
     std::optional<Finding::Kind> stop;  ///< why its model does not change
     std::size_t trainers = 0, contributors = 0;
     std::uint64_t round = 0, outer_steps = 0, step = 0, total_steps = 0;
-    Duration round_age{};  ///< since the last outer step
-    std::optional<double> round_s, left_s, loss;
+    Duration round_age{};             ///< since the last outer step
+    std::uint64_t epoch_samples = 0;  ///< as in TrainingReport
+    std::optional<double> round_s, left_s, loss, samples_per_s;
     double waiting = 0;  ///< the mean of Share::waiting
     PeerReports::Checkpoint checkpoint;
     Duration checkpoint_age{};
 
+    std::optional<double> epoch() const {
+        return epoch_samples != 0 ? std::optional(static_cast<double>(step) / static_cast<double>(epoch_samples)) : std::nullopt;
+    }
     bool finished() const { return state == RunState::finished && trainers == 0; }
 };
 

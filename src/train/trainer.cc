@@ -23,6 +23,7 @@
 #include "train/average/averager.h"
 #include "train/config.h"
 #include "train/definition.h"
+#include "train/epochs/epoch_share.h"
 #include "train/memory_need.h"
 #include "train/simd/vector.h"
 #include "train/state/parameter_access.h"
@@ -333,10 +334,14 @@ Status Trainer::make_step(bool end_round) {
     if (outcome && together) outcome = arithmetic_->wait();
     if (status_.events & PCCL_TRAINER_OUTER_STEP)
         collectives_->show(trainer_tags::kOuterStep, static_cast<double>(status().outer_steps));
-    RunOrder order = outcome ? next_order() : RunOrder{};
+    const RunOrder order = outcome ? next_order() : RunOrder{};
     if (!together && consensus_.is_single_process() && !order.ends_training()) PCCL_TRY(obey(order));
     if (!together) return leave(outcome ? ask_island_about_deadline() : std::move(outcome));
-    const bool within_round = !is_due_anyway || !may_depart();
+    return end_step(std::move(outcome), order, !is_due_anyway || !may_depart());
+}
+
+/// The processes of an island agree on the outcome, and on whether they leave or obey an order.
+Status Trainer::end_step(Status outcome, RunOrder order, bool within_round) {
     bool leaves = next_step_ == NextStep::leaves || (may_depart() && collectives_->leave_requested()) || must_leave() ||
                   would_miss_deadline();
     if (outcome && leaves && stays_for_newcomers()) {
@@ -408,6 +413,7 @@ Status Trainer::start_at(std::uint64_t inner_steps) {
     if (checkpoints_.exact())
         return Error{pcclInvalidUsage, "the trainer has loaded an exact checkpoint, which sets the step. Do not set another one"};
     if (inner_steps > INT64_MAX) return invalid("inner_steps is " + std::to_string(inner_steps) + ". Pass a number below 2^63");
+    if (epochs_) epochs_->adopt({epochs_->account().data(), std::min(inner_steps, SampleAccount::kMostPlaces)});
     state_.counters.inner_steps = inner_steps;
     if (config_.communication_share != 0.0F) state_.counters.run.round_end = inner_steps + config_.sync_every;
     // A later revision wins against peers that begin at step 0. In gossip the first peer of a run wins.
@@ -476,6 +482,7 @@ pcclTrainerStatus_t Trainer::status() const {
     out.outer_steps = state_.counters.run.scheduled_outer_steps();
     out.inner_steps = state_.counters.inner_steps;
     out.lineage = membership_->lineage().id;
+    if (epochs_) add_epoch_status(out);
     return out;
 }
 

@@ -71,6 +71,8 @@ enum class StopCause : std::uint8_t {
     signal       ///< the peer leaves, and the members wait for another if they need one
 };
 
+class EpochShare;
+
 class Trainer : JoinHooks {
 public:
     /// `config` is the result of read_config. Allocates the outer state and fills it from the parameters. The caller
@@ -155,6 +157,22 @@ public:
     /// As next_step_is_due(), without regard to a deadline for leaving the run.
     virtual bool is_due() { return true; }
 
+    // Shared epochs, as in pccl/epochs.h.
+    struct Epochs {
+        std::uint64_t samples = 0, total = 0, batch = 0, seed = 0;
+        std::uint64_t length = samples;  ///< of the data set
+        std::uint64_t order = 0;         ///< a hash of the sampler's output, which peers compare
+    };
+    using Places = std::vector<std::pair<std::uint64_t, std::uint64_t>>;  ///< the first place and the count of each range
+    Status share_epochs(const Epochs &epochs);
+    Status upcoming_samples(std::uint64_t epoch, std::uint64_t most, Places &out) const;
+    /// Leaves the parameters alone. If it gives nothing before the epoch has ended, await_samples() must follow.
+    Status take_samples(std::uint64_t epoch, std::uint64_t most, Places &out);
+    /// Launches or completes one sync. If that ends the epoch, all members get one caller's `attachment` with the model.
+    Status await_samples(const std::string &attachment);
+    /// Repeats the last two.
+    Status next_samples(std::uint64_t epoch, std::uint64_t most, Places &out);
+
     /// While it exists, the program uses the trainer, and no round is made without it (attendance.h). For all functions above
     /// except interrupt().
     class Use {
@@ -196,6 +214,10 @@ protected:
     virtual Status conclude_with_last_round() = 0;
     /// The method's part of synchronize().
     virtual Status show_model(const std::string & /*attachment*/) { return {}; }
+    /// The method's part of await_samples().
+    virtual Status sync_for_samples(const std::string & /*attachment*/) { return {}; }
+    /// The program asks for its first samples of an epoch.
+    virtual void on_epoch_begins() {}
     /// Ends all background work and all use of the communicator.
     virtual void stop() = 0;
     /// Adds the method's parts to an exact checkpoint. It must not change the course of training.
@@ -287,7 +309,8 @@ protected:
     std::unique_ptr<RunMembership> membership_;
     pcclTrainerStatus_t status_{};
     mutable ProgressMeter meter_;
-    double weight_ = 0.0;  ///< sum of the caller's weights since the last contribution
+    std::shared_ptr<EpochShare> epochs_;  ///< or NULL
+    double weight_ = 0.0;                 ///< sum of the caller's weights since the last contribution
     bool weight_given_ = false;
     enum class Ending : std::uint8_t { open, stops_run, is_stopped, gives_way, is_signalled, is_unconfirmed };
     /// The run is faster without this peer.
@@ -312,6 +335,7 @@ private:
     std::string not_finite_in_state() const;
     Status leave(Status outcome);
     Status make_step(bool end_round);
+    Status end_step(Status outcome, RunOrder order, bool within_round);
     void show_progress(bool by_program = true) const;
     void end_reports();
     void show_phase(TrainingReport::Phase phase);
@@ -340,6 +364,7 @@ private:
     // In trainer_checkpoints.cc.
     Status write(const std::string &path, const OwnState *own) const;
     template <class Source> Status load_from(const Source &source);
+    Status complete_own(OwnState &own) const;
     Status copy_to(const SnapshotRoom &room, bool is_exact);
     void snapshot_before_departure();
     Status prepare_resumption(const OwnState &own, OwnState &unequal, std::uint64_t &digest);
@@ -347,6 +372,15 @@ private:
     Status rebuild_outer_state();
     Status keep_wanted(OwnState &own) const;
     Status resume_wanted(const OwnState &own);
+
+    // In trainer_epochs.cc.
+    Status check_shares_epochs() const;
+    bool has_ended(std::uint64_t epoch) const;
+    void add_epoch_status(pcclTrainerStatus_t &status) const;
+    void add_account(std::vector<pcclTensorInfo_t> &tensors);
+    Status accept_shared_state() override;
+    void keep_account(OwnState &own) const;
+    Status read_account(const OwnState &own, std::vector<std::uint64_t> &words) const;
 
     // In trainer_rejoin.cc.
     void look_at_membership();
@@ -381,9 +415,10 @@ private:
     };
 
     std::string description_, state_file_;
-    std::vector<std::string> lines_;       ///< that describe the model
-    std::vector<std::string> definition_;  ///< names of the shared state
-    PackedCounters shared_counters_{};     ///< during a synchronization
+    std::vector<std::string> lines_;             ///< that describe the model
+    std::vector<std::string> definition_;        ///< names of the shared state
+    PackedCounters shared_counters_{};           ///< during a synchronization
+    std::vector<std::uint64_t> shared_account_;  ///< as `shared_counters_`
     pcclReduceOptions_t reduce_{};
     std::vector<pcclTensorInfo_t> shared_;  ///< the caller's tensors; shared_names_ owns their names
     std::unordered_map<std::string, std::size_t> shared_names_, parameter_names_;  ///< with their indices

@@ -1,8 +1,10 @@
 // The C interface of trainers: argument checks and error texts.
+#include <pccl/epochs.h>
 #include <pccl/extend.h>
 #include <pccl/train.h>
 
 #include <memory>
+#include <numeric>
 #include <utility>
 
 #include "base/boundary.h"
@@ -47,6 +49,20 @@ template <class T, class Body> pcclResult_t with(T *trainer, Body &&body) noexce
         const Trainer::Use use(*trainer->impl);
         return body(*trainer->impl);
     });
+}
+
+/// Writes the places of the ranges that `get` gives.
+template <class Get> Status write_places(uint64_t *places, size_t most, size_t *count_out, Get get) {
+    if (!places || !count_out) return invalid("places or count_out is NULL");
+    *count_out = 0;
+    if (most == 0) return invalid("most is 0. Ask for at least one place");
+    Trainer::Places ranges;
+    PCCL_TRY(get(ranges));
+    for (const auto &[first, count] : ranges) {
+        std::iota(places + *count_out, places + *count_out + count, first);
+        *count_out += count;
+    }
+    return {};
 }
 
 }  // namespace
@@ -138,6 +154,25 @@ pcclResult_t pcclTrainerSetTotalSteps(pcclTrainer_t *trainer, uint64_t inner_ste
     return with(trainer, [&](Trainer &t) {
         t.set_run_steps(inner_steps);
         return Status{};
+    });
+}
+
+pcclResult_t pcclTrainerShareEpochs(pcclTrainer_t *trainer, uint64_t samples, uint64_t epochs, uint64_t batch, uint64_t seed) {
+    const uint64_t total = samples != 0 && epochs <= UINT64_MAX / samples ? samples * epochs : 0;
+    return with(trainer, [&](Trainer &t) { return t.share_epochs({samples, total, batch, seed}); });
+}
+
+pcclResult_t pcclTrainerTakeSamples(pcclTrainer_t *trainer, uint64_t epoch, uint64_t *places, size_t most, size_t *count_out,
+                                    pcclTrainerStatus_t *status) {
+    return reporting(trainer, status, [&](Trainer &t) {
+        return write_places(places, most, count_out, [&](Trainer::Places &out) { return t.next_samples(epoch, most, out); });
+    });
+}
+
+pcclResult_t pcclTrainerPeekSamples(const pcclTrainer_t *trainer, uint64_t epoch, uint64_t *places, size_t most,
+                                    size_t *count_out) {
+    return with(trainer, [&](const Trainer &t) {
+        return write_places(places, most, count_out, [&](Trainer::Places &out) { return t.upcoming_samples(epoch, most, out); });
     });
 }
 

@@ -4,7 +4,9 @@
 #include <pccl/extend.h>
 #include <xxhash.h>
 
+#include "base/arguments.h"
 #include "device/copy.h"
+#include "train/epochs/epoch_share.h"
 
 namespace pccl::train {
 namespace {
@@ -83,11 +85,16 @@ Status Trainer::save_exact(const std::string &path) {
     } else if (!checkpoints_.is_loaded()) {
         take_parameters();  // as join() would
     }
-    const WeightRecord weight{weight_, weight_given_ ? 1U : 0U};
-    own.put("weight", &weight);
-    PCCL_TRY(checkpoints_.complete(own));
+    PCCL_TRY(complete_own(own));
+    keep_account(own);
     PCCL_TRY(arithmetic_->wait());
     return write(path, &own);
+}
+
+Status Trainer::complete_own(OwnState &own) const {
+    const WeightRecord weight{weight_, weight_given_ ? 1U : 0U};
+    own.put("weight", &weight);
+    return checkpoints_.complete(own);
 }
 
 Status Trainer::write(const std::string &path, const OwnState *own) const {
@@ -96,7 +103,19 @@ Status Trainer::write(const std::string &path, const OwnState *own) const {
         PCCL_TRY(arithmetic_->wait());
     }
     return safeguard_.read(state_, [&](const OuterState &whole) -> Status {
-        PCCL_TRY(checkpoints_.write(path, whole, membership_->revision(), membership_->record(), own));
+        OwnState with_account;  // only an exact checkpoint has parts, so the outer parameters stand for the program's
+        if (epochs_ && !own) {
+            PCCL_TRY(checkpoints_.complete(with_account));
+            keep_account(with_account);
+            with_account.parameters = [&](const Segment &piece, float *out) {
+                const auto place_of = [](const Segment &one) { return std::pair(one.parameter, one.first); };
+                const Segment &segment = *std::prev(std::ranges::upper_bound(segments_, place_of(piece), {}, place_of));
+                return device::copy_now(out, whole.parameters + segment.flat + (piece.first - segment.first),
+                                        piece.count * sizeof(float));
+            };
+        }
+        PCCL_TRY(checkpoints_.write(path, whole, membership_->revision(), membership_->record(),
+                                    with_account.parameters ? &with_account : own));
         if (method_.is_local() || life_.phase() != Phase::training) return {};  // the communicator can be gone
         if (driver_ != Driver::directory) note_saved(whole.counters.inner_steps, "");
         return {};
@@ -121,9 +140,15 @@ template <class Source> Status Trainer::load_from(const Source &source) {
         return Error{
             pcclInvalidUsage,
             "the trainer has joined already, and all peers share the run's state. Load checkpoints before pcclTrainerJoin"};
-    const auto origin = checkpoints_.load(
-        source, [this](const OwnState &own) { return own.has_size("weight", sizeof(WeightRecord)) && fits(own); });
+    std::vector<std::uint64_t> account;
+    Status has_account;
+    const auto origin = checkpoints_.load(source, [&](const OwnState &own) {
+        has_account = read_account(own, account);
+        return has_account && own.has_size("weight", sizeof(WeightRecord)) && fits(own);
+    });
+    if (!has_account) return invalid("the checkpoint cannot be loaded: " + has_account.what());
     if (!origin) return origin.error();
+    if (const auto loaded = SampleAccount::unpack(account)) epochs_->adopt(*loaded);
     membership_->set_revision(origin->revision);
     membership_->loaded(origin->record, origin->is_named);
     loaded_until_ = (state_.counters.inner_steps / config_.sync_every + 1) * config_.sync_every;
@@ -151,10 +176,9 @@ Status Trainer::copy_to(const SnapshotRoom &room, bool is_exact) {
     PCCL_TRY(arithmetic_->wait());
     if (is_exact) {
         PCCL_TRY(keep(own));
-        const WeightRecord weight{weight_, weight_given_ ? 1U : 0U};
-        own.put("weight", &weight);
-        PCCL_TRY(checkpoints_.complete(own));
+        PCCL_TRY(complete_own(own));
     }
+    keep_account(own);
     return safeguard_.read(state_, [&](const OuterState &whole) {
         return checkpoints_.copy_to(room, whole, {membership_->revision(), membership_->record()}, own);
     });

@@ -97,10 +97,12 @@ Status Trainer::end_without_joining(const Error &why) {
     if (!has_final_model) life_.depart();
     status_.events = has_final_model ? PCCL_TRAINER_RUN_FINISHED : PCCL_TRAINER_LEFT;
     show_phase(TrainingReport::Phase::none);
-    pcclLogWarning((why.what + (has_final_model ? ", and this peer has its final model. A greater `total_steps` continues it"
-                                                : ", so this peer does not train. It does not have the run's last model. If no "
-                                                  "peer has saved the end of a finished run, `pccl-ctl forget` lets it continue"))
-                       .c_str());
+    pcclLogWarning(
+        (why.what + (has_final_model
+                         ? ", and this peer has its final model. A greater `total_steps` continues it, or more `epochs`"
+                         : ", so this peer does not train. It does not have the run's last model. If no "
+                           "peer has saved the end of a finished run, `pccl-ctl forget` lets it continue"))
+            .c_str());
     return collectives_->connected() ? collectives_->disconnect() : Status{};
 }
 

@@ -47,6 +47,7 @@ std::vector<pcclTensorInfo_t> Trainer::shared_state() {
     collectives_->lend_checksums(state_.parameters, state_.survey.parameters);
     if (state_.momentum) collectives_->lend_checksums(state_.momentum, state_.survey.momentum);
     add_shared(out);
+    if (epochs_) add_account(out);
     if (offers_program_tensors()) prepare_tensors();
     for (const pcclTensorInfo_t &shared : std::span(shared_).first(offers_program_tensors() ? shared_.size() : 0)) {
         out.push_back(shared);

@@ -31,7 +31,7 @@ Status Trainer::advance_or_rejoin(bool end_round, bool is_due) {
     Status outcome = in_run_;
     if (outcome)
         outcome = advance(end_round);
-    else
+    else if (!epochs_)
         ++state_.counters.inner_steps;
     if (outcome && claims) outcome = collectives_->removal();
     if (!joins_again_after(outcome)) return outcome;

@@ -12,6 +12,9 @@ AROUND = {
     "train.h": """
         void inner_step(const pcclTensorInfo_t *parameters);
         static void example(pcclComm_t *communicator, pcclTensorInfo_t *parameters, size_t parameter_count, int steps) {""",
+    "epochs.h": """
+        void train_on(const uint64_t *places, size_t count, uint64_t seed);
+        static void example(pcclTrainer_t *trainer, pcclTrainerStatus_t status) {""",
     "exchange.h": """
         void take_back(const void *half);
         static void example(pcclComm_t *comm, pcclPeerId_t neighbour, uint64_t tag, const void *half, size_t bytes, pcclPostOp_t post,

@@ -117,6 +117,17 @@ TEST_F(TrainingHealth, OnlyAProgramThatMadeTheLastStepMayRest) {
     expect("waiting: Round 3 is overdue");
 }
 
+TEST_F(TrainingHealth, SharedEpochsShowTheirSpeed) {
+    for (std::size_t i = 0; i < 3; ++i) {
+        of(i).epoch_samples = 20;
+        of(i).window.inner_steps = 400;
+    }
+    train(5);
+    EXPECT_EQ(training().epoch(), 1.5);
+    const Answer end = answers_of(master_.status(now_), training()).at(1);
+    EXPECT_EQ(end.answer + ". " + end.detail, "In about 49 s. Epoch 2 of 50, at 20 samples per second. Sample 30 of 1000.");
+}
+
 TEST_F(TrainingHealth, MachineIsSlowOnlyIfOthersWait) {
     of(1).window.own_steps = 5;
     train(1);

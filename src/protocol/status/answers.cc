@@ -25,9 +25,18 @@ Answer does_it_learn(const TrainingStatus &training) {
     return out;
 }
 
+/// "Epoch 3 of 10, at 5200 samples per second. Sample "
+std::string epoch_text(const TrainingStatus &training) {
+    const std::uint64_t epochs = (std::max<std::uint64_t>(training.total_steps, 1) - 1) / training.epoch_samples + 1;
+    std::string text =
+        "Epoch " + std::to_string(std::min(epochs, training.step / training.epoch_samples + 1)) + " of " + std::to_string(epochs);
+    if (training.samples_per_s) text += ", at " + short_number(*training.samples_per_s) + " samples per second";
+    return text + ". Sample ";
+}
+
 Answer when_does_it_end(const TrainingStatus &training) {
     Answer out{"When does it end?", training.finished() ? "It has finished" : "Not known",
-               "Step " + std::to_string(training.step)};
+               (training.epoch_samples != 0 ? epoch_text(training) : "Step ") + std::to_string(training.step)};
     if (training.state == RunState::paused && training.trainers == 0) out.answer = "It is paused";
     if (training.left_s) out.answer = "In about " + span_text(std::ceil(*training.left_s));
     out.detail +=
@@ -55,15 +64,16 @@ Answer does_each_help(const RunStatus &status, const TrainingStatus &training) {
 Answer cost_of_total_loss(const TrainingStatus &training) {
     const PeerReports::Checkpoint &checkpoint = training.checkpoint;
     const std::uint64_t steps = training.step - std::min(training.step, checkpoint.step);
-    Answer out{"What would a total loss cost?", std::to_string(steps) + (steps == 1 ? " step" : " steps"), ""};
+    const std::string unit = training.epoch_samples != 0 ? " sample" : " step";
+    Answer out{"What would a total loss cost?", std::to_string(steps) + unit + (steps == 1 ? "" : "s"), ""};
     const std::string unseen = " The master cannot see one that a peer saves after it has left.";
     if (checkpoint.kind == TrainingReport::Checkpoint::none && training.trainers == 0)
         return {out.question, "Not known", "No checkpoint is known." + unseen};
     if (checkpoint.kind == TrainingReport::Checkpoint::none)
         return {out.question, "Everything", "No trainer has saved a checkpoint.", true};
     out.detail = "Peer " + std::to_string(checkpoint.peer.value) + " (" + checkpoint.name +
-                 (checkpoint.kind == TrainingReport::Checkpoint::saved ? ") saved" : ") loaded") + " a checkpoint of step " +
-                 std::to_string(checkpoint.step) + ", " + age_text(training.checkpoint_age) + ".";
+                 (checkpoint.kind == TrainingReport::Checkpoint::saved ? ") saved" : ") loaded") + " a checkpoint of" + unit +
+                 " " + std::to_string(checkpoint.step) + ", " + age_text(training.checkpoint_age) + ".";
     if (training.trainers == 0 && steps != 0) out.detail += unseen;
     return out;
 }

@@ -67,6 +67,7 @@ void add_history(const RunSnapshot &run, const PeerReports::History &history, Tr
     group.outer_steps = history.last.outer_steps;
     group.step = history.last.inner_steps;
     group.total_steps = history.last.total_steps;
+    group.epoch_samples = history.last.epoch_samples;
     group.round_age = run.now - history.outer_step_at;
     group.checkpoint = history.checkpoint;
     group.checkpoint_age = run.now - history.checkpoint.at;
@@ -114,7 +115,10 @@ void add_progress(const Trainers &trainers, TrainingStatus &group) {
     }
     group.furthest_step = std::max(group.furthest_step, group.step);
     group.round_s = median_of(rounds_s);
-    if (const auto step_s = median_of(steps_s); step_s && group.total_steps != 0)
+    group.epoch_samples = first.report.epoch_samples;
+    const auto step_s = median_of(steps_s);
+    if (step_s && *step_s > 0 && group.epoch_samples != 0) group.samples_per_s = 1 / *step_s;
+    if (step_s && group.total_steps != 0)
         group.left_s = *step_s * static_cast<double>(group.total_steps - std::min(group.step, group.total_steps));
 }
 
@@ -230,6 +234,7 @@ void add_problems(const RunSnapshot &run, const Trainers &trainers, TrainingStat
     for (const auto &stop : {find_no_outer_step(run, trainers, group), find_overdue_round(run, trainers, group)}) {
         if (!stop) continue;
         group.left_s.reset();
+        group.samples_per_s.reset();
         if (stop->kind == Finding::Kind::overdue_round) group.contributors = 0;
         group.stop = stop->kind;
         const bool is_explained =

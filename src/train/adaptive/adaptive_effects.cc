@@ -7,6 +7,7 @@
 #include "base/trainer_tags.h"
 #include "base/units.h"
 #include "train/adaptive/adaptive_trainer.h"
+#include "train/adaptive/sample_words.h"
 
 namespace pccl::train {
 namespace {
@@ -31,21 +32,28 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     c.weight = effect.steps.weight;
     c.average_s = average_s_;
     c.stops = effect.ends && ending_ == Ending::stops_run;
-    const SyncReport report{.plan = schedule_.plan(),
-                            .step = effect.step,
-                            .step_s = pace_.step_s(),
-                            .cost = pace_.take_cost(),
-                            .is_late = is_absent(),
-                            .serves = sync_->has_followers(),
-                            .request = effect.request,
-                            .request_step = effect.request_step,
-                            .attachment = effect.attachment,
-                            .elements = elements};
-    c.words = report.words(collectives_->self());
+    SyncReport report{.plan = schedule_.plan(),
+                      .step = effect.step,
+                      .step_s = pace_.step_s(),
+                      .cost = pace_.take_cost(),
+                      .is_late = is_absent(),
+                      .serves = sync_->has_followers(),
+                      .request = effect.request,
+                      .request_step = effect.request_step,
+                      .attachment = effect.attachment,
+                      .elements = elements,
+                      .is_doubted = schedule_.uncounted_steps() != 0 && effect.steps.count == 0};
+    if (epochs_) {
+        PCCL_TRY(add_samples(effect, report));
+        c.run_steps = epochs_->final_clock(run_steps_);
+    }
+    c.words = report.words(collectives_->self(), true);
+    c.words_if_flawed = report.words(collectives_->self(), false);
     c.conclude = [this, report](const Average &average) { return report.decide(*collectives_, average, verdict_); };
     c.plan = [this, fragment, counters = state_.counters](AverageMeasures measures) {
         const Plan &plan = verdict_.plan;
-        measures.ends_run = verdict_.request != adaptive::Request::none;  // momentum makes the model worse until the next steps
+        // Momentum makes the model worse until the next steps.
+        measures.ends_run = verdict_.request != adaptive::Request::none || verdict_.closes_epoch;
         return auto_rule_.factors(counters, fragment, measures,
                                   {.step = static_cast<double>(plan.step),
                                    .end = static_cast<double>(plan.run_steps),
@@ -70,15 +78,19 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
     const Average &average = collected.average;
     if (average.outcome) average_s_ = average.seconds;
     Own own = Own::left_out;
+    bool overflows = average.overflow != kAllFinite;
     if (applied_ && !average.nothing) {
         const std::uint64_t model_steps = std::max(progress() + 1, verdict_.plan.step);
         const auto step = apply(collected.fragment);
         if (!step) applied_ = step.error();
-        if (step && step->is_made) {
+        overflows = !step || !step->is_made;
+        if (!overflows) {
             state_.counters.run.model_steps = model_steps;
             if (!average.own_left_out) own = Own::counted;
         }
     }
+    for (std::size_t seat = 0; overflows && sample_words::place_of(seat) < verdict_.samples.size(); ++seat)
+        verdict_.samples[sample_words::place_of(seat, sample_words::kWhole)] = 0;
     answer = adaptive::Applied{verdict_, health_.was_outlier() ? Own::outlier : own, average_s_};
     average_s_ -= verdict_.extra_s;
     return {};
@@ -154,7 +166,7 @@ adaptive::Done AdaptiveTrainer::heal(const Fragment &found, std::size_t element)
 }
 
 Status AdaptiveTrainer::carry_out(const adaptive::SkipTo &effect, Answer &) {
-    state_.counters.inner_steps = effect.step;
+    set_clock(effect.step);
     return {};
 }
 
@@ -164,9 +176,13 @@ Status AdaptiveTrainer::carry_out(const adaptive::Admit &effect, Answer &answer)
     const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     shared_plan_ = schedule_.plan();
     Admission::Outcome result;
-    PCCL_TRY(admit({Admission::Point::between_syncs, effect.step, !effect.ends, effect.yields}, result));
+    PCCL_TRY(
+        admit({Admission::Point::between_syncs, epochs_ ? state_.counters.inner_steps : effect.step, !effect.ends, effect.yields},
+              result));
     if (result.decision == Admission::Decision::regroup)
         PCCL_TRY(consensus_.any(IslandConsensus::Topic::turn, result.is_synchronized));
+    if (result.is_synchronized) PCCL_TRY(seat_members());
+    if (epochs_) result.step = epochs_->account().clock;
     answer = result;
     return {};
 }
@@ -178,7 +194,9 @@ Status AdaptiveTrainer::carry_out(const adaptive::AgreeOnVerdict &effect, Answer
     PCCL_TRY(consensus_.largest(IslandConsensus::Topic::step, run_step));
     PCCL_TRY(consensus_.largest(IslandConsensus::Topic::continuation, request));
     if (request != 0 && !effect.is_within_full_sync) PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::step, after_request));
-    answer = adaptive::VerdictAgreed{run_step, static_cast<adaptive::Request>(request), after_request - 1};
+    adaptive::VerdictAgreed agreed{run_step, static_cast<adaptive::Request>(request), after_request - 1};
+    if (epochs_) PCCL_TRY(follow_samples(verdict_.samples, verdict_.plan, agreed));
+    answer = agreed;
     return {};
 }
 
@@ -217,7 +235,11 @@ Status AdaptiveTrainer::carry_out(const adaptive::ReportPlan &, Answer &) {
     status_.overlap_steps = static_cast<std::uint32_t>(plan.overlap());
     status_.bits = plan.bits_for(elements);
     if (plan.differs_much(logged_plan_)) {
-        pcclLogWarning((logged_plan_ = plan).words(elements).c_str());
+        const std::string words = (logged_plan_ = plan).words(elements);
+        if (std::exchange(has_logged_plan_, true))
+            PCCL_LOG_INFO("%s", words.c_str());
+        else
+            pcclLogWarning(words.c_str());
         collectives_->show(trainer_tags::kPlannedRound, round);
     }
     if (verdict_.dropped) {
@@ -248,6 +270,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::ReportLoss &effect, Answer &) 
     constexpr std::array kCauses{"their contribution was left out or clipped, or its average has failed",
                                  "its parameters were replaced by the run's",
                                  "it has ended or left the run before their average"};
+    if (epochs_) epochs_->lose(effect.last);
     PCCL_LOG_INFO("steps %s to %s of this program are lost, wholly or in part: %s", std::to_string(effect.first).c_str(),
                   std::to_string(effect.last).c_str(), kCauses.at(static_cast<std::size_t>(effect.cause)));
     return {};

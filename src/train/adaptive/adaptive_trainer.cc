@@ -4,6 +4,7 @@
 #include <bit>
 
 #include "device/copy.h"
+#include "train/epochs/epoch_share.h"
 #include "train/outer/drive.h"
 
 namespace pccl::train {
@@ -17,9 +18,9 @@ Status AdaptiveTrainer::open() {
 
 adaptive::Facts AdaptiveTrainer::facts() const {
     return {.now = now(),
-            .step = state_.counters.inner_steps,
+            .step = clock(),
             .steps_made = steps_made_,
-            .run_steps = run_steps_,
+            .run_steps = epochs_ ? std::uint64_t{has_all_samples()} : run_steps_,
             .fragments = layout_.fragments.size(),
             .step_s = pace_.step_s(),
             .next_step_at = pace_.next_step_at(),
@@ -70,15 +71,31 @@ Status AdaptiveTrainer::advance(bool end_round) {
     const bool is_due = end_round || is_known_due();
     if (is_due && !parameters_.front().place.host()) PCCL_TRY(device::wait_for(parameters_.front().data, config_.stream));
     const Clock::Time start = now();
-    const double blocked_s = status_.blocked_s, weight = weight_given_ ? std::exchange(weight_, 0.0) : 1.0;
+    const double samples = epochs_ ? static_cast<double>(std::max<std::uint64_t>(1, epochs_->step(steps_made_))) : 1.0;
+    const double blocked_s = status_.blocked_s, weight = weight_given_ ? std::exchange(weight_, 0.0) : samples;
     pace_.step_begins(start, is_due);
-    ++state_.counters.inner_steps;
+    set_clock(clock() + 1);
+    syncs_without_step_ = 0;
     const Status missed = participation_.step(is_due) ? participation_.take_missed_outcome() : Status{};
     const Work work = !is_due || !missed ? Work::count : presence_ == Presence::over ? Work::sync : Work::merge;
     PCCL_TRY(run(adaptive::InnerStep{work, weight, end_round && missed}));
     PCCL_TRY(missed);
+    move_position();
+    if (is_due && !epochs_) PCCL_TRY(await_run());
     const bool is_usual = (status_.events & (PCCL_TRAINER_WORLD_GREW | PCCL_TRAINER_RUN_MODEL)) == 0;
     pace_.call_ends(now(), !is_usual ? 0.0 : std::max(0.0, seconds_of(now() - start) - (status_.blocked_s - blocked_s)));
+    return {};
+}
+
+/// A broken device can return at once. Its program would reach the run's length long before the sound ones, and end the run.
+Status AdaptiveTrainer::await_run() {
+    constexpr std::uint64_t kMostUncounted = 8;
+    while (schedule_.uncounted_steps() > kMostUncounted && (status_.events & PCCL_TRAINER_RUN_MODEL) == 0) {
+        const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
+        if (interrupted_) return interruption();
+        if (schedule_.stage() == Stage::idle) rest();
+        PCCL_TRY(run(adaptive::Await{}));
+    }
     return {};
 }
 
@@ -89,6 +106,7 @@ Status AdaptiveTrainer::show_model(const std::string &attachment) {
 Status AdaptiveTrainer::evaluate(const std::string &attachment) {
     if (participation_.step(true)) PCCL_TRY(participation_.take_missed_outcome());
     Status outcome = run(adaptive::Evaluate{attachment});
+    if (outcome) move_position();
     pace_.call_ends(now(), 0.0);
     return outcome;
 }
@@ -105,7 +123,9 @@ Status AdaptiveTrainer::conclude_with_last_round() {
     // A slow program skips to the step of the model, so that the run resumes there from any checkpoint. The parts of an island
     // can have learnt of the order and of that step differently.
     const std::uint64_t step = schedule_.plan().step;
-    if (common_order().kind == RunOrder::Kind::pause && consensus_.is_single_process() && (run_steps_ == 0 || step < run_steps_))
+    move_position();
+    if (!epochs_ && common_order().kind == RunOrder::Kind::pause && consensus_.is_single_process() &&
+        (run_steps_ == 0 || step < run_steps_))
         state_.counters.inner_steps = std::max(state_.counters.inner_steps, step);
     return conclude();
 }
@@ -131,6 +151,7 @@ void AdaptiveTrainer::abandon() {
 
 void AdaptiveTrainer::leave_schedule() {
     static_cast<void>(run(adaptive::Left{}));  // it only reports
+    if (epochs_) epochs_->leave();
     pace_ = {};
     shared_plan_ = logged_plan_ = {};
     verdict_ = {};
@@ -142,6 +163,7 @@ void AdaptiveTrainer::leave_schedule() {
 /// A peer that holds a model makes no sync, so its program misses none.
 Status AdaptiveTrainer::miss_round() {
     const auto expire = [this] { return run(adaptive::GraceExpired{}); };
+    PCCL_TRY(forfeit_if_overdue());
     return schedule_.stage() == Stage::holding ? expire() : sync_in_background(expire);
 }
 
@@ -167,7 +189,9 @@ void AdaptiveTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
 }
 
 Status AdaptiveTrainer::restart_schedule(const SyncResult &result, Held /*held*/) {
-    adaptive::Synchronized input{result.founded ? Plan{} : shared_plan_, inner_progress(), result.renews(), std::nullopt};
+    const std::uint64_t step = epochs_ ? epochs_->account().clock : inner_progress();
+    if (result.newcomer) clock_ = step;
+    adaptive::Synchronized input{result.founded ? Plan{} : shared_plan_, step, result.renews(), std::nullopt};
     if (result.newcomer) pace_.call_ends(now(), 0.0);
     if (result.own) result.own->get("unsent", &input.resumed.emplace());
     PCCL_TRY(run(input));

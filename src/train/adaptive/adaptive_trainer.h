@@ -39,9 +39,7 @@ private:
     void begin_use() const override;
     void end_use() const override;
     bool is_known_due() const override { return presence_ >= Presence::called; }
-    std::uint64_t steps_to_outer_step() const override {
-        return std::max(schedule_.plan().next_sync_at, state_.counters.inner_steps + 1) - state_.counters.inner_steps;
-    }
+    std::uint64_t steps_to_outer_step() const override { return std::max(schedule_.plan().next_sync_at, clock() + 1) - clock(); }
     /// Rounds differ in length, so more outer steps do not show a further state.
     std::uint64_t progress() const override { return std::max(state_.counters.run.outer_steps, state_.counters.run.model_steps); }
     void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;
@@ -57,7 +55,11 @@ private:
     Status restart_schedule(const SyncResult &result, Held held) override;
     FetchLimits fetch_limits() const override;
 
+    /// The schedule counts the steps of the fastest member. The inner steps of a run with shared epochs count samples instead.
+    std::uint64_t clock() const { return epochs_ ? clock_ : state_.counters.inner_steps; }
+    void set_clock(std::uint64_t step) { (epochs_ ? clock_ : state_.counters.inner_steps) = step; }
     adaptive::Facts facts() const;
+    Status await_run();
     void note_arrival();
     Status run(adaptive::Input input);
     Status evaluate(const std::string &attachment);
@@ -65,6 +67,19 @@ private:
     void leave_schedule();
     /// The members are at different inner steps, so their digests have none.
     Counters shared_counters() const { return state_.counters.at_step(0); }
+
+    // In adaptive_epochs.cc.
+    Status enter() override;
+    Status sync_for_samples(const std::string &attachment) override;
+    void on_epoch_begins() override { pace_.call_ends(now(), 0.0); }
+    Status seat_members();
+    Status report_samples(std::optional<std::uint64_t> whole_step, std::vector<std::uint64_t> &words);
+    Status add_samples(const adaptive::Launch &launch, SyncReport &report);
+    Status follow_samples(std::vector<std::uint64_t> words, const Plan &plan, adaptive::VerdictAgreed &verdict);
+    bool has_all_samples() const;
+    void move_position();
+    void rest();
+    Status forfeit_if_overdue();
 
     // In adaptive_effects.cc.
     Status carry_out(const adaptive::Admit &effect, Answer &answer);
@@ -94,6 +109,11 @@ private:
     Plan logged_plan_;
     Clock::Time announced_at_;
     std::string attachment_;  ///< of the model that the program has taken
+    bool has_logged_plan_ = false;
+
+    // With shared epochs.
+    std::uint64_t clock_ = 0, syncs_without_step_ = 0;
+    std::string waiting_attachment_;  ///< of the program's present call
 
     // The last fragment sync.
     std::atomic<bool> has_arrived_{false};

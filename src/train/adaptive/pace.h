@@ -11,6 +11,7 @@ namespace pccl::train {
 class Pace {
 public:
     double step_s() const { return step_s_; }
+    double absent_s(Clock::Time now) const { return seconds_of(now - left_at_); }
     Clock::Time next_step_at() const { return left_at_ + duration_of(step_s_); }
 
     /// A device can be behind its program, so only a step that uses the parameters `ends_sample`.

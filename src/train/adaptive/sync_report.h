@@ -14,8 +14,10 @@
 namespace pccl::train {
 
 struct SyncVerdict : adaptive::Verdict {
-    std::optional<LinkProbe> dropped;  ///< the slow members must leave
-    double extra_s = 0.0;              ///< this member's time for the probe or the attachment
+    std::optional<LinkProbe> dropped;    ///< the slow members must leave
+    double extra_s = 0.0;                ///< this member's time for the probe or the attachment
+    std::vector<std::uint64_t> samples;  ///< as in sample_words.h
+    bool closes_epoch = false;           ///< the members have trained on all samples of the epoch
 };
 
 struct SyncReport {
@@ -27,9 +29,17 @@ struct SyncReport {
     std::uint64_t request_step = adaptive::kAnyStep;
     std::string attachment{};
     std::size_t elements = 0;  ///< of the fragment
+    bool is_doubted = false;   ///< its last steps did not count, and it sends no new ones
+    /// With shared epochs.
+    struct Samples {
+        std::vector<std::uint64_t> words;  ///< as in sample_words.h
+        std::size_t seat = 0;
+        std::uint64_t open = 0;  ///< samples of the epoch that the model lacks
+        std::string attachment;
+    } samples{};
 
-    /// For Contribution::words.
-    std::vector<std::uint64_t> words(std::uint64_t self) const;
+    /// For Contribution::words. Only a contribution that `counts` moves the run forward, unless none does.
+    std::vector<std::uint64_t> words(std::uint64_t self, bool counts) const;
     /// For Contribution::conclude.
     Status decide(Collectives &collectives, const Average &average, SyncVerdict &out) const;
 };

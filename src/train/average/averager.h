@@ -65,6 +65,7 @@ struct Contribution {
     bool optimistic = false;
     std::function<void(const Average &)> arrived;  ///< called on the worker; or empty
     std::vector<std::uint64_t> words;              ///< of the method, for a WholeAverage; all members get their maxima
+    std::vector<std::uint64_t> words_if_flawed;    ///< replace them if the contribution is not finite or is an outlier
     /// The last part of each attempt, which can make further reductions; or empty.
     std::function<Status(const Average &)> conclude;
 
@@ -74,8 +75,8 @@ struct Contribution {
     std::uint64_t round = 0;          ///< chooses the sample that is compared with the momentum
     std::uint64_t run_steps = 0;      ///< the program's last inner step; 0: not known
     std::uint64_t steps = 1;          ///< inner steps in the pseudo-gradient
-    /// Contributions can be from different times, and so have other learning rates. An outlier must then exceed the last round
-    /// too.
+    /// Contributions can be from different times, and so have other learning rates. An outlier must then exceed all earlier
+    /// rounds too.
     bool is_uneven = false;
     Movement movement;                ///< with `plan`; the averager measures it
     NormHistory norms;                ///< with `plan`

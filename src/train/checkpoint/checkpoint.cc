@@ -443,7 +443,7 @@ Status load_state(const std::string &path, OuterState &state, const Layout &layo
     if (!opened) return invalid("checkpoint " + path + ": " + std::strerror(errno));
     const auto file = std::make_shared<KeptFile>(path, std::move(opened));
     PCCL_TRY(read_through(path, file, nullptr, segments, parameters, header, read));
-    if (header.exact && own && accept && !accept(read))
+    if (own && accept && !accept(read))
         return invalid("checkpoint " + path + ": the file is damaged: a part has a wrong size. Load an older checkpoint");
     const auto read_into = [=, &parameters](OuterState &to) -> Status {
         CheckpointHeader again;

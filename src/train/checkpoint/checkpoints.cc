@@ -55,7 +55,7 @@ void Checkpoints::drop_parts_of_other_settings(OwnState &own) const {
     std::string saved(settings.size(), '\0');
     if (own.has_size("settings", saved.size())) own.get("settings", saved.data());
     if (saved != settings) {
-        own.parts.clear();
+        std::erase_if(own.parts, [](const auto &part) { return part.first != "samples"; });
         if (!traits_of(config_).is_local()) {
             pcclLogWarning(
                 "the exact checkpoint was written with another method, `sync_every` or order of tensors. Its outer state "
@@ -116,7 +116,7 @@ Result<Checkpoints::Origin> Checkpoints::load(const std::string &path, const std
     OwnState own;
     LoadedFile file;
     const auto accept = [&](OwnState &parts) {
-        drop_parts_of_other_settings(parts);
+        if (parts.parameters) drop_parts_of_other_settings(parts);
         return fits(parts);
     };
     PCCL_TRY(read([&](OuterState &to) { return load_state(path, to, layout_, parameters_, revision, &own, accept, &file); }));

@@ -103,7 +103,7 @@ void adapt_to_shards(OwnState &own, const std::string &settings) {
     std::erase_if(own.parts, [&](const auto &part) {
         if (is_among(part.first, {"average", "pseudo-gradient", "residual", "flights", "factors", "pushes", "times"}))
             return !is_whole(saved) || !is_whole(settings);
-        return !is_among(part.first, {"left", "start", "overlay momentum", "unsent", "round", "weight", "gossip"});
+        return !is_among(part.first, {"left", "start", "overlay momentum", "unsent", "round", "weight", "gossip", "samples"});
     });
     own.put("settings", settings.data(), settings.size());
 }

@@ -31,7 +31,7 @@ void OuterTrainer::stop() {
 }
 
 Status OuterTrainer::launch(std::size_t fragment, Contribution c, const Counters &shared) {
-    c.run_steps = run_steps_;
+    if (c.run_steps == 0) c.run_steps = run_steps_;
     c.order = collectives_->news().order;
     c.thaws = wants_thaw();
     c.late = is_absent() || c.entering;

@@ -103,6 +103,7 @@ protected:
     Status admit(const AdmissionRequest &request, Admission::Outcome &result);
 
     // In outer_joining.cc.
+    Status enter() override;
     void on_quorum(bool enough) override;
 
     // In outer_thaw.cc.
@@ -138,7 +139,6 @@ private:
     Status note_step_overflow(const Fragment &fragment, std::size_t element);
 
     // In outer_joining.cc.
-    Status enter() override;
     Status connect() override;
     void on_relocated(const std::string &name, void *data) override;
     StatePieces pieces() const;

@@ -31,7 +31,8 @@ public:
         deadline,
         thawing,
         turn,
-        order
+        order,
+        samples
     };
 
     IslandConsensus(pcclIslandConsensus_t agree, void *context) : agree_(agree), context_(context) {}

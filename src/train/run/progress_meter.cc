@@ -24,6 +24,7 @@ void ProgressMeter::joined(Clock::Time now, const pcclTrainerStatus_t &status, s
         report_.void_averages = report_.flaw_at_us = 0;
     }
     report_.has_directory = last.has_directory;
+    report_.epoch_samples = last.epoch_samples;
     report_.order_seen = report_.order_saved = 0;  // another master has other numbers
     report_.phase = TrainingReport::Phase::training;
     report_.lineage = static_cast<std::uint32_t>(status.lineage);

@@ -297,6 +297,7 @@ Status RunMembership::offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &
     result.tx_bytes += info.tx_bytes;
     result.rx_bytes += info.rx_bytes;
     PCCL_TRY(outcome);
+    PCCL_TRY(hooks_.accept_shared_state());
     if (newcomer_) safeguard_.accept();
     result.received |= info.rx_bytes > 0 || sync.claim.mixed;
     result.synchronized = true;

@@ -83,6 +83,8 @@ public:
     virtual std::uint64_t length() const = 0;
     /// An attempt to synchronize has ended, and may have written the tensors of the shared state.
     virtual void take_shared_state() = 0;
+    /// That attempt has succeeded.
+    virtual Status accept_shared_state() = 0;
     /// Makes the safeguard's restore().
     virtual Result<bool> restore_own_state() = 0;
     /// The members have counted themselves. Unless they are `enough`, they now wait for newcomers.

@@ -70,6 +70,10 @@ struct InnerStep {
 struct Evaluate {
     std::string attachment;
 };
+/// The program cannot make a step yet. The call completes the present sync; if there is none, it `launches` one.
+struct Await {
+    bool launches = true;
+};
 /// The program needs the final model.
 struct Finish {};
 /// The program is about to leave, and has announced the sync in flight. Its average is applied, and no other follows.
@@ -93,6 +97,8 @@ struct Synchronized {
 };
 /// Parameters have thawed, which moves elements between the fragments.
 struct Thawed {};
+/// Other members will make the program's unsent steps again.
+struct Forfeit {};
 /// An effect has failed, which ends the call.
 struct Failed {};
 /// This peer is out of the run, or has ended its training.
@@ -114,6 +120,7 @@ struct VerdictAgreed {
     std::uint64_t run_step = 0;
     Request request = Request::none;
     std::uint64_t request_step = kAnyStep;
+    bool has_all_steps = false;  ///< no member has unsent steps, so this sync completes the full sync of `request`
 };
 struct Agreed {
     bool value = false;
@@ -128,7 +135,7 @@ struct Launched {
 };
 
 using Input = std::variant<InnerStep, Evaluate, Finish, Drain, AverageArrived, GraceExpired, Tick, Synchronized, Thawed, Failed,
-                           Left, Applied, VerdictAgreed, Agreed, Done, Admitted, Launched>;
+                           Left, Applied, VerdictAgreed, Agreed, Done, Admitted, Launched, Await, Forfeit>;
 
 // Effects with an answer.
 
@@ -150,7 +157,8 @@ struct Launch {
     Request request = Request::none;
     std::uint64_t request_step = kAnyStep;
     std::string attachment;
-    bool ends = false;  ///< this program has requested the end itself
+    bool ends = false;             ///< this program has requested the end itself
+    std::uint64_t whole_step = 0;  ///< no step up to this one of Facts::steps_made stays unsent in any fragment
 };
 /// Wait for the average, and make its outer step. The program's parameters stay. Answer: Applied.
 struct Apply {};

@@ -80,7 +80,7 @@ void AdaptiveSchedule::begin_sync() {
     PCCL_ASSERT(stage_ == Stage::idle && full_.syncs_left == 0);
     full_.request = Request::none;
     if (plan_.syncs < admits_from_) return take_steps();
-    ask(Admit{.step = std::max(facts_.step, run_step_),
+    ask(Admit{.step = uncounted_steps_ != 0 ? run_step_ : std::max(facts_.step, run_step_),
               .ends = call_ == Call::finish,
               .yields = vetoes_ >= Admission::kMostSkipped && facts_.now - facts_.next_step_at > kLongAbsence},
         Awaited::admit);
@@ -110,13 +110,17 @@ void AdaptiveSchedule::launch() {
     sync_.sent = call_ == Call::background_sync ? Steps{} : unsent_.at(sync_.fragment);
     sync_.last_sent = last_step_;
     sync_.step = std::max(facts_.step, run_step_);
+    StepsByFragment staying = unsent_;
+    staying.at(sync_.fragment).count -= sync_.sent.count;
+    const std::uint64_t unsent = std::ranges::max(std::span(staying).first(facts_.fragments), {}, &Steps::count).count;
     ask(Launch{.fragment = sync_.fragment,
                .steps = sync_.sent,
                .step = sync_.step,
                .request = std::max(own_request(), full_.request),
                .request_step = own_request() != Request::none ? facts_.step : kAnyStep,
                .attachment = full_.request == Request::none ? attachment_ : "",
-               .ends = call_ == Call::finish},
+               .ends = call_ == Call::finish,
+               .whole_step = last_step_ - std::min(last_step_, unsent)},
         Awaited::launch);
 }
 
@@ -160,9 +164,10 @@ void AdaptiveSchedule::on(const VerdictAgreed &in) {
     answered(Awaited::verdict);
     plan_ = sync_.verdict.plan;
     run_step_ = in.run_step;
+    uncounted_steps_ = sync_.step - std::min(sync_.step, run_step_);
     emit(ReportPlan{});
-    if (full_.syncs_left == 0 && in.request != Request::none)
-        full_ = {in.request, in.request_step, kSyncsPerRound, std::move(sync_.verdict.attachment)};
+    if (in.has_all_steps || (full_.syncs_left == 0 && in.request != Request::none))
+        full_ = {in.request, in.request_step, in.has_all_steps ? 1 : kSyncsPerRound, std::move(sync_.verdict.attachment)};
     full_.request = in.request;  // an end can overtake an evaluation
     const bool is_complete = full_.syncs_left != 0 && --full_.syncs_left == 0;
     // Programs that count their own steps come to their ends a little later, and must find the final model there.
@@ -189,7 +194,7 @@ void AdaptiveSchedule::after_merge() {
     behind_.reset();
     if (stage_ == Stage::holding) return ask(Thaw{}, Awaited::thaw);
     if (full_.syncs_left != 0) return take_steps();
-    if (call_ == Call::merging_step) return end_call();
+    if (call_ == Call::merging_step || call_ == Call::applying_wait) return end_call();
     if (call_ != Call::applying_step) return begin_sync();
     // The step that has applied an average launches the next one only if that is due already.
     ask(Agree{Agree::Question::rests, !is_sync_due(facts_, facts_.step) || facts_.must_leave}, Awaited::rest);
@@ -198,7 +203,7 @@ void AdaptiveSchedule::after_merge() {
 /// A program that has just taken the model of an evaluation skips only to the step of that evaluation, so that it evaluates too.
 void AdaptiveSchedule::skip_steps() {
     const bool evaluates = shown_ && shown_->steps_made == facts_.steps_made && full_.request == Request::evaluation;
-    const std::uint64_t step = std::max(facts_.step, evaluates ? full_.step : run_step_);
+    const std::uint64_t step = std::max(facts_.step, evaluates ? std::min(full_.step, run_step_) : run_step_);
     if (step != facts_.step) emit(SkipTo{step});
     if (step == plan_.next_sync_at && has_final_model(facts_)) emit(Warning::steps_after_end);
 }
@@ -209,6 +214,12 @@ void AdaptiveSchedule::on(const Evaluate &in) {
     begin_call(Call::evaluation);
     attachment_ = in.attachment;
     continue_call();
+}
+
+void AdaptiveSchedule::on(const Await &in) {
+    begin_call(stage_ == Stage::idle && in.launches ? Call::launching_wait : Call::applying_wait);
+    shown_.reset();
+    complete_sync();
 }
 
 /// The other members may have ended with the last full sync, and a further one would give this peer a model of its own.
@@ -324,6 +335,8 @@ void AdaptiveSchedule::reset_spoiled() {
     emit(Reset{spoiled_});
     drop_unsent(spoiled_, ReportLoss::Cause::reset);
 }
+
+void AdaptiveSchedule::on(const Forfeit &) { spoiled_ = all_fragments(); }
 
 void AdaptiveSchedule::on(const Drain &) {
     if (!is_averaging()) return;

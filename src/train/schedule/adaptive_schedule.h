@@ -31,6 +31,8 @@ public:
     bool has_present_model(const Facts &facts) const;
     /// True if the base differs from the outer parameters by more than the steps in flight.
     bool is_behind() const { return (behind_ | spoiled_).any(); }
+    /// The steps by which this program was ahead of the run at its last sync, because its contribution did not count.
+    std::uint64_t uncounted_steps() const { return uncounted_steps_; }
     /// The steps that a run must still send if it resumes from the present state.
     StepsByFragment steps_to_resume() const;
 
@@ -44,6 +46,8 @@ private:
         evaluating_step,
         evaluation,
         finish,
+        launching_wait,
+        applying_wait,
         background_sync,  ///< in place of a late program, whose parameters it must not touch
         apply_only
     };
@@ -74,6 +78,8 @@ private:
 
     void on(const InnerStep &in);
     void on(const Evaluate &in);
+    void on(const Await &in);
+    void on(const Forfeit &in);
     void on(const Finish &in);
     void on(const Drain &in);
     void on(const AverageArrived &in);
@@ -141,6 +147,7 @@ private:
     StepsByFragment unsent_{};     ///< its last steps, which no contribution contains
     Fragments behind_;             ///< its parameters lack outer steps
     Fragments spoiled_;            ///< its parameters must be reset
+    std::uint64_t uncounted_steps_ = 0;
     std::optional<Shown> shown_;
     std::string attachment_;    ///< of its present call
     std::uint32_t vetoes_ = 0;  ///< admissions in a row that it has prevented

@@ -1,0 +1,65 @@
+/* Shared epochs: the members of a run train on each sample once in each epoch, so more machines finish sooner.
+ *
+ * A place numbers the samples of the run. With N samples, place p is sample p % N in the order of epoch p / N. All programs must
+ * compute the same order from the epoch and from `seed` of the status. Example:
+ *
+ *     pcclTrainerShareEpochs(trainer, 60000, 10, 32, 1);
+ *     pcclTrainerJoin(trainer);
+ *     pcclTrainerGetStatus(trainer, &status);
+ *     for (uint64_t epoch = status.inner_steps / 60000; epoch < 10; ++epoch) {
+ *         uint64_t places[32];
+ *         size_t count = 0;
+ *         while (pcclTrainerTakeSamples(trainer, epoch, places, 32, &count, &status) == pcclSuccess && count != 0) {
+ *             train_on(places, count, status.seed);
+ *             pcclTrainerStep(trainer, &status);
+ *         }
+ *     }
+ *     pcclTrainerFinish(trainer, &status);
+ */
+#ifndef PCCL_EPOCHS_H
+#define PCCL_EPOCHS_H
+
+#include <pccl/train.h>
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+/** Makes a trainer of pcclMethodAutoDiLoCo share the epochs of its run. Call it before pcclTrainerLoad and pcclTrainerJoin.
+ *
+ * The run then counts samples in place of inner steps: in `inner_steps`, in pcclTrainerStartAt, and in its messages. Its length
+ * is `samples` times `epochs`. A step has its samples as its weight, unless the program calls pcclTrainerAddWeight. Checkpoints
+ * say which samples the model lacks; for that, pcclTrainerSave writes the format of an exact checkpoint.
+ *
+ * @param[in] samples  Of one epoch, below 2^40. A peer or a checkpoint with another number is refused.
+ * @param[in] epochs   A greater number continues a finished run.
+ * @param[in] batch    The samples of one of this peer's steps, or of its island's. Peers can differ in it.
+ * @param[in] seed     The run takes the seed of one of its first peers, modulo 2^62.
+ * @retval pcclInvalidArgument  A number is 0 or too large, or the trainer has another method.
+ * @retval pcclInvalidUsage     The trainer has loaded a checkpoint, has joined, or shares epochs already. */
+PCCL_EXPORT pcclResult_t pcclTrainerShareEpochs(pcclTrainer_t *trainer, uint64_t samples, uint64_t epochs, uint64_t batch,
+                                                uint64_t seed);
+
+/** Gives the program samples for its next pcclTrainerStep. A program that accumulates gradients calls it for each batch.
+ *
+ * If this peer has no samples left, the call blocks until it gets more or the epoch ends, and can change the parameters. All
+ * processes of an island make the same calls, get the same places, and divide them. Fails as pcclTrainerStep does.
+ *
+ * @param[in]  epoch      The epoch that the program is in, from 0.
+ * @param[out] places     Room for `most` places. Near the end of an epoch there can be fewer.
+ * @param[out] count_out  0: the epoch has ended, and the parameters are the run's model; or this peer has left the run
+ * (PCCL_TRAINER_LEFT).
+ * @param[out] status     NULL if not wanted. */
+PCCL_EXPORT pcclResult_t pcclTrainerTakeSamples(pcclTrainer_t *trainer, uint64_t epoch, uint64_t *places, size_t most,
+                                                size_t *count_out, pcclTrainerStatus_t *status);
+
+/** Returns the places that pcclTrainerTakeSamples will probably give next, for prefetching. A peer has those of at least 100
+ * steps, except near the end of an epoch, where it can also return some to a faster one. Does not communicate. */
+PCCL_EXPORT pcclResult_t pcclTrainerPeekSamples(const pcclTrainer_t *trainer, uint64_t epoch, uint64_t *places, size_t most,
+                                                size_t *count_out);
+
+#ifdef __cplusplus
+}
+#endif
+
+#endif

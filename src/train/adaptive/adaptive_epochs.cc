@@ -1,0 +1,180 @@
+// How an AdaptiveTrainer keeps the account of shared epochs (train/epochs/sample_account.h) equal at all members.
+//
+// The reports travel with each average, and once more after each synchronization. The groups of an island can get different ones,
+// because a loss reaches them at different moments. Its processes then count only what all groups have got.
+#include <pccl/extend.h>
+#include <xxhash.h>
+
+#include "train/adaptive/adaptive_trainer.h"
+#include "train/adaptive/sample_words.h"
+
+namespace pccl::train {
+namespace {
+
+constexpr auto kSampleTopic = IslandConsensus::Topic::samples;
+constexpr std::size_t kDoors = 64;  // newcomers that one reduction can name
+constexpr double kForfeitS = 10.0;  // the end of an epoch waits this long for a program, besides the time of its steps
+constexpr double kLeastRestS = 0.02;
+constexpr std::chrono::milliseconds kRestLook{2};
+
+Status differs_in_island(IslandConsensus &island, std::span<const std::uint64_t> words, bool &differs) {
+    const std::uint64_t own = XXH3_64bits(words.data(), words.size_bytes()) % SampleAccount::kMostPlaces;
+    std::uint64_t largest = own;
+    PCCL_TRY(island.largest(kSampleTopic, largest));
+    differs = largest != own;
+    return island.any(kSampleTopic, differs);
+}
+
+/// Gives all processes the smallest of each word, or the largest where `is_largest(index)`.
+template <class IsLargest> Status agree_in_island(IslandConsensus &island, std::span<std::uint64_t> words, IsLargest is_largest) {
+    bool differs = false;
+    PCCL_TRY(differs_in_island(island, words, differs));
+    for (std::size_t i = 0; differs && i < words.size(); ++i) {
+        std::uint64_t value = std::min(words[i], SampleAccount::kMostPlaces) + 1;
+        PCCL_TRY(is_largest(i) ? island.largest(kSampleTopic, value) : island.smallest(kSampleTopic, value));
+        words[i] = value - 1;
+    }
+    return {};
+}
+
+}  // namespace
+
+// ---- Seats
+
+Status AdaptiveTrainer::enter() {
+    for (;;) {
+        PCCL_TRY(OuterTrainer::enter());
+        Status outcome = seat_members();
+        if (outcome) move_position();
+        if (!joins_again_after(outcome)) return outcome;
+        abandon();
+    }
+}
+
+/// Each newcomer writes its number into one of kDoors words, and tries again if a larger one has taken that.
+Status AdaptiveTrainer::seat_members() {
+    if (!epochs_) return {};
+    std::uint64_t self = collectives_->self() + 1, seed = epochs_->account().data().seed;
+    bool is_new = !epochs_->seat(), differs = false;
+    PCCL_TRY(consensus_.largest(kSampleTopic, self));
+    PCCL_TRY(consensus_.largest(kSampleTopic, seed));
+    PCCL_TRY(consensus_.any(kSampleTopic, is_new));
+    std::size_t newcomers = 0;
+    std::optional<std::size_t> own;
+    for (std::size_t before = SIZE_MAX; std::exchange(before, newcomers) != newcomers;) {
+        std::array<std::uint64_t, kDoors> doors{};
+        if (is_new && !own) doors.at(self % kDoors) = self;
+        PCCL_TRY(membership_->highest(doors));
+        PCCL_TRY(agree_in_island(consensus_, doors, [](std::size_t) { return true; }));
+        for (const std::uint64_t peer : doors) {
+            if (peer == self) own = newcomers;
+            newcomers += peer != 0 ? 1 : 0;
+        }
+    }
+    epochs_->add_seats(newcomers, own, seed);
+    PCCL_TRY(differs_in_island(consensus_, epochs_->account().pack(), differs));
+    if (differs) {
+        return Error{pcclInvalidUsage, "the parts of this island's model do not belong together: they have trained on different "
+                                       "samples. End the run, and give all processes the parts of one checkpoint"};
+    }
+    std::vector<std::uint64_t> words;
+    PCCL_TRY(report_samples(std::nullopt, words));
+    PCCL_TRY(membership_->highest(words));
+    adaptive::VerdictAgreed unused{.run_step = epochs_->account().clock};
+    return follow_samples(words, Plan{}, unused);
+}
+
+// ---- Reports
+
+/// Without `whole_step`, no average accompanies the report, so it settles nothing. The first step can include a compilation.
+Status AdaptiveTrainer::report_samples(std::optional<std::uint64_t> whole_step, std::vector<std::uint64_t> &words) {
+    const double absent_s = is_absent() ? pace_.absent_s(now()) : 0.0;
+    auto step_us = static_cast<std::uint64_t>(1e6 * std::max(steps_made_ > 1 ? pace_.step_s() : 0.0, absent_s));
+    PCCL_TRY(consensus_.largest(kSampleTopic, step_us));
+    SampleReport own = epochs_->report(whole_step.value_or(0), step_us);
+    if (!whole_step) own.lost = own.whole = 0;
+    words.assign(sample_words::place_of(epochs_->account().seats()), 0);
+    words[sample_words::kLength] = run_steps_;
+    if (const auto seat = epochs_->seat()) sample_words::put(words, *seat, own);
+    return {};
+}
+
+Status AdaptiveTrainer::add_samples(const adaptive::Launch &launch, SyncReport &report) {
+    SyncReport::Samples &samples = report.samples;
+    PCCL_TRY(report_samples(launch.whole_step, samples.words));
+    if (launch.request_step != adaptive::kAnyStep) samples.words[sample_words::kPosition] = state_.counters.inner_steps;
+    if (!waiting_attachment_.empty() && epochs_->has_begun_epoch()) samples.words[sample_words::kAttacher] = collectives_->self();
+    samples.seat = epochs_->seat().value_or(0);
+    samples.open = epochs_->account().end() - epochs_->account().done();
+    samples.attachment = waiting_attachment_;
+    return {};
+}
+
+/// The end of an epoch is a full sync, because the model has all steps then.
+Status AdaptiveTrainer::follow_samples(std::vector<std::uint64_t> words, const Plan &plan, adaptive::VerdictAgreed &verdict) {
+    using namespace sample_words;
+    words[kAttacher] = 0;
+    words.push_back(2 * plan.most_steps_ahead());  // each group has its own plan
+    PCCL_TRY(agree_in_island(consensus_, words, [](std::size_t i) { return i >= kHead && (i - kHead) % kPerSeat == kLost; }));
+    const SampleAccount::Deal deal =
+        epochs_->follow({reports_in(words), words[kLength], words[kPosition], verdict.run_step, words.back()});
+    if (!epochs_->seat()) return Error{pcclMasterConnectionFailed, "the members have continued without this peer"};
+    state_.counters.run.model_steps = std::max(state_.counters.run.model_steps, epochs_->account().done());
+    if (deal.given_up != 0) {
+        warn("samples", 0,
+             "this epoch leaves out " + std::to_string(deal.given_up) + " samples, because their steps were lost three times. " +
+                 "One of them can be invalid. Check the data and the learning rate");
+    }
+    verdict.request_step = adaptive::kAnyStep;
+    verdict.has_all_steps = deal.ends_epoch;
+    if (deal.ends_epoch) verdict.request = has_all_samples() ? adaptive::Request::end : adaptive::Request::evaluation;
+    return {};
+}
+
+bool AdaptiveTrainer::has_all_samples() const { return epochs_->account().begin() == epochs_->account().end(); }
+
+// ---- The program
+
+/// A step that only counts has not taken the model of the epoch's end.
+void AdaptiveTrainer::move_position() {
+    if (!epochs_) return;
+    std::uint64_t &position = state_.counters.inner_steps;
+    position = epochs_->position(position, schedule_.stage() != Stage::holding && !participation_.is_late());
+}
+
+Status AdaptiveTrainer::sync_for_samples(const std::string &attachment) {
+    const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
+    if (participation_.step(true)) PCCL_TRY(participation_.take_missed_outcome());
+    epochs_->wait(steps_made_);
+    // It can take three syncs until another member has returned samples. Afterwards this one keeps to the plan.
+    if (schedule_.stage() == Stage::idle && ++syncs_without_step_ > kSyncsPerRound && epochs_->others_work()) rest();
+    waiting_attachment_ = attachment;
+    Status outcome = run(adaptive::Await{epochs_->has_passed()});
+    waiting_attachment_.clear();
+    if (outcome) move_position();
+    pace_.call_ends(now(), 0.0);
+    return outcome;
+}
+
+/// Waits until another member begins the next sync, or would have done so.
+void AdaptiveTrainer::rest() {
+    const Plan &plan = schedule_.plan();
+    const auto until = now() + duration_of(std::max(kLeastRestS, static_cast<double>(plan.interval) * plan.step_s));
+    while (now() < until && !interrupted_ && !attendance_->is_over(present_round()))
+        collectives_->clock().pause(kRestLook);
+}
+
+/// Before a sync in the background. Only the program can send its steps, so the others must make them again if it hangs.
+Status AdaptiveTrainer::forfeit_if_overdue() {
+    if (!epochs_ || epochs_->others_work()) return {};
+    const double steps_s = 3.0 * pace_.step_s() + static_cast<double>(epochs_->open_steps()) * schedule_.plan().step_s;
+    bool forfeits = epochs_->open_steps() != 0 && pace_.absent_s(now()) > kForfeitS + steps_s;
+    PCCL_TRY(consensus_.any(kSampleTopic, forfeits));
+    if (!forfeits) return {};
+    warn("samples", collectives_->self(),
+         "other members repeat this program's last steps, because it pauses while they wait for the end of the epoch");
+    epochs_->forfeit();
+    return run(adaptive::Forfeit{});
+}
+
+}  // namespace pccl::train

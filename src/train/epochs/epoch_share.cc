@@ -1,0 +1,149 @@
+// See train/epochs/epoch_share.h.
+#include "train/epochs/epoch_share.h"
+
+#include <algorithm>
+#include <utility>
+
+namespace pccl::train {
+namespace {
+
+constexpr unsigned kMostIdleEpochs = 16;
+
+std::uint64_t less_or_zero(std::uint64_t value, std::uint64_t by) { return value - std::min(value, by); }
+
+}  // namespace
+
+void EpochShare::adopt(const SampleAccount &account) {
+    if (account.seats() != account_.seats() || account.pack() != account_.pack()) leave();
+    account_ = account;
+}
+
+void EpochShare::add_seats(std::size_t newcomers, std::optional<std::size_t> own, std::uint64_t seed) {
+    if (own) {
+        seat_ = account_.seats() + *own;
+        queue_ = {};
+        passed_ = account_.begin();
+        fleet_used_ = account_.end();
+        least_position_ = 0;
+    }
+    account_.add_seats(newcomers);
+    account_.set_seed(seed);
+}
+
+// ---- The program
+
+/// A program is in a later epoch than its run if that has gone back to a checkpoint.
+SampleAccount::Ranges EpochShare::upcoming(std::uint64_t epoch, std::uint64_t most) const {
+    SampleAccount::Ranges out;
+    if (!seat_ || !has_passed() || epoch < passed_ / account_.data().samples) return out;
+    std::uint64_t skipped = queue_.taken, left = std::min(most, queue_.kept - queue_.taken);
+    for (const SampleRange &range : account_.queue(*seat_)) {
+        const std::uint64_t count = std::min(left, less_or_zero(range.count, skipped));
+        if (count != 0) out.push_back({range.first + skipped, count});
+        left -= count;
+        skipped = less_or_zero(skipped, range.count);
+    }
+    return out;
+}
+
+SampleAccount::Ranges EpochShare::take(std::uint64_t epoch, std::uint64_t most) {
+    SampleAccount::Ranges ranges = upcoming(epoch, most);
+    queue_.taken += samples_in(ranges);
+    since_step_ += samples_in(ranges);
+    has_begun_epoch_ |= !ranges.empty();
+    return ranges;
+}
+
+/// The size of a step changes only if two in a row agree, because the last of an epoch can be short.
+std::uint64_t EpochShare::step(std::uint64_t number) {
+    const std::uint64_t samples = std::exchange(since_step_, 0);
+    if (samples == 0) return 0;
+    const std::uint64_t last = std::exchange(last_step_samples_, samples);
+    if (last == 0 ? samples > step_samples_ : samples == last && queue_.taken < queue_.kept) step_samples_ = samples;
+    queue_.steps.emplace_back(number, queue_.used = queue_.taken);
+    trained_ += samples;
+    return samples;
+}
+
+/// The last batches of an epoch can be too few for a step. As on one machine, the program drops them or keeps their gradients.
+void EpochShare::wait(std::uint64_t last_step) {
+    queue_.used = queue_.taken;
+    if (others_work() || end_of(last_step) == queue_.taken || queue_.taken < queue_.kept) return;
+    queue_.steps.emplace_back(last_step, queue_.taken);
+}
+
+std::uint64_t EpochShare::end_of(std::uint64_t step) const {
+    const auto after = std::ranges::upper_bound(queue_.steps, std::pair(step, std::uint64_t{UINT64_MAX}));
+    return after == queue_.steps.begin() ? 0 : std::prev(after)->second;
+}
+
+/// The others' work since the last round is a guess, which twice the gain of that round limits.
+std::uint64_t EpochShare::position(std::uint64_t before, bool passes) {
+    const std::uint64_t stepped = trained_ - std::exchange(trained_at_position_, trained_);
+    if (!seat_ || !(passes || has_passed())) return before;
+    if (!has_passed()) {
+        idle_epochs_ = std::exchange(has_begun_epoch_, false) ? 0 : std::min(idle_epochs_ + 1, kMostIdleEpochs);
+        return passed_ = account_.begin();
+    }
+    const std::uint64_t own = trained_ - trained_at_round_;
+    const double others = std::min(static_cast<double>(own) * others_per_own_, 2.0 * static_cast<double>(fleet_gain_));
+    const std::uint64_t guess =
+        std::max({before + stepped, least_position_, fleet_used_ + own + static_cast<std::uint64_t>(others)});
+    return std::max(account_.begin(), std::min(guess, less_or_zero(account_.end(), 1)));
+}
+
+// ---- The averages
+
+/// A member that was too slow for a whole epoch could never show that it has become faster, so its time halves with each.
+SampleReport EpochShare::report(std::uint64_t whole_step, std::uint64_t step_us) {
+    trained_at_report_ = trained_;
+    return {step_samples_, has_begun_epoch_ ? step_us : step_us >> idle_epochs_, queue_.lost, end_of(whole_step), queue_.used,
+            queue_.kept};
+}
+
+SampleAccount::Deal EpochShare::follow(const Round &round) {
+    SampleAccount::Deal deal = account_.follow(round.reports, round.length, round.steps_ahead);
+    account_.clock = round.clock;
+    if (!seat_ || !round.reports[*seat_].is_present()) {
+        leave();
+        return deal;
+    }
+    const SampleReport own = round.reports[*seat_];
+    const auto seat =
+        static_cast<std::size_t>(std::ranges::count_if(std::span(round.reports).first(*seat_), &SampleReport::is_present));
+    seat_ = seat;
+    const std::uint64_t settled = std::max(own.lost, own.whole);
+    std::erase_if(queue_.steps, [&](const auto &step) { return step.second <= settled; });
+    for (auto &step : queue_.steps)
+        step.second -= settled;
+    for (std::uint64_t *count : {&queue_.lost, &queue_.used, &queue_.taken})
+        *count = less_or_zero(*count, settled);
+    // A step that accumulates gradients keeps the rest of its batches.
+    const std::uint64_t dealt = samples_in(account_.queue(seat)), rest = less_or_zero(step_samples_, since_step_);
+    queue_.kept = std::min(dealt, std::max(deal.quotas[seat], queue_.taken + (queue_.taken > queue_.used ? rest : 0)));
+    others_unused_ = less_or_zero(deal.unused, less_or_zero(dealt, less_or_zero(own.used, settled)));
+    measure(round, own, deal);
+    return deal;
+}
+
+void EpochShare::measure(const Round &round, const SampleReport &own, const SampleAccount::Deal &deal) {
+    const auto fastest_us = static_cast<double>(fastest_step_us(round.reports));
+    const auto per_step = [&](const SampleReport &one) {
+        return static_cast<double>(one.step_samples) * (one.step_us != 0 ? fastest_us / static_cast<double>(one.step_us) : 1.0);
+    };
+    fleet_per_step_ = 0.0;
+    for (const SampleReport &one : round.reports)
+        fleet_per_step_ += per_step(one);
+    others_per_own_ = fleet_per_step_ / per_step(own) - 1.0;
+    const std::uint64_t used = account_.end() - deal.unused;
+    fleet_gain_ = less_or_zero(used, std::exchange(fleet_used_, used));
+    trained_at_round_ = trained_at_report_;
+    least_position_ = std::max(least_position_, round.position);
+}
+
+std::uint64_t EpochShare::final_clock(std::uint64_t length) const {
+    return account_.clock + 1 +
+           static_cast<std::uint64_t>(static_cast<double>(less_or_zero(length, fleet_used_)) / fleet_per_step_);
+}
+
+}  // namespace pccl::train

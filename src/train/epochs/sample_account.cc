@@ -1,0 +1,234 @@
+// See train/epochs/sample_account.h.
+//
+// The packed words are: samples, length, seed, begin, end, clock, seats, ranges. Each range follows as two words: its first
+// place, and its count in 40 bits below its strikes in 4 bits and its seat, counted from 1. A free range has seat 0.
+#include "train/epochs/sample_account.h"
+
+#include <algorithm>
+#include <numeric>
+
+#include "base/assert.h"
+
+namespace pccl::train {
+namespace {
+
+using Ranges = SampleAccount::Ranges;
+
+constexpr std::size_t kAccountHead = 8;
+constexpr unsigned kStrikesShift = 40, kSeatShift = 44;
+constexpr std::uint64_t kMostSeats = 1U << 16U;
+
+void append_range(Ranges &to, const SampleRange &range) {
+    if (!to.empty() && to.back().first + to.back().count == range.first && to.back().strikes == range.strikes)
+        to.back().count += range.count;
+    else
+        to.push_back(range);
+}
+
+/// Removes up to `count` samples from the head.
+Ranges cut_head(Ranges &from, std::uint64_t count) {
+    Ranges head;
+    while (count != 0 && !from.empty()) {
+        SampleRange &range = from.front();
+        const std::uint64_t part = std::min(count, range.count);
+        head.push_back({range.first, part, range.strikes});
+        count -= part;
+        range.first += part;
+        if ((range.count -= part) == 0) from.pop_front();
+    }
+    return head;
+}
+
+/// Divides the samples into whole steps, so that the last of them ends as soon as possible. One step can be short.
+std::vector<std::uint64_t> fair_shares(std::span<const SampleReport> members, std::uint64_t samples) {
+    const std::uint64_t fastest_us = fastest_step_us(members);
+    const auto made_in = [&](const SampleReport &one, std::uint64_t us) -> std::uint64_t {
+        if (!one.is_present()) return 0;
+        return std::min(us / (one.step_us != 0 ? one.step_us : fastest_us), samples / one.step_samples + 1) * one.step_samples;
+    };
+    const auto all_in = [&](std::uint64_t us) {
+        return std::transform_reduce(members.begin(), members.end(), std::uint64_t{0}, std::plus(),
+                                     [&](const SampleReport &one) { return made_in(one, us); });
+    };
+    std::uint64_t too_short_us = 0;
+    for (std::uint64_t bit = SampleAccount::kMostPlaces; bit != 0; bit >>= 1U) {
+        if (all_in(too_short_us | bit) < samples) too_short_us |= bit;
+    }
+    std::uint64_t rest = samples - all_in(too_short_us);
+    std::vector<std::uint64_t> shares;
+    for (const SampleReport &one : members) {
+        const std::uint64_t share = made_in(one, too_short_us), last = std::min(rest, made_in(one, too_short_us + 1) - share);
+        shares.push_back(share + last);
+        rest -= last;
+    }
+    return shares;
+}
+
+}  // namespace
+
+std::uint64_t samples_in(const Ranges &ranges) {
+    std::uint64_t samples = 0;
+    for (const SampleRange &range : ranges)
+        samples += range.count;
+    return samples;
+}
+
+std::uint64_t fastest_step_us(std::span<const SampleReport> reports) {
+    std::uint64_t fastest = UINT64_MAX;
+    for (const SampleReport &one : reports) {
+        if (one.is_present() && one.step_us != 0) fastest = std::min(fastest, one.step_us);
+    }
+    return fastest == UINT64_MAX ? 1 : fastest;
+}
+
+std::uint64_t SampleAccount::done() const {
+    std::uint64_t open = samples_in(free_);
+    for (const Seat &seat : seats_)
+        open += samples_in(seat.queue);
+    return end_ - open;
+}
+
+/// Newcomers do not receive the failures.
+void SampleAccount::add_seats(std::size_t count) {
+    seats_.resize(seats_.size() + count);
+    for (Seat &seat : seats_)
+        seat.failures = 0;
+}
+
+std::uint64_t SampleAccount::fewest_failures() const {
+    return seats_.empty() ? 0 : std::ranges::min_element(seats_, {}, &Seat::failures)->failures;
+}
+
+SampleAccount::Deal SampleAccount::follow(std::span<const SampleReport> reports, std::uint64_t length, std::uint64_t steps) {
+    PCCL_ASSERT(reports.size() == seats_.size());
+    Deal deal;
+    std::vector<Seat> staying;
+    std::vector<SampleReport> present;
+    const std::uint64_t fewest = fewest_failures();
+    for (std::size_t i = 0; i < seats_.size(); ++i) {
+        SampleReport report = reports[i].is_present() ? reports[i] : SampleReport{};
+        settle(seats_[i], report, seats_[i].failures == fewest, deal);
+        if (!report.is_present()) continue;
+        staying.push_back(std::move(seats_[i]));
+        present.push_back(report);
+    }
+    seats_ = std::move(staying);
+    tidy_free();
+    if (done() == end_) {
+        deal.ends_epoch = begin_ != end_;
+        begin_ = end_;
+        add_seats(0);
+    }
+    const std::uint64_t end = std::min({length, kMostPlaces, (begin_ / data_.samples + 1) * data_.samples});
+    if (end > end_) {
+        append_range(free_, {end_, end - end_});
+        end_ = end;
+    }
+    deal_out(present, steps, deal);
+    return deal;
+}
+
+/// Afterwards `used` and `kept` count from the new head. Only a member that is as sound as any other blames the samples.
+void SampleAccount::settle(Seat &seat, SampleReport &report, bool is_sound, Deal &deal) {
+    Ranges kept = cut_head(seat.queue, report.kept);
+    free_.insert(free_.end(), seat.queue.begin(), seat.queue.end());
+    for (SampleRange range : cut_head(kept, report.lost)) {
+        if (is_sound && ++range.strikes == kMostStrikes)
+            deal.given_up += range.count;
+        else
+            free_.push_back(range);
+    }
+    const std::uint64_t settled = std::max(report.lost, report.whole);
+    cut_head(kept, settled - report.lost);
+    seat = {std::move(kept), report.whole > report.lost ? 0 : seat.failures + (report.lost != 0 ? 1 : 0)};
+    report.step_samples = std::min(report.step_samples, kMostSamples);
+    report.kept = samples_in(seat.queue);
+    report.used = std::min(report.kept, report.used - std::min(report.used, settled));
+}
+
+void SampleAccount::tidy_free() {
+    std::ranges::sort(free_, {}, &SampleRange::first);
+    Ranges joined;
+    for (const SampleRange &range : free_)
+        append_range(joined, range);
+    free_ = std::move(joined);
+}
+
+/// A queue is filled when it is half empty, so that it has few ranges. Near the end of an epoch it follows the fair share.
+void SampleAccount::deal_out(std::span<const SampleReport> reports, std::uint64_t steps, Deal &deal) {
+    std::vector<SampleReport> sound(reports.begin(), reports.end());
+    const std::uint64_t broken_from = fewest_failures() + kMostFailures;
+    std::uint64_t free = deal.unused = samples_in(free_);
+    for (std::size_t i = 0; i < seats_.size(); ++i) {
+        deal.unused += reports[i].kept - reports[i].used;
+        if (seats_[i].failures >= broken_from) sound[i] = {};
+    }
+    const std::vector<std::uint64_t> shares = fair_shares(sound, deal.unused);
+    for (std::size_t i = 0; i < seats_.size(); ++i) {
+        const std::uint64_t step = reports[i].step_samples, held = reports[i].kept - reports[i].used;
+        const std::uint64_t ahead = std::min(steps, kMostSamples / step) * step;
+        // A broken member gets single steps, with which it can recover, while the epoch is far from its end.
+        const std::uint64_t share = sound[i].is_present() ? shares[i] : free > ahead && reports[i].used == 0 ? step : 0;
+        std::uint64_t wanted = std::min(share, ahead);
+        if (wanted > held + free) wanted = (held + free) / step * step;
+        for (const SampleRange &range : cut_head(free_, wanted > held && held <= ahead / 2 ? wanted - held : 0))
+            append_range(seats_[i].queue, range);
+        const std::uint64_t dealt = samples_in(seats_[i].queue);
+        free -= dealt - reports[i].kept;
+        const bool has_too_many = held > share + (held % step == 0 ? share / 8 : 0);  // noise must not move ranges back and forth
+        deal.quotas.push_back(has_too_many ? reports[i].used + share : dealt);
+    }
+}
+
+std::string SampleAccount::flaw() const {
+    if (data_.samples == 0 || data_.samples > kMostSamples || std::max({end_, data_.seed, clock}) > kMostPlaces)
+        return "a number is outside its limits";
+    if (end_ < begin_ || end_ > (begin_ / data_.samples + 1) * data_.samples) return "the places are not of one epoch";
+    Ranges all = free_;
+    for (const Seat &seat : seats_)
+        all.insert(all.end(), seat.queue.begin(), seat.queue.end());
+    std::ranges::sort(all, {}, &SampleRange::first);
+    std::uint64_t next = begin_;
+    for (const SampleRange &range : all) {
+        if (range.first < next) return "place " + std::to_string(range.first) + " is dealt twice";
+        if (range.count == 0 || range.first >= end_ || range.count > end_ - range.first || range.strikes >= kMostStrikes)
+            return "the range at place " + std::to_string(range.first) + " is invalid";
+        next = range.first + range.count;
+    }
+    return "";
+}
+
+/// An account with more ranges than fit has one free range from its first open place on. So it repeats samples, and skips none.
+std::vector<std::uint64_t> SampleAccount::pack() const {
+    std::vector<std::uint64_t> words{data_.samples, data_.length, data_.seed, begin_, end_, clock, seats_.size(), 0};
+    std::uint64_t first_open = end_;
+    for (std::uint64_t seat = 0; seat <= seats_.size(); ++seat) {
+        for (const SampleRange &range : seat == 0 ? free_ : seats_[seat - 1].queue) {
+            words.push_back(range.first);
+            words.push_back(range.count | range.strikes << kStrikesShift | seat << kSeatShift);
+            first_open = std::min(first_open, range.first);
+        }
+    }
+    if (words.size() > kMostWords)
+        words = {data_.samples, data_.length, data_.seed, begin_, end_, clock, 0, 0, first_open, end_ - first_open};
+    words[kAccountHead - 1] = (words.size() - kAccountHead) / 2;
+    return words;
+}
+
+std::optional<SampleAccount> SampleAccount::unpack(std::span<const std::uint64_t> words) {
+    if (words.size() < kAccountHead || words[6] > kMostSeats || words[7] > (words.size() - kAccountHead) / 2) return std::nullopt;
+    SampleAccount account({words[0], words[1], words[2]}, words[3]);
+    account.end_ = words[4];
+    account.clock = words[5];
+    account.seats_.resize(words[6]);
+    for (std::size_t at = kAccountHead; at < kAccountHead + 2 * words[7]; at += 2) {
+        const std::uint64_t word = words[at + 1], seat = word >> kSeatShift;
+        if (seat > account.seats()) return std::nullopt;
+        Ranges &to = seat == 0 ? account.free_ : account.seats_[seat - 1].queue;
+        to.push_back({words[at], word & kMostSamples, word >> kStrikesShift & 15U});
+    }
+    if (!account.flaw().empty()) return std::nullopt;
+    return account;
+}
+
+}  // namespace pccl::train

@@ -1,0 +1,340 @@
+// Shared epochs under faults. A step marks each of its samples in all four fragments, so the model shows which samples it has.
+#include <numeric>
+#include <random>
+
+#include <pccl/extend.h>
+
+#include "sim/trainers/fixture.h"
+#include "sim/trainers/meeting.h"
+#include "train/epochs/sample_account.h"
+#include "train/trainer.h"
+
+namespace pccl::sim::epochs {
+namespace {
+
+using Process = TrainerSimulation::Process;
+using std::chrono::milliseconds;
+using std::chrono::seconds;
+
+struct Machine {
+    Duration at{}, step = milliseconds(40);  ///< `step` is the time of one batch
+    std::uint64_t batch = 2, accumulates = 1;
+    std::size_t pauses_at = 0;  ///< one of its batches
+    Duration pause{}, evaluation{};
+    std::size_t fails_from = SIZE_MAX, fails_for = 1;  ///< these batches give `fault`
+    float fault = NAN;
+};
+
+struct Script {
+    std::vector<Machine> machines;
+    std::uint64_t seed = 1, samples = 200, epochs = 2, invalid_place = UINT64_MAX, evaluates_every = 0;
+    std::uint32_t min_peers = 2, processes = 1;
+    Duration delay = milliseconds(4);
+    std::string load{}, save{};
+
+    std::uint64_t total() const { return samples * epochs; }
+};
+
+struct Program {
+    void live() {
+        pcclTrainerConfig_t config{};
+        train::set_defaults(config, pcclMethodAutoDiLoCo);
+        config.min_peers = script.min_peers;
+        config.agree_context = this;
+        if (script.processes > 1) config.island_consensus = agree;
+        ASSERT_TRUE(train::Trainer::make(config, process->collectives(), {{"w", w.data(), w.size(), pcclFloat}}, trainer));
+        call([&] { return trainer->share_epochs({script.samples, script.total(), machine.batch, own_seed}); });
+        if (!script.load.empty()) call([&] { return trainer->load(script.load); });
+        call([&] { return trainer->join(); });
+        for (std::uint64_t epoch = status.inner_steps / script.samples; trains() && epoch < script.epochs; ++epoch) {
+            while (train_batch(epoch)) {
+            }
+            if (trains()) models[epoch] = w;
+            process->spend(machine.evaluation);
+        }
+        call([&] { return trainer->finish(true); });
+        if (!script.save.empty()) call([&] { return trainer->save(script.save); });
+        island.ended = true;
+        trainer.reset();
+        process->leave();
+    }
+    bool train_batch(std::uint64_t epoch) {
+        train::Trainer::Places places;
+        call([&] { return trainer->next_samples(epoch, machine.batch, places); });
+        if (!trains() || places.empty()) return false;
+        process->spend(machine.step + (++batches == machine.pauses_at && part == 0 ? machine.pause : Duration{}));
+        const bool fails = part == 0 && batches >= machine.fails_from && batches - machine.fails_from < machine.fails_for;
+        for (const auto &[first, count] : places) {
+            for (std::uint64_t place = first; place < first + count; ++place) {
+                read.push_back(place);
+                for (std::size_t at = place; at < w.size(); at += script.total())
+                    w[at] += fails || place == script.invalid_place ? machine.fault : 1.0F;
+            }
+        }
+        const std::uint64_t before = status.inner_steps, every = script.evaluates_every;
+        if (batches % 3 == 0) call([&] { return trainer->next_step_is_due(), Status{}; });
+        if (batches % machine.accumulates == 0) call([&] { return trainer->step(false); });
+        if (trains() && every != 0 && status.inner_steps / every > before / every) call([&] { return trainer->synchronize(""); });
+        return true;
+    }
+    bool trains() const { return outcome && !process->dead() && (events & PCCL_TRAINER_LEFT) == 0; }
+    void call(const std::function<Status()> &function) {
+        const train::Trainer::Use use(*trainer);
+        if (outcome) outcome = function();
+        status = trainer->status();
+        events |= status.events;
+    }
+    static pcclResult_t agree(void *context, std::uint32_t question, std::uint64_t *value) {
+        Program &self = *static_cast<Program *>(context);
+        return self.island.attend(*self.process, self.script.processes, question, *value) ? pcclSuccess
+                                                                                          : pcclMasterConnectionFailed;
+    }
+
+    const Script &script;
+    const Machine &machine;
+    const std::uint32_t part;
+    Meeting &island;
+    const std::uint64_t own_seed;
+    std::vector<float> w = std::vector<float>(4 * script.total());
+    std::map<std::uint64_t, std::vector<float>> models{};  ///< at the end of each epoch
+    std::vector<std::uint64_t> read{};
+    std::size_t batches = 0;
+    Process *process = nullptr;
+    std::unique_ptr<train::Trainer> trainer{};
+    Status outcome{};
+    pcclTrainerStatus_t status{};
+    std::uint32_t events = 0;
+    bool is_killed = false;
+};
+
+struct Fleet {
+    explicit Fleet(Script given)
+        : script(std::move(given)), simulation(script.seed, {.delay_max = script.delay}, milliseconds(1)) {
+        simulation.large_bytes = 4096;
+        for (const Machine &machine : script.machines) {
+            Meeting &island = islands.emplace_back();
+            for (std::uint32_t part = 0; part < script.processes; ++part) {
+                Program &program = programs.emplace_back(Program{script, machine, part, island, programs.size()});
+                program.process = &simulation.add(
+                    machine.at, [&](Process &) { program.live(); }, GroupId{part},
+                    script.processes > 1 ? Island{islands.size(), script.processes} : Island{});
+            }
+        }
+        pcclSetLogReceiver([](int, const char *text, void *to) { static_cast<Fleet *>(to)->log.append(text).append("\n"); },
+                           this);
+    }
+    ~Fleet() { pcclSetLogReceiver(nullptr, nullptr); }
+
+    Program &of(std::size_t machine, std::size_t part = 0) { return programs[machine * script.processes + part]; }
+    void kill(std::size_t machine) {
+        for (std::size_t part = 0; part < script.processes; ++part)
+            of(machine, part).is_killed = true;
+        if (!of(machine).process->dead()) simulation.kill(*of(machine).process);
+    }
+    /// `fault` happens once, as soon as `is_time` holds. Returns the seconds of the run.
+    double run(const std::function<bool()> &is_time = {}, std::function<void()> fault = {}) {
+        const Time start = simulation.now();
+        EXPECT_TRUE(simulation.run(std::chrono::minutes(5),
+                                   [&] {
+                                       if (fault && is_time()) std::exchange(fault, {})();
+                                   }))
+            << "a trainer has not ended\n"
+            << log;
+        return std::chrono::duration<double>(simulation.now() - start).count();
+    }
+    /// Each end of an epoch gives one model with all samples so far. Only samples of the machine `faulty` are read again.
+    void check(std::size_t faulty = SIZE_MAX) {
+        SCOPED_TRACE(log);
+        std::vector<int> reads(script.total());
+        std::map<std::pair<std::uint32_t, std::uint64_t>, const Program *> witnesses;
+        for (std::size_t i = 0; i < programs.size(); ++i) {
+            const Program &one = programs[i];
+            if (one.is_killed) continue;
+            EXPECT_TRUE(one.outcome) << one.outcome.what();
+            EXPECT_EQ(one.events & PCCL_TRAINER_DIVERGED, 0U);
+            EXPECT_EQ(one.read, programs[i - one.part].read) << "the processes of an island have different samples";
+            if (i / script.processes == faulty) continue;
+            EXPECT_EQ(one.status.inner_steps, script.total());
+            for (const std::uint64_t place : one.read)
+                reads.at(place) += one.part == 0 ? 1 : 0;
+            for (const auto &[epoch, model] : one.models) {
+                const Program &witness = *witnesses.try_emplace({one.part, epoch}, &one).first->second;
+                EXPECT_TRUE(model == witness.models.at(epoch)) << "the models differ after epoch " << epoch;
+                EXPECT_EQ(one.status.seed, witnesses.begin()->second->status.seed);
+                for (std::size_t at = 0; at < model.size(); ++at)
+                    ASSERT_EQ(model[at] > 1e-4F, at % script.total() / script.samples <= epoch)
+                        << "element " << at << " after epoch " << epoch;
+            }
+        }
+        EXPECT_TRUE(witnesses.contains({0, script.epochs - 1}));
+        EXPECT_EQ(std::ranges::max(reads), 1) << "sound peers have repeated a sample";
+    }
+
+    const Script script;
+    std::deque<Meeting> islands;
+    std::deque<Program> programs;
+    std::string log;
+    TrainerSimulation simulation;
+};
+
+/// A newcomer on the large path needs seconds to catch up, and the run must last until then.
+milliseconds usual_step() { return milliseconds(is_large_path() ? 300 : 40); }
+
+TEST(Epochs, UnequalMachinesEndTogether) {
+    Fleet fleet({.machines = {{}, {.batch = 6}, {.step = milliseconds(60), .batch = 3}, {.step = seconds(1)}},
+                 .samples = 3001,
+                 .min_peers = 4});
+    EXPECT_LT(fleet.run(), 1.08 * 6002 / (50 + 150 + 50 + 2));
+    fleet.check();
+}
+
+TEST(Epochs, HoldWhereverAPeerIsKilled) {
+    for (const std::uint32_t processes : {1U, 2U}) {
+        const Script script{.machines = {{.step = usual_step()},
+                                         {.step = 2 * usual_step(), .batch = 3},
+                                         {.at = milliseconds(120), .step = usual_step()}},
+                            .seed = seeds(),
+                            .samples = 41,
+                            .processes = processes};
+        std::uint64_t messages = 0;
+        {
+            Fleet whole(script);
+            whole.run();
+            whole.check();
+            messages = whole.simulation.messages();
+        }
+        for (std::uint64_t after = 1 + first_moment(); after <= messages && !HasFailure();
+             after += static_cast<std::uint64_t>(thinning()) * 3 * processes + 1) {
+            SCOPED_TRACE("processes " + std::to_string(processes) + ", message " + std::to_string(after));
+            Fleet fleet(script);
+            fleet.run([&] { return fleet.simulation.messages() >= after; }, [&] { fleet.kill(after % 3); });
+            fleet.check(after % 3);
+        }
+    }
+}
+
+enum class Fault : std::uint8_t { none, kill, notice, master, link, not_finite, broken, outlier, hang, outage, count };
+
+void train_with_drawn_fault(std::uint64_t seed) {
+    SCOPED_TRACE("seed " + std::to_string(seed));
+    std::mt19937_64 random(seed);
+    const auto within = [&](unsigned most) { return milliseconds(random() % most); };
+    const auto fault = static_cast<Fault>(seed % static_cast<unsigned>(Fault::count));
+    const milliseconds step = fault == Fault::outage ? milliseconds(300) : usual_step();
+    Script script{.machines = {{.step = step, .pauses_at = 5 + random() % 40, .pause = within(900)},
+                               {.step = step, .batch = 1 + random() % 3},
+                               {.step = step + within(150), .evaluation = within(2000)},
+                               {.at = within(800), .step = step}},
+                  .seed = 1 + random() % 1000,
+                  .samples = 200 + random() % 50,
+                  .epochs = 3,
+                  .evaluates_every = random() % 2 * 90,
+                  .min_peers = 3,
+                  .processes = fault != Fault::outage && random() % 3 == 0 ? 2U : 1U,
+                  .delay = milliseconds(1) + within(12)};
+    Machine &faulty = script.machines[1];
+    if (fault >= Fault::not_finite && fault <= Fault::outlier) faulty.fails_from = 12 + random() % 30;
+    if (fault == Fault::broken) faulty.fails_for = SIZE_MAX;
+    if (fault == Fault::outlier) faulty.fault = 1e6F;
+    if (fault == Fault::hang) faulty.pauses_at = 1 + random() % 30, faulty.pause = seconds(25);
+    Fleet fleet(script);
+    TrainerSimulation &simulation = fleet.simulation;
+    Process &victim = *fleet.of(1).process;
+    const Time at = simulation.now() + milliseconds(500) + within(2500);
+    fleet.run([&] { return simulation.now() >= at; },
+              [&] {
+                  if (fault == Fault::kill) fleet.kill(1);
+                  if (fault == Fault::notice) victim.has_notice = true;
+                  if (fault == Fault::master) simulation.restart_master(within(700));
+                  if (fault == Fault::link) simulation.break_link(victim, *fleet.of(0).process);
+                  if (fault == Fault::outage) simulation.cut_off(victim, seconds(12));
+              });
+    fleet.check(fault == Fault::none || fault == Fault::master || fault == Fault::link ? SIZE_MAX : 1);
+}
+
+TEST(Epochs, HoldWithDrawnSpeedsAndFaults) {
+    for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 70 * seeds(); seed += thinning())
+        train_with_drawn_fault(seed);
+}
+
+TEST(Epochs, AccumulatingProgramsReadEachSampleOnce) {
+    Fleet fleet({.machines = {{.accumulates = 3}, {.step = milliseconds(70), .accumulates = 4}}, .samples = 205});
+    fleet.run();
+    std::vector<std::uint64_t> read = fleet.of(0).read, all(410);
+    read.insert(read.end(), fleet.of(1).read.begin(), fleet.of(1).read.end());
+    std::ranges::sort(read);
+    std::iota(all.begin(), all.end(), 0);
+    EXPECT_EQ(read, all);
+    EXPECT_EQ(fleet.of(0).w, fleet.of(1).w);
+}
+
+TEST(Epochs, InvalidSampleIsGivenUpWithAWarning) {
+    for (const std::uint32_t peers : {1U, 3U}) {
+        Fleet fleet(
+            {.machines = std::vector<Machine>(peers), .samples = 600, .epochs = 1, .invalid_place = 77, .min_peers = peers});
+        fleet.run();
+        EXPECT_NE(fleet.log.find("this epoch leaves out"), std::string::npos) << fleet.log;
+        EXPECT_GT(std::ranges::count_if(fleet.of(0).w, [](float mark) { return mark > 1e-4F; }), 4 * 560);
+    }
+}
+
+TEST(Epochs, OtherFleetContinuesAPausedEpoch) {
+    const std::string path = testing::TempDir() + "pccl-epochs-" + std::to_string(std::random_device()());
+    std::size_t reads = 0;
+    {
+        Fleet first({.machines = {{}, {}}, .save = path});
+        first.run([&] { return first.of(0).status.inner_steps > 250; },
+                  [&] { first.simulation.command({wire::RunAction::pause}); });
+        reads = first.of(0).read.size() + first.of(1).read.size();
+        ASSERT_LT(reads, 400U);
+    }
+    {
+        Fleet second({.machines = {{.batch = 5}}, .min_peers = 1, .load = path});
+        second.run();
+        second.check();
+        EXPECT_EQ(reads + second.of(0).read.size(), 400U);
+    }
+    Fleet other({.machines = {{}}, .samples = 100, .epochs = 4, .min_peers = 1, .load = path});
+    other.run();
+    EXPECT_NE(other.of(0).outcome.what().find("200 samples, and this program has epochs of 100"), std::string::npos);
+    std::remove(path.c_str());
+}
+
+/// The reports are arbitrary. A second count of the places that they settle must agree with the account.
+TEST(SampleAccount, KeepsEachPlaceAndStaysSmall) {
+    using train::SampleAccount;
+    for (std::uint64_t seed = 0; seed < 8 * seeds(); ++seed) {
+        std::mt19937_64 random(seed);
+        const std::uint64_t samples = seed % 2 == 0 ? 1 + random() % 100'000 : SampleAccount::kMostSamples;
+        SampleAccount account({samples, samples, seed}, 0);
+        std::uint64_t done = 0;
+        for (int round = 0; round < 200; ++round) {
+            if (round % 20 == 0) account.add_seats((seed % 4 < 2 ? 5 : 256) - account.seats());
+            std::vector<train::SampleReport> reports(account.seats());
+            for (std::size_t i = 0; i < reports.size(); ++i) {
+                if (random() % 100 == 0) continue;
+                const std::uint64_t held = samples_in(account.queue(i)), kept = random() % 8 == 0 ? random() % (held + 1) : held;
+                const std::uint64_t whole = random() % (kept + 1), lost = random() % 30 == 0 ? random() % (whole + 1) : 0;
+                reports[i] = {1 + i % 7, random() % 1000, lost, whole, whole, kept};
+                done += whole - lost;
+            }
+            done += account.follow(reports, 50 * samples, 200).given_up;
+            ASSERT_EQ(account.flaw(), "") << seed;
+            ASSERT_EQ(account.done(), done) << seed;
+            const std::vector<std::uint64_t> words = account.pack();
+            ASSERT_LT(words.size(), SampleAccount::kMostWords / 4) << seed;
+            const auto copy = SampleAccount::unpack(words);
+            ASSERT_TRUE(copy && copy->done() == done && copy->pack() == words) << seed;
+        }
+    }
+}
+
+TEST(SampleAccount, PlaceInTwoRangesIsRefused) {
+    std::vector<std::uint64_t> words{10, 10, 0, 0, 10, 0, 0, 2, 0, 5, 5, 5};
+    EXPECT_TRUE(train::SampleAccount::unpack(words));
+    words[10] = 4;
+    EXPECT_FALSE(train::SampleAccount::unpack(words));
+}
+
+}  // namespace
+}  // namespace pccl::sim::epochs
