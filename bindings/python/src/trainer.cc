@@ -416,6 +416,33 @@ void Trainer::set_run_steps(std::uint64_t steps) {
     in_turn("pcclTrainerSetTotalSteps", Access::changes, {}, [&] { return pcclTrainerSetTotalSteps(trainer_, steps); });
 }
 
+void Trainer::share_epochs(const std::vector<std::uint64_t> &fields) {
+    const pccl::train::Trainer::Epochs epochs{fields.at(0), fields.at(1), fields.at(2), fields.at(3), fields.at(4), fields.at(5)};
+    with_library("pcclTrainerShareEpochs", Access::trains, [&](pccl::train::Trainer &t) { return t.share_epochs(epochs); });
+}
+
+nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::uint64_t ahead) {
+    pccl::train::Trainer::Places taken, upcoming;
+    std::uint64_t position = 0;
+    with_library("pcclTrainerTakeSamples", Access::trains, [&](pccl::train::Trainer &t) -> pccl::Status {
+        PCCL_TRY(t.take_samples(epoch, most, taken));
+        position = t.status().inner_steps;
+        return t.upcoming_samples(epoch, ahead, upcoming);
+    });
+    const auto listed = [](const pccl::train::Trainer::Places &places) {
+        nb::list ranges;
+        for (const auto &[first, count] : places)
+            ranges.append(nb::make_tuple(first, count));
+        return ranges;
+    };
+    return nb::make_tuple(listed(taken), listed(upcoming), position);
+}
+
+void Trainer::await_samples(const nb::bytes &attachment) {
+    const std::string bytes(attachment.c_str(), attachment.size());
+    with_library("pcclTrainerTakeSamples", Access::trains, [&](pccl::train::Trainer &t) { return t.await_samples(bytes); });
+}
+
 void Trainer::synchronize(const nb::bytes &attachment, std::optional<double> timeout) {
     const std::string bytes(attachment.c_str(), attachment.size());
     with_library(
@@ -503,7 +530,7 @@ nb::tuple Trainer::to_tuple(const pcclTrainerStatus_t &s) const {
                           s.models_received, s.models_refused, s.non_finite_rounds, s.non_finite_peer,
                           named ? nb::object(nb::str(names_[s.non_finite_tensor].c_str())) : nb::none(), s.left_out, s.late,
                           s.rounds_missed, s.lineage, s.outlier_rounds, s.outlier_peer, s.round_steps, s.overlap_steps, s.bits,
-                          s.cannot_help);
+                          s.cannot_help, s.epoch, s.samples_per_s, s.time_left_s, s.seed);
 }
 
 template <class F> nb::tuple Trainer::reporting(const char *function, std::optional<double> timeout, F call) {
@@ -616,6 +643,9 @@ void bind_trainer(nb::module_ &module) {
         .def("start_at", &Trainer::start_at, nb::arg("inner_steps"))
         .def("set_run_steps", &Trainer::set_run_steps)
         .def("synchronize", &Trainer::synchronize, nb::arg("attachment"), nb::arg("timeout").none())
+        .def("share_epochs", &Trainer::share_epochs)
+        .def("take_samples", &Trainer::take_samples)
+        .def("await_samples", &Trainer::await_samples)
         .def("take_attachment", &Trainer::take_attachment)
         .def("add_cost", &Trainer::add_cost)
         .def("stop_for", &Trainer::stop_for)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from .._arguments import flag
 from ._frameworks._saves import Duty, Saves
 from ._loop._loop_state import Framework, LoopState
 from ._loop._participant import Participant, check_method
@@ -23,7 +24,10 @@ class Callback:
                 "invalid argument: a callback takes no checkpoint_dir, because its state is part of its framework's checkpoints. "
                 + self._HOW_TO_SAVE
             )
-        self._method, self.settings = check_method(method), settings
+        if "epochs" in settings:
+            raise TypeError("invalid argument: a callback takes the number of epochs from its framework. Pass share_epochs=True")
+        self._shares_epochs = flag(settings.pop("share_epochs", False), "share_epochs")
+        self._method, self.settings = check_method(method, self._shares_epochs), settings
         self.participant: Participant | None = None
         """The part in the present run, or in the last one."""
 

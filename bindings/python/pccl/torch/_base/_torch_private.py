@@ -59,6 +59,19 @@ def new_iterator(loader: Any) -> Any:
     return loader._get_iterator()
 
 
+def resume_prefetching(iterator: Any, batches: int) -> bool:
+    """Asks the sampler again for these batches, which it did not have. False: the iterator cannot do that."""
+    if not hasattr(iterator, "_try_put_index"):
+        return False
+    for _ in range(batches):
+        iterator._try_put_index()
+    return True
+
+
+def tree_unflatten(leaves: list[Any], structure: Any) -> Any:
+    return torch.utils._pytree.tree_unflatten(leaves, structure)
+
+
 def is_flat_fsdp(module: torch.nn.Module) -> bool:
     return hasattr(module, "_flat_param")
 

@@ -6,6 +6,7 @@ import functools
 import importlib
 import importlib.util
 import math
+import statistics
 import sys
 import warnings
 from collections.abc import Callable
@@ -20,10 +21,13 @@ from .._callbacks import Callback
 from .._loop._data_order import DataOrder, is_plain, restores_place
 from .._loop._loop_state import Skipped
 from .._state import _schedule, _state_bytes
+from .._state._schedule_pace import Pacer
 from .._training import _entry
 from .._training._record import StopCause
 from . import _lightning_private as private
+from ._lightning_epochs import Feed, epochs_of
 from ._lightning_position import Epochs, Iterators, Join, Position, position_after_join
+from ._lightning_replay import Replay
 from ._replace import unwrap, wrap
 from ._saves import Duty, Saves, warn_of_kept
 
@@ -33,6 +37,7 @@ _NAMES = [name for name in ("lightning.pytorch", "pytorch_lightning") if name in
 _NAMES = _NAMES or ["lightning.pytorch" if importlib.util.find_spec("lightning") else "pytorch_lightning"]
 _PACKAGES: list[Any] = [importlib.import_module(name) for name in _NAMES]
 _Base: Any = type("Callback", tuple(package.Callback for package in _PACKAGES), {})
+_MID_EPOCH = "You're resuming from a checkpoint that ended before the epoch ended"
 
 
 def _version() -> str:
@@ -97,6 +102,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     Args:
         method: The class of a training method, best `AutoDiLoCo`. Default: DiLoCo with `outer_optimizer="auto"`.
+        share_epochs: The peers divide the samples of `max_epochs`. The default method is then AutoDiLoCo.
         settings: Those of `Participant` and of the method, such as `master` and `sync_every`. The common ones have names, so
             that LightningCLI accepts them under `init_args`; None stands for the default.
 
@@ -110,6 +116,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self,
         method: Any = None,
         *,
+        share_epochs: bool | None = None,
         master: str | None = None,
         sync_every: int | None = None,
         min_peers: int | None = None,
@@ -141,6 +148,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._least: tuple[Any, Any] | None = None
         self._early_orders: list[DataOrder] = []
         self._wrapped: list[tuple[Any, str]] = []
+        self._feed: Feed | None = None
+        self._last_skips: list[int] = []
 
     @property
     def state_key(self) -> str:
@@ -176,6 +185,13 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             *((one, private.CHECK_STOP, functools.partial(self._watch_stop, trainer)) for one in trainer.callbacks),
             *((one, name, self._save_unless_behind) for one in trainer.checkpoint_callbacks for name in private.SAVES),
         ]
+        if feed := self._feed:
+            loop = trainer.fit_loop.epoch_loop
+            wrappers += [
+                (loop, "run", functools.partial(feed.run_epoch, functools.partial(self._end_empty_epoch, trainer))),
+                (loop, "update_lr_schedulers", feed.update_schedulers),
+                (loop, private.SHOULD_VALIDATE, feed.should_validate),
+            ]
         for thing, name, wrapper in wrappers:
             if hasattr(thing, name):
                 wrap(thing, name, wrapper)
@@ -213,7 +229,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             save(*arguments, **named)
 
     def _on_new_loaders(self, trainer: Any) -> None:
-        loaders, orders = private.loaders_of(trainer), []
+        loaders, orders = [] if self._shares_epochs else private.loaders_of(trainer), []
         if self.participant is not None and self.participant.in_run:
             self._loop.data.arrange(loaders, self.participant.steps)
             orders = self._loop.data.orders
@@ -226,6 +242,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _remove_hook(self, trainer: Any) -> None:
         private.remove_calls(trainer)
+        self._feed = None
         while self._early_orders:
             self._early_orders.pop().close()
         while self._wrapped:
@@ -257,6 +274,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
         join = self._join(trainer, pl_module)
+        if self._feed:
+            return self._enter_shared_epoch(trainer, join, self._feed)
         self._apply(trainer, join, position_after_join(_epochs(trainer), private.progress_of(trainer), join))
         self._global_step = trainer.global_step
         assert self.participant is not None
@@ -264,6 +283,35 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         was_finished = self._finished_epochs or self.participant._state.was_finished_by_order
         if (self._is_over(trainer) and has_jumped) or (was_finished and self.participant.done):
             self._stop(trainer)  # the run has ended, and the loop has not
+
+    def _enter_shared_epoch(self, trainer: Any, join: Join, feed: Feed) -> None:
+        peer = self.participant
+        assert peer is not None and peer._epochs is not None
+        private.drop_iterators(trainer)
+        if join.run_step or join.own_step:
+            epoch = peer._epochs.shared.epoch
+            self._move_steps(trainer, replace(join, own_step=trainer.global_step // _optimizer_steps(trainer)), epoch)
+            private.move_to(trainer, epoch, feed.batch, epoch * trainer.num_training_batches + feed.batch)
+            warnings.filterwarnings("ignore", _MID_EPOCH)
+        self._global_step = trainer.global_step
+        if peer.done:
+            self._stop(trainer)
+
+    def _end_empty_epoch(self, trainer: Any) -> None:
+        assert self.participant is not None
+        skipped = self._loop.take_skipped(self.participant.steps)
+        self._follow_run(trainer, replace(skipped, own_step=skipped.own_step - 1), self.participant.done)
+        self._global_step = trainer.global_step
+        self._finish_if_over(trainer)
+
+    def _pacer(self, trainer: Any) -> Pacer:
+        """Without shared epochs, `_skip_steps` moves the schedulers that Lightning steps."""
+        configs = trainer.lr_scheduler_configs
+        if not trainer.lightning_module.automatic_optimization and configs:
+            return Pacer(trainer.optimizers, [one.scheduler for one in configs])
+        configs = configs if self._shares_epochs else []
+        paces = [Fraction(one.interval == "step", one.frequency) for one in configs]
+        return Pacer(trainer.optimizers, [one.scheduler for one in configs], paces)
 
     def _join(self, trainer: Any, pl_module: Any) -> Join:
         per_step, total = _optimizer_steps(trainer), _total_steps(trainer)
@@ -275,9 +323,12 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._finished_epochs = 0
         self._framework = replace(self._framework, unfreezes=bool(_unfreezers(trainer)))
         loaders = private.loaders_of(trainer)
-        self.participant = peer = self.make_participant(
-            pl_module, optimizer=trainer.optimizers, loader=loaders, total_steps=total
-        )
+        length = {"epochs": epochs_of(trainer, total)} if self._shares_epochs else {"total_steps": total}
+        self.participant = peer = self.make_participant(pl_module, optimizer=trainer.optimizers, loader=loaders, **length)
+        self._loop.pacer = self._pacer(trainer)
+        if peer._epochs:
+            peer._epochs.shared.state_accumulation(trainer.accumulate_grad_batches)
+            self._feed = Feed(trainer, peer)
         peer._prepare_for(self._framework)
         self._loop.share(lambda: [config.scheduler for config in trainer.lr_scheduler_configs], lambda: self._counters(trainer))
         loaded, self._loaded = self._loaded, []
@@ -310,42 +361,57 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self.participant is not None and not self.participant.in_run:  # a later step must not change the run's final model
             optimizer.zero_grad()
 
-    def on_train_batch_end(self, trainer: Any, pl_module: Any, outputs: Any, *_: Any) -> None:
+    def on_train_batch_end(self, trainer: Any, pl_module: Any, outputs: Any, *batch: Any) -> None:
         peer = self.participant
         if peer is None or not peer.in_run or trainer.global_step == self._global_step:  # gradients can be accumulated
             return
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
         own_step = trainer.global_step
+        replay = Replay(trainer, _optimizer_steps(trainer), (pl_module, outputs, *batch))
+        if self._loop.traits.skips_in_epochs and peer.status.world_size > 1:
+            replay.anticipate(statistics.median_low(self._last_skips or [0]))
         peer.step(None if loss is None else lambda: loss * trainer.accumulate_grad_batches)
         assert self._saves is not None
         self._saves.after_step()
-        self._follow_run(trainer, self._loop.take_skipped(peer.steps), peer.done)
+        self._follow_run(trainer, skipped := self._loop.take_skipped(peer.steps), peer.done)
         self._global_step = trainer.global_step
-        # The last validation and the last checkpoint follow, and must have the final model.
+        self._finish_if_over(trainer)
+        for name, value in peer.metrics().items():
+            is_shown = name in ("pccl/samples_per_s", "pccl/time_left_s")
+            pl_module.log(name, float(value), is_shown, bool(trainer.loggers), on_step=True, on_epoch=False, batch_size=1)
+        if self._loop.traits.skips_in_epochs:
+            counts_epochs = trainer.enable_validation or any(one.interval == "epoch" for one in trainer.lr_scheduler_configs)
+            if trainer.is_last_batch and counts_epochs:  # the loop of a slower peer cannot skip across the end of an epoch
+                self._synchronize(trainer)
+            self._last_skips = [*self._last_skips[-2:], skipped.steps]
+            if skipped.steps > 0:
+                replay.follow(self, skipped)
+                private.log_skipped(trainer, skipped.steps)
+            private.save_skipped(trainer, own_step)
+        self._save_on_order(trainer)
+
+    def _finish_if_over(self, trainer: Any) -> None:
+        """The last validation and the last checkpoint follow, and must have the final model."""
+        peer = self.participant
+        assert peer is not None
         if 0 <= trainer.max_steps <= trainer.global_step or _is_last_epoch(trainer) and trainer.is_last_batch:
             ends_epochs = trainer.is_last_batch and trainer.current_epoch + 1 == trainer.max_epochs  # no added epoch follows
             has_steps_left = peer.total_steps is None or peer.steps < peer.total_steps
             self._finished_epochs = trainer.max_epochs if ends_epochs and has_steps_left else 0
             self._loop.stop_cause = StopCause.EARLY_STOP
             peer.finish(keep_state=bool(trainer.checkpoint_callbacks))
-        elif not peer.in_run or self._is_over(trainer) and self._has_skipped:
+        elif not peer.in_run or self._is_over(trainer) and self._has_skipped and not self._feed:
             self._stop(trainer)
         if peer.status.run_finished and peer.total_steps is None:
             self._finished_epochs = max(0, trainer.max_epochs)
-        metrics = {name: float(value) for name, value in peer.metrics().items()}
-        pl_module.log_dict(metrics, on_step=True, on_epoch=False, logger=bool(trainer.loggers), batch_size=1)
-        if self._loop.traits.shares_epochs:
-            counts_epochs = trainer.enable_validation or any(one.interval == "epoch" for one in trainer.lr_scheduler_configs)
-            if trainer.is_last_batch and counts_epochs:  # the loop of a slower peer cannot skip across the end of an epoch
-                self._synchronize(trainer)
-            private.save_skipped(trainer, own_step)
-        self._save_on_order(trainer)
 
     def _follow_run(self, trainer: Any, skipped: Skipped, is_done: bool) -> None:
         if skipped.steps:
             self._skip_steps(trainer, skipped.own_step, skipped.run_step)
             self._has_skipped = True
-        if self._has_skipped and self._loop.traits.shares_epochs:
+        if self._feed:
+            self._feed.follow()
+        elif self._has_skipped and self._loop.traits.skips_in_epochs:
             self._follow_epoch(trainer, skipped.run_step, skipped.steps)
         elif not is_done:
             self._miss_epochs(trainer, skipped.steps)
@@ -366,6 +432,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             batches = due - trainer.fit_loop.epoch_loop.batch_progress.current.ready
         if batches > 0 and not trainer.is_last_batch:
             private.skip_batches(trainer, batches)
+            self._loop.data.cut_epoch(batches if trainer.num_training_batches != math.inf else 0)
 
     def _synchronize(self, trainer: Any) -> None:
         peer = self.participant
@@ -417,7 +484,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         assert self.participant is not None
         batch = position.batch if position.batch < trainer.num_training_batches else 0
         if position.iterators is Iterators.REMAKE:
-            warnings.filterwarnings("ignore", "You're resuming from a checkpoint that ended before the epoch ended")
+            warnings.filterwarnings("ignore", _MID_EPOCH)
             self._loop.data.need_orders()
             self.participant.begin_epoch(position.epoch, batch, lambda: private.make_iterators(trainer))
         elif position.iterators is Iterators.RESTORE_RANDOM:
@@ -429,7 +496,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if step > join.own_step and _unfreezers(trainer):
             self._unfreeze_until(trainer, epoch)
         self._skip_steps(trainer, join.scheduled_at, step, counted_at=join.own_step)
-        if (counters := run.get("counters")) and step != join.own_step:
+        if (counters := run.get("counters")) and step != join.own_step and not self._feed:
             private.set_global_step(trainer, counters["global_step"] + (step - run["step"]) * _optimizer_steps(trainer))
 
     def _unfreeze_until(self, trainer: Any, epoch: int) -> None:
@@ -446,16 +513,10 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         assert self.participant is not None
         total, configs = self.participant.total_steps, trainer.lr_scheduler_configs
         end = last if total is None else min(last, max(total, first))  # a schedule can end there
-        if trainer.lightning_module.automatic_optimization:
+        if trainer.lightning_module.automatic_optimization and not self._feed:
             for config in configs:
                 if config.interval == "step":
                     _advance(trainer, config.scheduler, end // config.frequency - first // config.frequency)
-        elif configs and end != first:
-            warnings.warn(
-                f"the schedulers are at step {first}, and the run is at step {last}: with manual optimization, only the module "
-                "knows when they step. Compute the rate from global_step, or do not use quorum and round_s",
-                stacklevel=2,
-            )
         steps = last - (first if counted_at is None else counted_at)
         private.set_global_step(trainer, trainer.global_step + steps * _optimizer_steps(trainer))
         private.skip_logged_steps(trainer, steps)

@@ -9,12 +9,15 @@ from collections.abc import Callable
 from typing import Any
 
 from .._base import _versions
+from .._base._torch_private import tree_unflatten
 from ._lightning_position import Progress
 
 NEW_LOADERS = "_load_combined_loader_states"
 """Lightning calls this method of its loop when it has new loaders, and before it makes their iterators."""
 END = "on_run_end"
 """This method of its loop calls `on_train_end` of all callbacks."""
+SHOULD_VALIDATE = "_should_check_val_fx"
+"""Of its loop over one epoch."""
 CHECK_STOP = "_run_early_stopping_check"
 """Of EarlyStopping."""
 SAVES = ("_save_topk_checkpoint", "_save_last_checkpoint")
@@ -26,6 +29,7 @@ _OF_LOOP = (
     "_data_fetcher",
     "epoch_progress.current.processed",
     "epoch_loop._restarting",
+    f"epoch_loop.{SHOULD_VALIDATE}",
     "epoch_loop.val_loop.run",
     "epoch_loop.update_lr_schedulers",
     "epoch_loop._batches_that_stepped",
@@ -188,3 +192,39 @@ def move_to(trainer: Any, epoch: int, batch: int, batches_in_all: int) -> None:
     if has_restart_stages(loop):
         loop.reset_restart_stage()
         loop.epoch_loop.update_restart_stage()
+
+
+def log_skipped(trainer: Any, steps: int) -> None:
+    """Writes the last row of the log that was due in the last `steps` steps, with the metrics of the present batch."""
+    every, step = trainer.log_every_n_steps, trainer.fit_loop.epoch_loop._batches_that_stepped
+    if every and step % every < steps:
+        connector = trainer._logger_connector
+        metrics = {"epoch": trainer.current_epoch, **connector.metrics["log"]}
+        connector.log_metrics(metrics, step=None if "step" in metrics else step - step % every - 1)
+
+
+def skips_validation(trainer: Any, batches: int) -> bool:
+    """Whether a validation is due after the present batch, or within the next `batches`."""
+    loop, every = trainer.fit_loop.epoch_loop, trainer.val_check_batch
+    ready = (loop.batch_progress.total if trainer.check_val_every_n_epoch is None else loop.batch_progress.current).ready
+    return isinstance(every, int) and batches > 0 and (ready + batches) % every <= batches and loop._should_check_val_epoch()
+
+
+def passes_iterator(trainer: Any) -> bool:
+    return type(trainer.fit_loop._data_fetcher).__name__ == "_DataLoaderIterDataFetcher"
+
+
+def drop_iterators(trainer: Any) -> None:
+    """Ends their workers."""
+    trainer.fit_loop._combined_loader._iterator.reset()
+
+
+def as_combined(trainer: Any, batch: Any) -> Any:
+    """A program can pass its only loader in a list or a dictionary."""
+    return tree_unflatten([batch], trainer.fit_loop._combined_loader._spec)
+
+
+def end_empty_epoch(trainer: Any, fetcher: Any) -> None:
+    """Validates as after a last batch."""
+    skip_logged_steps(trainer, -1)
+    trainer.fit_loop.epoch_loop.on_advance_end(fetcher)

@@ -76,7 +76,9 @@ class Saves:
 
     def report(self, failure: str = "") -> None:
         if self._peer.in_run or self._disconnect is not None:
-            self._peer._role.library.note_saved(self._peer.steps, failure)
+            self._peer._role.library.note_saved(
+                self._peer.status.inner_steps if self._peer._epochs else self._peer.steps, failure
+            )
         if self.duty is Duty.SAVE:
             self.duty = Duty.NONE
         self.close()

@@ -7,14 +7,17 @@ The callback therefore finds the Trainer on the call stack, and wraps some of it
 from __future__ import annotations
 
 import contextlib
+import functools
 import glob
 import importlib
+import json
 import math
 import os
 import shutil
 import threading
 import warnings
 from collections.abc import Callable
+from fractions import Fraction
 from typing import Any
 
 import torch
@@ -23,10 +26,13 @@ from .._base import _versions
 from .._callbacks import Callback
 from .._loop._data_order import length_of
 from .._loop._loop_state import Skipped
+from .._state._schedule_pace import Pacer
 from .._training._record import StopCause
 from . import _transformers_private as private
 from ._replace import replaced, unwrap, wrap
+from ._replay import counts_steps, missed_steps
 from ._saves import Duty, Saves, warn_of_kept
+from ._transformers_epochs import Feed
 
 # Imported by name, because a type checker needs minutes to read Transformers.
 _transformers: Any = importlib.import_module("transformers")
@@ -37,7 +43,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     Args:
         method: The class of a training method, best `AutoDiLoCo`. Default: DiLoCo with `outer_optimizer="auto"`.
-        settings: Those of `Participant` and of the method, such as `master` and `min_peers`.
+        settings: Those of `Participant` and of the method, such as `master` and `min_peers`. With `share_epochs=True`, the
+            peers divide the samples of `num_train_epochs`, and the default method is AutoDiLoCo.
 
     Example:
         trainer = transformers.Trainer(..., callbacks=[pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo)])
@@ -49,7 +56,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         _versions.require("Transformers", _transformers.__version__)
         super().__init__(method, **settings)
         self._trainer: Any = None
-        self._missed = self._epoch_steps = 0
+        self._missed = self._epoch_steps = self._steps_in_epoch = 0
         self._training = contextlib.ExitStack()
         self._is_save_due = False
         """By the program's own settings."""
@@ -61,13 +68,24 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         private.check(frame, resumes=state.global_step > 0)
         self._trainer, self._missed = frame and frame.f_locals["self"], 0
         checkpoint = frame and private.checkpoint_of(frame)
+        self._epoch_steps = math.ceil((length_of(parts.get("train_dataloader")) or 0) / args.gradient_accumulation_steps)
+        self._steps_in_epoch = state.global_step % max(1, self._epoch_steps)
+        length = {"total_steps": state.max_steps}
+        if self._shares_epochs:
+            private.check_sharing(self._trainer)
+            length = {"epochs": state.max_steps / max(1, self._epoch_steps) if args.max_steps > 0 else args.num_train_epochs}
         self.participant = peer = self.make_participant(
             model,
             optimizer=parts.get("optimizer"),
             scheduler=parts.get("lr_scheduler"),
             loader=parts.get("train_dataloader"),
-            total_steps=state.max_steps,
+            **length,
         )
+        self._loop.pacer = Pacer(peer._optimizers, peer._schedulers, [Fraction(1)] * len(peer._schedulers))
+        if peer._epochs:
+            peer._epochs.shared.state_accumulation(args.gradient_accumulation_steps)
+            flows = (args.eval_strategy, state.eval_steps), (args.save_strategy, state.save_steps)
+            peer._epochs.shared.stops = [int(steps) for strategy, steps in flows if strategy == "steps" and steps]
         if checkpoint:
             self._load(checkpoint, args)
         peer.join(state.global_step, batches_per_step=args.gradient_accumulation_steps)
@@ -78,7 +96,13 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if frame is not None:
             training.enter_context(private.when_gone(id(frame), lambda: self._end(training)))
             self._wrap_methods()
-        self._epoch_steps = math.ceil((length_of(parts.get("train_dataloader")) or 0) / args.gradient_accumulation_steps)
+        if peer._epochs:
+            run_epoch = functools.partial(Feed(self._trainer, peer._epochs).run_epoch, getattr(self._trainer, private.RUN_EPOCH))
+            training.enter_context(replaced(self._trainer, private.RUN_EPOCH, run_epoch))
+            handler = self._trainer.callback_handler
+            training.enter_context(
+                replaced(handler, "on_step_end", functools.partial(self._end_shared_step, handler.on_step_end))
+            )
         peer.run_ahead((peer.steps - state.global_step) * args.gradient_accumulation_steps)
         self._take_step(state)
         if peer.done:
@@ -101,6 +125,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         save()
 
     def on_epoch_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        if (peer := self.participant) is not None and peer.in_run and peer._epochs and peer._epochs.shared.has_epoch_ended:
+            peer._epochs.next_epoch()
         # Older releases of Accelerate do not tell a batch sampler the epoch.
         if self.participant is not None and (epoch := private.present_epoch()) is not None:
             self._loop.data.note_epoch(epoch)
@@ -112,24 +138,65 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
                 for parameter in group["params"]:
                     parameter.grad = None
 
-    def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+    def _step(self, state: Any) -> Skipped:
         peer = self.participant
         assert peer is not None and self._saves is not None
         if peer.in_run:
             peer.step(private.loss_of(self._trainer))
             self._saves.after_step()
-        skipped = self._loop.take_skipped(peer.steps)
         self._take_step(state)
-        if self._loop.traits.shares_epochs:
-            self._follow_flow(args, state, control, skipped)
-        # The last evaluation and the last checkpoint follow, and must have the final model.
-        if peer.done or control.should_training_stop:
-            peer.finish(keep_state=args.save_strategy != "no")
-            control.should_training_stop = True
-        if peer.in_run or args.save_strategy != "epoch":  # otherwise the epoch's end would write the reported files again
+        self._steps_in_epoch += 1
+        return self._loop.take_skipped(peer.steps)
+
+    def _end_shared_step(self, end_step: Callable[..., Any], args: Any, state: Any, control: Any, **named: Any) -> Any:
+        """Makes the step before any callback sees the Trainer's own count, which can be ahead of the run."""
+        assert self.participant is not None and self.participant._epochs is not None
+        skipped, handler = self._step(state), self._trainer.callback_handler
+        others = [one for one in handler.callbacks if one is not self]
+        self._replay([self, *others], skipped, args, state, control)
+        control.should_epoch_stop |= self.participant._epochs.shared.has_epoch_ended
+        for bar in filter(lambda one: one is not None, (getattr(one, "training_bar", None) for one in others)):
+            bar.set_postfix_str(f"epoch {state.epoch:.2f}, {self.participant.status.samples_per_s:.0f} samples/s", refresh=False)
+        if skipped.steps >= 0:
+            return end_step(args, state, control, **named)
+        with replaced(
+            handler, "callbacks", [one for one in handler.callbacks if one is self or not counts_steps(one, "on_step_end")]
+        ):
+            return end_step(args, state, control, **named)
+
+    def _replay(self, callbacks: list[Any], skipped: Skipped, args: Any, state: Any, control: Any) -> None:
+        if skipped.steps <= 0:
+            return
+        handler = self._trainer.callback_handler
+        counting = [one for one in callbacks if one is self or counts_steps(one, "on_step_end")]
+        for state.global_step, called in missed_steps(counting, self, skipped.own_step, skipped.run_step):
+            with replaced(handler, "callbacks", called):
+                handler.call_event("on_step_end", args, state, control)
+
+    def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        assert self.participant is not None
+        if not self.participant._epochs:
+            skipped = self._step(state)
+            if self._loop.traits.skips_in_epochs:
+                self._follow_flow(args, state, control, skipped)
+        self._finish_if_done(args, control)
+        if self.participant.in_run or args.save_strategy != "epoch":  # or the epoch's end would write the reported files again
             self._follow_duty(control)
 
+    def _finish_if_done(self, args: Any, control: Any) -> None:
+        peer = self.participant
+        assert peer is not None
+        # The last evaluation and the last checkpoint follow, and must have the final model.
+        if not peer.in_run or (peer.done and peer.steps >= (peer.total_steps or 0)) or control.should_training_stop:
+            peer.finish(keep_state=args.save_strategy != "no")
+            control.should_training_stop = True
+
     def on_epoch_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        peer, self._steps_in_epoch = self.participant, 0
+        if peer is not None and peer._epochs and not control.should_training_stop:  # the epoch can have ended without a step
+            self._take_step(state)
+            self._loop.reported_step = peer.steps
+            self._finish_if_done(args, control)
         self._follow_duty(control)
 
     def _follow_duty(self, control: Any) -> None:
@@ -168,16 +235,19 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         state.global_step += missed
         self._missed += missed
         private.skip_steps(self._trainer, missed)
+        if self.participant._epochs:
+            state.epoch = state.global_step / self._epoch_steps
 
     def _follow_flow(self, args: Any, state: Any, control: Any, skipped: Skipped) -> None:
         """Logs, evaluates, saves and ends the epoch if a skipped step would have done so."""
         own_step, run_step = skipped.own_step, skipped.run_step
-        for step in range(own_step + 1, run_step + 1):
-            state.global_step = step
-            _transformers.DefaultFlowCallback().on_step_end(args, state, control)
+        if self._trainer is not None:
+            self._replay(self._trainer.callback_handler.callbacks, skipped, args, state, control)
         if self._epoch_steps and self._missed:
             state.epoch = run_step / self._epoch_steps
-            control.should_epoch_stop |= run_step // self._epoch_steps > (own_step - 1) // self._epoch_steps
+            if run_step // self._epoch_steps > (own_step - 1) // self._epoch_steps:
+                control.should_epoch_stop = True
+                self._loop.data.cut_epoch(max(0, self._epoch_steps - self._steps_in_epoch) * args.gradient_accumulation_steps)
 
     def _evaluate(self, evaluate: Callable[..., Any]) -> Callable[..., Any]:
         def with_run_model(*arguments: Any, **named: Any) -> Any:
@@ -224,7 +294,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             args, is_extra = self._trainer.args, self._duty is Duty.SAVE and not self._is_save_due
             folder = os.path.join(args.output_dir, f"checkpoint-{self._trainer.state.global_step}")
             is_new = not os.path.exists(folder)
-            optional = self._saves.optional(lambda: shutil.rmtree(folder, ignore_errors=True) if is_new else None)
+            optional = self._saves.optional(lambda: _remove_incomplete(folder) if is_new else None)
             flaw = "with save_only_model, a checkpoint lacks the state of the training" if args.save_only_model else ""
             with optional if is_extra else contextlib.nullcontext(), self._saves.writing(flaw):
                 save(*arguments, **named)
@@ -259,6 +329,15 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             self._load_state(torch.load(file, map_location="cpu", weights_only=True, mmap=True))
         else:
             warnings.warn(f"the outer optimizer starts without momentum: the checkpoint has no {file}", stacklevel=2)
+
+
+def _remove_incomplete(checkpoint: str) -> None:
+    """Another peer with the same `output_dir` can have completed it. Transformers writes this file last."""
+    try:
+        with open(os.path.join(checkpoint, "trainer_state.json"), encoding="utf-8") as file:
+            json.load(file)
+    except (OSError, ValueError):
+        shutil.rmtree(checkpoint, ignore_errors=True)
 
 
 def _file_in(checkpoint: str, args: Any) -> str:

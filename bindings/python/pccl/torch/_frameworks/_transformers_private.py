@@ -17,6 +17,7 @@ from .._base import _versions
 _transformers: Any = importlib.import_module("transformers")
 _LOOK_EVERY_S = 0.1
 LOAD_BEST, SAVE = "_load_best_model", "_save_checkpoint"
+RUN_EPOCH = "_run_epoch"
 ON_SIGNAL = "execute_jit_checkpoint"
 """Of each of `signal_managers`. It is called when SIGTERM stops the training."""
 _CHECKPOINT, _EPOCH = "resume_from_checkpoint", "epoch"
@@ -97,3 +98,16 @@ def when_gone(frame_id: int, action: Callable[[], None]) -> Iterator[None]:
         yield
     finally:
         ended.set()
+
+
+def check_sharing(trainer: Any) -> None:
+    if not hasattr(trainer, RUN_EPOCH):
+        effect = "share_epochs needs a newer release; without it, set max_steps"
+        raise RuntimeError(_versions.lacks("Transformers", _transformers.__version__, [f"Trainer.{RUN_EPOCH}"], effect))
+
+
+def end_empty_epoch(trainer: Any, named: dict[str, Any]) -> None:
+    """The end of `RUN_EPOCH`, which would take an epoch without a batch for the end of the data."""
+    trainer.control = trainer.callback_handler.on_epoch_end(trainer.args, trainer.state, trainer.control)
+    arguments = (named[name] for name in ("model", "trial", "epoch", "ignore_keys_for_eval", "start_time"))
+    trainer._maybe_log_save_evaluate(getattr(trainer, _LOSS), None, *arguments)

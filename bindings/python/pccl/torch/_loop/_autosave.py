@@ -80,10 +80,11 @@ class Autosave:
         self._loaded, state = resumed.checkpoint.head, resumed.loop
         if not resumed.has_same_layout:
             state = self._for_other_layout(state)
+        takes_schedule = peer._load_epochs(state)
         peer._saved.clear()
         loop.data.saved.clear()
         peer._role.program.load(Scope.PEER, state | {"first_schedule": json.dumps(loop.schedules.first)})
-        if not loop.schedules.resume(json.loads(state["schedule"]), state["steps"]):
+        if takes_schedule and not loop.schedules.resume(json.loads(state["schedule"]), state["steps"]) and not peer._epochs:
             for scheduler in peer._schedulers:
                 _schedule.advance(scheduler, min(state["steps"], peer.total_steps or state["steps"]))
         if peer._entry is None and is_final(resumed.checkpoint, peer.total_steps):
@@ -93,14 +94,16 @@ class Autosave:
         """The run had ended at the join."""
         peer = self._peer
         if any(self.saver.team.each(lambda: peer.status.left)):
-            if resumed := self.saver.resumer.load_final_model(peer.total_steps):
+            if resumed := self.saver.resumer.load_final_model(peer._length):
                 peer.steps, peer._role.restored = resumed.checkpoint.progress.step, frozenset(peer._role.model.names())
                 self.final_status = dataclasses.replace(peer.status, left=False, run_finished=True, inner_steps=peer.steps)
+        if peer._epochs:
+            peer._epochs.take_position(peer.status.inner_steps)
 
     def begin(self) -> None:
         """After the join."""
         peer, me = self._peer, weakref.ref(self)
-        self.saver.begin(peer.status, peer.total_steps, self._loaded)
+        self.saver.begin(peer.status, peer._length, self._loaded)
         layers = [layer for optimizer in peer._optimizers for layer in layers_of(optimizer) if has_step_hooks(layer)]
         self._hooks = [
             layer.register_step_pre_hook(lambda *_: alive.begin_update() if (alive := me()) else None) for layer in layers
@@ -122,7 +125,9 @@ class Autosave:
                 "Iterate over peer.batches(), or call peer.begin_epoch",
                 stacklevel=3,
             )
-        self.saver.after_step(status, is_last=self._peer.done or status.left or status.run_finished)
+        self.saver.after_step(
+            self._peer.status if self._peer._epochs else status, is_last=self._peer.done or status.left or status.run_finished
+        )
 
     def finish(self, stops_early: bool) -> None:
         """Closes the peer after its last average or its departure. It stays connected during the save only for an operator."""
@@ -130,7 +135,7 @@ class Autosave:
         status, state, is_at_end = peer.status, peer._role.record.state, peer.done or stops_early
         has_finished = is_at_end if peer._entry is None else state is RunState.FINISHED and not status.left
         length = self._loaded["record"]["length"] if self._loaded else 0
-        is_visitor = not saver.steps_made and not (peer.steps >= max(length, 1) and has_finished and is_at_end)
+        is_visitor = not saver.steps_made and not (peer._position >= max(length, 1) and has_finished and is_at_end)
         try:
             if not (status.run_finished or status.save_requested) and state is not RunState.PAUSED:
                 peer._close(None)

@@ -45,6 +45,17 @@ def length_of(source: Any) -> int | None:
         return None
 
 
+def batch_samples(loader: Any) -> float:
+    """The mean samples of a batch in this process; 1 if the loader does not show them."""
+    loader = getattr(loader, "base_dataloader", loader)
+    source = getattr(loader, "batch_sampler", None)
+    parts = getattr(source, "num_processes", 1)
+    if isinstance(size := getattr(loader, "batch_size", None) or getattr(source, "batch_size", None), int):
+        return size / parts if getattr(source, "split_batches", False) else size
+    samples, batches = length_of(getattr(loader, "dataset", None)), length_of(source)
+    return samples / (batches * parts * getattr(source, "num_replicas", 1)) if samples and batches else 1
+
+
 def set_epoch(loader: Any, epoch: int) -> None:
     """For a loader without a proxy."""
     sources = [one for name in ("sampler", "batch_sampler", "dataset") for one in _with_epochs(getattr(loader, name, None))]
@@ -96,6 +107,8 @@ class _SamplerTurn(_Turn):
         """`per_batch` is 0 if the source does not state it."""
         self.ahead = (0, 0)
         """Epochs and batches by which the data is ahead of the epoch that the program sets."""
+        self.behind = 0
+        """Batches by which earlier epochs were cut. The next one begins where they have stopped."""
         self.drawn: tuple[int | None, list[torch.Tensor]] | None = None
         """The last epoch, and the states of the generators from which its order was drawn."""
         self.replays = False
@@ -136,6 +149,8 @@ class _SamplerTurn(_Turn):
 
     def _order(self) -> Iterator[Any]:
         epochs, lead = self.ahead
+        if self.behind and (length := length_of(self.inner)):
+            lead = (lead - self.behind) % length
         yield from itertools.islice(self._draw(epochs), lead, None)
         yield from itertools.islice(self._draw(epochs + 1), lead)
 
@@ -351,6 +366,10 @@ class DataOrder:
                 self.turn.ahead = divmod(batches, len(self.turn.inner))
             except TypeError:  # an endless sampler has no epochs
                 return
+
+    def stay_behind(self, batches: int) -> None:
+        if isinstance(self.turn, _SamplerTurn):
+            self.turn.behind = batches
 
     def state_dict(self) -> dict[str, Any]:
         if not isinstance(self.turn, _SamplerTurn):

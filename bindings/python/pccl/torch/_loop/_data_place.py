@@ -13,9 +13,10 @@ from typing import Any, TypeVar
 
 import torch
 
+from ..._serving import _tell
 from .._state._program_state import ProgramState, Scope
 from . import _random
-from ._data_order import DataOrder, is_plain, length_of, restores_place, set_epoch, warn_of_same_data
+from ._data_order import DataOrder, batch_samples, is_plain, length_of, restores_place, set_epoch, warn_of_same_data
 
 _Result = TypeVar("_Result")
 
@@ -32,12 +33,18 @@ class DataPlace:
         self._epoch_random: dict[str, Any] | None = None
         self._was_loaded = False
         self._unchecked: list[DataOrder] = []
+        self._batch_samples: float | None = None
+        self._given = 0
+        """Batches since the last step."""
+        self._counts = {"read": 0, "skipped": 0, "cut": 0}
+        """Batches of this peer's steps, of those that it has skipped, and by which a framework has cut its epochs."""
 
     def add_parts(self, program: ProgramState) -> None:
         def keep(name: str, value: Any) -> None:
             self.saved[name] = value
 
         program.add("position", Scope.PEER, lambda: self._position, lambda place: setattr(self, "_position", tuple(place)))
+        program.add("batches", Scope.PEER, lambda: tuple(self._counts.items()), self._counts.update)
         program.add("orders", Scope.PEER, lambda: [one.state_dict() for one in self.orders], functools.partial(keep, "orders"))
         program.add("random", Scope.PEER, _random.state, functools.partial(keep, "random"))
         program.add("epoch_random", Scope.PEER, lambda: self._epoch_random, functools.partial(keep, "epoch_random"))
@@ -61,6 +68,36 @@ class DataPlace:
             self.orders = [DataOrder(loader, self._stream, self._batches, self._per_step, step) for loader in loaders]
         for order, state in zip(self.orders, states, strict=False):
             order.load_state_dict(state)
+        self._batch_samples = None
+        self.cut_epoch(0)
+
+    def cut_epoch(self, unread: int) -> None:
+        """A framework ends its epoch with the run's, and leaves these batches for the next."""
+        self._counts["cut"] += unread
+        if unread:
+            self.need_orders()
+        for order in self.orders:
+            order.stay_behind(self._counts["cut"])
+
+    def step_samples(self) -> float:
+        if self._batch_samples is None:
+            self._batch_samples = sum(map(batch_samples, self._loaders)) or 1
+        return (self._given or self._per_step) * self._batch_samples
+
+    def note_step(self, skipped: int) -> None:
+        batches, self._given = self._given or self._per_step, 0
+        self._counts["read"] += batches
+        self._counts["skipped"] += skipped * batches
+
+    def report_unread(self) -> None:
+        """At the run's end. Other peers have not read the data of one that keeps its own order."""
+        length = 0 if self.varies or len(self._loaders) != 1 else length_of(self._loaders[0]) or 0
+        unread = length - self._counts["read"]
+        if length and min(unread, self._counts["skipped"]) > length / 50:
+            _tell(
+                f"this peer has not read {100 * unread / length:.0f} % of its data, because it was slower and has skipped steps. "
+                "To read each sample once, give all peers the whole data set, and use epochs= or share_epochs=True"
+            )
 
     def need_orders(self) -> None:
         if not self.orders:
@@ -103,6 +140,7 @@ class DataPlace:
                 if batch is None and first and count == first + 1:  # Accelerate 1.1 yields this if nothing of the epoch is left
                     break
                 self._position = epoch, count
+                self._given += 1
                 yield batch
                 if is_done():
                     return

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from .._state._program_state import Record, Scope
+from .._state._schedule_pace import Pacer
 from .._state._schedule_part import Schedules
 from .._training._record import StopCause
 from .._training._role import Role
@@ -38,8 +39,8 @@ class Skipped:
 
 
 class LoopState:
-    def __init__(self, role: Role, data: DataPlace, schedules: Schedules) -> None:
-        self._program, self.data, self.schedules = role.program, data, schedules
+    def __init__(self, role: Role, data: DataPlace, schedules: Schedules, pacer: Pacer) -> None:
+        self._program, self.data, self.schedules, self.pacer = role.program, data, schedules, pacer
         self.traits = role.traits
         self.final_model = FinalModel(role)
         self.scheduled_at = 0

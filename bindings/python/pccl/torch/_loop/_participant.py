@@ -15,16 +15,17 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import torch
 
-from ..._arguments import flag, integer, optional_path, shown
+from ..._arguments import flag, integer, number, optional_path, shown
 from ..._communicator import Communicator
 from ..._errors import PCCLError
 from ..._serving import _tell
 from .._base import _versions
 from .._island import Island
-from .._methods import DiLoCo, Local
+from .._methods import AutoDiLoCo, DiLoCo, Local
 from .._model import Additions, reshard
 from .._state import _schedule, _trained
 from .._state._program_state import Scope
+from .._state._schedule_pace import Pacer
 from .._state._schedule_part import Schedules
 from .._trainer import Trainer, TrainerStatus, call_with_additions
 from .._training import _entry
@@ -33,8 +34,10 @@ from .._training._role import Phase
 from . import _dormant
 from ._autosave import Autosave
 from ._data_place import DataPlace
+from ._epoch_loop import EpochLoop
 from ._loop_state import Framework, LoopState
 from ._peer_state import PeerState
+from ._shared_epochs import SharedEpochs, check_epochs
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -61,10 +64,10 @@ def _make_trainer(
     return call_with_additions(call, additions)
 
 
-def check_method(method: Any) -> type[Trainer]:
-    """None stands for DiLoCo with `outer_optimizer="auto"`."""
+def check_method(method: Any, shares_epochs: bool = False) -> type[Trainer]:
+    """None stands for DiLoCo with `outer_optimizer="auto"`, or for AutoDiLoCo if the run shares its epochs."""
     if method is None:
-        method = _recommended
+        method = AutoDiLoCo if shares_epochs else _recommended
     if not callable(method):
         raise TypeError(f"invalid argument: method is {shown(method)}. Pass the class of a method, such as pccl.torch.DiLoCo")
     return method  # type: ignore[no-any-return]
@@ -74,12 +77,14 @@ class Participant:
     """A program's part in one run: it has the run's step, learning rate and final model, and batches of its own.
 
     Args:
-        method: The class of a training method, best `AutoDiLoCo`. It can be left out: DiLoCo with `outer_optimizer="auto"`.
+        method: The class of a training method, best `AutoDiLoCo`. It can be left out: AutoDiLoCo with `epochs`, and otherwise
+            DiLoCo with `outer_optimizer="auto"`.
         model: The module. The processes of torch.distributed, if there are several, join as one island.
         optimizer: The inner optimizer, or a list of them. Their parameters are averaged, including those outside `model`.
-        scheduler: A scheduler of learning rates that steps with the optimizer, or a list. A newcomer gets a member's progress.
-        loader: A DataLoader, or a list of them. Each peer begins its epochs at another place.
-        total_steps: The step at which the run ends, for `batches` and for "auto". None: it has no end.
+        scheduler: A scheduler of learning rates, or a list. It keeps the pace at which the program steps it.
+        loader: A DataLoader, or a list of them. Without `epochs`, each peer reads all of it, from a place of its own.
+        epochs: The peers share this many epochs, and together train on each sample once in each.
+        total_steps: Instead of `epochs`: the step of the fastest peer at which the run ends. None: it has no end.
         checkpoint_dir: A path, or a URL of fsspec. The peer saves there, resumes from there, and writes `model.safetensors`.
         master: The master's address or join string. Default: PCCL_MASTER, or the master on this machine.
         communicator: Instead of `master`, for other options. If it is closed, a new one with its arguments is used.
@@ -90,10 +95,11 @@ class Participant:
         settings: The settings of the method, such as `sync_every`.
 
     Example:
-        with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, optimizer=optimizer, loader=loader, total_steps=1000) as peer:
-            for batch in peer.batches():
-                loss = train(model, batch)
-                peer.step(loss)
+        with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, optimizer=optimizer, loader=loader, epochs=10) as peer:
+            for epoch in peer.epochs():
+                for batch in peer.batches():
+                    peer.step(train(model, batch))
+                evaluate(model)
     """
 
     def __init__(
@@ -104,6 +110,7 @@ class Participant:
         optimizer: Any = None,
         scheduler: Any = None,
         loader: Any = None,
+        epochs: float | None = None,
         total_steps: int | None = None,
         checkpoint_dir: str | os.PathLike[str] | None = None,
         master: str | None = None,
@@ -121,14 +128,16 @@ class Participant:
             model = method
             method = None
         _versions.require("PyTorch", torch.__version__)
-        make = check_method(method)
+        make = check_method(method, epochs is not None)
+        if epochs is not None:
+            check_epochs(epochs, total_steps, _listed(loader))
         if (directory := optional_path(checkpoint_dir, "checkpoint_dir")) == "":
             raise ValueError("invalid argument: checkpoint_dir is empty. Pass a path or a URL, or None to save nothing")
         if directory and _framework is not None:
             raise TypeError("invalid argument: a callback has no checkpoint_dir. Use the checkpoints of its framework")
         self._optimizers, self._schedulers = _listed(optimizer), _listed(scheduler)
         self.total_steps = None if total_steps is None else integer(total_steps, "total_steps")
-        data = DataPlace(_listed(loader), flag(vary_data, "vary_data"))
+        data = DataPlace(_listed(loader) if epochs is None else [], flag(vary_data, "vary_data"))
         self._warmup_steps = integer(warmup_steps, "warmup_steps")
         reshard(model)
         self._framework = framework = _framework or Framework()
@@ -143,7 +152,11 @@ class Participant:
         self._role = self.method._role
         self._role.completes = True
         self.steps = 0
-        """The run's step: the number of inner steps that it has made."""
+        """The run's step: the number of inner steps that it has made. With `epochs`, the steps that this program alone would
+        need for the work that is done."""
+        self._span = (0, 0)
+        """`steps` at the end of the last two steps."""
+        self._due: set[int] = set()
         self.stream = 0
         """A number that differs between the peers, and that a checkpoint keeps. It decides the order of the data."""
         self.in_run = False
@@ -152,10 +165,42 @@ class Participant:
         """The parts of a checkpoint that `join` applies."""
         self._published_at = -_PUBLISH_EVERY_S
         self._state = PeerState(weakref.proxy(self))
-        self._loop = LoopState(self._role, data, Schedules(self._optimizers, self._schedulers.copy, self.total_steps))
+        self._epochs = None if epochs is None else self._share(_listed(loader)[0], epochs)
+        schedules = Schedules(self._optimizers, self._schedulers.copy, self.total_steps)
+        self._loop = LoopState(self._role, data, schedules, Pacer(self._optimizers, self._schedulers))
+        if self._epochs:
+            self._loop.pacer.remember()
         self._stops_with_others = framework.shares_early_stop and not isinstance(self._entry, Island)
         self._add_parts()
         self._autosave = Autosave(weakref.proxy(self), directory) if directory else None
+
+    def _share(self, loader: Any, epochs: float) -> EpochLoop:
+        if not self._role.traits.counts_samples:
+            raise ValueError(
+                f"invalid argument: {type(self.method).__name__} cannot share epochs. Use AutoDiLoCo, which also trains alone, "
+                "or give the run a number of steps (total_steps, max_steps)"
+            )
+        return EpochLoop(weakref.proxy(self), SharedEpochs(self._role, loader, epochs))
+
+    @property
+    def _length(self) -> int | None:
+        """The run's length as the library counts it."""
+        return self._epochs.shared.length if self._epochs else self.total_steps
+
+    @property
+    def _position(self) -> int:
+        """`steps` as the library counts them."""
+        return self._epochs.shared.position if self._epochs else self.steps
+
+    def _load_epochs(self, state: dict[str, Any]) -> bool:
+        """Returns whether the schedulers can take the progress of this checkpoint."""
+        if ("epochs" in state) != bool(self._epochs):
+            saved, own = ("a number of steps", "shared epochs")[:: 1 if self._epochs else -1]
+            raise ValueError(
+                f"the checkpoint cannot be resumed: its run has {saved}, and this program asks for {own}. "
+                "Continue that run as it began, or load only its model"
+            )
+        return self._epochs.load(state["epochs"]) if self._epochs else True
 
     def register(self, **objects: Any) -> None:
         """Before `join`: `checkpoint_dir` also saves and resumes these objects, such as `scaler=scaler, ema=ema`. Each needs
@@ -188,7 +233,7 @@ class Participant:
         program, model = self._role.program, self._role.model
         me = weakref.proxy(self)  # a cycle of references would keep the outer state after the last use
         program.add("step", Scope.RUN, lambda: me._loop.scheduled_at)
-        program.add("length", Scope.RUN, lambda: me.total_steps, lambda total: me._compare_length(total))
+        program.add("length", Scope.RUN, lambda: me._length, lambda total: me._compare_length(total))
         program.add("schedule", Scope.RUN, lambda: me._loop.schedules.save(), lambda run: me._take_schedule(run))
         program.add("finished", Scope.RUN, lambda: bool(me._loop.final_model), lambda finished: me._compare_end(finished))
         program.add("dormant values", Scope.RUN, lambda: _dormant.save(me._role))
@@ -210,15 +255,17 @@ class Participant:
         return [mirror for mirror in model.outside if mirror.local.numel() and mirror not in model.trained]
 
     def _compare_length(self, total: int | None) -> None:
-        if None not in (total, self.total_steps) and total != self.total_steps:
+        if None not in (total, self._length) and total != self._length:
+            unit = "samples" if self._epochs else "steps"
+            number_of = "epochs" if self._epochs else "steps (total_steps, max_steps); epochs depend on the data"
             warnings.warn(
-                f"this peer ends after {self.total_steps} steps, and a member after {total} steps, so their final models will "
-                "differ. For one model, give all peers one number of steps (total_steps, max_steps); epochs depend on the data",
+                f"this peer ends after {self._length} {unit}, and a member after {total} {unit}, so their final models will "
+                f"differ. For one model, give all peers one number of {number_of}",
                 stacklevel=5,
             )
 
     def _compare_end(self, is_finished: bool) -> None:
-        has_no_steps = self.total_steps is not None and self.total_steps <= self.status.inner_steps
+        has_no_steps = self._length is not None and self._length <= self.status.inner_steps
         is_follower = isinstance(self._entry, Island) and self._entry.replica > 0  # it gets the model at the end
         if is_finished and has_no_steps and not is_follower and not self._loop.final_model.is_whole:
             warnings.warn(
@@ -228,18 +275,20 @@ class Participant:
             )
 
     def _take_schedule(self, run: dict[str, Any]) -> None:
-        if self.status.inner_steps != self.steps:
+        if self.status.inner_steps != self.steps and not self._epochs:
             self._loop.load_schedule(run)
 
     def join(self, step: int = 0, *, batches_per_step: int = 1) -> None:
         """Joins the run, and moves the schedulers to its step. `step` is the one that the program's optimizer and schedulers
         have; a run that this peer begins starts there. A checkpoint replaces it."""
         saved, role, autosave = self._saved, self._role, self._autosave
+        if self._epochs and batches_per_step > 1:
+            self._epochs.shared.state_accumulation(batches_per_step)
         if autosave and role.phase is Phase.MADE:
             autosave.resume()
         self.steps = self._loop.scheduled_at = saved.get("steps", step)
         if self.steps and not saved:
-            self.method.start_at(self.steps)
+            self.method.start_at(self._epochs.shared.start_at(self.steps) if self._epochs else self.steps)
         if "first_schedule" in saved:
             self._loop.schedules.first = json.loads(saved["first_schedule"])
         elif self.steps:
@@ -248,7 +297,7 @@ class Participant:
         for copy, kept in zip(role.iterates.copies(), saved.get("iterates", []), strict=False):
             copy.copy_(kept)
         role.program.stream = saved.get("stream")
-        role.set_total_steps(self.total_steps or 0)
+        role.set_total_steps(self._length or 0)
         role.library.set_driver(Driver.DIRECTORY if autosave else Driver.PARTICIPANT)
         try:
             self.method.__enter__()
@@ -259,7 +308,7 @@ class Participant:
             self._report_outside()
             run_step = self.status.inner_steps
             self._loop.received, self.stream = role.introduction()
-            if run_step != self.steps:
+            if run_step != self._position:
                 self._loop.final_model.forget()
                 _dormant.load(role, self._loop.received.parts.get("dormant values", {}))
             batches = None if self.total_steps is None else self.total_steps * batches_per_step
@@ -267,14 +316,22 @@ class Participant:
             if run_step != self.steps:
                 self._loop.data.follow_run(run_step)
             is_fresh = run_step > 0 and self.steps == 0
-            self._warm_up = _schedule.WarmUp(self._optimizers, *saved.get("warm_up", (self._warmup_steps if is_fresh else 0, 0)))
             role.program.adopt(self._loop.received)
             self.steps = self._loop.scheduled_at
-            self._follow_run(run_step)
-            self._loop.reported_step = run_step
+            if self._epochs:
+                self._epochs.begin()
+            else:
+                self._loop.pacer.jump(self.steps, self._last_scheduled(run_step))
+                self.steps = run_step
+            # The first steps of the run are as large as a newcomer's, and would be outliers beside smaller ones.
+            young = max(0, self._warmup_steps - self.steps) if role.traits.applies_on_arrival else 0
+            self._warm_up = _schedule.WarmUp(self._optimizers, *saved.get("warm_up", (self._warmup_steps * is_fresh, young)))
             saved.clear()
             if autosave:
                 autosave.begin()
+            if self._epochs:
+                self._epochs.await_first_batch()
+            self._loop.reported_step, self._span = self.steps, (self.steps, self.steps)
         except BaseException:
             self.leave()
             raise
@@ -295,14 +352,23 @@ class Participant:
 
     def _follow_run(self, step: int) -> None:
         """With AutoDiLoCo, `quorum`, `round_s` or after a lost connection, the run's step can grow by more than one."""
-        last = step if self.total_steps is None else min(step, max(self.total_steps, self.steps))  # a schedule can end there
-        for scheduler in self._schedulers:
-            _schedule.advance(scheduler, last - self.steps)
+        self._loop.pacer.skip(self.steps, self._last_scheduled(step))
         self.steps = step
+        if self._epochs:
+            self._loop.pacer.remember()
 
-    def step(self, loss: Any = None) -> TrainerStatus:
+    def _last_scheduled(self, step: int) -> int:
+        """A schedule can end with the run."""
+        return step if self.total_steps is None else min(step, max(self.total_steps, self.steps))
+
+    def step(self, loss: Any = None, *, samples: float | None = None) -> TrainerStatus:
         """Call this after each step of the optimizer and its schedulers. `loss` appears on the status page; it can be a tensor,
-        or a function that is called when the value is needed."""
+        or a function that is called when the value is needed.
+
+        `samples` is the weight of this step in AutoDiLoCo, such as the tokens of this process. The default comes from the loader.
+        With `epochs`, the call also waits until this peer has its next batch or the epoch has ended."""
+        if samples is not None and not 0 < number(samples, "samples") < float("inf"):
+            raise ValueError(f"invalid argument: samples is {samples}. Pass a positive number")
         if not self.in_run and self._autosave and (self.status.run_finished or self.status.left):
             raise RuntimeError("this participant cannot step: its run has ended. Test `done` before each step, or use `batches`")
         if not self.in_run:
@@ -312,10 +378,7 @@ class Participant:
         self._loop.scheduled_at = self.steps + 1
         self._loop.data.check_use()
         self._loop.final_model.forget()
-        status = self.method.step()
-        self.steps += 1
-        self._warm_up.done += 1
-        self._follow_run(status.inner_steps)
+        status = self._make_step(samples)
         if self._autosave:
             self._autosave.after_step(status)
         ends_round = status.outer_step and not self._role.traits.applies_on_arrival
@@ -326,19 +389,49 @@ class Participant:
             self.publish("loss", loss() if callable(loss) else loss)
         return status
 
+    def _make_step(self, samples: float | None) -> TrainerStatus:
+        loop, epochs = self._loop, self._epochs
+        loop.pacer.note_step(self._span, self._due)
+        if self._role.traits.counts_samples:
+            of_loader = epochs.shared.note_step() if epochs else loop.data.step_samples()
+            self._role.samples = float(samples or of_loader or self._role.samples)
+        status = self.method.step()
+        step = status.inner_steps
+        if epochs:
+            status = epochs.wait(status)
+            step, self.total_steps = epochs.shared.step_after(self.steps), epochs.shared.total_steps
+        self.steps += 1
+        self._warm_up.done += 1
+        loop.data.note_step(skipped=step - self.steps)
+        self._follow_run(step)
+        self._span, self._due = (self._span[1], step), set()
+        return status
+
+    def every(self, steps: int) -> bool:
+        """Whether the last `step` has reached or passed a multiple of `steps`. Use it for `peer.steps % steps == 0`, which a peer
+        that skips steps can miss."""
+        interval = integer(steps, "steps", 1)
+        if is_due := self._span[1] // interval > self._span[0] // interval:
+            self._due.add(interval)
+        return is_due
+
     def synchronize(self) -> None:
         """Call this before an evaluation. With AutoDiLoCo, all peers that call it after one step then have the run's model, and
         none skips that step. It does nothing with other methods, and outside a run."""
         if self.in_run and self._role.traits.has_full_sync:
-            self._loop.scheduled_at = self.steps
-            if self._autosave:
-                self._autosave.begin_update()
-            status = self._role.synchronize(None)
+            self._between_steps(lambda: self._role.synchronize(None))
+
+    def _between_steps(self, call: Callable[[], TrainerStatus]) -> None:
+        self._loop.scheduled_at = self.steps
+        if self._autosave:
+            self._autosave.begin_update()
+        status = call()
+        if not self._epochs:
             self._follow_run(status.inner_steps)
-            if self._autosave:
-                self._autosave.end_update()
-            if status.left:
-                self.finish()
+        if self._autosave:
+            self._autosave.end_update()
+        if status.left or status.run_finished:
+            self.finish()
 
     def publish(self, name: str, value: Any) -> None:
         """Shows a number on the status page. Does nothing outside a run."""
@@ -353,8 +446,8 @@ class Participant:
 
     @property
     def done(self) -> bool:
-        """The run has reached `total_steps`, or this peer has left it, for example at an operator's request."""
-        return not self.in_run or self.total_steps is not None and self.steps >= self.total_steps
+        """The run has reached its length, or this peer has left it, for example at an operator's request."""
+        return not self.in_run or self._length is not None and self._position >= self._length
 
     def metrics(self) -> dict[str, float]:
         """The numbers for a program's log."""
@@ -364,11 +457,26 @@ class Participant:
             "pccl/outer_step": status.outer_steps,
             "pccl/blocked_s": status.blocked_s,
             "pccl/bytes_sent": status.tx_bytes,
-        }
+        } | {f"pccl/{name}": getattr(status, name) for name in ("epoch", "samples_per_s", "time_left_s") if self._epochs}
+
+    def epochs(self) -> Iterator[int]:
+        """The numbers of the shared epochs, from the run's present one. Within each, `batches` gives this peer's part of it, and
+        the model is then the run's."""
+        if not self._epochs:
+            raise TypeError("this participant has no epochs. Pass epochs= and loader= to Participant")
+        self._check_joined()
+        return self._epochs.epochs()
+
+    def _check_joined(self) -> None:
+        if self._role.phase is Phase.MADE:
+            raise RuntimeError("this participant has no batches yet: it has not joined. Use it in a `with` block")
 
     def batches(self) -> Iterator[Any]:
-        """The loader's batches, epoch after epoch, until `done`. After `load_state_dict` they continue where they were."""
-        yield from self._loop.data.batches(lambda: self.done)
+        """The loader's batches, epoch after epoch, until `done`. After `load_state_dict` they continue where they were.
+        Within a loop over `epochs`, they end with the epoch."""
+        if self._epochs:
+            self._check_joined()
+        yield from self._epochs.batches() if self._epochs else self._loop.data.batches(lambda: self.done)
 
     def begin_epoch(self, epoch: int, batch: int, begin: Callable[[], _Result]) -> _Result:
         """Calls `begin`, which makes an iterator of the loaders, so that it continues `epoch` after `batch` batches."""
@@ -399,8 +507,9 @@ class Participant:
         try:
             if not self.status.left:
                 self._state.before_finish(keep_state)
-                length = max(self.total_steps or 0, self._loop.received.parts.get("length") or 0)
-                if self.status.run_finished or (self.total_steps is not None and self.steps >= length):
+                length = max(self._length or 0, self._loop.received.parts.get("length") or 0)
+                if self.status.run_finished or (self._length is not None and self._position >= length):
+                    self._loop.data.report_unread()
                     self._role.program.patience_s = _WAIT_AT_END_S
                 if (cause := StopCause.EARLY_STOP if early_stop else self._loop.stop_cause) is not None and not self.done:
                     self._role.library.stop_for(cause)
@@ -427,6 +536,8 @@ class Participant:
         self.in_run = False
         self._warm_up.close()
         self._loop.data.close()
+        if self._epochs:
+            self._epochs.shared.close()
         if failure is None:
             self._loop.end_connection(functools.partial(self._disconnect, None))
         else:

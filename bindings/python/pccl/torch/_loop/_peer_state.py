@@ -63,11 +63,12 @@ class PeerState:
             )
         if "method" not in state:
             raise ValueError("the state cannot be loaded: it lacks the key 'method'. Pass the whole result of state_dict")
+        peer._load_epochs(state)
         # Release 2.2.0 gave frozen tensors an outer state, with the values that they had at first.
         dormant = set(state.get("dormant", peer._role.model.expected if state.get("covers_optimizers") else ()))
         peer._role.is_dormant = dormant.__contains__
         self._loaded_run = run = dict(state.get("run", {}))
-        self.was_finished_by_order = (peer.total_steps or 0) <= run.get("finished_for", -1)
+        self.was_finished_by_order = (peer._length or 0) <= run.get("finished_for", -1)
         self._keep_final_model(state)
         peer.method.load_state_dict(state["method"])
         if record := run.get("record"):
@@ -85,9 +86,10 @@ class PeerState:
         peer._role.program.load(Scope.PEER, state)
 
     def _keep_final_model(self, state: dict[str, Any]) -> None:
-        final, total = self._peer._loop.final_model, self._peer.total_steps
+        final, total = self._peer._loop.final_model, self._peer._length
+        position = self._peer._position if self._peer._epochs else state.get("steps", 0)
         final.forget()
-        if not self.was_finished_by_order and (total is None or state.get("steps", 0) < total):
+        if not self.was_finished_by_order and (total is None or position < total):
             return
         values = state.get("final_values", {})
         for owner in self._own_values(set(values)):
@@ -98,6 +100,8 @@ class PeerState:
     def before_join(self) -> None:
         if self.was_finished_by_order:
             self._peer.total_steps = self._peer.steps
+            if self._peer._epochs:
+                self._peer._epochs.shared.end_at(self._peer.status.inner_steps)
         self._peer._loop.final_model.recognize()
 
     def before_finish(self, keeps: bool) -> None:
@@ -117,7 +121,7 @@ class PeerState:
             return
         run = self._run() | earlier | {"has_ended": True}
         if peer.status.run_finished:
-            run["finished_for"] = peer.total_steps or peer.steps
+            run["finished_for"] = peer._length or peer.steps
         if not peer.status.left and (island is None or island.replica == 0):
             owner = peer.method._owner or "all"
             run["final_tensors"], self._kept["final_values"] = {owner: final.describe()}, {owner: final.save()}

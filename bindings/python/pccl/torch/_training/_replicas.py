@@ -15,12 +15,13 @@ import torch.distributed as dist
 from ... import _pccl
 from ..._enums import Method, OuterOptimizer, Result
 from ..._errors import PCCLError, Reason
+from .._base._torch_private import is_flat_fsdp, is_fsdp
 from .._island import Island, IslandError
 from .._masters import Masters
 from .._model import Model
 from .._state._program_state import Record
 from ._record import RunRecord
-from ._role import Access, Phase, Role, Setup
+from ._role import Access, Phase, Role, Setup, Taken
 from ._status import TrainerStatus
 
 _MAY_CATCH_UP = 1 << 19  # elements from which a state with momentum is large, and is fetched while its trainer connects
@@ -38,6 +39,14 @@ class _Replica(Role):
     def __init__(self, model: Model, masters: Masters, setup: Setup, island: Any) -> None:
         super().__init__(model, masters, setup, island)
         self.suffix = f".part{island.part}of{island.parts}"
+        self._is_fsdp = model.root is not None and any(is_fsdp(one) or is_flat_fsdp(one) for one in model.root.modules())
+
+    def data_rank(self) -> tuple[int, int]:
+        """Parts other than those of FSDP work on one batch together, as the stages of a pipeline do."""
+        island = self._island
+        if self._is_fsdp:
+            return island.replica * island.parts + island.part, island.replicas * island.parts
+        return island.replica, island.replicas
 
     def _share_outcome(self, outcome: _Outcome, reason: int = Reason.NONE) -> tuple[_Outcome, int]:
         """Returns the first replica's arguments."""
@@ -96,6 +105,17 @@ class FirstReplica(_Replica):
                 self._share_tensors(status)
         return status
 
+    def take_samples(self, epoch: int, most: int, ahead: int) -> Taken:
+        try:
+            taken = super().take_samples(epoch, most, ahead)
+        except BaseException as error:
+            self._give_up(error)
+            raise
+        if self._island.replicas > 1:
+            self._share_outcome(_Outcome.IDLE)
+            self._island.share_object(taken)
+        return taken
+
     def _give_up(self, error: BaseException) -> None:
         """An island leaves the run with all its processes."""
         island = self._island
@@ -152,6 +172,15 @@ class FollowingReplica(_Replica):
     def add_weight(self, weight: float) -> None:
         """Only the first replica's weights count."""
 
+    def share_epochs(self, *fields: int) -> None:
+        """The first replica has the account."""
+
+    def take_samples(self, epoch: int, most: int, ahead: int) -> Taken:
+        self._receive_outcome()
+        taken: Taken = self._island.share_object(None)
+        self._status = replace(self._status, inner_steps=taken[2])
+        return taken
+
     def _remember_parameters(self) -> None:
         self.library.join(None)
         self.library.finish(None)
@@ -171,8 +200,7 @@ class FollowingReplica(_Replica):
             self._masters.tell()
         return self._with_buffers(status)
 
-    def _follow(self) -> _Outcome:
-        """Receives the result of a call and the parameters."""
+    def _receive_outcome(self) -> _Outcome:
         outcome, reason = self._share_outcome(_Outcome.FAILED)
         if outcome == _Outcome.FAILED:
             self._island.close()
@@ -182,6 +210,11 @@ class FollowingReplica(_Replica):
             )
             error._reason = reason
             raise error
+        return outcome
+
+    def _follow(self) -> _Outcome:
+        """Receives the result of a call and the parameters."""
+        outcome = self._receive_outcome()
         if outcome == _Outcome.IDLE:
             self.model.glance()
             nothing: dict[str, Any] = dict.fromkeys(_pccl.trainer_events, False)

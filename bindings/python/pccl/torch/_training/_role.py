@@ -35,6 +35,9 @@ _WATCHED_STEPS, _WATCHED_CHANGES = 1024, 8
 _REMEDIES: dict[int, str] = {Reason.FROZEN_DIFFERS: "share_frozen=False", Reason.BUFFER_DIFFERS: "share_buffers=False"}
 """The settings that leave out a tensor for which the run has refused a peer."""
 
+Taken = tuple[list[tuple[int, int]], list[tuple[int, int]], int]
+"""The ranges of places that the program has taken, those that will probably follow, and the run's position."""
+
 
 class Phase(enum.IntEnum):
     """As in src/train/life.h. A closed trainer keeps its last phase."""
@@ -88,6 +91,10 @@ class Role:
         """Whether a frozen tensor that a checkpoint contains stays apart from the averages."""
         self._hooks = Hooks()
         self._total_steps = 0
+        self._epochs: list[int] = []
+        self.samples: float = 1
+        """Those of the next step in this process."""
+        self._is_weighed_by_program = False
         self._asked: set[str] = set()
         self.library = self._open()
         self.traits = TRAITS[setup.method]
@@ -105,6 +112,8 @@ class Role:
         named = [(mirror.key, mirror.library_view()) for mirror in model.trained]
         library = _pccl.Trainer(self._setup.communicator, method, named, settings | {"frozen": model.frozen_entries()})
         library.explain_closing("It is not in the run, because it or its communicator was closed. Make a new trainer")
+        if self._epochs:
+            library.share_epochs(self._epochs)
         library.set_run_steps(self._total_steps)
         library.describe(model.definition())
         library.set_optional(*model.optional())
@@ -166,6 +175,19 @@ class Role:
 
     def add_weight(self, weight: float) -> None:
         self.library.add_weight(weight)
+        self._is_weighed_by_program = True
+
+    def data_rank(self) -> tuple[int, int]:
+        """This process's number among those of its island that read different batches, and their count."""
+        return 0, 1
+
+    def share_epochs(self, *fields: int) -> None:
+        """The fields of Trainer::Epochs in src/train/trainer.h."""
+        self.library.share_epochs(list(fields))
+        self._epochs = list(fields)
+
+    def take_samples(self, epoch: int, most: int, ahead: int) -> Taken:
+        return self.library.take_samples(epoch, most, ahead)
 
     def join(self, limit: float | None) -> None:
         self.model.reshard()
@@ -207,6 +229,8 @@ class Role:
     def step(self, limit: float | None, ends_round: bool) -> TrainerStatus:
         """Makes a step, and checks whether the inner optimizer overwrites the averages."""
         call = self.library.end_round if ends_round else self.library.step
+        if self.traits.counts_samples and not self._is_weighed_by_program:
+            self.library.add_weight(self.samples * self.data_rank()[1])
         due = ends_round or self.library.is_due(limit)
         self._steps += 1
         if self._steps % _WATCHED_STEPS == 0:
@@ -217,8 +241,14 @@ class Role:
         return self._with_buffers(status)
 
     def synchronize(self, limit: float | None) -> TrainerStatus:
+        return self._without_step(lambda buffers: self.library.synchronize(buffers, limit))
+
+    def await_samples(self) -> TrainerStatus:
+        return self._without_step(lambda buffers: self.library.await_samples(buffers))
+
+    def _without_step(self, sync: Callable[[bytes], None]) -> TrainerStatus:
         def call() -> tuple[Any, ...]:
-            self.library.synchronize(self._buffers.save() if self._buffers else b"", limit)
+            sync(self._buffers.save() if self._buffers else b"")
             return self.library.status()
 
         self.model.reshard()

@@ -7,7 +7,8 @@ from typing import Any
 
 from ... import _pccl
 
-_AFTER_FLAGS = ("lineage", "outlier_rounds", "outlier_peer", "round_steps", "overlap_steps", "bits", "cannot_help")
+_AFTER_FLAGS = ["lineage", "outlier_rounds", "outlier_peer", "round_steps", "overlap_steps", "bits", "cannot_help"]
+_AFTER_FLAGS += ["epoch", "samples_per_s", "time_left_s", "seed"]
 
 
 @dataclass(frozen=True)
@@ -20,7 +21,7 @@ class TrainerStatus:
     """Peers in the last average that arrived. Methods that are one round late have not applied it yet."""
     outer_steps: int
     inner_steps: int
-    """Inner steps of the run. Schedules of learning rates should follow it."""
+    """Inner steps of the run. Schedules of learning rates should follow it. With shared epochs it counts samples."""
     tx_bytes: int
     rx_bytes: int
     communicating_s: float
@@ -96,6 +97,14 @@ class TrainerStatus:
     run_finished: bool = False
     """The parameters are the final model of a run that an operator has finished, or that `checkpoint_dir` holds as finished.
     A trainer without a `Participant` also reports `left`, which ends its loop."""
+    epoch: float = 0.0
+    """The shared epochs that the run has made, with the share of the present one."""
+    samples_per_s: float = 0.0
+    """The recent speed of all members together, with shared epochs. 0: not known."""
+    time_left_s: float = 0.0
+    """Until the run ends at that speed."""
+    seed: int = 0
+    """The seed from which all members draw the order of shared epochs."""
 
     @classmethod
     def _of(cls, events: int, *fields: Any) -> TrainerStatus:

@@ -25,7 +25,9 @@ class Traits:
     """An exact state contains the average in flight, so a save waits for that."""
     has_common_model: bool = True
     """The members have one outer model, which only outer steps change."""
-    shares_epochs: bool = False
+    counts_samples: bool = False
+    """A contribution has its samples as its weight, and the members can share the epochs."""
+    skips_in_epochs: bool = False
     """Skipped steps count towards a framework's epochs, and their logs, evaluations and checkpoints are made afterwards.
     Otherwise the framework keeps its own epochs, and only its step and its schedulers skip."""
 
@@ -44,7 +46,8 @@ TRAITS = {
         applies_on_arrival=True,
         measures_cost=True,
         has_full_sync=True,
-        shares_epochs=True,
+        counts_samples=True,
+        skips_in_epochs=True,
     ),
     Method.GOSSIP: Traits(has_common_model=False),
     Method.PUSH_SUM: Traits(has_common_model=False),

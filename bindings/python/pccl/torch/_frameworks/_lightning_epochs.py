@@ -1,0 +1,91 @@
+"""Feeds Lightning's loop with the batches of shared epochs, and sets its counters to the share of the work that is done."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+from .._loop._data_order import length_of
+from .._loop._participant import Participant
+from . import _lightning_private as private
+
+
+def epochs_of(trainer: Any, total_steps: int | None) -> float:
+    """The length of the run. Raises for the settings with which peers cannot share an epoch."""
+    loaders = private.loaders_of(trainer)
+    if len(loaders) != 1 or trainer.num_training_batches == math.inf:
+        return 1  # Participant names the cause
+    for is_used, what, instead in [
+        (total_steps is None, "a run without an end", "Set max_epochs"),
+        (trainer.num_training_batches != length_of(loaders[0]), "limit_train_batches", "Give the sampler that length instead"),
+        (trainer.reload_dataloaders_every_n_epochs, "reload_dataloaders_every_n_epochs", "Give the data set a set_epoch instead"),
+        (private.passes_iterator(trainer), "dataloader_iter", "Let training_step take a batch"),
+        (
+            any(hasattr(one, "get_accumulate_grad_batches") for one in trainer.callbacks),
+            "a changing accumulation",
+            "Fix its size",
+        ),
+    ]:
+        if is_used:
+            raise ValueError(f"invalid argument: share_epochs does not work with {what}. {instead}, or leave share_epochs out")
+    epochs: float = total_steps / math.ceil(trainer.num_training_batches / trainer.accumulate_grad_batches)
+    return min(epochs, trainer.max_epochs - 1) if any(map(private.adds_epoch, trainer.callbacks)) else epochs
+
+
+class Feed:
+    """Stands in for the loop's data fetcher."""
+
+    def __init__(self, trainer: Any, peer: Participant) -> None:
+        assert peer._epochs is not None
+        self._trainer, self._peer, self._epochs, self._shared = trainer, peer, peer._epochs, peer._epochs.shared
+        self.fetched, self.done = 0, False
+        self._closed_epoch = -1
+        every = [getattr(one, "_every_n_train_steps", 0) for one in trainer.checkpoint_callbacks]
+        self._shared.stops = [one for one in every if one]
+        self._is_validation_due = False
+
+    def __iter__(self) -> Feed:
+        return self
+
+    def __next__(self) -> tuple[Any, int, int]:
+        if not self._epochs.has_batch():
+            raise StopIteration
+        batch = self._shared.load()
+        self.done = not self._shared.has_more  # the loop then makes a step with the gradients that it has
+        return private.as_combined(self._trainer, batch), 0, 0
+
+    @property
+    def batch(self) -> int:
+        """The number of batches that one machine would have had in this epoch."""
+        steps = self._peer.steps - self._shared.epoch * self._shared.epoch_steps
+        return max(0, min(steps * self._shared.per_step, int(self._trainer.num_training_batches)))
+
+    def run_epoch(self, on_empty: Callable[[], None], run: Callable[[Any], None], fetcher: Any) -> None:
+        if not self._peer.in_run:  # StochasticWeightAveraging adds an epoch
+            return run(fetcher)
+        if self._closed_epoch == self._shared.epoch:
+            self._epochs.next_epoch()
+        run(self)
+        if self._closed_epoch != self._shared.epoch and (self._shared.has_epoch_ended or not self._peer.in_run):
+            self._epochs.end_batches()
+            on_empty()
+            private.end_empty_epoch(self._trainer, self)
+
+    def update_schedulers(self, update: Callable[..., None], interval: str, **named: Any) -> None:
+        """The loop cannot know the last batch of an epoch before its step."""
+        if interval != "epoch" or self._closed_epoch == self._shared.epoch:
+            update(interval, **named)
+
+    def should_validate(self, should: Callable[[Any], bool], fetcher: Any) -> bool:
+        is_due, self._is_validation_due = self._is_validation_due, False
+        return should(fetcher) or is_due
+
+    def follow(self) -> None:
+        """After a step."""
+        if self._shared.has_epoch_ended:
+            self._closed_epoch = self._shared.epoch
+        progress = self._trainer.fit_loop.epoch_loop.batch_progress
+        batches, progress.is_last_batch = self.batch - progress.current.ready, False
+        self._is_validation_due = private.skips_validation(self._trainer, batches)
+        private.skip_batches(self._trainer, batches)

@@ -1,0 +1,161 @@
+"""The order of a shared epoch. A copy of the loader's sampler draws it from the run's seed, so all peers get the same.
+
+A *place* is a sample of that order. With a batch sampler of the program it is a batch, because such a batch must stay whole.
+"""
+
+from __future__ import annotations
+
+import array
+import contextlib
+import copy
+import hashlib
+import itertools
+import random
+import sys
+import threading
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import torch
+from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset, SequentialSampler
+
+from . import _random
+from ._data_order import length_of
+
+_COMPARED = 1000
+"""The first places, in which peers compare their orders."""
+_OF_PROCESS = threading.Lock()
+
+
+def _refuse(why: str, remedy: str) -> ValueError:
+    return ValueError(f"invalid argument: epochs cannot be shared, because {why}. {remedy}")
+
+
+def _hash(thing: object, size: int) -> int:
+    return int.from_bytes(hashlib.sha256(repr(thing).encode()).digest()[:size], "little")
+
+
+def _plain(item: Any) -> Any:
+    return item.tolist() if hasattr(item, "tolist") else [_plain(one) for one in item] if isinstance(item, list) else item
+
+
+def _layers(sampler: Any) -> Iterator[Any]:
+    while sampler is not None:
+        yield sampler
+        sampler = getattr(sampler, "__dict__", {}).get("sampler")
+
+
+def _seeded(sampler: Any, seed: int, epoch: int) -> Any:
+    """A copy for all processes, with random numbers of its own. It can change its lists without an effect on later epochs."""
+    sampler = getattr(getattr(sampler, "dataset", None), "_sampler", sampler)  # in Lightning's DistributedSamplerWrapper
+    if not hasattr(sampler, "__dict__"):
+        return sampler
+    made, numpy, number = copy.copy(sampler), sys.modules.get("numpy"), _hash((seed, epoch), 4)
+    integers = {"seed": seed % 2**31, "initial_seed": seed % 2**31, "epoch": epoch}
+    integers |= {"num_replicas": 1, "rank": 0} if hasattr(made, "num_replicas") else {}
+    for name, value in vars(sampler).items():
+        if isinstance(value, torch.Generator) or (name == "generator" and value is None):
+            value = torch.Generator(value.device if value else torch.get_default_device()).manual_seed(number)
+        elif isinstance(value, random.Random):
+            value = random.Random(number)
+        elif numpy and isinstance(value, numpy.random.Generator | numpy.random.RandomState):
+            value = type(value)(numpy.random.PCG64(number))
+        elif name == "sampler":
+            value = _seeded(value, seed, epoch)
+        elif type(value) is int:
+            value = integers.get(name, value)
+        elif name not in ("dataset", "data_source"):
+            value = _copied(value)
+        vars(made)[name] = value
+    if isinstance(made, DistributedSampler):
+        made.num_samples = made.total_size = len(made.dataset)  # type: ignore[arg-type]
+    if hasattr(made, "set_epoch"):
+        made.set_epoch(epoch)
+    return made
+
+
+def _copied(value: Any) -> Any:
+    if isinstance(value, dict):
+        (made := copy.copy(value)).update({key: _copied(one) for key, one in value.items()})
+        return made
+    if type(value) is list:
+        return [_copied(one) for one in value] if value and hasattr(value[0], "copy") else value.copy()
+    return value.copy() if type(value).__name__ == "ndarray" else value
+
+
+@contextlib.contextmanager
+def _process_seeded(number: int) -> Iterator[None]:
+    with _OF_PROCESS:
+        before = _random.state()
+        torch.default_generator.manual_seed(number)
+        random.seed(number)
+        if numpy := sys.modules.get("numpy"):
+            numpy.random.seed(number)
+        try:
+            yield
+        finally:
+            _random.restore(before)
+
+
+class EpochOrder:
+    def __init__(self, loader: Any, rank: int, ranks: int) -> None:
+        """This process reads part `rank` of `ranks` of its island's batches, unless the sampler says otherwise."""
+        base = getattr(loader, "base_dataloader", loader)  # Accelerate's wrapper
+        if not isinstance(base, DataLoader):
+            raise _refuse(f"the loader is a {type(loader).__name__}", "Pass a DataLoader, or give the run a number of steps")
+        if isinstance(base.dataset, IterableDataset) or length_of(loader) is None:
+            raise _refuse("a stream has no indices or no length", "Use total_steps instead, or max_steps without share_epochs")
+        source: Any = base.sampler if base.batch_sampler is None else base.batch_sampler
+        parts, is_split = 1, getattr(source, "split_batches", False)
+        if hasattr(source, "num_processes"):  # Accelerate deals batches to processes
+            parts, own, source = source.num_processes, source.process_index, source.batch_sampler
+        elif divided := next((one for one in _layers(source) if getattr(one, "num_replicas", 1) > 1), None):
+            parts, own = divided.num_replicas, divided.rank
+        if parts > ranks:
+            raise _refuse(f"the sampler divides the data among {parts} ranks", "Give each machine the whole data set")
+        self._rank, self._ranks = (own, parts) if parts > 1 else (rank, ranks)
+        self._is_of_samples = base.batch_sampler is not None and type(source) is BatchSampler
+        self._source = source.sampler if self._is_of_samples else source
+        self._drops = self._is_of_samples and source.drop_last
+        size = source.batch_size // (parts if is_split else 1) if self._is_of_samples else 1
+        self.per_take, self.per_batch = size * self._ranks, size * parts
+        """The places of one batch in each process, and those that `len(loader)` counts as a batch."""
+        self.batches, self.length = len(loader), length_of(base.dataset) or 0
+        if not self.batches:
+            raise ValueError("invalid argument: loader has no batches. Pass one with at least one batch")
+        with _process_seeded(0):
+            self.places = len(_seeded(self._source, 0, 0))
+        self.fingerprint, again = (_hash(list(self._draw(0, 0, _COMPARED)), 3) + 1 for _ in range(2))
+        if self.fingerprint != again:
+            raise _refuse(
+                "the sampler draws two orders from one seed", "Draw from its `generator`, or from PyTorch's default one"
+            )
+        generator = getattr(self._source, "generator", None)
+        self.own_seed = generator.initial_seed() if isinstance(generator, torch.Generator) else torch.initial_seed()
+        self._drawn: dict[tuple[int, int], Sequence[Any]] = {}
+
+    def _draw(self, seed: int, epoch: int, most: int | None = None) -> Sequence[Any]:
+        if type(self._source) is SequentialSampler:
+            return range(self.places)[:most]
+        is_of_torch = all(type(one).__module__.startswith("torch.") for one in _layers(self._source))
+        with contextlib.nullcontext() if is_of_torch else _process_seeded(_hash((seed, epoch), 4)):
+            items = map(_plain, itertools.islice(_seeded(self._source, seed, epoch), most))
+            head = list(itertools.islice(items, 1))
+            return array.array("q", itertools.chain(head, items)) if head and type(head[0]) is int else head + list(items)
+
+    def indices(self, seed: int, ranges: list[tuple[int, int]]) -> list[Any]:
+        """The indices of this process's batches for these places. A sampler can give more or fewer items than its length."""
+        items: list[Any] = []
+        for place, count in ranges:
+            epoch, first = divmod(place, self.places)
+            if (seed, epoch) not in self._drawn:
+                self._drawn = {(seed, epoch): self._draw(seed, epoch)}
+            order = self._drawn[seed, epoch]
+            items += order[first * len(order) // self.places : (first + count) * len(order) // self.places]
+        found = []
+        for first in range(0, len(items), self.per_take):
+            taken = items[first : first + self.per_take]
+            own = taken[self._rank :: self._ranks] or [taken[self._rank % len(taken)]]  # each process must make the step
+            if not self._drops or len(taken) == self.per_take:
+                found.append(own if self._is_of_samples else own[0])
+        return found

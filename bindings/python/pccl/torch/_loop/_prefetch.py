@@ -1,0 +1,89 @@
+"""Loads chosen batches with a copy of the program's DataLoader. Its workers read those that will probably follow."""
+
+from __future__ import annotations
+
+import collections
+import importlib
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+
+from .._base._torch_private import forget_workers, resume_prefetching
+
+
+class _Requests:
+    """The sampler of the copy. It can continue after it has run out."""
+
+    def __init__(self) -> None:
+        self.wanted: collections.deque[Any] = collections.deque()
+        self.sent: collections.deque[Any] = collections.deque()
+        self.refusals = 0
+
+    def __iter__(self) -> _Requests:
+        return self
+
+    def __next__(self) -> Any:
+        if not self.wanted:
+            self.refusals += 1
+            raise StopIteration
+        self.sent.append(self.wanted.popleft())
+        return self.sent[-1]
+
+
+class Prefetcher:
+    def __init__(self, loader: Any) -> None:
+        self._given, self._requests = loader, _Requests()
+        self._base = base = getattr(loader, "base_dataloader", loader)  # Accelerate's wrapper
+        self._loader = object.__new__(type(base))
+        self._batches: Iterator[Any] | None = None
+        self.depth: int = base.num_workers * (base.prefetch_factor or 0)
+
+    def _begin(self) -> Iterator[Any]:
+        """Takes the loader's present attributes, and keeps the copy's persistent workers."""
+        own = {"sampler" if self._base.batch_sampler is None else "batch_sampler": self._requests, "in_order": True}
+        if vars(self._loader):
+            vars(self._loader).update({name: value for name, value in vars(self._base).items() if name[0] != "_"} | own)
+        else:
+            vars(self._loader).update(vars(self._base) | own)
+            forget_workers(self._loader)
+        # The seeds of the workers must differ between the peers.
+        self._loader.generator = torch.Generator().manual_seed(int(torch.randint(2**62, (), device="cpu")))
+        self._requests.refusals = 0
+        return iter(self._loader)  # type: ignore[no-any-return]
+
+    def load(self, plan: list[Any]) -> Any:
+        """The batch with the first indices of `plan`. Prefetched batches that the peer has returned since are dropped."""
+        requests = self._requests
+        matched = 0
+        for sent in requests.sent:
+            matched += matched < len(plan) and sent == plan[matched]
+        requests.wanted = collections.deque(plan[matched:])
+        while True:
+            refusals, requests.refusals = requests.refusals, 0
+            if self._batches is not None and refusals and not resume_prefetching(self._batches, refusals):
+                self._batches, requests.refusals = self._batches if requests.sent else None, refusals
+            if self._batches is None:
+                self._batches = self._begin()
+            try:
+                batch = next(self._batches)
+            except StopIteration:
+                raise ValueError(
+                    f"invalid argument: epochs cannot be shared, because a {type(self._base).__name__} does not give one batch "
+                    "for each of its sampler. Use a DataLoader that does, or total_steps"
+                ) from None
+            if requests.sent.popleft() == plan[0]:
+                return self._on_device(batch)
+
+    def _on_device(self, batch: Any) -> Any:
+        if self._given is self._base or getattr(self._given, "device", None) is None:
+            return batch
+        return importlib.import_module("accelerate.utils").send_to_device(batch, self._given.device)
+
+    def end_epoch(self) -> None:
+        self._batches = None
+        self._requests.sent.clear()
+
+    def close(self) -> None:
+        self.end_epoch()
+        vars(self._loader).clear()

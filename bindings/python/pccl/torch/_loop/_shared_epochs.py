@@ -1,0 +1,159 @@
+"""A peer's batches and its step in a run that shares its epochs. The library deals the places (src/train/epochs).
+
+The library's *position* counts the places of the run. The *step* is the one at which this program alone would have done as much.
+"""
+
+from __future__ import annotations
+
+import collections
+import math
+from numbers import Real
+from typing import Any
+
+from ..._arguments import shown
+from .._training._role import Role
+from ._epoch_order import EpochOrder
+from ._prefetch import Prefetcher
+
+
+def check_epochs(epochs: Any, total_steps: int | None, loaders: list[Any]) -> None:
+    if isinstance(epochs, bool) or not isinstance(epochs, Real):
+        raise TypeError(f"invalid argument: epochs is {shown(epochs)}. Pass a number")
+    if not 0 < float(epochs) < 2**40:
+        raise ValueError(f"invalid argument: epochs is {epochs}. Pass a positive number below 2^40")
+    if total_steps is not None:
+        raise TypeError("invalid argument: both epochs and total_steps are given. Pass one of them")
+    if len(loaders) != 1:
+        raise TypeError(
+            f"invalid argument: epochs needs one DataLoader, and {len(loaders)} were given. Pass loader=, or use total_steps"
+        )
+
+
+class SharedEpochs:
+    def __init__(self, role: Role, loader: Any, epochs: float) -> None:
+        self._role, self._loader, self._epochs = role, loader, epochs
+        self._order = order = EpochOrder(loader, *role.data_rank())
+        self._prefetcher = Prefetcher(loader)
+        self.length = max(1, round(epochs * order.places))
+        role.share_epochs(order.places, self.length, order.per_take, order.own_seed, order.length, order.fingerprint)
+        self.position = self.epoch = self.seed = 0
+        """`epoch` is the program's, which is behind the position until the program has ended it."""
+        self._taken: collections.deque[Any] = collections.deque()
+        self._upcoming: list[Any] = []
+        self.per_step, self._has_short_step, self._is_step_known = 1, False, False
+        self._batches = self._samples = self._last_batches = 0
+        """Those that the program has got since its last step, and the batches of that step."""
+        self.stops: list[int] = []
+        """A skip ends at the last multiple of these that it crosses, so that all peers evaluate and save at the same steps."""
+
+    # --------------------------------------------------------------------------------------------------------------- the step
+
+    @property
+    def epoch_steps(self) -> int:
+        return max(1, (math.ceil if self._has_short_step else math.floor)(self._order.batches / self.per_step))
+
+    @property
+    def total_steps(self) -> int:
+        return math.ceil(round(self._epochs * self.epoch_steps, 6))
+
+    @property
+    def run_epoch(self) -> int:
+        return math.ceil(self._epochs) if self.position >= self.length else self.position // self._order.places
+
+    @property
+    def has_epoch_ended(self) -> bool:
+        return self.run_epoch > self.epoch or self.position >= self.length
+
+    @property
+    def is_over(self) -> bool:
+        return self.epoch >= self._epochs or self.epoch * self._order.places >= self.length
+
+    @property
+    def has_open_step(self) -> bool:
+        return self._batches > 0
+
+    def step_after(self, before: int) -> int:
+        """Only the end of the epoch gives its last step. So a schedule does not end while batches are left."""
+        first, end = self.epoch * self.epoch_steps, min((self.epoch + 1) * self.epoch_steps, self.total_steps)
+        if self.has_epoch_ended:
+            return end
+        within = max(0, self.position - self.epoch * self._order.places) // (self._order.per_batch * self.per_step)
+        step = min(first + within, end - 1)
+        return max((step - step % every for every in self.stops if step - step % every > before), default=step)
+
+    def state_accumulation(self, batches: int) -> None:
+        self.per_step, self._has_short_step, self._is_step_known = batches, True, True
+
+    def note_step(self) -> int:
+        """Learns the batches of a step from the program. Returns the samples of this one."""
+        batches, samples, self._batches, self._samples = self._batches, self._samples, 0, 0
+        if not batches and not self._last_batches and not self.has_epoch_ended:
+            raise RuntimeError("this participant cannot step: it has given the program no batch. Iterate over peer.batches()")
+        if batches and self._upcoming and not self._is_step_known:
+            self.per_step, self._is_step_known = batches, batches == self._last_batches
+        self._has_short_step |= 0 < batches < self.per_step and not self._upcoming
+        self._last_batches = batches or self._last_batches
+        return samples
+
+    def describe(self) -> dict[str, Any]:
+        """For newcomers and checkpoints."""
+        sizes = {"batches": self._order.batches, "per_step": self.per_step, "has_short_step": self._has_short_step}
+        return sizes | {"epoch": self.epoch, "epoch_steps": self.epoch_steps, "position": self.position}
+
+    def assume(self, other: dict[str, Any]) -> None:
+        """Until its first step, this program is taken to accumulate as many samples as another one."""
+        if not self._is_step_known and other["per_step"] > 1:
+            self.per_step = max(1, round(other["per_step"] * self._order.batches / other["batches"]))
+            self._has_short_step = other["has_short_step"]
+
+    def fits_schedule(self, other: dict[str, Any]) -> bool:
+        """Whether the progress of another program's schedulers means the same for this one's."""
+        return other["epoch_steps"] == self.epoch_steps or all(count <= other["epoch"] + 1 for count in other["counts"])
+
+    def start_at(self, step: int) -> int:
+        """Returns the position of a program that has made these steps alone."""
+        self.epoch, within = divmod(step, self.epoch_steps)
+        self.position = self.epoch * self._order.places + within * self.per_step * self._order.per_batch
+        return self.position
+
+    def end_at(self, position: int) -> None:
+        """The run is finished there."""
+        self.position = self.length = position
+        self._epochs = position / self._order.places
+
+    # ------------------------------------------------------------------------------------------------------------ the batches
+
+    def begin_epoch(self, epoch: int) -> None:
+        self.epoch = epoch
+        self._taken.clear()
+        self._prefetcher.end_epoch()
+        if hasattr(dataset := self._loader.dataset, "set_epoch"):
+            dataset.set_epoch(epoch)
+
+    def take(self) -> bool:
+        """Whether the program has a next batch. It does not wait for one."""
+        order = self._order
+        while not self._taken and not self.has_epoch_ended:
+            ahead = (self._prefetcher.depth + 1) * order.per_take
+            taken, upcoming, self.position = self._role.take_samples(self.epoch, order.per_take, ahead)
+            if not taken:
+                break
+            self._taken += order.indices(self.seed, taken)
+            self._upcoming = order.indices(self.seed, upcoming)
+        return bool(self._taken)
+
+    @property
+    def has_more(self) -> bool:
+        """After `load`: whether another batch will probably follow without a wait."""
+        return bool(self._taken or self._upcoming)
+
+    def load(self) -> Any:
+        """After `take`."""
+        batch = self._prefetcher.load([*self._taken, *self._upcoming])
+        indices = self._taken.popleft()
+        self._batches += 1
+        self._samples += len(indices) if isinstance(indices, list | tuple) else 1
+        return batch
+
+    def close(self) -> None:
+        self._prefetcher.close()

@@ -1,0 +1,250 @@
+"""Shared epochs in a program's own loop: each sample once, one model at each end, and the schedule of one machine."""
+
+import collections
+import contextlib
+import functools
+import pathlib
+import random
+import subprocess
+import time
+
+import pccl
+import pytest
+import torch
+from pccl.torch import DiLoCo, Participant
+from torch import nn
+from torch.optim import lr_scheduler
+from torch.utils import data
+from world import all_at_once, torch_processes, until
+
+SAMPLES = 203
+EACH = list(range(SAMPLES))
+SCHEDULES = {
+    "epoch": lambda optimizer, steps: lr_scheduler.StepLR(optimizer, 1, 0.5),
+    "cycle": lambda optimizer, steps: lr_scheduler.OneCycleLR(optimizer, 0.1, steps),
+    "sequence": lambda optimizer, steps: lr_scheduler.SequentialLR(
+        optimizer, [lr_scheduler.LinearLR(optimizer), lr_scheduler.CosineAnnealingLR(optimizer, steps - 5)], [5]
+    ),
+}
+
+
+class Killed(Exception):
+    pass
+
+
+class Script:
+    def __init__(self, loader=None, pause_s=0.005, schedule="epoch", accumulates=1, epochs=3, batch=4):
+        self.loader = data.DataLoader(EACH, batch, shuffle=True) if loader is None else loader
+        self.pause_s, self.schedule, self.accumulates, self.epochs = pause_s, schedule, accumulates, epochs
+        self.model = nn.Sequential(nn.Linear(4, 8), nn.BatchNorm1d(8))
+        self.optimizer, self.scheduler = self.optimize()
+        self.read, self.rates, self.models = collections.defaultdict(list), [], {}
+
+    def optimize(self):
+        optimizer = torch.optim.SGD(self.model.parameters(), 0.1)
+        return optimizer, SCHEDULES[self.schedule](optimizer, self.epochs * (len(self.loader) // self.accumulates))
+
+    def train(self, master, each=lambda peer: None, **settings):
+        parts = {"optimizer": self.optimizer, "scheduler": self.scheduler, "loader": self.loader, "epochs": self.epochs}
+        with contextlib.suppress(Killed), Participant(self.model, master=master, **parts, **settings) as self.peer:
+            for epoch in self.peer.epochs():
+                for number, batch in enumerate(self.peer.batches(), 1):
+                    time.sleep(self.pause_s)
+                    self.read[epoch].append(batch.tolist())
+                    (self.model(torch.randn(8, 4)) - torch.randn(8, 8)).square().mean().backward()
+                    if number % self.accumulates == 0:
+                        self.step(epoch)
+                        each(self.peer)
+                if self.schedule == "epoch":
+                    self.scheduler.step()
+                self.models[epoch] = [one.tolist() for one in self.model.state_dict().values()]
+        return self
+
+    def step(self, epoch):
+        self.rates.append((epoch if self.schedule == "epoch" else self.peer.steps, self.optimizer.param_groups[0]["lr"]))
+        self.optimizer.step()
+        self.optimizer.zero_grad()
+        if self.schedule != "epoch":
+            self.scheduler.step()
+        self.peer.step()
+
+    def check_rates(self):
+        (optimizer, scheduler), alone = self.optimize(), []
+        for _ in range(self.rates[-1][0] + 1):
+            alone.append(optimizer.param_groups[0]["lr"])
+            optimizer.step()
+            scheduler.step()
+        assert [rate for _, rate in self.rates] == pytest.approx([alone[step] for step, _ in self.rates])
+
+
+def together(master, *scripts):
+    return all_at_once(*(functools.partial(one.train, master, min_peers=len(scripts)) for one in scripts))
+
+
+def samples(scripts, epoch):
+    return sorted(sample for one in scripts for batch in one.read[epoch] for sample in batch)
+
+
+def kill_at(step):
+    def each(peer):
+        if peer.steps >= step:
+            raise Killed
+
+    return each
+
+
+@pytest.mark.parametrize("schedule", SCHEDULES)
+def test_unequal_peers_read_each_sample_once(master, schedule):
+    script = functools.partial(Script, schedule=schedule)
+    scripts = together(master, script(), script(pause_s=0.03), script(batch=7), script(batch=2, accumulates=3))
+    assert [samples(scripts, epoch) for epoch in range(3)] == [EACH] * 3
+    for one in scripts:
+        assert one.models == scripts[0].models and list(one.models) == [0, 1, 2]
+        assert one.peer.steps == one.peer.total_steps and one.peer.status.epoch == 3
+        one.check_rates()
+
+
+@pytest.mark.parametrize("accumulates", [1, 4])
+def test_lone_peer_makes_the_steps_of_one_machine(master, accumulates):
+    script = Script(pause_s=0, schedule="cycle", accumulates=accumulates).train(master)
+    assert [step for step, _ in script.rates] == list(range(3 * (51 // accumulates)))
+    assert script.read[0] != script.read[1] and samples([script], 1) == EACH
+    script.check_rates()
+
+
+class Buckets:
+    """It shuffles its own list with the process's numbers, and its length is only an estimate."""
+
+    def __init__(self):
+        self.batches = [EACH[first::29] for first in range(29)]
+
+    def __iter__(self):
+        random.shuffle(self.batches)
+        return iter(self.batches)
+
+    def __len__(self):
+        return 25
+
+
+LOADERS = {
+    "workers": lambda: data.DataLoader(EACH, 4, shuffle=True, num_workers=2, multiprocessing_context=torch_processes()),
+    "persistent": lambda: data.DataLoader(
+        EACH, 4, num_workers=1, persistent_workers=True, prefetch_factor=8, multiprocessing_context=torch_processes()
+    ),
+    "drop_last": lambda: data.DataLoader(EACH, 4, shuffle=True, drop_last=True),
+    "weighted": lambda: data.DataLoader(
+        range(300), 4, sampler=data.WeightedRandomSampler([1] * SAMPLES + [0] * 97, SAMPLES, False)
+    ),
+    "buckets": lambda: data.DataLoader(EACH, batch_sampler=Buckets()),
+}
+
+
+@pytest.mark.parametrize("kind", LOADERS)
+def test_loaders_keep_their_meaning(master, kind):
+    scripts = together(master, Script(LOADERS[kind](), epochs=2), Script(LOADERS[kind](), 0.03, epochs=2))
+    for epoch in range(2):
+        read, batches = samples(scripts, epoch), scripts[0].read[epoch] + scripts[1].read[epoch]
+        if kind == "drop_last":
+            assert len(set(read)) == len(read) == 200 and set(map(len, batches)) == {4}
+        else:
+            assert read == EACH
+        assert kind != "buckets" or sorted(batches) == Buckets().batches
+
+
+@pytest.mark.parametrize("schedule", ["epoch", "cycle"])
+def test_newcomer_takes_over_from_a_lost_peer(master, schedule):
+    first, lost, late = scripts = [Script(pause_s=0.02, schedule=schedule, batch=batch, epochs=4) for batch in (4, 4, 9)]
+
+    def join_late():
+        until(lambda: 1 in first.read)
+        late.train(master)
+
+    all_at_once(lambda: first.train(master), lambda: lost.train(master, kill_at(70)), join_late)
+    for epoch in range(4):
+        kept = samples([first, late], epoch)
+        assert set(samples(scripts, epoch)) == set(EACH) and len(set(kept)) == len(kept)
+    assert first.models[3] == late.models[3] and 0 not in late.models
+    first.check_rates()
+    late.check_rates()
+
+
+@pytest.mark.parametrize(("schedule", "step", "batch"), [("epoch", 51, 4), ("cycle", 70, 4), ("sequence", 70, 9)])
+def test_checkpoint_continues_the_epoch(master, tmp_path, schedule, step, batch):
+    def run(each=lambda peer: None, **options):
+        return Script(schedule=schedule, **options).train(master, each, checkpoint_dir=tmp_path)
+
+    first, second = run(kill_at(step)), run(batch=batch)
+    read = samples([first, second], 1)
+    assert set(read) == set(EACH) and len(read) <= SAMPLES + 4 * (step - 51) and list(second.models) == [1, 2]
+    second.check_rates()
+    again = run(batch=batch)
+    assert not again.read and again.peer.status.run_finished and again.peer.steps == second.peer.steps
+    longer = run(batch=batch, epochs=4)
+    assert list(longer.models) == [3] and samples([longer], 3) == EACH
+    longer.check_rates()
+    with pytest.raises(Exception, match="epochs of 203 samples, and this program has epochs of 99"):
+        run(loader=data.DataLoader(range(99)))
+
+
+def test_batches_run_through_all_epochs_and_every_misses_nothing(master):
+    def live(pause_s):
+        read, due = [], 0
+        with Participant(nn.Linear(2, 2), loader=data.DataLoader(EACH), epochs=2, master=master, min_peers=2) as peer:
+            for batch in peer.batches():
+                time.sleep(pause_s)
+                read += batch.tolist()
+                peer.step()
+                due += peer.every(200)
+        assert peer.metrics()["pccl/samples_per_s"] > 0 and due == 2
+        return read
+
+    assert sorted(sum(all_at_once(lambda: live(0.004), lambda: live(0.012)), [])) == sorted(2 * EACH)
+
+
+def test_other_data_is_refused_with_both_lengths(master):
+    member, refusals = Script(pause_s=0.02, epochs=1000), []
+
+    def join():
+        until(lambda: member.read)
+        try:
+            Script(data.DataLoader(range(150))).train(master)
+        except Exception as error:
+            refusals.append(str(error))
+
+    all_at_once(lambda: member.train(master, lambda peer: refusals and peer.finish()), join)
+    assert "epochs of 150 samples" in refusals[0] and "epochs of 203 samples" in refusals[0]
+
+
+@pytest.mark.parametrize(
+    ("settings", "words"),
+    [
+        ({"loader": data.DataLoader(data.ChainDataset([]))}, "a stream .* Use total_steps"),
+        ({"method": DiLoCo}, "DiLoCo cannot share epochs. Use AutoDiLoCo"),
+        ({"total_steps": 5}, "both epochs and total_steps"),
+        ({"loader": None}, "needs one DataLoader"),
+        ({"epochs": 0}, "epochs is 0"),
+        ({"epochs": "3"}, "Pass a number"),
+        ({"loader": data.DataLoader(EACH, sampler=data.DistributedSampler(EACH, 3, 0))}, "whole data set"),
+    ],
+)
+def test_error_says_what_to_use(master, settings, words):
+    with pytest.raises((TypeError, ValueError), match=words):
+        Participant(model=nn.Linear(2, 2), master=master, **{"loader": data.DataLoader(EACH), "epochs": 1} | settings)
+
+
+def test_loop_over_the_own_loader_is_refused(master):
+    with Participant(nn.Linear(2, 2), master=master, loader=data.DataLoader(EACH), epochs=2) as peer:
+        with pytest.raises(RuntimeError, match="Iterate over peer.batches"):
+            peer.step()
+        with pytest.raises(RuntimeError, match="epoch 0 has batches left"):
+            list(peer.epochs())
+
+
+def test_programs_in_c_share_epochs(master, tmp_path):
+    package, source = pathlib.Path(pccl.__file__).parent, pathlib.Path(__file__).with_name("shared_epochs.c")
+    library = [f"-I{package}/include", package / "libpccl.so.2", f"-Wl,-rpath,{package}"]
+    subprocess.run(["cc", "-std=c99", source, *library, "-o", tmp_path / "peer"], check=True)
+    run = functools.partial(subprocess.check_output, timeout=60)
+    first, second = all_at_once(*(functools.partial(run, [tmp_path / "peer", master, batch]) for batch in ("3", "8")))
+    (*places, model), (*more, other) = first.split(), second.split()
+    assert sorted(map(int, places + more)) == list(range(2000)) and model == other

@@ -1,0 +1,202 @@
+"""Shared epochs with Transformers, Lightning and islands; and the callbacks' skipped steps without shared epochs."""
+
+import collections
+import csv
+import time
+
+import accelerate
+import frameworks
+import lightning
+import pccl.torch
+import pytest
+import torch
+import torch.distributed as dist
+import transformers
+from lightning.pytorch.callbacks import ModelCheckpoint
+from torch.utils import data
+from world import until
+
+ROWS = [{"x": torch.full((3,), i / 99), "labels": torch.tensor(i)} for i in range(122)]
+STEPS = 3 * 21  # with batches of 3, and two in a step
+
+
+class Notes:
+    def __init__(self, pause_s):
+        self.pause_s, self.read, self.rates, self.evaluations, self.acted, self.calls = pause_s, [], [], [], [], 0
+
+    def batch(self, labels, step, rate):
+        time.sleep(self.pause_s)
+        self.read += labels.tolist()
+        self.rates.append((step, rate))
+
+    def evaluate(self, step, net):
+        self.evaluations.append((step, [one.tolist() for one in net.parameters()]))
+
+
+def optimize(net):
+    optimizer = torch.optim.SGD(net.parameters(), 0.01)
+    return optimizer, torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, STEPS)
+
+
+def with_transformers(notes, folder, resumes=False, **settings):
+    class Every(transformers.TrainerCallback):
+        def on_step_end(self, args, state, control, **_):
+            notes.acted.append(state.global_step)
+
+    class Each(transformers.TrainerCallback):
+        def on_step_end(self, args, state, control, **_):
+            notes.calls += 1
+
+        def on_evaluate(self, args, state, control, **_):
+            notes.evaluate(state.global_step, net)
+
+    class Trainer(transformers.Trainer):
+        def training_step(self, model, inputs, *rest):
+            notes.batch(inputs["labels"], self.state.global_step, self.optimizer.param_groups[0]["lr"])
+            return super().training_step(model, inputs, *rest)
+
+        def _get_train_sampler(self, *_):
+            return data.SequentialSampler(ROWS)
+
+    net = frameworks.Net()
+    arguments = transformers.TrainingArguments(
+        folder, num_train_epochs=3, per_device_train_batch_size=3, gradient_accumulation_steps=2, use_cpu=True, report_to=[],
+        eval_strategy="epoch", save_steps=30,
+    )  # fmt: skip
+    callbacks = [Every(), pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, **settings), Each()]
+    trainer = Trainer(net, arguments, train_dataset=ROWS, eval_dataset=ROWS[:2], optimizers=optimize(net), callbacks=callbacks)
+    assert trainer.train(f"{folder}/checkpoint-30" if resumes else None).global_step == STEPS
+    return notes
+
+
+def with_lightning(notes, folder, resumes=False, **settings):
+    class Module(lightning.LightningModule):
+        def training_step(self, batch):
+            notes.batch(
+                batch["labels"], self.global_step, self.trainer.optimizers[0].param_groups[0]["lr"] * 2**self.current_epoch
+            )
+            return self.net(**batch)["loss"]
+
+        def validation_step(self, batch):
+            notes.evaluate(self.global_step, self.net)
+
+        def configure_optimizers(self):
+            optimizer, scheduler = optimize(self.net)
+            return [optimizer], [{"scheduler": scheduler, "interval": "step"}, torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)]
+
+    class Every(lightning.Callback):
+        def on_train_batch_end(self, trainer, *_):
+            if trainer.global_step > max(notes.acted, default=0):
+                notes.acted.append(trainer.global_step)
+
+    class Each(lightning.Callback):
+        def on_train_batch_end(self, *_):
+            notes.calls += 1
+
+    module, log = Module(), lightning.pytorch.loggers.CSVLogger(folder)
+    module.net = frameworks.Net()
+    saving = ModelCheckpoint(folder, "checkpoint-{step}", every_n_train_steps=30, save_top_k=-1, auto_insert_metric_name=False)
+    callbacks = [pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, **settings), Every(), Each(), saving]
+    trainer = lightning.Trainer(
+        accelerator="cpu", max_epochs=3, accumulate_grad_batches=2, num_sanity_val_steps=0, callbacks=callbacks, logger=log,
+        log_every_n_steps=25,
+    )  # fmt: skip
+    trainer.fit(
+        module, data.DataLoader(ROWS, 3), data.DataLoader(ROWS[:1]), ckpt_path=f"{folder}/checkpoint-30.ckpt" if resumes else None
+    )
+    with open(f"{log.log_dir}/metrics.csv") as rows:
+        assert trainer.global_step == STEPS and "49" in [row["step"] for row in csv.DictReader(rows)]
+    return notes
+
+
+PROGRAMS = pytest.mark.parametrize("program", [with_transformers, with_lightning])
+
+
+def check_rates(notes):
+    assert [rate for _, rate in notes.rates] == pytest.approx([0.01 * (1 - step / STEPS) for step, _ in notes.rates])
+
+
+def member(number, program, master, folder, settings):
+    return program(Notes(0.02 + 0.03 * number), folder / str(number), master=master, **settings)
+
+
+@PROGRAMS
+def test_callbacks_share_the_epochs_and_resume(master, tmp_path, program):
+    fast, slow = frameworks.in_processes(2, member, program, master, tmp_path, {"share_epochs": True, "min_peers": 2})
+    assert collections.Counter(fast.read + slow.read) == dict.fromkeys(range(122), 3)
+    assert fast.evaluations == slow.evaluations and [step for step, _ in slow.evaluations] == [21, 42, 63]
+    assert fast.acted == slow.acted == list(range(1, STEPS + 1)) and slow.calls <= len(slow.rates)
+    [resumed] = frameworks.in_processes(1, member, program, master, tmp_path, {"share_epochs": True, "resumes": True})
+    assert resumed.read[-122:] == list(range(122)) and 122 < len(resumed.read) <= 244
+    assert [step for step, _ in resumed.evaluations] == [42, 63]
+    for notes in (fast, slow, resumed):
+        check_rates(notes)
+
+
+class Waiting(Notes):
+    """The first peer slows down in its second epoch, until the other one trains."""
+
+    def __init__(self, number, folder):
+        super().__init__(0)
+        self.number, self.folder = number, folder
+
+    def batch(self, labels, step, rate):
+        if step > 21:
+            (self.folder / f"trains{self.number}").touch()
+        self.pause_s = 0.4 if step > 21 and not (self.folder / "trains1").exists() else 0.01
+        super().batch(labels, step, rate)
+
+
+def early_or_late(number, program, master, folder):
+    until(lambda: not number or (folder / "trains0").exists())
+    return program(Waiting(number, folder), folder / str(number), master=master, share_epochs=True, warmup_steps=0)
+
+
+@PROGRAMS
+def test_newcomer_of_a_callback_enters_the_present_epoch(master, tmp_path, program):
+    first, late = frameworks.in_processes(2, early_or_late, program, master, tmp_path)
+    assert collections.Counter(first.read + late.read) == dict.fromkeys(range(122), 3) and late.read
+    assert late.evaluations == first.evaluations[-len(late.evaluations) :]
+    check_rates(late)
+
+
+@PROGRAMS
+def test_cut_epoch_continues_and_callbacks_get_each_step(master, tmp_path, program):
+    _, slow = frameworks.in_processes(2, member, program, master, tmp_path, {"vary_data": False, "min_peers": 2})
+    assert len(slow.read) < 3 * 122 and len(set(slow.read)) >= min(len(slow.read) - 6, 122)
+    assert slow.acted == list(range(1, STEPS + 1)) and slow.calls <= len(slow.rates)
+
+
+def in_island(number, master, folder, kind):
+    from torch.distributed.fsdp import fully_shard
+
+    dist.init_process_group("gloo", init_method=f"file://{folder}/{number // 2}", rank=number % 2, world_size=2)
+    net, read = frameworks.Net(), []
+    loader = data.DataLoader(ROWS, 3, sampler=data.DistributedSampler(ROWS) if kind == "ddp" else data.RandomSampler(ROWS))
+    if kind == "accelerate":
+        accelerate.PartialState(cpu=True)
+        loader = accelerate.data_loader.prepare_data_loader(loader, num_processes=2, process_index=number % 2)
+    model = (
+        fully_shard(net, mesh=dist.init_device_mesh("cpu", (2,)))
+        if kind == "fsdp"
+        else torch.nn.parallel.DistributedDataParallel(net)
+    )
+    optimizer, _ = optimize(net)
+    parts = {"optimizer": optimizer, "loader": loader, "checkpoint_dir": folder / "run"}
+    with pccl.torch.Participant(model, epochs=2, master=master, min_peers=2, **parts) as peer:
+        for batch in peer.batches():
+            time.sleep(0.05 * (number // 2))
+            read += batch["labels"].tolist()
+            model(**batch)["loss"].backward()
+            optimizer.step()
+            optimizer.zero_grad()
+            peer.step()
+    assert peer.steps == 2 * len(loader) and peer.save_failure is None
+    return read, [(one.full_tensor() if kind == "fsdp" else one).tolist() for one in net.parameters()]
+
+
+@pytest.mark.parametrize("kind", ["ddp", "fsdp", "accelerate"])
+def test_processes_of_islands_divide_their_samples(master, tmp_path, kind):
+    reads, models = zip(*frameworks.in_processes(4, in_island, master, tmp_path, kind), strict=True)
+    assert collections.Counter(sum(reads, [])) == dict.fromkeys(range(122), 2)
+    assert all(model == models[0] for model in models)

@@ -1,0 +1,93 @@
+"""A peer that skips steps: the pace of its schedulers, its weight, and what it reports."""
+
+import random
+import time
+
+import pytest
+import torch
+from pccl.torch import AutoDiLoCo, Participant
+from pccl.torch._state._schedule_pace import Pacer
+from torch import nn
+from torch.optim import lr_scheduler
+from torch.utils.data import DataLoader
+from world import all_at_once
+
+pytestmark = pytest.mark.filterwarnings("ignore:Detected call of")
+
+
+def crosses(span, every):
+    return span[1] // every > span[0] // every
+
+
+@pytest.mark.parametrize(
+    ("steps_now", "expected", "tolerance"),
+    [
+        (lambda own, span: True, lambda step: step, 0),
+        (lambda own, span: own % 4 == 0, lambda step: step / 4, 2),
+        (lambda own, span: own % 50 != 0, lambda step: step - 8, 0),
+        (lambda own, span: crosses(span, 100), lambda step: step // 100, 1),
+        (lambda own, span: crosses(span, 3), lambda step: step / 3, 70),
+        (lambda own, span: False, lambda step: 0, 0),
+    ],
+    ids=["each step", "each fourth", "scaler", "by epoch", "by every", "never"],
+)
+def test_scheduler_keeps_the_pace_of_its_program(steps_now, expected, tolerance):
+    for seed in range(10):
+        optimizer, drawn, span = torch.optim.SGD([nn.Parameter(torch.zeros(1))], 1), random.Random(seed), (0, 0)
+        scheduler = lr_scheduler.ExponentialLR(optimizer, 0.999)
+        pacer = Pacer([optimizer], [scheduler])
+        for own in range(1, 405):
+            if steps_now(own, span):
+                scheduler.step()
+            pacer.note_step(span, {3} if crosses(span, 3) else set())
+            span = span[1], span[1] + drawn.randint(1, 4)
+            pacer.skip(span[0] + 1, span[1])
+        assert abs(scheduler.last_epoch - expected(span[1])) <= tolerance, seed
+
+
+def test_slow_peer_names_the_missing_scheduler_and_its_unread_data(master, capfd):
+    def live(pause_s):
+        optimizer = torch.optim.SGD((model := nn.Linear(2, 2)).parameters(), 1)
+        scheduler = lr_scheduler.ExponentialLR(optimizer, 0.9) if pause_s > 0.01 else None
+        parts = {"optimizer": optimizer, "loader": DataLoader(range(100)), "vary_data": False}
+        with Participant(AutoDiLoCo, model, total_steps=100, master=master, min_peers=2, **parts) as peer:
+            read = 0
+            for _ in peer.batches():
+                time.sleep(pause_s)
+                read += 1
+                if scheduler:
+                    scheduler.step()
+                peer.step()
+        return read
+
+    with pytest.warns(UserWarning, match="Pass it as scheduler=") as caught:
+        _, read = all_at_once(lambda: live(0.01), lambda: live(0.06))
+    assert sum("scheduler=" in str(one.message) for one in caught) == 1
+    assert f"has not read {100 - read} % of its data" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("is_stated", [False, True])
+def test_samples_are_the_weight(master, is_stated):
+    def live(samples, move):
+        model, loader = nn.ParameterList([torch.zeros(8)]), DataLoader(range(99), 1 if is_stated else samples)
+        with Participant(AutoDiLoCo, model, loader=loader, total_steps=1, master=master, min_peers=2) as peer:
+            next(peer.batches())
+            model[0].data += move
+            peer.step(samples=samples if is_stated else None)
+        return model[0][0].item()
+
+    assert all_at_once(lambda: live(30, 1.0), lambda: live(10, -1.0)) == pytest.approx([0.5, 0.5])
+
+
+def test_broken_peer_does_not_use_up_the_run(master):
+    def live(is_broken):
+        model, made = nn.ParameterList([torch.zeros(100)]), 0
+        with Participant(AutoDiLoCo, model, master=master, total_steps=200, min_peers=2) as peer:
+            while not peer.done:
+                model[0].data += float("nan") if is_broken else torch.randn(100)
+                time.sleep(0.001 if is_broken else 0.01)
+                peer.step()
+                made += 1
+        return made
+
+    assert all_at_once(lambda: live(False), lambda: live(True))[0] >= 190
