@@ -1,0 +1,146 @@
+#!/usr/bin/env python3
+"""Measures how many times sooner a fleet finishes the epochs of one machine, and with which loss. Needs root.
+
+    PYTHONPATH=build/python build/venv/bin/python bench/epochs.py gpt images autoencoder
+
+Tasks, links and stretched steps are those of race.py. One machine makes four times the task's steps. The task "finetune" runs in
+the Trainer of Transformers. DDP's loss is that of one process with the batches of all machines, at the best of three rates.
+"""
+
+from __future__ import annotations
+
+import argparse
+import dataclasses
+import importlib
+import tempfile
+import time
+from typing import Any
+
+import torch
+from gain import task_of
+from gain_tasks import TASKS, Task
+from race import FLEETS, ROUND_TRIP_STEPS
+from race_hosts import hosts, master, on_each
+
+import pccl.torch
+
+RATE_FACTORS = (1, 2, 4)
+
+
+@dataclasses.dataclass
+class Script:
+    task: Task
+    rows: Any
+    epochs: int
+    seed: int
+    rate_factor: float = 1
+    batches: int = 1
+    pace_s: float = 0
+    began_at: float = 0
+
+    def __post_init__(self) -> None:
+        torch.manual_seed(self.seed)
+        self.model, self.batch = self.task.model().train(), self.task.batch * self.batches
+        self.trained = [one for one in self.model.parameters() if one.requires_grad]
+        self.optimizer = torch.optim.AdamW(
+            self.trained, self.task.rate * self.rate_factor, (0.9, 0.95), weight_decay=0.01, fused=True
+        )
+        steps, warm_up = self.epochs * len(self.rows) / self.batch, self.task.warm_up
+        self.scheduler = torch.optim.lr_scheduler.LambdaLR(
+            self.optimizer, lambda step: min((step + 1) / warm_up, 1 - step / steps)
+        )
+        self.loader = torch.utils.data.DataLoader(self.rows, self.batch, shuffle=True)
+
+    def begin_step(self, *_: Any, **__: Any) -> None:
+        self.began_at = self.began_at or time.monotonic()
+        self.step_ends_at = time.monotonic() + self.pace_s
+
+    def end_step(self, *_: Any, **__: Any) -> None:
+        time.sleep(max(0, self.step_ends_at - time.monotonic()))
+
+    def step(self, batch: torch.Tensor) -> None:
+        self.begin_step()
+        self.optimizer.zero_grad()
+        torch.autograd.backward(self.task.loss(self.model, batch))
+        torch.nn.utils.clip_grad_norm_(self.trained, 1.0)
+        self.optimizer.step()
+        self.scheduler.step()
+        self.end_step()
+
+    def loss(self) -> float:
+        with torch.no_grad():
+            return float(self.task.loss(self.model.eval(), self.task.held_out))
+
+    def alone(self) -> float:
+        for _ in range(self.epochs):
+            for batch in self.loader:
+                self.step(batch)
+        return self.loss()
+
+    def as_participant(self, **run: Any) -> None:
+        parts: dict[str, Any] = {"optimizer": self.optimizer, "scheduler": self.scheduler, "loader": self.loader}
+        with pccl.torch.Participant(self.model, epochs=self.epochs, **parts, **run) as peer:
+            for batch in peer.batches():
+                self.step(batch)
+                peer.step()
+
+    def in_transformers(self, **run: Any) -> None:
+        transformers = importlib.import_module("transformers")
+        stretching = transformers.TrainerCallback()
+        stretching.on_step_begin, stretching.on_optimizer_step = self.begin_step, self.end_step
+        with tempfile.TemporaryDirectory() as folder:
+            arguments = transformers.TrainingArguments(
+                folder, num_train_epochs=self.epochs, per_device_train_batch_size=self.batch, seed=self.seed, use_cpu=True,
+                save_strategy="no", report_to=[], disable_tqdm=True,
+            )  # fmt: skip
+            transformers.Trainer(
+                self.model, arguments, train_dataset=[{"input_ids": row, "labels": row} for row in self.rows],
+                optimizers=(self.optimizer, self.scheduler),
+                callbacks=[stretching, pccl.torch.TransformersCallback(share_epochs=True, **run)],
+            ).train()  # fmt: skip
+
+
+def measure(name: str, seed: int, options: argparse.Namespace) -> str:
+    task, machines, pace_s = task_of(name), FLEETS[options.fleet], options.pace_s
+    steps = options.steps or 4 * task.steps
+    chosen = torch.randperm(len(task.train), generator=torch.Generator().manual_seed(seed))
+    script = Script(task, task.train[chosen[: steps * task.batch // options.epochs]], options.epochs, seed)
+
+    def live(rank: int) -> tuple[float, float, float]:
+        own = dataclasses.replace(script, pace_s=pace_s * machines[rank].slowness, rate_factor=options.rate_factor)
+        time.sleep(rank * options.apart_s)
+        train = own.in_transformers if name == "finetune" else own.as_participant
+        train(master=master(), min_peers=1 if options.apart_s else len(machines))
+        return own.began_at, time.monotonic(), own.loss() if rank == 0 else 0.0
+
+    bits = 32 * sum(one.numel() for one in script.trained)
+    with hosts([bits / (machine.link * pace_s) for machine in machines], 1e3 * ROUND_TRIP_STEPS * pace_s) as network:
+        begins, ends, losses = zip(*on_each(network, live), strict=True)
+    sooner = options.epochs * len(script.loader) * pace_s / (max(ends) - min(begins))
+    text = f"{name}, seed {seed}: {sooner:.2f} times sooner, loss {losses[0]:.4f}"
+    if options.only_fleet:
+        return text
+    parallel = [dataclasses.replace(script, batches=len(machines), rate_factor=factor).alone() for factor in RATE_FACTORS]
+    return f"{text}; one machine {script.alone():.4f}; DDP {parallel[0]:.4f}, at its best rate {min(parallel):.4f}"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("tasks", nargs="+", choices=TASKS)
+    parser.add_argument("--fleet", choices=["lan", "cloud", "home", "two", "eight", "slow-steps"], default="cloud")
+    parser.add_argument("--epochs", type=int, default=4)
+    parser.add_argument("--steps", type=int, help="of one machine, in all epochs")
+    parser.add_argument("--seeds", type=int, nargs="+", default=[0])
+    parser.add_argument("--pace-s", type=float, default=0.05, help="the cores must make a step of each machine in this time")
+    parser.add_argument("--apart-s", type=float, default=0, help="between the starts of the machines, without min_peers")
+    parser.add_argument("--rate-factor", type=float, default=1, help="for the learning rate of the fleet")
+    parser.add_argument("--only-fleet", action="store_true", help="without the losses of one machine and of DDP")
+    options = parser.parse_args()
+    torch.set_num_threads(1)
+    for seed in options.seeds:
+        for name in options.tasks:
+            print(measure(name, seed, options), flush=True)
+
+
+if __name__ == "__main__":
+    main()
