@@ -97,6 +97,8 @@ def with_lightning(notes, folder, resumes=False, **settings):
     module.net = frameworks.Net()
     saving = ModelCheckpoint(folder, "checkpoint-{step}", every_n_train_steps=30, save_top_k=-1, auto_insert_metric_name=False)
     callbacks = [pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, **settings), Every(), Each(), saving]
+    if hasattr(lightning.pytorch.callbacks, "EMAWeightAveraging"):
+        callbacks.append(lightning.pytorch.callbacks.EMAWeightAveraging(decay=0.9))
     trainer = lightning.Trainer(
         accelerator="cpu", max_epochs=3, accumulate_grad_batches=2, num_sanity_val_steps=0, callbacks=callbacks, logger=log,
         log_every_n_steps=25,
@@ -162,8 +164,9 @@ def test_newcomer_of_a_callback_enters_the_present_epoch(master, tmp_path, progr
 
 @PROGRAMS
 def test_cut_epoch_continues_and_callbacks_get_each_step(master, tmp_path, program):
-    _, slow = frameworks.in_processes(2, member, program, master, tmp_path, {"vary_data": False, "min_peers": 2})
+    fast, slow = frameworks.in_processes(2, member, program, master, tmp_path, {"vary_data": False, "min_peers": 2})
     assert len(slow.read) < 3 * 122 and len(set(slow.read)) >= min(len(slow.read) - 6, 122)
+    assert fast.evaluations == slow.evaluations
     assert slow.acted == list(range(1, STEPS + 1)) and slow.calls <= len(slow.rates)
 
 

@@ -6,7 +6,6 @@ import functools
 import importlib
 import importlib.util
 import math
-import statistics
 import sys
 import warnings
 from collections.abc import Callable
@@ -27,7 +26,7 @@ from .._training._record import StopCause
 from . import _lightning_private as private
 from ._lightning_epochs import Feed, epochs_of
 from ._lightning_position import Epochs, Iterators, Join, Position, position_after_join
-from ._lightning_replay import Replay
+from ._lightning_replay import SharedAverages, replay
 from ._replace import unwrap, wrap
 from ._saves import Duty, Saves, warn_of_kept
 
@@ -149,7 +148,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._early_orders: list[DataOrder] = []
         self._wrapped: list[tuple[Any, str]] = []
         self._feed: Feed | None = None
-        self._last_skips: list[int] = []
+        self._averages: SharedAverages | None = None
 
     @property
     def state_key(self) -> str:
@@ -199,7 +198,12 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _validate(self, trainer: Any, validate: Callable[[], Any]) -> Any:
         self._synchronize(trainer)  # before other callbacks can swap the parameters for their own average
+        self._take_averages()
         return self._watch_stop(trainer, validate)
+
+    def _take_averages(self) -> None:
+        if self._averages:
+            self._averages.take()
 
     def _watch_stop(self, trainer: Any, evaluate: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
         was_stopped = trainer.should_stop
@@ -242,7 +246,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _remove_hook(self, trainer: Any) -> None:
         private.remove_calls(trainer)
-        self._feed = None
+        if self._averages:
+            self._averages.close()
+        self._feed = self._averages = None
         while self._early_orders:
             self._early_orders.pop().close()
         while self._wrapped:
@@ -260,6 +266,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         elif not trainer.should_stop:  # the epochs have ended, whatever number of steps was estimated
             self._loop.stop_cause = StopCause.EARLY_STOP
         self.participant.finish()
+        self._take_averages()
         self._save_on_order(trainer)
 
     def _counters(self, trainer: Any) -> dict[str, Any]:
@@ -336,7 +343,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._load_state(loaded[trainer.global_rank % len(loaded)])
         step = loaded[0]["steps"] if loaded else trainer.global_step // per_step
         peer.join(step, batches_per_step=trainer.accumulate_grad_batches)
-        self._saves = Saves(peer)
+        self._saves, self._averages = Saves(peer), SharedAverages(trainer, peer, missed=peer.steps - step)
         self._wrap_methods(trainer)
         if self._early_orders:
             self._loop.data.need_orders()
@@ -354,6 +361,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         )
 
     def on_train_batch_start(self, trainer: Any, pl_module: Any, *_: Any) -> None:
+        self._take_averages()
         # A GradientAccumulationScheduler acts at the start of an epoch, which a newcomer can have missed.
         trainer.accumulate_grad_batches = _accumulation(trainer, trainer.current_epoch)
 
@@ -367,14 +375,15 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             return
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
         own_step = trainer.global_step
-        replay = Replay(trainer, _optimizer_steps(trainer), (pl_module, outputs, *batch))
-        if self._loop.traits.skips_in_epochs and peer.status.world_size > 1:
-            replay.anticipate(statistics.median_low(self._last_skips or [0]))
         peer.step(None if loss is None else lambda: loss * trainer.accumulate_grad_batches)
         assert self._saves is not None
         self._saves.after_step()
         self._follow_run(trainer, skipped := self._loop.take_skipped(peer.steps), peer.done)
         self._global_step = trainer.global_step
+        if self._loop.traits.skips_in_epochs and skipped.steps > 0:
+            replay(trainer, self, skipped, _optimizer_steps(trainer), pl_module, outputs, *batch)
+        if self._averages and peer.done:
+            self._synchronize(trainer)
         self._finish_if_over(trainer)
         for name, value in peer.metrics().items():
             is_shown = name in ("pccl/samples_per_s", "pccl/time_left_s")
@@ -383,9 +392,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             counts_epochs = trainer.enable_validation or any(one.interval == "epoch" for one in trainer.lr_scheduler_configs)
             if trainer.is_last_batch and counts_epochs:  # the loop of a slower peer cannot skip across the end of an epoch
                 self._synchronize(trainer)
-            self._last_skips = [*self._last_skips[-2:], skipped.steps]
             if skipped.steps > 0:
-                replay.follow(self, skipped)
                 private.log_skipped(trainer, skipped.steps)
             private.save_skipped(trainer, own_step)
         self._save_on_order(trainer)

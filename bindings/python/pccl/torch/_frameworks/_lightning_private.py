@@ -119,6 +119,10 @@ def adds_epoch(callback: Any) -> bool:
     return bool(getattr(callback, "_model_contains_batch_norm", False))
 
 
+def average_of(callback: Any) -> Any:
+    return getattr(callback, "_average_model", None)
+
+
 def set_tracker(tracker: Any, value: int) -> None:
     for field in vars(tracker):
         setattr(tracker, field, value)

@@ -1,52 +1,71 @@
-"""Gives Lightning's callbacks the steps that their peer has skipped."""
+"""Gives Lightning's callbacks the steps that their peer has skipped, and all peers one moving average of the weights."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
 
+import torch
+
 from .._loop._loop_state import Skipped
+from .._loop._participant import Participant
+from .._model import local_part
+from .._state._changed_buffers import pack, unpack
 from . import _lightning_private as private
 from ._replay import counts_steps, missed_steps
 
 _REPLAYED = {"Callback", "LambdaCallback", "WeightAveraging", "EMAWeightAveraging"}
 """Lightning's other callbacks measure or save, which a skipped step must not do again."""
+_MOST_SHARED = 8_000_000
+"""Elements of an average. It travels without quantization, which would make each validation of a larger model slow."""
 
 
 def _kinds_of(callback: Any) -> set[str]:
     return {kind.__name__ for kind in type(callback).__mro__ if kind.__module__.startswith(("lightning.", "pytorch_lightning."))}
 
 
-@dataclass(frozen=True)
-class Replay:
-    trainer: Any
-    per_step: int
-    """The number that one step adds to `global_step`."""
-    arguments: tuple[Any, ...]
-    """Those of the present `on_train_batch_end`."""
+def replay(trainer: Any, own: Any, skipped: Skipped, per_step: int, *arguments: Any) -> None:
+    """The trainer has the run's step. One step adds `per_step` to its `global_step`."""
+    counting = [
+        one
+        for one in trainer.callbacks
+        if one is own or (_kinds_of(one) <= _REPLAYED and counts_steps(one, "on_train_batch_end"))
+    ]
+    present = trainer.global_step
+    try:
+        for step, callbacks in missed_steps(counting, own, skipped.own_step, skipped.run_step):
+            private.set_global_step(trainer, present - (skipped.run_step - step) * per_step)
+            for callback in callbacks:
+                callback.on_train_batch_end(trainer, *arguments)
+    finally:
+        private.set_global_step(trainer, present)
 
-    def anticipate(self, skipped: int) -> None:
-        """Before a step that will probably skip as many. The first half of them has had weights more like the present ones, which
-        an average of the weights therefore gets now. It ignores a step that it has had."""
-        averages = [one for one in self.trainer.callbacks if "WeightAveraging" in _kinds_of(one)]
-        self._call([(ahead, averages) for ahead in range(skipped // 2 + 1)] if averages else [])
 
-    def follow(self, own: Any, skipped: Skipped) -> None:
-        """The trainer has the run's step."""
-        counting = [
-            one
-            for one in self.trainer.callbacks
-            if one is own or (_kinds_of(one) <= _REPLAYED and counts_steps(one, "on_train_batch_end"))
-        ]
-        missed = missed_steps(counting, own, skipped.own_step, skipped.run_step)
-        self._call([(step - skipped.run_step, callbacks) for step, callbacks in missed])
+class SharedAverages:
+    """The models of WeightAveraging accompany the run's model. A peer offers its own once it has seen half of the run."""
 
-    def _call(self, calls: list[tuple[int, list[Any]]]) -> None:
-        present = self.trainer.global_step
-        for ahead, callbacks in calls:
-            private.set_global_step(self.trainer, present + ahead * self.per_step)
-            try:
-                for callback in callbacks:
-                    callback.on_train_batch_end(self.trainer, *self.arguments)
-            finally:
-                private.set_global_step(self.trainer, present)
+    def __init__(self, trainer: Any, peer: Participant, missed: int) -> None:
+        self._models = [private.average_of(one) for one in trainer.callbacks if "WeightAveraging" in _kinds_of(one)]
+        self._peer, self._offers_from, self._buffers = peer, 2 * missed, peer._role.buffers
+        if self._buffers is None or not all(self._models) or sum(one.numel() for one in self._tensors()) > _MOST_SHARED:
+            self._models = []
+        elif self._models:
+            self._buffers.further = self._offer
+
+    def __bool__(self) -> bool:
+        return bool(self._models)
+
+    def _tensors(self) -> list[torch.Tensor]:
+        return [one for model in self._models for one in model.state_dict().values() if torch.is_tensor(one)]
+
+    def _offer(self) -> bytes:
+        offers = self._peer.steps >= self._offers_from and self._peer.status.world_size > 1
+        return pack(list(map(local_part, self._tensors()))) if offers else b""
+
+    def take(self) -> None:
+        """After all callbacks have had the last step."""
+        if self._buffers is not None and (received := self._buffers.take_further()):
+            unpack(received, list(map(local_part, self._tensors())))
+
+    def close(self) -> None:
+        if self._buffers is not None:
+            self._buffers.further = bytes

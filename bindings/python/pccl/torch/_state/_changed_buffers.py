@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import struct
 import zlib
+from collections.abc import Callable
 
 import torch
 
@@ -24,28 +25,51 @@ def _content(tensor: torch.Tensor) -> bytes:
     return ctypes.string_at(copy.data_ptr(), len(copy))
 
 
+def pack(tensors: list[torch.Tensor], is_sent: Callable[[int, bytes], bool] = lambda *_: True) -> bytes:
+    parts = []
+    for place, content in enumerate(map(_content, tensors)):
+        if content and is_sent(place, content):
+            parts += [_HEAD.pack(place, len(tensors), len(content)), content]
+    return b"".join(parts)
+
+
+def unpack(saved: bytes, own: list[torch.Tensor]) -> None:
+    """Does nothing if a tensor was removed at one peer, because the places then differ."""
+    found, end = [], 0
+    while end < len(saved):
+        place, count, size = _HEAD.unpack_from(saved, end)
+        end += _HEAD.size + size
+        if count != len(own) or size != own[place].numel() * _wire_type(own[place]).itemsize:
+            return
+        found.append((own[place], bytearray(saved[end - size : end])))
+    for tensor, content in found:
+        with torch.inference_mode(tensor.is_inference()):
+            tensor.copy_(torch.frombuffer(content, dtype=_wire_type(tensor)).reshape(tensor.shape))
+
+
 class ChangedBuffers:
     def __init__(self, model: Model) -> None:
         self._model = model
         self._constant = {place: zlib.crc32(_content(one)) for place, one in enumerate(model.persistent_buffers())}
+        self.further: Callable[[], bytes] = bytes
+        """Values of a framework that travel with the buffers."""
+        self._received = b""
+
+    def _has_changed(self, place: int, content: bytes) -> bool:
+        if self._constant.get(place) != zlib.crc32(content):
+            self._constant.pop(place, None)
+        return place not in self._constant
 
     def save(self) -> bytes:
-        own, parts = self._model.persistent_buffers(), []
-        for place, content in enumerate(map(_content, own)):
-            if self._constant.get(place) != zlib.crc32(content):
-                self._constant.pop(place, None)
-                parts += [_HEAD.pack(place, len(own), len(content)), content]
-        return b"".join(parts)
+        buffers, further = pack(self._model.persistent_buffers(), self._has_changed), self.further()
+        return len(buffers).to_bytes(8, "little") + buffers + further if buffers or further else b""
 
     def load(self, saved: bytes) -> None:
-        """Does nothing if a buffer was removed at one peer, because the places then differ."""
-        own, found, end = self._model.persistent_buffers(), [], 0
-        while end < len(saved):
-            place, count, size = _HEAD.unpack_from(saved, end)
-            end += _HEAD.size + size
-            if count != len(own) or size != own[place].numel() * _wire_type(own[place]).itemsize:
-                return
-            found.append((own[place], bytearray(saved[end - size : end])))
-        for tensor, content in found:
-            with torch.inference_mode(tensor.is_inference()):
-                tensor.copy_(torch.frombuffer(content, dtype=_wire_type(tensor)).reshape(tensor.shape))
+        if saved:
+            end = 8 + int.from_bytes(saved[:8], "little")
+            unpack(saved[8:end], self._model.persistent_buffers())
+            self._received = saved[end:]
+
+    def take_further(self) -> bytes:
+        received, self._received = self._received, b""
+        return received

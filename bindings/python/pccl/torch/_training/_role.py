@@ -98,7 +98,7 @@ class Role:
         self._asked: set[str] = set()
         self.library = self._open()
         self.traits = TRAITS[setup.method]
-        self._buffers = ChangedBuffers(model) if self.traits.has_full_sync else None
+        self.buffers = ChangedBuffers(model) if self.traits.has_full_sync else None
         self._steps = self._changes = 0
         self._places = Places(model)
 
@@ -248,7 +248,7 @@ class Role:
 
     def _without_step(self, sync: Callable[[bytes], None]) -> TrainerStatus:
         def call() -> tuple[Any, ...]:
-            sync(self._buffers.save() if self._buffers else b"")
+            sync(self.buffers.save() if self.buffers else b"")
             return self.library.status()
 
         self.model.reshard()
@@ -258,8 +258,8 @@ class Role:
         return self._with_buffers(status)
 
     def _with_buffers(self, status: TrainerStatus) -> TrainerStatus:
-        if self._buffers is not None and status.run_model:
-            self._buffers.load(self._attachment())
+        if self.buffers is not None and status.run_model:
+            self.buffers.load(self._attachment())
         return status
 
     def _attachment(self) -> bytes:
