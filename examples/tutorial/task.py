@@ -8,7 +8,7 @@ from torch import nn
 CONTEXT = 12
 _text = torch.tensor(list(" ".join(" ".join(topics.values()).split()).encode()))
 _windows = _text.unfold(0, CONTEXT + 1, 1)
-_held_out, _training = _windows[:10_000], _windows[10_000 + CONTEXT :]
+_held_out, _training = _windows[:10_000], _windows[10_000 + CONTEXT :: 2]
 
 
 def make_model() -> nn.Module:
@@ -17,7 +17,7 @@ def make_model() -> nn.Module:
 
 def make_loader() -> torch.utils.data.DataLoader[tuple[torch.Tensor, ...]]:
     data = torch.utils.data.TensorDataset(_training[:, :-1], _training[:, -1])
-    return torch.utils.data.DataLoader(data, batch_size=16, shuffle=True)
+    return torch.utils.data.DataLoader(data, batch_size=128, shuffle=True)
 
 
 def evaluate(model: nn.Module) -> float:

@@ -5,6 +5,7 @@ import glob
 import os
 import pathlib
 import re
+import runpy
 import signal
 import subprocess
 import sys
@@ -16,8 +17,9 @@ from processes import Child, Master, until  # noqa: E402
 
 EXAMPLES = ROOT / "examples/tutorial"
 BUILD = pathlib.Path(sys.argv[1]).resolve()
-ENDLESS = 10**6
+ENDLESS = 1000
 LIMIT_S = 200
+LOADER = runpy.run_path(str(EXAMPLES / "task.py"))["make_loader"]()
 
 
 def loss_of(program, argument):
@@ -30,7 +32,10 @@ def step_of(peer, event):
 
 
 def saved_step(directory):
-    return max((int(file.split("-")[1]) for file in glob.glob(f"{directory}/step-*/*.json")), default=0)
+    """The names count samples."""
+    samples = max((int(file.split("-")[1]) for file in glob.glob(f"{directory}/step-*/*.json")), default=0)
+    epochs, rest = divmod(samples, len(LOADER.dataset))
+    return epochs * len(LOADER) + rest // LOADER.batch_size
 
 
 @contextlib.contextmanager
@@ -38,8 +43,8 @@ def new_master():
     with Master(BUILD) as master, contextlib.ExitStack() as stack:
         os.environ["PCCL_MASTER"] = master.join
 
-        def start(steps, directory, *launcher):
-            return stack.enter_context(Child([*launcher, sys.executable, EXAMPLES / "train.py", steps, directory]))
+        def start(epochs, directory, *launcher):
+            return stack.enter_context(Child([*launcher, sys.executable, EXAMPLES / "train.py", epochs, directory]))
 
         yield start
 
@@ -48,12 +53,11 @@ def lose_one_and_then_all():
     """Returns the step of a checkpoint that only the peer a has."""
     with new_master() as start:
         a, b = start(ENDLESS, "a"), start(ENDLESS, "b")
-        together = b.find(r"step (\d+): held-out loss \S+ peers 2\n", LIMIT_S)
+        together = b.find(r"epoch \d+: held-out loss \S+ peers 2\n", LIMIT_S)
         a.find(re.escape(together[0]))
         b.kill()
-        step = int(together[1]) + 1000
-        a.find(rf"step {step}: .* peers 1\n", LIMIT_S)
-        until(lambda: saved_step("a") > int(together[1]), LIMIT_S)
+        step = max(saved_step("a"), saved_step("b"))
+        until(lambda: saved_step("a") > step, LIMIT_S)
         a.kill()
         return saved_step("a")
 
@@ -69,9 +73,9 @@ def leave_on_notice(saved):
         return step
 
 
-def finish(saved, steps):
+def finish(saved, epochs):
     with new_master() as start:
-        a = start(steps, "a")
+        a = start(epochs, "a")
         assert step_of(a, "joined") == saved, a.tail()
         return float(a.find(r"finished: held-out loss (\S+)\n", LIMIT_S)[1])
 
@@ -81,10 +85,11 @@ def main():
     with tempfile.TemporaryDirectory() as directory:
         os.chdir(directory)
         saved = leave_on_notice(lose_one_and_then_all())
-        loss = finish(saved, saved + 300)
-        assert finish(saved + 300, saved + 300) == loss
+        epochs = saved // len(LOADER) + 1
+        loss = finish(saved, epochs)
+        assert finish(epochs * len(LOADER), epochs) == loss
         assert loss_of("use.py", "a/model.safetensors") == loss < 2.3
-        assert loss_of("alone.py", "1000") < 2.5
+        assert loss_of("alone.py", "1") < 2.5
 
 
 if __name__ == "__main__":
