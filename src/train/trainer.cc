@@ -124,6 +124,9 @@ Status Trainer::join() {
     if (life_.trains()) return Error{pcclInvalidUsage, "the trainer has joined already"};
     for (const Parameter &parameter : parameters_)
         PCCL_TRY(check_place(parameter));
+    if (!epochs_ && !method_.is_local() && checkpoints_.exact() && checkpoints_.exact()->has("samples"))
+        return invalid(
+            "the loaded checkpoint is of a run that shares its epochs. Call pcclTrainerShareEpochs before you load it");
     deadline_.stop();
     const bool has_failed = life_.phase() == Phase::failed;
     const bool resumes = driver_ == Driver::directory && !life_.has_joined();

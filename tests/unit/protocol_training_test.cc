@@ -1,6 +1,7 @@
 // The status of a run of trainers follows their steps and rounds.
 #include <gmock/gmock.h>
 
+#include "protocol/status/answers.h"
 #include "unit/protocol_master.h"
 
 namespace pccl::protocol {

@@ -14,6 +14,9 @@ namespace {
 
 constexpr std::uint32_t kAdaptiveBlock = 128;  // elements for each scale, which so adds a quarter of a bit
 constexpr double kUselessSpeed = 0.125;
+// The rates of a warm-up differ most in its first rounds. A schedule by epochs can multiply the rate by a thousand at once.
+constexpr std::uint64_t kYoungSyncs = std::uint64_t{4} * kSyncsPerRound;
+constexpr double kYoungTolerance = 64.0, kNewEpochTolerance = 4096.0;
 
 }  // namespace
 
@@ -28,6 +31,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
         c.quantization_block = kAdaptiveBlock;
     }
     c.weighted = c.is_uneven = true;
+    if (state_.counters.run.outer_steps < kYoungSyncs) c.tolerance = kYoungTolerance;
     c.steps = effect.steps.count;
     c.weight = effect.steps.weight;
     c.average_s = average_s_;
@@ -45,6 +49,8 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
                       .is_doubted = schedule_.uncounted_steps() != 0 && effect.steps.count == 0};
     if (epochs_) {
         PCCL_TRY(add_samples(effect, report));
+        const SampleAccount &account = epochs_->account();
+        if (account.begin() != 0 && account.done() == account.begin()) c.tolerance = kNewEpochTolerance;
         c.run_steps = epochs_->final_clock(run_steps_);
     }
     c.words = report.words(collectives_->self(), true);
@@ -91,7 +97,9 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
     }
     for (std::size_t seat = 0; overflows && sample_words::place_of(seat) < verdict_.samples.size(); ++seat)
         verdict_.samples[sample_words::place_of(seat, sample_words::kWhole)] = 0;
-    answer = adaptive::Applied{verdict_, health_.was_outlier() ? Own::outlier : own, average_s_};
+    // The samples of a clipped contribution are done, because another attempt would have the same size.
+    const bool is_spoiled = health_.was_outlier() && (!epochs_ || average.outliers.own_scale == 0.0F);
+    answer = adaptive::Applied{verdict_, is_spoiled ? Own::outlier : own, average_s_};
     average_s_ -= verdict_.extra_s;
     return {};
 }
@@ -253,8 +261,8 @@ Status AdaptiveTrainer::carry_out(const adaptive::ReportPlan &, Answer &) {
         if (probe.is_slow) ending_ = Ending::gives_way;
     }
     // A machine must become twice as fast to count as a help again, so that noise does not repeat the warning.
-    const bool is_slow =
-        steps_made_ >= steps_at_entry_ + 8 && plan.step_s < (status_.cannot_help ? 2 : 1) * kUselessSpeed * pace_.step_s();
+    const bool is_slow = steps_made_ >= steps_at_entry_ + 8 && pace_.step_s() > kJitterS &&
+                         plan.step_s < (status_.cannot_help ? 2 : 1) * kUselessSpeed * pace_.step_s();
     if (std::exchange(status_.cannot_help, is_slow || must_leave()) == status_.cannot_help) return {};
     collectives_->show(trainer_tags::kCannotHelp, status_.cannot_help ? 1.0 : 0.0);
     if (is_slow) {

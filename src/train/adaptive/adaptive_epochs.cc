@@ -13,7 +13,8 @@ namespace {
 
 constexpr auto kSampleTopic = IslandConsensus::Topic::samples;
 constexpr std::size_t kDoors = 64;  // newcomers that one reduction can name
-constexpr double kForfeitS = 10.0;  // the end of an epoch waits this long for a program, besides the time of its steps
+/// By strikes: the end of an epoch waits this long for a program, besides the time of its steps. A sample can be slow itself.
+constexpr std::array<double, SampleAccount::kMostStrikes> kForfeitS{10.0, 60.0, 360.0};
 constexpr double kLeastRestS = 0.02;
 constexpr std::chrono::milliseconds kRestLook{2};
 
@@ -166,9 +167,9 @@ void AdaptiveTrainer::rest() {
 
 /// Before a sync in the background. Only the program can send its steps, so the others must make them again if it hangs.
 Status AdaptiveTrainer::forfeit_if_overdue() {
-    if (!epochs_ || epochs_->others_work()) return {};
+    if (!epochs_ || !epochs_->is_awaited()) return {};
     const double steps_s = 3.0 * pace_.step_s() + static_cast<double>(epochs_->open_steps()) * schedule_.plan().step_s;
-    bool forfeits = epochs_->open_steps() != 0 && pace_.absent_s(now()) > kForfeitS + steps_s;
+    bool forfeits = epochs_->open_steps() != 0 && pace_.absent_s(now()) > kForfeitS.at(epochs_->strikes()) + steps_s;
     PCCL_TRY(consensus_.any(kSampleTopic, forfeits));
     if (!forfeits) return {};
     warn("samples", collectives_->self(),

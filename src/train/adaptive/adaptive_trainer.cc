@@ -90,11 +90,15 @@ Status AdaptiveTrainer::advance(bool end_round) {
 /// A broken device can return at once. Its program would reach the run's length long before the sound ones, and end the run.
 Status AdaptiveTrainer::await_run() {
     constexpr std::uint64_t kMostUncounted = 8;
-    while (schedule_.uncounted_steps() > kMostUncounted && (status_.events & PCCL_TRAINER_RUN_MODEL) == 0) {
+    constexpr unsigned kMostIdleCalls = 2 * kSyncsPerRound;  // the others can hang, and only a step shows that it has recovered
+    for (unsigned idle_calls = 0; idle_calls < kMostIdleCalls;) {
+        const std::uint64_t ahead = schedule_.uncounted_steps();
+        if (ahead <= kMostUncounted || (status_.events & PCCL_TRAINER_RUN_MODEL) != 0) break;
         const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
         if (interrupted_) return interruption();
         if (schedule_.stage() == Stage::idle) rest();
         PCCL_TRY(run(adaptive::Await{}));
+        idle_calls = schedule_.uncounted_steps() < ahead ? 0 : idle_calls + 1;
     }
     return {};
 }

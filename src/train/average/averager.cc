@@ -225,7 +225,8 @@ void keep_own_contribution(const Contribution &c, std::size_t count, bool was_al
 Status WholeAverage::attempt(const Contribution &c, Average &out) {
     const bool quantized = c.quantization.algorithm != pcclQuantNone;
     const bool weight_inside = c.weighted && !quantized;
-    ContributionSummary summary(c, collectives_.self(), c.not_finite != kAllFinite || c.clipped_by ? c.words_if_flawed : c.words);
+    ContributionSummary summary(c, collectives_.self(),
+                                c.not_finite != kAllFinite || c.clipped_by == 0.0F ? c.words_if_flawed : c.words);
     OperationBatch ops(collectives_);
     auto what = describe_reduce(c.count + (weight_inside ? 1 : 0), c.weighted ? pcclSum : pcclAvg, c.tag, pcclFloat);
     what.quantization_options = c.quantization;

@@ -65,7 +65,7 @@ struct Contribution {
     bool optimistic = false;
     std::function<void(const Average &)> arrived;  ///< called on the worker; or empty
     std::vector<std::uint64_t> words;              ///< of the method, for a WholeAverage; all members get their maxima
-    std::vector<std::uint64_t> words_if_flawed;    ///< replace them if the contribution is not finite or is an outlier
+    std::vector<std::uint64_t> words_if_flawed;    ///< replace them if the contribution is left out
     /// The last part of each attempt, which can make further reductions; or empty.
     std::function<Status(const Average &)> conclude;
 
@@ -78,6 +78,7 @@ struct Contribution {
     /// Contributions can be from different times, and so have other learning rates. An outlier must then exceed all earlier
     /// rounds too.
     bool is_uneven = false;
+    double tolerance = 0.0;           ///< usual norms that an outlier must exceed too; equal at all members
     Movement movement;                ///< with `plan`; the averager measures it
     NormHistory norms;                ///< with `plan`
     std::optional<float> clipped_by;  ///< a factor: the members have found that it is an outlier. `movement` includes it

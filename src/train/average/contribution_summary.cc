@@ -11,13 +11,11 @@ namespace {
 
 std::uint64_t microseconds(double seconds) { return static_cast<std::uint64_t>(seconds * 1e6); }
 
-constexpr std::uint64_t kYoungRounds = 4;  // the rates of a warm-up differ most in these, and they have few earlier norms
-
 }  // namespace
 
 ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t self, std::vector<std::uint64_t> extra)
     : verify_(c.verify), own_left_out_(c.not_finite != kAllFinite), own_stale_(c.stale), measures_(c.plan != nullptr),
-      weighted_(c.weighted), is_uneven_(c.is_uneven), is_young_(c.round < kYoungRounds), clipped_before_(c.norms.clipped),
+      weighted_(c.weighted), is_uneven_(c.is_uneven), tolerance_(c.tolerance), clipped_before_(c.norms.clipped),
       vote_tag_(c.tag + trainer_tags::kSizes), first_extra_(measures_ ? kWords : kLargest), words_(first_extra_), given_{} {
     words_[kDigest] = c.digest;
     words_[kComplement] = ~c.digest;
@@ -95,7 +93,7 @@ Status ContributionSummary::guard(Collectives &collectives, std::uint32_t member
                                     : sums_[kMoved] == 1.0 && (out.late != 0 || (is_uneven_ && members > 1))) {
         usual = OutlierVote::usual_among_few(smallest, largest, out.norms);
     }
-    if (usual == 0.0 || is_as_before || (is_uneven_ && is_young_ && largest.norm() < kOutlierFactor * kOutlierFactor * usual)) {
+    if (usual == 0.0 || is_as_before || largest.norm() < tolerance_ * usual) {
         const bool lacks_majority = out.outliers.count != 0 && out.counted <= 2;  // the clipped norm then counts as usual
         out.norms.add(
             {lacks_majority ? std::sqrt(out.measures.peer_square) : sums_[kMovedNorms] / sums_[kMoved], highest_[kSteps]});

@@ -98,7 +98,7 @@ private:
     };
 
     bool verify_, own_left_out_, own_stale_, measures_, weighted_, is_uneven_;
-    bool is_young_;      ///< one of the run's first rounds
+    double tolerance_;
     Movement movement_;  ///< none if it is clipped: it then takes no part in a vote
     std::uint64_t clipped_before_;
     std::uint64_t vote_tag_;

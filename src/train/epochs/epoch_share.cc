@@ -59,7 +59,7 @@ std::uint64_t EpochShare::step(std::uint64_t number) {
     const std::uint64_t samples = std::exchange(since_step_, 0);
     if (samples == 0) return 0;
     const std::uint64_t last = std::exchange(last_step_samples_, samples);
-    if (last == 0 ? samples > step_samples_ : samples == last && queue_.taken < queue_.kept) step_samples_ = samples;
+    if (queue_.taken < queue_.kept ? last == 0 || samples == last : last == 0 && samples > step_samples_) step_samples_ = samples;
     queue_.steps.emplace_back(number, queue_.used = queue_.taken);
     trained_ += samples;
     return samples;
@@ -68,6 +68,7 @@ std::uint64_t EpochShare::step(std::uint64_t number) {
 /// The last batches of an epoch can be too few for a step. As on one machine, the program drops them or keeps their gradients.
 void EpochShare::wait(std::uint64_t last_step) {
     queue_.used = queue_.taken;
+    if (last_step_samples_ == 0) step_samples_ = std::max(step_samples_, 2 * since_step_);  // its first step needs more
     if (others_work() || end_of(last_step) == queue_.taken || queue_.taken < queue_.kept) return;
     queue_.steps.emplace_back(last_step, queue_.taken);
 }
@@ -83,6 +84,7 @@ std::uint64_t EpochShare::position(std::uint64_t before, bool passes) {
     if (!seat_ || !(passes || has_passed())) return before;
     if (!has_passed()) {
         idle_epochs_ = std::exchange(has_begun_epoch_, false) ? 0 : std::min(idle_epochs_ + 1, kMostIdleEpochs);
+        since_step_ = 0;
         return passed_ = account_.begin();
     }
     const std::uint64_t own = trained_ - trained_at_round_;
@@ -132,13 +134,22 @@ void EpochShare::measure(const Round &round, const SampleReport &own, const Samp
         return static_cast<double>(one.step_samples) * (one.step_us != 0 ? fastest_us / static_cast<double>(one.step_us) : 1.0);
     };
     fleet_per_step_ = 0.0;
-    for (const SampleReport &one : round.reports)
+    others_step_samples_ = 0;
+    for (const SampleReport &one : round.reports) {
         fleet_per_step_ += per_step(one);
+        others_step_samples_ += one.step_samples;
+    }
+    others_step_samples_ -= own.step_samples;
     others_per_own_ = fleet_per_step_ / per_step(own) - 1.0;
     const std::uint64_t used = account_.end() - deal.unused;
     fleet_gain_ = less_or_zero(used, std::exchange(fleet_used_, used));
     trained_at_round_ = trained_at_report_;
     least_position_ = std::max(least_position_, round.position);
+}
+
+std::uint64_t EpochShare::strikes() const {
+    if (!seat_ || account_.queue(*seat_).empty()) return 0;
+    return std::ranges::max(account_.queue(*seat_), {}, &SampleRange::strikes).strikes;
 }
 
 std::uint64_t EpochShare::final_clock(std::uint64_t length) const {

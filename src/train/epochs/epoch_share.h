@@ -54,6 +54,10 @@ public:
     SampleAccount::Deal follow(const Round &round);
     /// Whether other members have samples left to train on.
     bool others_work() const { return others_unused_ != 0; }
+    /// Whether they have at most a step each, in which they can hang too.
+    bool is_awaited() const { return others_unused_ <= others_step_samples_; }
+    /// The most strikes of a range in the queue.
+    std::uint64_t strikes() const;
     /// The steps that forfeit() would lose.
     std::uint64_t open_steps() const { return (queue_.taken - queue_.lost + step_samples_ - 1) / step_samples_; }
     /// The SampleAccount::clock at which the run will reach `length`, at the present speeds.
@@ -80,7 +84,7 @@ private:
     // For the position. All are samples.
     std::uint64_t trained_ = 0, trained_at_report_ = 0, trained_at_round_ = 0, trained_at_position_ = 0;  ///< by this program
     std::uint64_t fleet_used_ = 0, fleet_gain_ = 0;  ///< at the last round, and since the one before
-    std::uint64_t least_position_ = 0, others_unused_ = 0;
+    std::uint64_t least_position_ = 0, others_unused_ = 0, others_step_samples_ = 0;
     double others_per_own_ = 0.0, fleet_per_step_ = 1.0;
 };
 

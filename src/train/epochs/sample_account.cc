@@ -168,7 +168,10 @@ void SampleAccount::deal_out(std::span<const SampleReport> reports, std::uint64_
         const std::uint64_t step = reports[i].step_samples, held = reports[i].kept - reports[i].used;
         const std::uint64_t ahead = std::min(steps, kMostSamples / step) * step;
         // A broken member gets single steps, with which it can recover, while the epoch is far from its end.
-        const std::uint64_t share = sound[i].is_present() ? shares[i] : free > ahead && reports[i].used == 0 ? step : 0;
+        std::uint64_t share = sound[i].is_present() ? shares[i] : free > ahead && reports[i].used == 0 ? step : 0;
+        // A short step can move to another member, but no whole one is cut for it.
+        const bool cuts = share % step != held % step && (share < held || share % step != (held + free) % step);
+        if (cuts) share = (share + step - 1) / step * step;
         std::uint64_t wanted = std::min(share, ahead);
         if (wanted > held + free) wanted = (held + free) / step * step;
         for (const SampleRange &range : cut_head(free_, wanted > held && held <= ahead / 2 ? wanted - held : 0))

@@ -27,7 +27,8 @@ struct Machine {
 
 struct Script {
     std::vector<Machine> machines;
-    std::uint64_t seed = 1, samples = 200, epochs = 2, invalid_place = UINT64_MAX, evaluates_every = 0;
+    std::uint64_t seed = 1, samples = 200, epochs = 2, invalid_place = UINT64_MAX, slow_place = UINT64_MAX, evaluates_every = 0;
+    float second_rate = 1.0F;  ///< the size of a step after the first epoch
     std::uint32_t min_peers = 2, processes = 1;
     Duration delay = milliseconds(4);
     std::string load{}, save{};
@@ -67,8 +68,9 @@ struct Program {
         for (const auto &[first, count] : places) {
             for (std::uint64_t place = first; place < first + count; ++place) {
                 read.push_back(place);
+                if (place == script.slow_place) process->spend(seconds(13));
                 for (std::size_t at = place; at < w.size(); at += script.total())
-                    w[at] += fails || place == script.invalid_place ? machine.fault : 1.0F;
+                    w[at] += fails || place == script.invalid_place ? machine.fault : epoch == 0 ? 1.0F : script.second_rate;
             }
         }
         const std::uint64_t before = status.inner_steps, every = script.evaluates_every;
@@ -266,6 +268,35 @@ TEST(Epochs, AccumulatingProgramsReadEachSampleOnce) {
     std::iota(all.begin(), all.end(), 0);
     EXPECT_EQ(read, all);
     EXPECT_EQ(fleet.of(0).w, fleet.of(1).w);
+}
+
+TEST(Epochs, EqualBatchesLeaveOneShortStep) {
+    Fleet fleet({.machines = {{.batch = 4}, {.step = milliseconds(47), .batch = 4}, {.step = milliseconds(150), .batch = 4}},
+                 .samples = 103,
+                 .epochs = 12,
+                 .min_peers = 3});
+    fleet.run();
+    EXPECT_EQ(fleet.of(0).batches + fleet.of(1).batches + fleet.of(2).batches, 12U * 26);
+}
+
+TEST(Epochs, TwoHangingProgramsDoNotStopTheEpoch) {
+    const Machine hanging{.pauses_at = 5, .pause = seconds(30)};
+    Fleet fleet({.machines = {{}, hanging, hanging}, .epochs = 1, .min_peers = 3});
+    const Time limit = fleet.simulation.now() + seconds(15);
+    fleet.run([&] { return fleet.simulation.now() > limit; }, [&] { EXPECT_EQ(fleet.of(0).models.size(), 1U); });
+    EXPECT_EQ(fleet.of(0).w, fleet.of(2).w);
+}
+
+TEST(Epochs, SlowSampleIsNotGivenUp) {
+    Fleet fleet({.machines = std::vector<Machine>(3), .epochs = 1, .slow_place = 77, .min_peers = 3});
+    fleet.run();
+    EXPECT_GT(std::ranges::min(fleet.of(0).w), 1e-4F) << fleet.log;
+}
+
+TEST(Epochs, LargerStepsAreNotRepeated) {
+    Fleet fleet({.machines = {{.fails_from = 40, .fault = 40.0F}, {.step = milliseconds(400)}}, .second_rate = 1000.0F});
+    fleet.run();
+    EXPECT_EQ(fleet.of(0).read.size() + fleet.of(1).read.size(), 400U) << fleet.log;
 }
 
 TEST(Epochs, InvalidSampleIsGivenUpWithAWarning) {
