@@ -3,6 +3,7 @@
 import collections
 import contextlib
 import functools
+import itertools
 import pathlib
 import random
 import subprocess
@@ -199,6 +200,39 @@ def test_batches_run_through_all_epochs_and_every_misses_nothing(master):
         return read
 
     assert sorted(sum(all_at_once(lambda: live(0.004), lambda: live(0.012)), [])) == sorted(2 * EACH)
+
+
+def test_step_after_the_last_batch_leaves_one_model(master):
+    def live():
+        model, models = nn.ParameterList([torch.zeros(SAMPLES)]), []
+        with Participant(model, loader=data.DataLoader(EACH), epochs=2, master=master, min_peers=2) as peer:
+            for epoch in peer.epochs():
+                batches = peer.batches()
+                while step := [int(batch) for batch in itertools.islice(batches, 4)]:
+                    time.sleep(0.005)
+                    model[0].data[step] += epoch == 0
+                    peer.step()
+                models.append(model[0].tolist())
+        return models
+
+    first, second = all_at_once(live, live)
+    assert first == second and min(first[1]) > 0
+
+
+def test_sampler_keeps_its_own_cursor(master, tmp_path):
+    class Quarters:
+        _turn = 0
+
+        def __iter__(self):
+            self._turn += 1
+            return iter(range(self._turn - 1, 200, 4))
+
+        def __len__(self):
+            return 50
+
+    for epochs in (2, 4):
+        script = Script(data.DataLoader(EACH, 5, sampler=Quarters()), epochs=epochs).train(master, checkpoint_dir=tmp_path)
+        assert samples([script], epochs - 1) == list(range(epochs - 1, 200, 4))
 
 
 def test_other_data_is_refused_with_both_lengths(master):

@@ -2,6 +2,7 @@
 
 import collections
 import csv
+import itertools
 import time
 
 import accelerate
@@ -41,7 +42,8 @@ def optimize(net):
 def with_transformers(notes, folder, resumes=False, **settings):
     class Every(transformers.TrainerCallback):
         def on_step_end(self, args, state, control, **_):
-            notes.acted.append(state.global_step)
+            if state.global_step % 2 == 0:
+                notes.acted.append(state.global_step)
 
     class Each(transformers.TrainerCallback):
         def on_step_end(self, args, state, control, **_):
@@ -86,7 +88,7 @@ def with_lightning(notes, folder, resumes=False, **settings):
 
     class Every(lightning.Callback):
         def on_train_batch_end(self, trainer, *_):
-            if trainer.global_step > max(notes.acted, default=0):
+            if trainer.global_step % 2 == 0 and trainer.global_step > max(notes.acted, default=0):
                 notes.acted.append(trainer.global_step)
 
     class Each(lightning.Callback):
@@ -127,7 +129,7 @@ def test_callbacks_share_the_epochs_and_resume(master, tmp_path, program):
     fast, slow = frameworks.in_processes(2, member, program, master, tmp_path, {"share_epochs": True, "min_peers": 2})
     assert collections.Counter(fast.read + slow.read) == dict.fromkeys(range(122), 3)
     assert fast.evaluations == slow.evaluations and [step for step, _ in slow.evaluations] == [21, 42, 63]
-    assert fast.acted == slow.acted == list(range(1, STEPS + 1)) and slow.calls <= len(slow.rates)
+    assert fast.acted == slow.acted == list(range(2, STEPS, 2)) and slow.calls <= len(slow.rates)
     [resumed] = frameworks.in_processes(1, member, program, master, tmp_path, {"share_epochs": True, "resumes": True})
     assert resumed.read[-122:] == list(range(122)) and 122 < len(resumed.read) <= 244
     assert [step for step, _ in resumed.evaluations] == [42, 63]
@@ -167,7 +169,33 @@ def test_cut_epoch_continues_and_callbacks_get_each_step(master, tmp_path, progr
     fast, slow = frameworks.in_processes(2, member, program, master, tmp_path, {"vary_data": False, "min_peers": 2})
     assert len(slow.read) < 3 * 122 and len(set(slow.read)) >= min(len(slow.read) - 6, 122)
     assert fast.evaluations == slow.evaluations
-    assert slow.acted == list(range(1, STEPS + 1)) and slow.calls <= len(slow.rates)
+    assert slow.acted == list(range(2, STEPS, 2)) and slow.calls <= len(slow.rates)
+
+
+def optimize_manually(number, master):
+    class Module(lightning.LightningModule):
+        def training_step(self, batch, index):
+            notes.batch(batch["labels"], index, 0)
+            self.manual_backward(self.net(**batch)["loss"])
+            if index % 4 == 3:
+                self.optimizers().step()
+                self.optimizers().zero_grad()
+
+        def configure_optimizers(self):
+            return optimize(self.net)[0]
+
+    notes, module = Notes(0.01), Module()
+    module.net, module.automatic_optimization = frameworks.Net(), False
+    callbacks = [pccl.torch.LightningCallback(share_epochs=True, master=master, min_peers=2)]
+    trainer = lightning.Trainer(accelerator="cpu", max_epochs=3, callbacks=callbacks, logger=False, enable_checkpointing=False)
+    trainer.fit(module, data.DataLoader(ROWS, 3))
+    return notes
+
+
+def test_module_that_accumulates_itself_makes_all_epochs(master):
+    first, second = frameworks.in_processes(2, optimize_manually, master)
+    assert collections.Counter(first.read + second.read) == dict.fromkeys(range(122), 3)
+    assert all(index in (0, before + 1) for (before, _), (index, _) in itertools.pairwise(first.rates))
 
 
 def in_island(number, master, folder, kind):

@@ -1,6 +1,7 @@
 """A peer that skips steps: the pace of its schedulers, its weight, and what it reports."""
 
 import random
+import threading
 import time
 
 import pytest
@@ -26,7 +27,7 @@ def crosses(span, every):
         (lambda own, span: own % 4 == 0, lambda step: step / 4, 2),
         (lambda own, span: own % 50 != 0, lambda step: step - 8, 0),
         (lambda own, span: crosses(span, 100), lambda step: step // 100, 1),
-        (lambda own, span: crosses(span, 3), lambda step: step / 3, 70),
+        (lambda own, span: crosses(span, 3), lambda step: step // 3, 2),
         (lambda own, span: False, lambda step: 0, 0),
     ],
     ids=["each step", "each fourth", "scaler", "by epoch", "by every", "never"],
@@ -77,6 +78,19 @@ def test_samples_are_the_weight(master, is_stated):
         return model[0][0].item()
 
     assert all_at_once(lambda: live(30, 1.0), lambda: live(10, -1.0)) == pytest.approx([0.5, 0.5])
+
+
+def test_recovered_peer_does_not_wait_for_a_hanging_one(master):
+    def live(hangs):
+        model = nn.ParameterList([torch.zeros(2_000_000)])
+        with Participant(AutoDiLoCo, model, master=master, total_steps=3000, min_peers=2) as peer:
+            while not peer.done and not hangs:
+                model[0].data[::500_000] += float("nan") if 2000 <= peer.steps < 2060 else 1
+                peer.step()
+            return ended.wait(60) if hangs else ended.set()
+
+    ended = threading.Event()
+    assert all_at_once(lambda: live(True), lambda: live(False))[0]
 
 
 def test_broken_peer_does_not_use_up_the_run(master):

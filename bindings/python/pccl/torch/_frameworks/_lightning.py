@@ -28,6 +28,7 @@ from ._lightning_epochs import Feed, epochs_of
 from ._lightning_position import Epochs, Iterators, Join, Position, position_after_join
 from ._lightning_replay import SharedAverages, replay
 from ._replace import unwrap, wrap
+from ._replay import words_of
 from ._saves import Duty, Saves, warn_of_kept
 
 # Imported by name, because a type checker needs minutes to read Lightning.
@@ -190,6 +191,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
                 (loop, "run", functools.partial(feed.run_epoch, functools.partial(self._end_empty_epoch, trainer))),
                 (loop, "update_lr_schedulers", feed.update_schedulers),
                 (loop, private.SHOULD_VALIDATE, feed.should_validate),
+                (loop, private.STEP_ARGUMENTS, feed.with_own_index),
             ]
         for thing, name, wrapper in wrappers:
             if hasattr(thing, name):
@@ -371,7 +373,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def on_train_batch_end(self, trainer: Any, pl_module: Any, outputs: Any, *batch: Any) -> None:
         peer = self.participant
-        if peer is None or not peer.in_run or trainer.global_step == self._global_step:  # gradients can be accumulated
+        # Gradients can be accumulated. If the module does that itself, Lightning counts its epochs as if each batch was a step.
+        is_step = trainer.global_step != self._global_step or (self._feed and not pl_module.automatic_optimization)
+        if peer is None or not peer.in_run or not is_step:
             return
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
         own_step = trainer.global_step
@@ -416,6 +420,13 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if skipped.steps:
             self._skip_steps(trainer, skipped.own_step, skipped.run_step)
             self._has_skipped = True
+            module = trainer.lightning_module
+            if (
+                not module.automatic_optimization
+                and trainer.lr_scheduler_configs
+                and "is_last_batch" in words_of(module, "training_step")
+            ):
+                self._loop.pacer.warn("it skips steps, and can miss is_last_batch", "Step the schedulers in on_train_epoch_end")
         if self._feed:
             self._feed.follow()
         elif self._has_skipped and self._loop.traits.skips_in_epochs:

@@ -40,7 +40,8 @@ class Feed:
         assert peer._epochs is not None
         self._trainer, self._peer, self._epochs, self._shared = trainer, peer, peer._epochs, peer._epochs.shared
         self.fetched, self.done = 0, False
-        self._closed_epoch = -1
+        self._closed_epoch = self._index = -1
+        self._had_last = False
         every = [getattr(one, "_every_n_train_steps", 0) for one in trainer.checkpoint_callbacks]
         self._shared.stops = [one for one in every if one]
         self._is_validation_due = False
@@ -52,7 +53,10 @@ class Feed:
         if not self._epochs.has_batch():
             raise StopIteration
         batch = self._shared.load()
-        self.done = not self._shared.has_more  # the loop then makes a step with the gradients that it has
+        # Lightning then makes a step with the gradients that it has. A module that optimizes itself expects one last batch.
+        self.done = not self._shared.has_more and (self._trainer.lightning_module.automatic_optimization or not self._had_last)
+        self._had_last |= self.done
+        self._index += 1
         return private.as_combined(self._trainer, batch), 0, 0
 
     @property
@@ -66,11 +70,17 @@ class Feed:
             return run(fetcher)
         if self._closed_epoch == self._shared.epoch:
             self._epochs.next_epoch()
+        self._index, self._had_last = self.batch - 1, False
+        self._peer._loop.pacer.between_epochs()
         run(self)
         if self._closed_epoch != self._shared.epoch and (self._shared.has_epoch_ended or not self._peer.in_run):
             self._epochs.end_batches()
             on_empty()
             private.end_empty_epoch(self._trainer, self)
+
+    def with_own_index(self, build: Callable[..., Any], named: Any, batch: Any, index: int) -> Any:
+        """`training_step` counts this peer's batches, because modules alternate or accumulate by that number."""
+        return build(named, batch, self._index if self._peer.in_run else index)
 
     def update_schedulers(self, update: Callable[..., None], interval: str, **named: Any) -> None:
         """The loop cannot know the last batch of an epoch before its step."""

@@ -13,7 +13,7 @@ from .._state._changed_buffers import pack, unpack
 from . import _lightning_private as private
 from ._replay import counts_steps, missed_steps
 
-_REPLAYED = {"Callback", "LambdaCallback", "WeightAveraging", "EMAWeightAveraging"}
+_REPLAYED = {"Callback", "LambdaCallback"}
 """Lightning's other callbacks measure or save, which a skipped step must not do again."""
 _MOST_SHARED = 8_000_000
 """Elements of an average. It travels without quantization, which would make each validation of a larger model slow."""
@@ -23,13 +23,14 @@ def _kinds_of(callback: Any) -> set[str]:
     return {kind.__name__ for kind in type(callback).__mro__ if kind.__module__.startswith(("lightning.", "pytorch_lightning."))}
 
 
+def _is_replayed(callback: Any) -> bool:
+    kinds = _kinds_of(callback)
+    return "WeightAveraging" in kinds or (kinds <= _REPLAYED and counts_steps(callback, "on_train_batch_end"))
+
+
 def replay(trainer: Any, own: Any, skipped: Skipped, per_step: int, *arguments: Any) -> None:
     """The trainer has the run's step. One step adds `per_step` to its `global_step`."""
-    counting = [
-        one
-        for one in trainer.callbacks
-        if one is own or (_kinds_of(one) <= _REPLAYED and counts_steps(one, "on_train_batch_end"))
-    ]
+    counting = [one for one in trainer.callbacks if one is own or _is_replayed(one)]
     present = trainer.global_step
     try:
         for step, callbacks in missed_steps(counting, own, skipped.own_step, skipped.run_step):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dis
 import functools
 import inspect
 from types import CodeType
@@ -9,7 +10,8 @@ from typing import Any
 
 
 @functools.lru_cache(256)
-def _names_step(kind: type, hook: Any) -> bool:
+def _words(kind: type, hook: Any) -> set[str]:
+    words: set[str] = set()
     seen, functions = set(), [hook]
     while functions:
         function = inspect.unwrap(functions.pop())
@@ -19,18 +21,22 @@ def _names_step(kind: type, hook: Any) -> bool:
         codes = [function.__code__]
         for code in codes:
             codes += [one for one in code.co_consts if isinstance(one, CodeType)]
-            if "global_step" in code.co_names:
-                return True
+            words.update(code.co_names)
+            words.update("%" for one in dis.get_instructions(code) if one.opname == "BINARY_MODULO" or one.argrepr == "%")
             scopes = function.__globals__, *map(vars, kind.__mro__)
             functions += [one for scope in scopes for name in code.co_names if inspect.isfunction(one := scope.get(name))]
-    return False
+    return words
+
+
+def words_of(owner: Any, hook: str) -> set[str]:
+    """The names in a hook and in the methods and functions that it names, and "%" if they use that operator."""
+    method = getattr(owner, hook, None)
+    return _words(type(owner), getattr(method, "__func__", method))  # type: ignore[arg-type]
 
 
 def counts_steps(callback: Any, hook: str) -> bool:
-    """Whether the hook names `global_step`, itself or in a method or function that it names. Any other hook works on the batch,
-    and must see each one once."""
-    method = getattr(callback, hook, None)
-    return _names_step(type(callback), getattr(method, "__func__", method))  # type: ignore[arg-type]
+    """Any other hook works on the batch, and must see each one once."""
+    return words_of(callback, hook) >= {"global_step", "%"}
 
 
 def missed_steps(callbacks: list[Any], own: Any, own_step: int, run_step: int) -> list[tuple[int, list[Any]]]:

@@ -155,7 +155,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         others = [one for one in handler.callbacks if one is not self]
         self._replay([self, *others], skipped, args, state, control)
         control.should_epoch_stop |= self.participant._epochs.shared.has_epoch_ended
-        for bar in filter(lambda one: one is not None, (getattr(one, "training_bar", None) for one in others)):
+        for bar in (one.training_bar for one in others if hasattr(getattr(one, "training_bar", None), "set_postfix_str")):
             bar.set_postfix_str(f"epoch {state.epoch:.2f}, {self.participant.status.samples_per_s:.0f} samples/s", refresh=False)
         if skipped.steps >= 0:
             return end_step(args, state, control, **named)

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import enum
 import json
+import warnings
 from collections.abc import Iterator
 from typing import Any
 
+import torch
+
+from .._model import local_part
 from .._state._program_state import Scope
 from ._shared_epochs import SharedEpochs
 
@@ -23,16 +27,22 @@ class EpochLoop:
         self._peer, self.shared = peer, shared
         self._owner = _Owner.BATCHES
         self._saved: dict[str, Any] | None = None
+        self._has_run_through = False
+        self._other_parameters: list[torch.Tensor] = []
+        """After the batches of an epoch with accumulation: the run's, and after a `flush` the program's."""
+        self._is_flushed = False
         peer.total_steps = shared.total_steps
         peer._role.program.add("run's epochs", Scope.RUN, lambda: peer._epochs._describe(peer._loop.scheduled_at))
         peer._role.program.add("epochs", Scope.PEER, lambda: json.dumps(peer._epochs._describe(peer.steps)))
 
     def _describe(self, step: int) -> dict[str, Any]:
-        return self.shared.describe() | {"step": step, "counts": self._peer._loop.pacer.counts()}
+        loop = self._peer._loop
+        rates = {"counts": loop.pacer.counts_for_newcomer(), "has_other_rate": loop.schedules.has_other_rate()}
+        return self.shared.describe() | rates | {"step": step}
 
-    def load(self, text: str) -> bool:
-        """Takes the part "epochs" of a checkpoint. Returns whether the schedulers can take its progress."""
-        self._saved = saved = json.loads(text)
+    def load(self, state: dict[str, Any]) -> bool:
+        """Takes the parts of a checkpoint. Returns whether the schedulers can take its progress."""
+        self._saved = saved = json.loads(state["epochs"]) | {"schedule": json.loads(state.get("schedule", "null"))}
         self.shared.assume(saved)
         self.shared.position = saved["position"]
         self._peer.total_steps = self.shared.total_steps
@@ -44,7 +54,9 @@ class EpochLoop:
         source, status = self._saved, peer.status
         peer._loop.pacer.recount(source["counts"] if source and shared.fits_schedule(source) else None)
         if "run's epochs" in run and status.inner_steps != shared.position:
-            shared.assume(source := run["run's epochs"])
+            shared.assume(source := run["run's epochs"] | {"schedule": run.get("schedule")})
+            if source["has_other_rate"] and not peer._loop.schedules.has_other_rate():
+                peer._loop.pacer.expect_other_rate()
             if "schedule" in run and shared.fits_schedule(source) and peer._loop.schedules.load(run["schedule"], source["step"]):
                 peer._loop.pacer.recount(source["counts"])
         shared.position, shared.seed = status.inner_steps, status.seed
@@ -62,7 +74,9 @@ class EpochLoop:
         peer.total_steps = shared.total_steps
         peer.steps = peer._loop.scheduled_at = shared.step_after(shared.total_steps)
         peer._loop.pacer.align(source["counts"], (source["epoch"], source["step"]), (shared.epoch, peer.steps))
-        peer._loop.pacer.begin_epoch()
+        if source.get("schedule") and source["epoch"] == shared.epoch and not shared.fits_schedule(source):
+            peer._loop.schedules.load_reductions(source["schedule"])
+        peer._loop.pacer.between_epochs()
 
     def take_position(self, position: int) -> None:
         """For a peer that does not train."""
@@ -91,23 +105,63 @@ class EpochLoop:
     def end_batches(self) -> None:
         """The epoch can have ended without a step. The program can still make one with its last gradients."""
         peer = self._peer
+        peer._loop.pacer.end_batches()
         if peer.in_run and not self.shared.has_open_step:
             peer._follow_run(self.shared.step_after(peer.steps))
 
+    def _parameters(self) -> list[torch.Tensor]:
+        self._peer._role.model.reshard()
+        return [local_part(one.tensor).detach() for one in self._peer._role.model.trained]
+
+    def _swap_parameters(self) -> None:
+        for number, own in enumerate(self._parameters()):
+            other, self._other_parameters[number] = self._other_parameters[number], own.to("cpu", copy=True)
+            own.copy_(other)
+
+    def flush(self) -> bool:
+        """Takes a step that the program has made with its last gradients, after the epoch's last average. The program gets
+        the run's model back for its evaluation, and that step joins the next epoch. False: it is an ordinary step."""
+        if not self._other_parameters or self._is_flushed:
+            return False
+        self._swap_parameters()
+        self._is_flushed = True
+        self.shared.note_step()
+        self._peer.total_steps = self.shared.total_steps
+        self._peer.steps += 1
+        self._peer._loop.pacer.between_epochs()
+        self._peer._follow_run(self.shared.step_after(self._peer.steps))
+        return True
+
     def next_epoch(self) -> None:
         peer = self._peer
-        peer._loop.pacer.begin_epoch()
+        if self._is_flushed and not peer.done:
+            self._swap_parameters()
+        self._other_parameters, self._is_flushed = [], False
+        if self.shared.has_open_step and not self.shared.has_stepped:
+            warnings.warn("this peer has made no step in an epoch. Call peer.step, or accumulate fewer batches", stacklevel=3)
+        peer._loop.pacer.between_epochs()
         peer._follow_run(self.shared.step_after(peer.steps))
         self.shared.begin_epoch(self.shared.epoch + 1)
 
     def batches(self) -> Iterator[Any]:
-        while self._peer.in_run and not self.shared.is_over:
+        peer = self._peer
+        if self._has_run_through:
+            warnings.warn(
+                "the first call of batches has made all epochs. Iterate over peer.epochs() instead of a range", stacklevel=3
+            )
+        while peer.in_run and not self.shared.is_over:
+            peer._loop.pacer.between_epochs(is_top=True)
             while self.has_batch():
                 yield self.shared.load()
             self.end_batches()
-            if self._owner is _Owner.EPOCHS or not self._peer.in_run:
+            if not peer.in_run:
+                return
+            if self._owner is _Owner.EPOCHS:
+                if self.shared.per_step > 1 and (peer.status.world_size > 1 or peer.done):
+                    self._other_parameters = [one.to("cpu", copy=True) for one in self._parameters()]
                 return
             self.next_epoch()
+            self._has_run_through = self.shared.is_over
 
     def epochs(self) -> Iterator[int]:
         self._owner = _Owner.EPOCHS

@@ -45,7 +45,7 @@ def _layers(sampler: Any) -> Iterator[Any]:
         sampler = getattr(sampler, "__dict__", {}).get("sampler")
 
 
-def _seeded(sampler: Any, seed: int, epoch: int) -> Any:
+def _seeded(sampler: Any, seed: int, epoch: int, cursor: dict[str, int] | None = None) -> Any:
     """A copy for all processes, with random numbers of its own. It can change its lists without an effect on later epochs."""
     sampler = getattr(getattr(sampler, "dataset", None), "_sampler", sampler)  # in Lightning's DistributedSamplerWrapper
     if not hasattr(sampler, "__dict__"):
@@ -53,7 +53,7 @@ def _seeded(sampler: Any, seed: int, epoch: int) -> Any:
     made, numpy, number = copy.copy(sampler), sys.modules.get("numpy"), _hash((seed, epoch), 4)
     integers = {"seed": seed % 2**31, "initial_seed": seed % 2**31, "epoch": epoch}
     integers |= {"num_replicas": 1, "rank": 0} if hasattr(made, "num_replicas") else {}
-    for name, value in vars(sampler).items():
+    for name, value in (vars(sampler) | (cursor or {})).items():
         if isinstance(value, torch.Generator) or (name == "generator" and value is None):
             value = torch.Generator(value.device if value else torch.get_default_device()).manual_seed(number)
         elif isinstance(value, random.Random):
@@ -72,6 +72,10 @@ def _seeded(sampler: Any, seed: int, epoch: int) -> Any:
     if hasattr(made, "set_epoch"):
         made.set_epoch(epoch)
     return made
+
+
+def _integers_of(sampler: Any) -> dict[str, int]:
+    return {name: value for name, value in getattr(sampler, "__dict__", {}).items() if type(value) is int and name != "epoch"}
 
 
 def _copied(value: Any) -> Any:
@@ -106,7 +110,7 @@ class EpochOrder:
         if isinstance(base.dataset, IterableDataset) or length_of(loader) is None:
             raise _refuse("a stream has no indices or no length", "Use total_steps instead, or max_steps without share_epochs")
         source: Any = base.sampler if base.batch_sampler is None else base.batch_sampler
-        parts, is_split = 1, getattr(source, "split_batches", False)
+        parts, own, is_split = 1, 0, getattr(source, "split_batches", False)
         if hasattr(source, "num_processes"):  # Accelerate deals batches to processes
             parts, own, source = source.num_processes, source.process_index, source.batch_sampler
         elif divided := next((one for one in _layers(source) if getattr(one, "num_replicas", 1) > 1), None):
@@ -123,6 +127,8 @@ class EpochOrder:
         self.batches, self.length = len(loader), length_of(base.dataset) or 0
         if not self.batches:
             raise ValueError("invalid argument: loader has no batches. Pass one with at least one batch")
+        self._cursors: list[dict[str, int]] = [{}]
+        """By epoch: the integers that the sampler has changed in itself while it drew the earlier ones."""
         with _process_seeded(0):
             self.places = len(_seeded(self._source, 0, 0))
         self.fingerprint, again = (_hash(list(self._draw(0, 0, _COMPARED)), 3) + 1 for _ in range(2))
@@ -138,10 +144,17 @@ class EpochOrder:
         if type(self._source) is SequentialSampler:
             return range(self.places)[:most]
         is_of_torch = all(type(one).__module__.startswith("torch.") for one in _layers(self._source))
+        while not is_of_torch and len(self._cursors) <= epoch and (len(self._cursors) == 1 or self._cursors[-1]):
+            self._draw(seed, len(self._cursors) - 1)
+        cursor = self._cursors[min(epoch, len(self._cursors) - 1)]
         with contextlib.nullcontext() if is_of_torch else _process_seeded(_hash((seed, epoch), 4)):
-            items = map(_plain, itertools.islice(_seeded(self._source, seed, epoch), most))
+            before = _integers_of(sampler := _seeded(self._source, seed, epoch, cursor))
+            items = map(_plain, itertools.islice(sampler, most))
             head = list(itertools.islice(items, 1))
-            return array.array("q", itertools.chain(head, items)) if head and type(head[0]) is int else head + list(items)
+            order = array.array("q", itertools.chain(head, items)) if head and type(head[0]) is int else head + list(items)
+        if most is None and len(self._cursors) == epoch + 1:
+            self._cursors.append(cursor | dict(_integers_of(sampler).items() - before.items()))
+        return order
 
     def indices(self, seed: int, ranges: list[tuple[int, int]]) -> list[Any]:
         """The indices of this process's batches for these places. A sampler can give more or fewer items than its length."""

@@ -200,7 +200,7 @@ class Participant:
                 f"the checkpoint cannot be resumed: its run has {saved}, and this program asks for {own}. "
                 "Continue that run as it began, or load only its model"
             )
-        return self._epochs.load(state["epochs"]) if self._epochs else True
+        return self._epochs.load(state) if self._epochs else True
 
     def register(self, **objects: Any) -> None:
         """Before `join`: `checkpoint_dir` also saves and resumes these objects, such as `scaler=scaler, ema=ema`. Each needs
@@ -391,6 +391,9 @@ class Participant:
 
     def _make_step(self, samples: float | None) -> TrainerStatus:
         loop, epochs = self._loop, self._epochs
+        if epochs and epochs.flush():
+            self._span = self._span[1], self.steps
+            return self.status
         loop.pacer.note_step(self._span, self._due)
         if self._role.traits.counts_samples:
             of_loader = epochs.shared.note_step() if epochs else loop.data.step_samples()

@@ -41,10 +41,11 @@ class SharedEpochs:
         self._taken: collections.deque[Any] = collections.deque()
         self._upcoming: list[Any] = []
         self.per_step, self._has_short_step, self._is_step_known = 1, False, False
-        self._batches = self._samples = self._last_batches = 0
-        """Those that the program has got since its last step, and the batches of that step."""
+        self._sizes: collections.Counter[int] = collections.Counter()
+        self._batches = self._samples = 0
+        """Those that the program has got since its last step."""
         self.stops: list[int] = []
-        """A skip ends at the last multiple of these that it crosses, so that all peers evaluate and save at the same steps."""
+        """A skip ends at the last multiple of these that it crosses, unless it ends the epoch. Peers evaluate and save there."""
 
     # --------------------------------------------------------------------------------------------------------------- the step
 
@@ -72,6 +73,10 @@ class SharedEpochs:
     def has_open_step(self) -> bool:
         return self._batches > 0
 
+    @property
+    def has_stepped(self) -> bool:
+        return bool(self._sizes)
+
     def step_after(self, before: int) -> int:
         """Only the end of the epoch gives its last step. So a schedule does not end while batches are left."""
         first, end = self.epoch * self.epoch_steps, min((self.epoch + 1) * self.epoch_steps, self.total_steps)
@@ -85,14 +90,14 @@ class SharedEpochs:
         self.per_step, self._has_short_step, self._is_step_known = batches, True, True
 
     def note_step(self) -> int:
-        """Learns the batches of a step from the program. Returns the samples of this one."""
+        """Learns the most frequent number of batches in a step. Returns the samples of this one."""
         batches, samples, self._batches, self._samples = self._batches, self._samples, 0, 0
-        if not batches and not self._last_batches and not self.has_epoch_ended:
+        if not batches and not self.has_stepped and not self.has_epoch_ended:
             raise RuntimeError("this participant cannot step: it has given the program no batch. Iterate over peer.batches()")
-        if batches and self._upcoming and not self._is_step_known:
-            self.per_step, self._is_step_known = batches, batches == self._last_batches
+        self._sizes[batches] += bool(batches and self._upcoming)
+        if self._sizes[batches] > self._sizes[self.per_step] and not self._is_step_known:
+            self.per_step = batches
         self._has_short_step |= 0 < batches < self.per_step and not self._upcoming
-        self._last_batches = batches or self._last_batches
         return samples
 
     def describe(self) -> dict[str, Any]:

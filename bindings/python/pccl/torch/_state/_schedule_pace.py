@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import math
+import statistics
 import warnings
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -55,6 +56,15 @@ class _Followed:
     intervals: set[int] | None = None
     """The arguments for which `Participant.every` was true exactly at its steps."""
     has_rested: bool = False
+    was_paced: bool = False
+    made: list[int] = field(default_factory=list)
+    """Its steps in the last steps of the program that had any."""
+    carried: int = 0
+    """Steps after the last one of the program in an epoch."""
+    at_top: int = 0
+    """Steps before the first batch of the present epoch, which a newcomer's loop makes too."""
+    missed: int = 0
+    """Further multiples that one answer of `every` has covered."""
 
     def look(self) -> int:
         """Returns the steps that it has made since the last look."""
@@ -69,7 +79,7 @@ class _Followed:
 
     def note_step(self, span: tuple[int, int], due: set[int]) -> None:
         """The program's last step has moved the run over `span`, and `every` was true for `due` afterwards."""
-        made = self.look() if self.marks else 1  # one without a counter is taken to step
+        made, self.carried = self.carried + self.look() if self.marks else 1, 0  # one without a counter is taken to step
         self.count += 0 if self.marks else 1
         if made <= 0:
             self.rests, self.has_rested = self.rests + 1, True
@@ -78,7 +88,7 @@ class _Followed:
                 self.pace = Fraction(0)
             return
         gap, self.rests = self.rests + 1, 0
-        self.gaps = [*self.gaps[-2:], gap]
+        self.gaps, self.made = [*self.gaps[-2:], gap], [*self.made[-2:], made]
         self.intervals = due if self.intervals is None else self.intervals & due
         if self.events:
             least, most = (span[0] - self.first_event[1]) / self.events, (span[1] - self.first_event[0]) / self.events
@@ -87,16 +97,17 @@ class _Followed:
             self.first_event = span
         self.events += 1
         if self.intervals and self.has_rested:
-            self.pace = Fraction(0)
+            every = max(self.intervals)
+            self.pace, self.missed = Fraction(0), max(0, span[1] // every - span[0] // every - 1)
         elif gap == 1:
             if len(self.gaps) > 1 and self.gaps[-2] > _MOST_RESTS + 1:  # it has waited for its phase of the training
                 self.owed = 0
-            # More than one step can be a program that catches up by itself.
-            self.pace = Fraction(min(made, self.pace or made))
-            self.owed -= min(max(self.owed, 0), made - int(self.pace))
+            self.pace = Fraction(statistics.median_low(self.made))
+            self.owed -= max(0, min(self.owed, made - int(self.pace)))  # a program can catch up by itself
         else:
             counts_own_steps = self.gaps == [gap] * 3 and self.periods[0] > self.periods[1]
             self.pace = Fraction(made, gap) if counts_own_steps else Fraction(0)
+        self.was_paced |= bool(self.pace)
 
 
 @dataclass(frozen=True)
@@ -118,6 +129,8 @@ class Pacer:
         self._snapshots: list[_Snapshot] = []
         self._rates: list[Any] = []
         self._skipped = 0
+        self._stale_rate: float | None = None
+        self._has_warned = False
         self.recount()
 
     def _groups(self) -> list[dict[str, Any]]:
@@ -136,11 +149,29 @@ class Pacer:
     def counts(self) -> list[int]:
         return [one.count + copy.copy(one).look() for one in self._followed]
 
+    def counts_for_newcomer(self) -> list[int]:
+        return [count - one.at_top for count, one in zip(self.counts(), self._followed, strict=True)]
+
     def note_step(self, span: tuple[int, int], due: set[int]) -> None:
         for one in self._followed:
             one.look() if self._is_stated else one.note_step(span, due)
         if self._watches_rates and self._skipped:
             self._look_for_scheduler()
+        stale, self._stale_rate = self._stale_rate, None
+        if stale is not None and stale == self._groups()[0]["lr"]:
+            self.warn(
+                "a member has changed its rate without a scheduler", "Pass one as scheduler=, or compute it from peer.steps"
+            )
+
+    def expect_other_rate(self) -> None:
+        """At the join. Without a scheduler, the program must set that rate before its first step."""
+        if self._watches_rates:
+            self._stale_rate = float(self._groups()[0]["lr"])
+
+    def warn(self, cause: str, remedy: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            warnings.warn(f"this peer's learning rate can differ from the run's: {cause}. {remedy}", stacklevel=6)
 
     def _look_for_scheduler(self) -> None:
         """PyTorch's schedulers leave "initial_lr" in the groups. A rate that is a tensor would cost a wait for its device."""
@@ -152,16 +183,18 @@ class Pacer:
     def warn_of_missing(self) -> None:
         if self._watches_rates and any("initial_lr" in group for group in self._groups()):
             self._watches_rates = False
-            warnings.warn(
-                "this peer's learning rate can fall behind the run's: it skips steps, and Participant does not have the "
-                "scheduler. Pass it as scheduler=",
-                stacklevel=5,
-            )
+            self.warn("it skips steps, and Participant does not have the scheduler", "Pass it as scheduler=")
 
-    def begin_epoch(self) -> None:
-        """Steps between two epochs say nothing about a pace."""
+    def end_batches(self) -> None:
         for one in self._followed:
-            one.look()
+            one.carried += one.look()
+            if self._skipped > 0 and one.events > 1 and not (one.was_paced or one.intervals):
+                self.warn("a scheduler steps after some batches only", "Step it if peer.every(n), or after the epoch")
+
+    def between_epochs(self, is_top: bool = False) -> None:
+        """Steps outside the loop over the batches say nothing about a pace."""
+        for one in self._followed:
+            one.at_top = one.look() * is_top
         self._rates = []
         self.remember()
 
@@ -172,10 +205,11 @@ class Pacer:
         def steps_of(one: _Followed) -> int:
             if self._is_stated:
                 return math.floor(last * one.pace) - math.floor(first * one.pace)
-            one.owed += last - first
+            missed, one.missed = one.missed, 0
+            one.owed += last - first - missed
             steps = math.trunc(one.owed * one.pace)
             one.owed -= math.trunc(steps / one.pace) if steps else 0
-            return steps
+            return steps + missed
 
         self._move(steps_of)
 
@@ -199,6 +233,8 @@ class Pacer:
         if len(counts) == len(self._followed):
             targets = iter(map(target, counts))
             self._move(lambda one: next(targets) - one.count)
+            for one, count in zip(self._followed, counts, strict=True):
+                one.intervals = set() if count >= max(step - 1, epoch + 2) else None
         if own_step:
             self.warn_of_missing()
 

@@ -137,6 +137,20 @@ class Schedules:
         _tell("the schedulers have other settings than in the checkpoint, so their rates can lack the reductions by a metric")
         return True
 
+    def load_reductions(self, run: dict[str, Any]) -> None:
+        """For a peer that has repeated the steps of several schedulers at another pace. Their product can differ from a member's,
+        and lacks the reductions by a metric."""
+        if run["kinds"] == self._kinds() and len(run["kinds"]) > 1:
+            repeated = {str(number) for number, one in enumerate(self._schedulers()) if steps_by_itself(one)}
+            pairs = zip(self._base_rates(), run["base_rates"], strict=False)
+            progress = {key: tree for key, tree in items_of(run["progress"]).items() if key not in repeated}
+            self._take_progress(progress, [own / theirs if own and theirs else 1.0 for own, theirs in pairs])
+
+    def has_other_rate(self) -> bool:
+        """Whether the first group's rate is far from that with which the program began."""
+        pairs = zip(self._groups()[:1], self._base_rates(), strict=False)
+        return any(base and not 0.7 < float(group["lr"]) / base < 1.4 for group, base in pairs)
+
     def load_groups(self, run: dict[str, Any], first: int) -> None:
         """Gives the groups from number `first` on, which the program has added after `load`, the run's rates."""
         if run["kinds"] == self._kinds() and run["kinds"] and first:
