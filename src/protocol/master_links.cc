@@ -230,7 +230,9 @@ void Master::newcomers_changed() {
 }
 
 void Master::on(Peer &peer, const wire::CatchUp &state) {
-    if (!peer.member && std::exchange(peer.catch_up, state).holds != state.holds) newcomers_changed();
+    if (peer.member || std::exchange(peer.catch_up, state).holds == state.holds) return;
+    has_news_ = true;
+    newcomers_changed();
 }
 
 void Master::refresh_ready() {
@@ -255,7 +257,8 @@ void Master::refresh_ready() {
         if (absent.size() == before) break;
         fit_newcomers(absent);
     }
-    newcomer_ready_ = std::ranges::any_of(peers_, [](const auto &entry) { return entry.second.ready; });
+    const bool is_any_ready = std::ranges::any_of(peers_, [](const auto &entry) { return entry.second.ready; });
+    has_news_ |= std::exchange(newcomer_ready_, is_any_ready) != is_any_ready;
     refuse_unreachable();
 }
 

@@ -1,7 +1,7 @@
 // What the master tells trainers unasked (RunNews).
 //
-// Guarantee: a member whose last news were quiet can answer its own questions about newcomers with "no" while the master is away.
-// No member gets a "yes" until all have confirmed the end of the quiet, and have stated how many answers they have.
+// Guarantee: a member whose last news were quiet can answer its own questions about newcomers with "no" while the master is
+// silent. No member gets a "yes" until all have confirmed the end of the quiet, and have stated how many answers they have.
 #include <algorithm>
 
 #include "protocol/master.h"
@@ -37,11 +37,13 @@ void Master::tell(Peer &peer, const RunNews &news) {
 
 void Master::tell_news() {
     std::set<GroupId> unserved, trained;
+    bool is_quiet = !questions_.has_yes() && !newcomer_ready_;
     for (const auto &[id, peer] : peers_) {
+        is_quiet &= peer.member || peer.catch_up.holds;
         if (!peer.member) unserved.insert(peer.group);
         if (peer.heir) trained.insert(peer.group);
     }
-    const bool is_quiet = unserved.empty() && !questions_.has_yes(), is_alone = member_count() == 1;
+    const bool is_alone = member_count() == 1;
     for (auto &[id, peer] : peers_) {
         RunNews news = peer.heir ? news_of(peer.group) : news_for_joining(peer, trained.contains(peer.group));
         if (news.runs == peer.news.runs && news.over_ms != 0 && peer.news.over_ms != 0) news.over_ms = peer.news.over_ms;

@@ -309,6 +309,7 @@ void Peer::on(const PeerTick &in) {
         effects_->push_back(HangUp{true});
         return on_master_lost("the master has been silent for " + to_string(now_ - master_heard_));
     }
+    answer_own_questions();
     if (connected() && now_ >= next_heartbeat_) send_heartbeat();
     if (now_ >= next_heartbeat_) next_heartbeat_ = now_ + heartbeat_interval_;
     if (away()) wait_for_master();

@@ -435,7 +435,7 @@ private:
     void on(const wire::View &m);
     void on(const wire::PendingAnswer &m);
     void on(const wire::News &m);
-    bool answers_itself() const { return news_.is_quiet && away(); }
+    bool answers_itself() const { return news_.is_quiet && (away() || now_ - master_heard_ > 2 * heartbeat_interval_); }
     void answer_own_questions();
     void on(const wire::OpFailed &m);
     void on(const wire::Probe &m);
