@@ -27,9 +27,12 @@ Result<ParsedReduce> parse_average(const void *send, void *recv, const pcclReduc
 }  // namespace
 
 pcclResult_t launch_average(const void *send, void *recv, const pcclReduceDescriptor_t &descriptor,
-                            const pcclReduceOptions_t *options, op::Streams *streams, const pcclComm_t *comm) {
+                            const pcclReduceOptions_t *options, op::Streams *streams, const pcclComm_t *comm, bool makes_links) {
     pcclAsyncReduceOp_t handle;
-    return guarded_initialized([&] { return launch(parse_average(send, recv, descriptor, options, streams), comm, &handle); });
+    return guarded_initialized([&] {
+auto parsed = parse_average(send, recv, descriptor, options, streams);
+if (parsed) parsed->request.makes_links = makes_links;
+return launch(std::move(parsed), comm, &handle); });
 }
 
 wire::FetchCalls &fetch_calls_of(const pcclComm_t *comm) { return mutable_of(comm)->runtime.fetch_calls(); }

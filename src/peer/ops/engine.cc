@@ -82,7 +82,7 @@ std::string Engine::overlap(const ReduceRequest &request) const {
 bool Engine::has_other_members(const ReduceRequest &request) {
     const OperationSpec &spec = request.spec;
     if (spec.membership == 0 && !spec.sharded()) return false;
-    const Shard &now = *prepared(spec).shard;
+    const Shard &now = *prepared(request).shard;
     return spec.membership != now.membership || (spec.sharded() && request.own_part != now.span);
 }
 
@@ -162,7 +162,7 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
     op.begin();
     if (request.accepted) *request.accepted = true;
     near_ = ring_.size() <= kMostAwake;
-    op.samples = op.samples_partials = true;
+    op.samples = op.samples_partials = full_mesh_ || !request.makes_links;
     bool uses_workers = links_.worker_choice().workers() > 0 && !op.brief() && !op.device();
     for_each_link(partners, [&](Link &link) {
         // A final chunk is passed on from the program's buffer. A write to it that goes unnoticed makes two other members differ.
@@ -177,9 +177,9 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
     // A member that needs no chunk from others would not notice that they pass other arguments. Neither would one that has its
     // result from a part of a tree, or from its own site, in which all pass the same wrong root.
     const bool in_parts = request.algorithm == op::Algorithm::tree || request.algorithm == op::Algorithm::hierarchical;
-    if (op.spec().exchanges() || (op.spec().has_own_part() && (op.finished() || in_parts))) op.silent = partners;
+    if (requests_links(op) || (op.spec().has_own_part() && (op.finished() || in_parts))) op.silent = partners;
     open(op, std::move(partners));
-    if (op.spec().exchanges() && !full_mesh_) {
+    if (requests_links(op) && !full_mesh_) {
         for (const PeerId partner : op.silent)
             links_.need(partner);
     }
@@ -187,10 +187,14 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
     report_if_finished(op);
 }
 
+bool Engine::requests_links(const Operation &op) const {
+    return op.spec().exchanges() || (!full_mesh_ && op.request().makes_links && op.request().algorithm == op::Algorithm::one_hop);
+}
+
 void Engine::link_up(Link &link) {
     if (full_mesh_) return;
     for (const auto &[id, op] : ops_) {
-        if (!op->spec().exchanges() || op->reported || !op->is_silent(link.other())) continue;
+        if (!requests_links(*op) || op->reported || !op->is_silent(link.other())) continue;
         link.add_producer(op.get());
         announce(*op, link);
     }
@@ -198,7 +202,7 @@ void Engine::link_up(Link &link) {
 
 void Engine::link_refused(PeerId other, const std::string &why) {
     for (const auto &[id, op] : ops_) {
-        if (!op->spec().exchanges() || op->reported || !op->is_silent(other)) continue;
+        if (!requests_links(*op) || op->reported || !op->is_silent(other)) continue;
         op->reported = true;
         host_.op_broken(id, pcclRankConnectionFailed,
                         described(id, op->spec()) + " at " + to_string(self_) + ": it needs a link to " + to_string(other) +
@@ -209,7 +213,7 @@ void Engine::link_refused(PeerId other, const std::string &why) {
 
 void Engine::request_links() {
     for (const auto &[id, op] : ops_) {
-        if (!op->spec().exchanges() || op->reported) continue;
+        if (!requests_links(*op) || op->reported) continue;
         for (const PeerId partner : op->silent) {
             if (!links_.up(partner)) links_.need(partner);
         }

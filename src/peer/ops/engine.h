@@ -108,9 +108,12 @@ private:
         op::Algorithm algorithm{};
         std::optional<Shard> shard;  ///< this member's, if the caller counts on certain members
         std::optional<collective::OneHopPlan> one_hop;
+        bool makes_links = false;
     };
     /// Valid until the next call.
-    const Prepared &prepared(const op::OperationSpec &spec);
+    const Prepared &prepared(const ReduceRequest &request);
+    /// Whether the operation can have partners to which this member has no link yet.
+    bool requests_links(const Operation &op) const;
 
     enum class Known { running, ended, early };
     Known known(const OpId &id) const;

@@ -34,10 +34,14 @@ std::unique_ptr<Operation> Engine::make_repair(const OpId &id, ReduceRequest &re
                                     std::move(repair.missing));
 }
 
-const Engine::Prepared &Engine::prepared(const op::OperationSpec &spec) {
+const Engine::Prepared &Engine::prepared(const ReduceRequest &request) {
     constexpr std::size_t kMostRecent = 16;
-    if (const auto found = std::ranges::find(recent_, spec, &Prepared::spec); found != recent_.end()) return *found;
-    Prepared made{spec, collective::choose_algorithm(spec, ring_.size(), full_mesh_, path_, sites_), {}, {}};
+    const op::OperationSpec &spec = request.spec;
+    const auto is_same = [&](const Prepared &one) { return one.spec == spec && one.makes_links == request.makes_links; };
+    if (const auto found = std::ranges::find_if(recent_, is_same); found != recent_.end()) return *found;
+    Prepared made{spec, collective::choose_algorithm(spec, ring_.size(), full_mesh_, path_, sites_), {}, {}, request.makes_links};
+    if (request.makes_links && made.algorithm == op::Algorithm::ring && spec.algorithm == op::Algorithm::automatic)
+        made.algorithm = collective::choose_algorithm(spec, ring_.size(), true, path_);
     if (spec.membership != 0 || spec.sharded())
         made.shard = shard_of(spec.count, ring_, self_, order_, op::has_equal_shards(spec.membership));
     if (made.algorithm == op::Algorithm::one_hop) {
@@ -71,7 +75,7 @@ std::unique_ptr<Operation> Engine::make_operation(const OpId &id, ReduceRequest 
         full_mesh_ ? everybody(to) : neighbours(to);
         return std::make_unique<SparseOp>(id, request, spec_hash, ring_, rank_, full_mesh_, pool_, links_);
     }
-    const Prepared &ready = prepared(request.spec);
+    const Prepared &ready = prepared(request);
     const op::Algorithm algorithm = ready.algorithm;
     if (algorithm == op::Algorithm::direct) {
         everybody(to);

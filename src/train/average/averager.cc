@@ -9,7 +9,9 @@
 #include <vector>
 
 #include "base/float_mode.h"
+#include "base/trainer_tags.h"
 #include "train/average/average_streams.h"
+#include "train/run/words.h"
 
 namespace pccl::train {
 namespace {
@@ -171,12 +173,28 @@ void Averager::measure(Contribution &c) {
     if (const std::size_t first = c.difference->first_not_finite(1.0F); first != c.count) c.not_finite = first;
 }
 
+/// One attempt can fail with a missing link at some members, and with a lost peer at the others.
+Status Averager::agree_on_links(Contribution &c, Average &out) {
+    std::uint64_t lacks = out.lacks_links ? 1 : 0;
+    Status outcome;
+    do {
+        outcome = reduce_words(collectives_, trainer_tags::kProbe, {&lacks, 1}, pcclMax);
+    } while (outcome.code() == pcclRankConnectionLost && !stop_ && !interrupted_);
+    out.lacks_links = lacks != 0;
+    c.makes_links = !out.lacks_links;
+    if (out.lacks_links) c.quantization.quantized_datatype = pcclInt8;
+    return outcome.code() == pcclTooFewPeers ? Status{} : outcome;
+}
+
 Status Averager::attempt_until_done(Contribution &c, Average &out) {
     for (;;) {
         PCCL_TRY(arithmetic_.wait());
         Status outcome = reducer_.attempt(c, out);
         if (outcome && c.conclude) outcome = c.conclude(out);
-        if (outcome.code() != pcclRankConnectionLost || stop_ || interrupted_) return outcome;
+        const bool lacks_links = c.makes_links && outcome.code() == pcclRankConnectionFailed && collectives_.connected();
+        if ((outcome.code() != pcclRankConnectionLost && !lacks_links) || stop_ || interrupted_) return outcome;
+        out.lacks_links |= lacks_links;
+        if (c.makes_links) PCCL_TRY(agree_on_links(c, out));
         if (out.outliers.own && !c.clipped_by) clip(c, out, arithmetic_);
         if (c.refill) c.refill();
     }
@@ -241,7 +259,8 @@ Status WholeAverage::attempt(const Contribution &c, Average &out) {
              .next_residual = c.next_residual,
              .streams = streams_,
              .expendable = c.send == c.recv,
-             .quantization_block = c.quantization_block});
+             .quantization_block = c.quantization_block,
+.makes_links = c.makes_links});
     summary.add_to(ops, c.tag + 1);
     if (c.is_streamed() && c.is_measured() && !c.clipped_by) ops.after_first([&] { summary.set_movement(streamed_movement(c)); });
     const auto members = summary.run(ops, out);

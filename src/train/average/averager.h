@@ -42,6 +42,7 @@ struct Contribution {
     std::uint64_t tag = 0;  ///< first of kTagsPerAverage consecutive tags
     pcclQuantizationOptions_t quantization{};
     std::uint32_t quantization_block = 0;  ///< as in CollectiveOp
+    bool makes_links = false;  ///< as in CollectiveOp; if that fails, the average takes the ring with 8 bits
     bool weighted = false;
     double weight = 1.0;
     std::size_t not_finite = kAllFinite;  ///< the first element that is not finite; `count` names the weight
@@ -114,6 +115,7 @@ struct Average {
     std::size_t step_overflow =
         kAllFinite;      ///< an element of the outer step that is not finite although the average is (sharded steps)
     bool stale = false;  ///< some members, but not all, need the run's state; equal at all members
+    bool lacks_links = false;  ///< Contribution::makes_links has failed; equal at all members
     bool own_left_out = false, own_stale = false;
     bool continues = true;              ///< a member is not in its last rounds; equal at all members
     bool is_last = false;               ///< no member makes another average; equal at all members
@@ -213,6 +215,7 @@ private:
     void weigh(Contribution &c);
     void check(Contribution &c) const;
     void measure(Contribution &c);
+    Status agree_on_links(Contribution &c, Average &out);
     Status attempt_until_done(Contribution &c, Average &out);
 
     Collectives &collectives_;
