@@ -82,10 +82,11 @@ pcclResult_t synchronize(pcclComm_t &comm, pcclSharedState_t &state, wire::Strat
         const auto &t = state.infos[i];
         const std::size_t element_bytes = op::size_of(static_cast<op::Type>(t.datatype));
         peer::SharedTensor tensor;
-        tensor.data = {t.data, t.count * element_bytes};
+        const bool is_offered = i + trainer.claim.withheld < state.count;
+        tensor.data = {t.data, is_offered ? t.count * element_bytes : 0};
         tensor.element_bytes = static_cast<std::uint8_t>(element_bytes);
         tensor.name = t.name;
-        tensor.place = device::place_of(t.data);
+        if (is_offered) tensor.place = device::place_of(t.data);
         if (const auto list = known.find(t.data); list != known.end()) tensor.checksums = *list->second;
         session->tensors.push_back(std::move(tensor));
     }

@@ -135,6 +135,8 @@ struct StateClaim {
     Intent intent = Intent::starts;
     std::uint64_t name = 0, length = 0;  ///< that its program asks for, as in RunRecord
     RunRecord record{};                  ///< that its state carries
+    /// The last tensors of the offer, which its program may be changing. The member neither sends nor receives them.
+    std::uint32_t withheld = 0;
 
     RunStep step() const { return {outer_steps, inner_steps}; }
 };

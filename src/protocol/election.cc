@@ -167,7 +167,7 @@ std::vector<const Ballot *> candidates(std::uint64_t elected, const std::vector<
 /// members exists once.
 std::vector<bool> held_by(const Ballot &ballot, const Ballot &winner) {
     std::vector<bool> held(winner.offer->tensors.size());
-    for (std::size_t i = 0; i < held.size(); ++i) {
+    for (std::size_t i = 0; i < held.size() && !ballot.withholds(i); ++i) {
         const auto &elected = winner.offer->tensors[i];
         held[i] = elected.allow_content_inequality ? ballot.peer == winner.peer : ballot.offer->tensors[i].hash == elected.hash;
     }
@@ -183,7 +183,7 @@ Receiver plan_receiver(const Ballot &ballot, const Ballot &winner, bool continui
     const bool may_be_needed = ballot.in_last_sync && ballot.can_send();
     receiver.in_place =
         claim.standing == Standing::none ? behind && continuing && !may_be_needed : claim.standing != Standing::member;
-    for (std::size_t i = 0; i < winner.offer->tensors.size(); ++i) {
+    for (std::size_t i = 0; i < winner.offer->tensors.size() && !ballot.withholds(i) && !winner.withholds(i); ++i) {
         const auto &mine = ballot.offer->tensors[i];
         const auto &elected = winner.offer->tensors[i];
         const bool free_to_differ = elected.allow_content_inequality;
@@ -191,6 +191,20 @@ Receiver plan_receiver(const Ballot &ballot, const Ballot &winner, bool continui
         receiver.pull.push_back({static_cast<std::uint32_t>(i), elected.hash, {}});
     }
     return receiver;
+}
+
+/// All holders elect the tensors that none withholds. Those of the majority that offer the other tensors elect these.
+const Ballot *winner_among(std::vector<const Ballot *> holders) {
+    const auto withheld = [](const Ballot *b) { return std::min<std::size_t>(b->offer->claim.withheld, b->offer->tensors.size()); };
+    const std::size_t most = withheld(std::ranges::max(holders, {}, withheld));
+    if (most == 0) return most_common(holders, content_before);
+    const auto before = [most](const Ballot *a, const Ballot *b) {
+        const auto common = [most](const Ballot *one) { return std::span(one->offer->tensors).first(one->offer->tensors.size() - most); };
+        return std::ranges::lexicographical_compare(common(a), common(b), {}, binding_hash, binding_hash);
+    };
+    const Ballot *const first = most_common(holders, before);
+    std::erase_if(holders, [&](const Ballot *b) { return withheld(b) != 0 || before(b, first) || before(first, b); });
+    return holders.empty() ? first : most_common(holders, content_before);
 }
 
 Election plan_election(std::uint64_t elected, std::uint64_t expected, const std::vector<Ballot> &ballots, bool continuing) {
@@ -203,7 +217,12 @@ Election plan_election(std::uint64_t elected, std::uint64_t expected, const std:
                                 " (all are RECEIVE_ONLY, behind, or were being overwritten); let one peer offer it"};
         return out;
     }
-    const Ballot *winner = most_common(holders, content_before);
+    const Ballot *winner = winner_among(holders);
+    for (const Ballot &b : ballots) {
+        if (winner->offer->claim.withheld == 0 || b.offer->claim.standing == Standing::member) continue;
+        out.violations.push_back({b.peer, "peer " + std::to_string(b.peer.value) + " must join again: the programs of all members pause", pcclMasterConnectionFailed});
+    }
+    if (!out.violations.empty()) return out;
     out.revision = elected;
     out.lineage = winner->offer->claim.lineage;
     for (const auto &b : ballots) {

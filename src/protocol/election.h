@@ -33,6 +33,7 @@ struct Ballot {
 
     bool follows = false;  ///< a trainer that has no vote, and receives the elected content (precedence.h)
 
+    bool withholds(std::size_t tensor) const { return tensor + offer->claim.withheld >= offer->tensors.size(); }
     /// Whether others can pull the tensors that it has offered.
     bool can_serve() const { return !tainted && offer->strategy != wire::Strategy::receive_only; }
     /// Whether its content can be elected.

@@ -56,7 +56,7 @@ template <class V> void visit(V &v, RunEntry &m) { v(m.record, m.rollback, m.dis
 template <class V> void visit(V &v, RunOrder &m) { v(m.kind, m.number, m.step); }
 template <class V> void visit(V &v, Lineage &m) { v(m.id, m.founding); }
 template <class V> void visit(V &v, StateClaim &m) {
-    v(m.standing, m.lineage, m.outer_steps, m.former, m.mixed, m.apart, m.inner_steps, m.intent, m.name, m.length, m.record);
+    v(m.standing, m.lineage, m.outer_steps, m.former, m.mixed, m.apart, m.inner_steps, m.intent, m.name, m.length, m.record, m.withheld);
 }
 
 // ------------------------------------------------------------------------------------------------------------ peer to master --

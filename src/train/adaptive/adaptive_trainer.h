@@ -42,6 +42,7 @@ private:
     std::uint64_t steps_to_outer_step() const override { return std::max(schedule_.plan().next_sync_at, clock() + 1) - clock(); }
     /// Rounds differ in length, so more outer steps do not show a further state.
     std::uint64_t progress() const override { return std::max(state_.counters.run.outer_steps, state_.counters.run.model_steps); }
+    std::uint32_t withheld_tensors() const override { return is_absent() ? static_cast<std::uint32_t>(shared_tensors().size()) : 0; }
     void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;
     Status regrow(const std::function<Status(OuterState &, Growth &)> &grow) override;
     Status keep(OwnState &own) override;

@@ -20,7 +20,9 @@ Status OuterTrainer::admit(const AdmissionRequest &request, Admission::Outcome &
         return {};
     }
 
-    result.was_late = is_absent() && shares_tensors();
+    // Between syncs, a present member supplies the tensors for newcomers. A thaw and a repair need those of all members.
+    const bool needs_tensors = request.point != Point::between_syncs || needs.thaws || needs.repairs;
+    result.was_late = is_absent() && shares_tensors() && needs_tensors;
     if (result.was_late && request.yields && consensus_.is_single_process()) return leave_for_newcomers();
     if (Admission::precedes_launch(request.point)) announce();  // or late programs would delay the vote
     Admission::Ballot ballot{};

@@ -81,6 +81,8 @@ public:
     virtual std::uint64_t inner_progress() const = 0;
     /// The inner step at which the program ends; 0: not known.
     virtual std::uint64_t length() const = 0;
+    /// As StateClaim::withheld.
+    virtual std::uint32_t withheld_tensors() const { return 0; }
     /// An attempt to synchronize has ended, and may have written the tensors of the shared state.
     virtual void take_shared_state() = 0;
     /// That attempt has succeeded.
