@@ -32,6 +32,7 @@
 #include "common/say.h"
 #include "master_options.h"
 #include "run/descendants.h"
+#include "run/kept_out.h"
 #include "run/notice.h"
 #include "run/passed_signals.h"
 
@@ -46,7 +47,8 @@ using std::chrono::seconds;
 constexpr const char *kHelp = R"(
 A program that fails is started again, after a delay that doubles with each failure in a row. A program that ended with status 0 is
 not started again. A trainer that is started again after its run has ended trains nothing. Its program continues if it has the final
-model or a `checkpoint_dir`; otherwise it ends, and the status is that of its failure.
+model or a `checkpoint_dir`; otherwise it ends, and the status is that of its failure. After `pccl-ctl remove --keep-out`, the
+program starts again only when an operator lets its machine in.
 
 On SIGTERM, and when --notice reports that the machine will go away, the program is asked to leave the run: a trainer does so after
 its next outer step, or within the round if that step would come too late. Other programs see the request in `leave_requested`
@@ -62,7 +64,7 @@ Examples:
 Exit status: that of the program, 128 and the number of the signal that killed it, or 64 for an error in the command line.
 )";
 
-constexpr milliseconds kLook{200}, kLookForOrphans{20};
+constexpr milliseconds kLook{200}, kLookForOrphans{20}, kAskOperator{3000};
 /// Between SIGTERM and SIGKILL for the processes that the program has left behind.
 constexpr seconds kOrphanGrace{3};
 /// A program that ran for this long has not failed at its start.
@@ -129,6 +131,13 @@ public:
         ::unlink((path() + pccl::kJoinedFile).c_str());
         std::ofstream(path() + pccl::kRestartedFile) << began_.time_since_epoch().count() << '\n' << lineages_;
     }
+    /// The peer that an operator must let in; or 0.
+    std::uint64_t take_kept_out() const {
+        std::uint64_t peer = 0;
+        std::ifstream(path() + pccl::kKeptOutFile) >> peer;
+        ::unlink((path() + pccl::kKeptOutFile).c_str());
+        return peer;
+    }
     bool has_run_finished() const { return ::access((path() + pccl::kFinishedFile).c_str(), F_OK) == 0; }
 
 private:
@@ -160,6 +169,11 @@ public:
             }
             last_failure = status;
             if (status == 0 || leaving() || interrupts > 0) return end(status);
+            if (const std::uint64_t peer = leave_file_.take_kept_out()) {
+                leave_file_.note_restart();
+                if (await_operator(peer)) continue;
+                return end(status);
+            }
             const Clock::duration ran = Clock::now() - begin;
             failures = ran >= kSettled ? 1 : failures + 1;
             const std::string what = program() + " " + describe_status(status) + " after " + text_of(ran);
@@ -194,6 +208,19 @@ private:
             ::usleep(50'000);
         }
         return true;
+    }
+
+    /// False: the run has finished, or a signal or a notice has ended the wait.
+    bool await_operator(std::uint64_t peer) {
+        report(program() + " waits, because an operator keeps this machine out. `pccl-ctl let-in " + std::to_string(peer) + "` starts it again");
+        pcclCommConfig_t config;
+        if (pcclCommConfigInit(&config) != pcclSuccess) return false;
+        config.connect_timeout_ms = kReportLimit_ms;
+        KeptOut state = KeptOut::still;
+        while (state == KeptOut::still && sleep_for(kAskOperator))
+            state = ask_about(peer, config);
+        if (state == KeptOut::run_has_finished) report(program() + " is not started again, because its run has finished");
+        return state == KeptOut::let_in;
     }
 
     /// Returns the program's wait status.

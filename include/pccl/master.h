@@ -147,7 +147,11 @@ typedef enum pcclRunAction_t {
     /** As pcclActionSave, and all trainers leave after a last average. The run continues when a trainer is started again. */
     pcclActionPause = 8,
     /** As pcclActionSave, and all trainers end with one final model. */
-    pcclActionFinish = 9
+    pcclActionFinish = 9,
+    /** As pcclActionRemove, and the master refuses all newcomers from that peer's machine. A journal keeps that. */
+    pcclActionKeepOut = 10,
+    /** Ends pcclActionKeepOut for the peer that had the number `value`. */
+    pcclActionLetIn = 11
 } pcclRunAction_t;
 
 /** Changes the run. Takes two seconds at most. Any thread.

@@ -26,7 +26,7 @@ inline Status check_status_part(const pcclStatusPart_t &part) {
 }
 
 inline Status check_action(const pcclRunAction_t &action) {
-    if (within(action, pcclActionFinish + 1)) return {};
+    if (within(action, pcclActionLetIn + 1)) return {};
     return invalid("action is " + std::to_string(number(action)) + ", which is unknown. Use a value of pcclRunAction_t");
 }
 

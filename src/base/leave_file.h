@@ -19,6 +19,8 @@ inline constexpr const char *kJoinedFile = ".joined";
 inline constexpr const char *kRestartedFile = ".restarted";
 /// A trainer of that program has found its run finished.
 inline constexpr const char *kFinishedFile = ".finished";
+/// An operator keeps the machine out: the number of the peer that must be let in.
+inline constexpr const char *kKeptOutFile = ".kept-out";
 
 using LeaveTime = std::chrono::sys_time<std::chrono::milliseconds>;
 

@@ -61,6 +61,7 @@ json to_json(const PeerStatus &peer) {
                 {"device", report.device},
                 {"trace", report.trace},
                 {"leaving", report.leaving},
+{"rests", peer.rests},
                 {"lacks_state", peer.lacks_state}};
     if (const auto &share = peer.share) {
         out["training"] = {{"step_share", share->steps},
@@ -110,6 +111,11 @@ json to_json(const LinkStatus &link) {
 json to_json(const Finding &finding) {
     return {{"kind", name_of(finding.kind)},     {"peer", finding.who.value}, {"other", finding.other.value},
             {"for_s", seconds(finding.lasting)}, {"what", finding.what},      {"evidence", finding.evidence}};
+}
+
+json to_json(const std::pair<Departure, std::optional<Duration>> &entry) {
+    const auto &[one, age] = entry;
+    return {{"peer", one.peer.value}, {"name", one.name}, {"reason", one.words().name}, {"text", one.words().text}, {"age_s", age ? json(seconds(*age)) : json()}};
 }
 
 json to_json(const GroupStatus &group) {
@@ -231,7 +237,8 @@ std::string status_json(const RunStatus &status, const MasterFacts &facts) {
                  {"order", order_json(status)},
                  {"members", list_of(status.members)},
                  {"newcomers", list_of(status.newcomers)},
-                 {"groups", list_of(status.groups)},
+                 {"departures", list_of(status.departures)},
+{"groups", list_of(status.groups)},
                  {"operations", list_of(status.operations)},
                  {"links", list_of(status.links)},
                  {"relays", status.relays}});

@@ -523,7 +523,10 @@ void Runtime::read_along(const wire::ToPeer &message) {
         self_report_.send_again();
         if (!welcome->continued) published_.set_news({});
     }
-    if (const auto *news = std::get_if<wire::News>(&message)) published_.set_news(news->run);
+    if (const auto *news = std::get_if<wire::News>(&message)) {
+        published_.set_news(news->run);
+        if (news->run.kept_out != PeerId{}) note_kept_out(options_.leave_file, news->run.kept_out.value);
+    }
     if (const auto *punch = std::get_if<wire::Punch>(&message)) links_.guide(*punch);
     if (const auto *relay = std::get_if<wire::UseRelay>(&message)) links_.guide(*relay);
     if (std::holds_alternative<wire::LeaveRequest>(message)) ask_to_leave();

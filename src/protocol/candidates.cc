@@ -70,8 +70,10 @@ bool can_punch(const Location &peer) { return !peer.seen.loopback() && !is_proxi
 
 }  // namespace
 
-IpAddress Location::host() const {
-    if (!hidden()) return address().ip;
+IpAddress Location::host() const { return hidden() ? machine() : address().ip; }
+
+IpAddress Location::machine() const {
+    if (!hidden() && !seen.loopback()) return seen;
     IpAddress made{.v6 = true};
     std::memcpy(made.octets.data(), &reach.host, sizeof reach.host);
     return made;

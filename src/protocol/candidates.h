@@ -22,6 +22,8 @@ struct Location {
     bool hidden() const { return reach.host != 0 && !seen.loopback() && seen != reach.local; }
     /// Equal for the peers of one host. The hosts behind a router share their address, so theirs is made from Reach::host.
     IpAddress host() const;
+    /// As host(), but it also tells hosts apart that reach the master through tunnels to its loopback address.
+    IpAddress machine() const;
 };
 
 /// The address of `to` in a LAN of both, other than the network through which they reach the master.

@@ -212,6 +212,7 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
         return;
     }
     if (peers_.size() >= wire::kMaxPeers) return refuse(conn, pcclMasterConnectionFailed, "the run is full");
+    if (refuse_if_kept_out(conn, hello)) return;
     if (!closed_.empty()) return refuse(conn, pcclMasterConnectionFailed, closed_);
     if (const auto why = islands_.reason_to_refuse(hello); !why.empty()) return refuse(conn, pcclInvalidUsage, why);
 
@@ -413,6 +414,7 @@ Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why
         by_conn_.erase(peer.conn);
     }
     peers_.erase(found);
+    note_departure(peer, code);
     diagnosis_.forget(id);
     reports_.forget(id);
     if (account_.lose(id, why)) log_outcome();

@@ -172,6 +172,7 @@ private:
         bool fits = false;         ///< newcomers: some ring includes it
         bool ready = false;        ///< newcomers: it can be admitted now, with its island
         wire::CatchUp catch_up;    ///< newcomers
+        std::optional<Departure::Reason> departure;  ///< if that is known before it goes
         std::uint64_t island = 0;  ///< as in wire::Hello
         std::uint32_t island_peers = 0;
         std::uint64_t site = 0;      ///< as in wire::Hello
@@ -414,6 +415,14 @@ private:
     void drain(PeerId id, const std::string &author);
     void close_to_newcomers(const std::string &author);
 
+    // master_departures.cc
+    void note_departure(const Peer &peer, pcclResult_t code);
+    void note_end_of_trainer(GroupId group, bool by_program);
+    void expect_departure(PeerId id, Departure::Reason reason);
+    void keep_out(PeerId id, const std::string &author);
+    void let_in(PeerId id, const std::string &author);
+    bool refuse_if_kept_out(ConnId conn, const wire::Hello &hello);
+
     // master_diagnosis.cc: the member that delays others
     void on(Peer &peer, const wire::ProgressReport &report);
     void add_call(Snapshot &snapshot, wire::Call call, const std::vector<PeerId> &members) const;
@@ -546,6 +555,8 @@ private:
     Duration heartbeats_late_{};                                  ///< on average, in a large run
     bool newcomer_ready_ = false;                                 ///< as of the last refresh_ready()
     std::optional<Time> ready_due_;                               ///< refresh_ready() must run then
+    Departures departures_;
+    std::set<GroupId> abandoned_;  ///< as RunNews::is_abandoned
     std::string closed_;                                          ///< why newcomers are refused; "": they are not
     bool changed_ = false;                                        ///< the journal is out of date
     std::optional<Recovery> recovery_;                            ///< until the members of the last process are back

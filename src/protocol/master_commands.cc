@@ -10,8 +10,13 @@ Status Master::may_run(const wire::RunCommand &command) const {
         return Error{pcclInvalidUsage, "the master has restarted and waits for its members. Try again in " +
                                            pccl::to_string(options_.recovery_window)};
     }
-    if (command.action >= RunAction::save) return may_order();
-    const bool names_peer = command.action == RunAction::drain || command.action == RunAction::remove;
+    if (command.action >= RunAction::save && command.action <= RunAction::finish) return may_order();
+    if (command.action == RunAction::let_in && !departures_.find_kept_out(&Departure::peer, PeerId{command.value})) {
+        return Error{pcclInvalidArgument, "peer " + std::to_string(command.value) + " is not kept out. `pccl-status` lists those that are"};
+    }
+    if (command.action == RunAction::keep_out && departures_.kept_out().size() >= Departures::kMostKeptOut)
+        return Error{pcclInvalidUsage, std::to_string(Departures::kMostKeptOut) + " machines are kept out already. Let some in"};
+    const bool names_peer = command.action == RunAction::drain || command.action == RunAction::remove || command.action == RunAction::keep_out;
     if (names_peer && !peers_.contains(PeerId{command.value})) {
         return Error{pcclInvalidArgument,
                      "there is no peer " + std::to_string(command.value) + " in the run. `pccl-status --all` lists the peers"};
@@ -25,7 +30,11 @@ void Master::on_command(const Commanded &input) {
     if (!may_run(command)) return;
     switch (command.action) {
     case RunAction::drain: return drain(id, author);
-    case RunAction::remove: return remove(id, pcclInvalidUsage, to_string(id) + " was removed by " + author);
+    case RunAction::keep_out: return keep_out(id, author);
+    case RunAction::let_in: return let_in(id, author);
+    case RunAction::remove:
+        expect_departure(id, Departure::Reason::removed);
+        return remove(id, pcclInvalidUsage, to_string(id) + " was removed by " + author);
     case RunAction::admit:
         if (command.value == 0) return close_to_newcomers(author);
         closed_.clear();
@@ -54,7 +63,8 @@ void Master::on_command(const Commanded &input) {
 
 /// The peers of an island hold one copy of the model, so all of them leave. A newcomer has no work to complete, and is removed.
 void Master::drain(PeerId id, const std::string &author) {
-    if (!member(id)) return remove(id, pcclInvalidUsage, to_string(id) + " was removed by " + author + " before it was a member");
+    expect_departure(id, Departure::Reason::drained);
+    if (!member(id) && !peers_.at(id).catch_up.rests) return remove(id, pcclInvalidUsage, to_string(id) + " was removed by " + author + " before it was a member");
     const std::string why = author + " has asked " + to_string(id) + " to leave the run";
     log(LogLevel::info, why, Event::commanded, id);
     for (const PeerId each : islands_.peers_with(id))

@@ -105,6 +105,7 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
         if (claim.lineage.id != lineage && claim.standing == Standing::trained) memory_.displace(id, claim.lineage.id, lineage);
         if (peer.order.ends_training() && !is_ending) peer.order = {};  // it was for an earlier run
         founds = founds && claim.standing != Standing::member;
+        if (!peer.heir && peer.departure != Departure::Reason::drained) peer.departure.reset();  // of an earlier training
         peer.heir.reset();
         if (lineage != 0) peer.heir = Heir{member, id, lineage, peer.address, peer.location.reach.host, peer.location.reach.port};
     }
@@ -134,6 +135,10 @@ void Master::on(Peer &peer, const wire::Finished &finished) {
     if (account_.end_loop(peer.id, finished.record)) log_outcome();
     const GroupId group = peer.group;
     if (const std::optional<Heir> heir = std::exchange(peer.heir, {})) {
+        const bool is_paused = finished.record.state == RunState::paused;
+        if (!peer.departure && finished.how != LoopEnd::visit)
+            peer.departure = is_paused ? Departure::Reason::paused : Departure::Reason::finished;
+        note_end_of_trainer(group, finished.how != LoopEnd::visit);
         memory_.finish(*heir, finished.how, finished.record, now_);
         const auto trains = [&](const auto &entry) { return entry.second.group == group && entry.second.heir; };
         if (finished.how == LoopEnd::visit && std::ranges::none_of(peers_, trains)) memory_.end_visit(*heir);

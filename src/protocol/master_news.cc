@@ -21,6 +21,7 @@ RunNews Master::news_for_joining(const Peer &peer, bool has_trainers) const {
     news.order = peer.order;
     news.runs = memory_.entries_of(peer.group);
     news.has_trainers = has_trainers;
+    news.is_abandoned = !has_trainers && abandoned_.contains(peer.group);
     const KnownRun *const run = memory_.latest(peer.group);
     if (!run || run->record.state != RunState::finished || run->rollback == Rollback::allowed || has_trainers) return news;
     news.over_ms =
@@ -40,7 +41,7 @@ void Master::tell_news() {
     bool is_quiet = !questions_.has_yes() && !newcomer_ready_;
     for (const auto &[id, peer] : peers_) {
         is_quiet &= peer.member || peer.catch_up.holds;
-        if (!peer.member) unserved.insert(peer.group);
+        if (!peer.member && !peer.catch_up.rests) unserved.insert(peer.group);
         if (peer.heir) trained.insert(peer.group);
     }
     const bool is_alone = member_count() == 1;
@@ -50,6 +51,7 @@ void Master::tell_news() {
         news.order = peer.order;
         news.is_quiet = peer.heir && is_quiet;
         news.must_serve = peer.heir && unserved.erase(peer.group) != 0;
+        news.has_ready = peer.heir && newcomer_ready_ && groups_.at(peer.group).ring.size() == 1;
         news.is_alone = news.must_serve && is_alone;
         tell(peer, news);
     }

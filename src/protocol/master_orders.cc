@@ -58,6 +58,7 @@ void Master::give_order(RunOrder::Kind kind, const std::string &author) {
 }
 
 void Master::on_report(const Peer &peer, const wire::PeerReport &report) {
+    if (!reports_.has(peer.id)) departures_.note_return(peer.location.machine(), report.name);
     reports_.report(now_, peer.id, peer.group, report);
     if (peer.order.ends_training() && peer.order == account_.order() && report.training.phase == TrainingReport::Phase::training)
         account_.add(peer.id, report, OrderAccount::State::asked);  // it was admitted after the order

@@ -32,6 +32,7 @@ Record Master::record() const {
     record.generation = generation_;
     record.answer = run_outcome_;
     record.closed = closed_;
+    record.kept_out = departures_.kept_out();
     record.runs = memory_.runs();
     for (const auto &[id, peer] : peers_) {
         if (peer.member) {
@@ -75,6 +76,8 @@ void Master::restore(const Record &record) {
     generation_ = record.generation;
     run_outcome_ = record.answer;
     closed_ = record.closed;
+    for (const Departure &one : record.kept_out)
+        departures_.add(one);
     for (const MemberRecord &known : record.members) {
         Peer peer;
         peer.id = known.id;

@@ -55,6 +55,8 @@ RunSnapshot Master::run_snapshot(Time now) const {
 
 RunStatus Master::status(Time now) const {
     RunStatus status = status_of(run_snapshot(now));
+    for (const Departure &one : departures_.all())
+        status.departures.emplace_back(one, one.at == Time{} ? std::nullopt : std::optional(now - one.at));
     status.account = account_;
     status.order_age = now - account_.given_at();
     return status;

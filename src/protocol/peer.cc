@@ -438,7 +438,8 @@ void Peer::on(const wire::NoLink &m) {
 }
 
 void Peer::on(const HoldAdmission &in) {
-    if (std::exchange(catch_up_, in.state) != in.state && state_ == State::newcomer && !away()) send(catch_up_);
+    const bool concerns_master = state_ == State::newcomer || (state_ == State::member && in.state.rests);
+    if (std::exchange(catch_up_, in.state) != in.state && concerns_master && !away()) send(catch_up_);
 }
 
 /// A request is sent again at intervals while the link is used, because the master closes links that nobody requests. Links that

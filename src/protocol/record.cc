@@ -11,7 +11,7 @@ namespace pccl::protocol {
 namespace {
 
 constexpr const char *kRun = "run", *kMembers = "members", *kPaths = "paths", *kIslands = "islands", *kClosed = "closed",
-                     *kSites = "sites", *kHeirs = "heirs", *kRuns = "runs", *kRunRecords = "run records";
+                     *kSites = "sites", *kHeirs = "heirs", *kRuns = "runs", *kRunRecords = "run records", *kKeptOut = "kept out";
 
 std::string group_key(GroupId group, const char *what) { return "group/" + std::to_string(group.value) + "/" + what; }
 
@@ -139,6 +139,7 @@ NamedValues encode(const Record &record) {
     const auto is_brief = [](const RunEntry &run) { return run == stored::brief_entry(run, stored::brief_state_of(run)); };
     if (!std::ranges::all_of(record.runs, is_brief))
         values[kRunRecords] = bytes_of([&](auto &io) { stored::run_records(io, fields.runs); });
+    if (!record.kept_out.empty()) values[kKeptOut] = bytes_of([&](auto &io) { stored::kept_out(io, fields.kept_out); });
     if (!record.closed.empty()) values[kClosed] = bytes_of([&](auto &io) { io.text(fields.closed, stored::kMaxText); });
     return values;
 }
@@ -163,6 +164,7 @@ Result<Record> decode_record(const NamedValues &values, int format) {
     if (values.contains(kHeirs)) source.read(kHeirs, [&](auto &io) { stored::heirs(io, record.heirs); });
     if (values.contains(kRuns)) source.read(kRuns, [&](auto &io) { stored::runs(io, record.runs); });
     if (values.contains(kRunRecords)) source.read(kRunRecords, [&](auto &io) { stored::run_records(io, record.runs); });
+    if (values.contains(kKeptOut)) source.read(kKeptOut, [&](auto &io) { stored::kept_out(io, record.kept_out); });
     if (values.contains(kClosed)) source.read(kClosed, [&](auto &io) { io.text(record.closed, stored::kMaxText); });
     for (const GroupId id : groups) {
         if (!source.status()) break;

@@ -13,6 +13,7 @@
 #include "base/address.h"
 #include "base/ids.h"
 #include "base/result.h"
+#include "protocol/departures.h"
 #include "protocol/run_memory.h"
 #include "wire/messages.h"
 
@@ -74,6 +75,7 @@ struct Record {
     std::string closed;          ///< why newcomers are refused; "": they are not. Stored only if it is set
     std::vector<Heir> heirs;     ///< members that train, and lost ones that may return. Stored only if there are any
     std::vector<KnownRun> runs;  ///< stored only if there are any
+    std::vector<Departure> kept_out{};  ///< stored only if there are any
 };
 
 using NamedValues = std::map<std::string, wire::Bytes>;

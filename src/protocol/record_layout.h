@@ -165,6 +165,16 @@ template <class Io> void heirs(Io &io, std::vector<Heir> &all) {
     });
 }
 
+/// "kept out"
+template <class Io> void kept_out(Io &io, std::vector<Departure> &all) {
+    io.list(all, kMaxPeers, [&](Departure &one) {
+        io.u64(one.peer.value);
+        io.flag(one.machine.v6);
+        io.octets(one.machine.octets);
+        io.text(one.name, kMaxText);
+    });
+}
+
 /// Release 2.3.0 knows only these states. "run records" corrects them.
 enum class BriefState : std::uint8_t { unknown, unfinished, finished, forgotten, reopened, superseded };
 inline constexpr auto kBriefStates = std::to_array<Code<BriefState>>({{0, BriefState::unknown},

@@ -11,6 +11,7 @@
 #include "base/ids.h"
 #include "base/time.h"
 #include "op/operation_spec.h"
+#include "protocol/departures.h"
 #include "protocol/diagnosis.h"
 #include "protocol/order_account.h"
 #include "protocol/peer_reports.h"
@@ -62,6 +63,7 @@ struct PeerStatus {
     wire::PeerReport report;
     Rates rates;
     std::optional<Share> share = {};  ///< of a member that trains
+    bool rests = false;
 };
 
 /// An operation that has been open for a second or more.
@@ -106,6 +108,7 @@ struct RunStatus {
     Secret run{};                           ///< the run's id
     ViewNumber view;
     std::vector<PeerStatus> members, newcomers;  ///< by id
+    std::vector<std::pair<Departure, std::optional<Duration>>> departures;  ///< with their ages
     std::vector<GroupStatus> groups;
     std::vector<OperationStatus> operations;
     std::vector<LinkStatus> links;  ///< of all pairs in small runs, otherwise of neighbours in the ring

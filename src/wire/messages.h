@@ -471,8 +471,10 @@ enum class RunAction : std::uint8_t {
     save,             ///< all trainers save now
     pause,            ///< all trainers save and end, and the run can continue later
     finish,           ///< all trainers end with one final model
+    keep_out,  ///< as `remove`, and the peer's machine cannot join again
+    let_in,  ///< the machine of the former peer `value` can join again
 };
-template <> struct EnumLimit<RunAction> { static constexpr unsigned value = 10; };
+template <> struct EnumLimit<RunAction> { static constexpr unsigned value = 12; };
 
 /// The first message of a client that does not join, and whose token has the role admin. The master answers with an empty
 /// StatusText, or with Removed and the reason why it did nothing, and ends the connection.
@@ -502,10 +504,11 @@ struct CatchUp {
     bool falls_behind = false;          ///< it has stopped, because it does not gain on the members
     /// If it falls behind: the rate at which it receives, and the rate of the members' averages.
     std::uint64_t bytes_per_s = 0, needed_per_s = 0;
+    bool rests = false;  ///< with `holds`: it fetches nothing, because its link has slowed the run. A member leaves next
 
     friend bool operator==(const CatchUp &, const CatchUp &) = default;
 };
-template <class V> void visit(V &v, CatchUp &m) { v(m.holds, m.done, m.total, m.falls_behind, m.bytes_per_s, m.needed_per_s); }
+template <class V> void visit(V &v, CatchUp &m) { v(m.holds, m.done, m.total, m.falls_behind, m.bytes_per_s, m.needed_per_s, m.rests); }
 
 using ToMaster = std::variant<Hello, Heartbeat, LinkReport, VoteUpdate, AskPending, VoteOptimize, ProbeReport, OpFault, Frozen,
                               OfferState, SyncDone, Abort, Waiting, Leave, Resume, RecoveryReport, ProgressReport, SetGraph,
@@ -676,7 +679,7 @@ struct News {
 };
 template <class V> void visit(V &v, News &m) {
     v(m.run.lineage, m.run.finishers, m.run.over_ms, m.run.is_quiet, m.run.must_serve, m.run.is_alone, m.run.final_step,
-      m.run.order, bounded(m.run.runs, RunNews::kMostRuns), m.run.has_trainers, m.run.further_step);
+      m.run.order, bounded(m.run.runs, RunNews::kMostRuns), m.run.has_trainers, m.run.further_step, m.run.has_ready, m.run.is_abandoned, m.run.kept_out);
 }
 
 /// The restarted master knows this peer again and has sent it every decision that it had missed. The peer sends again whatever it

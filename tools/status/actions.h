@@ -10,10 +10,10 @@
 namespace pccl::tools {
 
 inline constexpr const char *kActionNames[] = {"drain",    "remove", "admit", "straggler_limit", "write_traces",
-                                               "end_wait", "forget", "save",  "pause",           "finish"};
+                                               "end_wait", "forget", "save",  "pause",           "finish", "keep_out", "let_in"};
 
 inline std::optional<pcclRunAction_t> action_named(std::string_view name) {
-    for (int i = 0; i <= pcclActionFinish; ++i) {
+    for (int i = 0; i <= pcclActionLetIn; ++i) {
         if (name == kActionNames[i]) return static_cast<pcclRunAction_t>(i);
     }
     return std::nullopt;

@@ -137,7 +137,7 @@ int change_run(const Options &options, const Change &change) {
     const auto give = [&] {
         if (pcclCommandRun(&config, change.action, change.value) != pcclSuccess) throw std::runtime_error(pcclGetLastError());
     };
-    if (change.action >= pcclActionSave)
+    if (change.action >= pcclActionSave && change.action <= pcclActionFinish)
         return give_and_await({give, [&] { return parse_status(read(options, pcclStatusRun)); }}, options.timeout_s);
     give();
     std::printf("done\n");
@@ -152,7 +152,8 @@ Examples:
   pccl-ctl --token-file admin.token pause            they save and end; start them again to continue
   pccl-ctl --token-file admin.token finish           they end now, with one final model
   pccl-ctl --token-file admin.token drain 3          peer 3 leaves after its next outer step
-  pccl-ctl --token-file admin.token remove 3 --yes   its calls fail at once
+  pccl-ctl --token-file admin.token remove 3 --yes   its calls fail at once; with --keep-out, its machine stays out
+  pccl-ctl --token-file admin.token let-in 3         that machine can join again
   pccl-ctl --token-file admin.token close            newcomers are refused, until `open`
   pccl-ctl --token-file admin.token stragglers 60    members that delay the others for 60 s are removed; 0: never
   pccl-ctl --token-file admin.token traces           every peer writes a trace; `pccl-status --all` has the files
@@ -168,6 +169,7 @@ int control(int argc, char **argv) {
     Change change;
     std::uint64_t peer = 0;
     double seconds = 0;
+    bool keeps_out = false;
     CLI::App app{"Changes a run: saves, pauses or finishes it, removes members, closes it to newcomers, requests traces.",
                  "pccl-ctl"};
     app.add_option("--master", options.master,
@@ -194,10 +196,12 @@ int control(int argc, char **argv) {
         auto *command = app.add_subcommand(name, help);
         command->add_option("peer", peer, "its number, as pccl-status prints it")->required()->type_name("PEER");
         command->callback([&, action, question] { change = {action, peer, question + std::to_string(peer) + "?"}; });
+        return command;
     };
     of_peer("drain", "ask a peer to leave; trainers leave after their next outer step", pcclActionDrain,
             "Ask to leave the run: peer ");
-    of_peer("remove", "remove a peer at once; its calls fail", pcclActionRemove, "Remove at once: peer ");
+    of_peer("remove", "remove a peer at once; its calls fail", pcclActionRemove, "Remove at once: peer ")->add_flag("--keep-out", keeps_out, "its machine cannot join again until `let-in`");
+    of_peer("let-in", "let a machine that is kept out join again", pcclActionLetIn, "Let in again: the machine of peer ");
     app.add_subcommand("close", "refuse newcomers")->callback([&] {
         change = {pcclActionAdmit, 0, "Refuse all newcomers from now on?"};
     });
@@ -220,6 +224,7 @@ int control(int argc, char **argv) {
         change = {pcclActionStragglerLimit, static_cast<std::uint64_t>(seconds * 1000), "Change the limit for stragglers?"};
     });
     if (const auto status = pccl::tools::CommandLine(argc, argv).parse(app)) return *status;
+    if (keeps_out) change.action = pcclActionKeepOut;
     return change_run(options, change);
 }
 

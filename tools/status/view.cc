@@ -120,6 +120,16 @@ void add_order(std::vector<Line> &lines, const json &status, std::size_t width, 
     }
 }
 
+/// Without `all`, only the machines that wait for an operator.
+void add_departures(std::vector<Line> &lines, const json &status, std::size_t width, bool all) {
+    for (const json &one : status.value("departures", json::array())) {
+        const bool is_kept_out = one.at("reason") == "kept_out";
+        if (!all && !is_kept_out) continue;
+        const std::string age = one.at("age_s").is_null() ? "" : ", " + span(one.at("age_s")) + " ago";
+        add_wrapped(lines, "gone: peer " + one.at("peer").dump() + " (" + printable(one.at("name")) + "): " + printable(one.at("text")) + age, width, is_kept_out ? Tone::warning : Tone::dim);
+    }
+}
+
 using Row = std::array<std::string, 7>;
 
 }  // namespace
@@ -209,6 +219,7 @@ std::vector<Line> lines_of(const json &status, std::size_t width, bool all) {
                     Tone::dim);
     }
     add_ways(lines, status, width);
+    add_departures(lines, status, width, all);
     if (const std::string closed = status.value("closed", ""); !closed.empty())
         add_wrapped(lines, printable(closed), width, Tone::warning);
     for (const json &newcomer : status.at("newcomers")) {

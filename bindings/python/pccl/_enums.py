@@ -71,6 +71,8 @@ class RunAction(_Enum):
     """All trainers save and leave. The run continues when a trainer is started again."""
     FINISH = 9
     """All trainers end now, with one final model."""
+    KEEP_OUT = 10
+    LET_IN = 11
 
 
 class ReduceOp(_Enum):

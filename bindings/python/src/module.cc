@@ -108,6 +108,8 @@ nb::dict constants() {
     PCCL_PYTHON_VALUE(pcclActionSave);
     PCCL_PYTHON_VALUE(pcclActionPause);
     PCCL_PYTHON_VALUE(pcclActionFinish);
+    PCCL_PYTHON_VALUE(pcclActionKeepOut);
+    PCCL_PYTHON_VALUE(pcclActionLetIn);
     PCCL_PYTHON_VALUE(pcclCompressionAuto);
     PCCL_PYTHON_VALUE(pcclCompressionOff);
     PCCL_PYTHON_VALUE(pcclCompressionOn);

@@ -60,6 +60,8 @@ ENUMS = {
         "SAVE": "pcclActionSave",
         "PAUSE": "pcclActionPause",
         "FINISH": "pcclActionFinish",
+        "KEEP_OUT": "pcclActionKeepOut",
+        "LET_IN": "pcclActionLetIn",
     },
     pccl.LocalLinks: {"AUTO": "pcclLocalLinksAuto", "TCP": "pcclLocalLinksTcp"},
     pccl.GraphKind: {

@@ -4,6 +4,8 @@
 #include "base/fd.h"
 #include "system/files.h"
 #include "system/process.h"
+#include "base/leave_file.h"
+#include "system/files.h"
 
 namespace pccl::peer {
 
@@ -13,6 +15,12 @@ bool is_asked_to_leave(const std::string &leave_file) {
     if (sys::termination_was_requested() || sys::status_of(leave_file)) return true;
     const FileFd lock = sys::open_file(leave_file + ".lock", sys::Open::read);
     return lock && sys::lock(lock.get(), sys::Lock::shared);
+}
+
+void note_kept_out(const std::string &leave_file, std::uint64_t peer) {
+    if (leave_file.empty()) return;
+    const std::string line = std::to_string(peer) + "\n";
+    if (const FileFd file = sys::open_file(leave_file + kKeptOutFile, sys::Open::append)) sys::write_all(file.get(), line.data(), line.size());
 }
 
 }  // namespace pccl::peer

@@ -4,6 +4,7 @@
 // end their helpers. A program that has its own handler, or ignores the signal, keeps that.
 #pragma once
 
+#include <cstdint>
 #include <string>
 
 namespace pccl::peer {
@@ -12,5 +13,8 @@ namespace pccl::peer {
 void watch_leave_signal();
 /// True after that signal, if `leave_file` exists, and if pccl-run was killed: it locks `leave_file`.lock while it lives.
 bool is_asked_to_leave(const std::string &leave_file);
+
+/// Tells pccl-run that an operator must let this peer in. Does nothing without a `leave_file`.
+void note_kept_out(const std::string &leave_file, std::uint64_t peer);
 
 }  // namespace pccl::peer

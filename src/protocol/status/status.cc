@@ -70,6 +70,7 @@ PeerStatus peer_status(const RunSnapshot &run, const RunSnapshot::Peer &peer) {
         status.in_call = run.now - calls.since;
     }
     if (!peer.is_member()) status.waits = awaited_by(run, peer).text;
+    status.rests = !peer.is_member() && peer.catch_up.rests;
     status.lacks_state = peer.lacks_state;
     return status;
 }
