@@ -16,7 +16,7 @@ struct TrainingReport {
     enum class Checkpoint : std::uint8_t { none, loaded, saved };
     /// Sums over the last rounds.
     struct Window {
-        std::uint64_t time_us = 0, waited_us = 0, own_steps = 0, inner_steps = 0, outer_steps = 0;
+        std::uint64_t time_us = 0, waited_us = 0, own_steps = 0, inner_steps = 0, outer_steps = 0, sent_bytes = 0;
 
         friend bool operator==(const Window &, const Window &) = default;
     };
@@ -40,6 +40,8 @@ struct TrainingReport {
     std::uint64_t order_saved = 0;    ///< the number of the last order after which a save has ended, with or without success
     std::uint64_t epoch_samples = 0;  ///< unless it is 0, the run shares its epochs, and its inner steps count samples
     std::string save_failure{};       ///< why its last save has failed; "": it has not
+    bool cannot_help = false;  ///< it is far slower than the fastest member
+    std::string plan{}, plan_reason{};  ///< of AutoDiLoCo, for people
 
     std::uint64_t round() const { return fragments > 1 ? outer_steps / fragments : outer_steps; }
     friend bool operator==(const TrainingReport &, const TrainingReport &) = default;

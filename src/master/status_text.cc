@@ -69,7 +69,8 @@ json to_json(const PeerStatus &peer) {
                            {"step_s", share->step_s},
                            {"step_age_s", seconds(share->step_age)},
                            {"left_out", report.training.flaw != TrainingReport::Flaw::none},
-                           {"rounds_left_out", report.training.rounds_left_out}};
+                           {"cannot_help", report.training.cannot_help},
+{"rounds_left_out", report.training.rounds_left_out}};
     }
     if (!peer.waits.empty()) out["waits"] = peer.waits;
     if (const wire::PullProgress &pull = report.pull; pull.total != 0)
@@ -230,7 +231,8 @@ std::string status_json(const RunStatus &status, const MasterFacts &facts) {
                  {"world_size", status.members.size()},
                  {"view", status.view.value},
                  {"rates", to_json(status.rates)},
-                 {"closed", status.closed},
+                 {"sent_bytes", status.watched.sent},
+{"closed", status.closed},
                  {"straggler_limit_s", seconds(status.straggler_limit)},
                  {"problems", list_of(status.problems)},
                  {"training", trainings_json(status)},

@@ -323,6 +323,8 @@ void Runtime::report_self(Time now) {
     if (!master_.welcomed() && self_report_.training_phase() == TrainingReport::Phase::joining) master_.warn_of_silence(now);
     if (!master_.welcomed() || !self_report_.due(now)) return;
     const wire::PullProgress pull = transfer_.progress();
+    const auto [served, fetched] = fetch_.take_moved();
+    self_report_.moved(served, fetched);
     MovedBytes moving;
     for (const auto &[id, call] : calls_) {
         moving.sent += call->reduce.tx_bytes;

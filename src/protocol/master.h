@@ -488,6 +488,7 @@ private:
     RunOrder ending_order() const;
     bool takes_orders(const Peer &peer) const;
     void on_report(const Peer &peer, const wire::PeerReport &report);
+    void log_progress(PeerId id, const wire::PeerReport &report);
     void log_outcome();
 
     // In master_news.cc.
@@ -555,6 +556,7 @@ private:
     Duration heartbeats_late_{};                                  ///< on average, in a large run
     bool newcomer_ready_ = false;                                 ///< as of the last refresh_ready()
     std::optional<Time> ready_due_;                               ///< refresh_ready() must run then
+    Time next_save_event_;
     Departures departures_;
     std::set<GroupId> abandoned_;  ///< as RunNews::is_abandoned
     std::string closed_;                                          ///< why newcomers are refused; "": they are not

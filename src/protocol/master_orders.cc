@@ -57,8 +57,22 @@ void Master::give_order(RunOrder::Kind kind, const std::string &author) {
     log(LogLevel::info, author + " has asked the trainers to " + name_of(kind), Event::commanded);
 }
 
+/// The events that an operator expects of a trainer. Programs can save after each round, so most saves are left out.
+void Master::log_progress(PeerId id, const wire::PeerReport &report) {
+    const TrainingReport &last = reports_.of(id).training, &next = report.training;
+    const auto note = [&](const std::string &what) { log(LogLevel::info, to_string(id) + " (" + report.name + ") " + what, Event::state, id); };
+    const std::string unit = next.epoch_samples != 0 ? "sample " : "step ";
+    if (next.phase == TrainingReport::Phase::training && last.phase != next.phase) note("trains from " + unit + std::to_string(next.inner_steps));
+    if (next.phase == TrainingReport::Phase::training && next.cannot_help && !last.cannot_help) note("is too slow to help");
+    const bool has_saved = next.checkpoint == TrainingReport::Checkpoint::saved && next.checkpoint_at_us != last.checkpoint_at_us;
+    if (!has_saved || !reports_.has(id) || now_ < next_save_event_) return;
+    next_save_event_ = now_ + std::chrono::minutes(1);
+    note("has saved a checkpoint of " + unit + std::to_string(next.checkpoint_step));
+}
+
 void Master::on_report(const Peer &peer, const wire::PeerReport &report) {
     if (!reports_.has(peer.id)) departures_.note_return(peer.location.machine(), report.name);
+    log_progress(peer.id, report);
     reports_.report(now_, peer.id, peer.group, report);
     if (peer.order.ends_training() && peer.order == account_.order() && report.training.phase == TrainingReport::Phase::training)
         account_.add(peer.id, report, OrderAccount::State::asked);  // it was admitted after the order

@@ -2,6 +2,7 @@
 #include "protocol/peer_reports.h"
 
 #include <algorithm>
+#include <cmath>
 
 namespace pccl::protocol {
 namespace {
@@ -60,6 +61,9 @@ void PeerReports::remember(PeerId from, GroupId group) {
     History &history = histories_[group];
     if (history.last.lineage != report.lineage) history = {};
     history.last = report;
+    for (const auto &[name, value] : of(from).published) {
+        if (name == "loss" && std::isfinite(value) && report.flaw == TrainingReport::Flaw::none) history.trend.add(report.inner_steps, value);
+    }
     history.last_name = of(from).name;
     history.outer_step_at = time_of(from, report.outer_step_at_us);
     const Checkpoint own{report.checkpoint, report.checkpoint_step, time_of(from, report.checkpoint_at_us), from, of(from).name};
@@ -74,6 +78,7 @@ void PeerReports::remember(PeerId from, GroupId group) {
 void PeerReports::founded(GroupId group, std::uint64_t step) {
     const auto found = histories_.find(group);
     if (found != histories_.end() && found->second.checkpoint.step > step) found->second.checkpoint = {};
+    if (found != histories_.end() && found->second.trend.later().first_step > step) found->second.trend = {};
 }
 
 void PeerReports::forget_run(GroupId group, std::uint32_t lineage) {

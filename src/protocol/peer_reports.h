@@ -9,6 +9,7 @@
 
 #include "base/ids.h"
 #include "base/time.h"
+#include "protocol/loss_trend.h"
 #include "wire/messages.h"
 
 namespace pccl::protocol {
@@ -61,6 +62,7 @@ public:
         std::string last_name;  ///< of the peer that has sent `last`
         Time outer_step_at;
         Checkpoint checkpoint;  ///< the newest
+        LossTrend trend;
     };
     const std::map<GroupId, History> &histories() const { return histories_; }
 

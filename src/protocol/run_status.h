@@ -43,6 +43,8 @@ struct TrainingStatus {
     double waiting = 0;  ///< the mean of Share::waiting
     PeerReports::Checkpoint checkpoint;
     Duration checkpoint_age{};
+    LossTrend trend;
+    std::string plan, plan_reason;  ///< as in TrainingReport
 
     std::optional<double> epoch() const {
         return epoch_samples != 0 ? std::optional(static_cast<double>(step) / static_cast<double>(epoch_samples)) : std::nullopt;
@@ -118,6 +120,7 @@ struct RunStatus {
     OrderAccount account;        ///< of the last order
     Duration order_age{};
     PeerReports::Totals totals, watched;
+    double trainers_bytes_per_s = 0;  ///< sent by all of them, in their last rounds
     Rates rates;  ///< operations: of the busiest member; bytes: of all; communicating: the mean
 };
 

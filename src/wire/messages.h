@@ -419,7 +419,7 @@ template <class V> void visit(V &v, TrainingReport &m) {
     v(m.phase, m.flaw, m.checkpoint, m.lineage, m.fragments, m.outer_steps, m.inner_steps, m.total_steps, m.checkpoint_step,
       m.rounds_left_out, m.void_averages, m.longest_pause_us, m.now_us, m.step_at_us, m.outer_step_at_us, m.flaw_at_us,
       m.checkpoint_at_us, m.window.time_us, m.window.waited_us, m.window.own_steps, m.window.inner_steps, m.window.outer_steps,
-      m.has_directory, m.order_seen, m.order_saved, m.epoch_samples, bounded(m.save_failure, kMaxText));
+      m.has_directory, m.order_seen, m.order_saved, m.epoch_samples, bounded(m.save_failure, kMaxText), m.window.sent_bytes, m.cannot_help, bounded(m.plan, kMaxText), bounded(m.plan_reason, kMaxText));
 }
 
 /// The sender as the run's status shows it. Sent after Welcome, and at most once a second when a field has changed. Counters

@@ -192,6 +192,7 @@ std::vector<Line> lines_of(const json &status, std::size_t width, bool all) {
                         : cannot_save.contains(member.at("peer")) ? "cannot save"
                         : !call.empty()                           ? "in " + call + " for " + span(in_call)
                         : bad                                     ? "delays others"
+ : member.value("/training/cannot_help"_json_pointer, false) ? "cannot help"
                                                                   : "ok",
                         rate_text(rates.at("sent_bytes_per_s")),
                         short_number(100 * rates.at("communicating").get<double>()) + " %", printable(published)});

@@ -83,6 +83,7 @@ void FetchTransfer::send(PeerId to, OutFrame frame) {
     Outbox &outbox = entry->second;
     if (is_new) link->add_producer(&outbox);
     if (outbox.frames.size() >= kMostFetchNotes || outbox.bytes >= kMostFetchBytes) return;
+    sent_ += frame.header.bytes;
     outbox.bytes += frame.header.bytes;
     const auto is_large = [](const OutFrame &other) { return other.header.bytes > kSmallAnswerBytes; };
     const auto before = is_large(frame) ? outbox.frames.end() : std::ranges::find_if(outbox.frames, is_large);
@@ -112,6 +113,7 @@ Intake FetchTransfer::prepare_receive(Link & /*link*/, const wire::FrameHeader &
 }
 
 bool FetchTransfer::receive(Link &link, const wire::FrameHeader &header, std::byte * /*payload*/, const Buffer &keep) {
+    received_ += header.bytes;
     const bool asks = header.kind == wire::FrameKind::fetch_ask;
     {
         const std::lock_guard lock(mutex_);

@@ -50,6 +50,9 @@ public:
     void tick(Time now) override;
     void clear(const Error &why) override;
 
+    /// The bytes of the notes since the last call: those sent, and those received.
+    std::pair<std::uint64_t, std::uint64_t> take_moved() { return {std::exchange(sent_, 0), std::exchange(received_, 0)}; }
+
 private:
     struct Inbox {
         bool open = false;
@@ -75,6 +78,7 @@ private:
     FetchHost &host_;
     LinkTable &links_;
     std::map<PeerId, Outbox> outboxes_;
+    std::uint64_t sent_ = 0, received_ = 0;
 
     std::mutex mutex_;
     std::condition_variable changed_;

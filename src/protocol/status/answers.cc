@@ -10,6 +10,12 @@ namespace {
 
 std::string age_text(Duration age) { return span_text(std::round(std::chrono::duration<double>(age).count())) + " ago"; }
 
+std::string trend_text(const LossTrend &trend) {
+    const std::string before = with_digits(trend.earlier().mean, 3), after = with_digits(trend.later().mean, 3);
+    if (before == after) return " The mean loss stays at " + after + ".";
+    return std::string(" The mean loss has ") + (trend.later().mean < trend.earlier().mean ? "fallen" : "risen") + " from " + before + " to " + after + ".";
+}
+
 Answer does_it_learn(const TrainingStatus &training) {
     Answer out{"Does it learn?", "Round " + std::to_string(training.round), "", training.stop.has_value()};
     out.detail =
@@ -21,6 +27,7 @@ Answer does_it_learn(const TrainingStatus &training) {
         out.answer += ", loss " + with_digits(*training.loss, 4);
     }
     if (training.round_s && !training.stop) out.detail += " A round takes " + span_text(*training.round_s) + ".";
+    if (training.trend.is_known() && !training.stop) out.detail += trend_text(training.trend);
     if (!training.loss && !training.stop && training.trainers != 0) out.detail += " No contributor publishes a finite loss.";
     return out;
 }
@@ -58,6 +65,15 @@ Answer does_each_help(const RunStatus &status, const TrainingStatus &training) {
         if (!blames || member == status.members.end() || member->group != training.group) continue;
         return {out.question, "No: " + problem.what, out.answer + ". " + out.detail, true};
     }
+    std::vector<std::string> idle;
+    for (const auto *peers : {&status.newcomers, &status.members}) {
+        for (const PeerStatus &one : *peers) {
+            if (one.group != training.group || !(one.rests || (one.share && one.report.training.cannot_help))) continue;
+            idle.push_back("peer " + std::to_string(one.id.value) + " (" + one.report.name + (one.rests ? ") rests for its slow link" : ") is too slow to help"));
+        }
+    }
+    if (idle.size() > 1) out.detail += " In all, " + std::to_string(idle.size()) + " machines do not help.";
+    if (!idle.empty()) return {out.question, "No: " + idle.front(), out.answer + ". " + out.detail, true};
     return out;
 }
 
@@ -78,6 +94,15 @@ Answer cost_of_total_loss(const TrainingStatus &training) {
     return out;
 }
 
+Answer traffic_of(const RunStatus &status, const TrainingStatus &training) {
+    const auto sent = static_cast<double>(status.watched.sent);
+    Answer out{"How much does it send?", bytes_text(sent) + " so far", "This counts all machines since the master's start."};
+    if (status.trainers_bytes_per_s == 0) return out;
+    out.detail += " They send " + bytes_text(3600 * status.trainers_bytes_per_s) + " an hour.";
+    if (training.left_s) out.answer += ", about " + bytes_text(sent + *training.left_s * status.trainers_bytes_per_s) + " at the end";
+    return out;
+}
+
 }  // namespace
 
 std::vector<Answer> answers_of(const RunStatus &status, const TrainingStatus &training) {
@@ -86,6 +111,8 @@ std::vector<Answer> answers_of(const RunStatus &status, const TrainingStatus &tr
     answers.push_back(when_does_it_end(training));
     if (training.trainers != 0) answers.push_back(does_each_help(status, training));
     if (!training.finished()) answers.push_back(cost_of_total_loss(training));  // programs save their result outside the run
+    if (training.is_reported && status.watched.sent != 0) answers.push_back(traffic_of(status, training));
+    if (!training.plan.empty()) answers.push_back({"What is the plan?", training.plan, training.plan_reason});
     return answers;
 }
 

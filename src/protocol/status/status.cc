@@ -245,6 +245,8 @@ RunStatus status_of(const RunSnapshot &run) {
     status.trainings = std::move(training.groups);
     for (PeerStatus &member : status.members) {
         if (const auto share = training.shares.find(member.id); share != training.shares.end()) member.share = share->second;
+        if (const TrainingReport::Window &window = member.report.training.window; member.share && window.time_us != 0)
+            status.trainers_bytes_per_s += 1e6 * static_cast<double>(window.sent_bytes) / static_cast<double>(window.time_us);
     }
     std::ranges::move(training.problems, std::back_inserter(status.problems));
     // The waits of its rounds come and go, and must not hide that a run learns nothing.

@@ -70,6 +70,7 @@ void add_history(const RunSnapshot &run, const PeerReports::History &history, Tr
     group.epoch_samples = history.last.epoch_samples;
     group.round_age = run.now - history.outer_step_at;
     group.checkpoint = history.checkpoint;
+    group.trend = history.trend;
     group.checkpoint_age = run.now - history.checkpoint.at;
     if (!history.last.save_failure.empty() && history.checkpoint.step < group.step)
         group.last_failure = "The last save of " + history.last_name + " has failed: " + history.last.save_failure;
@@ -116,6 +117,8 @@ void add_progress(const Trainers &trainers, TrainingStatus &group) {
     group.furthest_step = std::max(group.furthest_step, group.step);
     group.round_s = median_of(rounds_s);
     group.epoch_samples = first.report.epoch_samples;
+    group.plan = first.report.plan;
+    group.plan_reason = first.report.plan_reason;
     const auto step_s = median_of(steps_s);
     if (step_s && *step_s > 0 && group.epoch_samples != 0) group.samples_per_s = 1 / *step_s;
     if (step_s && group.total_steps != 0)

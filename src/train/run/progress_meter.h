@@ -30,6 +30,10 @@ public:
         order_step_ = inner_steps;
     }
     void set_epoch_samples(std::uint64_t samples) { report_.epoch_samples = samples; }
+    void set_plan(const std::string &plan, const std::string &reason) {
+        report_.plan = plan;
+        report_.plan_reason = reason;
+    }
     void set_has_directory(bool has_directory) { report_.has_directory = has_directory; }
     /// `by_program`: a call of the program ends.
     void update(Clock::Time now, const pcclTrainerStatus_t &status, std::uint64_t total_steps, bool by_program);
