@@ -212,7 +212,8 @@ private:
 
     /// False: the run has finished, or a signal or a notice has ended the wait.
     bool await_operator(std::uint64_t peer) {
-        report(program() + " waits, because an operator keeps this machine out. `pccl-ctl let-in " + std::to_string(peer) + "` starts it again");
+        report(program() + " waits, because an operator keeps this machine out. `pccl-ctl let-in " + std::to_string(peer) +
+               "` starts it again");
         pcclCommConfig_t config;
         if (pcclCommConfigInit(&config) != pcclSuccess) return false;
         config.connect_timeout_ms = kReportLimit_ms;

@@ -297,6 +297,9 @@ typedef struct pcclTrainerConfig_t {
     float communication_share;
     /** Names this training, such as "fold 2", in at most 256 bytes. The run refuses peers with another name. Default NULL. */
     const char *name;
+    /** pcclMethodAutoDiLoCo: the gigabytes (10^9 bytes) that this process may send for averages in an hour. The members follow
+     * the smallest of their limits. The state that newcomers fetch does not count. 0, the default: no limit. */
+    double max_gb_per_hour;
 } pcclTrainerConfig_t;
 
 /** The state of a trainer. `events` reports what happened in the last call. */
@@ -349,7 +352,7 @@ typedef struct pcclTrainerStatus_t {
     uint32_t round_steps;   /**< pcclMethodAutoDiLoCo: planned inner steps of a round; 0 before the first average */
     uint32_t overlap_steps; /**< pcclMethodAutoDiLoCo: inner steps that an average is expected to take */
     uint32_t bits;          /**< pcclMethodAutoDiLoCo: bits of each element of an average */
-    /** pcclMethodAutoDiLoCo: this machine is far slower than the fastest, or has left because its link slowed the run. */
+    /** pcclMethodAutoDiLoCo: this machine is far slower than the fastest, or has rested for its slow link until the end. */
     bool cannot_help;
     double epoch;         /**< pccl/epochs.h: the epochs that the run has made, with the share of the present one */
     double samples_per_s; /**< pccl/epochs.h: of all members, recently; 0: not known */
@@ -369,8 +372,8 @@ typedef struct pcclTrainerStatus_t {
 #define PCCL_TRAINER_NON_FINITE 64U
 /** An operator or `pccl-run` has asked this peer to leave. It holds the outer parameters, and has left the run: end the program.
  * It leaves after an outer step, or within a round if its machine goes away before that step. A peer of pcclMethodAutoDiLoCo also
- * leaves if its link slows the run; `cannot_help` is then set. A peer that was out of the run while that finished or was paused
- * leaves too, without the final model. */
+ * leaves if the run ends while it rests for its slow link; `cannot_help` is then set. A peer that was out of the run while that
+ * finished or was paused leaves too, without the final model. */
 #define PCCL_TRAINER_LEFT 128U
 /** Rounds were made without this program, because it was late (`quorum`). Its steps since its last contribution are not lost. */
 #define PCCL_TRAINER_MISSED_ROUND 256U

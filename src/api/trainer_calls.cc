@@ -30,9 +30,10 @@ pcclResult_t launch_average(const void *send, void *recv, const pcclReduceDescri
                             const pcclReduceOptions_t *options, op::Streams *streams, const pcclComm_t *comm, bool makes_links) {
     pcclAsyncReduceOp_t handle;
     return guarded_initialized([&] {
-auto parsed = parse_average(send, recv, descriptor, options, streams);
-if (parsed) parsed->request.makes_links = makes_links;
-return launch(std::move(parsed), comm, &handle); });
+        auto parsed = parse_average(send, recv, descriptor, options, streams);
+        if (parsed) parsed->request.makes_links = makes_links;
+        return launch(parsed, comm, &handle);
+    });
 }
 
 wire::FetchCalls &fetch_calls_of(const pcclComm_t *comm) { return mutable_of(comm)->runtime.fetch_calls(); }

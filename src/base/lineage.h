@@ -114,9 +114,9 @@ struct RunNews {
     std::vector<RunEntry> runs{};    ///< of the group, the latest last; only for a peer that does not train
     bool has_trainers = false;       ///< with `runs`: the latest has members
     std::uint64_t further_step = 0;  ///< this member is removed next, to join a peer that has come with this inner step; or 0
-    bool has_ready = false;  ///< this peer is its group's only member, and can admit a newcomer now
-    bool is_abandoned = false;  ///< with `runs`: no trainer is left, and the program of the last one has chosen to end
-    PeerId kept_out{};  ///< this peer is removed next, and cannot join until an operator lets that one in; or 0
+    bool has_ready = false;          ///< this peer is its group's only member, and can admit a newcomer now
+    bool is_abandoned = false;       ///< with `runs`: no trainer is left, and the program of the last one has chosen to end
+    PeerId kept_out{};               ///< this peer is removed next, and cannot join until an operator lets that one in; or 0
     bool operator==(const RunNews &) const = default;
 };
 

@@ -20,6 +20,7 @@ enum class ErrorReason : std::uint8_t {
     checkpoint_not_written,  ///< another folder may work
     frozen_differs,          ///< the run has refused this peer because of a frozen parameter
     buffer_differs,          ///< the run has refused this peer because of a buffer
+    too_slow,                ///< a joining peer cannot catch up, and its link is far slower than the members'
 };
 
 /// A status code with a text for people. `code` is never pcclSuccess inside a failed Result.

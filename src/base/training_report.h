@@ -35,12 +35,12 @@ struct TrainingReport {
     std::uint64_t flaw_at_us = 0;  ///< when the flaw came in a second round in a row, or 0
     std::uint64_t checkpoint_at_us = 0;
     Window window;
-    bool has_directory = false;       ///< the library saves its checkpoints; otherwise its program may
-    std::uint64_t order_seen = 0;     ///< the RunOrder::number that it has last passed to its program
-    std::uint64_t order_saved = 0;    ///< the number of the last order after which a save has ended, with or without success
-    std::uint64_t epoch_samples = 0;  ///< unless it is 0, the run shares its epochs, and its inner steps count samples
-    std::string save_failure{};       ///< why its last save has failed; "": it has not
-    bool cannot_help = false;  ///< it is far slower than the fastest member
+    bool has_directory = false;         ///< the library saves its checkpoints; otherwise its program may
+    std::uint64_t order_seen = 0;       ///< the RunOrder::number that it has last passed to its program
+    std::uint64_t order_saved = 0;      ///< the number of the last order after which a save has ended, with or without success
+    std::uint64_t epoch_samples = 0;    ///< unless it is 0, the run shares its epochs, and its inner steps count samples
+    std::string save_failure{};         ///< why its last save has failed; "": it has not
+    bool cannot_help = false;           ///< it is far slower than the fastest member
     std::string plan{}, plan_reason{};  ///< of AutoDiLoCo, for people
 
     std::uint64_t round() const { return fragments > 1 ? outer_steps / fragments : outer_steps; }

@@ -61,7 +61,7 @@ json to_json(const PeerStatus &peer) {
                 {"device", report.device},
                 {"trace", report.trace},
                 {"leaving", report.leaving},
-{"rests", peer.rests},
+                {"rests", peer.rests},
                 {"lacks_state", peer.lacks_state}};
     if (const auto &share = peer.share) {
         out["training"] = {{"step_share", share->steps},
@@ -70,7 +70,7 @@ json to_json(const PeerStatus &peer) {
                            {"step_age_s", seconds(share->step_age)},
                            {"left_out", report.training.flaw != TrainingReport::Flaw::none},
                            {"cannot_help", report.training.cannot_help},
-{"rounds_left_out", report.training.rounds_left_out}};
+                           {"rounds_left_out", report.training.rounds_left_out}};
     }
     if (!peer.waits.empty()) out["waits"] = peer.waits;
     if (const wire::PullProgress &pull = report.pull; pull.total != 0)
@@ -116,7 +116,11 @@ json to_json(const Finding &finding) {
 
 json to_json(const std::pair<Departure, std::optional<Duration>> &entry) {
     const auto &[one, age] = entry;
-    return {{"peer", one.peer.value}, {"name", one.name}, {"reason", one.words().name}, {"text", one.words().text}, {"age_s", age ? json(seconds(*age)) : json()}};
+    return {{"peer", one.peer.value},
+            {"name", one.name},
+            {"reason", one.words().name},
+            {"text", one.words().text},
+            {"age_s", age ? json(seconds(*age)) : json()}};
 }
 
 json to_json(const GroupStatus &group) {
@@ -232,7 +236,7 @@ std::string status_json(const RunStatus &status, const MasterFacts &facts) {
                  {"view", status.view.value},
                  {"rates", to_json(status.rates)},
                  {"sent_bytes", status.watched.sent},
-{"closed", status.closed},
+                 {"closed", status.closed},
                  {"straggler_limit_s", seconds(status.straggler_limit)},
                  {"problems", list_of(status.problems)},
                  {"training", trainings_json(status)},
@@ -240,7 +244,7 @@ std::string status_json(const RunStatus &status, const MasterFacts &facts) {
                  {"members", list_of(status.members)},
                  {"newcomers", list_of(status.newcomers)},
                  {"departures", list_of(status.departures)},
-{"groups", list_of(status.groups)},
+                 {"groups", list_of(status.groups)},
                  {"operations", list_of(status.operations)},
                  {"links", list_of(status.links)},
                  {"relays", status.relays}});

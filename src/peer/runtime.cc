@@ -338,7 +338,7 @@ void Runtime::report_self(Time now) {
         links_.for_each([&](Link &link) {
             if (!link.up() || report->paths.size() >= wire::kMaxReported) return;
             const wire::LinkProgress path = link.progress();
-            report->paths.push_back({path.other, path.round_trip_us, path.retransmitted, path.bytes_per_s});
+            report->paths.push_back({path.other, link.least_round_trip_us(), path.retransmitted, path.bytes_per_s});
         });
         master_.send(*report);
         master_.flush();

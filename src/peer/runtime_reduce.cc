@@ -90,6 +90,7 @@ CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits) {
     }
     own.streams = request.streams;
     own.expendable = request.expendable;
+    own.makes_links = request.makes_links;
     own.sparse = request.sparse;
     own.sparse_on_device = request.sparse_on_device;
     own.attended = waits && own.is_small();

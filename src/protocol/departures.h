@@ -54,7 +54,8 @@ public:
     }
     /// NULL: no machine with this value of the field is kept out.
     template <class Value> const Departure *find_kept_out(Value Departure::*field, const Value &value) const {
-        const auto found = std::ranges::find_if(all_, [&](const Departure &one) { return one.keeps_out() && one.*field == value; });
+        const auto found =
+            std::ranges::find_if(all_, [&](const Departure &one) { return one.keeps_out() && one.*field == value; });
         return found == all_.end() ? nullptr : &*found;
     }
     void let_in(IpAddress machine) {

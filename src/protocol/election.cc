@@ -195,11 +195,15 @@ Receiver plan_receiver(const Ballot &ballot, const Ballot &winner, bool continui
 
 /// All holders elect the tensors that none withholds. Those of the majority that offer the other tensors elect these.
 const Ballot *winner_among(std::vector<const Ballot *> holders) {
-    const auto withheld = [](const Ballot *b) { return std::min<std::size_t>(b->offer->claim.withheld, b->offer->tensors.size()); };
+    const auto withheld = [](const Ballot *b) {
+        return std::min<std::size_t>(b->offer->claim.withheld, b->offer->tensors.size());
+    };
     const std::size_t most = withheld(std::ranges::max(holders, {}, withheld));
     if (most == 0) return most_common(holders, content_before);
     const auto before = [most](const Ballot *a, const Ballot *b) {
-        const auto common = [most](const Ballot *one) { return std::span(one->offer->tensors).first(one->offer->tensors.size() - most); };
+        const auto common = [most](const Ballot *one) {
+            return std::span(one->offer->tensors).first(one->offer->tensors.size() - most);
+        };
         return std::ranges::lexicographical_compare(common(a), common(b), {}, binding_hash, binding_hash);
     };
     const Ballot *const first = most_common(holders, before);
@@ -220,7 +224,9 @@ Election plan_election(std::uint64_t elected, std::uint64_t expected, const std:
     const Ballot *winner = winner_among(holders);
     for (const Ballot &b : ballots) {
         if (winner->offer->claim.withheld == 0 || b.offer->claim.standing == Standing::member) continue;
-        out.violations.push_back({b.peer, "peer " + std::to_string(b.peer.value) + " must join again: the programs of all members pause", pcclMasterConnectionFailed});
+        out.violations.push_back({b.peer,
+                                  "peer " + std::to_string(b.peer.value) + " must join again: the programs of all members pause",
+                                  pcclMasterConnectionFailed});
     }
     if (!out.violations.empty()) return out;
     out.revision = elected;

@@ -213,7 +213,10 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
     }
     if (peers_.size() >= wire::kMaxPeers) return refuse(conn, pcclMasterConnectionFailed, "the run is full");
     if (refuse_if_kept_out(conn, hello)) return;
-    if (!closed_.empty()) return refuse(conn, pcclMasterConnectionFailed, closed_);
+    const IpAddress machine = Location{hello.advertised, new_connections_.at(conn).from.ip, hello.reach}.machine();
+    const auto rests = [&](const Departure &one) { return one.reason == Departure::Reason::resting && one.machine == machine; };
+    if (!closed_.empty() && std::ranges::none_of(departures_.all(), rests))
+        return refuse(conn, pcclMasterConnectionFailed, closed_);
     if (const auto why = islands_.reason_to_refuse(hello); !why.empty()) return refuse(conn, pcclInvalidUsage, why);
 
     if (next_peer_ == reserved_peers_) {

@@ -169,11 +169,11 @@ private:
         bool reconnects = false;                     ///< it has announced the end of its connection
         std::uint32_t lanes = 0;
         bool member = false;
-        bool fits = false;         ///< newcomers: some ring includes it
-        bool ready = false;        ///< newcomers: it can be admitted now, with its island
-        wire::CatchUp catch_up;    ///< newcomers
+        bool fits = false;                           ///< newcomers: some ring includes it
+        bool ready = false;                          ///< newcomers: it can be admitted now, with its island
+        wire::CatchUp catch_up;                      ///< newcomers
         std::optional<Departure::Reason> departure;  ///< if that is known before it goes
-        std::uint64_t island = 0;  ///< as in wire::Hello
+        std::uint64_t island = 0;                    ///< as in wire::Hello
         std::uint32_t island_peers = 0;
         std::uint64_t site = 0;      ///< as in wire::Hello
         Time joined;                 ///< when it came, or came back to a restarted master
@@ -552,13 +552,13 @@ private:
 
     wire::CallOutcome run_outcome_;  ///< of the last call of the whole run
     std::uint64_t starts_ = 0;
-    OrderAccount account_;                                        ///< of the last order
-    Duration heartbeats_late_{};                                  ///< on average, in a large run
-    bool newcomer_ready_ = false;                                 ///< as of the last refresh_ready()
-    std::optional<Time> ready_due_;                               ///< refresh_ready() must run then
+    OrderAccount account_;           ///< of the last order
+    Duration heartbeats_late_{};     ///< on average, in a large run
+    bool newcomer_ready_ = false;    ///< as of the last refresh_ready()
+    std::optional<Time> ready_due_;  ///< refresh_ready() must run then
     Time next_save_event_;
     Departures departures_;
-    std::set<GroupId> abandoned_;  ///< as RunNews::is_abandoned
+    std::set<GroupId> abandoned_;                                 ///< as RunNews::is_abandoned
     std::string closed_;                                          ///< why newcomers are refused; "": they are not
     bool changed_ = false;                                        ///< the journal is out of date
     std::optional<Recovery> recovery_;                            ///< until the members of the last process are back

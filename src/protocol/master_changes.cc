@@ -50,7 +50,8 @@ wire::PathFacts Master::path_of(const std::vector<PeerId> &ring, const Places &p
 }
 
 bool Master::rates_differ(const Group &group) const {
-    if (!learns(group.ring)) return false;
+    const auto is_present = [this](PeerId id) { return peers_.contains(id); };
+    if (!learns(group.ring) && (group.places.sites.empty() || !std::ranges::all_of(group.ring, is_present))) return false;
     const Places places = places_of(group.ring);
     if (places.sites != group.places.sites) return true;
     const double ratio = inside_factor(path_of(group.ring, places)) / inside_factor(group.path);

@@ -12,11 +12,13 @@ Status Master::may_run(const wire::RunCommand &command) const {
     }
     if (command.action >= RunAction::save && command.action <= RunAction::finish) return may_order();
     if (command.action == RunAction::let_in && !departures_.find_kept_out(&Departure::peer, PeerId{command.value})) {
-        return Error{pcclInvalidArgument, "peer " + std::to_string(command.value) + " is not kept out. `pccl-status` lists those that are"};
+        return Error{pcclInvalidArgument,
+                     "peer " + std::to_string(command.value) + " is not kept out. `pccl-status` lists those that are"};
     }
     if (command.action == RunAction::keep_out && departures_.kept_out().size() >= Departures::kMostKeptOut)
         return Error{pcclInvalidUsage, std::to_string(Departures::kMostKeptOut) + " machines are kept out already. Let some in"};
-    const bool names_peer = command.action == RunAction::drain || command.action == RunAction::remove || command.action == RunAction::keep_out;
+    const bool names_peer =
+        command.action == RunAction::drain || command.action == RunAction::remove || command.action == RunAction::keep_out;
     if (names_peer && !peers_.contains(PeerId{command.value})) {
         return Error{pcclInvalidArgument,
                      "there is no peer " + std::to_string(command.value) + " in the run. `pccl-status --all` lists the peers"};
@@ -64,7 +66,8 @@ void Master::on_command(const Commanded &input) {
 /// The peers of an island hold one copy of the model, so all of them leave. A newcomer has no work to complete, and is removed.
 void Master::drain(PeerId id, const std::string &author) {
     expect_departure(id, Departure::Reason::drained);
-    if (!member(id) && !peers_.at(id).catch_up.rests) return remove(id, pcclInvalidUsage, to_string(id) + " was removed by " + author + " before it was a member");
+    if (!member(id) && !peers_.at(id).catch_up.rests)
+        return remove(id, pcclInvalidUsage, to_string(id) + " was removed by " + author + " before it was a member");
     const std::string why = author + " has asked " + to_string(id) + " to leave the run";
     log(LogLevel::info, why, Event::commanded, id);
     for (const PeerId each : islands_.peers_with(id))
@@ -77,7 +80,7 @@ void Master::close_to_newcomers(const std::string &author) {
     log(LogLevel::info, author + " has closed the run to newcomers", Event::commanded);
     std::vector<PeerId> newcomers;
     for (const auto &[id, peer] : peers_) {
-        if (!peer.member) newcomers.push_back(id);
+        if (!peer.member && !peer.catch_up.rests) newcomers.push_back(id);
     }
     for (const PeerId id : newcomers)
         remove(id, pcclMasterConnectionFailed, to_string(id) + " was refused: " + closed_);

@@ -11,7 +11,9 @@ std::string how_to_let_in(PeerId id) { return "`pccl-ctl let-in " + std::to_stri
 void Master::note_departure(const Peer &peer, pcclResult_t code) {
     using Reason = Departure::Reason;
     const wire::PeerReport &report = reports_.of(peer.id);
-    const Reason reason = peer.departure.value_or(code != pcclSuccess ? Reason::lost : report.leaving ? Reason::preempted : Reason::left);
+    const Reason reason = peer.departure.value_or(code != pcclSuccess ? Reason::lost
+                                                  : report.leaving    ? Reason::preempted
+                                                                      : Reason::left);
     if (peer.heir) note_end_of_trainer(peer.group, reason == Reason::left);
     if (peer.member || peer.departure) departures_.add({peer.id, peer.location.machine(), report.name, reason, now_});
 }
@@ -34,7 +36,8 @@ void Master::keep_out(PeerId id, const std::string &author) {
     for (const PeerId each : islands_.peers_with(id))
         tell(peers_.at(each), {.kept_out = id});
     changed_ = true;
-    remove(id, pcclInvalidUsage, to_string(id) + " was removed by " + author + ", who keeps its machine out. " + how_to_let_in(id));
+    remove(id, pcclInvalidUsage,
+           to_string(id) + " was removed by " + author + ", who keeps its machine out. " + how_to_let_in(id));
 }
 
 void Master::let_in(PeerId id, const std::string &author) {

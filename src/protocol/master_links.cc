@@ -170,6 +170,16 @@ Places Master::places_of(const std::vector<PeerId> &ids, bool with_learned) cons
     for (const PeerId id : ids)
         members.push_back({peers_.at(id).location.host(), peers_.at(id).site});
     auto links = links_.measured(ids);
+    // A link that is made while a newcomer fetches has a long first round trip, which would make up sites.
+    for (MeasuredLink &link : links) {
+        const auto reported = [&](std::size_t from, std::size_t to) {
+            const auto &paths = reports_.of(ids[from]).paths;
+            const auto path = std::ranges::find(paths, ids[to], &wire::PathReport::other);
+            return path == paths.end() || path->round_trip_us == 0 ? UINT32_MAX : path->round_trip_us;
+        };
+        if (links_.find(ids[link.first], ids[link.second])->relayed()) continue;
+        link.round_trip_us = std::min({link.round_trip_us, reported(link.first, link.second), reported(link.second, link.first)});
+    }
     if (with_learned && learns(ids)) rates_.fill_in(ids, links);
     Places places = find_places(members, std::move(links));
     const bool scattered = !places.sites.empty() && places.sites.back() + 1 == ids.size();

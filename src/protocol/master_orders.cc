@@ -60,9 +60,12 @@ void Master::give_order(RunOrder::Kind kind, const std::string &author) {
 /// The events that an operator expects of a trainer. Programs can save after each round, so most saves are left out.
 void Master::log_progress(PeerId id, const wire::PeerReport &report) {
     const TrainingReport &last = reports_.of(id).training, &next = report.training;
-    const auto note = [&](const std::string &what) { log(LogLevel::info, to_string(id) + " (" + report.name + ") " + what, Event::state, id); };
+    const auto note = [&](const std::string &what) {
+        log(LogLevel::info, to_string(id) + " (" + report.name + ") " + what, Event::state, id);
+    };
     const std::string unit = next.epoch_samples != 0 ? "sample " : "step ";
-    if (next.phase == TrainingReport::Phase::training && last.phase != next.phase) note("trains from " + unit + std::to_string(next.inner_steps));
+    if (next.phase == TrainingReport::Phase::training && last.phase != next.phase)
+        note("trains from " + unit + std::to_string(next.inner_steps));
     if (next.phase == TrainingReport::Phase::training && next.cannot_help && !last.cannot_help) note("is too slow to help");
     const bool has_saved = next.checkpoint == TrainingReport::Checkpoint::saved && next.checkpoint_at_us != last.checkpoint_at_us;
     if (!has_saved || !reports_.has(id) || now_ < next_save_event_) return;
@@ -74,6 +77,13 @@ void Master::on_report(const Peer &peer, const wire::PeerReport &report) {
     if (!reports_.has(peer.id)) departures_.note_return(peer.location.machine(), report.name);
     log_progress(peer.id, report);
     reports_.report(now_, peer.id, peer.group, report);
+    if (const auto group = groups_.find(peer.group); peer.member && group != groups_.end() && !recovery_) {
+        const std::vector<std::uint32_t> &sites = group->second.places.sites;
+        if (!sites.empty() && sites.size() <= options_.links.mesh && std::ranges::max(sites) + 1 < sites.size()) {
+            group->second.change.has_new_rates = true;  // the round trips of the report can join two sites
+            look_for_changes(now_ + options_.heartbeat_interval);
+        }
+    }
     if (peer.order.ends_training() && peer.order == account_.order() && report.training.phase == TrainingReport::Phase::training)
         account_.add(peer.id, report, OrderAccount::State::asked);  // it was admitted after the order
     if (account_.report(peer.id, report.training)) log_outcome();

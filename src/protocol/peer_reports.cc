@@ -62,7 +62,8 @@ void PeerReports::remember(PeerId from, GroupId group) {
     if (history.last.lineage != report.lineage) history = {};
     history.last = report;
     for (const auto &[name, value] : of(from).published) {
-        if (name == "loss" && std::isfinite(value) && report.flaw == TrainingReport::Flaw::none) history.trend.add(report.inner_steps, value);
+        if (name == "loss" && std::isfinite(value) && report.flaw == TrainingReport::Flaw::none)
+            history.trend.add(report.inner_steps, value);
     }
     history.last_name = of(from).name;
     history.outer_step_at = time_of(from, report.outer_step_at_us);

@@ -72,9 +72,9 @@ struct Record {
     std::vector<MemberRecord> members;  ///< in order of id
     std::vector<GroupRecord> groups;    ///< in order of id; each has members
     std::vector<PathRecord> paths;
-    std::string closed;          ///< why newcomers are refused; "": they are not. Stored only if it is set
-    std::vector<Heir> heirs;     ///< members that train, and lost ones that may return. Stored only if there are any
-    std::vector<KnownRun> runs;  ///< stored only if there are any
+    std::string closed;                 ///< why newcomers are refused; "": they are not. Stored only if it is set
+    std::vector<Heir> heirs;            ///< members that train, and lost ones that may return. Stored only if there are any
+    std::vector<KnownRun> runs;         ///< stored only if there are any
     std::vector<Departure> kept_out{};  ///< stored only if there are any
 };
 

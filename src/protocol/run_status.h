@@ -109,7 +109,7 @@ struct RunStatus {
     std::vector<TrainingStatus> trainings;  ///< by group
     Secret run{};                           ///< the run's id
     ViewNumber view;
-    std::vector<PeerStatus> members, newcomers;  ///< by id
+    std::vector<PeerStatus> members, newcomers;                             ///< by id
     std::vector<std::pair<Departure, std::optional<Duration>>> departures;  ///< with their ages
     std::vector<GroupStatus> groups;
     std::vector<OperationStatus> operations;
@@ -121,7 +121,7 @@ struct RunStatus {
     Duration order_age{};
     PeerReports::Totals totals, watched;
     double trainers_bytes_per_s = 0;  ///< sent by all of them, in their last rounds
-    Rates rates;  ///< operations: of the busiest member; bytes: of all; communicating: the mean
+    Rates rates;                      ///< operations: of the busiest member; bytes: of all; communicating: the mean
 };
 
 const char *name_of(RunStatus::Health health);

@@ -22,7 +22,8 @@ struct TcpHealth {
     /// Bytes that the other end has received, in order or not. After a loss, the bytes behind the gap are acknowledged all at
     /// once: a rate computed from acknowledged bytes alone would then exceed the path's many times.
     std::uint64_t delivered = 0;
-    std::uint64_t resent = 0;  ///< bytes retransmitted
+    std::uint64_t resent = 0;     ///< bytes retransmitted
+    Duration least_round_trip{};  ///< of the last minutes; 0: not known
 };
 
 /// False: the system reports nothing, not even round trips and unacknowledged bytes.

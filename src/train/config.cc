@@ -54,6 +54,9 @@ Status not_available(const pcclTrainerConfig_t &c, const std::string &setting) {
 
 /// Settings of averages that cannot be combined.
 Status check_combinations(const pcclTrainerConfig_t &c) {
+    if (c.max_gb_per_hour != 0.0 && c.method != pcclMethodAutoDiLoCo) return not_available(c, "max_gb_per_hour");
+    if (!(c.max_gb_per_hour >= 0.0))
+        return wrong("`max_gb_per_hour` is " + number(c.max_gb_per_hour) + "; use a positive number, or 0 for no limit");
     if (c.round_ms != 0 && !c.weighted) {
         return wrong("`round_ms` is set, so peers make different numbers of steps, which needs `weighted`; set `weighted` or "
                      "clear `round_ms`");

@@ -345,19 +345,21 @@ Status Trainer::make_step(bool end_round) {
 
 /// The processes of an island agree on the outcome, and on whether they leave or obey an order.
 Status Trainer::end_step(Status outcome, RunOrder order, bool within_round) {
-    bool leaves = next_step_ == NextStep::leaves || (may_depart() && collectives_->leave_requested()) || must_leave() ||
-                  would_miss_deadline();
+    bool leaves = next_step_ == NextStep::leaves || (may_depart() && collectives_->leave_requested()) || would_miss_deadline();
     if (outcome && leaves && stays_for_newcomers()) {
         if (within_round && collectives_->news().is_alone) outcome = serve_newcomers();
         leaves = !stays_for_newcomers();
     }
-    bool acts = leaves || order.kind != RunOrder::Kind::none;
+    bool rests = must_rest() && (run_steps_ == 0 || state_.counters.inner_steps < run_steps_);
+    bool acts = leaves || rests || order.kind != RunOrder::Kind::none;
     PCCL_TRY(leave(consensus_.conclude(std::move(outcome), acts)));
     if (!acts) return {};
     std::uint64_t word = order.word();
     PCCL_TRY(leave(consensus_.any(IslandConsensus::Topic::order, leaves)));
     PCCL_TRY(leave(consensus_.largest(IslandConsensus::Topic::order, word)));
     order = RunOrder::of_word(word);
+    PCCL_TRY(leave(consensus_.any(IslandConsensus::Topic::order, rests)));
+    if (rests && !leaves && order.kind == RunOrder::Kind::none) return leave(rest_and_return());
     return leaves && !order.ends_training() ? depart(within_round) : obey(order);
 }
 
@@ -446,6 +448,7 @@ Status Trainer::add_weight(double weight) {
 Status Trainer::outer_parameters(std::size_t index, float *out) const {
     if (index >= parameters_.size()) return invalid("there is no parameter " + std::to_string(index));
     if (!out) return invalid("out is NULL");
+    update_for_reading();
     // Every method reports the parameters of a checkpoint until the round in which it was saved has ended.
     const bool follows = trains_locally() && state_.counters.inner_steps >= loaded_until_;
     return safeguard_.read(state_, [&](const OuterState &whole) -> Status {

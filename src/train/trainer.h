@@ -197,6 +197,14 @@ protected:
     std::uint64_t length() const override { return run_steps_; }
     /// The only member admits the newcomers that are ready, in the middle of its round.
     virtual Status serve_newcomers() { return {}; }
+    /// Before a departure: averages the steps that a lone member has kept out of the outer state.
+    virtual Status send_held_steps() { return {}; }
+    /// As send_held_steps(), without the communicator. It reads the parameters.
+    virtual void keep_held_steps() {}
+    /// The run seems to be faster without this peer.
+    virtual bool must_rest() const { return false; }
+    /// Leaves the run, and blocks until this peer is in it again.
+    virtual Status rest_and_return() { return {}; }
     /// A shared tensor has a new address.
     virtual void on_relocated(const std::string & /*name*/, void * /*data*/) {}
 
@@ -294,6 +302,7 @@ protected:
     /// the program.
     void publish(const Fragment &fragment, const float *from = nullptr);
     void publish_all();
+    void show_phase(TrainingReport::Phase phase);
 
     pcclTrainerConfig_t config_;
     const MethodTraits &method_;
@@ -312,9 +321,7 @@ protected:
     std::shared_ptr<EpochShare> epochs_;  ///< or NULL
     double weight_ = 0.0;                 ///< sum of the caller's weights since the last contribution
     bool weight_given_ = false;
-    enum class Ending : std::uint8_t { open, stops_run, is_stopped, gives_way, is_signalled, is_unconfirmed };
-    /// The run is faster without this peer.
-    bool must_leave() const { return ending_ == Ending::gives_way; }
+    enum class Ending : std::uint8_t { open, stops_run, is_stopped, is_signalled, is_unconfirmed };
     std::uint64_t steps_made_ = 0;               ///< by this program, including those outside the run
     std::uint64_t run_steps_ = 0;                ///< 0: not known
     std::uint64_t steps_at_entry_ = 0;           ///< `steps_made_` when it last entered the run
@@ -338,7 +345,6 @@ private:
     Status end_step(Status outcome, RunOrder order, bool within_round);
     void show_progress(bool by_program = true) const;
     void end_reports();
-    void show_phase(TrainingReport::Phase phase);
     Status end_training(bool last_round = false);
     Status check_parts_agree();
     Status join_guarded(SyncResult &result, bool usable);
@@ -362,6 +368,7 @@ private:
     Status introduce_peers(bool newcomer);
 
     // In trainer_checkpoints.cc.
+    void update_for_reading() const;
     Status write(const std::string &path, const OwnState *own) const;
     template <class Source> Status load_from(const Source &source);
     Status complete_own(OwnState &own) const;

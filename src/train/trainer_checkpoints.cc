@@ -66,7 +66,17 @@ Status Trainer::resume_wanted(const OwnState &own) {
     return {};
 }
 
-Status Trainer::save(const std::string &path) const { return write(path, nullptr); }
+/// A program that reads the outer state must find the steps that a lone member has held back. One process of an island cannot
+/// change that state by itself.
+void Trainer::update_for_reading() const {
+    if (!life_.trains() || busy_ || !consensus_.is_single_process()) return;
+    const_cast<Trainer *>(this)->keep_held_steps();  // NOLINT(*-const-cast): the C interface has it const
+}
+
+Status Trainer::save(const std::string &path) const {
+    update_for_reading();
+    return write(path, nullptr);
+}
 
 Status Trainer::save_exact(const std::string &path) {
     if (checkpoints_.exact()) return write(path, checkpoints_.exact());

@@ -67,19 +67,13 @@ Status Trainer::ask_island_about_deadline() {
 
 /// Ends training as finish() does, and leaves the run, so that the others do not wait for this peer.
 Status Trainer::depart(bool within_round) {
-    bool gives_way = must_leave();
-    PCCL_TRY(consensus_.any(IslandConsensus::Topic::continuation, gives_way));
+    PCCL_TRY(leave(consensus_.conclude(send_held_steps())));
     snapshot_before_departure();
     PCCL_TRY(end_training());
     membership_->report_progress(true);
     show_phase(TrainingReport::Phase::none);
     life_.depart();
     status_.events |= PCCL_TRAINER_LEFT;
-    if (gives_way) {
-        ending_ = Ending::gives_way;
-        note_finished();  // or the others would wait for `min_peers`
-        return collectives_->disconnect();
-    }
     pcclLogWarning(within_round ? "this peer has left the run within a round, because its machine goes away before the round "
                                   "ends. Its inner steps since the last outer step are discarded"
                                 : "this peer has left the run after an outer step, because it was asked to");
@@ -105,6 +99,7 @@ Status Trainer::depart_alone(bool may_write, const std::string &why) {
     deadline_.stop();
     PCCL_TRY(collectives_->disconnect());
     if (may_write) snapshot_before_departure();
+    if (may_write) keep_held_steps();
     abandon();
     interrupted_ = false;
     life_.begin_departure();

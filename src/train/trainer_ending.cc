@@ -40,6 +40,7 @@ Status Trainer::finish_training(bool last_round) {
     if (joins_again_after(outcome)) {  // the others may have ended, so it does not join again
         pcclLogWarning(
             ("this peer is out of the run, and finishes alone with its last outer step: " + cause_of_cut_off(outcome)).c_str());
+        keep_held_steps();
         abandon();
         const std::optional<bool> has_missed = status_.world_size > 1 ? membership_->has_missed_end() : false;
         if (!has_missed) ending_ = Ending::is_unconfirmed;  // its checkpoint must not count as the final one
@@ -71,7 +72,7 @@ Status Trainer::finish_training(bool last_round) {
 
 /// Without a length, only the end of the program's loop can finish a run. A checkpoint directory must continue such a run.
 RunState Trainer::state_after_loop() const {
-    if (ending_ == Ending::gives_way || ending_ == Ending::is_unconfirmed) return RunState::running;
+    if (ending_ == Ending::is_unconfirmed) return RunState::running;
     const bool is_stopped =
         ending_ == Ending::stops_run || ending_ == Ending::is_stopped || common_order().kind == RunOrder::Kind::finish;
     if (is_stopped || (run_steps_ != 0 && state_.counters.inner_steps >= run_steps_)) return RunState::finished;

@@ -46,6 +46,7 @@ Status Trainer::rejoin(const Status &cause, bool patient) {
                 .c_str());
     else if (in_run_)
         pcclLogWarning(("this peer is out of the run and joins again: " + cause_of_cut_off(cause)).c_str());
+    keep_held_steps();
     abandon();
     membership_->set_patient(patient);
     Status outcome = enter();

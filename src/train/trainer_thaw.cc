@@ -93,6 +93,11 @@ Status Trainer::match_parameters(Standing standing) {
     const bool drops = standing == Standing::fresh && optional_.count != 0 && votes.back() % 2 == 1;
     votes.pop_back();
     if (!is_same || (!thaws_any(votes, frozen_) && !drops)) return {};
+    if (withheld_tensors() != 0) {
+        PCCL_TRY(collectives_->disconnect());
+        return Error{pcclMasterConnectionFailed,
+                     "this peer has left the run, because a newcomer thaws parameters while its program pauses"};
+    }
     if (standing == Standing::member) return thaw_here(votes);
     PCCL_TRY(restore_own_state());
     PCCL_TRY(regrow([&](OuterState &before, Growth &growth) { return grow(votes, drops, before, growth); }));

@@ -15,7 +15,7 @@
 
 namespace pccl::wire {
 
-inline constexpr std::size_t kMaxFetchAskBytes = 256;
+inline constexpr std::size_t kMaxFetchAskBytes = std::size_t{64} << 10U;
 
 /// The size of the answer of a peer that is no member yet.
 inline constexpr std::size_t kNoMemberAnswerBytes = 1;
@@ -48,6 +48,8 @@ public:
     virtual void hold_admission(bool holds, std::uint64_t done, std::uint64_t total) = 0;
     /// Ends the hold and the fetching, because this peer cannot catch up. The master then admits or refuses it.
     virtual void fall_behind(std::uint64_t bytes_per_s, std::uint64_t needed_per_s) = 0;
+    /// As a hold, for a peer that fetches nothing, because its link has slowed the run. A member calls it before it leaves.
+    virtual void rest() = 0;
     /// Grows by the bytes that arrive while this peer fetches, including those of incomplete answers.
     virtual std::uint64_t arrived_bytes() = 0;
     /// The peers to which a link is up. The number changes when the link is replaced.
@@ -56,13 +58,15 @@ public:
     /// False: no answer arrived in time. An empty answer comes from a member that does not serve.
     virtual bool next_answer(std::uint32_t timeout_ms, FetchNote &out) = 0;
 
-    // For a member.
+    // For a peer that serves.
 
     /// Starts or ends accepting requests. The end also ends the wait of next_ask().
     virtual void serve(ServerKind server, bool serves) = 0;
     virtual bool next_ask(ServerKind server, std::uint32_t timeout_ms, FetchNote &out) = 0;
     /// Large answers wait while this peer's operations are in flight.
     virtual void answer(PeerId to, std::vector<std::byte> content) = 0;
+    /// For an answer that is timed.
+    virtual void answer_at_once(PeerId to, std::vector<std::byte> content) { answer(to, std::move(content)); }
 };
 
 }  // namespace pccl::wire

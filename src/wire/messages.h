@@ -56,7 +56,8 @@ template <class V> void visit(V &v, RunEntry &m) { v(m.record, m.rollback, m.dis
 template <class V> void visit(V &v, RunOrder &m) { v(m.kind, m.number, m.step); }
 template <class V> void visit(V &v, Lineage &m) { v(m.id, m.founding); }
 template <class V> void visit(V &v, StateClaim &m) {
-    v(m.standing, m.lineage, m.outer_steps, m.former, m.mixed, m.apart, m.inner_steps, m.intent, m.name, m.length, m.record, m.withheld);
+    v(m.standing, m.lineage, m.outer_steps, m.former, m.mixed, m.apart, m.inner_steps, m.intent, m.name, m.length, m.record,
+      m.withheld);
 }
 
 // ------------------------------------------------------------------------------------------------------------ peer to master --
@@ -419,7 +420,8 @@ template <class V> void visit(V &v, TrainingReport &m) {
     v(m.phase, m.flaw, m.checkpoint, m.lineage, m.fragments, m.outer_steps, m.inner_steps, m.total_steps, m.checkpoint_step,
       m.rounds_left_out, m.void_averages, m.longest_pause_us, m.now_us, m.step_at_us, m.outer_step_at_us, m.flaw_at_us,
       m.checkpoint_at_us, m.window.time_us, m.window.waited_us, m.window.own_steps, m.window.inner_steps, m.window.outer_steps,
-      m.has_directory, m.order_seen, m.order_saved, m.epoch_samples, bounded(m.save_failure, kMaxText), m.window.sent_bytes, m.cannot_help, bounded(m.plan, kMaxText), bounded(m.plan_reason, kMaxText));
+      m.has_directory, m.order_seen, m.order_saved, m.epoch_samples, bounded(m.save_failure, kMaxText), m.window.sent_bytes,
+      m.cannot_help, bounded(m.plan, kMaxText), bounded(m.plan_reason, kMaxText));
 }
 
 /// The sender as the run's status shows it. Sent after Welcome, and at most once a second when a field has changed. Counters
@@ -471,8 +473,8 @@ enum class RunAction : std::uint8_t {
     save,             ///< all trainers save now
     pause,            ///< all trainers save and end, and the run can continue later
     finish,           ///< all trainers end with one final model
-    keep_out,  ///< as `remove`, and the peer's machine cannot join again
-    let_in,  ///< the machine of the former peer `value` can join again
+    keep_out,         ///< as `remove`, and the peer's machine cannot join again
+    let_in,           ///< the machine of the former peer `value` can join again
 };
 template <> struct EnumLimit<RunAction> { static constexpr unsigned value = 12; };
 
@@ -508,7 +510,9 @@ struct CatchUp {
 
     friend bool operator==(const CatchUp &, const CatchUp &) = default;
 };
-template <class V> void visit(V &v, CatchUp &m) { v(m.holds, m.done, m.total, m.falls_behind, m.bytes_per_s, m.needed_per_s, m.rests); }
+template <class V> void visit(V &v, CatchUp &m) {
+    v(m.holds, m.done, m.total, m.falls_behind, m.bytes_per_s, m.needed_per_s, m.rests);
+}
 
 using ToMaster = std::variant<Hello, Heartbeat, LinkReport, VoteUpdate, AskPending, VoteOptimize, ProbeReport, OpFault, Frozen,
                               OfferState, SyncDone, Abort, Waiting, Leave, Resume, RecoveryReport, ProgressReport, SetGraph,
@@ -679,7 +683,8 @@ struct News {
 };
 template <class V> void visit(V &v, News &m) {
     v(m.run.lineage, m.run.finishers, m.run.over_ms, m.run.is_quiet, m.run.must_serve, m.run.is_alone, m.run.final_step,
-      m.run.order, bounded(m.run.runs, RunNews::kMostRuns), m.run.has_trainers, m.run.further_step, m.run.has_ready, m.run.is_abandoned, m.run.kept_out);
+      m.run.order, bounded(m.run.runs, RunNews::kMostRuns), m.run.has_trainers, m.run.further_step, m.run.has_ready,
+      m.run.is_abandoned, m.run.kept_out);
 }
 
 /// The restarted master knows this peer again and has sent it every decision that it had missed. The peer sends again whatever it

@@ -1,4 +1,4 @@
-"""AutoDiLoCo with one slow link: that machine leaves the run, or does not join it. Needs the Python package and PyTorch.
+"""AutoDiLoCo on links that are slow, long, full or blocked. Needs the Python package and PyTorch.
 
 Exit status 77: a lab is not permitted on this machine.
 """
@@ -66,6 +66,31 @@ def join_over_a_long_path():
     assert newcomer[0] > 0 and newcomer[1] == member[1], (member, newcomer)
 
 
+def train(steps, **settings):
+    model = torch.nn.ParameterList([torch.zeros(100_000)])
+    with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, master=master(), total_steps=steps, **settings) as peer:
+        while not peer.done:
+            time.sleep(0.05)
+            model[0].data += torch.randn(100_000)
+            peer.step()
+    return peer.status
+
+
+def train_with_a_blocked_pair():
+    with hosts([20e6] * 9, 5) as network:
+        network.command("block 1 2")
+        ends = on_each(network, lambda _: train(60, min_peers=9))
+    assert {(one.digest, one.bits, one.contributors) for one in ends} == {(ends[0].digest, 8, 9)}, ends
+
+
+def start_apart():
+    """The later links are made while the paths are full. If they counted as long, the first two peers would form a site."""
+    with hosts([0.8e6] * 4, 0.1) as network:
+        ends = on_each(network, lambda rank: time.sleep(rank) or train(STEPS))
+    assert all(one.digest == ends[0].digest and one.contributors == 4 and one.round_steps < 60 for one in ends), ends
+
+
 if __name__ == "__main__":
     need_lab()
-    join_over_a_long_path() if sys.argv[1] == "round_trip" else run(sys.argv[1] == "newcomer")
+    others = {"round_trip": join_over_a_long_path, "blocked": train_with_a_blocked_pair, "apart": start_apart}
+    others.get(sys.argv[1], lambda: run(sys.argv[1] == "newcomer"))()

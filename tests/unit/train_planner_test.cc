@@ -10,26 +10,29 @@
 namespace pccl::train {
 namespace {
 
-/// `fleet.average_s` is the time with 4 bits.
-Plan settled(SyncMeasures fleet, Plan plan = {}, int syncs = 40) {
-    const double bit_s = fleet.average_s / 4;
+/// `fleet.average_s` is the time for the bytes with 4 bits.
+Plan settled(SyncMeasures fleet, Plan plan = {}, int syncs = 40, double delay_s = 0.0) {
+    const double bit_s = fleet.average_s / 4.25;
     for (; syncs != 0; --syncs) {
         ++plan.syncs;
         fleet.step = plan.step + plan.interval;
-        fleet.average_s = bit_s * static_cast<double>(plan.bits);
+        const double bits = plan.bits_for(fleet.elements, fleet.members) + 0.25;
+        fleet.average_s = delay_s + bit_s * bits;
+        fleet.sent_bytes = static_cast<double>(fleet.elements) * bits / 4;
         plan = plan.after(fleet);
+        if (plan.needs_delay()) plan.delay_s = delay_s;
     }
     return plan;
 }
 
 SyncMeasures four_with(double average_s, std::uint64_t run_steps = 1000, double cost = 0.01) {
-    return {.run_steps = run_steps, .members = 4, .step_s = 1.0, .average_s = average_s, .cost = cost};
+    return {.run_steps = run_steps, .members = 4, .step_s = 1.0, .average_s = average_s, .cost = cost, .elements = 30'000};
 }
 
 TEST(Planner, FollowsThePathInBothDirections) {
     Plan plan;
     for (const auto &[average_s, steps, bits] :
-         {std::tuple(0.1, 2U, 8U), {1.2, 2, 4}, {2.9, 3, 4}, {9.0, 5, 2}, {2.9, 3, 4}, {0.1, 2, 8}}) {
+         {std::tuple(0.1, 2U, 8U), {1.2, 2, 4}, {2.2, 3, 4}, {9.0, 5, 2}, {2.2, 3, 4}, {0.1, 2, 8}}) {
         plan = settled(four_with(average_s), plan);
         EXPECT_EQ(plan.interval, steps) << average_s;
         EXPECT_EQ(plan.bits, bits) << average_s;
@@ -45,7 +48,7 @@ TEST(Planner, LongRunBeginsWithShortRoundsAndKeepsFourBits) {
 TEST(Planner, ArithmeticBlocksAProgramForLessThanFivePercent) {
     const Plan plan = settled(four_with(0.5, 1000, 0.3));
     EXPECT_LT(0.3 / static_cast<double>(plan.interval), 0.05);
-    EXPECT_THAT(plan.words(1 << 20), testing::HasSubstr("shorter rounds would block"));
+    EXPECT_THAT(plan.reason_text(), testing::HasSubstr("shorter rounds would block"));
 }
 
 TEST(Planner, OneStallChangesLittle) {
@@ -54,12 +57,100 @@ TEST(Planner, OneStallChangesLittle) {
     EXPECT_FALSE(settled(four_with(1.2), after).differs_much(before));
 }
 
-TEST(Planner, OnlyAMinorityThatSlowsTheRunLeaves) {
-    const LinkMeasures one{1, 10.0, 1.0, 1.0, 4.0}, half{2, 10.0, 1.0, 2.0, 2.0};
-    const Plan brief = settled(four_with(30.0)), lengthy = settled(four_with(30.0, 1'000'000));
-    EXPECT_TRUE(brief.needs_probe() && brief.is_better_without(one));
-    EXPECT_FALSE(brief.is_better_without(half) || brief.is_better_without({}));
-    EXPECT_FALSE(lengthy.needs_probe() || lengthy.is_better_without(one));
+std::vector<ProbedLink> links_of(std::initializer_list<std::pair<std::size_t, double>> counts_and_times) {
+    std::vector<ProbedLink> links;
+    for (const auto &[count, time_s] : counts_and_times)
+        links.resize(links.size() + count, {time_s, 1.0});
+    return links;
+}
+
+TEST(Planner, OnlyMembersThatSlowTheRunRest) {
+    const Plan brief = settled(four_with(30.0), {}, 20), lengthy = settled(four_with(30.0, 1'000'000));
+    EXPECT_TRUE(brief.needs_probe());
+    EXPECT_EQ(brief.slow_among(links_of({{3, 1.0}, {1, 10.0}})).slow_members, 1U);
+    EXPECT_EQ(brief.slow_among(links_of({{4, 10.0}})).slow_members, 0U);
+    EXPECT_EQ(brief.slow_among(links_of({{3, 0.05}, {3, 1.6}, {1, 10.0}})).slow_members, 1U) << "whatever the fastest links are";
+    EXPECT_EQ(lengthy.slow_among(links_of({{3, 1.0}, {1, 10.0}})).slow_members, 0U);
+    EXPECT_LT(brief.gain_without({1, 10.0, 1.0, 1.0, 3.0}, 30.0), 1.0) << "the averages are as slow without it";
+}
+
+TEST(Planner, EvaluationsCountInTheCostOfALink) {
+    SyncMeasures fleet = four_with(30.0, 1'000'000);
+    Plan plan = settled(fleet);
+    for (int evaluation = 0; evaluation < 10; ++evaluation) {
+        plan = settled(four_with(30.0, 1'000'000), plan, 4);
+        fleet.blocks = true;
+        fleet.step = plan.step;
+        for (unsigned sync = 0; sync < kSyncsPerRound; ++sync)
+            plan = plan.after(fleet);
+    }
+    EXPECT_EQ(plan.slow_among(links_of({{3, 1.0}, {1, 10.0}})).slow_members, 1U);
+}
+
+/// A sync blocks a program for 3 ns an element.
+SyncMeasures real_fleet(double parameters, std::uint64_t members, double step_s, double bits_per_s, std::uint64_t run_steps) {
+    const double elements = parameters / kSyncsPerRound;
+    return {.run_steps = run_steps,
+            .members = members,
+            .step_s = step_s,
+            .average_s = 2 * 4.25 * elements / bits_per_s,
+            .cost = 3e-9 * elements / step_s,
+            .elements = static_cast<std::uint64_t>(elements)};
+}
+
+TEST(PlannerAtRealSizes, ShortRunHasManyRounds) {
+    const Plan plan = settled(real_fleet(7e9, 4, 2.0, 100e9, 1000));
+    EXPECT_GE(1000 / (kSyncsPerRound * plan.interval), 12U);
+    EXPECT_LE(plan.cost / static_cast<double>(plan.interval), 0.15);
+}
+
+TEST(PlannerAtRealSizes, IdleLinksKeepFourBitsAndAllMachines) {
+    for (const double bits_per_s : {1e9, 1e9 / 3}) {
+        const Plan plan = settled(real_fleet(7e9, 256, 2.0, bits_per_s, 10'000));
+        EXPECT_EQ(plan.bits_for(plan.elements, 256), 4U);
+        EXPECT_TRUE(plan.makes_links(256));
+        EXPECT_EQ(plan.slow_among(links_of({{129, 1.0}, {127, 3.1}})).slow_members, 0U);
+    }
+}
+
+TEST(PlannerAtRealSizes, FewerBitsDoNotShortenADelay) {
+    EXPECT_EQ(settled(real_fleet(125e6, 256, 0.05, 10e9, 1000), {}, 40, 0.5).bits, 4U);
+    EXPECT_EQ(settled(real_fleet(125e6, 256, 0.5, 50e6, 1000)).bits, 2U);
+}
+
+TEST(PlannerAtRealSizes, LongRunFindsAHopelessLinkDespiteChurn) {
+    Plan plan;
+    for (std::uint64_t members = 4; plan.step < 1000 && !plan.needs_probe(); members = 9 - members)
+        plan = settled(real_fleet(1e9, members, 2.0, 1e9 / 3000, 1'000'000), plan, 3);
+    EXPECT_TRUE(plan.needs_probe());
+    EXPECT_EQ(plan.slow_among(links_of({{3, 1.0}, {1, 3000.0}})).slow_members, 1U);
+}
+
+TEST(PlannerAtRealSizes, SlowStepsGiveModerateRounds) {
+    const Plan plan = settled(real_fleet(7e9, 4, 30.0, 1e9, 100'000), {}, 100);
+    EXPECT_THAT(kSyncsPerRound * plan.interval, testing::AllOf(testing::Ge(50U), testing::Le(200U)));
+}
+
+TEST(PlannerAtRealSizes, RingOfManyNeverRoundsCoarsely) {
+    SyncMeasures fleet = real_fleet(1e9, 64, 2.0, 1e8, 1000);
+    fleet.lacks_links = true;
+    const Plan plan = settled(fleet);
+    EXPECT_FALSE(plan.makes_links(64) || Plan{}.makes_links(257));
+    EXPECT_TRUE(plan.bits_for(fleet.elements, 64) == 8 && Plan{}.bits_for(fleet.elements, 257) == 8);
+}
+
+TEST(PlannerAtRealSizes, BudgetIsKeptAndUsed) {
+    for (const double gb_per_hour : {1.0, 5.0}) {
+        SyncMeasures fleet = real_fleet(1e9, 4, 2.0, 1e9, 20'000);
+        fleet.most_bytes_per_s = gb_per_hour * 1e9 / 3600;
+        Plan plan;
+        double sent = 0.0;
+        for (; plan.next_sync_at < fleet.run_steps; sent += plan.sent_bytes)
+            plan = settled(fleet, plan, 1);
+        const double share = (sent + kSyncsPerRound * plan.sent_bytes) / (fleet.most_bytes_per_s * 2.0 * 20'000);
+        EXPECT_THAT(share, testing::AllOf(testing::Gt(0.9), testing::Le(1.0)));
+        EXPECT_THAT(plan.reason_text(), testing::ContainsRegex("GB an hour.* [1-9][0-9]* % longer"));
+    }
 }
 
 TEST(Planner, AnyMeasuresGiveAUsablePlan) {

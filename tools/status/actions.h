@@ -9,8 +9,8 @@
 
 namespace pccl::tools {
 
-inline constexpr const char *kActionNames[] = {"drain",    "remove", "admit", "straggler_limit", "write_traces",
-                                               "end_wait", "forget", "save",  "pause",           "finish", "keep_out", "let_in"};
+inline constexpr const char *kActionNames[] = {"drain",  "remove", "admit", "straggler_limit", "write_traces", "end_wait",
+                                               "forget", "save",   "pause", "finish",          "keep_out",     "let_in"};
 
 inline std::optional<pcclRunAction_t> action_named(std::string_view name) {
     for (int i = 0; i <= pcclActionLetIn; ++i) {

@@ -200,7 +200,8 @@ int control(int argc, char **argv) {
     };
     of_peer("drain", "ask a peer to leave; trainers leave after their next outer step", pcclActionDrain,
             "Ask to leave the run: peer ");
-    of_peer("remove", "remove a peer at once; its calls fail", pcclActionRemove, "Remove at once: peer ")->add_flag("--keep-out", keeps_out, "its machine cannot join again until `let-in`");
+    of_peer("remove", "remove a peer at once; its calls fail", pcclActionRemove, "Remove at once: peer ")
+        ->add_flag("--keep-out", keeps_out, "its machine cannot join again until `let-in`");
     of_peer("let-in", "let a machine that is kept out join again", pcclActionLetIn, "Let in again: the machine of peer ");
     app.add_subcommand("close", "refuse newcomers")->callback([&] {
         change = {pcclActionAdmit, 0, "Refuse all newcomers from now on?"};

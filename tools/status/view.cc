@@ -126,7 +126,10 @@ void add_departures(std::vector<Line> &lines, const json &status, std::size_t wi
         const bool is_kept_out = one.at("reason") == "kept_out";
         if (!all && !is_kept_out) continue;
         const std::string age = one.at("age_s").is_null() ? "" : ", " + span(one.at("age_s")) + " ago";
-        add_wrapped(lines, "gone: peer " + one.at("peer").dump() + " (" + printable(one.at("name")) + "): " + printable(one.at("text")) + age, width, is_kept_out ? Tone::warning : Tone::dim);
+        add_wrapped(lines,
+                    "gone: peer " + one.at("peer").dump() + " (" + printable(one.at("name")) + "): " + printable(one.at("text")) +
+                        age,
+                    width, is_kept_out ? Tone::warning : Tone::dim);
     }
 }
 
@@ -186,14 +189,14 @@ std::vector<Line> lines_of(const json &status, std::size_t width, bool all) {
         const json &rates = member.at("rates");
         rows.push_back({std::to_string(member.at("peer").get<std::uint64_t>()), printable(member.at("name")),
                         member.at("address"),
-                        silent > kSilent                          ? "silent for " + span(silent)
-                        : leaving                                 ? "asked to leave"
-                        : left_out.contains(member.at("peer"))    ? "left out"
-                        : cannot_save.contains(member.at("peer")) ? "cannot save"
-                        : !call.empty()                           ? "in " + call + " for " + span(in_call)
-                        : bad                                     ? "delays others"
- : member.value("/training/cannot_help"_json_pointer, false) ? "cannot help"
-                                                                  : "ok",
+                        silent > kSilent                                            ? "silent for " + span(silent)
+                        : leaving                                                   ? "asked to leave"
+                        : left_out.contains(member.at("peer"))                      ? "left out"
+                        : cannot_save.contains(member.at("peer"))                   ? "cannot save"
+                        : !call.empty()                                             ? "in " + call + " for " + span(in_call)
+                        : bad                                                       ? "delays others"
+                        : member.value("/training/cannot_help"_json_pointer, false) ? "cannot help"
+                                                                                    : "ok",
                         rate_text(rates.at("sent_bytes_per_s")),
                         short_number(100 * rates.at("communicating").get<double>()) + " %", printable(published)});
         tones.push_back(bad ? Tone::bad : Tone::plain);

@@ -72,7 +72,9 @@ class RunAction(_Enum):
     FINISH = 9
     """All trainers end now, with one final model."""
     KEEP_OUT = 10
+    """As REMOVE, and the peer's machine cannot join again."""
     LET_IN = 11
+    """Ends KEEP_OUT for the peer that had this number."""
 
 
 class ReduceOp(_Enum):

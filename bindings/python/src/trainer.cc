@@ -157,6 +157,7 @@ static nb::dict trainer_defaults(int method) {
     all["sparse_mean"] = static_cast<int>(c.sparse_mean);
     all["quorum"] = c.quorum;
     all["grace_ms"] = c.grace_ms;
+    all["max_gb_per_hour"] = c.max_gb_per_hour;
     all["communication_share"] = c.communication_share;
     return all;
 }
@@ -202,6 +203,7 @@ Trainer::Trainer(const nb::object &communicator, int method, const nb::list &par
     given.enumeration("sparse_mean", config.sparse_mean);
     given.number("quorum", config.quorum);
     given.number("grace_ms", config.grace_ms);
+    given.number("max_gb_per_hour", config.max_gb_per_hour);
     given.number("communication_share", config.communication_share);
     std::string uncorrected;
     if (given.has("uncorrected")) {

@@ -77,7 +77,8 @@ def test_unequal_peers_evaluate_and_end_with_one_model(master, kind):
 
     models = net(), net()
     (fast, peer, _), (slow, _, made) = all_at_once(lambda: live(models[0], 0.005), lambda: live(models[1], 0.08))
-    assert fast == slow and list(fast) == [20, 40, 60, "end"] and len(made) < 60
+    assert fast == slow and list(fast) == [20, 40, 60, "end"]
+    assert len(made) > 45 if kind == "not finite" else len(made) < 60, "only steps that count let the slow peer skip"
     assert peer.status.bits in (2, 4, 8, 32) and peer.status.round_steps >= 4
     if kind == "not finite":
         assert peer.status.non_finite_rounds > 0 and all(one.isfinite().all() for one in models[0].parameters())
@@ -101,7 +102,7 @@ def test_newcomer_catches_up_and_a_checkpoint_resumes(master):
         return train(net(4096), 0.01, save, total_steps=None, **settings)[1]
 
     _, late = all_at_once(lambda: train(net(4096), 0.01, watch, total_steps=None, **settings), newcomer)
-    assert states[0]["steps"] >= 30 and late.status.rx_bytes > 500_000
+    assert states[0]["steps"] >= 30 and late.status.rx_bytes > 300_000  # the parameters
     _, resumed = train(net(4096), 0, state=states[0], total_steps=states[0]["steps"] + 5, **settings)
     assert resumed.status.lineage == late.status.lineage and resumed.steps == states[0]["steps"] + 5
 

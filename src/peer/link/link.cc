@@ -142,6 +142,15 @@ void Link::watch(Time now) {
         lane->watch(now, dead_after_, forwarded);
 }
 
+std::uint32_t Link::least_round_trip_us() const {
+    Duration least = round_trip_;
+    for (const auto &lane : lanes_) {
+        if (const auto health = lane->health(); health && health->least_round_trip > Duration(0))
+            least = std::min(least, health->least_round_trip);
+    }
+    return static_cast<std::uint32_t>(least.count());
+}
+
 wire::LinkProgress Link::progress() {
     const auto ms = [](Duration d) {
         return static_cast<std::uint32_t>(std::clamp<Duration::rep>(d.count() / 1000, 0, UINT32_MAX));

@@ -101,6 +101,8 @@ public:
 
     /// The state of the link, for the master's diagnosis.
     wire::LinkProgress progress();
+    /// round_trip() includes the queues at the moment when the link was made. This is the shortest one of the last minutes.
+    std::uint32_t least_round_trip_us() const;
 
     /// Called every 25 milliseconds.
     void tick(Time now);

@@ -2,10 +2,9 @@
 #include "peer/trace/leave_signal.h"
 
 #include "base/fd.h"
-#include "system/files.h"
-#include "system/process.h"
 #include "base/leave_file.h"
 #include "system/files.h"
+#include "system/process.h"
 
 namespace pccl::peer {
 
@@ -20,7 +19,8 @@ bool is_asked_to_leave(const std::string &leave_file) {
 void note_kept_out(const std::string &leave_file, std::uint64_t peer) {
     if (leave_file.empty()) return;
     const std::string line = std::to_string(peer) + "\n";
-    if (const FileFd file = sys::open_file(leave_file + kKeptOutFile, sys::Open::append)) sys::write_all(file.get(), line.data(), line.size());
+    if (const FileFd file = sys::open_file(leave_file + kKeptOutFile, sys::Open::append))
+        sys::write_all(file.get(), line.data(), line.size());
 }
 
 }  // namespace pccl::peer

@@ -19,7 +19,8 @@ OutFrame note_frame(wire::FrameKind kind, std::vector<std::byte> content) {
     frame.header.checksum = kernel::checksum(kept->data(), kept->size());
     frame.payload = kept->data();
     frame.keep = Buffer(kept, kept->data());
-    if (kept->size() > kSmallAnswerBytes) frame.planes = kept->size() % sizeof(float) == 0 ? sizeof(float) : 1;
+    if (kind == wire::FrameKind::fetch_answer && kept->size() > kSmallAnswerBytes)
+        frame.planes = kept->size() % sizeof(float) == 0 ? sizeof(float) : 1;
     return frame;
 }
 
@@ -36,6 +37,11 @@ void FetchTransfer::fall_behind(std::uint64_t bytes_per_s, std::uint64_t needed_
     open(answers_, false);
     host_.run_on_io_thread(
         [this, state = wire::CatchUp{false, 0, 0, true, bytes_per_s, needed_per_s}] { host_.hold_changed(state); });
+}
+
+void FetchTransfer::rest() {
+    open(answers_, true);
+    host_.run_on_io_thread([this] { host_.hold_changed({.holds = true, .rests = true}); });
 }
 
 std::uint64_t FetchTransfer::arrived_bytes() {
@@ -57,6 +63,11 @@ void FetchTransfer::answer(PeerId to, std::vector<std::byte> content) {
         [this, to, frame = note_frame(wire::FrameKind::fetch_answer, std::move(content))] { send(to, frame); });
 }
 
+void FetchTransfer::answer_at_once(PeerId to, std::vector<std::byte> content) {
+    host_.run_on_io_thread(
+        [this, to, frame = note_frame(wire::FrameKind::fetch_answer, std::move(content))] { send(to, frame, true); });
+}
+
 void FetchTransfer::open(Inbox &inbox, bool opens) {
     const std::lock_guard lock(mutex_);
     if (inbox.open == opens) return;
@@ -76,13 +87,14 @@ bool FetchTransfer::take(Inbox &inbox, std::uint32_t timeout_ms, wire::FetchNote
 
 // --------------------------------------------------------------------------------------------------------------- I/O thread --
 
-void FetchTransfer::send(PeerId to, OutFrame frame) {
+void FetchTransfer::send(PeerId to, OutFrame frame, bool is_timed) {
     Link *const link = links_.up(to);
     if (!link) return;
     const auto [entry, is_new] = outboxes_.try_emplace(to, host_);
     Outbox &outbox = entry->second;
     if (is_new) link->add_producer(&outbox);
     if (outbox.frames.size() >= kMostFetchNotes || outbox.bytes >= kMostFetchBytes) return;
+    outbox.is_timed |= is_timed;
     sent_ += frame.header.bytes;
     outbox.bytes += frame.header.bytes;
     const auto is_large = [](const OutFrame &other) { return other.header.bytes > kSmallAnswerBytes; };
@@ -95,7 +107,7 @@ bool FetchTransfer::Outbox::produce(Link & /*link*/, OutFrame &frame) {
     if (frames.empty()) return false;
     if (frames.front().header.bytes > kSmallAnswerBytes) {
         const Time now = monotonic_now();
-        if (host.has_operations() && now - sent < kBetweenDeferredAnswers) return false;
+        if (!is_timed && host.has_operations() && now - sent < kBetweenDeferredAnswers) return false;
         sent = now;
     }
     frame = std::move(frames.front());

@@ -32,6 +32,7 @@ public:
 
     void hold_admission(bool holds, std::uint64_t done, std::uint64_t total) override;
     void fall_behind(std::uint64_t bytes_per_s, std::uint64_t needed_per_s) override;
+    void rest() override;
     std::uint64_t arrived_bytes() override;
     std::map<PeerId, std::uint32_t> linked() override;
     void ask(PeerId to, std::vector<std::byte> content) override;
@@ -41,6 +42,7 @@ public:
         return take(asks_of(server), timeout_ms, out);
     }
     void answer(PeerId to, std::vector<std::byte> content) override;
+    void answer_at_once(PeerId to, std::vector<std::byte> content) override;
 
     std::vector<wire::FrameKind> kinds() const override { return {wire::FrameKind::fetch_ask, wire::FrameKind::fetch_answer}; }
     Intake prepare_receive(Link &link, const wire::FrameHeader &header) override;
@@ -67,13 +69,14 @@ private:
         FetchHost &host;
         std::deque<OutFrame> frames;  ///< small ones first
         std::size_t bytes = 0;
-        Time sent;  ///< of the last large frame
+        bool is_timed = false;  ///< its frames do not wait for operations
+        Time sent;              ///< of the last large frame
     };
 
     Inbox &asks_of(wire::ServerKind server) { return server == wire::ServerKind::trainer ? trainer_asks_ : offer_asks_; }
     void open(Inbox &inbox, bool opens);
     bool take(Inbox &inbox, std::uint32_t timeout_ms, wire::FetchNote &out);
-    void send(PeerId to, OutFrame frame);
+    void send(PeerId to, OutFrame frame, bool is_timed = false);
 
     FetchHost &host_;
     LinkTable &links_;

@@ -13,7 +13,8 @@ std::string age_text(Duration age) { return span_text(std::round(std::chrono::du
 std::string trend_text(const LossTrend &trend) {
     const std::string before = with_digits(trend.earlier().mean, 3), after = with_digits(trend.later().mean, 3);
     if (before == after) return " The mean loss stays at " + after + ".";
-    return std::string(" The mean loss has ") + (trend.later().mean < trend.earlier().mean ? "fallen" : "risen") + " from " + before + " to " + after + ".";
+    return std::string(" The mean loss has ") + (trend.later().mean < trend.earlier().mean ? "fallen" : "risen") + " from " +
+           before + " to " + after + ".";
 }
 
 Answer does_it_learn(const TrainingStatus &training) {
@@ -69,7 +70,8 @@ Answer does_each_help(const RunStatus &status, const TrainingStatus &training) {
     for (const auto *peers : {&status.newcomers, &status.members}) {
         for (const PeerStatus &one : *peers) {
             if (one.group != training.group || !(one.rests || (one.share && one.report.training.cannot_help))) continue;
-            idle.push_back("peer " + std::to_string(one.id.value) + " (" + one.report.name + (one.rests ? ") rests for its slow link" : ") is too slow to help"));
+            idle.push_back("peer " + std::to_string(one.id.value) + " (" + one.report.name +
+                           (one.rests ? ") rests for its slow link" : ") is too slow to help"));
         }
     }
     if (idle.size() > 1) out.detail += " In all, " + std::to_string(idle.size()) + " machines do not help.";
@@ -99,7 +101,8 @@ Answer traffic_of(const RunStatus &status, const TrainingStatus &training) {
     Answer out{"How much does it send?", bytes_text(sent) + " so far", "This counts all machines since the master's start."};
     if (status.trainers_bytes_per_s == 0) return out;
     out.detail += " They send " + bytes_text(3600 * status.trainers_bytes_per_s) + " an hour.";
-    if (training.left_s) out.answer += ", about " + bytes_text(sent + *training.left_s * status.trainers_bytes_per_s) + " at the end";
+    if (training.left_s)
+        out.answer += ", about " + bytes_text(sent + *training.left_s * status.trainers_bytes_per_s) + " at the end";
     return out;
 }
 

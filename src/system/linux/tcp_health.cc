@@ -19,6 +19,7 @@ std::optional<TcpHealth> tcp_health(int socket) {
     health.since_ack = std::chrono::milliseconds(info.tcpi_last_ack_recv);
     health.awaits_ack = info.tcpi_unacked > 0 || info.tcpi_probes > 1;  // one probe may just have been sent
     health.round_trip = std::chrono::microseconds(info.tcpi_rtt);
+    if (info.tcpi_min_rtt != UINT32_MAX) health.least_round_trip = std::chrono::microseconds(info.tcpi_min_rtt);
     health.retransmissions = std::max<std::uint32_t>(info.tcpi_retransmits, info.tcpi_backoff);
     health.retransmitted = info.tcpi_total_retrans;
     health.busy = std::chrono::microseconds(info.tcpi_busy_time);

@@ -26,14 +26,15 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     const Clock::Time start = now();
     const std::size_t fragment = effect.fragment, elements = layout_.fragments[fragment].count;
     Contribution c;
-    if (const std::uint32_t bits = schedule_.plan().bits_for(elements); bits != 32) {
+    if (const std::uint32_t bits = schedule_.plan().bits_for(elements, membership_->world()); bits != 32) {
+        c.makes_links = schedule_.plan().makes_links(membership_->world());
         c.quantization = {bits == 8 ? pcclInt8 : bits == 4 ? pcclUint4 : pcclUint2, pcclQuantBlockScale};
         c.quantization_block = kAdaptiveBlock;
     }
     c.weighted = c.is_uneven = true;
     if (state_.counters.run.outer_steps < kYoungSyncs) c.tolerance = kYoungTolerance;
     c.steps = effect.steps.count;
-    c.weight = effect.steps.weight;
+    c.weight = effect.steps.weight * schedule_.plan().weight_for(pace_.step_s());
     c.average_s = average_s_;
     c.stops = effect.ends && ending_ == Ending::stops_run;
     SyncReport report{.plan = schedule_.plan(),
@@ -46,7 +47,11 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
                       .request_step = effect.request_step,
                       .attachment = effect.attachment,
                       .elements = elements,
-                      .is_doubted = schedule_.uncounted_steps() != 0 && effect.steps.count == 0};
+                      .is_doubted = schedule_.uncounted_steps() != 0 && effect.steps.count == 0,
+                      .steps = effect.steps,
+                      .sent_bytes = sent_bytes_,
+                      .most_bytes_per_s = std::min(config_.max_gb_per_hour, 1e9) * 1e9 / 3600.0,
+                      .may_rest = sync_->source() != nullptr};
     if (epochs_) {
         PCCL_TRY(add_samples(effect, report));
         const SampleAccount &account = epochs_->account();
@@ -55,18 +60,26 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     }
     c.words = report.words(collectives_->self(), true);
     c.words_if_flawed = report.words(collectives_->self(), false);
-    c.conclude = [this, report](const Average &average) { return report.decide(*collectives_, average, verdict_); };
+    c.conclude = [this, report](const Average &average) -> Status {
+        PCCL_TRY(report.decide(*collectives_, average, verdict_));
+        publish_plan(verdict_.plan);
+        return {};
+    };
     c.plan = [this, fragment, counters = state_.counters](AverageMeasures measures) {
         const Plan &plan = verdict_.plan;
         // Momentum makes the model worse until the next steps.
         measures.ends_run = verdict_.request != adaptive::Request::none || verdict_.closes_epoch;
-        return auto_rule_.factors(counters, fragment, measures,
-                                  {.step = static_cast<double>(plan.step),
-                                   .end = static_cast<double>(plan.run_steps),
-                                   .round = plan.round(),
-                                   .overlap = plan.overlap(),
-                                   .others_return = plan.members > 1,
-                                   .has_short_rounds = true});
+        StepFactors factors = auto_rule_.factors(counters, fragment, measures,
+                                                 {.step = static_cast<double>(plan.step),
+                                                  .end = static_cast<double>(plan.run_steps),
+                                                  .round = plan.round(),
+                                                  .overlap = plan.overlap(),
+                                                  .others_return = plan.members > 1,
+                                                  .has_short_rounds = true});
+        factors.rate = AutoRule::stretched(plan.stretch, measures);
+        if (plan.served_steps != 0 && plan.momentum == Plan::Momentum::dropped)
+            factors.push = 0.0F;  // newcomers follow without it
+        return factors;
     };
     c.arrived = [this](const Average &) { has_arrived_ = true; };
     has_arrived_ = false;
@@ -83,6 +96,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
     applied_ = collect(collected, false);
     const Average &average = collected.average;
     if (average.outcome) average_s_ = average.seconds;
+    sent_bytes_ = average.tx_bytes;
     Own own = Own::left_out;
     bool overflows = average.overflow != kAllFinite;
     if (applied_ && !average.nothing) {
@@ -183,10 +197,16 @@ Status AdaptiveTrainer::carry_out(const adaptive::SkipTo &effect, Answer &) {
 Status AdaptiveTrainer::carry_out(const adaptive::Admit &effect, Answer &answer) {
     const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     shared_plan_ = schedule_.plan();
+    const bool is_alone = membership_->world() == 1;
+    if (is_alone ? has_held_steps() : shared_plan_.has_had_long_gaps())
+        shared_plan_.whole_from = shared_plan_.syncs + kSyncsPerRound;
+    if (is_alone && sync_->source() && collectives_->news().has_ready) membership_->drop_question();
     Admission::Outcome result;
+    const std::uint64_t own_step = clock();
     PCCL_TRY(
         admit({Admission::Point::between_syncs, epochs_ ? state_.counters.inner_steps : effect.step, !effect.ends, effect.yields},
               result));
+    if (schedule_.uncounted_steps() != 0) set_clock(own_step);  // a program never sees a step twice
     if (result.decision == Admission::Decision::regroup)
         PCCL_TRY(consensus_.any(IslandConsensus::Topic::turn, result.is_synchronized));
     if (result.is_synchronized) PCCL_TRY(seat_members());
@@ -237,33 +257,26 @@ Status AdaptiveTrainer::carry_out(const adaptive::CheckInterrupt &, Answer &) { 
 
 Status AdaptiveTrainer::carry_out(const adaptive::ReportPlan &, Answer &) {
     const Plan &plan = schedule_.plan();
-    const std::size_t elements = layout_.fragments.front().count;
     const auto round = static_cast<std::uint32_t>(kSyncsPerRound * plan.interval);
     status_.round_steps = round;
     status_.overlap_steps = static_cast<std::uint32_t>(plan.overlap());
-    status_.bits = plan.bits_for(elements);
+    status_.bits = plan.bits_for(layout_.fragments.front().count, plan.members);
+    const std::string choice = plan.choice_text(), reason = plan.reason_text();
+    meter_.set_plan(plan.members > 1 ? "R" + choice.substr(1) : "", "The reason: " + reason + ".");
     if (plan.differs_much(logged_plan_)) {
-        const std::string words = (logged_plan_ = plan).words(elements);
+        const std::string words = "AutoDiLoCo plans " + choice + ", because " + reason;
+        logged_plan_ = plan;
         if (std::exchange(has_logged_plan_, true))
             PCCL_LOG_INFO("%s", words.c_str());
         else
             pcclLogWarning(words.c_str());
         collectives_->show(trainer_tags::kPlannedRound, round);
     }
-    if (verdict_.dropped) {
-        const LinkProbe &probe = *verdict_.dropped;
-        const std::string who = probe.is_slow ? "this machine" : "peer " + std::to_string(probe.slow_peer);
-        pcclLogWarning((who + " cannot help, and leaves the run: its link is " +
-                        short_number(probe.links.slow_s / std::max(probe.links.others_s, 1e-3)) +
-                        " times slower than the others', so the run reaches its model sooner without it")
-                           .c_str());
-        collectives_->show(trainer_tags::kLeftForSlowLink, static_cast<double>(probe.slow_peer));
-        if (probe.is_slow) ending_ = Ending::gives_way;
-    }
+    PCCL_TRY(follow_probe());
     // A machine must become twice as fast to count as a help again, so that noise does not repeat the warning.
     const bool is_slow = steps_made_ >= steps_at_entry_ + 8 && pace_.step_s() > kJitterS &&
                          plan.step_s < (status_.cannot_help ? 2 : 1) * kUselessSpeed * pace_.step_s();
-    if (std::exchange(status_.cannot_help, is_slow || must_leave()) == status_.cannot_help) return {};
+    if (std::exchange(status_.cannot_help, is_slow) == status_.cannot_help) return {};
     collectives_->show(trainer_tags::kCannotHelp, status_.cannot_help ? 1.0 : 0.0);
     if (is_slow) {
         pcclLogWarning(("this machine cannot help much: its steps take " + short_number(pace_.step_s()) +

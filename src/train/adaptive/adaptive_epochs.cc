@@ -42,16 +42,6 @@ template <class IsLargest> Status agree_in_island(IslandConsensus &island, std::
 
 // ---- Seats
 
-Status AdaptiveTrainer::enter() {
-    for (;;) {
-        PCCL_TRY(OuterTrainer::enter());
-        Status outcome = seat_members();
-        if (outcome) move_position();
-        if (!joins_again_after(outcome)) return outcome;
-        abandon();
-    }
-}
-
 /// Each newcomer writes its number into one of kDoors words, and tries again if a larger one has taken that.
 Status AdaptiveTrainer::seat_members() {
     if (!epochs_) return {};
@@ -148,7 +138,8 @@ Status AdaptiveTrainer::sync_for_samples(const std::string &attachment) {
     if (participation_.step(true)) PCCL_TRY(participation_.take_missed_outcome());
     epochs_->wait(steps_made_);
     // It can take three syncs until another member has returned samples. Afterwards this one keeps to the plan.
-    if (schedule_.stage() == Stage::idle && ++syncs_without_step_ > kSyncsPerRound && epochs_->others_work()) rest();
+    if (schedule_.stage() == Stage::idle && ++syncs_without_step_ > kSyncsPerRound && epochs_->others_work())
+        await_call(interval_s());
     waiting_attachment_ = attachment;
     Status outcome = run(adaptive::Await{epochs_->has_passed()});
     waiting_attachment_.clear();
@@ -157,11 +148,15 @@ Status AdaptiveTrainer::sync_for_samples(const std::string &attachment) {
     return outcome;
 }
 
-/// Waits until another member begins the next sync, or would have done so.
-void AdaptiveTrainer::rest() {
-    const Plan &plan = schedule_.plan();
-    const auto until = now() + duration_of(std::max(kLeastRestS, static_cast<double>(plan.interval) * plan.step_s));
-    while (now() < until && !interrupted_ && !attendance_->is_over(present_round()))
+/// Waits until another member begins the next sync, or one is lost.
+void AdaptiveTrainer::await_call(double most_s) {
+    attendance_->move_to(present_round());
+    const auto until = now() + duration_of(std::max(kLeastRestS, most_s));
+    std::vector<pcclPeerId_t> members;
+    const auto has_all_members = [&] {
+        return collectives_->point_to_point()->members(members) && members.size() >= membership_->world();
+    };
+    while (now() < until && !interrupted_ && !attendance_->is_over(present_round()) && has_all_members())
         collectives_->clock().pause(kRestLook);
 }
 

@@ -26,7 +26,9 @@ adaptive::Facts AdaptiveTrainer::facts() const {
             .next_step_at = pace_.next_step_at(),
             .announced_at = announced_at_,
             .is_called = attendance_->is_over(present_round()),
-            .must_leave = must_leave()};
+            .must_leave = must_rest(),
+            .is_urged = is_urged(),
+            .holds_until = holds_until()};
 }
 
 void AdaptiveTrainer::note_arrival() {
@@ -81,22 +83,22 @@ Status AdaptiveTrainer::advance(bool end_round) {
     PCCL_TRY(run(adaptive::InnerStep{work, weight, end_round && missed}));
     PCCL_TRY(missed);
     move_position();
-    if (is_due && !epochs_) PCCL_TRY(await_run());
+    constexpr std::uint64_t kMostUncounted = 8;
+    if (is_due) PCCL_TRY(await_run(kMostUncounted));
     const bool is_usual = (status_.events & (PCCL_TRAINER_WORLD_GREW | PCCL_TRAINER_RUN_MODEL)) == 0;
     pace_.call_ends(now(), !is_usual ? 0.0 : std::max(0.0, seconds_of(now() - start) - (status_.blocked_s - blocked_s)));
     return {};
 }
 
 /// A broken device can return at once. Its program would reach the run's length long before the sound ones, and end the run.
-Status AdaptiveTrainer::await_run() {
-    constexpr std::uint64_t kMostUncounted = 8;
+Status AdaptiveTrainer::await_run(std::uint64_t most_ahead) {
     constexpr unsigned kMostIdleCalls = 2 * kSyncsPerRound;  // the others can hang, and only a step shows that it has recovered
     for (unsigned idle_calls = 0; idle_calls < kMostIdleCalls;) {
         const std::uint64_t ahead = schedule_.uncounted_steps();
-        if (ahead <= kMostUncounted || (status_.events & PCCL_TRAINER_RUN_MODEL) != 0) break;
+        if (epochs_ || ahead <= most_ahead || (status_.events & PCCL_TRAINER_RUN_MODEL) != 0) break;
         const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
         if (interrupted_) return interruption();
-        if (schedule_.stage() == Stage::idle) rest();
+        if (schedule_.stage() == Stage::idle) await_call(interval_s());
         PCCL_TRY(run(adaptive::Await{}));
         idle_calls = schedule_.uncounted_steps() < ahead ? 0 : idle_calls + 1;
     }
@@ -104,6 +106,9 @@ Status AdaptiveTrainer::await_run() {
 }
 
 Status AdaptiveTrainer::show_model(const std::string &attachment) {
+    if (schedule_.has_present_model(facts())) return {};
+    if (participation_.step(true)) PCCL_TRY(participation_.take_missed_outcome());
+    PCCL_TRY(await_run(0));
     return schedule_.has_present_model(facts()) ? Status{} : evaluate(attachment);
 }
 
@@ -123,6 +128,8 @@ Status AdaptiveTrainer::serve_newcomers() {
 }
 
 Status AdaptiveTrainer::conclude_with_last_round() {
+    const bool ends_run = run_steps_ != 0 && clock() >= run_steps_ && !schedule_.has_present_model(facts());
+    if (participation_.missed_outcome() && ends_run) PCCL_TRY(await_run(0));
     if (participation_.missed_outcome()) PCCL_TRY(run(adaptive::Finish{}));
     // A slow program skips to the step of the model, so that the run resumes there from any checkpoint. The parts of an island
     // can have learnt of the order and of that step differently.
@@ -159,6 +166,8 @@ void AdaptiveTrainer::leave_schedule() {
     pace_ = {};
     shared_plan_ = logged_plan_ = {};
     verdict_ = {};
+    rest_.reset();
+    sent_bytes_ = 0;
     attachment_.clear();
 }
 
@@ -182,10 +191,12 @@ void AdaptiveTrainer::tick() {
 // ---- Joining and exact checkpoints
 
 /// The plan makes room for newcomers, so they fetch smaller states too. A piece must arrive between two averages.
+/// An island that returns from a rest cannot try again.
 OuterTrainer::FetchLimits AdaptiveTrainer::fetch_limits() const {
     constexpr std::size_t kSmallestPiece = 4096;
     const std::size_t bytes = collectives_->large_state_bytes() / kPiecesOfLargeState;
-    return {bytes, std::min(bytes, std::max(kSmallestPiece, std::bit_floor(state_.size / 16))), true};
+    return {bytes, std::min(bytes, std::max(kSmallestPiece, std::bit_floor(state_.size / 16))),
+            steps_made_ == 0 || consensus_.is_single_process()};
 }
 
 void AdaptiveTrainer::add_shared(std::vector<pcclTensorInfo_t> &tensors) {
@@ -199,6 +210,7 @@ Status AdaptiveTrainer::restart_schedule(const SyncResult &result, Held /*held*/
     if (result.newcomer) pace_.call_ends(now(), 0.0);
     if (result.own) result.own->get("unsent", &input.resumed.emplace());
     PCCL_TRY(run(input));
+    publish_plan(schedule_.plan());
     if (!result.own) return {};
     PCCL_TRY(arithmetic_->wait());
     return result.own->get_buffer("left", state_.base);

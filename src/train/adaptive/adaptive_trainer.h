@@ -7,6 +7,7 @@
 #include <atomic>
 
 #include "train/adaptive/pace.h"
+#include "train/adaptive/rest.h"
 #include "train/adaptive/sync_report.h"
 #include "train/outer/outer_trainer.h"
 #include "train/schedule/adaptive_schedule.h"
@@ -42,7 +43,9 @@ private:
     std::uint64_t steps_to_outer_step() const override { return std::max(schedule_.plan().next_sync_at, clock() + 1) - clock(); }
     /// Rounds differ in length, so more outer steps do not show a further state.
     std::uint64_t progress() const override { return std::max(state_.counters.run.outer_steps, state_.counters.run.model_steps); }
-    std::uint32_t withheld_tensors() const override { return is_absent() ? static_cast<std::uint32_t>(shared_tensors().size()) : 0; }
+    std::uint32_t withheld_tensors() const override {
+        return is_absent() ? static_cast<std::uint32_t>(shared_tensors().size()) : 0;
+    }
     void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;
     Status regrow(const std::function<Status(OuterState &, Growth &)> &grow) override;
     Status keep(OwnState &own) override;
@@ -60,7 +63,7 @@ private:
     std::uint64_t clock() const { return epochs_ ? clock_ : state_.counters.inner_steps; }
     void set_clock(std::uint64_t step) { (epochs_ ? clock_ : state_.counters.inner_steps) = step; }
     adaptive::Facts facts() const;
-    Status await_run();
+    Status await_run(std::uint64_t most_ahead);
     void note_arrival();
     Status run(adaptive::Input input);
     Status evaluate(const std::string &attachment);
@@ -69,8 +72,22 @@ private:
     /// The members are at different inner steps, so their digests have none.
     Counters shared_counters() const { return state_.counters.at_step(0); }
 
-    // In adaptive_epochs.cc.
+    // In adaptive_joining.cc.
     Status enter() override;
+    std::uint64_t holds_until() const;
+    bool has_held_steps() const;
+    Status send_held_steps() override;
+    void keep_held_steps() override;
+    Status await_held_steps();
+    bool is_urged() const;
+    void publish_plan(const Plan &plan);
+    void prepare_for_newcomers() override;
+    Status follow_probe();
+    bool must_rest() const override { return rest_.has_value(); }
+    Status rest_and_return() override;
+    Status await_end_of_rest(RestTerms terms);
+
+    // In adaptive_epochs.cc.
     Status sync_for_samples(const std::string &attachment) override;
     void on_epoch_begins() override { pace_.call_ends(now(), 0.0); }
     Status seat_members();
@@ -79,7 +96,8 @@ private:
     Status follow_samples(std::vector<std::uint64_t> words, const Plan &plan, adaptive::VerdictAgreed &verdict);
     bool has_all_samples() const;
     void move_position();
-    void rest();
+    void await_call(double most_s);
+    double interval_s() const { return static_cast<double>(schedule_.plan().interval) * schedule_.plan().step_s; }
     Status forfeit_if_overdue();
 
     // In adaptive_effects.cc.
@@ -111,6 +129,9 @@ private:
     Clock::Time announced_at_;
     std::string attachment_;  ///< of the model that the program has taken
     bool has_logged_plan_ = false;
+    std::optional<RestTerms> rest_;  ///< that begins at the end of a step
+    unsigned rests_ = 0;
+    double link_bytes_per_s_ = 0.0;  ///< the most that this peer has seen as a member
 
     // With shared epochs.
     std::uint64_t clock_ = 0, syncs_without_step_ = 0;
@@ -120,6 +141,7 @@ private:
     std::atomic<bool> has_arrived_{false};
     SyncVerdict verdict_;
     double average_s_ = 0.0;
+    std::uint64_t sent_bytes_ = 0;
     Status applied_;  ///< its outer step can fail in the background; the call that follows its verdict then fails
 };
 

@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <array>
+#include <numeric>
 #include <set>
 #include <vector>
 
@@ -12,16 +13,13 @@
 namespace pccl::train {
 namespace {
 
-constexpr std::uint64_t kSlowFactor = 3, kLeastSlowUs = 60'000;
 constexpr std::size_t kSmallestProbe = 2048, kLargestProbe = std::size_t{8} << 20U;
 constexpr std::uint32_t kProbeLookMs = 2;
 constexpr double kSpeedUnit = 1024.0;
 
-/// The two members before this one and the two after it, in order of their numbers. They choose this one too.
-std::vector<pcclPeerId_t> probe_partners(Collectives &collectives) {
-    std::vector<pcclPeerId_t> members, partners;
-    if (!collectives.point_to_point()->members(members)) return {};
-    std::ranges::sort(members, {}, number_of);
+/// The two members before this one and the two after it, in this order. They choose this one too.
+std::vector<pcclPeerId_t> probe_partners(Collectives &collectives, std::vector<pcclPeerId_t> members) {
+    std::vector<pcclPeerId_t> partners;
     std::rotate(members.begin(), std::ranges::find(members, collectives.self(), number_of), members.end());
     for (std::size_t i = 1; i < members.size(); ++i) {
         if (i <= 2 || i + 2 >= members.size()) partners.push_back(members[i]);
@@ -30,9 +28,10 @@ std::vector<pcclPeerId_t> probe_partners(Collectives &collectives) {
 }
 
 /// In microseconds. Returns when the library reads the messages no more.
-std::uint64_t time_of_exchange(Collectives &collectives, std::size_t bytes, std::uint32_t limit_ms) {
+std::uint64_t time_of_exchange(Collectives &collectives, const std::vector<pcclPeerId_t> &members, std::size_t bytes,
+                               std::uint32_t limit_ms) {
     PointToPoint &mail = *collectives.point_to_point();
-    const std::vector<pcclPeerId_t> partners = probe_partners(collectives);
+    const std::vector<pcclPeerId_t> partners = probe_partners(collectives, members);
     std::vector<std::byte> sent(bytes), received(bytes);
     const Clock::Time start = collectives.clock().now();
     const auto elapsed_us = [&] {
@@ -56,36 +55,58 @@ std::uint64_t time_of_exchange(Collectives &collectives, std::size_t bytes, std:
     return time_us;
 }
 
+/// The slowest, the fastest, the second slowest, and so on.
+std::vector<pcclPeerId_t> interleaved(const std::vector<pcclPeerId_t> &members, std::span<const std::uint64_t> times_us) {
+    std::vector<std::size_t> order(members.size());
+    std::iota(order.begin(), order.end(), 0);
+    std::ranges::stable_sort(order, std::ranges::greater(), [&](std::size_t i) { return times_us[i]; });
+    std::vector<pcclPeerId_t> out;
+    out.reserve(order.size());
+    for (std::size_t i = 0; i < order.size(); ++i)
+        out.push_back(members[order[i % 2 == 0 ? i / 2 : order.size() - 1 - i / 2]]);
+    return out;
+}
+
 }  // namespace
 
-Result<LinkProbe> probe_links(Collectives &collectives, std::size_t bytes, double average_s, double speed) {
-    const auto reduce = [&](std::span<std::uint64_t> words, pcclRedOp_t op) {
-        return reduce_words(collectives, trainer_tags::kProbe, words, op);
-    };
-    const std::size_t size = std::clamp(bytes / 3, kSmallestProbe, kLargestProbe);
-    const auto limit_ms = static_cast<std::uint32_t>(1000.0 * std::min(1.0 + 4.0 * average_s, 3600.0));
-    const auto is_far_above = [](std::uint64_t time_us, std::uint64_t least_us) {
-        return time_us > std::max(kLeastSlowUs, kSlowFactor * least_us);
-    };
-    LinkProbe probe{.links = {}, .is_slow = true};
+/// If a member is lost meanwhile, a time is missing, and the probe finds nothing.
+Result<LinkProbe> probe_links(Collectives &collectives, const Plan &plan, double speed) {
+    const std::size_t count = plan.members, size = std::clamp<std::size_t>(plan.elements / 6, kSmallestProbe, kLargestProbe);
+    const auto limit_ms = static_cast<std::uint32_t>(1000.0 * std::min(1.0 + 4.0 * plan.average_s, 3600.0));
+    std::vector<pcclPeerId_t> members;
+    if (!collectives.point_to_point()->members(members) || members.size() != count) members.clear();
+    std::ranges::sort(members, {}, number_of);
+    const auto own = static_cast<std::size_t>(std::ranges::find(members, collectives.self(), number_of) - members.begin());
+    std::vector<std::uint64_t> words(2 * count);
+    const std::span times_us = std::span(words).first(count), speeds = std::span(words).last(count);
     std::uint64_t own_us = UINT64_MAX;
-    for (int repetition = 0; repetition < 2; ++repetition) {
-        own_us = std::min(own_us, time_of_exchange(collectives, size, limit_ms));
-        std::array extremes{own_us, ~own_us};
-        PCCL_TRY(reduce(extremes, pcclMax));
-        if (!is_far_above(extremes[0], ~extremes[1])) return LinkProbe{};
-        probe.is_slow = is_far_above(own_us, ~extremes[1]);
+    for (const bool is_first : {true, false}) {
+        own_us = std::min(own_us,
+                          1 + time_of_exchange(collectives, is_first ? members : interleaved(members, times_us), size, limit_ms));
+        std::ranges::fill(words, 0);
+        if (own < members.size()) {
+            times_us[own] = own_us;
+            speeds[own] = static_cast<std::uint64_t>(kSpeedUnit * speed);
+        }
+        PCCL_TRY(reduce_words(collectives, trainer_tags::kProbe, words, pcclMax));
+        const auto [least_us, most_us] = std::ranges::minmax(times_us);
+        if (least_us == 0 || most_us < 2 * least_us) return LinkProbe{};
     }
-    const std::uint64_t slow = probe.is_slow ? 1 : 0;
-    const auto own_speed = static_cast<std::uint64_t>(kSpeedUnit * speed);
-    std::array highest{slow * own_us, (1 - slow) * own_us, slow * collectives.self()};
-    std::array sums{slow, slow * own_speed, (1 - slow) * own_speed};
-    PCCL_TRY(reduce(highest, pcclMax));
-    PCCL_TRY(reduce(sums, pcclSum));
-    probe.links = {sums[0], 1e-6 * static_cast<double>(highest[0]), 1e-6 * static_cast<double>(highest[1]),
-                   static_cast<double>(sums[1]) / kSpeedUnit, static_cast<double>(sums[2]) / kSpeedUnit};
-    probe.slow_peer = highest[2];
-    return probe;
+    std::vector<ProbedLink> links;
+    links.reserve(count);
+    for (std::size_t i = 0; i < count; ++i)
+        links.push_back({1e-6 * static_cast<double>(times_us[i]), static_cast<double>(speeds[i]) / kSpeedUnit});
+    const auto slowest = static_cast<std::size_t>(std::ranges::max_element(times_us) - times_us.begin());
+    return LinkProbe{plan.slow_among(links), number_of(members.at(slowest)), size, links.at(own).time_s};
+}
+
+Result<double> probe_delay_s(Collectives &collectives) {
+    const Clock::Time start = collectives.clock().now();
+    std::uint64_t word = 0;
+    PCCL_TRY(reduce_words(collectives, trainer_tags::kProbe, {&word, 1}, pcclMax));
+    word = ~static_cast<std::uint64_t>(1.0 + 1e6 * seconds_of(collectives.clock().now() - start));
+    PCCL_TRY(reduce_words(collectives, trainer_tags::kProbe, {&word, 1}, pcclMax));
+    return 1e-6 * static_cast<double>(~word);
 }
 
 }  // namespace pccl::train

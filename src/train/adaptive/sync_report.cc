@@ -21,6 +21,9 @@ enum SyncWord {
     kRequestStep,
     kAttacher,
     kAfterCountedStep,
+    kLead,
+    kSentBytes,
+    kBudget,
     kSyncWords
 };
 
@@ -35,10 +38,31 @@ std::vector<std::uint64_t> SyncReport::words(std::uint64_t self, bool counts) co
     out[kRequest] = static_cast<std::uint64_t>(request);
     out[kRequestStep] = ~request_step;
     out[kAttacher] = attachment.empty() ? 0 : self;
-    out[kAfterCountedStep] = counts && !is_doubted ? step + 1 : 0;
+    // A program whose steps do not count waits for the run before it asks for a model. All programs then take that model.
+    out[kAfterCountedStep] = (counts && !is_doubted) || request_step != adaptive::kAnyStep ? step + 1 : 0;
+    out[kLead] = counts ? Movement(steps.weight, steps.count).word() : 0;  // in the order of the weights
+    out[kSentBytes] = sent_bytes;
+    out[kBudget] = most_bytes_per_s > 0.0 ? ~std::bit_cast<std::uint64_t>(most_bytes_per_s) : 0;
     out.insert(out.end(), samples.words.begin(), samples.words.end());
     if (!counts && !samples.words.empty()) out[kSyncWords + sample_words::place_of(samples.seat, sample_words::kWhole)] = 0;
     return out;
+}
+
+Status SyncReport::probe(Collectives &collectives, SyncVerdict &out) const {
+    if (out.plan.needs_delay()) {
+        const Result<double> delay_s = probe_delay_s(collectives);
+        if (!delay_s) return delay_s.error();
+        out.plan.delay_s = smoothed(out.plan.delay_s, *delay_s);
+    }
+    if (!may_rest || !out.plan.needs_probe()) return {};
+    const auto found = probe_links(collectives, out.plan, step_s > 0.0 ? std::min(1.0, out.plan.step_s / step_s) : 1.0);
+    if (!found) return found.error();
+    out.plan.probed_s = out.plan.average_s;
+    if (found->links.slow_members == 0) return {};
+    out.rest = *found;
+    out.plan.costly_steps = 0;
+    ++out.plan.rests;
+    return {};
 }
 
 Status SyncReport::decide(Collectives &collectives, const Average &average, SyncVerdict &out) const {
@@ -50,7 +74,15 @@ Status SyncReport::decide(Collectives &collectives, const Average &average, Sync
                            .step_s = all[kStepsPerSecond] != 0 ? 1.0 / std::bit_cast<double>(all[kStepsPerSecond]) : 0.0,
                            .average_s = average.average_s,
                            .cost = std::bit_cast<double>(all[kSyncCost]),
-                           .serves = all[kServes] != 0});
+                           .serves = all[kServes] != 0,
+                           .elements = elements,
+                           .sent_bytes = static_cast<double>(all[kSentBytes]),
+                           .most_bytes_per_s = all[kBudget] != 0 ? std::bit_cast<double>(~all[kBudget]) : 0.0,
+                           .blocks = all[kRequest] != 0,
+                           .lacks_links = average.lacks_links,
+                           .lead_steps = Movement(all[kLead]).steps(),
+                           .mean_steps = average.measures.mean_steps,
+                           .most_steps = static_cast<double>(average.measures.steps)});
     out.request = static_cast<adaptive::Request>(std::min(all[kRequest], static_cast<std::uint64_t>(adaptive::Request::end)));
     out.request_step = ~all[kRequestStep];
     const Clock::Time start = collectives.clock().now();
@@ -64,6 +96,7 @@ Status SyncReport::decide(Collectives &collectives, const Average &average, Sync
             used += one.used;
         }
         out.closes_epoch = used == samples.open;
+        if (out.closes_epoch && out.request == adaptive::Request::none) out.plan.blocking_syncs += 1.0;
         if (whole == samples.open && out.samples[sample_words::kAttacher] != 0) {
             attacher = out.samples[sample_words::kAttacher];
             out.attachment = samples.attachment;
@@ -72,12 +105,8 @@ Status SyncReport::decide(Collectives &collectives, const Average &average, Sync
     if (attacher != 0) {
         PCCL_TRY(broadcast_bytes(collectives, trainer_tags::kAttachment, attacher == collectives.self(), out.attachment));
     }
-    if (out.request == adaptive::Request::none && out.plan.needs_probe()) {
-        const double speed = step_s > 0.0 ? std::min(1.0, out.plan.step_s / step_s) : 1.0;
-        const auto probe = probe_links(collectives, elements / 2, out.plan.average_s, speed);
-        if (!probe && probe.error().code != pcclTooFewPeers) return probe.error();
-        out.plan.probed_s = out.plan.average_s;
-        if (probe && out.plan.is_better_without(probe->links)) out.dropped = *probe;
+    if (out.request != adaptive::Request::end) {
+        if (Status probed = probe(collectives, out); !probed && probed.code() != pcclTooFewPeers) return probed;
     }
     out.extra_s = std::chrono::duration<double>(collectives.clock().now() - start).count();
     return {};

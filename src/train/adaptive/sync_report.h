@@ -14,7 +14,7 @@
 namespace pccl::train {
 
 struct SyncVerdict : adaptive::Verdict {
-    std::optional<LinkProbe> dropped;    ///< the slow members must leave
+    std::optional<LinkProbe> rest;       ///< the slow members must rest
     double extra_s = 0.0;                ///< this member's time for the probe or the attachment
     std::vector<std::uint64_t> samples;  ///< as in sample_words.h
     bool closes_epoch = false;           ///< the members have trained on all samples of the epoch
@@ -28,8 +28,12 @@ struct SyncReport {
     adaptive::Request request = adaptive::Request::none;
     std::uint64_t request_step = adaptive::kAnyStep;
     std::string attachment{};
-    std::size_t elements = 0;  ///< of the fragment
-    bool is_doubted = false;   ///< its last steps did not count, and it sends no new ones
+    std::size_t elements = 0;      ///< of the fragment
+    bool is_doubted = false;       ///< its last steps did not count, and it sends no new ones
+    adaptive::Steps steps{};       ///< of its contribution
+    std::uint64_t sent_bytes = 0;  ///< for its last average
+    double most_bytes_per_s = 0.0;
+    bool may_rest = false;  ///< members can tell resting peers their times; equal at all members
     /// With shared epochs.
     struct Samples {
         std::vector<std::uint64_t> words;  ///< as in sample_words.h
@@ -42,6 +46,8 @@ struct SyncReport {
     std::vector<std::uint64_t> words(std::uint64_t self, bool counts) const;
     /// For Contribution::conclude.
     Status decide(Collectives &collectives, const Average &average, SyncVerdict &out) const;
+    /// The part of decide() that measures the links, if the plan needs that.
+    Status probe(Collectives &collectives, SyncVerdict &out) const;
 };
 
 }  // namespace pccl::train

@@ -260,7 +260,7 @@ Status WholeAverage::attempt(const Contribution &c, Average &out) {
              .streams = streams_,
              .expendable = c.send == c.recv,
              .quantization_block = c.quantization_block,
-.makes_links = c.makes_links});
+             .makes_links = c.makes_links});
     summary.add_to(ops, c.tag + 1);
     if (c.is_streamed() && c.is_measured() && !c.clipped_by) ops.after_first([&] { summary.set_movement(streamed_movement(c)); });
     const auto members = summary.run(ops, out);

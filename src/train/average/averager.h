@@ -42,7 +42,7 @@ struct Contribution {
     std::uint64_t tag = 0;  ///< first of kTagsPerAverage consecutive tags
     pcclQuantizationOptions_t quantization{};
     std::uint32_t quantization_block = 0;  ///< as in CollectiveOp
-    bool makes_links = false;  ///< as in CollectiveOp; if that fails, the average takes the ring with 8 bits
+    bool makes_links = false;              ///< as in CollectiveOp; if that fails, the average takes the ring with 8 bits
     bool weighted = false;
     double weight = 1.0;
     std::size_t not_finite = kAllFinite;  ///< the first element that is not finite; `count` names the weight
@@ -113,8 +113,8 @@ struct Average {
     NonFiniteElement non_finite;              ///< one of the contributions that were left out
     std::size_t overflow = kAllFinite;  ///< the first element of the average that is not finite although all contributions are
     std::size_t step_overflow =
-        kAllFinite;      ///< an element of the outer step that is not finite although the average is (sharded steps)
-    bool stale = false;  ///< some members, but not all, need the run's state; equal at all members
+        kAllFinite;            ///< an element of the outer step that is not finite although the average is (sharded steps)
+    bool stale = false;        ///< some members, but not all, need the run's state; equal at all members
     bool lacks_links = false;  ///< Contribution::makes_links has failed; equal at all members
     bool own_left_out = false, own_stale = false;
     bool continues = true;              ///< a member is not in its last rounds; equal at all members

@@ -37,6 +37,7 @@ ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t se
     given_[kCounts] = c.missing() ? 0.0 : 1.0;
     given_[kWeight] = c.missing() ? 0.0 : static_cast<double>(static_cast<float>(c.weight));
     given_[kWeightSquares] = given_[kWeight] * given_[kWeight];
+    given_[kWeightedSteps] = given_[kWeight] * static_cast<double>(c.steps);
     given_[kStale] = own_stale_ ? 1.0 : 0.0;
     given_[c.entering ? kEntering : kLate] = c.late ? 1.0 : 0.0;
     given_[kDropped] = c.clipped_by == 0.0F ? 1.0 : 0.0;
@@ -54,7 +55,11 @@ void ContributionSummary::set_movement(Movement movement) {
 }
 
 void ContributionSummary::add_to(OperationBatch &ops, std::uint64_t tag) {
-    ops.add({given_.data(), sums_.data(), describe_reduce(measures_ ? kSums : kSquares, pcclSum, tag, pcclDouble)});
+    ops.add({given_.data(), sums_.data(),
+             describe_reduce(is_uneven_  ? kSums
+                             : measures_ ? kWeightedSteps
+                                         : kSquares,
+                             pcclSum, tag, pcclDouble)});
     ops.add({words_.data(), highest_.data(), describe_reduce(words_.size(), pcclMax, tag + 1, pcclUint64)});
 }
 
@@ -136,7 +141,9 @@ void ContributionSummary::count(std::uint32_t members, Average &out) const {
                     .peer_square = sums_[kSquares] / sums_[weighted_ ? kWeight : kCounts],
                     .run_steps = measures_ ? highest_[kRunSteps] : 0,
                     .ends_run = highest_[kContinues] != 2,
-                    .steps = measures_ ? highest_[kSteps] : 0};
+                    .steps = measures_ ? highest_[kSteps] : 0,
+                    .mean_steps = sums_[kWeight] > 0.0 ? sums_[kWeightedSteps] / sums_[kWeight] : 0.0,
+                    .largest_norm = measures_ ? Movement(highest_[kLargest]).norm() : 0.0};
     out.words.assign(highest_.begin() + static_cast<std::ptrdiff_t>(first_extra_), highest_.end());
     out.factors.reset();
     out.left_out = members - out.counted - out.late - out.entering - out.outliers.dropped;

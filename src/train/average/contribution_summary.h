@@ -94,6 +94,7 @@ private:
         kWeightSquares,
         kMoved,
         kMovedNorms,
+        kWeightedSteps,  ///< only in an uneven average
         kSums
     };
 

@@ -5,6 +5,8 @@
 // arrived and will be applied later. A newcomer (state_follower.h) asks several members (state_source.h) for pieces, and for the
 // averages of the pieces that it holds. It is *current* when all its pieces have the members' mark.
 //
+// Newcomers also serve each other the pieces that they have (piece_choice.h).
+//
 // A newcomer fetches only a state that may replace its own (base/join_rule.h).
 //
 // No result depends on this. After its admission the newcomer takes part in an ordinary synchronization, which compares hashes
@@ -16,6 +18,16 @@
 namespace pccl::train {
 
 constexpr std::uint64_t kNoMark = UINT64_MAX, kNoPiece = UINT64_MAX, kNoFragment = UINT64_MAX;
+/// In place of a piece: the answer has the bytes that follow the request. A resting peer measures its link with them.
+constexpr std::uint64_t kEcho = UINT64_MAX - 1;
+
+/// The facts of AutoDiLoCo's plan that newcomers need. 0: not known.
+struct MembersNews {
+    std::uint32_t members = 0;
+    std::uint32_t drops_momentum = 0;  ///< 1: the momentum of each piece counts as zero, as it will be at the admission
+    float link_bytes_per_s = 0.0F;     ///< that a member has sent during the last average
+    float average_s = 0.0F;            ///< Plan::settled_average_s()
+};
 
 struct CatchUpAsk {
     enum Phase : std::uint64_t {
@@ -35,8 +47,9 @@ struct CatchUpAnswer {
     enum Kind : std::uint64_t {
         busy,   ///< an average is in flight, or the state is changing: ask again later
         same,   ///< the newcomer has the content of the piece
-        whole,  ///< the piece follows: its parameters, then its momentum
-        step    ///< the piece's part of an average follows (StoredAverage::encode)
+        whole,  ///< the piece follows: its parameters, then its momentum unless that is zero
+        step,   ///< the piece's part of an average follows (StoredAverage::encode)
+        stock   ///< another newcomer answers kNoPiece; PieceChoice::stock() follows
     };
     std::uint64_t piece = kNoPiece;
     std::uint64_t kind = busy;
@@ -47,6 +60,8 @@ struct CatchUpAnswer {
     std::uint64_t factors = 0;                ///< step: OuterRule::pack()
     std::uint64_t lineage = 0, founding = 0;  ///< of the state, as in Lineage
     std::uint64_t averages_per_s = 0;         ///< bytes of the member's last averages per second; 0: not known
+    std::uint64_t asker = 0;  ///< the receiver's number, which it does not know before its admission; 0 from a newcomer
+    MembersNews news{};
 };
 
 }  // namespace pccl::train

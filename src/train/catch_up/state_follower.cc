@@ -40,14 +40,19 @@ Status StateFollower::during(const std::function<Status()> &connect) {
     phase_ = CatchUpAsk::fetching;
     pace_.emplace(pieces_.fragments() * (owner_.abort_join ? 2 : 1));  // such members lengthen their rounds first
     refusal_ = {};
+    choice_ = {};
+    receiving_ = {};
+    order_seed_ = 0;
     unanswered_since_.reset();
     stop_ = false;
     arrived_at_start_ = calls_.arrived_bytes();
     calls_.hold_admission(true, 0, pieces_.total_bytes());
+    calls_.serve(wire::ServerKind::trainer, true);
     worker_->begin([this] { work(); });
     const auto stop = [this](Worker *worker) {
         stop_ = true;
         worker->drop([] {}, kPollInterval);
+        calls_.serve(wire::ServerKind::trainer, false);
         calls_.hold_admission(false, 0, 0);
     };
     std::unique_ptr<Worker, decltype(stop)> stopping(worker_.get(), stop);
@@ -67,30 +72,53 @@ std::optional<JoinDecision> StateFollower::decision_on(const CatchUpAnswer &head
 }
 
 void StateFollower::work() {
-    for (Clock::Time now = clock_.now(); !stop_ && !is_unserved(now) && !pace_->falls_behind(); now = clock_.now()) {
+    for (Clock::Time now = clock_.now(); !stop_ && !is_unserved(now) && !falls_behind(); now = clock_.now()) {
         look_at_sources(now);
         request_pieces(now);
         wire::FetchNote note;
         if (calls_.next_answer(kPollInterval.count() / 2, note)) take_answer(note);
+        serve_fellows();
         // A longer turn of this loop was a stop of the process, which says nothing about its link.
         if (!requested_.empty()) receiving_ += std::min<Clock::Time::duration>(clock_.now() - now, kReportInterval);
         report(now);
     }
     phase_ = CatchUpAsk::stopped;
+    calls_.serve(wire::ServerKind::trainer, false);
     for (const auto &[id, source] : sources_)
         send(id, kNoPiece);
-    if (!stop_ && pace_->falls_behind()) return give_up(clock_.now());
+    if (!stop_ && falls_behind()) return give_up(clock_.now());
     calls_.hold_admission(false, 0, 0);
+}
+
+/// While it has had open requests.
+double StateFollower::bytes_per_s() const {
+    return static_cast<double>(calls_.arrived_bytes() - arrived_before_) / std::max(seconds_of(receiving_), 1e-6);
+}
+
+/// The fellows share the members' links. A lone member has no rate, and so refuses nobody.
+bool StateFollower::is_far_slower() const {
+    if (!owner_.abort_join || receiving_ <= kLongStall) return false;
+    const auto others =
+        std::ranges::count_if(sources_, [](const auto &entry) { return entry.second.state < Source::State::busy; });
+    const double sharers = std::max(1.0, static_cast<double>(1 + others) / std::max(members_.news.members, 1U));
+    return 4.0 * sharers *
+           bytes_per_s()<members_.news.link_bytes_per_s &&static_cast<double>(pieces_.total_bytes())> bytes_per_s() *
+           kLongStall.count();
+}
+
+bool StateFollower::falls_behind() const {
+    return pace_->falls_behind() || (is_far_slower() && 2.0 * bytes_per_s() < static_cast<double>(needed_per_s_));
 }
 
 void StateFollower::give_up(Clock::Time now) {
     const double seconds = std::max(std::chrono::duration<double>(now - behind_since_).count(), 1e-6);
     const double rate = static_cast<double>(calls_.arrived_bytes() - arrived_before_) / seconds;
-    const bool is_link_full = receiving_ > std::max<Clock::Time::duration>(kLongStall, (now - behind_since_) * 3 / 4);
-    if (owner_.abort_join && is_link_full && static_cast<double>(pieces_.total_bytes()) > rate * kLongStall.count()) {
-        refusal_ =
-            Error{pcclInvalidUsage, "this machine cannot help, and has not joined: it receives " + rate_text(rate) +
-                                        ", which is too little to catch up without slowing the run. Use a faster connection"};
+    if (is_far_slower()) {
+        refusal_ = Error{pcclInvalidUsage,
+                         "this machine cannot help, and has not joined: it receives " + rate_text(bytes_per_s()) +
+                             ", and the members " + rate_text(members_.news.link_bytes_per_s) +
+                             ", so it cannot catch up without slowing the run. Use a faster connection",
+                         ErrorReason::too_slow};
         for (; !stop_; clock_.pause(kPollInterval))
             owner_.abort_join();
         return;
@@ -121,31 +149,47 @@ void StateFollower::look_at_sources(Clock::Time now) {
     const auto linked = calls_.linked();
     for (auto entry = sources_.begin(); entry != sources_.end();) {
         const bool stays = linked.contains(entry->first) && linked.at(entry->first) == entry->second.link;
-        if (!stays) withdraw(entry->second);
+        if (!stays) withdraw(entry->first, entry->second);
         entry = stays ? std::next(entry) : sources_.erase(entry);
     }
     for (const auto &[id, link] : linked) {
         Source &source = sources_[id];
         source.link = link;
         const bool is_silent = now - source.polled.value_or(now) > kSourceSilence;
+        if (source.state == Source::State::fellow && !source.requests.empty() && now - source.answered > 2 * patience()) {
+            withdraw(id, source);
+            source.shunned_until = now + 8 * patience();
+        }
         if (is_silent ||
             std::ranges::any_of(source.requests, [&](const auto &sent) { return now - sent.second.sent > kRequestLost; })) {
-            withdraw(source);
+            withdraw(id, source);
             source.state = Source::State::unknown;
             source.polled.reset();
         }
         if (source.polled || now < source.next_poll) continue;
         source.polled = now;
-        source.next_poll = now + kPollInterval;
+        source.next_poll = now + poll_interval(source);
         send(id, kNoPiece);
     }
 }
 
+/// Polls must not fill a thin link. The answers of a member to open requests have its mark too.
+Clock::Time::duration StateFollower::poll_interval(const Source &source) const {
+    constexpr double kBytesPerPoll = 8192.0;
+    if (source.state == Source::State::open && !source.requests.empty()) return kReportInterval;
+    const double rate = std::max(bytes_per_s_of(false) + bytes_per_s_of(true), 1.0);
+    const double bytes =
+        kBytesPerPoll + (source.state == Source::State::fellow ? 8.0 * static_cast<double>(pieces_.count()) : 0.0);
+    const double seconds = received_ != 0 ? std::min(static_cast<double>(sources_.size()) * bytes / rate, 0.1) : 0.0;
+    return std::max<Clock::Time::duration>(kPollInterval, duration_of(seconds));
+}
+
 /// Its requests go to other members. Answers that still arrive are dropped.
-void StateFollower::withdraw(Source &source) {
+void StateFollower::withdraw(PeerId id, Source &source) {
+    choice_.set_stock(id, {});
     for (const auto &[piece, request] : std::exchange(source.requests, {})) {
         requested_.erase(piece);
-        todo_.push_front(piece);
+        choice_.settle(piece, state_of(piece));
     }
     source.in_flight = source.window = 0;
 }
@@ -163,14 +207,20 @@ void StateFollower::send(PeerId to, std::uint64_t piece) {
 }
 
 void StateFollower::request_pieces(Clock::Time now) {
+    const bool leaves = leaves_to_fellows(now);
     for (bool sent = true; sent;) {
         sent = false;
         for (auto &[id, source] : sources_) {
             const bool has_room = source.in_flight <= std::max(source.window, pieces_.piece_bytes());
-            if (todo_.empty() || source.state != Source::State::open || source.mark != mark_ || !has_room) continue;
+            const bool is_fellow = source.state == Source::State::fellow;
+            if ((!is_fellow && source.state != Source::State::open) || source.mark != mark_ || !has_room) continue;
             if (source.requests.size() >= kMostRequests) continue;
-            const std::size_t piece = todo_.front();
-            todo_.pop_front();
+            std::optional<std::size_t> next = is_fellow ? choice_.for_fellow(id) : choice_.for_member(true);
+            if (next) shared_at_ = now;
+            if (!next && !is_fellow && !leaves) next = choice_.for_member(false);
+            if (!next) continue;
+            const std::size_t piece = *next;
+            if (source.requests.empty()) source.answered = now;
             const double share = marks_[piece] == kNoMark ? 1.0 : step_share_;
             const auto cost =
                 static_cast<std::size_t>(share * static_cast<double>(pieces_.at(piece).size)) + sizeof(CatchUpAnswer);
@@ -189,20 +239,34 @@ void StateFollower::take_answer(const wire::FetchNote &note) {
     Source &source = found->second;
     std::span<const std::byte> rest = note.bytes();
     if (rest.size() == wire::kNoMemberAnswerBytes) {  // it can found the run at any moment
+        if (source.state == Source::State::fellow) {
+            withdraw(note.from, source);
+            source.state = Source::State::unknown;
+        }
         source.polled.reset();
         source.next_poll = clock_.now() + kNewcomerPollInterval;
         return;
     }
     CatchUpAnswer head;
-    const std::optional<JoinDecision> decision =
-        take(rest, head) && head.mark != kNoMark ? decision_on(head) : JoinDecision::is_refused;
+    const bool is_valid = take(rest, head) && head.mark != kNoMark;
+    if (is_valid && head.kind == CatchUpAnswer::stock) return take_stock(note.from, source, head, rest);
+    if (is_valid && head.asker == 0) {
+        if (head.founding != members_.founding) head.kind = CatchUpAnswer::busy;
+        return take_piece(source, head, rest);
+    }
+    const std::optional<JoinDecision> decision = is_valid ? decision_on(head) : JoinDecision::is_refused;
+    if (source.state == Source::State::fellow) {  // it has been admitted
+        withdraw(note.from, source);
+        source.state = Source::State::unknown;
+    }
     if (decision != JoinDecision::receives) {
-        withdraw(source);
+        withdraw(note.from, source);
         source.state = decision ? Source::State::closed : Source::State::unknown;
         source.polled.reset();
         return;
     }
     servers_.insert(note.from);
+    follow_news(head);
     if (head.averages_per_s != 0) needed_per_s_ = head.averages_per_s;
     if (head.piece == kNoPiece && source.polled) {
         source.round_trip = std::min(source.round_trip, clock_.now() - *source.polled);
@@ -211,23 +275,42 @@ void StateFollower::take_answer(const wire::FetchNote &note) {
         source.mark = head.mark;
         return follow_mark(head);
     }
-    const auto request = source.requests.extract(head.piece);
-    if (!request) return;
-    source.in_flight -= request.mapped().cost;
-    if (head.kind == CatchUpAnswer::busy) {
-        source.state = Source::State::busy;
-    } else {
-        adapt_window(source, request.mapped());
-        received_ += rest.size();
-        pace_->received(rest.size());
-        marks_[head.piece] = store(head, rest);
-    }
-    requested_.erase(head.piece);
-    if (!has(head.piece)) todo_.push_front(head.piece);
+    if (!source.requests.contains(head.piece)) return;
+    if (head.kind == CatchUpAnswer::busy) source.state = Source::State::busy;
+    take_piece(source, head, rest);
+    if (source.requests.empty()) source.next_poll = std::min(source.next_poll, clock_.now() + poll_interval(source));
     if (head.mark > source.mark) {
         source.mark = head.mark;
         follow_mark(head);
     }
+}
+
+void StateFollower::take_piece(Source &source, const CatchUpAnswer &head, std::span<const std::byte> rest) {
+    constexpr double kFading = 0.9;
+    const auto request = source.requests.extract(head.piece);
+    if (!request) return;
+    source.in_flight -= request.mapped().cost;
+    if (head.kind != CatchUpAnswer::busy) {
+        const Clock::Time now = clock_.now();
+        source.bytes = kFading * source.bytes + static_cast<double>(rest.size());
+        source.seconds = kFading * source.seconds + seconds_of(now - std::exchange(source.answered, now));
+        adapt_window(source, request.mapped());
+        received_ += rest.size();
+        pace_->received(rest.size());
+        const bool fits = is_constant(head.piece) || head.news.drops_momentum == members_.news.drops_momentum;
+        marks_[head.piece] = fits ? store(head, rest) : kNoMark;
+    }
+    requested_.erase(head.piece);
+    choice_.settle(head.piece, state_of(head.piece));
+}
+
+/// Pieces with a momentum and those without one belong to different states.
+void StateFollower::follow_news(const CatchUpAnswer &head) {
+    if (mark_ != kNoMark && (head.kind == CatchUpAnswer::busy || (head.mark < mark_ && head.founding == members_.founding)))
+        return;
+    if (std::exchange(members_, head).news.drops_momentum == head.news.drops_momentum) return;
+    std::fill_n(marks_.begin(), pieces_.first_of(pieces_.fragments()), kNoMark);
+    list_missing();
 }
 
 void StateFollower::adapt_window(Source &source, const Request &request) const {
@@ -251,6 +334,11 @@ std::uint64_t StateFollower::store(const CatchUpAnswer &head, std::span<const st
         if (!StoredAverage::decode(rest, piece.offset / sizeof(float), gradient_)) return kNoMark;
         rest = pieces_.read(piece, content_);
         StatePieces::step(*owner_.rule, piece, content_, gradient_.data(), owner_.rule->unpack(head.factors));
+        if (head.news.drops_momentum != 0) StatePieces::clear_momentum(piece, content_);
+    } else if (rest.size() == piece.bytes && piece.size != piece.bytes) {
+        content_.assign(piece.size / sizeof(float), 0.0F);
+        std::memcpy(content_.data(), rest.data(), rest.size());
+        rest = std::as_bytes(std::span(content_));
     }
     if (rest.size() != piece.size || kernel::checksum(rest.data(), rest.size()) != head.checksum) return kNoMark;
     if (first_written_.empty()) first_written_ = pieces_.name_of(piece);
@@ -289,17 +377,19 @@ void StateFollower::follow_mark(const CatchUpAnswer &head) {
     list_missing();
 }
 
-/// Constant tensors come before the pieces of the outer state that are missing, because holding those costs bytes in each round.
+PieceChoice::State StateFollower::state_of(std::size_t piece) const {
+    using State = PieceChoice::State;
+    if (requested_.contains(piece)) return State::requested;
+    if (has(piece)) return State::current;
+    return marks_[piece] != kNoMark && marks_[piece] + pieces_.fragments() >= mark_ ? State::behind : State::missing;
+}
+
 void StateFollower::list_missing() {
-    todo_.clear();
-    const auto list = [&](auto wanted) {
-        for (std::size_t i = 0; i < marks_.size(); ++i) {
-            if (!has(i) && !requested_.contains(i) && wanted(i)) todo_.push_back(i);
-        }
-    };
-    list([&](std::size_t i) { return marks_[i] != kNoMark; });
-    list([&](std::size_t i) { return is_constant(i); });
-    list([&](std::size_t i) { return marks_[i] == kNoMark && !is_constant(i); });
+    std::vector<PieceChoice::State> states;
+    states.reserve(marks_.size());
+    for (std::size_t i = 0; i < marks_.size(); ++i)
+        states.push_back(state_of(i));
+    choice_.reset(std::move(states), pieces_.first_of(pieces_.fragments()), order_seed_);
 }
 
 /// The members learn that this peer is current before the master does, so that they can postpone the admission if that changes.

@@ -9,7 +9,6 @@
 #pragma once
 
 #include <atomic>
-#include <deque>
 #include <functional>
 #include <map>
 #include <memory>
@@ -19,6 +18,7 @@
 #include "base/join_rule.h"
 #include "train/catch_up/catch_up_notes.h"
 #include "train/catch_up/catch_up_pace.h"
+#include "train/catch_up/piece_choice.h"
 #include "train/catch_up/state_pieces.h"
 #include "train/run/clock.h"
 #include "train/run/worker.h"
@@ -36,7 +36,7 @@ public:
         Safeguard *safeguard = nullptr;
         /// The decision on members with this lineage and mark, if it is known yet. Empty: any state may replace the own.
         std::function<std::optional<JoinDecision>(Lineage, std::uint64_t)> decide{};
-        /// If it is set, a peer whose link is too slow does not join, because the members would wait for it.
+        /// If it is set, a peer whose link is far slower than the members' does not join, because they would wait for it.
         std::function<void()> abort_join{};
     };
 
@@ -50,6 +50,7 @@ public:
     /// True if a member that has served this follower is still linked.
     bool has_server() const;
     std::uint64_t received_bytes() const { return received_; }
+    std::uint64_t sent_bytes() const { return sent_; }
 
 private:
     struct Request {
@@ -57,7 +58,7 @@ private:
         std::size_t cost = 0;  ///< the expected size of its answer
     };
     struct Source {
-        enum class State : std::uint8_t { unknown, closed, busy, open } state = State::unknown;
+        enum class State : std::uint8_t { unknown, fellow, closed, busy, open } state = State::unknown;
         std::uint32_t link = 0;
         std::uint64_t mark = 0;
         std::optional<Clock::Time> polled;  ///< when the request for its mark was sent, until the answer
@@ -65,25 +66,45 @@ private:
         Clock::Time::duration round_trip = Clock::Time::duration::max();
         std::map<std::size_t, Request> requests;
         std::size_t in_flight = 0, window = 0;  ///< costs
+        Clock::Time answered;                   ///< when its last piece came, or the first of its open requests was sent
+        double bytes = 0.0, seconds = 0.0;      ///< of its recent pieces
+        Clock::Time shunned_until;              ///< a fellow that has not delivered
+
+        double bytes_per_s() const { return seconds > 0.0 ? bytes / seconds : 0.0; }
     };
 
     void work();
+    double bytes_per_s() const;
+    bool is_far_slower() const;
+    bool falls_behind() const;
     void give_up(Clock::Time now);
     void look_at_sources(Clock::Time now);
     std::optional<JoinDecision> decision_on(const CatchUpAnswer &head) const;
-    void withdraw(Source &source);
+    void withdraw(PeerId id, Source &source);
+    Clock::Time::duration poll_interval(const Source &source) const;
     void send(PeerId to, std::uint64_t piece);
     void request_pieces(Clock::Time now);
     void take_answer(const wire::FetchNote &note);
+    void take_piece(Source &source, const CatchUpAnswer &head, std::span<const std::byte> rest);
+    void follow_news(const CatchUpAnswer &head);
     void follow_mark(const CatchUpAnswer &head);
     void list_missing();
     void adapt_window(Source &source, const Request &request) const;
     std::uint64_t store(const CatchUpAnswer &head, std::span<const std::byte> rest);
     bool is_constant(std::size_t piece) const { return piece >= pieces_.first_of(pieces_.fragments()); }
     bool has(std::size_t piece) const { return marks_[piece] != kNoMark && (is_constant(piece) || marks_[piece] == mark_); }
-    bool is_current() const { return mark_ != kNoMark && todo_.empty() && requested_.empty(); }
+    bool is_current() const { return mark_ != kNoMark && choice_.is_complete(); }
+    PieceChoice::State state_of(std::size_t piece) const;
     bool is_unserved(Clock::Time now);
     void report(Clock::Time now);
+
+    // In state_fellows.cc.
+    void serve_fellows();
+    std::vector<std::byte> answer_fellow(const wire::FetchNote &note);
+    void take_stock(PeerId id, Source &source, const CatchUpAnswer &head, std::span<const std::byte> stock);
+    double bytes_per_s_of(bool fellows) const;
+    Clock::Time::duration patience() const;
+    bool leaves_to_fellows(Clock::Time now) const;
 
     wire::FetchCalls &calls_;
     Clock &clock_;
@@ -94,11 +115,14 @@ private:
     std::vector<std::uint64_t> marks_;  ///< by piece
     std::string first_written_;
     std::set<PeerId> servers_;
-    std::uint64_t received_ = 0;
+    std::uint64_t received_ = 0, sent_ = 0;
 
     // The following fields describe one attempt to connect.
     std::map<PeerId, Source> sources_;
-    std::deque<std::size_t> todo_;  ///< pieces that lack the mark and are not requested; those that need a step first
+    PieceChoice choice_;
+    CatchUpAnswer members_;         ///< the last answer of a member that serves
+    std::uint64_t order_seed_ = 0;  ///< 0 until it has met a fellow
+    Clock::Time shared_at_;         ///< of its last request, other than one to a member for a piece that fellows have
     std::set<std::size_t> requested_;
     std::uint64_t mark_ = kNoMark, current_at_ = kNoMark;
     double step_share_ = 1.0;  ///< the size of a step over that of its piece

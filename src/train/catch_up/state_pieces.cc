@@ -61,6 +61,16 @@ Status StatePieces::write(const Piece &piece, std::span<const std::byte> content
     return device::copy_now(static_cast<std::byte *>(region.momentum) + piece.offset, &content[piece.bytes], piece.bytes);
 }
 
+void StatePieces::clear_momentum(const Piece &piece, std::vector<float> &content) {
+    std::ranges::fill(std::as_writable_bytes(std::span(content)).subspan(piece.bytes), std::byte{});
+}
+
+std::span<const std::byte> StatePieces::trimmed(const Piece &piece, std::span<const std::byte> content) {
+    const std::size_t kept = std::min(piece.bytes, content.size());
+    return std::ranges::all_of(content.subspan(kept), [](std::byte one) { return one == std::byte{}; }) ? content.first(kept)
+                                                                                                        : content;
+}
+
 void StatePieces::step(const OuterRule &rule, const Piece &piece, std::vector<float> &content, const float *average,
                        const StepFactors &factors) {
     const std::size_t count = piece.bytes / sizeof(float);

@@ -49,6 +49,9 @@ public:
     /// Copies a piece to `content`, and returns its bytes there. Empty: the program has freed it, or a device has failed.
     std::span<const std::byte> read(const Piece &piece, std::vector<float> &content) const;
     Status write(const Piece &piece, std::span<const std::byte> content) const;
+    static void clear_momentum(const Piece &piece, std::vector<float> &content);
+    /// The content as it is sent: without a momentum that is zero.
+    static std::span<const std::byte> trimmed(const Piece &piece, std::span<const std::byte> content);
     /// Makes the outer step on the content of a piece.
     static void step(const OuterRule &rule, const Piece &piece, std::vector<float> &content, const float *average,
                      const StepFactors &factors);

@@ -87,7 +87,11 @@ void StateSource::dropped(std::size_t fragment) {
 void StateSource::synchronized(Lineage lineage, std::uint64_t mark, bool anew) {
     const std::lock_guard lock(mutex_);
     if (!anew && mark == latest_.mark && lineage.founding == latest_.founding) return;
-    latest_ = {.mark = mark, .lineage = lineage.id, .founding = lineage.founding, .averages_per_s = latest_.averages_per_s};
+    latest_ = {.mark = mark,
+               .lineage = lineage.id,
+               .founding = lineage.founding,
+               .averages_per_s = latest_.averages_per_s,
+               .news = latest_.news};
     std::ranges::fill(steps_, Step{});
 }
 
@@ -101,6 +105,11 @@ void StateSource::replace(StatePieces pieces) {
 void StateSource::relocate(const std::string &name, void *data) {
     const std::lock_guard lock(mutex_);
     pieces_.relocate(name, data);
+}
+
+void StateSource::publish(const MembersNews &news) {
+    const std::lock_guard lock(mutex_);
+    latest_.news = news;
 }
 
 void StateSource::forget_absent() {
@@ -118,6 +127,14 @@ bool StateSource::has_followers() {
     return !followers_.empty();
 }
 
+bool StateSource::are_followers_ready() {
+    const std::lock_guard lock(mutex_);
+    const auto is_current = [&](const auto &entry) { return entry.second.last.current_at == latest_.mark; };
+    const auto is_new = [&](const auto &entry) { return entry.second.ready_at == latest_.mark; };
+    forget_absent();
+    return std::ranges::all_of(followers_, is_current) && std::ranges::any_of(followers_, is_new);
+}
+
 bool StateSource::awaits_follower() {
     const std::lock_guard lock(mutex_);
     forget_absent();
@@ -130,23 +147,32 @@ bool StateSource::awaits_follower() {
 void StateSource::work() {
     while (serves_) {
         wire::FetchNote note;
-        if (calls_.next_ask(kind_, kIdleMs, note)) calls_.answer(note.from, answer(note.from, note.bytes()));
+        if (!calls_.next_ask(kind_, kIdleMs, note)) continue;
+        std::vector<std::byte> content = answer(note.from, note.bytes());
+        sent_bytes_ += content.size();
+        const bool is_echo = note.size > sizeof(CatchUpAsk);
+        is_echo ? calls_.answer_at_once(note.from, std::move(content)) : calls_.answer(note.from, std::move(content));
     }
 }
 
 std::vector<std::byte> StateSource::answer(PeerId from, std::span<const std::byte> note) {
     const std::lock_guard lock(mutex_);
     CatchUpAsk ask;
-    if (!take(note, ask) || ask.schema != pieces_.schema() || (ask.piece != kNoPiece && ask.piece >= pieces_.count())) return {};
+    if (!take(note, ask) || (ask.piece != kEcho && ask.schema != pieces_.schema())) return {};
+    if (ask.piece < kEcho && ask.piece >= pieces_.count()) return {};
     if (!followers_.contains(from)) forget_absent();
-    if (ask.piece == kNoPiece)
-        followers_[from] = {ask, clock_.now()};  // one of these is in flight at a time, so they keep their order
+    if (ask.piece == kNoPiece) {  // one of these is in flight at a time, so they keep their order
+        Follower &follower = followers_[from];
+        follower = {ask, clock_.now(), std::min(follower.ready_at, ask.current_at)};
+    }
     CatchUpAnswer head = latest_;
     head.piece = ask.piece;
+    head.asker = from.value;
     head.kind = pauses_ + in_flight_ != 0 ? CatchUpAnswer::busy : CatchUpAnswer::same;
-    if (head.kind != CatchUpAnswer::busy && ask.piece != kNoPiece) return answer_piece(ask, head);
+    if (head.kind != CatchUpAnswer::busy && ask.piece < kEcho) return answer_piece(ask, head);
     std::vector<std::byte> out;
     append(out, head);
+    out.insert(out.end(), note.begin(), note.end());
     return out;
 }
 
@@ -161,6 +187,7 @@ std::vector<std::byte> StateSource::answer_piece(const CatchUpAsk &ask, CatchUpA
         if (!step.average->copy(first, count, rule_ ? gradient_.data() : content_.data())) content = {};
         if (rule_) StatePieces::step(*rule_, piece, content_, gradient_.data(), step.factors);
     }
+    if (head.news.drops_momentum != 0) StatePieces::clear_momentum(piece, content_);
     head.checksum = kernel::checksum(content.data(), content.size());
     if (rule_) head.factors = rule_->pack(step.factors);
     // Fragments take turns, so a mark this near contains the fragment's step before.
@@ -168,7 +195,7 @@ std::vector<std::byte> StateSource::answer_piece(const CatchUpAsk &ask, CatchUpA
     if (!content.empty() && head.checksum != ask.checksum)
         head.kind = rule_ && step.average && one_behind ? CatchUpAnswer::step : CatchUpAnswer::whole;
 
-    if (head.kind != CatchUpAnswer::whole) content = {};
+    content = head.kind == CatchUpAnswer::whole ? StatePieces::trimmed(piece, content) : content.first(0);
     std::vector<std::byte> out(sizeof head + content.size());
     std::memcpy(out.data(), &head, sizeof head);
     std::ranges::copy(content, out.begin() + sizeof head);

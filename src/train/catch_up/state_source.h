@@ -62,7 +62,13 @@ public:
     void replace(StatePieces pieces);
     void relocate(const std::string &name, void *data);
 
+    void publish(const MembersNews &news);
+    /// The bytes of the answers since the last call.
+    std::uint64_t take_sent_bytes() { return sent_bytes_.exchange(0); }
+
     bool has_followers();
+    /// True if all are current, and one of them for the first time.
+    bool are_followers_ready();
     /// True if a newcomer that could be admitted is not current.
     bool awaits_follower();
 
@@ -77,6 +83,7 @@ private:
     struct Follower {
         CatchUpAsk last;
         Clock::Time heard;
+        std::uint64_t ready_at = kNoMark;
     };
 
     void work();
@@ -91,6 +98,7 @@ private:
     Clock &clock_;
     const OuterRule *const rule_;
     std::atomic<bool> serves_{false};
+    std::atomic<std::uint64_t> sent_bytes_{0};
     std::vector<float> content_, gradient_;  ///< of the worker
 
     std::mutex mutex_;  ///< for the members below, and for reading the state

@@ -121,6 +121,10 @@ StepFactors AutoRule::factors(const Counters &counters, std::size_t fragment, co
     return out;
 }
 
+float AutoRule::stretched(double stretch, const AverageMeasures &measures) {
+    return coarse(std::max(1.0, ratio(measures.largest_norm, std::sqrt(measures.average_square), stretch)));
+}
+
 void AutoRule::applied(Counters &counters, std::size_t fragment, const StepFactors &factors) {
     AutoHistory history = counters.history.automatic();
     history.trust = within_one(history.trust + factors.trust_change);

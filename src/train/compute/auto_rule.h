@@ -36,6 +36,8 @@ public:
     }
     StepFactors factors(const Counters &counters, std::size_t fragment, const AverageMeasures &measures,
                         const RoundTimes &times) const;
+    /// The rate for an average that should be `stretch` times as long. It never gets longer than the longest contribution.
+    static float stretched(double stretch, const AverageMeasures &measures);
     /// Records a step in the counters.
     static void applied(Counters &counters, std::size_t fragment, const StepFactors &factors);
     /// True if the contributions are nearly equal, as those of peers with the same batches are.

@@ -22,6 +22,8 @@ struct AverageMeasures {
     std::uint64_t run_steps = 0;  ///< the inner step at which the run ends; 0: not known
     bool ends_run = false;        ///< all members make their last rounds
     std::uint64_t steps = 0;      ///< the most inner steps in a contribution; 0: not known
+    double mean_steps = 0.0;      ///< by weight, in an uneven average
+    double largest_norm = 0.0;    ///< of a contribution that is not clipped
 };
 
 }  // namespace pccl::train

@@ -38,8 +38,13 @@ Status FixedTrainer::check_end_of_round() const {
 }
 
 Attendance::Presence FixedTrainer::own_presence() {
-    if (attendance_ && attendance_->is_over(present_round())) return Presence::over;
+    if (attendance_ && (attendance_->is_over(present_round()) || has_made_last_round())) return Presence::over;
     return attendance_ && participation_.is_late() ? Presence::called : Presence::stepping;
+}
+
+/// An average without the program has brought an order to end. The members whose programs were present make no further round.
+bool FixedTrainer::has_made_last_round() const {
+    return config_.quorum != 0 && consensus_.is_single_process() && common_order().ends_training();
 }
 
 Status FixedTrainer::advance(bool end_round) {
@@ -51,6 +56,7 @@ Status FixedTrainer::advance(bool end_round) {
     if (is_timed && left_at_ != Clock::Time()) steps_s_ += seconds_of(now() - left_at_);
     const RunProgress &progress = state_.counters.run, before = progress;
     const Status returned = participation_.step(presence_ >= Presence::called) ? return_to_run() : Status{};
+    if (has_made_last_round()) return returned;
     const Status outcome = run(fixed::InnerStep{end_round || presence_ == Presence::over, !returned || participation_.is_late()});
     // Programs count their rounds by this event too. The other event also tells them that their parameters are new.
     if (progress.outer_steps > before.outer_steps && progress.scheduled_outer_steps() == before.scheduled_outer_steps())

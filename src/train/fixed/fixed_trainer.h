@@ -80,6 +80,7 @@ private:
     void follow(const Fragment &fragment, float *from, const float *start = nullptr);
     void heal(const Fragment &merged);
     Status return_to_run();
+    bool has_made_last_round() const;
 
     // In fixed_resume.cc.
     void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;

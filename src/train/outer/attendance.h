@@ -65,6 +65,8 @@ public:
     void enter();
     /// The call ends. `round` is the one that the program is in.
     void leave(Round round);
+    /// The program has come to another round within its call.
+    void move_to(Round round) { round_ = round; }
     /// Replaces Options::grace. A round does not wait for a program whose `next_step` is expected after that period.
     void expect(Clock::Time next_step, Clock::Time::duration grace) {
         next_step_ = next_step;

@@ -21,7 +21,9 @@ Status OuterTrainer::admit(const AdmissionRequest &request, Admission::Outcome &
     }
 
     // Between syncs, a present member supplies the tensors for newcomers. A thaw and a repair need those of all members.
-    const bool needs_tensors = request.point != Point::between_syncs || needs.thaws || needs.repairs;
+    // A newcomer can require a thaw too, for which a late member must join again.
+    const bool needs_tensors =
+        request.point != Point::between_syncs || needs.thaws || needs.repairs || (!frozen().empty() && config_.rejoin_ms == 0);
     result.was_late = is_absent() && shares_tensors() && needs_tensors;
     if (result.was_late && request.yields && consensus_.is_single_process()) return leave_for_newcomers();
     if (Admission::precedes_launch(request.point)) announce();  // or late programs would delay the vote
@@ -67,6 +69,7 @@ Status OuterTrainer::regroup(const Admission::Needs &needs, bool before_launch, 
     }
     bool grown = false;
     if (needs.admits) PCCL_TRY(membership_->admit(grown));
+    if (grown) prepare_for_newcomers();
     if (before_launch) {
         // Newcomers have not seen the averages that call for a repair. This synchronization ends a divergence, and the next
         // average shows a stale peer again.

@@ -31,8 +31,15 @@ bool OuterTrainer::is_large() const {
     return bytes >= fetch_limits().least_state_bytes;
 }
 
+/// Before the follower ends.
+void OuterTrainer::count_fetched() {
+    if (!follower_) return;
+    status_.rx_bytes += follower_->received_bytes();
+    status_.tx_bytes += follower_->sent_bytes();
+}
+
 void OuterTrainer::make_follower() {
-    if (follower_) status_.rx_bytes += follower_->received_bytes();
+    count_fetched();
     StateFollower::Owner owner{sync_->rule_for_followers(), &state_, &safeguard_};
     owner.decide = std::bind_front(&RunMembership::decide_fetch, membership_.get(), membership_->joining_claim());
     if (fetch_limits().gives_up) owner.abort_join = [this] { collectives_->abort(); };
@@ -65,13 +72,15 @@ Status OuterTrainer::enter() {
 Status OuterTrainer::receive_run() {
     const StateSource::Pause pause(sync_->source());
     Status outcome = Trainer::enter();
-    if (follower_) status_.rx_bytes += follower_->received_bytes();
+    count_fetched();
     if (!outcome) on_quorum(false);
     follower_.reset();
     return outcome;
 }
 
+/// A join can connect again after its admission. The follower and the source must not answer asks at the same time.
 Status OuterTrainer::connect() {
+    if (follower_) on_quorum(false);
     return follower_ ? follower_->during([this] { return collectives_->connect(); }) : collectives_->connect();
 }
 

@@ -51,7 +51,7 @@ Status OuterTrainer::collect(FragmentSync::Collected &collected, bool is_missed)
     collected = sync_->collect();
     const Average &average = collected.average;
     const Fragment &fragment = layout_.fragments[collected.fragment];
-    status_.tx_bytes += average.tx_bytes;
+    status_.tx_bytes += average.tx_bytes + (sync_->source() ? sync_->source()->take_sent_bytes() : 0);
     status_.rx_bytes += average.rx_bytes;
     status_.communicating_s += average.seconds;
     if (!average.outcome) return average.outcome;

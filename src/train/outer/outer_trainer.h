@@ -61,6 +61,8 @@ protected:
     virtual void announce() = 0;
     /// Ends all pending averages before the members regroup.
     virtual Status drain() { return {}; }
+    /// Newcomers have been admitted, and receive the state next.
+    virtual void prepare_for_newcomers() {}
     /// `held` is the word of the state on which the members have agreed.
     virtual Status restart_schedule(const SyncResult &result, Held held) = 0;
     /// This peer was admitted just before a launch, and makes the rest of that sync.
@@ -143,6 +145,7 @@ private:
     void on_relocated(const std::string &name, void *data) override;
     StatePieces pieces() const;
     bool is_large() const;
+    void count_fetched();
     void make_follower();
     Status receive_run();
 

@@ -97,7 +97,8 @@ public:
         case CollectiveOp::Kind::all_reduce: break;
         }
         if (r.streams || r.expendable || r.makes_links)
-            return status_of(api::launch_average(r.send, r.recv, r.descriptor, options, r.streams, comm_, r.makes_links), "pcclAllReduceAsync");
+            return status_of(api::launch_average(r.send, r.recv, r.descriptor, options, r.streams, comm_, r.makes_links),
+                             "pcclAllReduceAsync");
         return status_of(pcclAllReduceAsyncWithOptions(r.send, r.recv, &r.descriptor, options, comm_, &handle),
                          "pcclAllReduceAsync");
     }

@@ -78,8 +78,8 @@ void ProgressMeter::update(Clock::Time now, const pcclTrainerStatus_t &status, s
     report_.total_steps = total_steps;
     report_.cannot_help = status.cannot_help;
     if (steps_ != 0)
-        move_window(
-            {moment_us(now), static_cast<std::uint64_t>(status.blocked_s * 1e6), steps_, status.inner_steps, status.outer_steps, status.tx_bytes});
+        move_window({moment_us(now), static_cast<std::uint64_t>(status.blocked_s * 1e6), steps_, status.inner_steps,
+                     status.outer_steps, status.tx_bytes});
 }
 
 /// The first window begins after the first step, which can include the compilation of the model.
@@ -97,8 +97,9 @@ void ProgressMeter::move_window(const Sums &sums) {
         begin_ = next_begin_;
         next_begin_ = sums;
     }
-    report_.window = {sums.time_us - begin_.time_us, sums.waited_us - begin_.waited_us, sums.own_steps - begin_.own_steps,
-                      sums.inner_steps - begin_.inner_steps, sums.outer_steps - begin_.outer_steps, sums.sent_bytes - begin_.sent_bytes};
+    report_.window = {sums.time_us - begin_.time_us,         sums.waited_us - begin_.waited_us,
+                      sums.own_steps - begin_.own_steps,     sums.inner_steps - begin_.inner_steps,
+                      sums.outer_steps - begin_.outer_steps, sums.sent_bytes - begin_.sent_bytes};
 }
 
 }  // namespace pccl::train

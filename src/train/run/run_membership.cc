@@ -175,7 +175,11 @@ Status RunMembership::count_finishers() {
     const bool counts = continues_ && world_ < options_.min_peers;
     finishers_ = counts ? std::max<std::uint64_t>(finishers_, news.lineage == lineage_.id ? news.finishers : 0) : 0;
     if (counts && news.order.ends_training()) finishers_ = options_.min_peers;
-    return world_ < options_.min_peers ? highest({&finishers_, 1}) : Status{};
+    std::array words{finishers_, counts && !newcomer_ ? std::min<std::uint64_t>(resting_, options_.min_peers - world_) : 0};
+    if (world_ < options_.min_peers) PCCL_TRY(highest(words));
+    finishers_ = words[0];
+    resting_ = words[1];
+    return {};
 }
 
 Status RunMembership::await_quorum(SyncResult &result) {
@@ -187,7 +191,7 @@ Status RunMembership::await_quorum(SyncResult &result) {
         auto outcome = count_members();
         if (lost(outcome)) continue;
         if (!outcome) return outcome;
-        std::uint64_t islands = world_ + finishers_;
+        std::uint64_t islands = world_ + finishers_ + resting_;
         PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::world, islands));
         hooks_.on_quorum(islands >= options_.min_peers);
         warning.update(islands, options_.min_peers);

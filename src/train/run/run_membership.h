@@ -113,7 +113,9 @@ public:
     /// Whether join() tries again while the master cannot be reached.
     void set_patient(bool patient) { is_patient_ = patient; }
     /// Whether the members must wait for more. Equal at all members.
-    bool has_too_few() const { return world_ + finishers_ < options_.min_peers; }
+    bool has_too_few() const { return world_ + finishers_ + resting_ < options_.min_peers; }
+    /// These members leave to rest, and count towards `min_peers` until the run has enough without them.
+    void excuse(std::uint64_t members) { resting_ += members; }
     /// As retire(), for ever.
     void close() { question_.close(collectives_.worker()); }
     /// Asks whether newcomers wait. The k-th question has the same answer at all members, and in all groups of an island.
@@ -121,6 +123,8 @@ public:
     /// Asks the next question of newcomers_wait() now, in the background, so that newcomers_wait() need not wait for the master.
     /// A member that asks ahead and a member that does not get the same answer.
     void ask_ahead() { question_.begin(); }
+    /// Only a lone member can discard the answer for which it has asked ahead.
+    void drop_question();
     /// Replaces each word by the largest that any member has.
     Status highest(std::span<std::uint64_t> words);
     /// Admits newcomers if some wait. `grown`: some were admitted, and the caller must call await_quorum() next.
@@ -199,7 +203,6 @@ private:
     Status wait_for_absentees(const std::string &why, bool &has_told);
     Status use_own_state();
     Status offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &result);
-    void drop_question();
     Status receive_state(SyncResult &result);
     bool lost(const Status &outcome) const { return outcome.code() == pcclRankConnectionLost && !interrupted_; }
 
@@ -224,7 +227,8 @@ private:
     StateClaim joining_claim_;           ///< as of the start of join(), because the counters can be overwritten
     std::uint64_t revision_ = 0;
     std::uint32_t world_ = 0;
-    std::uint64_t finishers_ = 0;                          ///< peers that count towards `min_peers`, because they have finished
+    std::uint64_t finishers_ = 0;  ///< peers that count towards `min_peers`, because they have finished
+    std::uint64_t resting_ = 0;
     std::uint64_t trainings_before_ = 0;                   ///< that this process had finished when this peer first joined
     bool others_have_trained_more_ = false;                ///< than that, at the last count
     bool has_waited_ = false, anyone_has_waited_ = false;  ///< for lost members, in this join; the latter is equal at all members

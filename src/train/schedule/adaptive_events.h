@@ -56,6 +56,8 @@ struct Facts {
     Clock::Time next_step_at{}, announced_at{};
     bool is_called = false;  ///< another member has announced the next sync
     bool must_leave = false;
+    bool is_urged = false;          ///< newcomers are ready, or an operator waits, so the next sync must not wait for the plan
+    std::uint64_t holds_until = 0;  ///< a lone member launches no sync before this step, so that newcomers find one state
 };
 
 // Inputs: calls of the program.
@@ -99,6 +101,8 @@ struct Synchronized {
 struct Thawed {};
 /// Other members will make the program's unsent steps again.
 struct Forfeit {};
+/// A lone member has given the outer parameters its unsent steps, without a sync.
+struct Kept {};
 /// An effect has failed, which ends the call.
 struct Failed {};
 /// This peer is out of the run, or has ended its training.
@@ -135,7 +139,7 @@ struct Launched {
 };
 
 using Input = std::variant<InnerStep, Evaluate, Finish, Drain, AverageArrived, GraceExpired, Tick, Synchronized, Thawed, Failed,
-                           Left, Applied, VerdictAgreed, Agreed, Done, Admitted, Launched, Await, Forfeit>;
+                           Left, Applied, VerdictAgreed, Agreed, Done, Admitted, Launched, Await, Forfeit, Kept>;
 
 // Effects with an answer.
 

@@ -68,7 +68,10 @@ void AdaptiveSchedule::on(const InnerStep &in) {
 // ---- 2. Launch
 
 bool AdaptiveSchedule::is_sync_due(const Facts &facts, std::uint64_t step) const {
-    if (facts.is_called || (step >= plan_.next_sync_at && !has_final_model(facts))) return true;
+    if (facts.is_called || (facts.is_urged && !has_final_model(facts))) return true;
+    const double gap_s = plan_.gap_after_s(average_s_);
+    if (step < facts.holds_until || (gap_s > 0.0 && seconds_of(facts.now - arrived_at_) < gap_s)) return false;
+    if (step >= plan_.next_sync_at && !has_final_model(facts)) return true;
     // A slow program contributes at its last step before the sync, so that the average need not wait for its next one.
     // It does not while newcomers fetch the state, which needs the time between the averages.
     if (plan_.step_s == 0.0 || plan_.served_steps != 0 || full_.request == Request::end || !is_slow(facts)) return false;
@@ -93,12 +96,14 @@ void AdaptiveSchedule::on(const Admitted &in) {
     vetoes_ = is_pending ? vetoes_ + (in.was_late ? 1 : 0) : 0;
     if (in.decision == Decision::vetoed) admits_from_ = plan_.syncs + kSyncsPerRound - 1;  // each vote blocks the programs
     if (in.decision == Decision::regroup) run_step_ = in.step;
+    if (in.is_synchronized) admitted_at_ = in.step;  // including if only another group of the island has synchronized
     // Newcomers begin without a launch, so the members do too.
     in.is_synchronized ? continue_call() : take_steps();
 }
 
 void AdaptiveSchedule::take_steps() {
-    if (full_.syncs_left == 0 && facts_.step >= plan_.next_sync_at && !facts_.is_called) emit(Announce{plan_.syncs});
+    if (full_.syncs_left == 0 && (facts_.step >= plan_.next_sync_at || facts_.is_urged) && !facts_.is_called)
+        emit(Announce{plan_.syncs});
     sync_.fragment = plan_.syncs % facts_.fragments;
     if (call_ == Call::background_sync) return launch();
     PCCL_ASSERT(!is_behind());
@@ -130,7 +135,8 @@ void AdaptiveSchedule::on(const Launched &in) {
     sync_.launched_at = in.at;
     if (call_ != Call::background_sync) unsent_.at(sync_.fragment) = {};
     if (full_.syncs_left != 0) return complete_sync();
-    emit(AskAhead{});
+    // Before a gap, that answer would miss the newcomers that get ready in it.
+    if (plan_.served_steps == 0 && plan_.syncs >= plan_.whole_from) emit(AskAhead{});
     continue_call();
 }
 
@@ -153,6 +159,7 @@ void AdaptiveSchedule::on(const Applied &in) {
     move_to(Stage::applied);
     sync_.verdict = in.verdict;
     arrived_at_ = sync_.launched_at + duration_of(in.average_s);
+    average_s_ = in.average_s;
     behind_.set(sync_.fragment);
     if (in.own == Applied::Own::outlier) spoiled_.set(sync_.fragment);
     if (in.own != Applied::Own::counted) report_loss(sync_.sent.count, sync_.last_sent, ReportLoss::Cause::left_out);
@@ -201,9 +208,15 @@ void AdaptiveSchedule::after_merge() {
 }
 
 /// A program that has just taken the model of an evaluation skips only to the step of that evaluation, so that it evaluates too.
+/// None skips the step of an admission either: the newcomers move the run on, although an evaluation can follow that step.
 void AdaptiveSchedule::skip_steps() {
     const bool evaluates = shown_ && shown_->steps_made == facts_.steps_made && full_.request == Request::evaluation;
-    const std::uint64_t step = std::max(facts_.step, evaluates ? std::min(full_.step, run_step_) : run_step_);
+    std::uint64_t last = run_step_;
+    if (evaluates)
+        last = full_.step;
+    else if (facts_.step <= admitted_at_ && full_.request != Request::end)
+        last = admitted_at_;
+    const std::uint64_t step = std::max(facts_.step, std::min(last, run_step_));
     if (step != facts_.step) emit(SkipTo{step});
     if (step == plan_.next_sync_at && has_final_model(facts_)) emit(Warning::steps_after_end);
 }
@@ -295,7 +308,7 @@ void AdaptiveSchedule::on(const Tick &in) {
 void AdaptiveSchedule::on(const Synchronized &in) {
     PCCL_ASSERT(stage_ == Stage::idle && (call_ == Call::none || awaited_ == Awaited::admit));
     plan_ = in.plan;
-    plan_.step = run_step_ = in.step;
+    plan_.step = run_step_ = admitted_at_ = in.step;
     plan_.next_sync_at = in.step + 1;
     plan_.members = admits_from_ = 0;
     arrived_at_ = facts_.now;
@@ -337,6 +350,13 @@ void AdaptiveSchedule::reset_spoiled() {
 }
 
 void AdaptiveSchedule::on(const Forfeit &) { spoiled_ = all_fragments(); }
+
+/// One step stays unsent, because the program can be in the middle of it.
+void AdaptiveSchedule::on(const Kept &) {
+    for (Steps &unsent : unsent_) {
+        if (unsent.count != 0) unsent = {1, unsent.weight / static_cast<double>(unsent.count)};
+    }
+}
 
 void AdaptiveSchedule::on(const Drain &) {
     if (!is_averaging()) return;

@@ -33,6 +33,7 @@ public:
     bool is_behind() const { return (behind_ | spoiled_).any(); }
     /// The steps by which this program was ahead of the run at its last sync, because its contribution did not count.
     std::uint64_t uncounted_steps() const { return uncounted_steps_; }
+    std::uint64_t run_step() const { return run_step_; }
     /// The steps that a run must still send if it resumes from the present state.
     StepsByFragment steps_to_resume() const;
 
@@ -80,6 +81,7 @@ private:
     void on(const Evaluate &in);
     void on(const Await &in);
     void on(const Forfeit &in);
+    void on(const Kept &in);
     void on(const Finish &in);
     void on(const Drain &in);
     void on(const AverageArrived &in);
@@ -139,10 +141,12 @@ private:
     Plan plan_;
     std::uint64_t run_step_ = 0;     ///< the largest step that a member has reported
     std::uint64_t admits_from_ = 0;  ///< the first sync that an admission can precede
+    std::uint64_t admitted_at_ = 0;  ///< the step of the last admission
     FullSync full_;
 
     Sync sync_;
     Clock::Time arrived_at_;
+    double average_s_ = 0.0;       ///< of the last sync, at this member
     std::uint64_t last_step_ = 0;  ///< the number of the program's last step in the run
     StepsByFragment unsent_{};     ///< its last steps, which no contribution contains
     Fragments behind_;             ///< its parameters lack outer steps

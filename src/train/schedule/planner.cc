@@ -12,15 +12,18 @@ namespace pccl::train {
 namespace {
 
 constexpr double kLongestInterval = 1U << 20U;
-constexpr double kUsualRun = 20'000.0;    // for a run whose length is not known
-constexpr double kMostBlocked = 0.035;    // of a program's time
-constexpr double kFetchGapS = 0.25;       // in which a newcomer sees an average, and fetches it
-constexpr double kLeastLinkS = 0.15;      // of an average; a busy processor can explain less
-constexpr double kTolerated = 1.05;       // slowdown by a member
-constexpr double kShorter = 0.6;          // time of an average with 2 bits, over that with 4
-constexpr double kLeastForTwoBits = 3.5;  // steps of an average; a shorter one is mostly delay, which fewer bits do not save
+constexpr double kUsualRun = 20'000.0;  // for a run whose length is not known; a longer one tolerates no staler parameters
+constexpr double kMostBlocked = 0.035, kMostBlockedInShortRun = 0.15;  // of a program's time
+constexpr double kFewSyncs = 80.0;                                     // in a run
+constexpr double kFetchGapS = 0.25;                                    // in which a newcomer sees an average, and fetches it
+constexpr double kLeastLinkS = 0.15;                                   // of an average; a busy processor can explain less
+constexpr double kTolerated = 1.05;                                    // slowdown by a member
+constexpr double kNegligible = 0.01;                                   // of a run's time
+constexpr double kMostStaleness = 2.8;                                 // times the run's time
+constexpr double kMostStretch = 1.9;  // from 2 on, a direction that each member solves within a round would diverge
 constexpr std::size_t kLeastQuantized = 1024;
-constexpr std::size_t kMostWithEightBits = 1U << 22U;  // more would take much memory in flight
+constexpr std::size_t kMostWithEightBits = 1U << 16U;              // more would send many bytes for less than a percent
+constexpr std::uint64_t kMostInCoarseRing = 8, kMostLinked = 256;  // members
 
 double real(std::uint64_t count) { return static_cast<double>(count); }
 
@@ -32,61 +35,155 @@ double steps_in(const Plan &plan, double seconds) {
     return plan.step_s > 0.0 ? std::min(seconds / plan.step_s, kLongestInterval) : 0.0;
 }
 
-/// The programs end their steps at different moments, so an average begins about half a step late.
-double steps_for(double average) { return std::ceil(average + 0.5); }
-
-/// An estimate of how many times sooner than its fastest member a fleet reaches a model. The last round is not hidden.
-double speedup_of(double machines, double average, double length) {
-    const double least_time = 0.1 + 0.9 / std::max(machines, 1.0), staleness = 55.0 * average / length;
-    return 1.0 / ((least_time + staleness) / (1.0 + staleness) + (kSyncsPerRound + 1) * average / length);
-}
+// ---- The interval
 
 /// A run loses about 32 syncs' worth of its steps to stale parameters, and `cost` in each sync. This minimizes their sum.
 double balanced_interval(const Plan &plan) {
     const double length = length_of(plan);
-    return std::round(std::max(std::min(std::sqrt(plan.cost * length / 32.0), 200.0 * plan.cost), std::min(length / 500.0, 3.0)));
+    return std::round(
+        std::max({1.0, std::min(std::sqrt(plan.cost * length / 32.0), 200.0 * plan.cost), std::min(length / 500.0, 3.0)}));
 }
 
-/// Newcomers fetch between the averages. Longer rounds cost a lone member nothing, and several members a few percent.
-double serving_interval(const Plan &plan) {
-    const double served = real(plan.served_steps), length = length_of(plan);
-    if (served == 0.0 || (plan.members > 1 && served > std::max(200.0, length / 3.0))) return 0.0;
-    const double grown = std::min(served / 3.0, plan.members > 1 ? length / 1000.0 : std::max(25.0, length / 40.0));
-    return std::ceil(std::max(grown, steps_in(plan, 3.0 * plan.average_s + kFetchGapS)));
+/// The longest interval at which that sum is at most kNegligible larger. A lone member sends nothing.
+double thrifty_interval(const Plan &plan) {
+    const double balanced = balanced_interval(plan), slope = 32.0 / std::min(length_of(plan), kUsualRun);
+    if (plan.members < 2 || plan.elements <= kMostWithEightBits) return balanced;
+    const double loss = plan.cost / balanced + slope * balanced + kNegligible;
+    return std::max(balanced,
+                    std::floor((loss + std::sqrt(std::max(0.0, loss * loss - 4.0 * slope * plan.cost))) / (2.0 * slope)));
+}
+
+double unblocking_interval(const Plan &plan) {
+    const double cost = std::max(0.0, plan.cost - steps_in(plan, kJitterS)), usual = cost / kMostBlocked;
+    return std::ceil(plan.members < 2 ? usual : std::clamp(length_of(plan) / kFewSyncs, cost / kMostBlockedInShortRun, usual));
+}
+
+/// The bytes for each step. It keeps a reserve for the full sync at the end.
+double allowance_of(const Plan &plan) {
+    const double bytes = plan.most_bytes_per_s * plan.step_s;
+    return std::max(bytes / 2.0, bytes - (kSyncsPerRound + 1) * plan.sent_bytes / length_of(plan));
+}
+
+/// An excess, as that of an evaluation, is made up for within about a round.
+double budget_interval(const Plan &plan) {
+    if (plan.members < 2 || !(allowance_of(plan) > 0.0)) return 0.0;
+    return std::min(kLongestInterval, std::ceil((plan.sent_bytes + plan.excess_bytes / kSyncsPerRound) / allowance_of(plan)));
+}
+
+/// A link like the members' fetches the state in the time of at most 80 averages.
+bool serves(const Plan &plan) {
+    const double most = std::max({200.0, length_of(plan) / 3.0, 200.0 * steps_in(plan, plan.average_s)});
+    return plan.members > 1 && plan.served_steps != 0 && real(plan.served_steps) <= most;
 }
 
 void choose_interval(Plan &plan) {
     using Reason = Plan::Reason;
-    const double early = 1.0 + std::floor(real(plan.step) / 8.0), balanced = balanced_interval(plan);
-    const std::array needs{std::pair(std::max(1.0, std::min(early, balanced)), early < balanced ? Reason::start : Reason::length),
-                           std::pair(std::ceil((plan.cost - steps_in(plan, kJitterS)) / kMostBlocked), Reason::arithmetic),
+    const double early = 1.0 + std::floor(real(plan.step) / 8.0), thrifty = thrifty_interval(plan);
+    const double serving = serves(plan) ? std::ceil(std::min(real(plan.served_steps) / 3.0, length_of(plan) / 1000.0)) : 0.0;
+    const std::array needs{std::pair(std::min(early, thrifty), early < thrifty ? Reason::start : Reason::length),
+                           std::pair(unblocking_interval(plan), Reason::arithmetic),
                            std::pair(std::ceil(steps_in(plan, plan.average_s)), Reason::links),
-                           std::pair(serving_interval(plan), Reason::newcomer)};
+                           std::pair(serving, Reason::newcomer)};
     auto [steps, reason] = std::ranges::max(needs, {}, &std::pair<double, Reason>::first);
     // One wrong measurement, or steps that take no time, must not put off the next sync for long.
-    steps = std::min({steps, kLongestInterval, 2.0 * real(plan.interval) + 2.0,
-                      std::max(8.0, std::min(real(plan.step), length_of(plan) / 8.0))});
-    plan.interval = static_cast<std::uint64_t>(steps);
-    plan.reason = reason;
+    const double doubled = 2.0 * real(plan.interval) + 2.0, budget = std::min(budget_interval(plan), 4.0 * doubled);
+    steps = std::min({steps, kLongestInterval, doubled, std::max(8.0, std::min(real(plan.step), length_of(plan) / 8.0))});
+    plan.interval = plan.syncs < plan.whole_from ? 1 : static_cast<std::uint64_t>(std::max(steps, budget));
+    plan.reason = budget > steps ? Reason::budget : serves(plan) ? Reason::newcomer : reason;
+}
+
+// ---- Estimates
+
+/// The time until a fleet with this power reaches a model, as a share of its fastest member's time alone. The programs wait for
+/// the averages of each full sync.
+double time_of(const Plan &plan, double machines) {
+    const double root = std::sqrt(std::max(machines, 1.0)), speedup = root * std::sqrt(root);
+    const double average = steps_in(plan, plan.average_s), length = length_of(plan);
+    const double interval = std::max({balanced_interval(plan), unblocking_interval(plan), average, budget_interval(plan)});
+    const double staleness = (32.0 * interval + 23.0 * average) / std::min(length, kUsualRun);
+    const double blocking = (kSyncsPerRound + 1) / length + plan.blocking_syncs / std::max(plan.counted_steps, 100.0);
+    return (1.0 + std::min(speedup, kMostStaleness) * staleness) / (1.0 + staleness) * (1.0 + blocking * average) / speedup;
+}
+
+double time_of(const Plan &plan) { return time_of(plan, real(plan.members)); }
+
+/// Only the time for the bytes changes.
+Plan with_bits(Plan plan, std::uint64_t bits) {
+    const double before = plan.bits_for(plan.elements, plan.members), delay_s = std::min(plan.delay_s, plan.average_s);
+    plan.bits = bits;
+    const double share = (plan.bits_for(plan.elements, plan.members) + 0.25) / (before + 0.25);  // with the scales
+    plan.average_s = delay_s + share * (plan.average_s - delay_s);
+    plan.sent_bytes *= share;
+    return plan;
+}
+
+Plan with_average(Plan plan, double average_s) {
+    plan.average_s = average_s;
+    return plan;
 }
 
 /// A longer overlap costs more than the rounding to 4 bits does. The rounding to 2 bits costs about a tenth.
 /// The thresholds of the two directions are apart, so that noise does not change the bits back and forth.
 void choose_bits(Plan &plan) {
-    if (plan.members < 2 || plan.average_s == 0.0 || plan.syncs < plan.bits_since + kSyncsPerRound) return;
+    if (plan.members < 2 || plan.average_s == 0.0 || plan.syncs < std::max(plan.bits_since + kSyncsPerRound, plan.whole_from))
+        return;
     const double average = steps_in(plan, plan.average_s), room = std::max(1.0, balanced_interval(plan) / 2.0);
-    const auto gain = [&](double shorter, double longer) {
-        return speedup_of(real(plan.members), shorter, length_of(plan)) / speedup_of(real(plan.members), longer, length_of(plan));
-    };
+    const double gain = time_of(with_bits(plan, 4)) / time_of(with_bits(plan, 2)), budget = budget_interval(plan);
     std::uint64_t bits = plan.bits;
-    const bool two_bits_pay = average >= kShorter * kLeastForTwoBits && gain(average, average / kShorter) >= 1.06;
-    if ((bits == 8 && average > room) || (bits == 2 && !two_bits_pay))
+    if ((bits == 8 && std::max(average, budget / 2.0) > room) || (bits == 2 && gain < 1.05))
         bits = 4;
-    else if (bits == 4 && 2.5 * average < room)
+    else if (bits == 4 && 2.5 * average < room && plan.most_bytes_per_s == 0.0)
         bits = 8;
-    else if (bits == 4 && plan.average_s >= kLeastLinkS && average > kLeastForTwoBits && gain(kShorter * average, average) > 1.08)
+    else if (bits == 4 && (plan.average_s >= kLeastLinkS || budget > average) && gain > 1.08)
         bits = 2;
-    if (std::exchange(plan.bits, bits) != bits) plan.bits_since = plan.syncs;
+    if (bits == plan.bits) return;
+    plan = with_bits(plan, bits);
+    plan.bits_since = plan.syncs;
+}
+
+// ---- Following a sync
+
+/// Slow members move less far in a round, so their share of the average would brake the others.
+void choose_stretch(Plan &plan, const SyncMeasures &measures) {
+    const std::uint64_t before = std::exchange(plan.round_steps.at(plan.syncs % kSyncsPerRound), plan.step);
+    const double lead = std::min(measures.lead_steps, real(plan.step - std::min(before, plan.step)));
+    const double wanted = measures.mean_steps > 0.0 ? lead / measures.mean_steps : 1.0;
+    plan.stretch = std::clamp(wanted, 1.0, kMostStretch);
+    const bool fastest_leads = 1.6 * measures.lead_steps >= measures.most_steps;
+    if (wanted > 1.75 && fastest_leads && lead >= 4.0) plan.slow_weight = std::max(plan.slow_weight * 0.7, 1.0 / 256.0);
+    if (wanted < 1.5 || !fastest_leads) plan.slow_weight = std::min(plan.slow_weight * 1.1, 1.0);
+}
+
+/// A lone member's momentum is only its last average, and that of a young run lasts for less than a round.
+void choose_momentum(Plan &plan) {
+    const bool is_awaited = plan.momentum == Plan::Momentum::dropped && plan.served_steps != 0;
+    const bool is_young = real(plan.step) < std::min(200.0, length_of(plan) / 5.0);
+    const bool is_alone = plan.members == 1 && plan.syncs >= plan.members_since + kSyncsPerRound;
+    plan.momentum = is_young || is_alone || (is_awaited && serves(plan)) ? Plan::Momentum::dropped : Plan::Momentum::kept;
+}
+
+void count_costs(Plan &plan, const SyncMeasures &measures, std::uint64_t taken) {
+    const double fading = 1.0 / (1.0 + real(taken) / 2000.0);
+    plan.blocking_syncs = fading * plan.blocking_syncs + (measures.blocks ? 1.0 : 0.0);
+    plan.counted_steps = fading * plan.counted_steps + real(taken);
+    plan.most_bytes_per_s = measures.most_bytes_per_s;
+    if (measures.sent_bytes != 0.0) plan.sent_bytes = measures.sent_bytes;
+    const double excess = plan.excess_bytes + (plan.members > 1 ? plan.sent_bytes : 0.0) - real(taken) * allowance_of(plan);
+    plan.excess_bytes = plan.most_bytes_per_s > 0.0 ? std::max(excess, -plan.sent_bytes) : 0.0;
+    if (plan.average_s == 0.0 || measures.serves) return;
+    const bool is_costly = plan.average_s >= kLeastLinkS && time_of(plan) > kTolerated * time_of(with_average(plan, 0.0));
+    plan.costly_steps = is_costly ? plan.costly_steps + taken : 0;
+}
+
+std::string budget_text(const Plan &plan) {
+    Plan free = with_bits(plan, 4);
+    free.most_bytes_per_s = 0.0;
+    const double longer = time_of(plan) / time_of(free) * (plan.bits == 2 ? 1.08 : 1.0) - 1.0;
+    std::string text = "a peer may send " + bytes_text(3600.0 * plan.most_bytes_per_s) +
+                       " an hour. That makes the way to the same loss about " + percent_text(std::max(longer, 0.0)) + " longer";
+    if (plan.excess_bytes > 3.0 * kSyncsPerRound * plan.sent_bytes)
+        text += ". Evaluations and ends of epochs have exceeded the limit by " + bytes_text(plan.excess_bytes) + "; make fewer";
+    return text;
 }
 
 }  // namespace
@@ -98,75 +195,137 @@ double smoothed(double mean, double sample) {
 }
 
 Plan Plan::after(const SyncMeasures &measures) const {
+    constexpr std::uint64_t kSyncsInRing = 256;
     Plan next = *this;
     const std::uint64_t taken = measures.step - std::min(step, measures.step);
     next.step = measures.step;
     next.run_steps = measures.run_steps;
     next.members = measures.members;
+    next.elements = measures.elements;
     next.step_s = smoothed(step_s, measures.step_s);
-    next.average_s = smoothed(average_s, measures.average_s);
+    // Two slow averages in a row are no stall, and a mean that follows slowly would need many more.
+    next.average_s = std::max(smoothed(average_s, measures.average_s), 0.7 * std::min(last_average_s, measures.average_s));
+    next.last_average_s = measures.average_s;
     next.cost = smoothed(cost, measures.cost);
     next.taken_steps = smoothed(taken_steps, real(taken));
     next.served_steps = measures.serves ? served_steps + std::max<std::uint64_t>(taken, 1) : 0;
-    if (next.members != members) next.average_s = next.probed_s = 0.0;  // they describe other links
-
-    const auto speedup = [&](double average) { return speedup_of(real(next.members), average, length_of(next)); };
-    const bool is_costly = next.average_s >= kLeastLinkS && speedup(0.0) > kTolerated * speedup(steps_in(next, next.average_s));
-    next.costly_steps = is_costly && !measures.serves ? costly_steps + taken : 0;
+    next.served_syncs = measures.serves ? served_syncs + 1 : 0;
+    if (measures.most_steps == 0.0 && next.members != members) next.whole_from = 0;  // the holder is gone, or pauses
+    if (measures.lacks_links) next.ring_until = syncs + kSyncsInRing;
+    if (next.members != members) {
+        next.members_since = syncs;
+        next.average_s = next.last_average_s = next.delay_s = next.probed_s = 0.0;  // they describe other links
+    }
     next.probed_s = std::min(0.99 * next.probed_s, next.average_s);  // so a probe is repeated after 70 syncs
-    choose_interval(next);
+    count_costs(next, measures, taken);
+    choose_stretch(next, measures);
+    choose_momentum(next);
     choose_bits(next);
-    next.next_sync_at = next.step + next.interval;
+    choose_interval(next);
+    // `step` is that of the last member to launch, so a whole interval from there would leave the links idle for a step.
+    next.next_sync_at = next.step + next.interval - (next.reason == Reason::links && next.interval > 1 ? 1 : 0);
     return next;
 }
 
 double Plan::round() const { return kSyncsPerRound * std::max(taken_steps, 1.0); }
 
-double Plan::overlap() const { return steps_for(steps_in(*this, average_s)); }
+/// The programs end their steps at different moments, so an average begins about half a step late.
+double Plan::overlap() const { return std::ceil(steps_in(*this, average_s) + 0.5); }
 
-std::uint32_t Plan::bits_for(std::size_t elements) const {
-    if (bits == 8 && elements > kMostWithEightBits) return 4;
-    return elements < kLeastQuantized ? 32 : static_cast<std::uint32_t>(bits);
+/// A ring rounds at every hop.
+std::uint32_t Plan::bits_for(std::size_t count, std::uint64_t peers) const {
+    if (count < kLeastQuantized) return 32;
+    if (peers > kMostInCoarseRing && !makes_links(peers)) return 8;
+    return bits == 8 && count > kMostWithEightBits ? 4 : static_cast<std::uint32_t>(bits);
+}
+
+bool Plan::makes_links(std::uint64_t peers) const {
+    return peers > kMostInCoarseRing && peers <= kMostLinked && syncs >= ring_until;
 }
 
 std::uint64_t Plan::most_steps_ahead() const { return std::max<std::uint64_t>(100, kSyncsPerRound * interval); }
 
-/// A link that is slow for less than a hundredth of the run costs less than the loss of its machine.
-bool Plan::needs_probe() const {
-    return members >= 3 && real(costly_steps) >= length_of(*this) / 100.0 && average_s > 2.0 * probed_s;
+/// The gap grows, because many newcomers can share the members' links, and because a device's averages are fetched as float32.
+double Plan::gap_after_s(double own_average_s) const {
+    if (!serves(*this)) return 0.0;
+    const double gap_s = std::min(3.0 + real(served_syncs) / 3.0, 12.0) * own_average_s + kFetchGapS;
+    return std::min(gap_s, std::max(8.0, length_of(*this) / 8.0) * step_s);
 }
 
-bool Plan::is_better_without(const LinkMeasures &links) const {
-    if (links.slow_members == 0 || 2 * links.slow_members >= members) return false;
-    const double average = steps_in(*this, average_s), length = length_of(*this);
-    return speedup_of(links.others_speed, average * links.others_s / links.slow_s, length) >
-           kTolerated * speedup_of(links.others_speed + links.slow_speed, average, length);
+bool Plan::has_had_long_gaps() const {
+    return syncs < whole_from || (served_steps != 0 && step > std::ranges::min(round_steps) + 16 + kSyncsPerRound * interval);
+}
+
+double Plan::weight_for(double own_step_s) const { return own_step_s > 1.6 * step_s ? slow_weight : 1.0; }
+
+bool Plan::needs_delay() const { return members > 1 && average_s >= kLeastLinkS && (delay_s == 0.0 || syncs % 64 == 0); }
+
+/// A brief dip costs less than the return of a machine. Each rest doubles the patience, because its reason can have been wrong.
+bool Plan::needs_probe() const {
+    const double patience = std::min(length_of(*this), kUsualRun) / 100.0 * real(1U << std::min<std::uint64_t>(rests, 4));
+    return members >= 3 && served_steps == 0 && real(costly_steps) >= patience && average_s > 2.0 * probed_s &&
+           real(step) < 0.9 * length_of(*this);
+}
+
+LinkMeasures Plan::slow_among(std::vector<ProbedLink> links) const {
+    constexpr double kSlowFactor = 3.0, kLeastSlowS = 0.06;
+    std::ranges::stable_sort(links, std::ranges::greater(), &ProbedLink::time_s);
+    LinkMeasures split, best;
+    for (const ProbedLink &link : links)
+        split.others_speed += link.speed;
+    const double usual_s = with_bits(*this, 4).average_s;
+    double best_gain = kTolerated;
+    for (std::size_t slow = 1; slow + 2 <= links.size() && links[slow - 1].time_s > kLeastSlowS; ++slow) {
+        const ProbedLink &last = links[slow - 1];
+        split = {slow, links.front().time_s, links[slow].time_s, split.slow_speed + last.speed, split.others_speed - last.speed};
+        if (split.slow_s < kSlowFactor * split.others_s || last.time_s == split.others_s) continue;
+        const double gain = gain_without(split, usual_s * split.others_s / split.slow_s);
+        if (gain <= best_gain) continue;
+        best = split;
+        best_gain = gain;
+    }
+    return best;
+}
+
+double Plan::settled_average_s() const {
+    return syncs > members_since + kSyncsPerRound && served_steps == 0 ? with_bits(*this, 4).average_s : 0.0;
+}
+
+double Plan::gain_without(const LinkMeasures &links, double others_average_s) const {
+    return time_of(*this, links.others_speed + links.slow_speed) /
+           time_of(with_bits(with_average(with_bits(*this, 4), others_average_s), bits), links.others_speed);
 }
 
 bool Plan::differs_much(const Plan &logged) const {
+    const bool is_budget_new = reason == Reason::budget && logged.reason != reason && syncs > 2 * logged.syncs + kSyncsPerRound;
+    if (is_budget_new) return true;
     if (members < 2 || average_s == 0.0 || syncs < logged.syncs + std::uint64_t{3} * kSyncsPerRound) return false;
     const auto [shorter, longer] = std::minmax(interval, logged.interval);
     return logged.syncs == 0 || longer >= std::max(2 * shorter, shorter + 2) ||
            (bits != logged.bits && syncs >= 2 * logged.syncs);
 }
 
-std::string Plan::words(std::size_t elements) const {
-    const auto whole = [](double steps) { return std::to_string(static_cast<std::uint64_t>(steps)); };
-    std::string text = "AutoDiLoCo plans rounds of " + std::to_string(kSyncsPerRound * interval) + " steps, an overlap of " +
-                       whole(overlap()) + " and " + std::to_string(bits_for(elements)) + " bits, because ";
+std::string Plan::choice_text() const {
+    return "rounds of " + std::to_string(kSyncsPerRound * interval) + " steps, an overlap of " + short_number(overlap()) +
+           " and " + std::to_string(bits_for(elements, members)) + " bits";
+}
+
+std::string Plan::reason_text() const {
+    std::string text;
     switch (reason) {
-    case Reason::start: text += "the run has just begun"; break;
+    case Reason::start: text = "the run has just begun"; break;
     case Reason::length:
-        text += run_steps != 0 ? "they suit a run of " + std::to_string(run_steps) + " steps" : "they suit a long run";
+        text = run_steps != 0 ? "they suit a run of " + std::to_string(run_steps) + " steps" : "they suit a long run";
         break;
-    case Reason::arithmetic: text += "shorter rounds would block the programs"; break;
-    case Reason::links: text += "the links allow no shorter rounds"; break;
-    case Reason::newcomer: text += "a newcomer fetches the model between the averages"; break;
+    case Reason::arithmetic: text = "shorter rounds would block the programs"; break;
+    case Reason::links: text = "the links allow no shorter rounds"; break;
+    case Reason::newcomer: text = "a newcomer fetches the model between the averages"; break;
+    case Reason::budget: text = budget_text(*this); break;
     }
     text += ". A step takes " + short_number(step_s) + " s. The averages of a round take " +
             short_number(kSyncsPerRound * average_s) + " s, and block a program for " +
             short_number(kSyncsPerRound * cost * step_s) + " s";
-    if (speedup_of(real(members), steps_in(*this, average_s), length_of(*this)) < kTolerated)
+    if (members > 1 && kTolerated * time_of(*this) > 1.0)
         text += ". With these links and this length of the run, more machines cannot help";
     return text;
 }

@@ -143,7 +143,8 @@ Status SimulatedCollectives::launch(const CollectiveOp &launched) {
                            reduce.shard ? *reduce.shard : pcclShard_t{},
                            reduce.descriptor.count,
                            reduce.sparse ? *reduce.sparse : pcclSparseDescriptor_t{},
-                           quantization_of(reduce)};
+                           quantization_of(reduce),
+                           reduce.makes_links};
     if (const std::uint64_t tag = reduce.descriptor.tag; tag >= trainer_tags::kRounds) {
         const std::string_view input(static_cast<const char *>(reduce.send), bytes_given(reduce));
         simulation_.values_digest_ = mix(simulation_.values_digest_, std::hash<std::string_view>{}(input));

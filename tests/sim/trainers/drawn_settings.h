@@ -106,6 +106,7 @@ private:
             {"verify_every", among(c.verify_every, 0, 3)},
             {"optimize_topology", set(c.optimize_topology, true)},
             {"rejoin_ms", set(c.rejoin_ms, 60'000)},
+            {"max_gb_per_hour", set(c.max_gb_per_hour, 1.0)},
             {"name", set(c.name, "drawn")},
         };
     }

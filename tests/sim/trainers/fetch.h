@@ -8,6 +8,7 @@
 
 #include "sim/data_plane.h"
 #include "sim/trainers/simulation.h"
+#include "train/bytes.h"
 #include "train/catch_up/catch_up_notes.h"
 #include "wire/fetch_calls.h"
 
@@ -35,12 +36,20 @@ public:
         if (process_.dead()) return;
         simulation_.cluster_.step(process_.node_, protocol::HoldAdmission{{false, 0, 0, true, bytes_per_s, needed_per_s}});
     }
+    void rest() override {
+        set_open(answers_, true);
+        if (!process_.dead()) simulation_.cluster_.step(process_.node_, protocol::HoldAdmission{{.holds = true, .rests = true}});
+    }
     std::uint64_t arrived_bytes() override { return arrived_; }
     std::map<PeerId, std::uint32_t> linked() override {
         std::erase_if(linked_, [&](const auto &entry) { return !simulation_.cluster_.data().up(process_.node_, entry.first); });
         return linked_;
     }
-    void ask(PeerId to, std::vector<std::byte> content) override { send(to, &SimulatedFetch::asks_, content); }
+    void ask(PeerId to, std::vector<std::byte> content) override {
+        const Duration time = process_.uplink().send(simulation_.now(), content.size());
+        if (time == Duration(0)) return send(to, &SimulatedFetch::asks_, content);
+        simulation_.cluster_.at_node(process_.node_, time, [this, to, content] { send(to, &SimulatedFetch::asks_, content); });
+    }
     bool next_answer(std::uint32_t timeout_ms, wire::FetchNote &out) override { return take(answers_, timeout_ms, out); }
     void serve(wire::ServerKind, bool serves) override { set_open(asks_, serves); }
     bool next_ask(wire::ServerKind, std::uint32_t timeout_ms, wire::FetchNote &out) override {
@@ -48,7 +57,10 @@ public:
     }
     void answer(PeerId to, std::vector<std::byte> content) override {
         const Time now = simulation_.now();
-        const bool is_large = content.size() > sizeof(train::CatchUpAnswer) + 8;
+        train::CatchUpAnswer head;
+        std::span<const std::byte> rest(content);
+        const bool is_large = train::take(rest, head) && head.piece != train::kNoPiece && rest.size() > 8;
+        if (is_large) served_bytes += rest.size();
         if (is_large)
             idle_at_ = std::max(idle_at_, now) +
                        Duration(static_cast<Duration::rep>(1e6 * static_cast<double>(content.size()) / bytes_per_s_));
@@ -63,6 +75,7 @@ public:
     void stall(Duration time) { idle_at_ = simulation_.now() + time; }
 
     const std::size_t large_bytes;
+    std::size_t served_bytes = 0;
     /// Called when the newcomer is current for the first time. Returns the time until the master learns of it.
     std::function<Duration()> on_current;
 
@@ -104,7 +117,7 @@ private:
         }
         const Time end = simulation_.now() + std::chrono::milliseconds(timeout_ms);
         inbox.waiting = simulation_.turn_;
-        if (inbox.notes.empty()) simulation_.wake(process_, *inbox.waiting, end - simulation_.now());
+        if (inbox.notes.empty() && timeout_ms != 0) simulation_.wake(process_, *inbox.waiting, end - simulation_.now());
         simulation_.await([&] { return !inbox.open || !inbox.notes.empty() || process_.dead() || simulation_.now() >= end; });
         inbox.waiting = nullptr;
         if (inbox.notes.empty()) return false;

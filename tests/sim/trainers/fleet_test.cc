@@ -214,6 +214,17 @@ TEST_P(Fleet, TrainsWhileTheMasterIsAway) {
     scene.expect_all_trained(0);
 }
 
+TEST_P(Fleet, TrainsWhileTheMasterIsSilent) {
+    Scene scene(settings(), 1, false);
+    Peer &first = scene.add({.until = 400});
+    scene.add({.at = milliseconds(10), .until = 400});
+    scene.add({.at = seconds(10), .until = 400});
+    scene.at(seconds(3), [&] { scene.simulation.pause_master(seconds(12)); });
+    scene.at(seconds(14), [&] { EXPECT_GT(first.steps, 150U); });
+    scene.run();
+    scene.expect_all_trained(0);
+}
+
 TEST_P(Fleet, MembersAgreeOnANewcomerWheneverTheMasterEnds) {
     for (int moment = first_moment(); moment < 70 && !HasFailure(); moment += thinning()) {
         SCOPED_TRACE(moment);

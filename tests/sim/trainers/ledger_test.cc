@@ -6,6 +6,7 @@
 #include <pccl/extend.h>
 
 #include "base/log.h"
+#include "sim/trainers/fetch.h"
 #include "sim/trainers/fixture.h"
 #include "sim/trainers/meeting.h"
 #include "sim/trainers/quantized_sum.h"
@@ -48,7 +49,7 @@ struct Program {
         if (script.processes > 1) config.island_consensus = agree;
         ASSERT_TRUE(train::Trainer::make(config, process->collectives(), {{"w", w.data(), w.size(), pcclFloat}}, trainer));
         const pcclTensorInfo_t shared{"buffer", &buffer, 1, pcclFloat, pcclDeviceCpu, true};
-        EXPECT_TRUE(trainer->share(&shared, script.seed % 2));  // with a buffer, a late program delays admissions
+        EXPECT_TRUE(trainer->share(&shared, script.seed % 2));  // a late program withholds it at admissions
         trainer->set_run_steps(script.until);
         call([&] { return trainer->join(); });
         while (trains() && status.inner_steps < script.until)
@@ -265,13 +266,32 @@ TEST(Ledger, SlowLinksGetLongerRoundsAndFewerBits) {
     EXPECT_GE(fast.bits, 4U);
 }
 
-TEST(Ledger, MachineWithAFarSlowerLinkLeaves) {
-    Script script{.machines = std::vector<Machine>(5, {.bytes_per_s = 1e6}), .until = 200, .min_peers = 5, .room = 256};
-    script.machines[3].bytes_per_s = 3000;
-    Training training(script);
-    training.run();
-    for (std::size_t i = 0; i < training.programs.size(); ++i)
-        EXPECT_EQ((training.programs[i].events & PCCL_TRAINER_LEFT) != 0, i == 3) << i << training.log;
+TEST(Ledger, MachineRestsWhileItsLinkIsFarSlower) {
+    for (const std::uint32_t processes : {1U, 2U}) {
+        for (const bool recovers : {false, true}) {
+            Script script{.machines = std::vector<Machine>(5, {.bytes_per_s = 1e6}),
+                          .until = 240,
+                          .min_peers = 5,
+                          .processes = processes,
+                          .room = 256};
+            script.machines[3].bytes_per_s = 2500;
+            Training training(script);
+            for (Program &program : training.programs)
+                program.process->fetch = std::make_shared<SimulatedFetch>(*program.process, 16384, 1e7);
+            for (Program *program : training.programs_of(3))
+                program->fate = StepLedger::Fate::cut_off;
+            training.run([&] { return recovers && training.log.find("this machine rests") != std::string::npos; },
+                         [&] {
+                             for (Program *program : training.programs_of(3))
+                                 program->process->uplink().bytes_per_s = 1e6;
+                         });
+            const std::uint32_t event = recovers ? PCCL_TRAINER_REJOINED : PCCL_TRAINER_LEFT;
+            for (std::size_t i = 0; i < training.programs.size(); ++i)
+                EXPECT_EQ(training.programs[i].events & (PCCL_TRAINER_LEFT | PCCL_TRAINER_REJOINED),
+                          i / processes == 3 ? event : 0)
+                    << i << training.log;
+        }
+    }
 }
 
 TEST(Ledger, HoldsWithSixtyFourTrainers) {

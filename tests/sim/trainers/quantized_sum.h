@@ -21,14 +21,15 @@ inline op::Quantization quantization_of(const train::CollectiveOp &reduce) {
 }
 
 inline train::Bytes quantized_sum(const std::vector<const void *> &sends, const pcclReduceDescriptor_t &what,
-                                  op::Quantization how) {
+                                  op::Quantization how, bool makes_links = false) {
     constexpr op::Type kType = op::Type::f32;
     const std::size_t count = what.count, members = sends.size();
     op::OperationSpec spec;
     spec.count = count;
     spec.type = kType;
     spec.quantization = how;
-    const bool is_ring = collective::choose_algorithm(spec, members, members <= protocol::kMostMeshed, {}) == op::Algorithm::ring;
+    const bool is_ring =
+        collective::choose_algorithm(spec, members, makes_links || members <= protocol::kMostMeshed, {}) == op::Algorithm::ring;
     train::Bytes sum(count * sizeof(float)), packed(kernel::packed_bytes(how, kType, count));
     for (const void *const own : sends) {
         kernel::quantize(how, kType, packed.data(), is_ring ? sum.data() : own, count);

@@ -236,7 +236,7 @@ train::Bytes TrainerSimulation::result(CallId call, const pcclReduceDescriptor_t
         return {first, first + merged.size() * sizeof(float)};
     }
     const bool rounds = quantizes && mine.quantization.algorithm != op::Quant::none;
-    const auto whole = rounds ? quantized_sum(sends, what, mine.quantization) : train::reduced(sends, what);
+    const auto whole = rounds ? quantized_sum(sends, what, mine.quantization, mine.makes_links) : train::reduced(sends, what);
     if (mine.kind == train::CollectiveOp::Kind::all_reduce) return whole;
     const auto first = whole.begin() + static_cast<std::ptrdiff_t>(mine.shard.first * size);
     return {first, first + static_cast<std::ptrdiff_t>(mine.shard.elements * size)};

@@ -69,6 +69,8 @@ public:
     void break_link(Process &a, Process &b);
     /// The master's process ends. After `away` another process takes its place.
     void restart_master(Duration away) { cluster_.crash_master(away); }
+    /// The master is silent for this time.
+    void pause_master(Duration time) { cluster_.pause_master(time); }
     /// The peer's process is stopped, as by SIGSTOP, and continues.
     void stop(Process &process);
     void proceed(Process &process);
@@ -124,6 +126,7 @@ private:
         std::size_t count = 0;  ///< number of elements in the whole buffer
         pcclSparseDescriptor_t sparse{};
         op::Quantization quantization{};
+        bool makes_links = false;
     };
 
     Thread &start(Process &process, Duration after, std::function<void()> act);

@@ -42,8 +42,14 @@ public:
     }
 
     /// No average is in flight. The model must be that of the last synchronization, plus each average since then.
+    /// An average can be stretched as a whole, at most to the steps of its longest contribution.
     void expect_model(std::span<const float> model) {
         end_average();
+        for (const auto &[places, most] : std::exchange(stretched_, {})) {
+            const float stretch = std::clamp(model[places.front()] / expected_[places.front()], 1.0F, most + 1e-3F);
+            for (const std::size_t i : places)
+                expected_[i] *= stretch;
+        }
         for (std::size_t i = 0; i < expected_.size(); ++i) {
             if (std::abs(model[i] - expected_[i]) < kTolerance) continue;
             FAIL() << who() << " has " << model[i] << " of step " << i % room_ + 1 << " of peer " << i % size_ / room_
@@ -106,6 +112,7 @@ private:
             std::ranges::copy(outer.subspan(fragment * outer.size() / kFragments, size_), std::back_inserter(model));
         was_member ? expect_model(model) : end_average();
         expected_ = std::move(model);
+        stretched_.clear();
     }
 
     /// The weights add up to the number of marks in the sum.
@@ -120,6 +127,13 @@ private:
             EXPECT_LT(value, kTolerance) << "two averages have step " << i % room_ + 1 << " of peer " << i / room_;
             value -= sum_[i] / static_cast<float>(marks.size());
         }
+        float most = 0.0F, mean = 0.0F;
+        for (std::size_t &i : marks) {
+            most = std::max(most, -sum_[i]);
+            mean -= sum_[i] / static_cast<float>(marks.size());
+            i += fragment_ * size_;
+        }
+        if (!marks.empty()) stretched_.emplace_back(marks, most / mean);
         if (!sent_.empty()) averaged_[fragment_] = sent_.back();
         sum_.clear();
     }
@@ -128,6 +142,7 @@ private:
     std::size_t steps_ = 0;
     std::set<std::size_t> lost_, faulty_;
     std::vector<float> expected_;
+    std::vector<std::pair<std::vector<std::size_t>, float>> stretched_;  ///< the marks of each average, and its largest factor
     std::array<std::size_t, kFragments> averaged_{};  ///< the last step of this peer in an average that has ended
 
     // The last attempt.

@@ -32,7 +32,7 @@ _ENUMERATIONS: dict[str, type[_Enum]] = {
     "non_finite": NonFinite, "partners": Partners, "merge": Merge, "variance": Variance,
     "outer_state_device": DeviceType, "mean": Mean,
 }
-_FLOATS = ("outer_lr", "outer_momentum", "mixing", "penalty", "clip_momentum", "own_weight", "error_decay", "communication_share")
+_FLOATS = ("outer_lr", "outer_momentum", "mixing", "penalty", "clip_momentum", "own_weight", "error_decay", "communication_share", "max_gb_per_hour")
 _COUNTS = ("sync_every", "fragments", "overlap_steps", "min_peers", "quorum", "verify_every", "graph_degree", "keep", "value_bits")
 _FLAGS = ("weighted", "optimize_topology", "sharded", "weigh_by_age")
 _SECONDS = ("round_s", "rejoin_s", "grace_s", "exchange_wait_s")

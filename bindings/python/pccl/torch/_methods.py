@@ -93,6 +93,7 @@ class AutoDiLoCo(Trainer):
         on_parameters_changed: Callable[[], object] | None = None,
         leave: bool = True,
         name: str | None = None,
+        max_gb_per_hour: float = 0.0,
     ) -> None:
         super().__init__(**trainer_arguments(keywords_of(locals())), outer_optimizer=OuterOptimizer.AUTO)
 

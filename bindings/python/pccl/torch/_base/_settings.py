@@ -38,6 +38,7 @@ SETTINGS = {
     "communication_share": Setting(
         "communication_share", "Lengthens rounds until averages take this part of the time, for example 0.1. 0: never."
     ),
+    "max_gb_per_hour": Setting("max_gb_per_hour", "Gigabytes that this process may send for averages in an hour. 0: no limit."),
     "sharded": Setting("sharded", "Each peer holds 1/N of the outer momentum: reduce-scatter, outer step, all-gather."),
     "quantization": Setting("quantization", "How averages are packed on the wire. None: not quantized."),
     "error_feedback": Setting("reduce->error_feedback", "Adds the rounding error of a quantized average to the next one."),

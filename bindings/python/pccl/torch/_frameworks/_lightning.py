@@ -379,7 +379,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             return
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
         own_step = trainer.global_step
-        peer.step(None if loss is None else lambda: loss * trainer.accumulate_grad_batches)
+        peer.step(None if loss is None else loss * trainer.accumulate_grad_batches)
         assert self._saves is not None
         self._saves.after_step()
         self._follow_run(trainer, skipped := self._loop.take_skipped(peer.steps), peer.done)

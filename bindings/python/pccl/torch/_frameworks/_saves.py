@@ -47,7 +47,7 @@ class Saves:
 
     def _has_left_on_purpose(self) -> bool:
         peer, communicator = self._peer, self._peer.method.communicator
-        if peer.status.cannot_help or peer._loop.stop_cause is StopCause.SIGNAL:
+        if peer._loop.stop_cause is StopCause.SIGNAL:
             return True
         return communicator is None or communicator.leave_requested or os.path.exists(os.environ.get("PCCL_LEAVE_FILE", ""))
 

@@ -36,6 +36,7 @@ from ._autosave import Autosave
 from ._data_place import DataPlace
 from ._epoch_loop import EpochLoop
 from ._loop_state import Framework, LoopState
+from ._mean_loss import MeanLoss
 from ._peer_state import PeerState
 from ._shared_epochs import SharedEpochs, check_epochs
 
@@ -164,6 +165,7 @@ class Participant:
         self._saved: dict[str, Any] = {}
         """The parts of a checkpoint that `join` applies."""
         self._published_at = -_PUBLISH_EVERY_S
+        self._mean_loss = MeanLoss()
         self._state = PeerState(weakref.proxy(self))
         self._epochs = None if epochs is None else self._share(_listed(loader)[0], epochs)
         schedules = Schedules(self._optimizers, self._schedulers.copy, self.total_steps)
@@ -362,8 +364,8 @@ class Participant:
         return step if self.total_steps is None else min(step, max(self.total_steps, self.steps))
 
     def step(self, loss: Any = None, *, samples: float | None = None) -> TrainerStatus:
-        """Call this after each step of the optimizer and its schedulers. `loss` appears on the status page; it can be a tensor,
-        or a function that is called when the value is needed.
+        """Call this after each step of the optimizer and its schedulers. The status page shows the mean `loss`. It can be a
+        tensor, or a function that is called when the value is needed.
 
         `samples` is the weight of this step in AutoDiLoCo, such as the tokens of this process. The default comes from the loader.
         With `epochs`, the call also waits until this peer has its next batch or the epoch has ended."""
@@ -385,8 +387,11 @@ class Participant:
         is_stopped = self._stops_with_others and status.outer_step and self._role.library.is_run_stopped()
         if status.left or status.run_finished or is_stopped:
             self.finish()
-        elif loss is not None and (ends_round or time.monotonic() - self._published_at >= _PUBLISH_EVERY_S):
-            self.publish("loss", loss() if callable(loss) else loss)
+        elif loss is not None:
+            self._mean_loss.add(loss)
+            if ends_round or time.monotonic() - self._published_at >= _PUBLISH_EVERY_S:
+                self._published_at = time.monotonic()
+                self.publish("loss", self._mean_loss.take(self._entry is not None))
         return status
 
     def _make_step(self, samples: float | None) -> TrainerStatus:
@@ -438,7 +443,6 @@ class Participant:
 
     def publish(self, name: str, value: Any) -> None:
         """Shows a number on the status page. Does nothing outside a run."""
-        self._published_at = time.monotonic()
         if self.in_run and self._entry is not None and self.method.communicator is not None:
             with contextlib.suppress(PCCLError):  # the next step notices a lost master
                 self.method.communicator.publish(**{name: float(value.detach() if torch.is_tensor(value) else value)})

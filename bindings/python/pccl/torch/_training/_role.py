@@ -96,6 +96,7 @@ class Role:
         """Those of the next step in this process."""
         self._is_weighed_by_program = False
         self._asked: set[str] = set()
+        self._is_in_call = False  # a signal handler can save during one
         self.library = self._open()
         self.traits = TRAITS[setup.method]
         self.buffers = ChangedBuffers(model) if self.traits.has_full_sync else None
@@ -348,10 +349,12 @@ class Role:
             self.iterates.remember()
             received = True  # even after a failure, which may have written the tensors
             try:
+                self._is_in_call = True
                 with self._hooks:
                     status = TrainerStatus._of(*call())
                 received = status.state_received
             finally:
+                self._is_in_call = False
                 has_thawed = self._take_thawed()
                 if access is not Access.IN_PLACE or has_thawed:
                     self._places.forget()
@@ -384,8 +387,9 @@ class Role:
         return bool(names)
 
     def _fetch_local(self) -> None:
-        """Local makes no outer steps, so the library reads the model when it is asked for the outer state."""
-        if self._setup.method == Method.LOCAL and self.phase is Phase.TRAINING:
+        """Local makes no outer steps, and a lone AutoDiLoCo can put them off. So the library reads the model in their place."""
+        is_alone = self.traits.applies_on_arrival and not self._is_in_call and self.status.world_size == 1
+        if (self._setup.method == Method.LOCAL or is_alone) and self.phase is Phase.TRAINING:
             self._fetch()
 
     def outer_parameters(self) -> dict[str, torch.Tensor]:
