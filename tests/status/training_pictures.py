@@ -26,7 +26,7 @@ def check(page, cause):
     page.says("#summary", cause, 60)
     page.says("#answers", "(?s)Does it learn.*of 20000.*Does each machine help.*saved a checkpoint")
     page.says("#curves", r"(?s)median loss.*\d\d:\d\d")
-    for part in ("#summary", "#answers", "#curves", "#trainers"):
+    for part in ("#summary", "#answers", "#curves", "#members"):
         box = page.page.locator(part).bounding_box()
         assert box["y"] + box["height"] <= 720, f"{part} needs scrolling"
     assert not page.errors + page.foreign
