@@ -42,16 +42,13 @@ Status AdaptiveTrainer::enter() {
 
 // ---- A lone member
 
-/// On slow links, the first hold continues after one average: each further one makes a later machine fetch another fragment.
 std::uint64_t AdaptiveTrainer::holds_until() const {
     const Plan &plan = schedule_.plan();
-    const bool is_alone = membership_->world() == 1;
-    const bool is_slow = plan.syncs == 1 && plan.whole_from != 0 && average_s_ > std::max(0.1, 1.5 * plan.step_s);
-    if (!(is_alone || is_slow) || !sync_ || !sync_->source() || membership_->has_too_few()) return 0;
+    if (membership_->world() != 1 || !sync_ || !sync_->source() || membership_->has_too_few()) return 0;
     const std::uint64_t length = epochs_ ? epochs_->final_clock(run_steps_) : run_steps_;
     std::uint64_t until = length != 0 ? std::min(kFirstHold, length / 10) : kFirstHold;
-    if ((is_alone && state_.counters.run.outer_steps != 0) || !consensus_.is_single_process()) until = 0;
-    if (is_alone && sync_->source()->has_followers()) until = plan.step + kLongestHold;
+    if (state_.counters.run.outer_steps != 0 || !consensus_.is_single_process()) until = 0;
+    if (sync_->source()->has_followers()) until = plan.step + kLongestHold;
     if (until <= clock()) return 0;
     const RunNews news = collectives_->news();
     return news.has_ready || needs_sync(news.order, meter_.report(), consensus_) || collectives_->leave_requested() ? 0 : until;
