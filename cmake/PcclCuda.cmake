@@ -7,7 +7,7 @@ set(PCCL_HAS_CUDA OFF)
 if(PCCL_BUILD_CUDA AND NOT (PCCL_SANITIZE AND PCCL_BUILD_CUDA STREQUAL "AUTO"))
   include(CheckLanguage)
   set(CMAKE_CUDA_ARCHITECTURES 80)  # for CMake's own test of the compiler
-  check_language(CUDA)
+  include(${CMAKE_CURRENT_LIST_DIR}/PcclFindNvcc.cmake)
   set(no_cuda "nvcc is not found. Install the CUDA toolkit and set CUDACXX to its nvcc")
   if(CMAKE_CUDA_COMPILER)
     include(${CMAKE_CURRENT_LIST_DIR}/PcclCudaCode.cmake)
