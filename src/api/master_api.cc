@@ -14,6 +14,7 @@
 #include "api/state.h"
 #include "api/structures.h"
 #include "base/float_mode.h"
+#include "base/log_receiver.h"
 #include "base/threads.h"
 #include "master/server.h"
 #include "master/socket.h"
@@ -240,6 +241,7 @@ pcclResult_t pcclRunMaster(pcclMasterInstance_t *master_instance) {
             return fail(pcclInvalidUsage, "pcclRunMaster: the master is already running");
         if (master_instance->phase == Phase::ended)
             return fail(pcclInvalidUsage, "pcclRunMaster: the master has ended. Create another one");
+        log_in_background();
         master_instance->thread = start_thread(*master_instance);
         master_instance->phase = Phase::running;
         master_instance->serving = true;

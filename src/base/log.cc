@@ -22,6 +22,7 @@
 #include <spdlog/sinks/base_sink.h>
 
 #include "base/clean_text.h"
+#include "base/log_queue.h"
 #include "base/variables.h"
 #include "system/process.h"
 
@@ -31,14 +32,25 @@ namespace {
 constexpr std::size_t kMaxMessage = 2048;
 constexpr std::array<std::string_view, 6> kNames{"DEBUG", "INFO", "WARN", "ERROR", "FATAL", "OFF"};
 
+std::atomic<LogQueue *> log_queue{nullptr};
+
 /// One write per line, so that lines of several processes on one terminal do not mix. Lines that cannot be written are lost.
 class StderrSink final : public spdlog::sinks::base_sink<std::mutex> {
     void sink_it_(const spdlog::details::log_msg &message) override {
         spdlog::memory_buf_t line;
+        if (lost_ != 0) {
+            const std::string text = std::to_string(lost_) + " lines are lost, because standard error took no output";
+            formatter_->format({message.logger_name, spdlog::level::warn, text}, line);
+        }
         formatter_->format(message, line);
-        sys::write_to_stderr({line.data(), line.size()});
+        if (LogQueue *const queue = log_queue)
+            lost_ = queue->write({line.data(), line.size()}) ? 0 : lost_ + 1;
+        else
+            sys::write_to_stderr({line.data(), line.size()});
     }
     void flush_() override {}
+
+    std::size_t lost_ = 0;
 };
 
 spdlog::level::level_enum to_spdlog(LogLevel level) {
@@ -143,6 +155,11 @@ std::atomic<LogLevel> &threshold() {
 }
 
 }  // namespace
+
+void log_in_background() {
+    static auto *const queue = new LogQueue;
+    log_queue = queue;
+}
 
 void set_log_receiver(LogReceiver receive, void *context) {
     Receiver &to = receiver();

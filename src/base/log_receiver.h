@@ -12,4 +12,7 @@ using LogReceiver = void (*)(int level, const char *text, void *context);
 /// Null: standard error again. Returns when no call of the old receiver is in progress.
 void set_log_receiver(LogReceiver receive, void *context);
 
+/// For the process of a master: standard error no longer blocks the threads that log (log_queue.h).
+void log_in_background();
+
 }  // namespace pccl

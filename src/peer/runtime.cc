@@ -37,6 +37,7 @@ constexpr int kYieldsBeforeWait = 4;
 }  // namespace
 
 PeerOptions Runtime::peer_options(const Options &options) {
+    [[maybe_unused]] static const std::size_t files = sys::raise_file_limit();  // macOS begins with 256, and each lane takes one
     PeerOptions result;
     result.group = options.group;
     result.lanes = options.lanes;

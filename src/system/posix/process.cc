@@ -62,6 +62,8 @@ std::size_t raise_file_limit() {
         rlimit raised = limit;
         raised.rlim_cur = limit.rlim_max;
         if (::setrlimit(RLIMIT_NOFILE, &raised) == 0) limit = raised;
+        raised.rlim_cur = 10240;  // OPEN_MAX of macOS, which refuses an infinite limit
+        if (limit.rlim_cur < raised.rlim_cur && ::setrlimit(RLIMIT_NOFILE, &raised) == 0) limit = raised;
     }
     return static_cast<std::size_t>(limit.rlim_cur);
 }
