@@ -30,7 +30,8 @@ TORCH = "bindings/python/pccl/torch"
 TORCH_PARTS = [
     {"_base": ["_arguments"]},
     {"_process_group": ["_build", "_distributed", "_fallback", "_reconfigure"], "_state": ["_masters", "_model"]},
-    {"_training": ["_gossip", "_island", "_methods", "_trainer"]},
+    {"_layouts": ["_island"]},
+    {"_training": ["_gossip", "_methods", "_trainer"]},
     {"_directory": []},
     {"_data_parallel": ["_gradients", "_hooks", "_names"], "_loop": []},
     {"_frameworks": ["_callbacks"]},

@@ -224,6 +224,7 @@ private:
     bool is_member() const override { return peer_.view() != ViewNumber{}; }
     bool has_operations() const override { return engine_.has_operations(); }
     void hold_changed(const wire::CatchUp &state) override { feed(protocol::HoldAdmission{state}); }
+    void seat_changed(const wire::Seat &seat) override { feed(protocol::TakeSeat{seat.island, seat.island_peers, seat.cut}); }
 
     const std::shared_ptr<IoThread> thread_;  ///< the first member, because the others use its event loop
     const std::shared_ptr<void> lifetime_ = std::make_shared<char>();

@@ -199,6 +199,7 @@ void Master::attach(Peer &peer, ConnId conn, const wire::Hello &hello) {
     peer.address = peer.location.address();
     peer.last_heard = now_;
     peer.reconnects = false;
+    peer.cut = hello.cut;
     new_connections_.erase(conn);
     by_conn_[conn] = peer.id;
 }
@@ -217,6 +218,7 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
     const auto rests = [&](const Departure &one) { return one.reason == Departure::Reason::resting && one.machine == machine; };
     if (!closed_.empty() && std::ranges::none_of(departures_.all(), rests))
         return refuse(conn, pcclMasterConnectionFailed, closed_);
+    if (refuse_other_cut(conn, hello)) return;
     if (const auto why = islands_.reason_to_refuse(hello); !why.empty()) return refuse(conn, pcclInvalidUsage, why);
 
     if (next_peer_ == reserved_peers_) {
@@ -374,10 +376,10 @@ void Master::refuse_late_hellos() {
         log(LogLevel::warn, std::to_string(more) + " more connections were refused in the last minutes", Event::refused);
 }
 
-void Master::refuse(ConnId conn, pcclResult_t code, const std::string &why) {
+void Master::refuse(ConnId conn, pcclResult_t code, const std::string &why, LogLevel level) {
     const auto from = new_connections_.find(conn);
     const std::string who = from == new_connections_.end() ? "" : pccl::to_string(from->second.from) + ": ";
-    log(refusals_.admit(now_) ? LogLevel::warn : LogLevel::debug, "connection refused: " + who + why, Event::refused);
+    log(refusals_.admit(now_) ? level : LogLevel::debug, "connection refused: " + who + why, Event::refused);
     new_connections_.erase(conn);
     effects_->push_back(SendToPeer{conn, wire::Removed{code, why, pause_before_joining()}});
     effects_->push_back(CloseConnection{conn, why});

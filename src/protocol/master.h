@@ -175,6 +175,7 @@ private:
         std::optional<Departure::Reason> departure;  ///< if that is known before it goes
         std::uint64_t island = 0;                    ///< as in wire::Hello
         std::uint32_t island_peers = 0;
+        std::string cut;             ///< as in wire::Hello, until its training ends
         std::uint64_t site = 0;      ///< as in wire::Hello
         Time joined;                 ///< when it came, or came back to a restarted master
         Time last_heard;             ///< when bytes last arrived from it
@@ -292,7 +293,7 @@ private:
     std::vector<PeerId> first_of_run() const;
     void remove(PeerId id, pcclResult_t code, const std::string &why, Loss loss = Loss::for_good);
     Peer forget(PeerId id, pcclResult_t code, const std::string &why);
-    void refuse(ConnId conn, pcclResult_t code, const std::string &why);
+    void refuse(ConnId conn, pcclResult_t code, const std::string &why, LogLevel level = LogLevel::warn);
     void refuse_late_hellos();
     void drop_stale_deadlines();
     void settle();
@@ -475,7 +476,8 @@ private:
     std::string awaited_text(GroupId id, Time now) const;
     std::string awaited_by_island(const std::vector<Ballot> &ballots) const;
     void postpone_founding(GroupId id, Group &group, const std::string &why);
-    Lineage completed(Lineage lineage);
+    Lineage completed(Lineage lineage, const std::vector<Ballot> &ballots);
+    bool refuse_other_cut(ConnId conn, const wire::Hello &hello);
     void note_heirs(GroupId id, const std::vector<PeerId> &members);
     void on(Peer &peer, const wire::Finished &finished);
     void end_wait(const std::string &author);

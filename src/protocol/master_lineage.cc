@@ -77,13 +77,31 @@ void Master::postpone_founding(GroupId id, Group &group, const std::string &why)
     fail_sync(id, group, kMembersAwaited, why);
 }
 
-/// Gives a state that was elected without members the numbers that it lacks.
-Lineage Master::completed(Lineage lineage) {
+/// The first peer that states a cut fixes it for as long as a peer has it. The text ends with that cut, which the peer adopts.
+bool Master::refuse_other_cut(ConnId conn, const wire::Hello &hello) {
+    if (hello.cut.empty()) return false;
+    const auto first = std::ranges::find_if(peers_, [](const auto &entry) { return !entry.second.cut.empty(); });
+    if (first == peers_.end() || first->second.cut == hello.cut) return false;
+    refuse(conn, pcclInvalidUsage,
+           "the run divides the model in another way. Start again, to join with its cut <" + first->second.cut + ">",
+           LogLevel::debug);
+    return true;
+}
+
+/// Gives a state that was elected without members the numbers that it lacks. The parts of a cut get one id, because the run can
+/// continue with another cut.
+Lineage Master::completed(Lineage lineage, const std::vector<Ballot> &ballots) {
     if (lineage.founding != 0) return lineage;
     const Secret random = random_();
     std::uint64_t bits = 0;
     for (std::size_t i = 0; i < sizeof bits; ++i)
         bits = bits << 8U | random.at(i);
+    std::uint64_t island = 0;  // random at a peer with a cut
+    for (const Ballot &ballot : ballots) {
+        const Peer &peer = peers_.at(ballot.peer);
+        if (!peer.cut.empty() && peer.island_peers > 1) island = std::max(island, peer.island);
+    }
+    if (lineage.id == 0 && island != 0) lineage.id = Lineage::id_from(island);
     return {lineage.id != 0 ? lineage.id : Lineage::id_from(bits), bits | 1U};
 }
 
@@ -132,6 +150,7 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
 void Master::on(Peer &peer, const wire::Finished &finished) {
     changed_ = true;
     peer.order = {};
+    peer.cut.clear();
     if (account_.end_loop(peer.id, finished.record)) log_outcome();
     const GroupId group = peer.group;
     if (const std::optional<Heir> heir = std::exchange(peer.heir, {})) {

@@ -44,7 +44,7 @@ bool Master::try_sync(GroupId id, Group &group) {
         return true;
     }
     sync.revision = election.revision;
-    sync.lineage = ballots.front().offer->claim.standing == Standing::none ? Lineage{} : completed(election.lineage);
+    sync.lineage = ballots.front().offer->claim.standing == Standing::none ? Lineage{} : completed(election.lineage, ballots);
     sync.id = next_sync_++;
     if (election.receivers.empty()) {
         commit_sync(id, group);

@@ -415,7 +415,8 @@ void Peer::on(const wire::Removed &m) {
     const std::uint64_t pause_ms = std::min<std::uint64_t>(m.pause_ms, kMostPauseMs) * part / 0xffff;
     if (pause_ms > 0) dial_at_ = now_ + std::chrono::milliseconds(pause_ms);
     effects_->push_back(HangUp{});
-    const LogLevel level = news_.further_step != 0 ? LogLevel::info : LogLevel::warn;  // its trainer reports that
+    const bool is_for_trainer = news_.further_step != 0 || (!cut_.empty() && id_ == PeerId{} && m.code == pcclInvalidUsage);
+    const LogLevel level = is_for_trainer ? LogLevel::info : LogLevel::warn;  // which reports it, or adopts the cut
     if (m.code != pcclSuccess) effects_->push_back(Log{level, "removed by the master: " + m.why});
     end_everything(m.code == pcclSuccess ? pcclMasterConnectionFailed : m.code, m.why + "; call pcclConnect to join again",
                    ErrorReason::removed);

@@ -166,6 +166,12 @@ struct NeedLink {
 struct HoldAdmission {
     wire::CatchUp state;
 };
+/// Replaces these fields of Hello. A connected peer ignores it.
+struct TakeSeat {
+    std::uint64_t island = 0;
+    std::uint32_t island_peers = 0;
+    std::string cut;
+};
 struct PeerTick {
     wire::Blocked blocked = wire::Blocked::none;  ///< whether the caller's threads only wait for operations
 };
@@ -173,7 +179,7 @@ struct PeerTick {
 using PeerInput = std::variant<Connect, UpdateTopology, ArePending, OptimizeTopology, PostReduce, Synchronize, AbortCalls,
                                LeaveRun, MasterUp, MasterDown, FromMaster, LinkEvent, OpFinished, DoneReceived, OpBroken,
                                OpsCarried, ProbeFinished, SyncPulled, ProgressReported, PeerTick, MasterBytesReceived, SetGraph,
-                               OfferSpoiled, NeedLink, HoldAdmission, FinishTraining, ReachStep>;
+                               OfferSpoiled, NeedLink, HoldAdmission, FinishTraining, ReachStep, TakeSeat>;
 
 // Effects. The shell carries them out in order.
 struct DialMaster {};
@@ -424,6 +430,7 @@ private:
     void on(const MasterBytesReceived &) { master_heard_ = now_; }
     void on(const NeedLink &in);
     void on(const HoldAdmission &in);
+    void on(const TakeSeat &in);
 
     void on(const wire::Welcome &m);
     void on(const wire::Removed &m);
@@ -526,6 +533,7 @@ private:
     bool in_flight(Tag tag) const;
 
     PeerOptions options_;
+    std::string cut_;  ///< as in wire::Hello
     wire::CatchUp catch_up_;
     State state_ = State::idle;
     Time now_;

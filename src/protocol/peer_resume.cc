@@ -132,8 +132,23 @@ void Peer::rejoin(const wire::Welcome &m) {
 }
 
 wire::Hello Peer::hello() const {
-    return {wire::kMagic,          wire::kVersion, options_.group, options_.advertised, options_.lanes, options_.island,
-            options_.island_peers, options_.site,  reach_};
+    return {wire::kMagic,
+            wire::kVersion,
+            options_.group,
+            options_.advertised,
+            options_.lanes,
+            options_.island,
+            options_.island_peers,
+            options_.site,
+            reach_,
+            cut_};
+}
+
+void Peer::on(const TakeSeat &in) {
+    if (state_ == State::newcomer || state_ == State::member) return;
+    options_.island = in.island;
+    options_.island_peers = in.island_peers;
+    cut_ = in.cut;
 }
 
 void Peer::take_identity(const wire::Welcome &m) {

@@ -525,7 +525,9 @@ void Trainer::set_world_size(std::uint32_t world) {
 }
 
 void Trainer::publish(const Fragment &fragment, const float *from) {
-    if (!is_absent()) arithmetic_->store(fragment, from ? from : state_.parameters);
+    if (is_absent()) return;
+    written_.insert(fragment.first);
+    arithmetic_->store(fragment, from ? from : state_.parameters);
 }
 
 void Trainer::publish_all() {

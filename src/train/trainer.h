@@ -11,6 +11,7 @@
 #include <limits>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <thread>
 #include <unordered_map>
@@ -94,6 +95,14 @@ public:
     /// The tensor of this name, a parameter or a shared tensor, has the address `data` from now on. A parameter also has the type
     /// of `extent`, if that is given. An extent of another size than the tensor's is refused.
     Status relocate(const std::string &name, void *data, std::optional<Extent> extent = std::nullopt);
+    /// With an adaptive schedule: `mover` has the values of exactly these parameters from now on, and must outlive the trainer.
+    Status move_by_ranges(const std::vector<std::string> &names, const RangeMover *mover);
+    /// With an adaptive schedule: the elements that steps have written since the last call, except in a thaw.
+    std::vector<Segment> take_written();
+    /// Newcomers fetch only while the program keeps its shared tensors filled. Returns whether some want to.
+    virtual bool offer_tensors(bool /*are_filled*/) { return false; }
+    /// Before join().
+    void take_seat(const wire::Seat &seat);
     /// The program has begun to train the frozen parameter at this place of the catalogue. It thaws after the next average that
     /// begins, with the mean of the members' values.
     Status thaw(std::size_t place);
@@ -332,6 +341,7 @@ protected:
     std::atomic<std::uint64_t> common_word_ = 0;
     /// While members that are at different inner steps regroup: the step that they all offer.
     std::optional<std::uint64_t> agreed_step_;
+    std::set<std::size_t> written_;    ///< fragments, by their first element
     std::uint32_t missed_events_ = 0;  ///< PCCL_TRAINER_* flags of rounds made without the program
 
 private:

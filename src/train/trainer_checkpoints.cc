@@ -184,7 +184,9 @@ void Trainer::snapshot_before_departure() {
 Status Trainer::copy_to(const SnapshotRoom &room, bool is_exact) {
     OwnState own;
     PCCL_TRY(arithmetic_->wait());
-    if (is_exact) {
+    if (!life_.has_joined()) {  // the state as it was loaded
+        if (checkpoints_.exact()) own = *checkpoints_.exact();
+    } else if (is_exact) {
         PCCL_TRY(keep(own));
         PCCL_TRY(complete_own(own));
     }

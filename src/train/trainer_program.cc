@@ -138,6 +138,32 @@ Status Trainer::relocate(const std::string &name, void *data, std::optional<Exte
     return invalid("no parameter and no shared tensor has the name '" + name + "'");
 }
 
+Status Trainer::move_by_ranges(const std::vector<std::string> &names, const RangeMover *mover) {
+    if (config_.method != pcclMethodAutoDiLoCo || !place_.host())
+        return invalid("only AutoDiLoCo with its state on the host moves ranges");
+    for (Parameter &parameter : parameters_)
+        parameter.mover = nullptr;
+    for (const std::string &name : names) {
+        const auto found = parameter_names_.find(name);
+        if (found == parameter_names_.end()) return invalid("no parameter has the name '" + name + "'");
+        parameters_[found->second].mover = mover;
+    }
+    return {};
+}
+
+std::vector<Segment> Trainer::take_written() {
+    std::vector<Segment> out;
+    for (const Fragment &fragment : layout_.fragments) {
+        if (written_.contains(fragment.first)) out.insert(out.end(), fragment.segments.begin(), fragment.segments.end());
+    }
+    written_.clear();
+    return out;
+}
+
+void Trainer::take_seat(const wire::Seat &seat) {
+    if (wire::FetchCalls *const calls = method_.is_local() ? nullptr : collectives_->fetch_calls()) calls->take_seat(seat);
+}
+
 Status Trainer::set_program(ProgramHooks program) {
     if (life_.trains()) return Error{pcclInvalidUsage, "the trainer has joined already"};
     program_ = std::move(program);

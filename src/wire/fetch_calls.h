@@ -9,6 +9,7 @@
 #include <map>
 #include <memory>
 #include <span>
+#include <string>
 #include <vector>
 
 #include "base/ids.h"
@@ -37,12 +38,21 @@ public:
 /// A communicator can have one server of each kind. While both serve, the trainer gets all requests.
 enum class ServerKind : std::uint8_t { offer, trainer };
 
+/// Replaces these fields of the next Hello.
+struct Seat {
+    std::uint64_t island = 0;
+    std::uint32_t island_peers = 0;
+    std::string cut;
+};
+
 class FetchCalls {
 public:
     virtual ~FetchCalls() = default;
 
     // For a newcomer.
 
+    /// Only while this peer is not connected.
+    virtual void take_seat(const Seat & /*seat*/) {}
     /// While `holds` is set, the master does not admit this peer to a group that has members. `done` and `total` are bytes, for
     /// displays; `total` is 0 when the peer no longer fetches. Answers are accepted only while it does.
     virtual void hold_admission(bool holds, std::uint64_t done, std::uint64_t total) = 0;

@@ -12,6 +12,7 @@ inline constexpr std::size_t kMaxHelloBytes = 1024;
 inline constexpr std::size_t kMaxControlBytes = std::size_t{16} << 20;
 
 inline constexpr std::size_t kMaxText = 4096;           ///< bytes of a reason as text
+inline constexpr std::size_t kMaxCut = 320;             ///< bytes of Hello::cut
 inline constexpr std::size_t kMaxPeers = 4096;          ///< members and newcomers of one run
 inline constexpr std::size_t kMaxTensors = 65536;       ///< in one shared state
 inline constexpr std::size_t kMaxTensorName = 1024;     ///< bytes

@@ -73,9 +73,11 @@ struct Hello {
     std::uint32_t island_peers = 0;  ///< number of peers of the island
     std::uint64_t site = 0;          ///< hash of the name of the peer's site; 0: the master finds the site
     Reach reach = {};
+    /// How the island divides the model into parts. All peers that state a cut must state the same. "": none.
+    std::string cut = {};
 };
 template <class V> void visit(V &v, Hello &m) {
-    v(m.magic, m.version, m.group, m.advertised, m.lanes, m.island, m.island_peers, m.site, m.reach);
+    v(m.magic, m.version, m.group, m.advertised, m.lanes, m.island, m.island_peers, m.site, m.reach, bounded(m.cut, kMaxCut));
 }
 
 /// Proves that the sender is alive, in both directions. A peer sends an additional one when it has used many new tags.

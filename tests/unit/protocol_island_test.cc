@@ -45,6 +45,19 @@ protected:
     std::map<ConnId, std::uint64_t> asked_;
 };
 
+TEST_F(IslandTest, FirstCutHoldsWhileAPeerHasIt) {
+    const auto with = [&](const std::string &cut, std::uint64_t island, std::uint32_t group) {
+        const ConnId conn = connect();
+        send(conn, wire::Hello{wire::kMagic, wire::kVersion, GroupId{group}, {}, 0, island, 4, 0, {}, cut});
+        return conn;
+    };
+    const ConnId first = with("4", 7, 3);
+    EXPECT_THAT(removal(with("2", 8, 0)), HasSubstr("to join with its cut <4>"));
+    EXPECT_EQ(removal(with("", 9, 0)), "");
+    send(first, wire::Leave{});
+    EXPECT_EQ(removal(with("2", 8, 0)), "");
+}
+
 TEST_F(IslandTest, FirstIslandStartsTheRunOnceItIsWhole) {
     const ConnId a = land(7, 0);
     EXPECT_EQ(member_count(), 0U);

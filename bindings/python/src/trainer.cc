@@ -361,6 +361,53 @@ void Trainer::set_program(const nb::object &prepare_tensors, const nb::object &r
     record_ = record;
 }
 
+/// A copy can be repeated. That keeps the trainer usable when a signal handler raises within one.
+void Trainer::move_by_ranges(const std::vector<std::string> &names, const nb::object &slot, const nb::object &move) {
+    const auto &memory = nb::cast<const View &>(slot);
+    with_library("pcclTrainerRelocate", Access::changes,
+                 [&](pccl::train::Trainer &t) { return t.move_by_ranges(names, &mover_); });
+    kept_["pccl.slot"] = slot;
+    move_ = move;
+    mover_.slot = {static_cast<std::byte *>(memory.data()), memory.count()};
+    mover_.move = [this](const std::vector<pccl::train::SlotRun> &runs, bool to_parameters) {
+        const auto copy = [&] {
+            nb::list listed;
+            for (const pccl::train::SlotRun &run : runs)
+                listed.append(nb::make_tuple(run.parameter->name, run.first, run.count, run.offset));
+            move_(listed, to_parameters);
+        };
+        return call_program(copy) ? pccl::Status{} : call_program(copy);
+    };
+}
+
+nb::list Trainer::take_written() {
+    std::vector<pccl::train::Segment> written;
+    with_library("pcclTrainerStep", Access::reads, [&](pccl::train::Trainer &t) {
+        written = t.take_written();
+        return pccl::Status{};
+    });
+    nb::list ranges;
+    for (const pccl::train::Segment &one : written)
+        ranges.append(nb::make_tuple(names_.at(one.parameter), one.first, one.count));
+    return ranges;
+}
+
+bool Trainer::offer_tensors(bool are_filled) {
+    bool are_wanted = false;
+    with_library("pcclTrainerStep", Access::reads, [&](pccl::train::Trainer &t) {
+        are_wanted = t.offer_tensors(are_filled);
+        return pccl::Status{};
+    });
+    return are_wanted;
+}
+
+void Trainer::take_seat(std::uint64_t island, std::uint32_t parts, const std::string &cut) {
+    with_library("pcclTrainerJoin", Access::trains, [&](pccl::train::Trainer &t) {
+        t.take_seat({island, parts, cut});
+        return pccl::Status{};
+    });
+}
+
 void Trainer::set_optional(std::size_t count, std::size_t first_line) {
     with_library("pcclTrainerDescribe", Access::trains, [&](pccl::train::Trainer &t) {
         return t.set_optional({count, first_line});
@@ -635,6 +682,10 @@ void bind_trainer(nb::module_ &module) {
         .def("make_equal", &Trainer::make_equal, nb::arg("values"), nb::arg("averaged"), nb::arg("patience_s"),
              nb::arg("timeout").none())
         .def("set_optional", &Trainer::set_optional)
+        .def("move_by_ranges", &Trainer::move_by_ranges)
+        .def("take_written", &Trainer::take_written)
+        .def("offer_tensors", &Trainer::offer_tensors)
+        .def("take_seat", &Trainer::take_seat)
         .def("thaw", &Trainer::thaw)
         .def("take_thawed", &Trainer::take_thawed)
         .def("phase", &Trainer::phase)

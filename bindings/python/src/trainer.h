@@ -14,6 +14,7 @@
 
 #include "communicator.h"
 #include "runtime.h"
+#include "train/state/parameter_access.h"
 #include "view.h"
 
 namespace pccl_python {
@@ -33,6 +34,10 @@ public:
     void relocate(const std::string &name, const nb::object &view);
     /// The functions of pccl::train::ProgramHooks, which must not raise. `record` can be None.
     void set_program(const nb::object &prepare_tensors, const nb::object &record, std::optional<std::uint64_t> stream);
+    void move_by_ranges(const std::vector<std::string> &names, const nb::object &slot, const nb::object &move);
+    nb::list take_written();
+    bool offer_tensors(bool are_filled);
+    void take_seat(std::uint64_t island, std::uint32_t parts, const std::string &cut);
     void set_optional(std::size_t count, std::size_t first_line);
     void thaw(const std::vector<std::size_t> &places);
     /// The names of the trained parameters if those have changed since the last call; otherwise none.
@@ -101,9 +106,11 @@ private:
     pcclTrainer_t *trainer_ = nullptr;
     std::thread::id caller_;           ///< the thread that is in a call
     std::vector<std::size_t> counts_;  ///< elements of the parameters
-    std::vector<std::string> names_;   ///< of the parameters
-    nb::object communicator_;          ///< until the trainer is closed
-    nb::object island_consensus_;      ///< int agree(question, value); a result below 0 ends the island
+    nb::object move_;                  ///< a closed trainer can still read the parameters
+    pccl::train::RangeMover mover_;
+    std::vector<std::string> names_;  ///< of the parameters
+    nb::object communicator_;         ///< until the trainer is closed
+    nb::object island_consensus_;     ///< int agree(question, value); a result below 0 ends the island
     nb::object prepare_tensors_, record_, departure_room_;
     std::unordered_map<std::string, nb::object> kept_;  ///< the Views that the trainer works on, by name
 };

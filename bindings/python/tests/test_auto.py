@@ -16,7 +16,7 @@ import pccl
 import pccl.torch as methods
 import pytest
 import torch
-from pccl.torch._trainer import _check_parts_are_disjoint
+from pccl.torch._layouts._choice import check_parts_are_disjoint
 from stepping import ROUNDED, Peer, run
 from torch.distributed.tensor import Replicate, Shard
 from world import until
@@ -166,11 +166,11 @@ def test_parameter_in_several_parts_of_an_island_is_refused():
         mesh = types.SimpleNamespace(size=lambda _: 2)
         return types.SimpleNamespace(name=name, tensor=types.SimpleNamespace(placements=placements, device_mesh=mesh))
 
-    _check_parts_are_disjoint([mirror("a", Replicate(), Shard(0)), mirror("b", Shard(0))], 2)
-    _check_parts_are_disjoint([mirror("a"), mirror("b")], 2)
+    check_parts_are_disjoint([mirror("a", Replicate(), Shard(0)), mirror("b", Shard(0))], 2)
+    check_parts_are_disjoint([mirror("a"), mirror("b")], 2)
     for copied in (mirror("b"), mirror("b", Replicate())):
         with pytest.raises(ValueError, match="same elements of parameter 'b'"):
-            _check_parts_are_disjoint([mirror("a", Shard(0)), copied], 2)
+            check_parts_are_disjoint([mirror("a", Shard(0)), copied], 2)
 
 
 def test_participant_without_a_method_has_auto(master):

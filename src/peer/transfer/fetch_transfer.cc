@@ -39,6 +39,10 @@ void FetchTransfer::fall_behind(std::uint64_t bytes_per_s, std::uint64_t needed_
         [this, state = wire::CatchUp{false, 0, 0, true, bytes_per_s, needed_per_s}] { host_.hold_changed(state); });
 }
 
+void FetchTransfer::take_seat(const wire::Seat &seat) {
+    host_.run_on_io_thread([this, seat] { host_.seat_changed(seat); });
+}
+
 void FetchTransfer::rest() {
     open(answers_, true);
     host_.run_on_io_thread([this] { host_.hold_changed({.holds = true, .rests = true}); });

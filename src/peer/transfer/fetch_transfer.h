@@ -22,6 +22,7 @@ public:
     virtual bool is_member() const = 0;
     virtual bool has_operations() const = 0;
     virtual void hold_changed(const wire::CatchUp &state) = 0;
+    virtual void seat_changed(const wire::Seat & /*seat*/) {}
     /// Any thread.
     virtual void run_on_io_thread(std::function<void()> task) = 0;
 };
@@ -33,6 +34,7 @@ public:
     void hold_admission(bool holds, std::uint64_t done, std::uint64_t total) override;
     void fall_behind(std::uint64_t bytes_per_s, std::uint64_t needed_per_s) override;
     void rest() override;
+    void take_seat(const wire::Seat &seat) override;
     std::uint64_t arrived_bytes() override;
     std::map<PeerId, std::uint32_t> linked() override;
     void ask(PeerId to, std::vector<std::byte> content) override;

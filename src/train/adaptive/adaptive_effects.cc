@@ -132,6 +132,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Merge &effect, Answer &answer)
     answer = adaptive::Done{};
     for (const Fragment &fragment : layout_.fragments) {
         if (!effect.behind[index_of(fragment)]) continue;
+        written_.insert(fragment.first);
         const std::size_t first = arithmetic_->rebase(fragment, state_.base, state_.parameters);
         if (first == fragment.count) continue;
         answer = heal(fragment, first);

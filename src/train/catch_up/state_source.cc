@@ -168,7 +168,7 @@ std::vector<std::byte> StateSource::answer(PeerId from, std::span<const std::byt
     CatchUpAnswer head = latest_;
     head.piece = ask.piece;
     head.asker = from.value;
-    head.kind = pauses_ + in_flight_ != 0 ? CatchUpAnswer::busy : CatchUpAnswer::same;
+    head.kind = pauses_ + in_flight_ != 0 || !is_filled_ ? CatchUpAnswer::busy : CatchUpAnswer::same;
     if (head.kind != CatchUpAnswer::busy && ask.piece < kEcho) return answer_piece(ask, head);
     std::vector<std::byte> out;
     append(out, head);

@@ -67,6 +67,8 @@ public:
     std::uint64_t take_sent_bytes() { return sent_bytes_.exchange(0); }
 
     bool has_followers();
+    /// While the program's tensors lack their values, all answers are `busy`.
+    void set_filled(bool is_filled) { is_filled_ = is_filled; }
     /// True if all are current, and one of them for the first time.
     bool are_followers_ready();
     /// True if a newcomer that could be admitted is not current.
@@ -97,7 +99,7 @@ private:
     const wire::ServerKind kind_;
     Clock &clock_;
     const OuterRule *const rule_;
-    std::atomic<bool> serves_{false};
+    std::atomic<bool> serves_{false}, is_filled_{true};
     std::atomic<std::uint64_t> sent_bytes_{0};
     std::vector<float> content_, gradient_;  ///< of the worker
 

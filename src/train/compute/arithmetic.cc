@@ -4,8 +4,10 @@
 #include <algorithm>
 #include <array>
 
+#include "base/resources.h"
 #include "train/compute/device_arithmetic.h"
 #include "train/compute/squares.h"
+#include "train/simd/steps.h"
 #include "train/simd/vector.h"
 #include "train/state/parameter_access.h"
 
@@ -13,6 +15,7 @@ namespace pccl::train {
 namespace {
 
 constexpr std::size_t kBlock = 4096;  // elements that fit in the first-level cache between two passes
+constexpr std::size_t kTask = std::size_t{1} << 16U, kPerThread = 4 * kTask;  // elements
 
 class HostArithmetic final : public Arithmetic {
 public:
@@ -77,6 +80,30 @@ private:
         });
     }
 
+    /// `body` returns its range's first element that is not finite, or the count. Returns the first one of the fragment.
+    template <class Body> std::size_t each_in_parallel(const Fragment &fragment, Access how, Body body) {
+        std::size_t found = fragment.count;
+        access_.visit_batches(fragment, how, [&](const std::vector<Range> &ranges) {
+            std::vector<Range> tasks;
+            for (const Range &range : ranges) {
+                const std::size_t size = parameter_bytes(range.parameter.type);
+                for (std::size_t i = 0; i < range.count; i += kTask)
+                    tasks.push_back({range.parameter, range.flat + i, std::min(kTask, range.count - i),
+                                     static_cast<std::byte *>(range.elements) + i * size});
+            }
+            const std::size_t threads =
+                std::max<std::size_t>(1, (tasks.back().flat + tasks.back().count - tasks.front().flat) / kPerThread);
+            std::vector<std::size_t> firsts(tasks.size());
+            for_each_in_parallel(tasks.size(), tasks.size() / threads, [&](std::size_t i) {
+                const std::size_t first = body(tasks[i]);
+                firsts[i] = first == tasks[i].count ? fragment.count : tasks[i].flat + first - fragment.first;
+            });
+            found = std::ranges::min(firsts);
+            return found == fragment.count;
+        });
+        return found;
+    }
+
     ParameterAccess access_;
 };
 
@@ -115,32 +142,16 @@ void HostArithmetic::mix(const Fragment &fragment, const float *state, float own
 }
 
 std::size_t HostArithmetic::take_steps(const Fragment &fragment, float *base, float *out) {
-    std::size_t found = fragment.count;
-    each_block(fragment, Access::read, [&](pcclDataType_t type, const void *elements, std::size_t flat, std::size_t n) {
-        float *const to = out + (flat - fragment.first);
-        difference(type, base + flat, elements, to, n);
-        train::load(type, elements, base + flat, n);
-        const std::size_t first = train::first_not_finite(to, n);
-        if (first != n) found = flat + first - fragment.first;
-        return first == n;
+    return each_in_parallel(fragment, Access::read, [&](const Range &range) {
+        return train::take_steps(range.parameter.type, range.elements, base + range.flat, out + (range.flat - fragment.first),
+                                 range.count);
     });
-    return found;
 }
 
 std::size_t HostArithmetic::rebase(const Fragment &fragment, float *base, const float *state) {
-    std::size_t found = fragment.count;
-    std::array<float, kBlock> block;
-    each_block(fragment, Access::update, [&](pcclDataType_t type, void *elements, std::size_t flat, std::size_t n) {
-        difference(type, base + flat, elements, block.data(), n);
-        const std::size_t first = train::first_not_finite(block.data(), n);
-        if (first != n) found = flat + first - fragment.first;
-        difference(pcclFloat, state + flat, block.data(), base + flat, n);
-        train::store(type, base + flat, elements, n);
-        difference(type, base + flat, elements, block.data(), n);
-        difference(pcclFloat, state + flat, block.data(), base + flat, n);
-        return first == n;
+    return each_in_parallel(fragment, Access::update, [&](const Range &range) {
+        return train::rebase(range.parameter.type, range.elements, base + range.flat, state + range.flat, range.count);
     });
-    return found;
 }
 
 }  // namespace

@@ -89,6 +89,11 @@ void OuterTrainer::on_quorum(bool enough) {
     if (sync_->source()) sync_->source()->serve(enough);
 }
 
+bool OuterTrainer::offer_tensors(bool are_filled) {
+    if (sync_->source()) sync_->source()->set_filled(are_filled);
+    return sync_->has_followers();
+}
+
 void OuterTrainer::on_relocated(const std::string &name, void *data) {
     if (sync_->source()) sync_->source()->relocate(name, data);
 }

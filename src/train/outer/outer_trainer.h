@@ -107,6 +107,7 @@ protected:
     // In outer_joining.cc.
     Status enter() override;
     void on_quorum(bool enough) override;
+    bool offer_tensors(bool are_filled) override;
 
     // In outer_thaw.cc.
     Status thaw_parameters();

@@ -17,13 +17,16 @@
 
 namespace pccl::train {
 
+struct RangeMover;
+
 /// One of the caller's tensors.
 struct Parameter {
     std::string name;
     void *data = nullptr;
     std::size_t count = 0;
     pcclDataType_t type = pcclFloat;
-    device::Place place = {};  ///< the memory that `data` belongs to
+    device::Place place = {};           ///< the memory that `data` belongs to
+    const RangeMover *mover = nullptr;  ///< if set, it has the values instead of `data` (parameter_access.h)
 
     /// The address of element `i`.
     void *at(std::size_t i) const;

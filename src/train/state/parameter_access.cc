@@ -13,6 +13,14 @@ namespace {
 
 constexpr std::size_t kAlignment = 64;
 
+std::vector<Range> ranges_in(std::byte *slot, const std::vector<SlotRun> &batch) {
+    std::vector<Range> ranges;
+    ranges.reserve(batch.size());
+    for (const SlotRun &run : batch)
+        ranges.push_back({*run.parameter, run.flat, run.count, slot + run.offset});
+    return ranges;
+}
+
 }  // namespace
 
 Status await_host_parameters(const std::vector<Parameter> &parameters, void *stream) {
@@ -24,16 +32,38 @@ Status await_host_parameters(const std::vector<Parameter> &parameters, void *str
 }
 
 void ParameterAccess::visit(const Fragment &fragment, Access how, const std::function<bool(const Range &)> &visitor) {
-    for (const Segment &segment : fragment.segments) {
+    visit_batches(fragment, how, [&](const std::vector<Range> &ranges) { return std::ranges::all_of(ranges, visitor); });
+}
+
+void ParameterAccess::visit_batches(const Fragment &fragment, Access how, const BatchVisitor &visitor) {
+    const auto mover_of = [&](const Segment &segment) { return parameters_[segment.parameter].mover; };
+    for (std::span<const Segment> rest = fragment.segments; !rest.empty();) {
+        const RangeMover *const mover = mover_of(rest.front());
+        const std::span some(rest.begin(),
+                             std::ranges::find_if(rest, [&](const Segment &one) { return mover_of(one) != mover; }));
+        if (!(mover ? visit_moved(some, how, visitor) : visit_direct(some, how, visitor))) return;
+        rest = rest.subspan(some.size());
+    }
+}
+
+bool ParameterAccess::visit_direct(std::span<const Segment> segments, Access how, const BatchVisitor &visitor) {
+    std::vector<Range> ranges;
+    for (const Segment &segment : segments) {
         const Parameter &p = parameters_[segment.parameter];
         if (status_ && stream_ && p.place.host()) status_ = device::wait_for(p.data, stream_);
+        if (p.place.host()) ranges.push_back({p, segment.flat, segment.count, p.at(segment.first)});
     }
-    const auto on_device = [&](const Segment &segment) { return !parameters_[segment.parameter].place.host(); };
-    if (std::ranges::any_of(fragment.segments, on_device)) return visit_staged(fragment, how, visitor);
-    for (const Segment &segment : fragment.segments) {
-        const Parameter &p = parameters_[segment.parameter];
-        if (!visitor({p, segment.flat, segment.count, p.at(segment.first)})) return;
+    return ranges.size() == segments.size() ? visitor(ranges) : visit_staged(segments, how, visitor);
+}
+
+bool ParameterAccess::visit_moved(std::span<const Segment> segments, Access how, const BatchVisitor &visitor) {
+    const RangeMover &mover = *parameters_[segments.front().parameter].mover;
+    for (const Batch &batch : batches_of(segments, mover.slot.size())) {
+        if (status_ && how != Access::write) status_ = mover.move(batch, false);
+        if (!status_ || !visitor(ranges_in(mover.slot.data(), batch))) return false;
+        if (how != Access::read) status_ = mover.move(batch, true);
     }
+    return static_cast<bool>(status_);
 }
 
 /// Makes the slots. One queue serves all devices, because copies may be between any two places.
@@ -64,18 +94,18 @@ bool ParameterAccess::drain(Slot &slot) {
 
 /// Divides a fragment into parts that fit into a slot. Small tensors share one, because each copy that is waited for has a
 /// latency.
-std::vector<ParameterAccess::Batch> ParameterAccess::batches_of(const Fragment &fragment) const {
+std::vector<ParameterAccess::Batch> ParameterAccess::batches_of(std::span<const Segment> segments, std::size_t slot_bytes) const {
     std::vector<Batch> batches(1);
     std::size_t used = 0;
-    for (const Segment &segment : fragment.segments) {
+    for (const Segment &segment : segments) {
         const Parameter &p = parameters_[segment.parameter];
         const std::size_t size = parameter_bytes(p.type);
         for (std::size_t done = 0; done < segment.count;) {
-            if (used + size > kSlotBytes) {
+            if (used + size > slot_bytes) {
                 batches.emplace_back();
                 used = 0;
             }
-            const std::size_t count = std::min(segment.count - done, (kSlotBytes - used) / size);
+            const std::size_t count = std::min(segment.count - done, (slot_bytes - used) / size);
             batches.back().push_back({&p, segment.first + done, segment.flat + done, count, used, count * size});
             used = (used + count * size + kAlignment - 1) / kAlignment * kAlignment;
             done += count;
@@ -84,11 +114,11 @@ std::vector<ParameterAccess::Batch> ParameterAccess::batches_of(const Fragment &
     return batches;
 }
 
-void ParameterAccess::visit_staged(const Fragment &fragment, Access how, const std::function<bool(const Range &)> &visitor) {
-    const auto first = std::ranges::find_if(fragment.segments,
-                                            [&](const Segment &segment) { return !parameters_[segment.parameter].place.host(); });
-    if (!open(parameters_[first->parameter].place.device)) return;
-    const std::vector<Batch> batches = batches_of(fragment);
+bool ParameterAccess::visit_staged(std::span<const Segment> segments, Access how, const BatchVisitor &visitor) {
+    const auto first =
+        std::ranges::find_if(segments, [&](const Segment &segment) { return !parameters_[segment.parameter].place.host(); });
+    if (!open(parameters_[first->parameter].place.device)) return false;
+    const std::vector<Batch> batches = batches_of(segments, kSlotBytes);
     for (Slot &slot : slots_)
         if (stream_) slot.queue->wait_for(stream_);
     const auto fetch = [&](std::size_t i) {
@@ -103,14 +133,15 @@ void ParameterAccess::visit_staged(const Fragment &fragment, Access how, const s
         fetch(i + 1);  // behind the last copy from that slot to the device
         Slot &slot = slots_[i % slots_.size()];
         if (!drain(slot)) break;
+        more = visitor(ranges_in(slot.memory.get(), batches[i]));
         for (const Run &run : batches[i]) {
-            std::byte *const elements = slot.memory.get() + run.offset;
-            more = more && visitor({*run.parameter, run.flat, run.count, elements});
-            if (more && how != Access::read) slot.queue->copy(run.parameter->at(run.first), elements, run.bytes);
+            if (more && how != Access::read)
+                slot.queue->copy(run.parameter->at(run.first), slot.memory.get() + run.offset, run.bytes);
         }
     }
     for (Slot &slot : slots_)
         drain(slot);  // the program may free a parameter after this call
+    return more && status_;
 }
 
 }  // namespace pccl::train

@@ -9,6 +9,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <span>
 #include <vector>
 
 #include "base/result.h"
@@ -31,6 +32,20 @@ enum class Access : std::uint8_t {
     update  ///< the visitor reads and writes every element
 };
 
+/// Elements that are in a slot together with others.
+struct SlotRun {
+    const Parameter *parameter;
+    std::size_t first, flat, count;
+    std::size_t offset;  ///< in the slot
+    std::size_t bytes;
+};
+
+/// The program copies ranges of the parameters whose memory the library cannot use. Only within the program's own calls.
+struct RangeMover {
+    std::span<std::byte> slot;
+    std::function<Status(const std::vector<SlotRun> &, bool to_parameters)> move;
+};
+
 class ParameterAccess {
 public:
     /// `parameters` must outlive this object; their addresses may change between two visits. `stream`: the program's, or null.
@@ -39,6 +54,9 @@ public:
     /// Calls `visitor` with all elements of the fragment, in the order of the flat state, until it returns false. Afterwards the
     /// parameters on devices have their new values.
     void visit(const Fragment &fragment, Access how, const std::function<bool(const Range &)> &visitor);
+    /// As visit(), with all ranges that are in host memory at one time. After `false`, their values are undefined.
+    using BatchVisitor = std::function<bool(const std::vector<Range> &)>;
+    void visit_batches(const Fragment &fragment, Access how, const BatchVisitor &visitor);
 
     /// The first error of a device.
     const Status &status() const { return status_; }
@@ -50,19 +68,15 @@ private:
         device::Memory memory;
         std::unique_ptr<device::Queue> queue;
     };
-    /// Elements that are in a slot together with others.
-    struct Run {
-        const Parameter *parameter;
-        std::size_t first, flat, count;
-        std::size_t offset;  ///< in the slot
-        std::size_t bytes;
-    };
+    using Run = SlotRun;
     using Batch = std::vector<Run>;
 
     bool open(int device);
     bool drain(Slot &slot);
-    std::vector<Batch> batches_of(const Fragment &fragment) const;
-    void visit_staged(const Fragment &fragment, Access how, const std::function<bool(const Range &)> &visitor);
+    std::vector<Batch> batches_of(std::span<const Segment> segments, std::size_t slot_bytes) const;
+    bool visit_direct(std::span<const Segment> segments, Access how, const BatchVisitor &visitor);
+    bool visit_staged(std::span<const Segment> segments, Access how, const BatchVisitor &visitor);
+    bool visit_moved(std::span<const Segment> segments, Access how, const BatchVisitor &visitor);
 
     const std::vector<Parameter> &parameters_;
     void *const stream_;

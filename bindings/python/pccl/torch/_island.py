@@ -53,7 +53,7 @@ class Island(OfThisProcess):
 
     `master` is the run's. The island is all processes of torch.distributed: shards of one model, or as `mesh` says, which has one
     dimension (shards) or, for HSDP, two (replicas, and shards within each). Only the first replica is a member of the run; it passes
-    its results to the others. All islands of a run have the same number of shards of the same model. `timeout`: seconds within which
+    its results to the others. With AutoDiLoCo and DiLoCo, the islands of a run can have different shards. `timeout`: seconds within which
     all processes of the island must call `join`; otherwise `join` raises IslandError. Other options are those of `pccl.Communicator`.
     """
 
@@ -105,6 +105,9 @@ class Island(OfThisProcess):
         self._joined = self._closed = self._ends_waits = self._out_of_step = self._all_fail = False
         self._all = self._group_of(grid.flatten())
         self._leaders = self._group_of(grid[0])
+        self._readers = self._group_of(grid[0]) if self.parts > 1 else None
+        self._stage: Any = None  # of a pipeline
+        self._doubt = ""  # why the replicas can be something else
         # All processes make all groups, in the same order.
         self._replicas = [self._group_of(grid[:, part]) for part in range(self.parts if self.replicas > 1 else 0)]
         self._leader = int(grid[0, self.part])

@@ -17,6 +17,7 @@ from typing import Any, Optional
 
 import torch
 
+from ._base import _precision
 from ._model import Mirror, local_part
 
 Pairs = Iterable[tuple[torch.Tensor, torch.Tensor]]
@@ -47,6 +48,9 @@ def copy_to_masters(pairs: Pairs) -> None:
             if low.numel() != high.numel():
                 raise ValueError(f"invalid argument: a master has {high.numel()} elements, and its parameter has {low.numel()} elements. Pass pairs of one size")
             low = low.reshape(high.shape).to(high.device)
+            if _precision.keeps_rests.get() and _precision.is_master_of(high, low):
+                _precision.add_change(high, low)
+                continue
             high.copy_(torch.where(high.to(low.dtype) == low, high, low.to(high.dtype)))
 
 
@@ -179,7 +183,11 @@ def _one_each(candidates: dict[str, list[torch.Tensor]]) -> dict[str, torch.Tens
 
 
 def _all_tensors() -> list[torch.Tensor]:
-    """The plain tensors and parameters of this process.
+    return all_objects((torch.Tensor, torch.nn.Parameter).__contains__)
+
+
+def all_objects(is_wanted: Callable[[type], bool]) -> list[Any]:
+    """The objects of this process that have a wanted type.
 
     The list of all objects contains tuples that other threads are building. Such a thread fails with SystemError if another reference to
     its tuple exists. Therefore no other thread may run while the list exists.
@@ -188,7 +196,7 @@ def _all_tensors() -> list[torch.Tensor]:
     sys.setswitchinterval(_SEARCH_LIMIT)
     try:
         time.sleep(0.001)  # threads that already wait for the interpreter run now; later ones wait for the new interval
-        return [thing for thing in gc.get_objects() if type(thing) in (torch.Tensor, torch.nn.Parameter)]
+        return [thing for thing in gc.get_objects() if is_wanted(type(thing))]
     finally:
         sys.setswitchinterval(interval)
 
@@ -281,13 +289,15 @@ class Masters:
         self._searches = False
         self.hooks.append(hook)
 
-    def tell(self) -> None:
-        for optimizer in self.optimizers:
-            reload = masters_of(optimizer)
-            if reload is not None:
-                reload()
-        for hook in list(self.hooks):
-            hook()
+    def tell(self, keeps_rest: bool = False) -> None:
+        """`keeps_rest`: the masters move as far as the parameters have, instead of taking their values."""
+        with _precision.keeping_rests(keeps_rest):
+            for hook in [*filter(None, map(masters_of, self.optimizers)), *self.hooks]:
+                owner = getattr(hook, "__self__", None) if keeps_rest and getattr(hook, "__name__", "") in _RELOADS else None
+                if any(low.dtype is torch.float16 for low, _ in _pairs_of(owner) or ()):
+                    _reload(owner)  # Megatron copies these with a kernel of its own
+                else:
+                    _precision.reload(hook)
 
     def look(self, now: torch.Tensor) -> None:
         """Checks the step that followed a change of the parameters."""

@@ -8,6 +8,7 @@ that cannot be made in a run raises an error that names the tensor.
 from __future__ import annotations
 
 import hashlib
+import mmap
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -19,6 +20,7 @@ from .. import _pccl
 from .._enums import DataType
 from .._tensors import is_accessible, view
 from ._arguments import Parameters, check_dense, named_tensors
+from ._base._boxes import boxes_of_range
 
 from ._base._torch_private import buffers_of, children_of, has_overlap, is_fsdp, is_persistent, parameters_of, shards_of
 Choice = Union[bool, str, Callable[[str], bool]]
@@ -29,6 +31,7 @@ _WRAPPERS = frozenset(("_orig_mod", "_fsdp_wrapped_module", "_checkpoint_wrapped
 _UNSHARE = "Register it with persistent=False if it is a cache, or leave it out with share_buffers"
 _TRAIN_FROM_START = "Pass model.named_parameters() to the trainer to include it from the start, or leave share_frozen at True"
 
+_MAPPED_BYTES = 1 << 18
 _NARROW = (torch.float16, torch.bfloat16)
 _AVERAGED = (*_NARROW, torch.float32)
 _REAL = (*_NARROW, torch.float32, torch.float64)
@@ -148,7 +151,8 @@ class Mirror:
     have a float32 copy, so that peers of different precision can exchange them.
     """
 
-    def __init__(self, name: str, kind: str, tensor: torch.Tensor, holder: torch.nn.Module | None = None, attribute: str = "") -> None:
+    def __init__(self, name: str, kind: str, tensor: torch.Tensor, holder: torch.nn.Module | None = None, attribute: str = "", pins: bool = True) -> None:
+        self._pins = pins
         self.name = name
         self.kind = kind
         self.tensor = tensor
@@ -165,7 +169,9 @@ class Mirror:
         self.dormant = False
         """A frozen tensor with an outer state from a checkpoint of 2.2.0. The library works on a copy, so that no average changes the tensor."""
         self.is_stale = False
-        """The copy of a frozen tensor is made only when the library needs it, and that has not happened in the present call."""
+        """The copy is made only when the library needs it, and that has not happened in the present call."""
+        self.is_resident = self.staged
+        """The copy takes memory."""
         self.replace: Callable[[torch.Tensor, torch.Tensor], None] = lambda old, new: None
 
     @property
@@ -173,8 +179,13 @@ class Mirror:
         """The name that the library uses for the tensor."""
         return self.name if self.kind == "trained" else f"{self.kind} {self.name}"
 
+    @property
+    def values(self) -> torch.Tensor:
+        """The tensor that has the values between `fetch` and `put`."""
+        return self.local if self.is_stale else self.memory
+
     def lie_dormant(self) -> None:
-        self.dormant = True
+        self.dormant, self.is_stale = True, False
         self.memory = self.memory.copy_(self.local) if self.staged else self.local.clone()
 
     def _check(self) -> None:
@@ -201,8 +212,12 @@ class Mirror:
         return self.local.dtype == self.dtype and _is_plain(self.local)
 
     def _staging(self) -> torch.Tensor:
-        pin = self.local.is_cuda and self.kind != "frozen"
-        raw = torch.empty(self.local.numel() * self.dtype.itemsize, dtype=torch.uint8, device="cpu", pin_memory=pin)
+        pin, size = self._pins and self.local.is_cuda and self.kind != "frozen", self.local.numel() * self.dtype.itemsize
+        if pin or size < _MAPPED_BYTES:
+            raw = torch.empty(size, dtype=torch.uint8, device="cpu", pin_memory=pin)
+        else:  # these pages take memory only from their first use on, and return to the system
+            with torch.device("cpu"):
+                raw = torch.frombuffer(mmap.mmap(-1, size, access=mmap.ACCESS_COPY), dtype=torch.uint8)
         return raw.view(self.dtype).reshape(self.local.shape)
 
     def library_view(self) -> _pccl.View:
@@ -260,8 +275,9 @@ class Mirror:
     def _needs_no_copy(self) -> bool:
         return self.detached or self.dormant or (self.local.data_ptr() == self.memory.data_ptr() and self.memory.dtype == self.dtype and self._is_usable())
 
-    def fetch(self, relocate: Callable[[str, _pccl.View], None]) -> None:
-        """Updates `memory` with the tensor's values. An optimizer, FSDP or the program may have moved the tensor."""
+    def fetch(self, relocate: Callable[[str, _pccl.View], None], by_ranges: bool = False) -> None:
+        """Updates `memory` with the tensor's values. An optimizer, FSDP or the program may have moved the tensor.
+        `by_ranges`: the library asks for the values of a trained tensor."""
         self.local = local_part(self.tensor)
         self.is_stale = False
         self.dormant = self.dormant and not self.tensor.requires_grad
@@ -273,17 +289,22 @@ class Mirror:
         if not self.staged or self.memory.dtype != self.dtype:
             self.memory, self.staged = self._staging(), True
             relocate(self.key, self.library_view())
-            self.memory.copy_(self.local)
-        elif self.kind == "frozen":
-            self.is_stale = True  # nothing shows whether the program has written to its `data`
-        else:
-            self.memory.copy_(self.local)
+        self.is_stale = True  # nothing shows whether the program has written to the `data` of a frozen tensor
+        if self.kind == "buffer" or (self.kind == "trained" and not by_ranges):
+            self.update()
+
+    def release(self, relocate: Callable[[str, _pccl.View], None]) -> None:
+        """Between the library's calls: frees the copy."""
+        if self.staged and self.is_resident and not self.dormant:
+            self._pins = False
+            self.memory, self.is_stale, self.is_resident = self._staging(), True, False
+            relocate(self.key, self.library_view())
 
     def update(self) -> None:
         """Makes the copy that `fetch` has left out."""
         if self.is_stale:
             self.memory.copy_(self.local)
-            self.is_stale = False
+            self.is_stale, self.is_resident = False, True
 
     def put(self) -> None:
         """Copies `memory` to the tensor, unless both are the same memory."""
@@ -354,7 +375,7 @@ class Additions:
 class Model:
     """The tensors that a trainer was given."""
 
-    def __init__(self, parameters: Parameters, share_buffers: Choice, share_frozen: Choice, alone: bool = False, additions: Additions | None = None) -> None:
+    def __init__(self, parameters: Parameters, share_buffers: Choice, share_frozen: Choice, alone: bool = False, additions: Additions | None = None, by_ranges: bool = False) -> None:
         """`alone`: the method has no peers, so only trained parameters matter."""
         if not isinstance(share_buffers, bool) and share_buffers != "persistent" and not callable(share_buffers):
             raise TypeError(f"invalid argument: share_buffers is {share_buffers!r}. Pass True, False, \"persistent\" or a function of a buffer's name")
@@ -363,6 +384,8 @@ class Model:
         self.root = parameters if isinstance(parameters, torch.nn.Module) else None
         if alone:
             share_buffers = share_frozen = False
+        self.by_ranges = by_ranges
+        """Trained tensors get no lasting copy (_state/_copies.py)."""
         self._wanted = _Wanted(share_buffers, share_frozen)
         self._own: set[str] = set()  # frozen parameters that are not shared
         self._sharded = reshard(parameters)
@@ -381,11 +404,11 @@ class Model:
             found = [item for item in tensors if self._wanted.has(item) or item.name in self.expected]
             self._own = {item.name for item in tensors if item.kind == "frozen" and not self._wanted.has(item)} - self.expected
             self._persistent = {item.name for item in found if item.persistent}
-            mirrors = [self._all.get(item.name) or Mirror(item.name, item.kind, item.tensor, item.holder, item.attribute) for item in found]
+            mirrors = [self._all.get(item.name) or Mirror(item.name, item.kind, item.tensor, item.holder, item.attribute, not self.by_ranges) for item in found]
             given_names = [item.full for item in found]
         else:
             named = self._named
-            mirrors = [self._all.get(name) or Mirror(name, "trained", tensor) for name, tensor in _pairs_of(named)]
+            mirrors = [self._all.get(name) or Mirror(name, "trained", tensor, pins=not self.by_ranges) for name, tensor in _pairs_of(named)]
             given_names = [name for name, _ in named]
         self.given_names = {mirror.name: name for mirror, name in zip(mirrors, given_names)}
         """The name of each tensor with the parts that wrappers add."""
@@ -549,8 +572,8 @@ class Model:
 
     def frozen_samples(self) -> dict[str, torch.Tensor]:
         """The bytes of the first elements of each frozen parameter that newcomers receive. Call `fetch` first."""
-        self.update_frozen()
-        return {m.name: m.wire()[:256].to("cpu", copy=True) for m in self.given if m.kind == "frozen"}
+        first = {m.name: next(boxes_of_range(m.values.shape, 0, min(128, m.values.numel()))).of(m.values) for m in self.given if m.kind == "frozen"}
+        return {name: torch.empty(one.shape, dtype=one.dtype, device="cpu").copy_(one).reshape(-1).view(torch.uint8) for name, one in first.items()}
 
     def _warn_frozen(self, name: str) -> None:
         if name not in self._now_frozen:
@@ -564,7 +587,7 @@ class Model:
     def fetch(self, relocate: Callable[[str, _pccl.View], None]) -> None:
         """Updates the copies of all tensors, and waits until the GPUs have written the others. Call `refresh` first."""
         for mirror in self.trained + self.given:
-            mirror.fetch(relocate)
+            mirror.fetch(relocate, self.by_ranges)
         _await_devices(mirror.memory for mirror in self.trained + self.given)
 
     def update_frozen(self) -> None:

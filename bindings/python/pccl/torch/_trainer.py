@@ -6,7 +6,6 @@ import abc
 import contextlib
 import contextvars
 import enum
-import math
 import os
 from collections.abc import Callable, Iterator, Mapping, Sized
 from dataclasses import dataclass, fields as fields_of
@@ -25,8 +24,9 @@ from ._arguments import Parameters, library_settings
 from ._state import _dcp, _state_bytes
 from ._island import Island, IslandError
 from ._masters import Masters, hook_of, layers_of, masters_of
-from ._model import Additions, Choice, Mirror, Model
-from ._training._replicas import FirstReplica, FollowingReplica
+from ._model import Additions, Choice, Model
+from ._training._replicas import FirstReplica, FollowingReplica, LightFollower
+from ._training._traits import TRAITS
 from ._training._role import Phase, Role, Setup
 from ._training._status import TrainerStatus as TrainerStatus
 
@@ -60,21 +60,6 @@ def _is_connected(communicator: Communicator) -> bool:
     except PCCLError:
         return False
     return True
-
-
-def _check_parts_are_disjoint(trained: list[Mirror], parts: int) -> None:
-    """With "auto", each part of an island chooses its step from its own norms, so copies of one tensor would drift apart."""
-
-    def shards(tensor: Any) -> int:
-        placements = getattr(tensor, "placements", ())
-        return math.prod(tensor.device_mesh.size(i) for i, placement in enumerate(placements) if not placement.is_replicate())
-
-    copied = [mirror.name for mirror in trained if shards(mirror.tensor) < parts]
-    if copied and any(shards(mirror.tensor) > 1 for mirror in trained):
-        raise ValueError(
-            f"invalid argument: several parts of the island hold the same elements of parameter '{copied[0]}', which the outer optimizer "
-            '"auto" would move apart. Shard or freeze that parameter, or set outer_optimizer="nesterov"'
-        )
 
 
 @dataclass(frozen=True)
@@ -168,7 +153,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         flag(model.leave, "leave")
         if self._METHOD != Method.LOCAL and (communicator is None) == (island is None):
             raise TypeError(f"invalid argument: a trainer needs either a communicator or an island, and {'neither' if island is None else 'both'} was given. Pass one of them")
-        self._model = Model(parameters, model.share_buffers, model.share_frozen, alone=self._METHOD == Method.LOCAL, additions=self._additions or _OF_FUNCTION.get())
+        self._model = Model(parameters, model.share_buffers, model.share_frozen, alone=self._METHOD == Method.LOCAL, additions=self._additions or _OF_FUNCTION.get(), by_ranges=TRAITS[self._METHOD].moves_ranges)
         self._masters = Masters(self._model.trained, flag(model.find_masters, "find_masters"))
         if model.masters is not None:
             only_trained = not isinstance(model.masters, Mapping) and not (isinstance(model.masters, Sized) and len(model.masters) > len(self._model.trained))
@@ -190,9 +175,11 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         is_auto = given.get("outer_optimizer") == OuterOptimizer.AUTO
         given["reduce"] = wire.reduce_spec()
         inner = None if communicator is None or self._METHOD == Method.LOCAL else communicator._communicator
-        parts = island.parts if is_auto and island is not None else 1
-        setup = Setup(self._METHOD, inner, given, lambda trained: _check_parts_are_disjoint(trained, parts))
-        role = Role if island is None else FirstReplica if island.replica == 0 else FollowingReplica
+        self._model.by_ranges &= not given.get("outer_state_device")
+        traits = TRAITS[self._METHOD]
+        setup = Setup(self._METHOD, inner, given, is_auto, traits.takes_any_layout and model.leave)
+        follower = LightFollower if traits.moves_ranges else FollowingReplica
+        role = Role if island is None else FirstReplica if island.replica == 0 else follower
         self._role = role(self._model, self._masters, setup, island)
 
     # ------------------------------------------------------------------------------------------------------------------ the run
@@ -227,6 +214,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
                 raise
         if self._METHOD != Method.LOCAL and self.communicator is not None and not _is_connected(self.communicator):
             self._connection = _Connection.OWN
+            self._role.own_communicator = self.communicator
         self._role.join(limit)
 
     def step(self, *, timeout: float | None = None) -> TrainerStatus:
@@ -337,7 +325,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     def state_dict(self, *, exact: bool = False) -> dict[str, torch.Tensor]:
         """The content of a file of `save` in one tensor of bytes, for torch.save or torch.distributed.checkpoint. In an island it is
         this process's part; a replica that follows has only the counters, and receives the rest in `join`.
-        The processes need not make this call together.
+        The processes must make this call together only if their shards are not the run's parts.
 
         The tensor is a mapped temporary file in TMPDIR, or else in the first of /var/tmp, /tmp, the working directory and /dev/shm with room."""
         whole = flag(exact, "exact")
@@ -389,6 +377,8 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         """Leaves the run, if the trainer has connected the communicator. Other peers then do not wait for this one."""
         if self._has_left or not self._leaves:
             return
+        if self._role.recut:
+            self._role.close()
         if self._island is not None:
             self._connection = _Connection.ENDED
             return self._island.leave()

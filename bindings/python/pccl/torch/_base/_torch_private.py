@@ -95,6 +95,15 @@ def shards_of(module: Any) -> dict[int, torch.nn.Parameter]:
         ) from error
 
 
+def ranks_of_fsdp(model: Any) -> list[int]:
+    """The processes among which FSDP2 averages this one's gradients. Empty: they are not known."""
+    for state in (module._get_fsdp_state() for module in model.modules() if is_fsdp(module)):
+        for group in state._fsdp_param_groups if hasattr(state, "_fsdp_param_groups") else [state._fsdp_param_group]:
+            if hasattr(group, "mesh_info"):
+                return list(group.mesh_info.mesh.mesh.flatten().tolist())
+    return []
+
+
 def reduced_by_fsdp() -> Any:
     """The parameters whose gradients an all-reduce hook has got. FSDP does not pass them, so they are taken from its call."""
     frames = (frame for frame, _ in traceback.walk_stack(sys._getframe(1)))

@@ -7,11 +7,9 @@ from collections.abc import Callable
 
 import torch
 
-from ... import _pccl
 from ..._enums import Method
 from ..._tensors import view
 from .._model import Mirror, Model, local_part
-from .._state._program_state import Hooks
 from .._training._record import RunState
 from .._training._role import Role
 from ._checkpoint import Checkpoint
@@ -36,7 +34,7 @@ class OuterCopy:
         self._dense: dict[str, dict[str, Shard]] = {}
         self._opaque: dict[str, torch.Tensor] = {}
 
-    def room(self, name: str, size: int, is_dense: bool) -> _pccl.View | None:
+    def room(self, name: str, size: int, is_dense: bool) -> torch.Tensor | None:
         if name == "own" and not self._with_own:
             self._dense[name] = {}
             return None
@@ -45,11 +43,10 @@ class OuterCopy:
             self._dense[name] = _shards(self._mirrors, memory)
         else:
             self._opaque[name] = memory
-        return view(memory, name, writable=True) if size else None
+        return memory
 
     def take(self, role: Role) -> OuterCopy:
-        with Hooks() as hooks:
-            role.library.snapshot(hooks.of(self.room))
+        role.snapshot(self.room, lambda name: self._with_own or name != "own")
         return self
 
     def add_to(self, snapshot: Snapshot) -> None:
@@ -70,7 +67,7 @@ def model_step_in(snapshot: Snapshot) -> int:
 
 def outer_sizes(role: Role) -> dict[str, int]:
     sizes: dict[str, int] = {}
-    role.library.snapshot(lambda name, size, _: sizes.update({} if name == "own" else {f"outer.{name}": size}))
+    role.snapshot(lambda name, size, _: sizes.update({} if name == "own" else {f"outer.{name}": size}), lambda _: False)
     if role.traits.applies_on_arrival:  # only some snapshots have this part
         sizes["outer.left"] = sizes["outer.parameters"]
     return sizes
@@ -107,10 +104,13 @@ def read_outer(role: Role, checkpoint: Checkpoint, part: int | None, loaded: dic
         checkpoint.fill(f"method.{name}", Shard.of(memory), source)
         opaque[name] = view(memory, name, writable=False)
 
+    entries = [(manifest["tensors"].get(f"outer.parameters.{one.name}"), list(one.local.shape)) for one in mirrors]
+    is_resharded = part is None or "recut" in manifest["outer"] or any(entry and entry["shape"] != own for entry, own in entries)
+
     def load() -> None:
         role._fetch()
         with role.rearranged(names) if differing else contextlib.nullcontext():
-            role.library.load_snapshot(dense, opaque, part is None)
+            role.library.load_snapshot(dense, opaque, is_resharded)
         model.put(given_too=False)
         if (record := manifest["record"])["state"] != RunState.UNKNOWN:
             role.library.set_run_record(record["name"], record["length"], record["state"])

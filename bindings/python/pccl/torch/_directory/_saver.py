@@ -16,7 +16,6 @@ from typing import Any
 
 import torch
 
-from ... import _pccl
 from ..._communicator import Communicator
 from ..._enums import Method
 from ..._errors import PCCLError
@@ -85,7 +84,7 @@ class Saver:
         self._began_at = self._voted_at = time.monotonic()
         self._plan(0.0)
         me = weakref.proxy(self)
-        self._role.library.set_departure_room(self._role._hooks.of(lambda *part: me._room_at_departure(*part)))
+        self._role.set_departure_room(lambda *part: me._room_at_departure(*part))
 
     def _plan(self, writing_s: float) -> None:
         now = time.monotonic()
@@ -162,7 +161,7 @@ class Saver:
             return Staging()
         return self._staging
 
-    def _room_at_departure(self, name: str, size: int, is_dense: bool) -> _pccl.View | None:
+    def _room_at_departure(self, name: str, size: int, is_dense: bool) -> torch.Tensor | None:
         if self._departure is _Departure.NONE:
             self._departure_copy = OuterCopy(self._role.model, self._free_staging(), with_own=True)
         elif self._departure is not _Departure.BEGUN:
@@ -189,6 +188,7 @@ class Saver:
                 snapshot.copy_to(staging)
             if self.team.is_first_replica:
                 outer.add_to(snapshot)
+                snapshot.manifest["outer"] |= {"recut": True} if role.recut else {}
         except Exception as error:
             self._report(self._step, error)
             return None

@@ -30,7 +30,7 @@ class Saves:
         self._disconnect: Callable[[], None] | None = None
         peer._loop.end_connection = self._after_training
         if peer.in_run:
-            peer._role.library.set_driver(Driver.DIRECTORY)
+            peer._role.set_driver(Driver.DIRECTORY)
 
     def after_step(self) -> None:
         if self._peer.in_run and self._peer.status.save_requested:
@@ -40,10 +40,17 @@ class Saves:
         self._disconnect, peer = disconnect, self._peer
         if peer._role.record.state is RunState.PAUSED or peer.status.run_finished or peer.status.save_requested:
             self.duty = Duty.SAVE
-        elif peer.status.left and peer.method._island is None and not self._has_left_on_purpose():  # an island raises instead
+        elif peer.status.left and self._has_missed_end():
             self.duty = Duty.REFRAIN
         if self.duty is not Duty.SAVE:
             self.close()
+
+    def _has_missed_end(self) -> bool:
+        """An island of several parts raises instead."""
+        island, has_missed = self._peer.method._island, not self._has_left_on_purpose()
+        if island is None:
+            return has_missed
+        return island.parts == 1 and bool(island.share_object(has_missed) if island.replicas > 1 else has_missed)
 
     def _has_left_on_purpose(self) -> bool:
         peer, communicator = self._peer, self._peer.method.communicator

@@ -300,7 +300,7 @@ class Participant:
             copy.copy_(kept)
         role.program.stream = saved.get("stream")
         role.set_total_steps(self._length or 0)
-        role.library.set_driver(Driver.DIRECTORY if autosave else Driver.PARTICIPANT)
+        role.set_driver(Driver.DIRECTORY if autosave else Driver.PARTICIPANT)
         try:
             self.method.__enter__()
             if role.phase is not Phase.TRAINING or self.status.run_finished:  # the run has ended

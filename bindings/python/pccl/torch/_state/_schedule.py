@@ -62,6 +62,14 @@ def advance(scheduler: Any, steps: int, step: Callable[[], object] | None = None
             (step or scheduler.step)()
 
 
+def _is_captured() -> bool:
+    """A CUDA graph would keep the lowered rate for ever."""
+    try:
+        return bool(torch.cuda.is_current_stream_capturing())
+    except RuntimeError:  # this PyTorch has no CUDA
+        return False
+
+
 class WarmUp:
     """Raises the learning rate in `steps` equal parts to that of the schedule. The first steps of Adam are large, because it has
     no estimate of the gradients' size yet. The rate differs only during the optimizer's step, so schedulers do not notice it."""
@@ -76,7 +84,7 @@ class WarmUp:
                 self._hooks += [layer.register_step_pre_hook(self._lower), layer.register_step_post_hook(self._restore)]
 
     def _lower(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
-        if self.done < self.steps and not self._rates:
+        if self.done < self.steps and not self._rates and not _is_captured():
             self._rates = [(group, group["lr"]) for group in optimizer.param_groups if group.get("lr") is not None]
             for group, rate in self._rates:
                 group["lr"] = rate * (self.done + 1) / self.steps

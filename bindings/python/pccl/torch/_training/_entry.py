@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,6 +12,8 @@ import torch.distributed as dist
 from ..._communicator import Communicator
 from .._base._torch_private import is_flat_fsdp
 from .._island import Island
+from .._masters import all_objects
+from .._state._state_bytes import group_on_hosts
 
 
 def processes() -> int:
@@ -27,7 +30,7 @@ def way_in(model: Any, master: str | None, communicator: Communicator | None, is
     # With groups or an island, the program has given each process a place of its own.
     if processes() > 1 and not arguments.pop("island", None) and not _uses_groups(arguments):
         arguments.pop("peer_group", None)
-        return Island(arguments.pop("address"), mesh=_mesh_of(model), **arguments)
+        return _island_of(model, arguments)
     if communicator is None:
         return Communicator(master)
     is_gone = communicator.closed and not communicator._closed_by_trainer
@@ -35,9 +38,41 @@ def way_in(model: Any, master: str | None, communicator: Communicator | None, is
 
 
 def _uses_groups(arguments: dict[str, Any]) -> bool:
-    groups: list[Any] = [None] * processes()
-    dist.all_gather_object(groups, arguments.get("peer_group", 0))
-    return len(set(groups)) > 1
+    return len(set(_of_all(arguments.get("peer_group", 0)))) > 1
+
+
+def _of_all(own: Any) -> list[Any]:
+    things: list[Any] = [None] * processes()
+    dist.all_gather_object(things, own, group=group_on_hosts(dist.group.WORLD))
+    return things
+
+
+def _stages_of(model: torch.nn.Module) -> tuple[int, ...]:
+    """The numbers of the stages of torch.distributed.pipelining that run modules of this model. No module knows its stage."""
+    if (pipelining := sys.modules.get("torch.distributed.pipelining")) is None:
+        return ()
+    own, base = set(model.modules()), pipelining.PipelineStage.__mro__[1]
+    stages = [one for one in all_objects(lambda kind: type.__subclasscheck__(base, kind)) if hasattr(one, "stage_index")]
+    return tuple(sorted({one.stage_index for one in stages if not own.isdisjoint(one.submod.modules())}))
+
+
+def _island_of(model: torch.nn.Module, arguments: dict[str, Any]) -> Island:
+    """Processes with plain tensors are replicas only if nothing tells them apart, and must then prove it by their steps."""
+    mesh, stages, doubt = _mesh_of(model), _stages_of(model), ""
+    if isinstance(mesh, SimpleNamespace):
+        wrappers = [one for one in model.modules() if isinstance(one, torch.nn.parallel.DistributedDataParallel)]
+        group = tuple(dist.get_process_group_ranks(wrappers[0].process_group)) if wrappers else ()
+        known = {name: one for name, one in model.named_parameters() if not torch.nn.parameter.is_lazy(one) and not one.is_meta}
+        values = [repr(one.detach()[(0,) * one.ndim].item()) for one in list(known.values())[:16] if one.numel()]
+        forms, samples = zip(*_of_all(((stages, group, [(name, one.shape) for name, one in known.items()]), values)), strict=True)
+        columns = sorted({tuple(rank for rank, other in enumerate(forms) if other == form) for form in forms})
+        is_grid = len({len(column) for column in columns}) == 1
+        mesh = SimpleNamespace(ndim=2, mesh=torch.tensor(columns, device="cpu").T) if is_grid else None
+        if is_grid and len(columns[0]) > 1 and not wrappers:
+            doubt = "names" if all(samples[rank] == samples[column[0]] for column in columns for rank in column) else "values"
+    island = Island(arguments.pop("address"), mesh=mesh, **arguments)
+    island._stage, island._doubt = stages, doubt
+    return island
 
 
 def _mesh_of(model: torch.nn.Module) -> Any:

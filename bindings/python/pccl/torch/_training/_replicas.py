@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import os
+import warnings
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -15,16 +16,19 @@ import torch.distributed as dist
 from ... import _pccl
 from ..._enums import Method, OuterOptimizer, Result
 from ..._errors import PCCLError, Reason
-from .._base._torch_private import is_flat_fsdp, is_fsdp
+from .._base._boxes import boxes_of_range
+from .._base._torch_private import is_flat_fsdp, is_fsdp, ranks_of_fsdp
 from .._island import Island, IslandError
 from .._masters import Masters
-from .._model import Model
+from .._model import Model, _overlaps
+from .._state._copies import open_library
 from .._state._program_state import Record
 from ._record import RunRecord
 from ._role import Access, Phase, Role, Setup, Taken
 from ._status import TrainerStatus
 
 _MAY_CATCH_UP = 1 << 19  # elements from which a state with momentum is large, and is fetched while its trainer connects
+_BATCH_BYTES = 256 << 20  # bounds the copies of tensors that are not contiguous
 
 
 class _Outcome(enum.IntEnum):
@@ -40,10 +44,41 @@ class _Replica(Role):
         super().__init__(model, masters, setup, island)
         self.suffix = f".part{island.part}of{island.parts}"
         self._is_fsdp = model.root is not None and any(is_fsdp(one) or is_flat_fsdp(one) for one in model.root.modules())
+        self._data_ranks = ranks_of_fsdp(model.root) if self._is_fsdp and island.replicas == 1 else []
+        self._sample = torch.zeros(0, device="cpu")
+
+    def join(self, limit: float | None) -> None:
+        super().join(limit)
+        self._sample = self._masters.watch.sample()
+
+    def _check_replicas(self) -> None:
+        """Processes with equal names can be the stages of a pipeline. Replicas make equal steps."""
+        island = self._island
+        if not island._doubt or self.phase is not Phase.TRAINING:
+            return
+        own = (self._masters.watch.sample() - self._sample).nan_to_num(0.0, 0.0, 0.0)
+        bounds = torch.stack([own, -own])
+        least, most = island._least_of_replicas(bounds)[0], -bounds[1]
+        if not bounds.any():
+            return
+        doubt, island._doubt = island._doubt, ""
+        if (most - least).norm() > 0.25 * max(most.norm(), least.norm()):
+            words = (
+                "the processes of torch.distributed are not replicas of one model: they make different steps, and only those of "
+                "the first would count. Wrap the model in DistributedDataParallel. If each process has another part of the "
+                "model, as in a pipeline, pass island=pccl.torch.Island()"
+            )
+            if doubt == "values":
+                self.close()
+                island.close()
+                raise IslandError(words)
+            warnings.warn(words, RuntimeWarning, stacklevel=5)
 
     def data_rank(self) -> tuple[int, int]:
         """Parts other than those of FSDP work on one batch together, as the stages of a pipeline do."""
         island = self._island
+        if self._data_ranks:
+            return self._data_ranks.index(dist.get_rank()), len(self._data_ranks)
         if self._is_fsdp:
             return island.replica * island.parts + island.part, island.replicas * island.parts
         return island.replica, island.replicas
@@ -55,13 +90,30 @@ class _Replica(Role):
 
     def _share_tensors(self, status: TrainerStatus) -> None:
         """Gives all replicas the bits of the first one. All replicas call it."""
-        tensors = [mirror.wire() for mirror in self.model.trained]
-        if status.state_received:
-            self.model.update_frozen()
-            tensors += [mirror.wire() for mirror in self.model.given]
-        elif self.traits.has_fragments:
-            tensors = self._island._differing(tensors)
-        self._island._share_all(tensors)
+        if self.traits.has_fragments and not self.traits.moves_ranges and not status.state_received:
+            return self._island._share_all(self._island._differing([mirror.wire() for mirror in self.model.trained]))
+        mirrors = self.model.trained + (self.model.given if status.state_received else [])
+        for mirror in mirrors:
+            if _overlaps(mirror.values):
+                mirror.update()
+        values = {mirror.name: mirror.values for mirror in mirrors}
+        ranges = [(name, 0, one.numel()) for name, one in values.items()] if self._written is None else self._written
+        batch, size = [], 0
+        for name, first, count in ranges:
+            for box in boxes_of_range(values[name].shape, first, count):
+                batch.append(box.of(values[name]))
+                if (size := size + batch[-1].nbytes) > _BATCH_BYTES:
+                    self._share_views(batch)
+                    batch, size = [], 0
+        self._share_views(batch)
+
+    def _share_views(self, views: list[torch.Tensor]) -> None:
+        with torch.inference_mode(any(one.is_inference() for one in views)):
+            plain = [one.resolve_conj().resolve_neg().contiguous() for one in views]
+            self._island._share_all([one.as_strided((one.numel(),), (1,)).view(torch.uint8) for one in plain])
+            for own, shared in zip(views, plain, strict=True):
+                if shared is not own and self._island.replica != 0:
+                    own.copy_(shared)
 
     def _attachment(self) -> bytes:
         own = super()._attachment()
@@ -77,13 +129,22 @@ class _Replica(Role):
 
 class FirstReplica(_Replica):
     def _arguments(self) -> tuple[Method, dict[str, Any]]:
-        return self._setup.method, self._setup.settings | {"island_consensus": self._island.agree}
+        """For the run, an island of one part is a single process."""
+        is_single = self._island.parts == 1 and self.traits.takes_any_layout
+        return self._setup.method, self._setup.settings | ({} if is_single else {"island_consensus": self._island.agree})
 
-    def _join(self, limit: float | None) -> tuple[Any, ...]:
+    def step(self, limit: float | None, ends_round: bool) -> TrainerStatus:
+        self._check_replicas()
+        return super().step(limit, ends_round)
+
+    def _enter(self, limit: float | None) -> tuple[Any, ...]:
+        if self.recut:
+            self._island._joined = False
+            return super()._enter(limit)
         elements = sum(mirror.memory.numel() for mirror in (*self.model.trained, *self.model.given))
-        self._island.connect(limit, by_trainer=elements >= _MAY_CATCH_UP)
+        self._island.connect(limit, by_trainer=elements >= _MAY_CATCH_UP or self._setup.takes_any_cut)
         try:
-            return super()._join(limit)
+            return super()._enter(limit)
         except BaseException as error:
             reason = self._island._common_reason(error._reason if isinstance(error, PCCLError) else Reason.NONE)
             if isinstance(error, PCCLError):
@@ -95,12 +156,11 @@ class FirstReplica(_Replica):
         if status.left or (status.run_finished and not status.world_size):  # no wait may take this end for a removal
             self._island._joined = False
         if self._island.replicas > 1:
-            outcome = (
-                _Outcome.CHANGED if not rests else _Outcome.STATUS_ONLY if status.missed_round or status.left else _Outcome.IDLE
-            )
+            has_news = status.missed_round or status.left or status.save_requested
+            outcome = _Outcome.CHANGED if not rests else _Outcome.STATUS_ONLY if has_news else _Outcome.IDLE
             self._share_outcome(outcome)
             if outcome != _Outcome.IDLE:
-                self._island.share_object((status, self.phase, self.model.names(), self.record))
+                self._island.share_object((status, self.phase, self.model.names(), self.record, self._written))
             if outcome == _Outcome.CHANGED:
                 self._share_tensors(status)
         return status
@@ -119,6 +179,8 @@ class FirstReplica(_Replica):
     def _give_up(self, error: BaseException) -> None:
         """An island leaves the run with all its processes."""
         island = self._island
+        if self.recut:
+            self.recut.close()
         island.close()
         if island.replicas > 1:
             with contextlib.suppress(IslandError):
@@ -193,11 +255,12 @@ class FollowingReplica(_Replica):
 
     def step(self, limit: float | None, ends_round: bool) -> TrainerStatus:
         self.model.reshard()
+        self._check_replicas()
         outcome, status = self._follow(), self._status
         if status.left or ((status.outer_step or status.state_received) and not self._keeps_own_steps):
             self._remember_parameters()
         if outcome == _Outcome.CHANGED:
-            self._masters.tell()
+            self._tell_masters()
         return self._with_buffers(status)
 
     def _receive_outcome(self) -> _Outcome:
@@ -220,7 +283,7 @@ class FollowingReplica(_Replica):
             nothing: dict[str, Any] = dict.fromkeys(_pccl.trainer_events, False)
             self._status = replace(self._status, inner_steps=self._status.inner_steps + 1, **nothing)
             return outcome
-        self._status, self._phase, names, self._record = self._island.share_object(None)
+        self._status, self._phase, names, self._record, self._written = self._island.share_object(None)
         if outcome == _Outcome.CHANGED:
             self._fetch()
             self.iterates.remember()
@@ -266,3 +329,34 @@ class FollowingReplica(_Replica):
 
     def close(self) -> None:
         """Its trainer has no work in flight."""
+
+
+class LightFollower(FollowingReplica):
+    """Keeps no copy. Before and after training, the outer parameters are the model's."""
+
+    _loads = False
+
+    def _open(self) -> Any:
+        if self._loads:
+            return super()._open()
+        self._fetch_without_copies()
+        return open_library(Model([torch.zeros(1, device="cpu")], False, False, alone=True), None, *self._arguments())
+
+    def _fetch(self, look: bool = True) -> None:
+        if not self._loads:
+            self.model.refresh()
+            self._fetch_without_copies()
+
+    def _copy_of_outer(self) -> dict[str, torch.Tensor]:
+        self._fetch()
+        return {mirror.name: mirror.values for mirror in self.model.trained}
+
+    def load(self, file: str) -> None:
+        self._fetch()
+        try:
+            self._loads = True
+            self.library = self._open()
+            super().load(file)
+        finally:
+            self._loads = False
+            self.library = self._open()

@@ -14,19 +14,27 @@ from typing import Any
 import torch
 
 from ... import _pccl
-from ..._enums import Method, OuterOptimizer
+from ..._communicator import Communicator
+from ..._enums import Method, OuterOptimizer, Result
 from ..._errors import PCCLError, Reason
 from ..._serving import _tell
 from ..._tensors import view
 from .._island import IslandError
+from .._layouts._choice import check_parts_are_disjoint, choose_cut
+from .._layouts._cut import Cut
+from .._layouts._holders import Holders
+from .._layouts._part import by_name
+from .._layouts._recut import Recut
+from .._layouts._transfer import Room, State, for_library
 from .._masters import Masters
 from .._model import Additions, Mirror, Model, local_part
 from .._state import _state_bytes
 from .._state._changed_buffers import ChangedBuffers
+from .._state._copies import Copies, open_library
 from .._state._places import Places
 from .._state._program_state import Hooks, ProgramState, Record, Scope
 from .._state._trained import Iterates
-from ._record import RunRecord, RunState
+from ._record import Driver, RunRecord, RunState
 from ._status import TrainerStatus
 from ._traits import TRAITS
 
@@ -61,8 +69,8 @@ class Setup:
     method: Method
     communicator: _pccl.Communicator | None
     settings: dict[str, Any]
-    check: Callable[[list[Mirror]], None]
-    """Raises if the method cannot train these tensors."""
+    is_auto: bool
+    takes_any_cut: bool
 
     def has_fixed_momentum(self) -> bool:
         is_chosen = self.settings.get("outer_optimizer") not in (OuterOptimizer.AUTO, OuterOptimizer.SGD)
@@ -97,8 +105,18 @@ class Role:
         self._is_weighed_by_program = False
         self._asked: set[str] = set()
         self._is_in_call = False  # a signal handler can save during one
-        self.library = self._open()
+        self._driver = Driver.PROGRAM
+        self._copies = Copies(model, self._hooks)
+        self._written: list[tuple[str, int, int]] | None = None
+        """The ranges that the last call has changed. None: it can have changed any."""
+        self._parts_of_tensor = island.parts if island and not setup.takes_any_cut else 1
+        """Those that average regions of one tensor in different processes. 1 until the cut is chosen."""
+        self.own_communicator: Communicator | None = None
+        """Set if `join` makes the connection."""
+        self.recut: Recut | None = None
+        """If set, `library` is this object too."""
         self.traits = TRAITS[setup.method]
+        self.library: _pccl.Trainer = self._open()
         self.buffers = ChangedBuffers(model) if self.traits.has_full_sync else None
         self._steps = self._changes = 0
         self._places = Places(model)
@@ -106,21 +124,20 @@ class Role:
     def _arguments(self) -> tuple[Method, dict[str, Any]]:
         return self._setup.method, self._setup.settings
 
-    def _open(self) -> _pccl.Trainer:
-        model, (method, settings) = self.model, self._arguments()
-        self._setup.check(model.trained)
-        model.fetch(lambda *_: None)
-        named = [(mirror.key, mirror.library_view()) for mirror in model.trained]
-        library = _pccl.Trainer(self._setup.communicator, method, named, settings | {"frozen": model.frozen_entries()})
-        library.explain_closing("It is not in the run, because it or its communicator was closed. Make a new trainer")
+    def _open(self) -> Any:
+        self._check(self.model.trained)
+        return self._configured(open_library(self.model, self._setup.communicator, *self._arguments()))
+
+    def _configured(self, library: Any) -> Any:
         if self._epochs:
             library.share_epochs(self._epochs)
         library.set_run_steps(self._total_steps)
-        library.describe(model.definition())
-        library.set_optional(*model.optional())
-        # Buffers may differ between members, frozen parameters may not.
-        library.share([(mirror.key, mirror.library_view(), mirror.kind == "buffer") for mirror in model.given])
+        library.set_driver(self._driver)
         return library
+
+    def _check(self, trained: list[Mirror]) -> None:
+        if self._setup.is_auto:
+            check_parts_are_disjoint(trained, self._parts_of_tensor)
 
     def include(self, additions: Additions) -> None:
         """For a trainer that was made without `additions`. One with the state of a run keeps the tensors of that state."""
@@ -160,6 +177,10 @@ class Role:
 
     def start_at(self, steps: int) -> None:
         self.library.start_at(steps)
+
+    def set_driver(self, driver: Driver) -> None:
+        self._driver = driver
+        self.library.set_driver(driver)
 
     def set_total_steps(self, steps: int) -> None:
         self._total_steps = steps
@@ -201,6 +222,57 @@ class Role:
         self._masters.tell()
 
     def _join(self, limit: float | None) -> tuple[Any, ...]:
+        if not self._setup.takes_any_cut or self.phase is not Phase.MADE:
+            return self._enter(limit)
+        holders = Holders(self.model, self._island)
+        if not self.recut:
+            self._propose_cut(holders)
+        while True:
+            try:
+                return self._enter(limit)
+            except PCCLError as error:
+                if (cut := Cut.in_refusal(error.message)) is None:
+                    raise
+            self._adopt_cut(cut, holders)
+
+    def _propose_cut(self, holders: Holders) -> None:
+        """A program that connects, or that chooses groups, has given each process its place."""
+        arguments = self.own_communicator._arguments if self.own_communicator else None
+        if arguments is not None and (self._island or not (arguments.get("peer_group") or arguments.get("island"))):
+            cut, is_own = choose_cut(self.model, holders, self._setup.is_auto)
+            if cut and not is_own:
+                return self._adopt_cut(cut, holders)
+            island, parts = arguments.get("island") or (0, 0)
+            self.library.take_seat(island, parts, cut.text if cut else "")
+        self._parts_of_tensor = holders.in_stage
+        self._check(self.model.trained)
+
+    def _adopt_cut(self, cut: Cut, holders: Holders) -> None:
+        """A loaded state moves to the new parts, because it can be further than the run's."""
+        assert self.own_communicator is not None
+        record, steps, state, setup = self.record, self.status.inner_steps, State(), self._setup
+        holders.check_equal((steps, is_loaded := record.lineage != 0))
+        if is_loaded:
+            self.snapshot(state.room)
+            holders.check_equal(sorted(state.dense.keys() - {"left"}))
+        self.library.close()
+        self.model.by_ranges, self._parts_of_tensor, self._copies = True, 1, Copies(self.model, self._hooks)
+        self._fetch_without_copies()
+        self.recut = Recut(self.model, holders, cut, self.own_communicator, setup.method, setup.settings)
+        self.library = self._configured(self.recut)
+        if is_loaded:
+            self.recut.load_state(state, (record.name, record.length, record.state))
+        elif steps:
+            self.start_at(steps)
+
+    def _fetch_without_copies(self) -> None:
+        """For a process whose tensors no trainer of the library has."""
+        self.model.fetch(lambda *_: None)
+        for mirror in self.model.trained + self.model.given:
+            if mirror.is_stale:
+                mirror.release(lambda *_: None)
+
+    def _enter(self, limit: float | None) -> tuple[Any, ...]:
         # Python's collector cannot see the references that the library's trainer holds.
         model, program = weakref.proxy(self.model), weakref.proxy(self.program)
         record = self._hooks.of(lambda: program.record()) if program.parts(Scope.RUN) else None
@@ -255,8 +327,13 @@ class Role:
         self.model.reshard()
         status = self._call(call, Access.SEARCH)
         self._masters.watch.forget()
-        self._masters.tell()
+        self._tell_masters()
         return self._with_buffers(status)
+
+    def _tell_masters(self) -> None:
+        """A hook can communicate, and the parts of an island write at different steps."""
+        if self._written != [] or (self._island and self._island.parts > 1):
+            self._masters.tell(keeps_rest=self.traits.applies_on_arrival)
 
     def _with_buffers(self, status: TrainerStatus) -> TrainerStatus:
         if self.buffers is not None and status.run_model:
@@ -287,7 +364,7 @@ class Role:
         if access is Access.COPIES:
             self._places.remember()
         if due:
-            self._masters.tell()
+            self._tell_masters()
             self.library.add_cost(time.perf_counter() - start)
         return status
 
@@ -317,7 +394,7 @@ class Role:
         assert before is not None
         has_changed = status.outer_step or status.state_received or status.rejoined or trained != len(self.model.trained)
         if not torch.equal(before, after := watch.sample()) or has_changed or self.traits.applies_on_arrival:
-            self._masters.tell()
+            self._tell_masters()
         watch.changed(before, after)
         if self.traits.applies_on_arrival and status.contributors - status.late < 2:  # the change is only a rounding error
             watch.forget()
@@ -333,6 +410,8 @@ class Role:
 
     def _make_equal(self, values: torch.Tensor, averaged: int, limit: float | None) -> None:
         try:
+            if self.recut:
+                return self.recut.make_equal(values, averaged, self.program.patience_s, limit)
             self.library.make_equal(view(values, "values", writable=True), averaged, self.program.patience_s, limit)
         except PCCLError as error:
             warnings.warn(
@@ -342,7 +421,9 @@ class Role:
     def _call(self, call: Callable[[], tuple[Any, ...]], access: Access) -> TrainerStatus:
         try:
             if access is Access.NONE:
-                return TrainerStatus._of(*call())
+                status = TrainerStatus._of(*call())
+                self._copies.tend_frozen()
+                return status
             if access is not Access.IN_PLACE:
                 self.model.mend_thawing()
                 self._fetch(access is Access.SEARCH)
@@ -360,6 +441,10 @@ class Role:
                     self._places.forget()
                     self.model.put(received)
                 self.iterates.carry()
+            self._copies.tend_frozen()
+            written = self.library.take_written() if self.traits.moves_ranges or self.recut else None
+            is_partial = self.traits.moves_ranges and not (has_thawed or received or access is Access.SEARCH)
+            self._written = written if is_partial else None
             return self.status if has_thawed else status
         except BaseException as error:
             self._give_up(error)
@@ -373,9 +458,9 @@ class Role:
         self._places.forget()
         if look:
             model.refresh()
-        model.fetch(self.library.relocate)
+        self._fetch_without_copies() if self.recut else self._copies.fetch(self.library)
         if (new := model.thawing.keys() - self._asked) and self.library.phase() == Phase.TRAINING:
-            self._setup.check([*model.trained, *model.thawing.values()])
+            self._check([*model.trained, *model.thawing.values()])
             with self._hooks:
                 self.library.thaw([place for place, mirror in enumerate(model.catalogue) if mirror.name in new])
             self._asked |= new
@@ -396,15 +481,41 @@ class Role:
         self._fetch_local()
         model, out = self.model, {}
         numbers = {name: number for number, name in enumerate(model.names())}
+        copied = self._copy_of_outer()
         for mirror in model.catalogue:
-            if mirror.name in numbers and mirror.name not in self.restored:
+            if mirror.name in copied and mirror.name not in self.restored:
+                out[mirror.name] = copied[mirror.name].to("cpu", torch.float32, copy=True).contiguous()
+            elif mirror.name in numbers and mirror.name not in self.restored:
                 out[mirror.name] = tensor = torch.empty(mirror.memory.shape, dtype=torch.float32, device="cpu")
                 self.library.outer_parameters(numbers[mirror.name], view(tensor, mirror.name, writable=True))
             elif mirror.name in numbers or mirror.name in model.expected or mirror.name in model.thawing:
                 out[mirror.name] = local_part(mirror.tensor).to("cpu", torch.float32, copy=True).contiguous()
         return out
 
+    def _copy_of_outer(self) -> dict[str, torch.Tensor]:
+        """Empty if the library has them."""
+        if not self.recut:
+            return {}
+        self.recut.keep_held_steps()
+        wants = {"parameters"}.__contains__
+        self.snapshot((state := State(wants)).room, wants)
+        return by_name(self.model.trained, state.dense["parameters"])
+
+    def snapshot(self, room: Room, wants: Callable[[str], bool] = lambda _: True) -> None:
+        """`room` must skip the dense parts that `wants` refuses."""
+        if self.recut:
+            return self.recut.snapshot(room, wants)
+        with Hooks() as hooks:
+            self.library.snapshot(hooks.of(for_library(room)))
+
+    def set_departure_room(self, room: Room) -> None:
+        self.recut.set_departure_room(room) if self.recut else self.library.set_departure_room(self._hooks.of(for_library(room)))
+
     def save(self, file: str, exact: bool) -> None:
+        if self.recut:
+            self.recut.check_is_idle()
+            self._fetch()
+            return self.recut.save(file, exact, self._epochs)
         self._fetch() if exact else self._fetch_local()
         self.library.save(file, exact)
 
@@ -413,6 +524,10 @@ class Role:
 
     def load(self, file: str) -> None:
         """The file decides which parameters have thawed."""
+        if self.recut:
+            raise PCCLError(
+                Result.INVALID_USAGE, "pcclTrainerLoad", "the trainer has joined already. Load checkpoints before join"
+            )
         model, is_new = self.model, self.phase is Phase.MADE and not self.library.closed
         model.reshard()
         self._fetch()

@@ -27,6 +27,10 @@ class Traits:
     """The members have one outer model, which only outer steps change."""
     counts_samples: bool = False
     """A contribution has its samples as its weight, and the members can share the epochs."""
+    takes_any_layout: bool = False
+    """Machines with different shards can share a run."""
+    moves_ranges: bool = False
+    """The library asks for the ranges of tensors that it needs, and reports those that it has written."""
     skips_in_epochs: bool = False
     """Skipped steps count towards a framework's epochs, and their logs, evaluations and checkpoints are made afterwards.
     Otherwise the framework keeps its own epochs, and only its step and its schedulers skip."""
@@ -34,7 +38,7 @@ class Traits:
 
 TRAITS = {
     Method.LOCAL: Traits(has_common_model=False),
-    Method.DILOCO: Traits(keeps_own_steps_with_auto=False),
+    Method.DILOCO: Traits(keeps_own_steps_with_auto=False, takes_any_layout=True),
     Method.SPARSE: Traits(),
     Method.ASYNC_DILOCO: Traits(awaits_average=True),
     Method.CO2: Traits(awaits_average=True),
@@ -47,6 +51,8 @@ TRAITS = {
         measures_cost=True,
         has_full_sync=True,
         counts_samples=True,
+        takes_any_layout=True,
+        moves_ranges=True,
         skips_in_epochs=True,
     ),
     Method.GOSSIP: Traits(has_common_model=False),

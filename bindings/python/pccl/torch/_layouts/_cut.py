@@ -1,0 +1,79 @@
+"""A *cut* says which region of each tensor belongs to which part of a run. Each part is averaged by a peer group of its own."""
+
+from __future__ import annotations
+
+import base64
+import itertools
+import json
+import re
+import zlib
+from dataclasses import dataclass
+from typing import Any
+
+from .._base._boxes import Box
+from .._model import Mirror
+
+_MOST_TEXT = 320
+"""kMaxCut of src/wire/limits.h."""
+
+Splits = list[list[int]]
+"""Applied in order. Each is a dimension, its number of chunks, and the number of consecutive parts that have the same chunk."""
+
+
+def _box(mirror: Mirror, splits: Splits, part: int) -> Box:
+    box = Box.whole(mirror.shape)
+    for dimension, chunks, stride in splits:
+        if dimension < len(box.shape):  # otherwise the run has another model, and will name the difference
+            box = box.chunk(dimension, chunks, part // stride % chunks)
+    return box
+
+
+def _rows(mirror: Mirror, parts: int) -> Splits:
+    return [] if mirror.kind == "buffer" else [[0, parts, 1]]
+
+
+def _splits_of(mirror: Mirror, boxes: list[Box]) -> Splits | None:
+    """Those that give the parts these regions."""
+    tensor: Any = mirror.tensor
+    found = []
+    for axis, placement in enumerate(getattr(tensor, "placements", ())):
+        ranks = tensor.device_mesh.mesh.movedim(axis, 0)
+        if hasattr(placement, "dim") and len(ranks) > 1:
+            found.append([placement.dim % tensor.ndim, len(ranks), abs(int((ranks[1] - ranks[0]).flatten()[0]))])
+    for splits in (_rows(mirror, len(boxes)), *map(list, itertools.permutations(found))):
+        made = (_box(mirror, splits, part) for part in range(len(boxes)))
+        if all(a == b or (a.shape == b.shape and not a.size) for a, b in zip(made, boxes, strict=True)):
+            return splits
+    return None
+
+
+@dataclass(frozen=True)
+class Cut:
+    parts: int
+    splits: list[Splits] | None = None
+    """For each tensor of the run's definition. None: parameters are divided by rows, as FSDP2 does."""
+    packed: str = ""
+    """The run's own text for `splits`. Another zlib can give other bytes."""
+
+    @classmethod
+    def of(cls, mirrors: list[Mirror], held: list[dict[str, Box]]) -> Cut | None:
+        """The cut that gives each process the regions that it holds. None: no short text describes it."""
+        splits: list[Any] = [_splits_of(mirror, [boxes[mirror.name] for boxes in held]) for mirror in mirrors]
+        cut = cls(len(held), None if splits == [_rows(mirror, len(held)) for mirror in mirrors] else splits)
+        return cut if None not in splits and len(cut.text) <= _MOST_TEXT else None
+
+    @classmethod
+    def in_refusal(cls, message: str) -> Cut | None:
+        """See Master::refuse_other_cut."""
+        if not (found := re.search(r"to join with its cut <([1-9]\d{0,3}) ?([\w+/=]*)>", message)):
+            return None
+        return cls(int(found[1]), json.loads(zlib.decompress(base64.b64decode(found[2]))) if found[2] else None, found[2])
+
+    @property
+    def text(self) -> str:
+        if self.splits is None:
+            return str(self.parts)
+        return f"{self.parts} {self.packed or base64.b64encode(zlib.compress(json.dumps(self.splits).encode(), 9)).decode()}"
+
+    def box(self, index: int, mirror: Mirror, part: int) -> Box:
+        return _box(mirror, self.splits[index] if self.splits and index < len(self.splits) else _rows(mirror, self.parts), part)

@@ -1,0 +1,73 @@
+"""One part of a run's cut, as a model that describes itself exactly as that of a process with those shards does."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from ... import _pccl
+from .._base._boxes import Box
+from .._model import Mirror, Model
+from ._cut import Cut
+from ._holders import Holders
+
+
+class PartMirror(Mirror):
+    """A region of a tensor. Its memory is always a copy, and `local` has only a shape."""
+
+    def __init__(self, whole: Mirror, box: Box, holders: Holders | None) -> None:
+        """Without `holders`, the copy is all that exists."""
+        vars(self).update(vars(whole))
+        self._whole, self.box, self._holders = whole, box, holders
+        self.local = torch.empty(box.shape, dtype=self.dtype, device="meta")
+        self.staged, self.detached, self.dormant, self.is_stale, self.is_resident = True, False, False, True, False
+        self.memory = self._staging()
+
+    def fetch(self, relocate: Callable[[str, _pccl.View], None], by_ranges: bool = False) -> None:
+        if self.kind == "trained" and self.dtype != self._whole.dtype:
+            self.dtype, self.is_resident = self._whole.dtype, True
+            self.release(relocate)
+        self.is_stale = True
+        if self.kind == "trained" and not by_ranges:
+            self.update()
+
+    def update(self) -> None:
+        if self.is_stale and self._holders:
+            self._holders.copy([(self.name, self.box, self.memory)], writes=False)
+        self.is_stale, self.is_resident = False, True
+
+    def put(self) -> None:
+        if not self.is_stale and self._holders:
+            self._holders.copy([(self.name, self.box, self.memory)], writes=True)
+
+    def content(self) -> str:
+        self.update()
+        content = Mirror(self.name, self.kind, self.memory).content()
+        self.release(lambda *_: None)
+        return content
+
+
+def model_with(model: Model, boxes: dict[str, Box], holders: Holders | None, by_ranges: bool) -> Model:
+    part = copy.copy(model)
+    part.by_ranges, part.trained, part.thawing = by_ranges, [], {}
+    part._all = {name: PartMirror(one, boxes[name], holders) for name, one in model._all.items()}
+    part.outside = [PartMirror(one, boxes[one.name], holders) for one in model.outside]
+    part._nothing = Mirror("nothing", "trained", torch.zeros(1, device="cpu"))
+    if holders:
+        part._contents = {name: f", content {part._all[name].content()}" for name in model._contents}
+    part.arrange([name for name in model.names() if name in boxes and boxes[name].size] or ["nothing"])
+    return part
+
+
+def part_of(model: Model, cut: Cut, number: int, holders: Holders, by_ranges: bool) -> Model:
+    boxes = {name: cut.box(index, mirror, number) for index, (name, mirror) in enumerate(holders.mirrors.items())}
+    return model_with(model, boxes, holders, by_ranges)
+
+
+def by_name(mirrors: list[Any], dense: torch.Tensor) -> dict[str, torch.Tensor]:
+    """Views of a snapshot's dense part."""
+    values = torch.split(dense.view(torch.float32), [one.local.numel() for one in mirrors])
+    return {one.name: own.view(one.local.shape) for one, own in zip(mirrors, values, strict=True)}

@@ -1,0 +1,330 @@
+"""Stands for the library's trainer on a machine whose own shards are not the run's parts.
+
+The first holder serves all parts, each with a trainer, a communicator and a thread. For the run, they are an island like any other.
+The other holders serve none: during each call they copy the regions that the first asks for, and then get its result.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import operator
+import secrets
+import warnings
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from ... import _pccl
+from ..._communicator import Communicator
+from ..._enums import Method, Result
+from ..._errors import PCCLError
+from ..._tensors import view
+from .._base._streams import Streams
+from .._model import Model
+from .._state._copies import Copies, open_library
+from .._state._program_state import Hooks
+from . import _transfer
+from ._crew import Crew
+from ._cut import Cut
+from ._holders import Holders
+from ._part import model_with, part_of
+from ._transfer import Room, State, for_library
+
+_EVENTS, _SENT, _RECEIVED = 0, 5, 6
+"""Places in the library's status."""
+_SNAPSHOT_ATTEMPTS = 8
+_TOLD_TO_ALL = ("set_run_steps", "share_epochs", "set_driver", "start_at", "stop_for", "note_saved", "note_finished")
+
+
+class _Part:
+    def __init__(self, model: Model, holders: Holders, communicator: Communicator, method: Method, settings: Any) -> None:
+        self.model, self.communicator, self.hooks, self.departure = model, communicator, Hooks(), State()
+        self.library = open_library(model, communicator._communicator, method, settings)
+        self.copies = Copies(
+            model,
+            self.hooks,
+            lambda pieces, writes: holders.copy([(one.name, box.moved(one.box), host) for one, box, host in pieces], writes),
+        )
+
+
+@dataclasses.dataclass
+class _Outcome:
+    """The state of the parts after the last call."""
+
+    status: tuple[Any, ...]
+    phase: int
+    record: tuple[Any, ...]
+    thawed: list[str]
+    attachment: bytes
+    is_run_stopped: bool
+    has_departure: bool
+
+
+class Recut:
+    def __init__(
+        self, model: Model, holders: Holders, cut: Cut, communicator: Communicator, method: Method, settings: dict[str, Any]
+    ) -> None:
+        """All holders call it, after `model.fetch`."""
+        self._model, self._holders, self._method, self._communicator = model, holders, method, communicator
+        self._settings = {name: value for name, value in settings.items() if name not in ("outer_state_device", "state_file")}
+        self._crew, self._is_due, self._is_closed = Crew(cut.parts), True, False
+        weakref.finalize(self, self._crew.end)
+        self._parts: list[_Part] = []
+        self._deferred: list[tuple[str, float]] = []
+        self._departure_room: Room | None = None
+
+        def open_parts() -> None:
+            island = secrets.randbits(62) + 1
+            for number in range(cut.parts):
+                arguments = communicator._arguments | {"peer_group": number, "progress": False}
+                own = self._settings | ({"island_consensus": self._crew.agree} if cut.parts > 1 else {})
+                if settings.get("state_file"):
+                    own["state_file"] = f"{settings['state_file']}.part{number}of{cut.parts}"
+                part = part_of(model, cut, number, holders, by_ranges=method == Method.AUTO_DILOCO)
+                self._parts.append(_Part(part, holders, Communicator(**arguments) if number else communicator, method, own))
+                self._parts[-1].library.take_seat(island, cut.parts, cut.text)
+
+        holders.together("join", open_parts)
+        self._call("join", lambda _: None, uses_tensors=False)
+
+    def _each(self, work: Callable[[_Part], Any]) -> list[Any]:
+        streams = Streams()
+        streams.include(self._model.trained[0].local)
+
+        def in_thread(part: _Part) -> Any:
+            streams.make_current()
+            with part.hooks:
+                return work(part)
+
+        return self._crew.each(in_thread, self._parts, self.close)
+
+    # ---- Calls of all holders
+
+    def _call(self, name: str, call: Callable[[Any], Any], uses_tensors: bool = True) -> Any:
+        """Returns the result of the first part."""
+        deferred, self._deferred = self._deferred, []
+
+        def of_part(part: _Part) -> tuple[Any, _Outcome]:
+            library = part.library
+            for function, value in deferred:
+                getattr(library, function)(value)
+            result = call(library)
+            if thawed := library.take_thawed():
+                part.model.arrange(thawed)
+            status = result if name in ("step", "end_round", "finish") else library.status()
+            if uses_tensors:
+                part.model.put(bool(status[_EVENTS] & _pccl.trainer_events["state_received"]))
+            part.copies.tend_frozen()
+            facts = library.phase(), library.run_record(), thawed, library.take_attachment(), library.is_run_stopped()
+            return result, _Outcome(status, *facts, "whole" in part.departure.opaque)
+
+        def work() -> tuple[Any, _Outcome]:
+            if uses_tensors:  # before any part writes, because several can have the same region
+                self._each(lambda part: part.copies.fetch(part.library))
+            results, outcomes = zip(*self._each(of_part), strict=True)
+            return results[0], self._merged(list(outcomes))
+
+        try:
+            result, outcome = self._holders.together(name, work)
+        except PCCLError:
+            if name != "join":
+                self._outcome.phase = max(self._outcome.phase, 2)  # failed
+            raise
+        self._outcome: _Outcome = outcome
+        if outcome.has_departure and self._departure_room:
+            room, self._departure_room = self._departure_room, None
+            self._scatter(room, lambda: [part.departure for part in self._parts])
+        return result
+
+    def _merged(self, outcomes: list[_Outcome]) -> _Outcome:
+        first, status = outcomes[0], list(outcomes[0].status)
+        status[_EVENTS] = functools.reduce(operator.or_, (one.status[_EVENTS] for one in outcomes))
+        for place in (_SENT, _RECEIVED):
+            status[place] = sum(one.status[place] for one in outcomes)
+        first.status, first.has_departure = tuple(status), all(one.has_departure for one in outcomes)
+        if any(one.thawed for one in outcomes):
+            first.thawed = list({name for part in self._parts for name in part.model.names()})
+        return first
+
+    def join(self, limit: float | None) -> None:
+        self._introduction: tuple[bytes, int] = self._call("join", lambda library: library.join(limit) or library.introduction())
+
+    def is_due(self, limit: float | None = None) -> bool:
+        self._is_due = self._holders.together("step", lambda: any(self._each(lambda part: part.library.is_due(limit))))
+        return self._is_due
+
+    def step(self, limit: float | None) -> tuple[Any, ...]:
+        self._call("step", lambda library: library.step(limit), self._is_due)
+        return self.status()
+
+    def end_round(self, limit: float | None) -> tuple[Any, ...]:
+        self._call("end_round", lambda library: library.end_round(limit))
+        return self.status()
+
+    def finish(self, limit: float | None, last_round: bool) -> tuple[Any, ...]:
+        self._call("finish", lambda library: library.finish(limit, last_round))
+        return self.status()
+
+    def synchronize(self, attachment: bytes, limit: float | None) -> None:
+        self._call("synchronize", lambda library: library.synchronize(attachment, limit))
+
+    def await_samples(self, attachment: bytes) -> None:
+        self._call("await_samples", lambda library: library.await_samples(attachment))
+
+    def take_samples(self, *arguments: int) -> Any:
+        return self._call("take_samples", lambda library: library.take_samples(*arguments), uses_tensors=False)
+
+    def make_equal(self, values: torch.Tensor, averaged: int, patience_s: float, limit: float | None) -> None:
+        """The averaged values are shards, which only equal layouts can exchange."""
+        if averaged:
+            words = "this machine's shards are not the run's parts, so it can end with its own buffers and optimizer's iterates"
+            warnings.warn(words, RuntimeWarning, stacklevel=7)
+        values = values[4 * averaged :] if len(values) > 4 * averaged else torch.zeros(1, dtype=torch.uint8, device="cpu")
+
+        def exchange(part: _Part) -> torch.Tensor:
+            part.library.make_equal(view(own := values.clone(), "values", writable=True), 0, patience_s, limit)
+            return own
+
+        equal = self._holders.together("finish", lambda: self._each(exchange)[0])
+        if len(equal) == len(values):
+            values.copy_(equal)
+
+    # ---- The state, in the holders' own shards
+
+    def load_state(self, state: State, record: tuple[int, int, int]) -> None:
+        def load(number: int, own: State) -> None:
+            own.load_into(library := self._parts[number].library)
+            library.set_run_record(*record)
+
+        _transfer.gather(self._holders, self._model, state, [part.model for part in self._parts], load)
+        self._call("join", lambda _: None, uses_tensors=False)
+
+    def check_is_idle(self) -> None:
+        if self._holders.is_busy:
+            raise PCCLError(
+                Result.INVALID_USAGE,
+                "pccl.torch",
+                "this machine cannot read the outer state during another call, as from a signal handler, because its shards are "
+                "not the run's parts. Save after that call has returned",
+            )
+
+    def keep_held_steps(self) -> None:
+        """A lone member of one part adds them to its outer state when a program reads that."""
+
+        def read(part: _Part) -> None:
+            part.copies.fetch(part.library)
+            room = torch.empty(part.model.trained[0].local.shape, dtype=torch.float32, device="cpu")
+            part.library.outer_parameters(0, view(room, "room", writable=True))
+
+        self.check_is_idle()
+        self._holders.meet("read the outer state")
+        self._holders.together("save", lambda: len(self._parts) == 1 and self._each(read))
+
+    def _scatter(self, room: Room, take: Callable[[], list[State]]) -> None:
+        _transfer.scatter(self._holders, self._model, room, [part.model for part in self._parts], take)
+
+    def snapshot(self, room: Room, wants: Callable[[str], bool]) -> None:
+        """The parts can make a round in the background between their copies."""
+
+        def of_part(part: _Part) -> State:
+            if wants("own"):
+                part.copies.fetch(part.library)
+            part.library.snapshot(part.hooks.of(for_library((state := State(wants)).room)))
+            return state
+
+        def take() -> list[State]:
+            for _ in range(_SNAPSHOT_ATTEMPTS):
+                states = self._each(of_part)
+                if all(torch.equal(state.opaque["counters"][:8], states[0].opaque["counters"][:8]) for state in states):
+                    return states
+            raise RuntimeError("the outer state cannot be copied: its parts were at different rounds in each attempt. Try again")
+
+        self._holders.meet("read the outer state")
+        self._scatter(room, take)
+
+    def save(self, file: str, exact: bool, epochs: list[int]) -> None:
+        """Writes the file that this process would write with a part of its own."""
+        if not exact:
+            self.keep_held_steps()
+        self.snapshot((state := State()).room, lambda _: True)
+        own = model_with(self._model, self._holders.boxes[self._holders.rank], None, by_ranges=False)
+        with Communicator(**self._communicator._arguments) as unconnected:
+            library = open_library(own, unconnected._communicator, self._method, self._settings)
+            if epochs:
+                library.share_epochs(epochs)
+            state.load_into(library)
+            _, name, length, _, _, run_state = self.run_record()
+            library.set_run_record(name, length, run_state)
+            library.save(file, exact)
+        if not self.closed and self.phase() == 1 and self._departure_room is None:
+            self.note_saved(self.run_record()[4], "")
+
+    # ---- Calls that concern one process
+
+    def __getattr__(self, name: str) -> Callable[..., object]:
+        if name not in _TOLD_TO_ALL:
+            raise AttributeError(name)
+        return lambda *arguments: self._each(lambda part: getattr(part.library, name)(*arguments))
+
+    def relocate(self, *_: object) -> None:
+        """The parts have memory of their own."""
+
+    def add_weight(self, weight: float) -> None:
+        self._deferred.append(("add_weight", weight))
+
+    def add_cost(self, seconds: float) -> None:
+        self._deferred.append(("add_cost", seconds))
+
+    def set_program(self, _: object, record: Any, stream: int | None) -> None:
+        for part in self._parts:
+            part.library.set_program(part.hooks.of(part.model.update_frozen), record, stream)
+
+    def set_departure_room(self, room: Room) -> None:
+        self._departure_room = room
+        self._each(lambda part: part.library.set_departure_room(for_library(part.departure.room)))
+
+    def thaw(self, places: list[int]) -> None:
+        names = {self._model.catalogue[place].name for place in places}
+        self._each(lambda part: part.library.thaw([i for i, one in enumerate(part.model.catalogue) if one.name in names]))
+
+    def take_thawed(self) -> list[str]:
+        names, self._outcome.thawed = set(self._outcome.thawed), []
+        return ([one.name for one in self._model.catalogue if one.name in names] or ["nothing"]) if names else []
+
+    def take_written(self) -> list[tuple[str, int, int]]:
+        written, self._holders.written = self._holders.written, set()
+        trained = set(self._model.names())
+        return sorted(one for one in written if one[0] in trained)
+
+    def take_attachment(self) -> bytes:
+        return self._outcome.attachment
+
+    def introduction(self) -> tuple[bytes, int]:
+        return self._introduction
+
+    def status(self) -> tuple[Any, ...]:
+        return self._outcome.status
+
+    def phase(self) -> int:
+        return self._outcome.phase
+
+    def run_record(self) -> tuple[Any, ...]:
+        return self._outcome.record
+
+    def is_run_stopped(self) -> bool:
+        return self._outcome.is_run_stopped
+
+    @property
+    def closed(self) -> bool:
+        return self._is_closed or self._communicator.closed
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._crew.end()
+        for part in self._parts:
+            part.library.close()
+        for part in self._parts[1:]:
+            part.communicator.close()

@@ -1,0 +1,109 @@
+"""Moves a trainer's state between two cuts, as snapshots (src/train/checkpoint/snapshot.h)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from ... import _pccl
+from ..._tensors import view
+from .._model import Model
+from ._holders import Holders
+from ._part import PartMirror, by_name
+
+Room = Callable[[str, int, bool], torch.Tensor | None]
+"""Returns the bytes for a part with this name and size, or None to skip it. The last argument: the part is dense."""
+
+
+def for_library(room: Room) -> Callable[[str, int, bool], _pccl.View | None]:
+    def viewed(name: str, size: int, is_dense: bool) -> _pccl.View | None:
+        memory = room(name, size, is_dense)
+        return view(memory, name, writable=True) if memory is not None and size else None
+
+    return viewed
+
+
+class State:
+    def __init__(self, wants: Callable[[str], bool] = lambda _: True) -> None:
+        self._wants = wants
+        self.dense: dict[str, Any] = {}
+        """None for a part that was not wanted."""
+        self.opaque: dict[str, torch.Tensor] = {}
+
+    def room(self, name: str, size: int, is_dense: bool) -> torch.Tensor | None:
+        memory = torch.zeros(size, dtype=torch.uint8, device="cpu") if self._wants(name) or not is_dense else None
+        (self.dense if is_dense else self.opaque)[name] = memory  # type: ignore[assignment]
+        return memory
+
+    def load_into(self, library: _pccl.Trainer) -> None:
+        dense, opaque = (
+            {name: view(one, name, writable=False) for name, one in kind.items()} for kind in (self.dense, self.opaque)
+        )
+        library.load_snapshot(dense, opaque, True)
+
+
+def dense_bytes(model: Model) -> int:
+    return 4 * sum(one.local.numel() for one in model.trained)
+
+
+def _copy(holders: Holders, part: Model, name: str, dense: torch.Tensor, writes: bool) -> None:
+    for mirror, values in zip(part.trained, by_name(part.trained, dense).values(), strict=True):
+        if isinstance(mirror, PartMirror):
+            holders.copy([(mirror.name, mirror.box, values)], writes, name)
+
+
+def gather(holders: Holders, model: Model, state: State, parts: list[Model], load: Callable[[int, State], None]) -> None:
+    """All holders call it with their own states. The first calls `load` with the state of each part."""
+
+    def work() -> None:
+        for number, part in enumerate(parts):
+            own = State()
+            own.opaque = state.opaque
+            for name in [*state.dense, *(["left"] if "unsent" in state.opaque and "left" not in state.dense else [])]:
+                own.room(name, dense_bytes(part), True)
+                _copy(holders, part, name, own.dense[name], writes=False)
+            load(number, own)
+
+    holders.stores = {name: by_name(model.trained, dense) for name, dense in state.dense.items()}
+    holders.stores.setdefault("left", holders.stores["parameters"])  # only some processes can have it
+    try:
+        holders.together("load", work)
+    finally:
+        holders.stores = {}
+
+
+def scatter(holders: Holders, model: Model, room: Room, parts: list[Model], take: Callable[[], list[State]]) -> None:
+    """The reverse of `gather`. A failure of `room` is raised at the end, so that the holders stay in step."""
+    failures = []
+
+    def make_room(told: tuple[str, bytes | None]) -> None:
+        name, content = told
+        try:
+            memory = room(name, dense_bytes(model) if content is None else len(content), content is None)
+        except Exception as error:
+            return failures.append(error)
+        if memory is not None and content is None:
+            holders.stores[name] = by_name(model.trained, memory.zero_() if model.trained == [model._nothing] else memory)
+        elif memory is not None and content:
+            memory.copy_(torch.frombuffer(bytearray(content), dtype=torch.uint8))
+
+    def work() -> None:
+        states = take()
+        for name in sorted({name for state in states for name in state.dense}):  # "left" comes before "parameters"
+            holders.tell((name, None))
+            make_room((name, None))
+            for part, state in zip(parts, states, strict=True):
+                if (dense := state.dense.pop(name, state.dense["parameters"] if name == "left" else None)) is not None:
+                    _copy(holders, part, name, dense, writes=True)
+        for name, content in states[0].opaque.items():
+            holders.tell(told := (name, bytes(content.tolist())))
+            make_room(told)
+
+    try:
+        holders.together("save", work, make_room)
+    finally:
+        holders.stores = {}
+    if failures:
+        raise failures[0]

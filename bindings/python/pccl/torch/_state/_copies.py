@@ -1,0 +1,103 @@
+"""Gives the library the tensors whose memory it cannot use, without lasting copies.
+
+AutoDiLoCo asks for ranges of the trained ones, which pass through one slot. Frozen ones have a copy only while a peer joins.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from ... import _pccl
+from ..._enums import Method
+from ..._tensors import view
+from .._base._boxes import Box, boxes_of_range
+from .._model import Mirror, Model
+from ._program_state import Hooks
+
+_SLOT_BYTES = 8 << 20
+_KEPT_BYTES = 1 << 20
+"""Frozen tensors of less than this keep their copies, so that newcomers need not wait for a step."""
+
+Piece = tuple[Any, Box, torch.Tensor]
+"""A mirror, a region of its values, and host memory of that shape."""
+
+
+def copy_pieces(pieces: list[Piece], to_model: bool) -> None:
+    for mirror, box, host in pieces:
+        own = box.of(mirror.values)
+        with torch.inference_mode():  # either tensor can be an inference tensor
+            own.copy_(host, non_blocking=own.is_cuda) if to_model else host.copy_(own, non_blocking=own.is_cuda)
+    for device in {mirror.values.device for mirror, _, _ in pieces if mirror.values.is_cuda}:
+        torch.cuda.current_stream(device).synchronize()
+
+
+def open_library(model: Model, communicator: Any, method: Method, settings: dict[str, Any]) -> _pccl.Trainer:
+    model.fetch(lambda *_: None)
+    for mirror in model.trained:
+        mirror.update()
+    named = [(mirror.key, mirror.library_view()) for mirror in model.trained]
+    library = _pccl.Trainer(communicator, method, named, settings | {"frozen": model.frozen_entries()})
+    library.explain_closing("It is not in the run, because it or its communicator was closed. Make a new trainer")
+    library.describe(model.definition())
+    library.set_optional(*model.optional())
+    # Buffers may differ between members, frozen parameters may not.
+    library.share([(mirror.key, mirror.library_view(), mirror.kind == "buffer") for mirror in model.given])
+    return library
+
+
+class Copies:
+    def __init__(self, model: Model, hooks: Hooks, copy: Callable[[list[Piece], bool], None] = copy_pieces) -> None:
+        self._model, self._copy, self._slot = model, copy, torch.empty(0, device="cpu")
+        me = weakref.proxy(self)  # Python's collector cannot see the references that the library holds
+        self._hook = hooks.of(lambda runs, to_model: me._move(runs, to_model))
+        self._library: Any = None
+        self._moved: dict[str, Mirror] = {}
+        self._frozen: list[Mirror] = []
+
+    def fetch(self, library: Any) -> None:
+        """Before a call that can use the tensors."""
+        model = self._model
+        model.fetch(library.relocate)
+        frozen = [mirror for mirror in model.given if mirror.staged and mirror.kind == "frozen"]
+        if sum(mirror.memory.nbytes for mirror in frozen) >= _KEPT_BYTES:
+            self._frozen = frozen
+        elif self._frozen:
+            self._frozen = []
+            library.offer_tensors(True)
+        moved = {mirror.key: mirror for mirror in model.trained if mirror.is_stale}
+        for mirror in moved.values():
+            mirror.release(library.relocate)
+        if moved.keys() != (self._moved.keys() if library is self._library else set()):
+            if not len(self._slot):
+                self._slot = torch.empty(_SLOT_BYTES, dtype=torch.uint8, device="cpu", pin_memory=model.trained[0].tensor.is_cuda)
+            library.move_by_ranges(list(moved), view(self._slot, "slot", writable=True), self._hook)
+        self._library, self._moved = library, moved
+
+    def _move(self, runs: list[tuple[str, int, int, int]], to_model: bool) -> None:
+        pieces = []
+        for name, first, count, at in runs:
+            mirror = self._moved[name]
+            for box in boxes_of_range(mirror.local.shape, first, count):
+                size = box.size * mirror.dtype.itemsize
+                pieces.append((mirror, box, self._slot[at : at + size].view(mirror.dtype).view(box.shape)))
+                at += size
+        self._copy(pieces, to_model)
+
+    def tend_frozen(self) -> None:
+        """After each call."""
+        if not self._frozen or self._library.closed:
+            return
+        frozen = [mirror for mirror in self._frozen if mirror.kind == "frozen"]
+        is_filled = all(mirror.is_resident for mirror in frozen)
+        if not self._library.offer_tensors(is_filled):
+            if is_filled:
+                self._library.offer_tensors(False)
+            for mirror in frozen:
+                mirror.release(self._library.relocate)
+        elif not is_filled:
+            self._model.update_frozen()
+            self._library.offer_tensors(True)

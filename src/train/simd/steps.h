@@ -1,0 +1,18 @@
+// The two passes over the parameters that AutoDiLoCo makes on the program's thread. Each reads and writes every buffer once.
+//
+// The guarantees are those of vector.h. A *step* is `base`, rounded to the type, minus the parameter. Both functions return the
+// first element whose step is not finite, or `count`. Their outputs are undefined unless all are finite.
+#pragma once
+
+#include <cstddef>
+
+#include <pccl/pccl.h>
+
+namespace pccl::train {
+
+/// out = the steps; base = the parameters.
+std::size_t take_steps(pcclDataType_t type, const void *parameters, float *base, float *out, std::size_t count);
+/// parameters = state - the steps; base = state.
+std::size_t rebase(pcclDataType_t type, void *parameters, float *base, const float *state, std::size_t count);
+
+}  // namespace pccl::train
