@@ -36,6 +36,8 @@ FLEETS = {
     "replaced": [*[CLOUD] * 3, Machine(16, is_replaced=True)],
     "slow-steps": [*[CLOUD] * 4, Machine(16, 10)],
     "slow-link": [*[CLOUD] * 4, Machine(160)],
+    "home-apart": [Machine(80, starts_after=20 * rank) for rank in range(4)],
+    "budget": [Machine(16, models_per_step=0.0065)] * 4,
 }
 ROUND_TRIP_STEPS = 0.1
 

@@ -33,6 +33,10 @@ class Machine:
     """It rests for the time of 50 steps after each 200, as for an evaluation."""
     is_replaced: bool = False
     """A new program takes its place after each tenth of the run."""
+    starts_after: int = 0
+    """In steps."""
+    models_per_step: float = 0
+    """Its budget, in float32 models."""
 
 
 @dataclasses.dataclass
@@ -83,7 +87,12 @@ class Loop:
 def with_pccl(loop: Loop, method: Any) -> float:
     start, tenth = None, loop.steps // 10
     settings: dict[str, Any] = {"total_steps": loop.steps, "min_peers": sum(not one.is_replaced for one in loop.machines)}
+    if any(one.starts_after for one in loop.machines):
+        del settings["min_peers"]
+    if budget := loop.machine.models_per_step:
+        settings["max_gb_per_hour"] = budget * sum(one.nbytes for one in loop.trained) * 3600 / loop.pace_s / 1e9
     loop.begin()
+    time.sleep(loop.machine.starts_after * loop.pace_s)
     while True:
         with pccl.torch.Participant(method, loop.model, optimizer=loop.optimizer, master=master(), **settings) as peer:
             start, first = start or time.monotonic(), peer.steps
