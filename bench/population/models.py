@@ -50,6 +50,15 @@ def measurements() -> Array:
     return jnp.asarray(np.c_[x, x @ dice.standard_normal((64, 16)) + 0.5 * dice.standard_normal((len(x), 16))])
 
 
+@functools.cache
+def ratings() -> Array:
+    """One of 400 users, one of 200 items with a long tail, and a noisy rating of rank 4."""
+    dice, chances = np.random.default_rng(0), 1 / np.arange(5, 205)
+    users, items = dice.integers(400, size=200_000), dice.choice(200, 200_000, p=chances / chances.sum())
+    exact = (dice.standard_normal((400, 4))[users] * dice.standard_normal((200, 4))[items]).sum(1) / 2
+    return jnp.asarray(np.c_[users, items, exact + 0.3 * dice.standard_normal(len(exact))])
+
+
 def cross_entropy(logits: Array, labels: Array) -> Array:
     return -(jax.nn.log_softmax(logits) * jax.nn.one_hot(labels.astype(int), logits.shape[-1])).sum(-1).mean()
 
@@ -98,6 +107,18 @@ def inpainting(p: list[Array], rows: Array) -> Array:
     return 10 * jnp.abs(layers(p[3:], x + jax.nn.silu(gate) * value) - rows[:, 72:-1]).mean()
 
 
+def recommender(p: list[Array], rows: Array) -> Array:
+    return jnp.square((p[0][rows[:, 0].astype(int)] * p[1][rows[:, 1].astype(int)]).sum(1) - rows[:, 2]).mean()
+
+
+def experts(p: list[Array], rows: Array) -> Array:
+    """A router sends each picture to one of eight linear experts."""
+    x = jax.nn.relu(layers(p[:2], rows[:, :-1]))
+    gates = jax.nn.softmax(x @ p[2])
+    chosen = gates * jax.nn.one_hot(gates.argmax(1), 8)
+    return cross_entropy((chosen[:, :, None] * (x @ p[3]).reshape(-1, 8, 10)).sum(1), rows[:, -1])
+
+
 def dense(*widths: int) -> list[tuple[int, ...]]:
     return [shape for i in range(1, len(widths)) for shape in (widths[i - 1 : i + 1], widths[i : i + 1])]
 
@@ -137,12 +158,21 @@ TASKS = {
     "letters": Task(text, [(SYMBOLS, 12), *dense(48, 64, SYMBOLS)], letters, (4, 32)),
     "recurrent": Task(pictures, [*dense(68, 32), *dense(32, 10)], recurrent, (8, 32)),
     "inpainting": Task(pictures, [*dense(72, 24), (24, 48), *dense(24, 72)], inpainting, (8, 32)),
+    "recommender": Task(ratings, [(400, 8), (200, 8)], recommender, (32, 64)),
+    "experts": Task(pictures, [*dense(144, 24), (24, 8), (24, 80)], experts, (8, 32)),
 }
 
 
-def adamw(w: Array, g: Array, mean: Array, square: Array, step: Array) -> tuple[Array, Array, Array]:
-    mean, square = 0.9 * mean + 0.1 * g, 0.99 * square + 0.01 * g * g
-    return mean / (1 - 0.9**step) / (jnp.sqrt(square / (1 - 0.99**step)) + 1e-8) + 0.01 * w, mean, square
+def adamw(w: Array, g: Array, mean: Array, square: Array, step: Array, decay: float = 0.9) -> tuple[Array, Array, Array]:
+    mean, square = decay * mean + (1 - decay) * g, 0.99 * square + 0.01 * g * g
+    return mean / (1 - decay**step) / (jnp.sqrt(square / (1 - 0.99**step)) + 1e-8) + 0.01 * w, mean, square
+
+
+def sparse_adam(w: Array, g: Array, mean: Array, square: Array, step: Array) -> tuple[Array, ...]:
+    """Changes only the elements that have a gradient."""
+    return tuple(
+        jnp.where(g != 0, new, old) for new, old in zip(adamw(0 * w, g, mean, square, step), (0, mean, square), strict=True)
+    )
 
 
 def sgd(_w: Array, g: Array, mean: Array, square: Array, _step: Array) -> tuple[Array, Array, Array]:
@@ -163,7 +193,13 @@ def muon(w: Array, g: Array, mean: Array, square: Array, step: Array) -> tuple[A
     return 0.2 * max(w.shape) ** 0.5 * (x.T if is_tall else x) + 0.01 * w, mean, square
 
 
-OPTIMIZERS = {"AdamW": adamw, "SGD": sgd, "Muon": muon}
+OPTIMIZERS: dict[str, Any] = {
+    "AdamW": adamw,
+    "SGD": sgd,
+    "Muon": muon,
+    "SparseAdam": sparse_adam,
+    "AdamW 0.99": functools.partial(adamw, decay=0.99),
+}
 
 
 @functools.cache

@@ -8,34 +8,9 @@ from typing import Any
 
 import numpy as np
 
+from .auto import Auto
 from .models import TASKS, Array
 from .runs import Peer, Run, loss_of
-
-
-def within_one(value: float) -> float:
-    return min(1.0, max(0.0, value))
-
-
-class Auto:
-    def __init__(self, run: Run, peers: float) -> None:
-        self.run, self.peers, self.trust, self.size = run, peers, 0.0, 0.0
-        self.strength = min(1, peers - 1, ((peers - 1) / 3) ** 0.25)
-        self.youth = min(680, 0.7 * run.steps) if run.knows_length else 680
-
-    def factors(self, step: int, size: float, length: float, cosine: float) -> tuple[float, float]:
-        """Returns u and c. `length` is the norm of the average."""
-        run, every, youth = self.run, self.run.sync_every, self.youth
-        growth, self.size = min(1.1, size / self.size) if self.size else 1.0, size
-        memory = max(280 * youth / 680 * min(1, step / youth) ** 3, min(9 * every, (step - youth) / 4))
-        noise = within_one(((size / length) ** 2 - 1) / (self.peers - 1))
-        cosine -= 1.1 * noise * max(0, 1 - every / 25) * math.sqrt(10 / (10 + memory))
-        self.trust = within_one(self.trust + min(0.25, every / (0.6 * youth), 0.02 * min(every, 50) * cosine))
-        speed = within_one(self.trust * (1 + cosine)) * self.strength
-        if run.knows_length:
-            speed *= within_one(5 * (1 - step / run.steps))
-        lasting = max(0.1, memory / (memory + every))
-        stable = min(lasting, 0.9, 11 * (1 - lasting), 2.1 * every / (every + 35 + 2.8 * run.overlap))
-        return min(1, lasting * growth), speed * stable * min(1, growth)
 
 
 def simulated(run: Run, rate: float, seed: int, is_plain: bool = False) -> float:
@@ -77,6 +52,7 @@ def real(run: Run, rate: float, seed: int) -> float:
         peer, model = Peer(run, rate, seed, rank), TASKS[run.task].initial(seed)
         module = torch.nn.ParameterList([torch.from_numpy(model)])
         with pccl.torch.Participant(method, module, master=master.join_string, **settings) as part:
+            part._role.library.set_inner_memory(run.inner_memory)
             while part.steps < run.steps:
                 count = run.sync_every - part.steps % run.sync_every
                 if not run.overlap:

@@ -6,14 +6,22 @@ import dataclasses
 import functools
 import math
 import random
+from typing import Any
 
 import numpy as np
 
 from .models import OPTIMIZERS, TASKS, Array, held_out_loss, inner_steps
 
-RUNS, SEARCHED_RUNS, LONGEST_ROUND = 162, 108, 200
+USUAL_RUNS, SEARCHED_RUNS, LONGEST_ROUND = 162, 108, 200
+# The further runs take four kinds in turn: rare rows, experts, a long inner momentum, and a batch of 16 times the size.
+RUNS, SEARCHED_KINDS = USUAL_RUNS + 40, range(USUAL_RUNS, USUAL_RUNS + 24)
 # The tasks that the runs below each number take in turn.
-SERIES = {72: [*TASKS][:6], SEARCHED_RUNS: [*TASKS][:6] + 3 * ["recurrent"], RUNS: [*TASKS, "inpainting"]}
+SERIES = {
+    72: [*TASKS][:6],
+    SEARCHED_RUNS: [*TASKS][:6] + 3 * ["recurrent"],
+    USUAL_RUNS: [*TASKS][:8] + ["inpainting"],
+    RUNS: ["perceptron", "regression", "recurrent"],
+}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -36,7 +44,12 @@ class Run:
     @property
     def is_kept_out(self) -> bool:
         """These runs had no part in the choice of the rule."""
-        return self.number >= SEARCHED_RUNS
+        return self.number >= SEARCHED_RUNS and self.number not in SEARCHED_KINDS
+
+    @property
+    def inner_memory(self) -> int:
+        """As pccl.torch finds it."""
+        return {"SparseAdam": 10**9, "AdamW 0.99": 100}.get(self.optimizer, 10)
 
     def __str__(self) -> str:
         peers = f"{len(self.speeds)} {'unequal ' * (min(self.speeds) < 1)}peers"
@@ -49,17 +62,24 @@ def draw(number: int) -> Run:
     dice = random.Random(number)
     names = next(names for end, names in SERIES.items() if number < end)
     name = names[number % len(names)]
-    optimizer, peers = dice.choices(list(OPTIMIZERS), (2, 1, 1))[0], dice.choice((2, 2, 3, 4, 4, 6, 8, 16))
+    optimizer, peers = dice.choices([*OPTIMIZERS][:3], (2, 1, 1))[0], dice.choice((2, 2, 3, 4, 4, 6, 8, 16))
     rounds = every = 0
-    while not 60 <= rounds * every <= TASKS[name].most_steps / peers:
+    while not (60 if number < USUAL_RUNS else 400) <= rounds * every <= TASKS[name].most_steps / peers:
         rounds, every = round(3 * 100 ** dice.random()), round(2 * 100 ** dice.random())
     schedule = dice.choices(("falling", "constant", "restarting"), (2, 1, 1))[0]
     kind = dice.choices(("equal", "unequal", "overlapped"), (3, 1, 1))[0]
     speeds = (1.0, *(dice.uniform(0.3, 1) if kind == "unequal" else 1.0 for _ in range(peers - 1)))
     overlap = dice.randrange(1, every) if kind == "overlapped" else 0
-    return Run(
+    run = Run(
         number, name, optimizer, schedule, dice.choice(TASKS[name].batches), speeds, rounds, every, overlap, dice.random() < 0.5
     )
+    kinds: list[dict[str, Any]] = [
+        {"task": "recommender", "optimizer": "SparseAdam" if number % 12 else "AdamW", "batch": 64},
+        {"task": "experts"},
+        {"optimizer": "AdamW 0.99"},
+        {"batch": 16 * run.batch},
+    ]
+    return run if number < USUAL_RUNS else dataclasses.replace(run, **kinds[number % 4])
 
 
 class Peer:

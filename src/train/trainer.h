@@ -141,6 +141,11 @@ public:
     bool is_run_stopped() const { return ending_ == Ending::is_stopped; }
     /// The inner step at which the program ends, for pcclOuterAuto. The members use the largest that one of them has.
     void set_run_steps(std::uint64_t steps) { run_steps_ = steps; }
+    /// For pcclOuterAuto: the steps for which the inner optimizer repeats a gradient. 0: about ten. A million gives plain
+    /// averages.
+    void set_inner_memory(std::uint64_t steps) { inner_memory_ = steps; }
+    /// With an adaptive schedule: this peer counts by this amount of data, whatever its speed is. 0: by the samples of its steps.
+    void set_data_weight(double weight) { data_weight_ = weight; }
     /// Aborts everything in flight. The trainer does not use the communicator afterwards, and keeps its state.
     void close();
     /// A run that this peer founds begins at this inner step.
@@ -341,6 +346,8 @@ protected:
     std::atomic<std::uint64_t> common_word_ = 0;
     /// While members that are at different inner steps regroup: the step that they all offer.
     std::optional<std::uint64_t> agreed_step_;
+    std::uint64_t inner_memory_ = 0;
+    double data_weight_ = 0.0;
     std::set<std::size_t> written_;    ///< fragments, by their first element
     std::uint32_t missed_events_ = 0;  ///< PCCL_TRAINER_* flags of rounds made without the program
 

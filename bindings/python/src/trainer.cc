@@ -380,6 +380,20 @@ void Trainer::move_by_ranges(const std::vector<std::string> &names, const nb::ob
     };
 }
 
+void Trainer::set_inner_memory(std::uint64_t steps) {
+    with_library("pcclTrainerStep", Access::reads, [steps](pccl::train::Trainer &t) {
+        t.set_inner_memory(steps);
+        return pccl::Status{};
+    });
+}
+
+void Trainer::set_data_weight(double weight) {
+    with_library("pcclTrainerStep", Access::reads, [weight](pccl::train::Trainer &t) {
+        t.set_data_weight(weight);
+        return pccl::Status{};
+    });
+}
+
 nb::list Trainer::take_written() {
     std::vector<pccl::train::Segment> written;
     with_library("pcclTrainerStep", Access::reads, [&](pccl::train::Trainer &t) {
@@ -686,6 +700,8 @@ void bind_trainer(nb::module_ &module) {
         .def("take_written", &Trainer::take_written)
         .def("offer_tensors", &Trainer::offer_tensors)
         .def("take_seat", &Trainer::take_seat)
+        .def("set_inner_memory", &Trainer::set_inner_memory)
+        .def("set_data_weight", &Trainer::set_data_weight)
         .def("thaw", &Trainer::thaw)
         .def("take_thawed", &Trainer::take_thawed)
         .def("phase", &Trainer::phase)

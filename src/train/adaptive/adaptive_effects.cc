@@ -12,7 +12,6 @@
 namespace pccl::train {
 namespace {
 
-constexpr std::uint32_t kAdaptiveBlock = 128;  // elements for each scale, which so adds a quarter of a bit
 constexpr double kUselessSpeed = 0.125;
 // The rates of a warm-up differ most in its first rounds. A schedule by epochs can multiply the rate by a thousand at once.
 constexpr std::uint64_t kYoungSyncs = std::uint64_t{4} * kSyncsPerRound;
@@ -21,6 +20,24 @@ constexpr double kYoungTolerance = 64.0, kNewEpochTolerance = 4096.0;
 }  // namespace
 
 // ---- Averages
+
+/// A slow site makes fewer steps, so each must count more if its data is to count in full. That shortens the average.
+double AdaptiveTrainer::weight_of(const adaptive::Steps &steps) const {
+    const Plan &plan = schedule_.plan();
+    if (data_weight_ == 0.0 || steps.weight == 0.0) return steps.weight * plan.weight_for(pace_.step_s());
+    return data_weight_ * (plan.step_s > 0.0 ? std::clamp(pace_.step_s() / plan.step_s, 1.0, 1.0 / kUselessSpeed) : 1.0);
+}
+
+/// With equal data, an average is at least as long as that of independent noise. Sites with different data pull against each
+/// other.
+void AdaptiveTrainer::note_opposition(const AverageMeasures &measures) {
+    if (!opposition_ || data_weight_ != 0.0 || epochs_ || !(measures.peers > 1.2) || !(measures.noise_square > 0.0)) return;
+    *opposition_ += (std::max(-1.0, 1.0 - measures.average_square / measures.noise_square) - *opposition_) / 64.0;
+    if (*opposition_ < 0.25) return;
+    opposition_.reset();
+    pcclLogWarning("the peers' steps pull against each other, as with different data at each site. Mix the data if you can. "
+                   "Otherwise `different_data=True` of Participant makes a site count by its data instead of its speed");
+}
 
 Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer) {
     const Clock::Time start = now();
@@ -34,7 +51,10 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     c.weighted = c.is_uneven = true;
     if (state_.counters.run.outer_steps < kYoungSyncs) c.tolerance = kYoungTolerance;
     c.steps = effect.steps.count;
-    c.weight = effect.steps.weight * schedule_.plan().weight_for(pace_.step_s());
+    c.weight = weight_of(effect.steps);
+    // Otherwise the fast sites would have the syncs to themselves that fall within a slow site's step.
+    const bool is_stepping = seconds_of(start - pace_.next_step_at()) < kJitterS + pace_.step_s();
+    if (data_weight_ != 0.0 && effect.steps.count == 0 && is_stepping) c.reserved_weight = weight_of({1, 1.0});
     c.average_s = average_s_;
     c.stops = effect.ends && ending_ == Ending::stops_run;
     SyncReport report{.plan = schedule_.plan(),
@@ -76,12 +96,19 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
                                                   .overlap = plan.overlap(),
                                                   .others_return = plan.members > 1,
                                                   .has_short_rounds = true});
-        factors.rate = AutoRule::stretched(plan.stretch, measures);
+        if (data_weight_ == 0.0) factors.rate = AutoRule::stretched(plan.stretch, measures);
         if (plan.served_steps != 0 && plan.momentum == Plan::Momentum::dropped)
             factors.push = 0.0F;  // newcomers follow without it
         return factors;
     };
-    c.arrived = [this](const Average &) { has_arrived_ = true; };
+    erased_ = {};
+    const bool rounds = c.quantization.algorithm != pcclQuantNone && place_.host() && c.weight > 0.0;
+    const std::span<const float> sent(sync_->pseudo_gradient_of(layout_.fragments[fragment]), rounds ? elements : 0);
+    c.arrived = [this, fragment, sent, weight = static_cast<float>(c.weight)](const Average &average) {
+        if (average.outcome && !average.nothing && average.world > 1 && !average.outliers.own)
+            erased_.find(sync_->averages()[fragment], sent, weight);
+        has_arrived_ = true;
+    };
     has_arrived_ = false;
     sync_->claim(fragment, membership_->world());
     PCCL_TRY(launch(fragment, std::move(c), shared_counters()));
@@ -107,6 +134,8 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
         if (!overflows) {
             state_.counters.run.model_steps = model_steps;
             if (!average.own_left_out) own = Own::counted;
+            erased_.keep(sync_->averages()[collected.fragment], state_.base + layout_.fragments[collected.fragment].first);
+            note_opposition(average.measures);
         }
     }
     for (std::size_t seat = 0; overflows && sample_words::place_of(seat) < verdict_.samples.size(); ++seat)

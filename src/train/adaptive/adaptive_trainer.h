@@ -1,11 +1,12 @@
 // Carries out the effects of an AdaptiveSchedule, for AutoDiLoCo. docs/internals/auto-diloco.md is the overview.
 //
 // The program's thread and the attendance's thread feed the schedule, and exclude each other (attendance.h). The averager's
-// thread writes only `verdict_` and `has_arrived_`.
+// thread writes only `verdict_`, `erased_` and `has_arrived_`.
 #pragma once
 
 #include <atomic>
 
+#include "train/adaptive/erased_steps.h"
 #include "train/adaptive/pace.h"
 #include "train/adaptive/rest.h"
 #include "train/adaptive/sync_report.h"
@@ -118,6 +119,8 @@ private:
     Status carry_out(const adaptive::ReportPlan &effect, Answer &answer);
     Status carry_out(const adaptive::ReportLoss &effect, Answer &answer);
     Status carry_out(adaptive::Warning effect, Answer &answer);
+    double weight_of(const adaptive::Steps &steps) const;
+    void note_opposition(const AverageMeasures &measures);
     void announce_sync(std::uint64_t sync);
     void reset(const Fragment &fragment);
     adaptive::Done heal(const Fragment &found, std::size_t element);
@@ -131,7 +134,8 @@ private:
     bool has_logged_plan_ = false;
     std::optional<RestTerms> rest_;  ///< that begins at the end of a step
     unsigned rests_ = 0;
-    double link_bytes_per_s_ = 0.0;  ///< the most that this peer has seen as a member
+    std::optional<double> opposition_ = 0.0;  ///< see note_opposition(); none after its warning
+    double link_bytes_per_s_ = 0.0;           ///< the most that this peer has seen as a member
 
     // With shared epochs.
     std::uint64_t clock_ = 0, syncs_without_step_ = 0;
@@ -140,6 +144,7 @@ private:
     // The last fragment sync.
     std::atomic<bool> has_arrived_{false};
     SyncVerdict verdict_;
+    ErasedSteps erased_;
     double average_s_ = 0.0;
     std::uint64_t sent_bytes_ = 0;
     Status applied_;  ///< its outer step can fail in the background; the call that follows its verdict then fails

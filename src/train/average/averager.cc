@@ -274,7 +274,7 @@ Status WholeAverage::attempt(const Contribution &c, Average &out) {
         const float sum = quantized ? static_cast<float>(summary.weights()) : arithmetic_.value(c.recv + c.count);
         if (!std::isfinite(sum)) out.overflow = c.count;
         out.nothing |= !(sum > 0.0F) || out.overflow != kAllFinite;
-        if (!out.nothing) c.result->divide(arithmetic_, sum);
+        if (!out.nothing) c.result->divide(arithmetic_, sum + static_cast<float>(summary.reserved_weights()));
     } else if (out.missing() != 0 && !out.nothing) {
         c.result->multiply(arithmetic_, static_cast<float>(*members) / static_cast<float>(out.counted));
     }

@@ -31,6 +31,8 @@ ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t se
         words_[kSteps] = c.is_measured() ? c.steps : 0;
         words_[kLastNorm] = c.norms.last.word();
         words_[kPeakNorm] = c.norms.peak.word();
+        words_[kOtherPeak] = c.other_peak.word();
+        words_[kInnerMemory] = c.inner_memory;
     }
     words_.insert(words_.end(), extra.begin(), extra.end());
     highest_.resize(words_.size());
@@ -38,6 +40,7 @@ ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t se
     given_[kWeight] = c.missing() ? 0.0 : static_cast<double>(static_cast<float>(c.weight));
     given_[kWeightSquares] = given_[kWeight] * given_[kWeight];
     given_[kWeightedSteps] = given_[kWeight] * static_cast<double>(c.steps);
+    given_[kReservedWeight] = c.reserved_weight;
     given_[kStale] = own_stale_ ? 1.0 : 0.0;
     given_[c.entering ? kEntering : kLate] = c.late ? 1.0 : 0.0;
     given_[kDropped] = c.clipped_by == 0.0F ? 1.0 : 0.0;
@@ -52,6 +55,7 @@ void ContributionSummary::set_movement(Movement movement) {
     words_[kLargest] = movement_.word();
     words_[kSmallest] = movement_ ? ~movement_.word() : 0;
     given_[kSquares] = (weighted_ ? given_[kWeight] : 1.0) * movement.norm() * movement.norm();
+    given_[kNoiseSquares] = given_[kWeight] * given_[kSquares];
 }
 
 void ContributionSummary::add_to(OperationBatch &ops, std::uint64_t tag) {
@@ -89,7 +93,9 @@ Status ContributionSummary::guard(Collectives &collectives, std::uint32_t member
     const Movement smallest(~highest_[kSmallest]), largest(highest_[kLargest]);
     out.norms = {Movement(highest_[kLastNorm]), Movement(highest_[kPeakNorm]), clipped_before_};
     double usual = 0.0;
-    const bool is_as_before = is_uneven_ && out.norms.peak && largest.norm() < 2.0 * out.norms.peak.norm_beside(largest);
+    // Only one peer may have data for a fragment, such as the labels of a head. It then moves about as far as other fragments do.
+    const auto is_near = [&](Movement peak) { return peak && largest.norm() < 2.0 * peak.norm_beside(largest); };
+    const bool is_as_before = (is_uneven_ && is_near(out.norms.peak)) || is_near(Movement(highest_[kOtherPeak]));
     if (!is_as_before && OutlierVote::is_needed(voters_of(out), smallest, largest)) {
         const auto voted = vote(collectives, members, out);
         if (!voted) return voted.error();
@@ -143,7 +149,9 @@ void ContributionSummary::count(std::uint32_t members, Average &out) const {
                     .ends_run = highest_[kContinues] != 2,
                     .steps = measures_ ? highest_[kSteps] : 0,
                     .mean_steps = sums_[kWeight] > 0.0 ? sums_[kWeightedSteps] / sums_[kWeight] : 0.0,
-                    .largest_norm = measures_ ? Movement(highest_[kLargest]).norm() : 0.0};
+                    .largest_norm = measures_ ? Movement(highest_[kLargest]).norm() : 0.0,
+                    .noise_square = sums_[kWeight] > 0.0 ? sums_[kNoiseSquares] / (sums_[kWeight] * sums_[kWeight]) : 0.0,
+                    .inner_memory = measures_ ? highest_[kInnerMemory] : 0};
     out.words.assign(highest_.begin() + static_cast<std::ptrdiff_t>(first_extra_), highest_.end());
     out.factors.reset();
     out.left_out = members - out.counted - out.late - out.entering - out.outliers.dropped;

@@ -56,6 +56,7 @@ public:
 
     std::uint64_t extra(std::size_t i) const { return highest_[first_extra_ + i]; }
     double weights() const { return sums_[kWeight]; }
+    double reserved_weights() const { return sums_[kReservedWeight]; }
 
 private:
     void count(std::uint32_t members, Average &out) const;
@@ -80,6 +81,8 @@ private:
         kSteps,
         kLastNorm,
         kPeakNorm,
+        kOtherPeak,
+        kInnerMemory,
         kWords
     };
     enum Sum {
@@ -94,7 +97,9 @@ private:
         kWeightSquares,
         kMoved,
         kMovedNorms,
-        kWeightedSteps,  ///< only in an uneven average
+        kWeightedSteps,  ///< from here on, only in an uneven average
+        kNoiseSquares,
+        kReservedWeight,
         kSums
     };
 

@@ -1,4 +1,4 @@
-// See train/compute/auto_rule.h. Times are inner steps. bench/population/rule.py has the same rule for simulated runs.
+// See train/compute/auto_rule.h. Times are inner steps. bench/population/auto.py has the same rule for simulated runs.
 #include "train/compute/auto_rule.h"
 
 #include <algorithm>
@@ -36,10 +36,10 @@ double memory_of(double step, double round, double youth) {
     return std::max(kMemory * youth / kYouth * age * age * age, std::min(9.0 * round, (step - youth) / 4.0));
 }
 
-/// The cosine that noise alone gives short rounds, because an inner optimizer repeats it for about ten steps. `noise` is its
+/// The cosine that noise alone gives short rounds, because an inner optimizer repeats it for `inner` steps. `noise` is its
 /// share of the average's square.
-double cosine_of_noise(double noise, double round, double memory) {
-    return 1.1 * within_one(noise) * within_one(1.0 - round / 25.0) * std::sqrt(10.0 / (10.0 + memory));
+double cosine_of_noise(double noise, double round, double memory, double inner) {
+    return 1.1 * within_one(noise) * within_one(1.0 - round / (2.5 * inner)) * std::sqrt(inner / (inner + memory));
 }
 
 /// The cosine sees the noise that a push adds, and not the progress that remains after the push has faded at the run's end.
@@ -47,7 +47,9 @@ double cosine_of_noise(double noise, double round, double memory) {
 double credit_of_long_run(double step, double trust) { return 0.1 * (1.0 - trust) * within_one((step - 1000.0) / 500.0); }
 
 /// An inner optimizer with momentum answers a push late, and an overlap adds to that lag.
-double stable_push(double round, double overlap) { return std::min(0.9, 2.1 * round / (round + 35.0 + 2.8 * overlap)); }
+double stable_push(double round, double overlap, double inner) {
+    return std::min(0.9, 2.1 * round / (round + 3.5 * inner + 2.8 * overlap));
+}
 
 }  // namespace
 
@@ -103,8 +105,9 @@ StepFactors AutoRule::factors(const Counters &counters, std::size_t fragment, co
     double noise = (ratio(measures.peer_square, measures.average_square, measures.peers) - 1.0) / others;
     if (method_.is_gossip()) noise = kUsualNoise;
     if (method_.is_sparse()) noise = 0.0;  // successive averages have other elements
+    const double inner = std::max(10.0, static_cast<double>(measures.inner_memory));
     const double credit = has_short_rounds && knows_end ? credit_of_long_run(step, history.trust) : 0.0;
-    const double cosine = coarse(measures.cosine - cosine_of_noise(noise, round, memory) + credit);
+    const double cosine = coarse(measures.cosine - cosine_of_noise(noise, round, memory, inner) + credit);
 
     const double change = std::min({0.25, round / (0.6 * youth), kTrustPerStep * std::min(round, 50.0) * cosine});
     out.trust_change = static_cast<float>(change / fragments_of(config_));
@@ -115,8 +118,8 @@ StepFactors AutoRule::factors(const Counters &counters, std::size_t fragment, co
 
     const double growth = fragment == 0 ? ratio(out.size, history.size, kMostGrowth) : history.growth;
     out.momentum = coarse(std::min(1.0, lasting * growth));
-    out.push =
-        coarse(speed * std::min({lasting, kMostSpeed * (1.0 - lasting), stable_push(round, overlap)}) * std::min(1.0, growth));
+    out.push = coarse(speed * std::min({lasting, kMostSpeed * (1.0 - lasting), stable_push(round, overlap, inner)}) *
+                      std::min(1.0, growth));
     if (method_.is_sparse()) out.rate = coarse(sparse_rate(measures));
     return out;
 }

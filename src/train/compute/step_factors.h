@@ -15,15 +15,17 @@ struct StepFactors {
 };
 
 struct AverageMeasures {
-    double peers = 0.0;           ///< the effective number of contributions: (sum of weights)² / sum of squared weights
-    double peer_square = 0.0;     ///< the mean of their squared norms
-    double average_square = 0.0;  ///< the squared norm of their average
-    double cosine = 0.0;          ///< of the angle between the average and the momentum
-    std::uint64_t run_steps = 0;  ///< the inner step at which the run ends; 0: not known
-    bool ends_run = false;        ///< all members make their last rounds
-    std::uint64_t steps = 0;      ///< the most inner steps in a contribution; 0: not known
-    double mean_steps = 0.0;      ///< by weight, in an uneven average
-    double largest_norm = 0.0;    ///< of a contribution that is not clipped
+    double peers = 0.0;              ///< the effective number of contributions: (sum of weights)² / sum of squared weights
+    double peer_square = 0.0;        ///< the mean of their squared norms
+    double average_square = 0.0;     ///< the squared norm of their average
+    double cosine = 0.0;             ///< of the angle between the average and the momentum
+    std::uint64_t run_steps = 0;     ///< the inner step at which the run ends; 0: not known
+    bool ends_run = false;           ///< all members make their last rounds
+    std::uint64_t steps = 0;         ///< the most inner steps in a contribution; 0: not known
+    double mean_steps = 0.0;         ///< by weight, in an uneven average
+    double largest_norm = 0.0;       ///< of a contribution that is not clipped
+    double noise_square = 0.0;       ///< of an uneven average, if its contributions were independent
+    std::uint64_t inner_memory = 0;  ///< the longest of the members: see Trainer::set_inner_memory
 };
 
 }  // namespace pccl::train

@@ -81,6 +81,9 @@ void FragmentSync::add_buffers(std::size_t index, Contribution &c, std::uint32_t
     c.momentum = state_.momentum ? state_.momentum + fragment.first : nullptr;
     c.round = state_.counters.run.outer_steps / layout_.fragments.size();
     c.norms = norms_[index];
+    for (std::size_t other = 0; other < norms_.size(); ++other) {
+        if (other != index && norms_[other].peak.word() > c.other_peak.word()) c.other_peak = norms_[other].peak;
+    }
 }
 
 Status FragmentSync::launch(std::size_t fragment, Contribution c, std::uint32_t members) {

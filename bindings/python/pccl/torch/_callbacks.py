@@ -27,7 +27,7 @@ class Callback:
         if "epochs" in settings:
             raise TypeError("invalid argument: a callback takes the number of epochs from its framework. Pass share_epochs=True")
         self._shares_epochs = flag(settings.pop("share_epochs", False), "share_epochs")
-        self._method, self.settings = check_method(method, self._shares_epochs), settings
+        self._method, self.settings = check_method(method, self._shares_epochs or bool(settings.get("different_data"))), settings
         self.participant: Participant | None = None
         """The part in the present run, or in the last one."""
 

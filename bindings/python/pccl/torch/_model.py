@@ -386,6 +386,8 @@ class Model:
             share_buffers = share_frozen = False
         self.by_ranges = by_ranges
         """Trained tensors get no lasting copy (_state/_copies.py)."""
+        self.options: list[str] = []
+        """Further lines of the definition."""
         self._wanted = _Wanted(share_buffers, share_frozen)
         self._own: set[str] = set()  # frozen parameters that are not shared
         self._sharded = reshard(parameters)
@@ -498,7 +500,7 @@ class Model:
     def definition(self) -> list[str]:
         """The lines that peers compare."""
         lines = [mirror.line() + self._contents.get(mirror.name, "") for mirror in self._described]
-        return lines if self.root is None else [*lines, self._wanted.line()]
+        return lines if self.root is None else [*lines, self._wanted.line(), *self.options]
 
     def glance(self) -> None:
         """Checks cheaply whether the parameters are still the same objects. Calls `refresh` if one was replaced, frozen or made trainable."""

@@ -130,6 +130,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         share_buffers: Any = None,
         share_frozen: bool | str | None = None,
         vary_data: bool | None = None,
+        different_data: bool | None = None,
         warmup_steps: int | None = None,
         average_outside: bool | None = None,
         **settings: Any,

@@ -1,6 +1,6 @@
 """Stands for the library's trainer on a machine whose own shards are not the run's parts.
 
-The first holder serves all parts, each with a trainer, a communicator and a thread. For the run, they are an island like any other.
+The first holder serves all parts, each with a trainer, a communicator and a thread. For the run, they are an island.
 The other holders serve none: during each call they copy the regions that the first asks for, and then get its result.
 """
 
@@ -36,7 +36,17 @@ from ._transfer import Room, State, for_library
 _EVENTS, _SENT, _RECEIVED = 0, 5, 6
 """Places in the library's status."""
 _SNAPSHOT_ATTEMPTS = 8
-_TOLD_TO_ALL = ("set_run_steps", "share_epochs", "set_driver", "start_at", "stop_for", "note_saved", "note_finished")
+_TOLD_TO_ALL = (
+    "set_run_steps",
+    "share_epochs",
+    "set_driver",
+    "start_at",
+    "stop_for",
+    "note_saved",
+    "note_finished",
+    "set_inner_memory",
+    "set_data_weight",
+)
 
 
 class _Part:

@@ -33,6 +33,7 @@ from .._training._record import Driver, StopCause
 from .._training._role import Phase
 from . import _dormant
 from ._autosave import Autosave
+from ._data_order import length_of
 from ._data_place import DataPlace
 from ._epoch_loop import EpochLoop
 from ._loop_state import Framework, LoopState
@@ -65,10 +66,10 @@ def _make_trainer(
     return call_with_additions(call, additions)
 
 
-def check_method(method: Any, shares_epochs: bool = False) -> type[Trainer]:
-    """None stands for DiLoCo with `outer_optimizer="auto"`, or for AutoDiLoCo if the run shares its epochs."""
+def check_method(method: Any, counts_samples: bool = False) -> type[Trainer]:
+    """None stands for DiLoCo with `outer_optimizer="auto"`, or for AutoDiLoCo if the run needs its weights."""
     if method is None:
-        method = AutoDiLoCo if shares_epochs else _recommended
+        method = AutoDiLoCo if counts_samples else _recommended
     if not callable(method):
         raise TypeError(f"invalid argument: method is {shown(method)}. Pass the class of a method, such as pccl.torch.DiLoCo")
     return method  # type: ignore[no-any-return]
@@ -93,6 +94,7 @@ class Participant:
         vary_data: False keeps the program's order of the data and its random numbers. A newcomer continues at the run's step.
         warmup_steps: Steps in which the rate of a newcomer's fresh optimizer rises to that of the schedule.
         average_outside: False keeps the optimizer's parameters outside `model` this peer's own.
+        different_data: True at all sites: each counts by the size of its loader's data set, instead of its speed.
         settings: The settings of the method, such as `sync_every`.
 
     Example:
@@ -120,6 +122,7 @@ class Participant:
         vary_data: bool = True,
         warmup_steps: int = 10,
         average_outside: bool = True,
+        different_data: bool = False,
         _framework: Framework | None = None,
         **settings: Any,
     ) -> None:
@@ -129,7 +132,9 @@ class Participant:
             model = method
             method = None
         _versions.require("PyTorch", torch.__version__)
-        make = check_method(method, epochs is not None)
+        make = check_method(method, flag(different_data, "different_data") or epochs is not None)
+        if different_data and epochs is not None:
+            raise ValueError("invalid argument: sites with different_data cannot share epochs. Give the run a number of steps")
         if epochs is not None:
             check_epochs(epochs, total_steps, _listed(loader))
         if (directory := optional_path(checkpoint_dir, "checkpoint_dir")) == "":
@@ -152,6 +157,8 @@ class Participant:
         self.method._masters.optimizers += self._optimizers
         self._role = self.method._role
         self._role.completes = True
+        if different_data:
+            self._count_by_data(_listed(loader))
         self.steps = 0
         """The run's step: the number of inner steps that it has made. With `epochs`, the steps that this program alone would
         need for the work that is done."""
@@ -175,6 +182,12 @@ class Participant:
         self._stops_with_others = framework.shares_early_stop and not isinstance(self._entry, Island)
         self._add_parts()
         self._autosave = Autosave(weakref.proxy(self), directory) if directory else None
+
+    def _count_by_data(self, loaders: list[Any]) -> None:
+        if not self._role.traits.counts_samples:
+            raise ValueError(f"invalid argument: {type(self.method).__name__} has no different_data. Use AutoDiLoCo")
+        sizes = [length_of(getattr(loader, "dataset", loader)) or 0 for loader in loaders]
+        self._role.count_by_data(sum(sizes) if all(sizes) else 0)
 
     def _share(self, loader: Any, epochs: float) -> EpochLoop:
         if not self._role.traits.counts_samples:
@@ -247,6 +260,7 @@ class Participant:
             "first_schedule": lambda: json.dumps(me._loop.schedules.first),
         }.items():
             program.add(name, Scope.PEER, save, functools.partial(self._saved.__setitem__, name))
+        program.add("loss_watch", Scope.PEER, self._role.loss_watch.save, self._role.loss_watch.load)
         program.add("covers_optimizers", Scope.PEER, lambda: not me._own_outside())
         program.add("dormant", Scope.PEER, lambda: [mirror.name for mirror in model.trained if mirror.dormant])
         self._loop.data.add_parts(program)
@@ -381,6 +395,7 @@ class Participant:
         self._loop.data.check_use()
         self._loop.final_model.forget()
         status = self._make_step(samples)
+        self._watch(None if callable(loss) else loss, status)
         if self._autosave:
             self._autosave.after_step(status)
         ends_round = status.outer_step and not self._role.traits.applies_on_arrival
@@ -391,8 +406,20 @@ class Participant:
             self._mean_loss.add(loss)
             if ends_round or time.monotonic() - self._published_at >= _PUBLISH_EVERY_S:
                 self._published_at = time.monotonic()
-                self.publish("loss", self._mean_loss.take(self._entry is not None))
+                self.publish("loss", mean := self._mean_loss.take(self._entry is not None))
+                self._watch(mean if callable(loss) else None, status)
         return status
+
+    def _watch(self, loss: Any, status: TrainerStatus) -> None:
+        setup = self._role._setup
+        if (
+            loss is not None
+            and setup.is_auto
+            and setup.communicator
+            and status.world_size > 1
+            and self._role.traits.has_common_model
+        ):
+            self._role.loss_watch.add(loss)
 
     def _make_step(self, samples: float | None) -> TrainerStatus:
         loop, epochs = self._loop, self._epochs

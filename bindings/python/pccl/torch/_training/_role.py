@@ -34,6 +34,7 @@ from .._state._copies import Copies, open_library
 from .._state._places import Places
 from .._state._program_state import Hooks, ProgramState, Record, Scope
 from .._state._trained import Iterates
+from ._caution import PLAIN, LossWatch, inner_memory
 from ._record import Driver, RunRecord, RunState
 from ._status import TrainerStatus
 from ._traits import TRAITS
@@ -106,6 +107,7 @@ class Role:
         self._asked: set[str] = set()
         self._is_in_call = False  # a signal handler can save during one
         self._driver = Driver.PROGRAM
+        self.loss_watch, self._inner_memory, self._data_weight = LossWatch(), 0, 0.0
         self._copies = Copies(model, self._hooks)
         self._written: list[tuple[str, int, int]] | None = None
         """The ranges that the last call has changed. None: it can have changed any."""
@@ -133,6 +135,7 @@ class Role:
             library.share_epochs(self._epochs)
         library.set_run_steps(self._total_steps)
         library.set_driver(self._driver)
+        library.set_data_weight(self._data_weight)
         return library
 
     def _check(self, trained: list[Mirror]) -> None:
@@ -198,6 +201,13 @@ class Role:
     def add_weight(self, weight: float) -> None:
         self.library.add_weight(weight)
         self._is_weighed_by_program = True
+
+    def count_by_data(self, samples: float) -> None:
+        """Before `join`. 0: the number is not known. The run refuses a peer whose weights have another unit."""
+        unit = "with a data set of known size" if samples else "without a data set of known size"
+        self._data_weight, self.model.options = samples or 1, [f"options: different_data=True, {unit}"]
+        self.library.describe(self.model.definition())
+        self.library.set_data_weight(self._data_weight)
 
     def data_rank(self) -> tuple[int, int]:
         """This process's number among those of its island that read different batches, and their count."""
@@ -304,6 +314,11 @@ class Role:
         call = self.library.end_round if ends_round else self.library.step
         if self.traits.counts_samples and not self._is_weighed_by_program:
             self.library.add_weight(self.samples * self.data_rank()[1])
+        if self._setup.is_auto:
+            memory = PLAIN if self.loss_watch.plain_windows else inner_memory(self._masters.optimizers)
+            if memory != self._inner_memory:
+                self.library.set_inner_memory(memory)
+                self._inner_memory = memory
         due = ends_round or self.library.is_due(limit)
         self._steps += 1
         if self._steps % _WATCHED_STEPS == 0:

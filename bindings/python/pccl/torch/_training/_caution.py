@@ -1,0 +1,71 @@
+"""Two limits for the momentum of "auto" that its own measurements cannot give: the inner optimizer, and the program's loss."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import math
+import statistics
+from typing import Any
+
+import torch
+
+from ..._serving import _tell
+from .._masters import layers_of
+
+PLAIN = 10**9
+"""With this inner memory, the outer step is the plain average."""
+_USUAL_MEMORY, _WINDOW, _RISES, _FIRST_PAUSE = 25, 32, 3, 16
+
+
+def inner_memory(optimizers: list[Any]) -> int:
+    """The steps for which the optimizers repeat a gradient. 0: as usual. SparseAdam forgets only when a row is touched."""
+    most = 0
+    for layer in (layer for optimizer in optimizers for layer in layers_of(optimizer)):
+        for group in getattr(layer, "param_groups", ()):
+            decay = group["betas"][0] if isinstance(group.get("betas"), tuple | list) else group.get("momentum")
+            if isinstance(decay, float) and 0 < decay < 1:
+                most = max(most, PLAIN if isinstance(layer, torch.optim.SparseAdam) else round(1 / (1 - decay)))
+    return most if most > _USUAL_MEMORY else 0
+
+
+@dataclasses.dataclass
+class LossWatch:
+    """Judges windows of losses. Only the end of a window waits for a device."""
+
+    losses: list[Any] = dataclasses.field(default_factory=list)
+    first: float | None = None
+    best: tuple[float, float] | None = None
+    """The lowest mean of a window, and its standard error."""
+    rises: int = 0
+    pauses: int = 0
+    plain_windows: int = 0
+    """Those that remain without momentum."""
+
+    def add(self, loss: Any) -> None:
+        self.losses.append(loss.detach().clone() if torch.is_tensor(loss) else loss)
+        if len(self.losses) < _WINDOW:
+            return
+        values, self.losses = [float(one) for one in self.losses], []
+        if all(abs(value) < 1e100 for value in values):
+            self._judge(statistics.fmean(values), statistics.stdev(values) / math.sqrt(_WINDOW))
+
+    def _judge(self, mean: float, error: float) -> None:
+        self.first = mean if self.first is None else self.first
+        if self.best is None or mean < self.best[0] or self.plain_windows:  # the data can have become harder
+            self.best, self.plain_windows = (mean, error), max(0, self.plain_windows - 1)
+        best = self.best[0]
+        margin = max(4 * math.hypot(error, self.best[1]), 0.15 * abs(best), 0.02 * (self.first - best))
+        self.rises = self.rises + 1 if mean > best + margin else 0
+        if self.rises == _RISES:
+            self.plain_windows, self.pauses = _FIRST_PAUSE << self.pauses, self.pauses + 1
+            _tell(
+                f'this peer\'s loss has risen from {best:.3g} to {mean:.3g}. The momentum of "auto" can be the cause, so the run '
+                f"takes plain averages until this peer has reported {_WINDOW * self.plain_windows} more losses"
+            )
+
+    def save(self) -> str:
+        return json.dumps(vars(self) | {"losses": [float(one) for one in self.losses]})
+
+    def load(self, saved: str) -> None:
+        vars(self).update(json.loads(saved))
