@@ -23,7 +23,6 @@ public:
     /// 0: the connection is idle, or its bytes are acknowledged.
     Duration stalled() const { return looked_ - since_; }
     std::uint64_t outstanding_bytes() const { return outstanding_; }
-    bool looked_within(Time now, Duration time) const { return now - looked_ < time; }
 
 private:
     static constexpr Duration kSchedulingGap = std::chrono::seconds(2);

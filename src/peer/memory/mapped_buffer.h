@@ -31,10 +31,6 @@ public:
     }
     std::byte *get() const { return memory_; }
     std::size_t bytes() const { return bytes_; }
-    /// Returns the physical memory to the system. The buffer can be used again and then contains zeros.
-    void release_pages() {
-        if (memory_) sys::clear_pages(memory_, bytes_);
-    }
 
     /// The system may take the physical memory when it needs some, until the buffer is written again. The content is lost.
     void lend_pages() {

@@ -45,9 +45,6 @@ public:
     /// `c.recv` gets the parameters after the step.
     Status attempt(const Contribution &c, Average &out) override;
 
-    /// Elements of the momentum that are kept here.
-    std::size_t momentum_elements() const { return momentum_.size(); }
-
 private:
     Status agree(const Contribution &c, const pcclShard_t &shard, bool &divide, Average &out);
     Status redivide_momentum(const Contribution &c, const pcclShard_t &shard, Average &out);
