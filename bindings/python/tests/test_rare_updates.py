@@ -70,6 +70,30 @@ def test_noise_and_a_spike_are_no_rise():
     assert watch.pauses == 0 and loaded.save() == watch.save()
 
 
+def test_restarts_and_a_curriculum_keep_the_momentum():
+    restarting, harder, plain_steps = LossWatch(), LossWatch(), 0
+    for step in range(20_000):
+        rate = 1 - step % 2000 / 2000
+        restarting.add(1 + 0.3 * rate, rate)
+        harder.add(1 + step / 5000)
+        plain_steps += harder.plain_windows > 0
+    assert restarting.risen_to == 0 and plain_steps < 2500
+
+
+def test_large_early_steps_excuse_no_later_fault(master):
+    def live(rank):
+        model, settings = weights(64, 64), {"outer_optimizer": "auto", "sync_every": 4, "fragments": 2, "overlap_steps": 1}
+        with StreamingDiLoCo(model, communicator=pccl.Communicator(master), min_peers=3, **settings) as trainer:
+            for step in range(40):
+                for one in model:
+                    one.data += torch.randn(64) * (1 if step < 8 else 0.001)
+                model[1].data[0] += 20 * (rank == 2 and step == 30)
+                trainer.step()
+            return trainer.finish().outlier_rounds
+
+    assert together(3, live)[2] >= 1
+
+
 def test_head_that_one_peer_trains_is_no_outlier(master):
     def live(rank):
         model, settings = weights(64, 64), {"outer_optimizer": "auto", "sync_every": 4, "fragments": 2, "overlap_steps": 1}
@@ -84,19 +108,20 @@ def test_head_that_one_peer_trains_is_no_outlier(master):
     assert left_out <= 1 and moved > 3
 
 
-def test_small_steps_beside_large_ones_arrive(master):
+@pytest.mark.parametrize("small, large", [((0.0005, 0.0005), (1, 2)), ((0.001, 0), (0, 3))])
+def test_small_steps_beside_large_ones_arrive(master, small, large):
     def live(rank):
         model = weights(1 << 14)
         with Participant(AutoDiLoCo, model, master=master, min_peers=2, total_steps=200) as peer:
             while not peer.done:
-                model[0].data += 0.0005
-                model[0].data[::64] += 1 + rank
+                model[0].data += small[rank]
+                model[0].data[::64] += large[rank]
                 time.sleep(0.005)
                 peer.step()
         return model[0].detach()
 
     moved = together(2, live)[0]
-    assert 0.4 < moved[1::64].mean() / moved[::64].mean() / (0.0005 / 1.5) < 2.5
+    assert 0.4 < moved[1::64].mean() / moved[::64].mean() / (0.0005 / 1.5) < 2.5  # rounding up can double them
 
 
 def test_slow_site_counts_by_its_data(master):

@@ -39,7 +39,9 @@ public:
         for (const std::size_t first : blocks_) {
             const float *const values = average.read(first, kAdaptiveBlock, scratch.data());
             const std::span<const float> own = sent_.subspan(first, kAdaptiveBlock);
-            const float limit = 0.5F * std::abs(std::ranges::max(own, {}, [](float one) { return std::abs(one); }));
+            float limit = 0.0F;
+            for (std::size_t i = 0; i < kAdaptiveBlock; ++i)
+                limit = std::max(limit, 0.5F * std::max(std::abs(own[i]), weight_ * std::abs(values[i])));
             for (std::size_t i = 0; i < kAdaptiveBlock; ++i) {
                 if (values[i] == 0.0F && std::abs(own[i]) < limit) base[first + i] += own[i] / weight_;
             }

@@ -79,7 +79,7 @@ struct Contribution {
     /// Contributions can be from different times, and so have other learning rates. An outlier must then exceed all earlier
     /// rounds too.
     bool is_uneven = false;
-    Movement other_peak{};  ///< the largest usual norm of the other fragments
+    Movement other_norm{};  ///< the largest usual norm of the other fragments in their last round
     std::uint64_t inner_memory = 0;
     double reserved_weight = 0.0;     ///< in an uneven average: counts in the divisor, for steps that a later one will have
     double tolerance = 0.0;           ///< usual norms that an outlier must exceed too; equal at all members

@@ -31,7 +31,7 @@ ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t se
         words_[kSteps] = c.is_measured() ? c.steps : 0;
         words_[kLastNorm] = c.norms.last.word();
         words_[kPeakNorm] = c.norms.peak.word();
-        words_[kOtherPeak] = c.other_peak.word();
+        words_[kOtherNorm] = c.other_norm.word();
         words_[kInnerMemory] = c.inner_memory;
     }
     words_.insert(words_.end(), extra.begin(), extra.end());
@@ -95,7 +95,7 @@ Status ContributionSummary::guard(Collectives &collectives, std::uint32_t member
     double usual = 0.0;
     // Only one peer may have data for a fragment, such as the labels of a head. It then moves about as far as other fragments do.
     const auto is_near = [&](Movement peak) { return peak && largest.norm() < 2.0 * peak.norm_beside(largest); };
-    const bool is_as_before = (is_uneven_ && is_near(out.norms.peak)) || is_near(Movement(highest_[kOtherPeak]));
+    const bool is_as_before = (is_uneven_ && is_near(out.norms.peak)) || is_near(Movement(highest_[kOtherNorm]));
     if (!is_as_before && OutlierVote::is_needed(voters_of(out), smallest, largest)) {
         const auto voted = vote(collectives, members, out);
         if (!voted) return voted.error();

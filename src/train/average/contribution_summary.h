@@ -81,7 +81,7 @@ private:
         kSteps,
         kLastNorm,
         kPeakNorm,
-        kOtherPeak,
+        kOtherNorm,
         kInnerMemory,
         kWords
     };

@@ -82,7 +82,7 @@ void FragmentSync::add_buffers(std::size_t index, Contribution &c, std::uint32_t
     c.round = state_.counters.run.outer_steps / layout_.fragments.size();
     c.norms = norms_[index];
     for (std::size_t other = 0; other < norms_.size(); ++other) {
-        if (other != index && norms_[other].peak.word() > c.other_peak.word()) c.other_peak = norms_[other].peak;
+        if (other != index && norms_[other].last.word() > c.other_norm.word()) c.other_norm = norms_[other].last;
     }
 }
 

@@ -419,7 +419,8 @@ class Participant:
             and status.world_size > 1
             and self._role.traits.has_common_model
         ):
-            self._role.loss_watch.add(loss)
+            rates = (group.get("lr") for one in self._optimizers for group in getattr(one, "param_groups", ()))
+            self._role.loss_watch.add(loss, next((rate for rate in rates if rate is not None), 0), status.world_size)
 
     def _make_step(self, samples: float | None) -> TrainerStatus:
         loop, epochs = self._loop, self._epochs

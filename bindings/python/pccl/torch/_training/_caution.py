@@ -24,6 +24,8 @@ def inner_memory(optimizers: list[Any]) -> int:
     for layer in (layer for optimizer in optimizers for layer in layers_of(optimizer)):
         for group in getattr(layer, "param_groups", ()):
             decay = group["betas"][0] if isinstance(group.get("betas"), tuple | list) else group.get("momentum")
+            if torch.is_tensor(decay) and decay.device.type == "cpu":  # a device would stop each step
+                decay = decay.item()
             if isinstance(decay, float) and 0 < decay < 1:
                 most = max(most, PLAIN if isinstance(layer, torch.optim.SparseAdam) else round(1 / (1 - decay)))
     return most if most > _USUAL_MEMORY else 0
@@ -42,23 +44,36 @@ class LossWatch:
     plain_windows: int = 0
     """Those that remain without momentum."""
 
-    def add(self, loss: Any) -> None:
+    rate: float = 0
+    most_peers: int = 0
+    risen_to: float = 0
+    slack: float = 1
+    """Doubles when the loss has risen without momentum too."""
+
+    def add(self, loss: Any, rate: Any = 0, peers: int = 0) -> None:
+        """A higher learning rate, or a further peer's data, can raise the loss of a sound run."""
         self.losses.append(loss.detach().clone() if torch.is_tensor(loss) else loss)
         if len(self.losses) < _WINDOW:
             return
         values, self.losses = [float(one) for one in self.losses], []
+        if float(rate) > self.rate or peers > self.most_peers:
+            self.best = None
+        self.rate, self.most_peers = float(rate), max(peers, self.most_peers)
         if all(abs(value) < 1e100 for value in values):
             self._judge(statistics.fmean(values), statistics.stdev(values) / math.sqrt(_WINDOW))
 
     def _judge(self, mean: float, error: float) -> None:
         self.first = mean if self.first is None else self.first
+        if self.plain_windows == 1 and mean > self.risen_to:
+            self.slack, self.pauses = 2 * self.slack, self.pauses - 1
         if self.best is None or mean < self.best[0] or self.plain_windows:  # the data can have become harder
             self.best, self.plain_windows = (mean, error), max(0, self.plain_windows - 1)
         best = self.best[0]
         margin = max(4 * math.hypot(error, self.best[1]), 0.15 * abs(best), 0.02 * (self.first - best))
-        self.rises = self.rises + 1 if mean > best + margin else 0
+        self.rises = self.rises + 1 if mean > best + self.slack * margin else 0
         if self.rises == _RISES:
             self.plain_windows, self.pauses = _FIRST_PAUSE << self.pauses, self.pauses + 1
+            self.risen_to = mean
             _tell(
                 f'this peer\'s loss has risen from {best:.3g} to {mean:.3g}. The momentum of "auto" can be the cause, so the run '
                 f"takes plain averages until this peer has reported {_WINDOW * self.plain_windows} more losses"
