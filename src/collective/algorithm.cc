@@ -29,6 +29,8 @@ bool direct_works(const op::OperationSpec &spec, std::size_t members, bool full_
 constexpr double kLongPathUs = 1000;
 /// At most one byte per element is sent, so on the wire such a chunk is no larger than others.
 constexpr std::size_t kMaxQuantizedChunk = 4 * RingPlan::kMaxChunk;
+/// A chunk, the input that is added to it and the system's copy then fit a second-level cache together.
+constexpr std::size_t kOneHostChunk = RingPlan::kMaxChunk / 2;
 constexpr std::size_t kLongPathChunk = std::size_t{64} << 10;
 /// Bytes in flight are those of this many round trips, because queues make a round trip longer than the one measured.
 constexpr double kRoundTrips = 1.5;
@@ -243,6 +245,7 @@ std::size_t min_chunk_bytes(const Path &path) {
 
 std::size_t max_chunk_bytes(const op::OperationSpec &spec, const Path &path) {
     if (is_long(path)) return kLongPathChunk;
+    if (path.one_host && spec.collective == op::Collective::all_reduce && !spec.quantized()) return kOneHostChunk;
     const bool in_bytes = spec.quantization.algorithm != op::Quant::none && op::bits_of(spec.quantization.type) <= 8;
     return in_bytes ? kMaxQuantizedChunk : RingPlan::kMaxChunk;
 }

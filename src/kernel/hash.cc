@@ -43,115 +43,112 @@ namespace hn = hwy::HWY_NAMESPACE;
 
 #if HWY_TARGET == HWY_SCALAR
 
-struct Accumulators {
+template <std::size_t> struct Accumulators {
     std::uint64_t at[8];
-};
 
-std::uint64_t load_word(const std::uint8_t *from) {
-    std::uint64_t word = 0;
-    std::memcpy(&word, from, sizeof word);
-    return word;
-}
-
-Accumulators load(const std::uint64_t *words) {
-    Accumulators acc;
-    std::copy_n(words, 8, acc.at);
-    return acc;
-}
-
-void store(const Accumulators &acc, std::uint64_t *words) { std::copy_n(acc.at, 8, words); }
-
-void accumulate(Accumulators &acc, const std::uint8_t *stripe, const std::uint8_t *secret) {
-    for (std::size_t i = 0; i < 8; ++i) {
-        const std::uint64_t data = load_word(stripe + 8 * i), key = data ^ load_word(secret + 8 * i);
-        acc.at[i ^ 1] += data;
-        acc.at[i] += (key & 0xFFFFFFFFu) * (key >> 32);
+    static std::uint64_t load_word(const std::uint8_t *from) {
+        std::uint64_t word = 0;
+        std::memcpy(&word, from, sizeof word);
+        return word;
     }
-}
 
-void scramble(Accumulators &acc, const std::uint8_t *secret) {
-    for (std::size_t i = 0; i < 8; ++i)
-        acc.at[i] = (acc.at[i] ^ (acc.at[i] >> 47) ^ load_word(secret + 8 * i)) * XXH_PRIME32_1;
-}
+    explicit Accumulators(const std::uint64_t *words) { std::copy_n(words, 8, at); }
+
+    void store(std::uint64_t *words) const { std::copy_n(at, 8, words); }
+
+    void accumulate(const std::uint8_t *stripe, const std::uint8_t *secret) {
+        for (std::size_t i = 0; i < 8; ++i) {
+            const std::uint64_t data = load_word(stripe + 8 * i), key = data ^ load_word(secret + 8 * i);
+            at[i ^ 1] += data;
+            at[i] += (key & 0xFFFFFFFFu) * (key >> 32);
+        }
+    }
+
+    void scramble(const std::uint8_t *secret) {
+        for (std::size_t i = 0; i < 8; ++i)
+            at[i] = (at[i] ^ (at[i] >> 47) ^ load_word(secret + 8 * i)) * XXH_PRIME32_1;
+    }
+};
 
 #else
 
-// Products of 512 bits lower the clock of Intel's cores, which costs a small call a tenth of its speed.
-using Words = hn::CappedTag<std::uint64_t, 4>;
-constexpr std::size_t kWordLanes = hn::MaxLanes(Words());
-constexpr std::size_t kVectors = 8 / kWordLanes;
-
 /// The eight accumulators, in registers.
-struct Accumulators {
-    Accumulators() {}  // for ARM: GCC compiles an implicit constructor without the instruction set of this file
+template <std::size_t kLanes> struct Accumulators {
+    using Words = hn::CappedTag<std::uint64_t, kLanes>;
+    static constexpr std::size_t kWordLanes = hn::MaxLanes(Words());
+    static constexpr std::size_t kVectors = 8 / kWordLanes;
     hn::Vec<Words> at[kVectors];
+
+    static HWY_INLINE hn::Vec<Words> load_words(const std::uint8_t *from, std::size_t vector) {
+        const hn::Repartition<std::uint8_t, Words> bytes;
+        return hn::BitCast(Words(), hn::LoadU(bytes, from + vector * kWordLanes * 8));
+    }
+
+    HWY_INLINE void accumulate(const std::uint8_t *stripe, const std::uint8_t *secret) {
+        const hn::Repartition<std::uint32_t, Words> halves;
+        for (std::size_t v = 0; v < kVectors; ++v) {
+            const auto data = load_words(stripe, v);
+            const auto key = hn::BitCast(halves, hn::Xor(data, load_words(secret, v)));
+            const auto product = hn::MulEven(key, hn::Shuffle2301(key));
+            at[v] = hn::Add(at[v], hn::Add(product, hn::Shuffle01(data)));
+        }
+    }
+
+    HWY_INLINE void scramble(const std::uint8_t *secret) {
+        const hn::Repartition<std::uint32_t, Words> halves;
+        const auto prime = hn::Set(halves, 0x9E3779B1u);
+        for (std::size_t v = 0; v < kVectors; ++v) {
+            const auto mixed = hn::Xor(hn::Xor(at[v], hn::ShiftRight<47>(at[v])), load_words(secret, v));
+            const auto low = hn::MulEven(hn::BitCast(halves, mixed), prime);
+            const auto high = hn::MulEven(hn::BitCast(halves, hn::ShiftRight<32>(mixed)), prime);
+            at[v] = hn::Add(low, hn::ShiftLeft<32>(high));
+        }
+    }
+
+    HWY_INLINE explicit Accumulators(const std::uint64_t *words) {
+        for (std::size_t v = 0; v < kVectors; ++v)
+            at[v] = hn::LoadU(Words(), words + v * kWordLanes);
+    }
+
+    HWY_INLINE void store(std::uint64_t *words) {
+        for (std::size_t v = 0; v < kVectors; ++v)
+            hn::StoreU(at[v], Words(), words + v * kWordLanes);
+    }
 };
-
-HWY_INLINE hn::Vec<Words> load_words(const std::uint8_t *from, std::size_t vector) {
-    const hn::Repartition<std::uint8_t, Words> bytes;
-    return hn::BitCast(Words(), hn::LoadU(bytes, from + vector * kWordLanes * 8));
-}
-
-HWY_INLINE void accumulate(Accumulators &acc, const std::uint8_t *stripe, const std::uint8_t *secret) {
-    const hn::Repartition<std::uint32_t, Words> halves;
-    for (std::size_t v = 0; v < kVectors; ++v) {
-        const auto data = load_words(stripe, v);
-        const auto key = hn::BitCast(halves, hn::Xor(data, load_words(secret, v)));
-        const auto product = hn::MulEven(key, hn::Shuffle2301(key));
-        acc.at[v] = hn::Add(acc.at[v], hn::Add(product, hn::Shuffle01(data)));
-    }
-}
-
-HWY_INLINE void scramble(Accumulators &acc, const std::uint8_t *secret) {
-    const hn::Repartition<std::uint32_t, Words> halves;
-    const auto prime = hn::Set(halves, 0x9E3779B1u);
-    for (std::size_t v = 0; v < kVectors; ++v) {
-        const auto mixed = hn::Xor(hn::Xor(acc.at[v], hn::ShiftRight<47>(acc.at[v])), load_words(secret, v));
-        const auto low = hn::MulEven(hn::BitCast(halves, mixed), prime);
-        const auto high = hn::MulEven(hn::BitCast(halves, hn::ShiftRight<32>(mixed)), prime);
-        acc.at[v] = hn::Add(low, hn::ShiftLeft<32>(high));
-    }
-}
-
-HWY_INLINE Accumulators load(const std::uint64_t *words) {
-    Accumulators acc;
-    for (std::size_t v = 0; v < kVectors; ++v)
-        acc.at[v] = hn::LoadU(Words(), words + v * kWordLanes);
-    return acc;
-}
-
-HWY_INLINE void store(const Accumulators &acc, std::uint64_t *words) {
-    for (std::size_t v = 0; v < kVectors; ++v)
-        hn::StoreU(acc.at[v], Words(), words + v * kWordLanes);
-}
 
 #endif
 
 /// Hashes whole blocks that do not end the data. `read` and `write` are addresses of as many bytes that will be used next, or 0.
-void checksum_blocks(std::uint64_t *words, const std::uint8_t *data, std::size_t blocks, std::uintptr_t read,
-                     std::uintptr_t write) {
-    Accumulators acc = load(words);
+template <std::size_t kLanes>
+void hash_blocks(std::uint64_t *words, const std::uint8_t *data, std::size_t blocks, std::uintptr_t read, std::uintptr_t write) {
+    Accumulators<kLanes> acc(words);
     for (; blocks != 0; --blocks, data += kBlockBytes) {
         for (std::size_t i = 0; i < kStripesPerBlock; ++i) {
             if (read != 0) __builtin_prefetch(reinterpret_cast<const void *>(read + i * kStripeBytes), 0);
             if (write != 0) __builtin_prefetch(reinterpret_cast<const void *>(write + i * kStripeBytes), 1);
-            accumulate(acc, data + i * kStripeBytes, XXH3_kSecret + 8 * i);
+            acc.accumulate(data + i * kStripeBytes, XXH3_kSecret + 8 * i);
         }
-        scramble(acc, XXH3_kSecret + kSecretBytes - kStripeBytes);
+        acc.scramble(XXH3_kSecret + kSecretBytes - kStripeBytes);
         if (read != 0) read += kBlockBytes;
         if (write != 0) write += kBlockBytes;
     }
-    store(acc, words);
+    acc.store(words);
+}
+
+/// Products of 512 bits lower the clock of Intel's cores, which costs a small call a tenth of its speed.
+void checksum_blocks(std::uint64_t *words, const std::uint8_t *data, std::size_t blocks, std::uintptr_t read,
+                     std::uintptr_t write, bool is_long) {
+    is_long ? hash_blocks<8>(words, data, blocks, read, write) : hash_blocks<4>(words, data, blocks, read, write);
 }
 
 /// Hashes the end of the data, at most one block. The last stripe is processed separately and can overlap the previous one.
 void checksum_rest(std::uint64_t *words, const std::uint8_t *data, std::size_t bytes) {
-    Accumulators acc = load(words);
+    Accumulators<4> acc(words);
     const std::size_t stripes = (bytes - 1) / kStripeBytes;
     for (std::size_t i = 0; i < stripes; ++i)
-        accumulate(acc, data + i * kStripeBytes, XXH3_kSecret + 8 * i);
-    accumulate(acc, data + bytes - kStripeBytes, XXH3_kSecret + kSecretBytes - kStripeBytes - 7);
-    store(acc, words);
+        acc.accumulate(data + i * kStripeBytes, XXH3_kSecret + 8 * i);
+    acc.accumulate(data + bytes - kStripeBytes, XXH3_kSecret + kSecretBytes - kStripeBytes - 7);
+    acc.store(words);
 }
 
 }  // namespace pccl::kernel::HWY_NAMESPACE
@@ -163,6 +160,7 @@ namespace pccl::kernel {
 HWY_EXPORT(checksum_blocks);
 HWY_EXPORT(checksum_rest);
 
+constexpr std::size_t kLong = 32 << 10;
 static_assert(Checksum::kGrain == kBlockBytes);
 
 Checksum::Checksum()
@@ -173,7 +171,7 @@ void Checksum::add(const void *data, std::size_t bytes, const void *read, void *
     bytes_ += bytes;
     HWY_DYNAMIC_DISPATCH(checksum_blocks)
     (words_, static_cast<const std::uint8_t *>(data), bytes / kBlockBytes, reinterpret_cast<std::uintptr_t>(read),
-     reinterpret_cast<std::uintptr_t>(write));
+     reinterpret_cast<std::uintptr_t>(write), bytes_ > 2 * kLong);
 }
 
 std::uint64_t Checksum::finish(const void *data, std::size_t bytes) {
@@ -181,7 +179,7 @@ std::uint64_t Checksum::finish(const void *data, std::size_t bytes) {
     const auto *rest = static_cast<const std::uint8_t *>(data);
     const std::size_t blocks = (bytes - 1) / kBlockBytes;
     // Long data often come from memory, and the processor does not prefetch across the end of a page.
-    constexpr std::size_t kLong = 32 << 10, kAhead = 2 << 10;
+    constexpr std::size_t kAhead = 2 << 10;
     if (blocks != 0) add(rest, blocks * kBlockBytes, bytes >= kLong ? rest + kAhead : nullptr);
     rest += blocks * kBlockBytes;
     bytes -= blocks * kBlockBytes;

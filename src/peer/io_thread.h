@@ -41,6 +41,13 @@ public:
         virtual void start_over(const char *what) = 0;
     };
 
+    /// How long a caller runs the loop.
+    enum class Stay {
+        for_small_frames,
+        briefly,  ///< it has other work, which can overlap the I/O thread's
+        while_frames_move,
+    };
+
     /// The thread of this process with the fewest users, or a new one: there are at most `limit`. It ends with the last reference
     /// to it. Throws std::system_error if the system gives no thread.
     static std::shared_ptr<IoThread> get(std::size_t limit);
@@ -56,8 +63,8 @@ public:
     /// Runs `task` on the I/O thread, after those that were posted before.
     void post(std::function<void()> task);
     /// Calls `start`, and runs the loop until `ended` returns true, on the calling thread. False: nothing was done, because the
-    /// I/O thread runs the loop. `is_small`: the call waits for a few small frames.
-    template <class Start, class Ended> bool run_here(bool is_small, Start &&start, Ended &&ended);
+    /// I/O thread runs the loop.
+    template <class Start, class Ended> bool run_here(Stay stay, Start &&start, Ended &&ended);
     /// As run_here(), but only calls `start`. The I/O thread continues within a millisecond, unless a caller runs the loop first.
     template <class Start> bool start_here(Start &&start);
 
@@ -78,8 +85,10 @@ private:
         bool before_ = sys::allow_cancelling(false);
     };
 
-    /// A caller runs the loop for at most this long. Longer operations gain nothing from it.
+    /// A caller runs the loop for this long after the last frame.
     static constexpr Duration kLongestTurn = std::chrono::milliseconds(2);
+    /// Longer operations gain nothing from staying on one thread, and the caller's wait hook must run.
+    static constexpr Duration kLongestStay = std::chrono::milliseconds(20);
 
     void serve();
     void serve_some(std::optional<Time> &idle_since);
@@ -114,16 +123,17 @@ private:
     std::thread thread_;                    ///< the last member, because it uses all the others
 };
 
-template <class Start, class Ended> bool IoThread::run_here(bool is_small, Start &&start, Ended &&ended) {
+template <class Start, class Ended> bool IoThread::run_here(Stay stay, Start &&start, Ended &&ended) {
     LoopTurn::Hold turn = turn_.borrow();
     if (!turn) return false;
     const NotCancelled not_cancelled;
     const FloatMode mode;
     guarded(start);
     Time now = monotonic_now();
-    const Time end = now + kLongestTurn;
+    Time end = now + kLongestTurn;
+    const Time latest = stay == Stay::while_frames_move ? now + kLongestStay : end;
     bool quiet = false;
-    if (is_small && near_lanes_.are_few()) {
+    if (stay == Stay::for_small_frames && near_lanes_.are_few()) {
         // On a shared core, the partners must run before an answer can be here.
         if (crowded_ && !ended()) now = yield();
         do {
@@ -138,6 +148,7 @@ template <class Start, class Ended> bool IoThread::run_here(bool is_small, Start
             done = ended();
             guarded([&] { quiet = !look_at_loop(!done); });
             now = quiet && !done ? yield() : monotonic_now();
+            if (!quiet && !done && !workers_.active()) end = std::min(latest, now + kLongestTurn);
         }
     }
     turn_.give_back(std::move(turn), !quiet || !idle());

@@ -53,6 +53,13 @@ void end_with(PendingCall &call, const Error &error) {
     call.end();
 }
 
+IoThread::Stay stay_for(const ReduceRequest &request) {
+    using enum IoThread::Stay;
+    if (request.is_small()) return for_small_frames;
+    const bool has_long_copy = request.in_bytes(part_of(request.sends, request.self).count) > std::size_t{1} << 20;
+    return has_long_copy ? briefly : while_frames_move;
+}
+
 }  // namespace
 
 CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits) {
@@ -113,7 +120,7 @@ CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits) {
             enter(id, call);
             feed(post_of(id, tag, request.spec));
         };
-        if (waits ? thread_->run_here(own.is_small(), start, [&] { return call->ended(); }) : thread_->start_here(start))
+        if (waits ? thread_->run_here(stay_for(own), start, [&] { return call->ended(); }) : thread_->start_here(start))
             return call;
     }
     return submit(call, [tag, spec = request.spec](CallId id) { return post_of(id, tag, spec); });
@@ -123,7 +130,7 @@ void Runtime::await(PendingCall &call) {
     if (!call.ended() && !call.awaited.load(std::memory_order_relaxed) && !call.reduce.device && !forked()) {
         call.await_here();
         thread_->run_here(
-            call.reduce.is_small(), [] {}, [&] { return call.ended(); });
+            stay_for(call.reduce), [] {}, [&] { return call.ended(); });
     }
     call.wait();
 }

@@ -104,7 +104,7 @@ TEST(IoThread, IsRunByACallerOnlyWhileNoUserHasACall) {
         const auto start = [] {};
         for (const Time end = monotonic_now() + 2ms; monotonic_now() < end;) {  // the thread must wake up first
             std::this_thread::sleep_for(100us);
-            if (thread->run_here(false, start, [] { return true; })) return true;
+            if (thread->run_here(IoThread::Stay::briefly, start, [] { return true; })) return true;
         }
         return false;
     };

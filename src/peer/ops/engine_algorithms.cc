@@ -113,9 +113,12 @@ std::unique_ptr<Operation> Engine::make_operation(const OpId &id, ReduceRequest 
     }
     neighbours(to);
     const auto blocks = collective::blocks_of(request.spec, ring_, op::kQuantBlock, order_);
-    const collective::RingPlan plan(request.spec.collective, blocks, op::size_of(request.spec.type), rank_,
-                                    collective::max_chunk_bytes(request.spec, path_), collective::min_chunk_bytes(path_));
-    return std::make_unique<RingOp>(id, request, spec_hash, ring_, plan, pool_, collective::bytes_in_flight(path_));
+    const std::size_t most = collective::max_chunk_bytes(request.spec, path_);
+    const collective::RingPlan plan(request.spec.collective, blocks, op::size_of(request.spec.type), rank_, most,
+                                    std::min(most, collective::min_chunk_bytes(path_)));
+    auto op = std::make_unique<RingOp>(id, request, spec_hash, ring_, plan, pool_, collective::bytes_in_flight(path_));
+    if (path_.one_host && !collective::is_long(path_)) op->keep_in_cache();
+    return op;
 }
 
 /// In a rooted exchange, only the root has several partners.

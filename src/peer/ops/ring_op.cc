@@ -56,6 +56,10 @@ RingOp::RingOp(OpId id, ReduceRequest &request, std::uint64_t spec_hash, const s
     if (members == 1) finish_alone();
 }
 
+void RingOp::keep_in_cache() {
+    if (spec().collective == op::Collective::all_reduce && !quantized() && !device_) window_ = 2;
+}
+
 /// This member is the only survivor: its own input is the result of all elements that are final nowhere. Its residual does not
 /// change.
 void RingOp::finish_alone() {
@@ -461,7 +465,9 @@ Source RingOp::source_of_final(const FrameHeader &sent) const {
 /// Returns the kind and priority of the next frame whose chunk begins at this member. The priority of a chunk to relay is its
 /// index in `missing_`.
 std::pair<RingOp::Next, std::size_t> RingOp::next_own() const {
-    const bool to_start = started_ < plan_.chunks(plan_.first_block());
+    const bool is_open = started_ < window_ || work.defers() ||
+                         marks_[first_chunk_[plan_.first_block()] + started_ - window_] & (kFinalIn | kStoring);
+    const bool to_start = is_open && started_ < plan_.chunks(plan_.first_block());
     const std::size_t starting = to_start ? plan_.send_priority(plan_.phases().first(), 0, started_, pipeline_depth_) : kNever;
     const std::size_t relaying = relayed_ < relays_.size() ? relays_[relayed_] : kNever;
     if (relaying != kNever && relaying <= starting) return {Next::relay, relaying};

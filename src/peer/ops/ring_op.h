@@ -39,6 +39,10 @@ public:
            std::vector<collective::MissingChunk> missing = {});
     ~RingOp() override { work.drop(); }
 
+    /// For a path that holds no bytes. An all-reduce then starts a chunk only when an earlier one has come back, instead of
+    /// filling the sockets, where data leave the cache.
+    void keep_in_cache();
+
     const char *reject_reason(PeerId from, const wire::FrameHeader &header) const override;
     Intake prepare_receive(const wire::FrameHeader &header) override;
     Received receive(const wire::FrameHeader &header, std::byte *payload, const Buffer &keep) override;
@@ -117,6 +121,7 @@ private:
     std::size_t finals_ = 0;  ///< chunks that have become final here
     std::size_t finals_due_ = 0;
     std::size_t pipeline_depth_ = 1;  ///< see RingPlan::send_priority
+    std::size_t window_ = SIZE_MAX;   ///< the most chunks that have started here and are not final here
     std::size_t started_ = 0;         ///< chunks of the first block that have been sent or, on a device, read
     std::size_t reading_ = 0;         ///< chunks that a device is reading for the successor
     Partner to_successor_;
