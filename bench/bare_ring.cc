@@ -7,6 +7,8 @@
 // fit in a few slots of scratch memory that stay in the cache, and no rank waits until all ranks have ended a step. A partial
 // result is combined in the slot in which it arrived and sent from there. A final result is written once, directly into the
 // receive buffer.
+//
+// --stages adds the work of PCCL to the ring, to show what each part costs (stages.py).
 #include <algorithm>
 #include <chrono>
 #include <cstdint>
@@ -19,13 +21,19 @@
 #include <netinet/tcp.h>
 #include <poll.h>
 #include <sched.h>
+#include <semaphore.h>
 #include <string>
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
+#include <thread>
 #include <unistd.h>
+#include <utility>
 #include <vector>
+
+#include "kernel/checked.h"
+#include "kernel/copy.h"
 
 namespace {
 
@@ -36,7 +44,14 @@ constexpr int kTriesBeforeSleep = 100;
 constexpr int kSocketBuffer = 1 << 20;  // a larger buffer would push the data in flight out of the cache
 constexpr int kMostRanks = 256;
 
+namespace kernel = pccl::kernel;
+
+/// Each includes those before it.
+enum Stage { kBare, kFrames, kChecksums, kKeptInput, kAgreement, kThreads };
+
 struct Options {
+    int stages = kBare;
+    bool in_place = false;
     int ranks = 4;
     std::size_t first = 1024, last = 64 << 20;
     double factor = 2;
@@ -72,7 +87,9 @@ void require(bool ok, const char *what) {
 
 class Ring {
 public:
-    Ring(int rank, int ranks, int from, int to, std::size_t chunk) : rank_(rank), n_(ranks), from_(from), to_(to), most_(chunk) {}
+    Ring(int rank, const Options &options, int from, int to, std::vector<int> others)
+        : rank_(rank), n_(options.ranks), from_(from), to_(to), most_(options.chunk), stages_(options.stages),
+          others_(std::move(others)) {}
 
     void all_reduce(const float *input, float *output, std::size_t count) {
         input_ = input;
@@ -81,9 +98,12 @@ public:
         const std::size_t block = (count + n_ - 1) / n_ * sizeof(float);
         // Small blocks are cut as well, so that neighbours work at the same time.
         chunk_ = std::clamp(block / 4 / 64 * 64, std::min(kSmallestChunk, most_), most_);
+        if (stages_ >= kFrames) chunk_ = std::min(block, most_);
+        if (stages_ >= kKeptInput && input == output) kept_.resize(count);
         slices_ = (block + chunk_ - 1) / chunk_;
         steps_ = 2 * (n_ - 1);
         scratch_.resize(std::max<std::size_t>(1, n_ - 1) * kWindow * chunk_ / sizeof(float));
+        sums_.resize(steps_ * slices_);
         ready_.assign(steps_, 0);
         sent_.assign(steps_ + 1, 0);
         sending_ = receiving_ = {};
@@ -101,6 +121,7 @@ public:
             else
                 wait();
         }
+        if (stages_ >= kAgreement) agree();
     }
 
 private:
@@ -111,11 +132,18 @@ private:
         std::size_t bytes = 0;  // length of the current chunk
         std::size_t done = 0;   // bytes of it that were transferred
         bool ended = false;
+        bool is_prepared = false;
+        std::uint64_t header[8] = {};  // begins with the checksum
+        std::size_t header_left = 0;
     };
 
     std::size_t rank_, n_;
     int from_, to_;
     std::size_t most_;
+    int stages_;
+    std::vector<int> others_;  // a connection to each rank
+    std::vector<float> kept_;
+    std::vector<std::uint64_t> sums_;  // by slice and step
     const float *input_ = nullptr;
     float *output_ = nullptr;
     std::size_t count_ = 0, chunk_ = 0, slices_ = 0, steps_ = 0;
@@ -141,6 +169,8 @@ private:
                 const std::size_t whole = (block_begin(at.block + 1) - block_begin(at.block)) * sizeof(float);
                 at.bytes = std::min(chunk_, whole - std::min(whole, at.slice * chunk_));
                 at.done = 0;
+                at.is_prepared = false;
+                at.header_left = stages_ >= kFrames ? sizeof at.header : 0;
                 if (at.bytes > 0) return;
             }
         }
@@ -152,6 +182,49 @@ private:
         settle(at, behind);
     }
 
+    void agree() const {
+        char done[64] = {};
+        for (const int other : others_)
+            require(::send(other, done, sizeof done, 0) == sizeof done, "sending");
+        for (const int other : others_) {
+            while (::recv(other, done, sizeof done, 0) < 0 && errno == EAGAIN)
+                ::sched_yield();
+        }
+    }
+
+    /// Moves the rest of the header, and the payload up to `end`. False: the socket is not ready.
+    bool transfer(Cursor &at, const float *home, std::size_t end) {
+        iovec parts[2] = {{reinterpret_cast<char *>(std::end(at.header)) - at.header_left, at.header_left},
+                          {reinterpret_cast<char *>(const_cast<float *>(home)) + at.done, end - at.done}};
+        msghdr message{};
+        message.msg_iov = parts + (at.header_left == 0);
+        message.msg_iovlen = at.header_left == 0 ? 1 : 2;
+        const ssize_t moved = &at == &sending_ ? ::sendmsg(to_, &message, MSG_NOSIGNAL) : ::recvmsg(from_, &message, 0);
+        require(moved > 0 || (moved < 0 && (errno == EAGAIN || errno == EINTR)), "a connection");
+        if (moved < 0) return false;
+        const std::size_t of_header = std::min(at.header_left, static_cast<std::size_t>(moved));
+        at.header_left -= of_header;
+        at.done += static_cast<std::size_t>(moved) - of_header;
+        return true;
+    }
+
+    void keep_input(const Cursor &at, bool is_read_soon) {
+        if (!is_read_soon && kernel::exceeds_cache(count_ * sizeof(float)))
+            kernel::copy_past_cache(&kept_[element(at)], input_ + element(at), at.bytes);
+        else
+            std::memcpy(&kept_[element(at)], input_ + element(at), at.bytes);
+    }
+
+    /// `sum` is null for a final chunk.
+    void check_and_add(const Cursor &at, const float *arrived, float *sum) {
+        const kernel::Combine how{pccl::op::Type::f32, pccl::op::Op::sum, true, true};
+        const kernel::Seals seals =
+            sum ? kernel::combine_checked(how, sum, arrived, input_ + element(at), at.bytes / sizeof(float))
+                : kernel::Seals{kernel::checksum(arrived, at.bytes), at.header[0]};
+        require(seals.in == at.header[0], "a checksum");
+        sums_[at.slice * steps_ + at.step] = seals.out;
+    }
+
     bool receive() {
         Cursor &at = receiving_;
         want_in_ = false;
@@ -160,18 +233,19 @@ private:
         const bool gathering = at.step + 2 > n_;
         if (partial && at.slice * chunk_ >= sent_[at.step + 1] + kWindow * chunk_) return false;  // its slot is not free yet
         float *const home = gathering ? output_ + element(at) : slot(at.step, at.slice);
-        const ssize_t got = ::recv(from_, reinterpret_cast<char *>(home) + at.done, at.bytes - at.done, 0);
-        if (got <= 0) {
-            require(got < 0 && (errno == EAGAIN || errno == EINTR), "receiving");
-            want_in_ = true;
-            return false;
-        }
-        const std::size_t first = at.done / sizeof(float);
-        at.done += static_cast<std::size_t>(got);
+        if (!std::exchange(at.is_prepared, true) && !partial && !kept_.empty()) keep_input(at, !gathering);
+        const std::size_t first = stages_ >= kFrames ? 0 : at.done / sizeof(float);
+        want_in_ = !transfer(at, home, at.bytes);
+        if (want_in_ || (stages_ >= kFrames && at.done < at.bytes)) return !want_in_;
         const std::size_t fresh = at.done / sizeof(float) - first;
         const float *const own = input_ + element(at) + first;
-        if (partial) add_to(home + first, own, fresh);
-        if (!partial && !gathering) add(output_ + element(at) + first, home + first, own, fresh);
+        float *const final = output_ + element(at) + first;
+        if (stages_ >= kChecksums)
+            check_and_add(at, home, gathering ? nullptr : partial ? home : final);
+        else if (partial)
+            add_to(home + first, own, fresh);
+        else if (!gathering)
+            final == own ? add_to(final, home + first, fresh) : add(final, home + first, own, fresh);
         ready_[at.step] = at.slice * chunk_ + at.done / sizeof(float) * sizeof(float);
         if (at.done == at.bytes) next(at, 1);
         return true;
@@ -188,13 +262,10 @@ private:
         const float *const home = at.step == 0       ? input_ + element(at)
                                   : at.step < n_ - 1 ? slot(at.step - 1, at.slice)
                                                      : output_ + element(at);
-        const ssize_t put = ::send(to_, reinterpret_cast<const char *>(home) + at.done, ready - at.done, MSG_NOSIGNAL);
-        if (put <= 0) {
-            require(put < 0 && (errno == EAGAIN || errno == EINTR), "sending");
-            want_out_ = true;
-            return false;
-        }
-        at.done += static_cast<std::size_t>(put);
+        if (!std::exchange(at.is_prepared, true) && stages_ >= kChecksums)
+            at.header[0] = at.step == 0 ? kernel::checksum(home, at.bytes) : sums_[at.slice * steps_ + at.step - 1];
+        want_out_ = !transfer(at, home, ready);
+        if (want_out_) return false;
         if (at.done == at.bytes) {
             sent_[at.step] = begin + chunk_;
             next(at, 0);
@@ -217,17 +288,28 @@ Result measure(Ring &ring, int rank, const Options &options, std::size_t bytes) 
     std::vector<float> input(count), output(count);
     for (std::size_t i = 0; i < count; ++i)
         input[i] = input_value(rank, i);
+    const auto call = [&] { ring.all_reduce(options.in_place ? output.data() : input.data(), output.data(), count); };
+    sem_t posted, ended;
+    require(::sem_init(&posted, 0, 0) == 0 && ::sem_init(&ended, 0, 0) == 0, "sem_init");
+    const std::jthread other([&] {
+        for (int i = -options.warm_up; options.stages >= kThreads && i < options.iterations; ++i) {
+            ::sem_wait(&posted);
+            call();
+            ::sem_post(&ended);
+        }
+    });
     std::vector<double> times;
     for (int i = -options.warm_up; i < options.iterations; ++i) {
         const auto begin = std::chrono::steady_clock::now();
-        ring.all_reduce(input.data(), output.data(), count);
+        options.stages >= kThreads ? require(::sem_post(&posted) == 0 && ::sem_wait(&ended) == 0, "a semaphore") : call();
         if (i >= 0) times.push_back(std::chrono::duration<double, std::micro>(std::chrono::steady_clock::now() - begin).count());
     }
     Result result{};
     std::nth_element(times.begin(), times.begin() + static_cast<long>(times.size() / 2), times.end());
     result.time_us = times[times.size() / 2];
     std::fill(output.begin(), output.end(), -1.0F);
-    ring.all_reduce(input.data(), output.data(), count);
+    if (options.in_place) output = input;
+    call();
     for (std::size_t i = 0; i < count; ++i)
         result.wrong += output[i] != input_value(0, i) * static_cast<float>(options.ranks * (options.ranks + 1) / 2);
     return result;
@@ -277,6 +359,8 @@ Options parse(int argc, char **argv) {
     const option names[] = {{"json", required_argument, nullptr, 'j'},
                             {"chunk", required_argument, nullptr, 'c'},
                             {"congestion", required_argument, nullptr, 'C'},
+                            {"stages", required_argument, nullptr, 's'},
+                            {"in-place", no_argument, nullptr, 'i'},
                             {"help", no_argument, nullptr, 'h'},
                             {}};
     for (int key; (key = ::getopt_long(argc, argv, "t:b:e:f:n:w:h", names, nullptr)) != -1;) {
@@ -287,6 +371,8 @@ Options parse(int argc, char **argv) {
         case 'f': options.factor = std::atof(optarg); break;
         case 'n': options.iterations = std::atoi(optarg); break;
         case 'w': options.warm_up = std::atoi(optarg); break;
+        case 's': options.stages = std::atoi(optarg); break;
+        case 'i': options.in_place = true; break;
         case 'j': options.json = optarg; break;
         case 'c': options.chunk = size_of(optarg) / 64 * 64; break;
         case 'C': options.congestion = optarg; break;
@@ -294,7 +380,8 @@ Options parse(int argc, char **argv) {
             std::printf(
                 "bare_ring [-t RANKS] [-b FIRST] [-e LAST] [-f FACTOR] [-n ITERATIONS] [-w WARM_UP] [--chunk SIZE] [--congestion "
                 "NAME]\n"
-                "          [--json FILE]\n"
+                "          [--json FILE] [--in-place] [--stages 0..5]\n"
+                "The stages are frames, checksums, a copy of the input if in place, agreement, and a change of threads.\n"
                 "Times a minimal ring all-reduce of float32 over TCP on this machine. Example: bare_ring -t 4 -b 1M -e 64M -f "
                 "4\n"
                 "Times are medians at the slowest rank. Exit status: 0 on success, 1 for wrong results, 2 for a "
@@ -329,6 +416,11 @@ int main(int argc, char **argv) {
     std::vector<std::pair<int, int>> connections;  // the i-th goes from rank i to rank i + 1
     for (std::size_t i = 0; i < ranks; ++i)
         connections.push_back(connection(options));
+    std::vector<std::vector<int>> mesh(ranks);
+    for (std::size_t i = 0; options.stages >= kAgreement && i < ranks; ++i) {
+        for (std::size_t k = 0; k < i; ++k)
+            std::tie(mesh[i].emplace_back(), mesh[k].emplace_back()) = connection(options);
+    }
     for (std::size_t rank = 0; rank < ranks; ++rank) {
         const pid_t child = ::fork();
         require(child >= 0, "fork");
@@ -339,7 +431,7 @@ int main(int argc, char **argv) {
             if (sender != to) ::close(sender);
             if (receiver != from) ::close(receiver);
         }
-        Ring ring(static_cast<int>(rank), options.ranks, from, to, options.chunk);
+        Ring ring(static_cast<int>(rank), options, from, to, mesh[rank]);
         for (std::size_t i = 0; i < sizes.size(); ++i)
             results[i * ranks + rank] = measure(ring, static_cast<int>(rank), options, sizes[i]);
         std::_Exit(0);

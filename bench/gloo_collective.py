@@ -35,7 +35,7 @@ def pattern(rank, size):
     return (torch.arange(size // 4) * 7 % 1021).float() * (rank + 1)
 
 
-def prepare(name, rank, ranks, size):
+def prepare(name, rank, ranks, size, apart=False):
     """(the call, a function that returns the number of wrong elements at this rank). The function may make one more call."""
     if name not in ("all-reduce", "broadcast", "reduce"):
         size -= size % (4 * ranks)
@@ -48,7 +48,7 @@ def prepare(name, rank, ranks, size):
             reduce(values)
             return int((values != pattern(0, size) * times_input).sum()) if name == "all-reduce" or rank == 0 else 0
 
-        return lambda: reduce(zeros), check
+        return lambda: reduce(zeros.copy_(values) if apart else zeros), check
     parts, part, whole = list(values.chunk(ranks)), torch.empty_like(values.chunk(ranks)[0]), torch.empty_like(values)
 
     def parts_of_all(place):
@@ -70,15 +70,17 @@ def measure(rank, args, master):
     dist.init_process_group("gloo", init_method=f"tcp://{master}", rank=rank, world_size=args.ranks)
     wrong_in_all = 0
     for size in args.bytes:
-        call, check = prepare(args.collective, rank, args.ranks, size)
+        call, check = prepare(args.collective, rank, args.ranks, size, args.apart)
         times = []
         for i in range(-min(MOST_WARM_UP, args.iterations), args.iterations):
             if i == 0:
                 cpu_s = cpu_seconds()
-            if args.collective != "all-reduce":
+            if args.collective != "all-reduce" and not args.agree:
                 dist.barrier()  # ranks that only send would run ahead
             begin = time.perf_counter()
             call()
+            if args.agree:
+                dist.barrier()
             if i >= 0:
                 times.append(time.perf_counter() - begin)
         cpu = torch.tensor([(cpu_seconds() - cpu_s) / args.iterations], dtype=torch.float64)
@@ -98,6 +100,8 @@ def main():
     parser.add_argument("iterations", type=int)
     parser.add_argument("bytes", type=int, nargs="+")
     parser.add_argument("--collective", default="all-reduce")
+    parser.add_argument("--agree", action="store_true", help="each call ends with a barrier")
+    parser.add_argument("--apart", action="store_true", help="an all-reduce keeps its input, and so begins with a copy")
     parser.add_argument("--rank", type=int)
     parser.add_argument("--master")
     args = parser.parse_args()

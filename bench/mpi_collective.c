@@ -1,7 +1,7 @@
 /* Times a collective of MPI (float, sum) in the same way as pccl-perf and bare_ring: medians at the slowest rank, with checked
  * results.
  *
- *   mpirun -n 4 --mca btl tcp,self mpi_collective [--agree] [--collective NAME] ITERATIONS BYTES...
+ *   mpirun -n 4 --mca btl tcp,self mpi_collective [--agree] [--in-place | --collective NAME] ITERATIONS BYTES...
  *
  * --agree: each call ends with a barrier, so that no rank returns before all have their results, as in PCCL.
  * NAME is as in pccl-perf; the default is all-reduce. BYTES is the size of a whole buffer: where each rank has a part, that is
@@ -74,6 +74,9 @@ int main(int argc, char **argv) {
     const int agrees = argc > 1 && strcmp(argv[1], "--agree") == 0;
     argc -= agrees;
     argv += agrees;
+    const int in_place = argc > 1 && strcmp(argv[1], "--in-place") == 0;
+    argc -= in_place;
+    argv += in_place;
     if (argc > 2 && strcmp(argv[1], "--collective") == 0) {
         for (what = 0; what < COLLECTIVES && strcmp(argv[2], names[what]) != 0;)
             ++what;
@@ -94,7 +97,7 @@ int main(int argc, char **argv) {
         const size_t bytes = strtoull(argv[a], NULL, 10), part = bytes / sizeof(float) / (size_t)size;
         const size_t count =
             what == ALL_REDUCE || what == REDUCE || what == BROADCAST ? bytes / sizeof(float) : part * (size_t)size;
-        float *input = malloc(bytes), *output = malloc(bytes);
+        float *input = malloc(bytes), *output = calloc(bytes, 1);
         if (times == NULL || input == NULL || output == NULL) MPI_Abort(MPI_COMM_WORLD, 2);
         for (size_t i = 0; i < count; i++)
             input[i] = input_value(rank, i);
@@ -103,7 +106,7 @@ int main(int argc, char **argv) {
             if (i == 0) cpu = -cpu_seconds();
             if (what != ALL_REDUCE && !agrees) MPI_Barrier(MPI_COMM_WORLD); /* ranks that only send would run ahead */
             const double begin = MPI_Wtime();
-            call((collective_t)what, input, output, (int)count, (int)part);
+            call((collective_t)what, in_place ? MPI_IN_PLACE : input, output, (int)count, (int)part);
             if (agrees) MPI_Barrier(MPI_COMM_WORLD);
             if (i >= 0) times[i] = MPI_Wtime() - begin;
         }
@@ -112,6 +115,7 @@ int main(int argc, char **argv) {
         qsort(times, (size_t)iterations, sizeof *times, by_value);
         double mine = times[iterations / 2], slowest;
         unsigned long long wrong = 0, all_wrong;
+        if (in_place) call(ALL_REDUCE, MPI_IN_PLACE, memcpy(output, input, bytes), (int)count, (int)part);
         const float *result = what == BROADCAST ? input : output;
         for (size_t i = 0; i < result_count((collective_t)what, rank, count, part); i++)
             wrong += result[i] != result_value((collective_t)what, rank, size, part, i);

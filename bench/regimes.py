@@ -6,6 +6,7 @@ from typing import Callable
 import call_counts
 import loopback
 import shared_links
+import stages
 import wide_area
 
 
@@ -25,6 +26,8 @@ ALL = [
            "fault tolerance. Gloo works in place, and the others write to another buffer. Factors compare bandwidth: above 1, PCCL is faster.",
            loopback.sizes),
     Regime("large", "Large sizes on one machine", "These are the same measurements from 64 MiB up.", loopback.large),
+    Regime("equal-work", "The sizes of training", "Four ranks over plain TCP. All work in place, or all keep their input.", stages.equal_work),
+    Regime("stages", "The cost of the guarantees", "The bare ring gets PCCL's stages, one after another.", stages.account),
     Regime("same-host", "One machine, without the restriction to TCP",
            "Median times. Each library chooses its transport between processes of one host.", loopback.same_host),
     Regime("cpu", "Processor time on one machine",

@@ -1,0 +1,55 @@
+"""Regimes for the sizes that training sends: equal work for all contestants, and the cost of each of PCCL's guarantees."""
+
+from __future__ import annotations
+
+import functools
+import importlib
+from typing import Any
+
+measuring: Any = importlib.import_module("measuring")
+MIB, RANKS = 1 << 20, 4
+CALLS = {MIB: 100, 4 * MIB: 30, 16 * MIB: 10, 64 * MIB: 4}
+STAGES = ("the bare ring", "+ frames", "+ checksums", "+ the copy of the input", "+ agreement", "+ a change of threads")
+Table = tuple[list[str], list[Any]]
+
+
+def times(context: Any, size: int, entries: dict[str, tuple[Any, ...]]) -> dict[str, float]:
+    """An entry is a contestant's name and its options."""
+
+    def sample(name: str, *options: Any) -> Any:
+        return context.contestant(name).measure(RANKS, [size], CALLS[size], options)[size]
+
+    present = {one.name for one in context.contestants}
+    turns = {label: functools.partial(sample, *entry) for label, entry in entries.items() if entry[0] in present}
+    us: dict[str, float] = measuring.Rounds(measuring.take_turns(turns, context.rounds, "")).medians()
+    context.say(measuring.size_name(size), us)
+    return us
+
+
+def equal_work(context: Any) -> Table:
+    ours, names = ("bare_ring", "PCCL"), ("bare_ring", "PCCL", "Open MPI", "Gloo")
+    cases: list[tuple[str, int, dict[str, tuple[str, ...]]]] = []
+    for size in CALLS:
+        cases.append(("all-reduce, two buffers", size, dict.fromkeys(names, ()) | {"Gloo": ("--apart",)}))
+        cases.append(("all-reduce, in place", size, {name: ("--in-place",) * (name != "Gloo") for name in names}))
+    for call in ("broadcast", "scatter", "all-to-all"):
+        cases.append((call, MIB, {name: ("--agree",) * (name not in ours) + ("--collective", call) for name in names[1:]}))
+    rows = []
+    for call, size, options in sorted(cases, key=lambda case: case[:2]):
+        us = times(context, size, {name: (name, *own) for name, own in options.items()})
+        better = min((us[name] for name in us if name not in ours and us[name]), default=None)
+        others = {"times the better of Open MPI and Gloo": better, "times the bare ring": us.get("bare_ring")}
+        checks = [measuring.check(words, measuring.ratio(other, us["PCCL"])) for words, other in others.items()]
+        cells = [measuring.time_name(us[name]) if name in us else "" for name in names]
+        rows.append(measuring.row([call, measuring.size_name(size), *cells], checks, collective=call, size=size))
+    return ["call", "size", *names], rows
+
+
+def account(context: Any) -> Table:
+    columns = {}
+    for size in (MIB, 16 * MIB):
+        for words, how in (("two buffers", ()), ("in place", ("--in-place",))):
+            entries: dict[str, Any] = {stage: ("bare_ring", "--stages", count, *how) for count, stage in enumerate(STAGES)}
+            columns[f"{measuring.size_name(size)}, {words}"] = times(context, size, entries | {"PCCL": ("PCCL", *how)})
+    rows = [[stage, *(f"{us[stage] / us[STAGES[0]]:.2f}" for us in columns.values())] for stage in (*STAGES, "PCCL")]
+    return ["time, as a multiple", *columns], [measuring.row(cells, [], collective=cells[0]) for cells in rows]
