@@ -25,8 +25,8 @@ from processes import Child, DidNotStart, Master  # noqa: E402
 
 VICTIM = 2
 MIN_PEERS = 2  # so that the first trainer does not train alone
-TITLES = {"diloco": "DiLoCo", "co2": "CO2", "ddp": "Data-parallel training"}
-METHODS = ["diloco", "async", "eager", "streaming", "co2", "ddp"]
+TITLES = {"auto": "AutoDiLoCo", "diloco": "DiLoCo", "co2": "CO2", "ddp": "Data-parallel training"}
+METHODS = ["auto", "diloco", "async", "eager", "streaming", "co2", "ddp"]
 KILL_AT = 0.4  # share of all outer steps
 
 
@@ -164,7 +164,7 @@ class Demo:
             raise DemoFailed(f"Fashion-MNIST is not in {self.options.data}. Install the Debian package dataset-fashion-mnist, or set --data")
 
     def describe(self):
-        return "PCCL: four trainers, one is killed, one joins. Fashion-MNIST, DiLoCo."
+        return f"PCCL: {self.title()}."
 
     # -------------------------------------------------------------------------------------------------- processes --
 
@@ -341,11 +341,14 @@ class Demo:
         if len(hashes) != 1:
             raise DemoFailed("the trainers hold different outer states: " + ", ".join(hashes))
         compared = min(t.done["world"] for t in survivors)
-        if compared != len(survivors):
+        if compared != len(survivors) and self.compares_in_run():
             raise DemoFailed(f"only {compared} of {len(survivors)} trainers took part in the last comparison")
         elapsed_s = time.monotonic() - self.started
         self.table.good(f"{self.check_score(survivors[0].done[self.SCORE])} after {self.options.steps} outer steps in {elapsed_s:.0f} s")
         self.table.good(f"all {len(survivors)} peers hold bit-identical {self.SAME} (digest {hashes[0]})")
+
+    def compares_in_run(self):
+        return self.options.method != "auto"
 
     def check_score(self, accuracy):
         """The text for the final score."""
@@ -389,13 +392,14 @@ def parse_arguments():
     parser.add_argument("--steps", type=int, default=60, help="outer steps (default: %(default)s)")
     parser.add_argument("--inner", type=int, default=150, help="inner steps per outer step (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=1, help="seed of the shards and the initial parameters (default: %(default)s)")
-    parser.add_argument("--method", choices=METHODS, default="diloco", help="training method (default: %(default)s)")
+    parser.add_argument("--method", choices=METHODS, help="training method (default: auto, which is AutoDiLoCo and whose tests count as outer steps; diloco with --quantize)")
     parser.add_argument("--quantize", choices=["none", "u8", "u16", "i8-block", "i4-block", "u4-block", "u2-block"], default="none", help="quantization of data on the wire (default: %(default)s)")
     parser.add_argument("--data", default="/usr/share/datasets/fashion-mnist", help="folder with Fashion-MNIST (default: %(default)s)")
     parser.add_argument("--min-accuracy", type=float, default=84.0, help="fail below this test accuracy, in %% (default: %(default)s)")
     parser.add_argument("--timeout", type=float, default=60.0, help="fail after this many seconds without a report (default: %(default)s)")
     add_outputs(parser, "demo")
     options = parser.parse_args()
+    options.method = options.method or ("auto" if options.quantize == "none" else "diloco")
     place_outputs(options, "demo")
     if options.steps < 10:
         parser.error("--steps must be at least 10, so that there is time for a loss and a newcomer")

@@ -77,6 +77,9 @@ class TorchDemo(Demo):
     def panels(self):
         return [plot.loss_panel([r.loss for r in self.rows]), plot.loss_panel([r.score for r in self.rows], "validation loss", plot.ACCURACY)]
 
+    def compares_in_run(self):
+        return True
+
     def check_score(self, loss):
         self.loss = loss
         return f"validation loss {loss:.4f} nats per character"

@@ -82,13 +82,13 @@ private:
 };
 
 Peer::Peer(const Options &options)
-    : options_(options), steps_(options.rounds * options.trainer.sync_every), report_(options.report),
+    : options_(options), steps_(options.rounds * options.inner), report_(options.report),
       shard_(
           take_shard(read_mnist(options.data, "train"), options.shard_index, options.shard_count, options.split, options.seed)),
       test_(read_mnist(options.data, "t10k")), model_(shard_.pixels, options.hidden, options.layers, options.batch),
       test_model_(shard_.pixels, options.hidden, options.layers, 128), parameters_(model_.initial_parameters(options.seed)),
       gradient_(parameters_.size()), outer_parameters_(parameters_.size()),
-      inner_(parameters_.size(), std::max<std::size_t>(1, options.trainer.sync_every / 10)),
+      inner_(parameters_.size(), std::max<std::size_t>(1, options.inner / 10)),
       random_(options.seed * 1'000'003 + options.shard_index) {
     if (test_.pixels != shard_.pixels || shard_.size() == 0) {
         throw std::runtime_error(options.data + ": the training and test images have different sizes, or the shard is empty");
@@ -124,6 +124,7 @@ void Peer::create() {
                                            {"adamw.steps", &inner_.steps(), 1, pcclUint64, pcclDeviceCpu, false}};
         check(pcclTrainerShare(trainer, shared, std::size(shared)), "pcclTrainerShare");
     }
+    if (options_.plans_rounds()) check(pcclTrainerSetTotalSteps(trainer, steps_), "pcclTrainerSetTotalSteps");
     if (!options_.load.empty()) check(pcclTrainerLoad(trainer, options_.load.c_str()), "pcclTrainerLoad");
     check(pcclTrainerStatusInit(&status_), "pcclTrainerStatusInit");
 }
@@ -131,10 +132,10 @@ void Peer::create() {
 int Peer::run() {
     check(pcclTrainerJoin(trainer_.get()), "pcclTrainerJoin");
     check(pcclTrainerGetStatus(trainer_.get(), &status_), "pcclTrainerGetStatus");
-    report_.joined(status_.inner_steps / options_.trainer.sync_every, static_cast<int>(status_.world_size));
-    if (status_.inner_steps < options_.expected_step * options_.trainer.sync_every) {
-        throw std::runtime_error("the run has made " + std::to_string(status_.inner_steps / options_.trainer.sync_every) +
-                                 " rounds, not " + std::to_string(options_.expected_step) +
+    report_.joined(status_.inner_steps / options_.inner, static_cast<int>(status_.world_size));
+    if (status_.inner_steps < options_.expected_step * options_.inner) {
+        throw std::runtime_error("the run has made " + std::to_string(status_.inner_steps / options_.inner) + " rounds, not " +
+                                 std::to_string(options_.expected_step) +
                                  " (--expect-step): the peers that this one "
                                  "expected have probably ended. To begin a new run, leave the option out");
     }
@@ -147,14 +148,19 @@ int Peer::run() {
     while (status_.inner_steps < steps_) {
         look_around();
         inner_step();
-        check(pcclTrainerStep(trainer_.get(), &status_), "pcclTrainerStep");
+        if (options_.plans_rounds() && (status_.inner_steps + 1) % options_.inner == 0)  // all peers then test one model
+            check(pcclTrainerEndRound(trainer_.get(), &status_), "pcclTrainerEndRound");
+        else
+            check(pcclTrainerStep(trainer_.get(), &status_), "pcclTrainerStep");
         record_.received |= (status_.events & PCCL_TRAINER_STATE_RECEIVED) != 0;
         record_.rejoined |= (status_.events & PCCL_TRAINER_REJOINED) != 0;
-        if (status_.inner_steps % options_.trainer.sync_every == 0) end_round();
+        const bool has_skipped_end =
+            options_.plans_rounds() && status_.inner_steps / options_.inner > last_.inner_steps / options_.inner;
+        if (status_.inner_steps % options_.inner == 0 || has_skipped_end) end_round();
     }
     check(pcclTrainerFinish(trainer_.get(), &status_), "pcclTrainerFinish");
     FinalRecord record;
-    record.step = status_.inner_steps / options_.trainer.sync_every;
+    record.step = status_.inner_steps / options_.inner;
     record.hash = status_.digest;
     if (options_.models_differ) {
         const double distance = average_models(record.world);
@@ -171,7 +177,7 @@ int Peer::run() {
 /// Gossip: measures the distance between models at the beginning of a round. Newcomers that were just admitted take part.
 void Peer::look_around() {
     if (!options_.models_differ || options_.distance_every == 0) return;
-    if (status_.inner_steps % (options_.distance_every * options_.trainer.sync_every) != 0) return;
+    if (status_.inner_steps % (options_.distance_every * options_.inner) != 0) return;
     const auto start = Clock::now();
     int world = 0;
     record_.distance = average_models(world);
@@ -217,12 +223,13 @@ void Peer::average_gradient() {
 
 /// Reports the round that has ended.
 void Peer::end_round() {
-    const std::uint64_t round = status_.inner_steps / options_.trainer.sync_every;
+    const std::uint64_t round = status_.inner_steps / options_.inner;
     if (options_.test_every != 0 && round % options_.test_every == 0) record_.accuracy = test();
     record_.step = round;
     record_.inner_steps = status_.inner_steps;
     record_.outer_steps = status_.outer_steps;
-    record_.world = static_cast<int>(status_.contributors != 0 ? status_.contributors : status_.world_size);
+    record_.world =
+        static_cast<int>(status_.contributors != 0 && !options_.plans_rounds() ? status_.contributors : status_.world_size);
     const int grown = static_cast<int>(status_.world_size) - static_cast<int>(last_.world_size);
     record_.joined = std::max(0, grown);
     record_.lost = std::max(0, -grown);
@@ -246,7 +253,8 @@ void Peer::end_round() {
 /// After the last step: all digests of the outer state are equal if the smallest and the largest digest over all peers are equal.
 bool Peer::compare(FinalRecord &record) {
     record.world = 1;
-    if (options_.trainer.method == pcclMethodLocal) return true;
+    // Peers of AutoDiLoCo can finish at different times, so demo.py compares their digests.
+    if (options_.trainer.method == pcclMethodLocal || options_.plans_rounds()) return true;
     std::uint64_t smallest = 0, largest = 0;
     const pcclReduceOperandDescriptor_t integers{pcclUint64, pcclDistributionNone};
     const pcclReduceOpDescriptor_t operations[] = {

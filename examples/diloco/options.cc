@@ -28,7 +28,8 @@ const Names<Method> kMethods{{"diloco", {pcclMethodDiLoCo, false}},     {"async"
                              {"eager", {pcclMethodEagerDiLoCo, false}}, {"streaming", {pcclMethodStreamingDiLoCo, false}},
                              {"co2", {pcclMethodCO2, false}},           {"gossip", {pcclMethodGossip, false}},
                              {"pushsum", {pcclMethodPushSum, false}},   {"ddp", {pcclMethodDiLoCo, true}},
-                             {"local", {pcclMethodLocal, false}},       {"sparse", {pcclMethodSparse, false}}};
+                             {"local", {pcclMethodLocal, false}},       {"sparse", {pcclMethodSparse, false}},
+                             {"auto", {pcclMethodAutoDiLoCo, false}}};
 const Names<pcclOuterOptimizer_t> kOptimizers{
     {"sgd", pcclOuterSgd}, {"heavy-ball", pcclOuterHeavyBall}, {"nesterov", pcclOuterNesterov}, {"auto", pcclOuterAuto}};
 const Names<pcclNewcomers_t> kNewcomers{
@@ -139,6 +140,7 @@ void add_run_options(CLI::App &app, Options &options, Given &given) {
 
 void add_method_options(CLI::App &app, Given &given) {
     app.add_option("--method", given.method,
+                   "auto: AutoDiLoCo plans its averages; the peers test one model every --inner steps\n"
                    "diloco: averages every --inner steps, and waits for them\n"
                    "async, eager, co2: applies averages one round late, while the next steps run\n"
                    "streaming: averages one fragment at a time\n"
@@ -254,13 +256,17 @@ void apply(const Given &given, Options &options) {
                !given.clip && !(given.decay && method.method == pcclMethodSparse)) {
         config.outer_optimizer = pcclOuterAuto;
     }
-    config.sync_every = given.inner;
+    options.inner = given.inner;
+    if (!options.plans_rounds()) {
+        config.sync_every = given.inner;
+        config.fragment_pattern = kPatterns.at(given.pattern);
+        config.weighted = given.weighted;
+    }
     if (given.outer) config.outer_optimizer = kOptimizers.at(*given.outer);
     set(config.outer_learning_rate, given.rate);
     set(config.outer_momentum, given.momentum);
     config.newcomers = kNewcomers.at(given.newcomers);
     set(config.fragments, given.fragments);
-    config.fragment_pattern = kPatterns.at(given.pattern);
     set(config.overlap_steps, given.overlap);
     set(config.mixing, given.mixing);
     if (given.penalty) read_penalty(*given.penalty, config);
@@ -268,7 +274,6 @@ void apply(const Given &given, Options &options) {
     set(config.sparse_keep, given.keep);
     set(config.error_decay, given.decay);
     config.sparse_mean = kMeans.at(given.mean);
-    config.weighted = given.weighted;
     config.round_ms = static_cast<std::uint32_t>(given.round_ms);
     if (given.graph) config.graph = kGraphs.at(*given.graph);
     set(config.graph_degree, given.degree);

@@ -42,6 +42,9 @@ struct Options {
     std::string load, save;             ///< checkpoints, "" for none
     std::uint64_t save_every = 0;       ///< rounds between two checkpoints; 0: only at the end
     std::string report;                 ///< path; "-" is standard output, "" no report
+    std::uint64_t inner = 0;            ///< steps between two reports
+
+    bool plans_rounds() const { return trainer.method == pcclMethodAutoDiLoCo; }
 };
 
 /// Reads the command line. Returns no options after printing the help or an error; the program must then end with `exit_status`.

@@ -62,6 +62,7 @@ void Report::step(const StepRecord &r, std::uint64_t steps) {
 
 void Report::done(const FinalRecord &r) {
     std::string verdict = r.identical ? "equal at all peers" : "NOT equal at all peers";
+    if (r.world == 1) verdict = "not compared with other peers";
     std::optional<double> distance, mean_accuracy;
     if (r.spread) {
         distance = r.spread->distance;
