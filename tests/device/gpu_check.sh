@@ -120,7 +120,7 @@ if [ -z "$dry" ]; then
   step 60 "shared state and messages, on two GPUs if there are two" "${on_gpu[@]}" "$bin/integration_device_tests" \
     --gtest_filter='DeviceState.*-*.Failed*'
   if [ -x "$python" ]; then
-    step 240 "PyTorch on $torch_device: DDP, FSDP2 and streams" env PYTHONPATH="$build/python" "$python" tests/device/torch_check.py "$torch_device"
+    step 240 "PyTorch on $torch_device: DDP, FSDP2, streams and layouts" env PYTHONPATH="$build/python" "$python" tests/device/torch_check.py "$torch_device"
   else
     echo '{"kind": "device", "name": "PyTorch was not tested: python3 needs torch with CUDA, and nanobind"}' >>"$out/checks.txt"
   fi

@@ -1,5 +1,6 @@
 """Trains with DDP and FSDP2 over the "pccl" backend in two processes, and compares with one process. gpu_check.sh runs it.
 
+The two then share a run of AutoDiLoCo with a plain third process.
 Usage: torch_check.py cuda|cpu. The processes use different GPUs if there are two.
 """
 
@@ -7,13 +8,14 @@ import contextlib
 import datetime
 import sys
 import tempfile
+import time
 
 import torch
 import torch.distributed as dist
 from torch.distributed.device_mesh import DeviceMesh
 from torch.distributed.fsdp import fully_shard
 
-import pccl.torch  # noqa: F401 (registers the backend)
+import pccl.torch
 
 
 def trained(device, wrap, rows):
@@ -41,19 +43,46 @@ def waits_on_another_stream(device, rank):
         assert (values == 3).all()
 
 
-def check(rank, kind, store):
+def auto_diloco(device, master, wrap, copies):
+    """All elements make equal steps, so a range that a copy has missed shows. `copies`: the library cannot use the memory."""
+    model = torch.nn.Sequential(torch.nn.Linear(512, 513), torch.nn.Linear(513, 513).requires_grad_(False))
+    for one in model.parameters():
+        torch.nn.init.zeros_(one)
+    if copies:
+        model[0].weight.data = model[0].weight.data.t().contiguous().t()
+    with pccl.torch.Participant(
+        pccl.torch.AutoDiLoCo, wrap(model.to(device)), master=master, min_peers=2, total_steps=40
+    ) as peer:
+        while not peer.done:
+            for one in model[0].parameters():
+                one.detach().add_(1)
+            time.sleep(0.02)
+            peer.step()
+    weight = model[0].weight.detach()
+    weight = weight.full_tensor() if hasattr(weight, "full_tensor") else weight
+    assert 20 < weight.min() <= weight.max() < 80
+    return weight.cpu()
+
+
+def check(rank, kind, store, master):
     device = torch.device("cuda", rank % torch.cuda.device_count()) if kind == "cuda" else torch.device("cpu")
     if kind == "cuda":
         torch.cuda.set_device(device)
+    if rank == 2:
+        torch.save(auto_diloco(device, master, lambda model: model, True), f"{store}{rank}")
+        return
     dist.init_process_group("pccl", f"file://{store}", datetime.timedelta(seconds=60), world_size=2, rank=rank)
     expected = trained(device, lambda model: model, slice(None))
     mesh = DeviceMesh.from_group(dist.group.WORLD, kind)
     for wrap in (torch.nn.parallel.DistributedDataParallel, lambda model: fully_shard(model, mesh=mesh)):
         torch.testing.assert_close(trained(device, wrap, slice(16 * rank, 16 * rank + 16)), expected, rtol=1e-4, atol=1e-5)
     waits_on_another_stream(device, rank)
+    torch.save(auto_diloco(device, master, lambda model: fully_shard(model, mesh=mesh), False), f"{store}{rank}")
     dist.destroy_process_group()
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as folder:
-        torch.multiprocessing.spawn(check, (sys.argv[1], f"{folder}/store"), nprocs=2)
+    with tempfile.TemporaryDirectory() as folder, pccl.MasterNode("127.0.0.1:0") as node:
+        node.run()
+        torch.multiprocessing.spawn(check, (sys.argv[1], f"{folder}/store", node.join_string), nprocs=3)
+        assert torch.equal(torch.load(f"{folder}/store0"), torch.load(f"{folder}/store2"))

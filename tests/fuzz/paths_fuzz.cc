@@ -27,7 +27,7 @@ public:
         if (kind == 0) {
             now_ = now_ + std::chrono::milliseconds(20 * input_.take<std::uint8_t>());
             for (const auto &[each, other] : clients_)
-                feed(Received{other.conn, wire::Heartbeat{.received = other.received}});
+                feed(Received{other.conn, wire::Heartbeat{.epoch = {}, .received = other.received}});
             feed(MasterTick{});
             FUZZ_CHECK(master_.next_timeout() >= now_);
         } else if (kind == 1 && input_.one_in(4)) {
@@ -132,7 +132,7 @@ PeerInput for_peer(fuzz::Input &input, std::uint64_t step) {
     case 3: return FromMaster{view};
     case 4: return FromMaster{wire::CallDone{wire::Call::connect, 0, pcclSuccess, 1, ""}};
     case 5: return FromMaster{wire::Pause{input.below(3)}};
-    case 6: return FromMaster{wire::Heartbeat{.received = input.below(8)}};
+    case 6: return FromMaster{wire::Heartbeat{.epoch = {}, .received = input.below(8)}};
     case 7: return FromMaster{wire::Freeze{step, ""}};
     case 8: return MasterDown{""};
     case 9: return PostReduce{CallId{step}, Tag{input.below(3)}};

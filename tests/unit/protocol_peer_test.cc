@@ -12,7 +12,7 @@ struct PeerTestAccess {
     /// The next tag round starts the open operation with this tag once more.
     static void repeat(Peer &peer, Tag tag) {
         peer.tags_.at(tag).next_seq = 0;
-        peer.held_.push_back({CallId{99}, tag, op::LossPolicy::retry});
+        peer.held_.push_back({CallId{99}, tag, op::LossPolicy::retry, {}});
         peer.tag_round_ = 1;
     }
 };

@@ -404,3 +404,16 @@ def test_call_that_is_refused_updates_the_world_size():
                     members[0].all_reduce_async(x, x, op=ReduceOp.SUM).wait()
             assert caught.value.result == Result.TOO_FEW_PEERS
             assert members[0].get_attribute(pccl.Attribute.GLOBAL_WORLD_SIZE) == 1
+
+
+def test_gather_and_all_to_all_are_in_flight_together(pair):
+    root = pair[0].peer_id()
+
+    def both(rank):
+        own, gathered, exchanged = np.float32([10 * rank, 10 * rank + 1]), np.zeros(4, np.float32), np.zeros(2, np.float32)
+        handles = pair[rank].gather_async(own, None if rank else gathered, root, tag=81), pair[rank].all_to_all_async(own, exchanged, tag=82)
+        for handle in handles:
+            handle.wait()
+        return gathered.tolist(), exchanged.tolist()
+
+    assert all_at_once(lambda: both(0), lambda: both(1)) == [([0, 1, 10, 11], [0, 10]), ([0] * 4, [1, 11])]
