@@ -12,9 +12,7 @@ from __future__ import annotations
 import argparse
 import copy
 import dataclasses
-import fcntl
 import functools
-import json
 import multiprocessing
 import pathlib
 import statistics
@@ -26,6 +24,9 @@ from gain_tasks import TASKS, Task
 
 import pccl
 import pccl.torch
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tools/dev"))
+import measured  # noqa: E402
 
 ALONE, PARALLEL = "alone", "data-parallel"
 AUTO = {"outer_optimizer": "auto"}
@@ -139,39 +140,22 @@ def measure(run: Run) -> list[float]:
     return [round(loss, 5) for loss in losses[:]]
 
 
-class Losses:
+class Losses(measured.Store):
     """Measured losses by run. With a file, a run that it contains is not repeated."""
 
-    def __init__(self, path: pathlib.Path | None = None) -> None:
-        self._path = path
-        self._known: dict[str, float] = {}
-
     def of(self, run: Run) -> float:
-        self._exchange()
-        if run.key() not in self._known:
-            self._known[run.key()], own = measure(run)
+        def train() -> float:
+            loss, own = measure(run)
             if own:
-                self._known[dataclasses.replace(run, method=f"{run.method}-own").key()] = own
-            self._exchange()
-        return self._known[run.key()]
+                self.put(dataclasses.replace(run, method=f"{run.method}-own").key(), own)
+            return loss
+
+        return float(self.once(run.key(), train))
 
     def gain(self, run: Run) -> float:
         """With one peer there is no data-parallel training: the result is then the share by which the loss is lower."""
         alone = self.of(run.baseline(ALONE))
         return (alone - self.of(run)) / (alone - self.of(run.baseline(PARALLEL)) if run.peers > 1 else alone)
-
-    def _exchange(self) -> None:
-        """Several processes can share the file."""
-        if self._path is None:
-            return
-        with self._path.open("a+") as file:
-            fcntl.flock(file, fcntl.LOCK_EX)
-            file.seek(0)
-            stored = json.loads(file.read() or "{}")
-            self._known = stored | self._known
-            if self._known != stored:
-                file.truncate(0)
-                file.write(json.dumps(self._known, indent=0, sort_keys=True) + "\n")
 
 
 def main() -> None:

@@ -1,14 +1,15 @@
 #!/usr/bin/env python3
-"""Writes the gains in docs/training/gain.json, which gain.py --results fills, between the marks of experiments.md."""
+"""Writes the gains in docs/training/gain.json, which gain.py --results fills, between the marks of results.md."""
 
 from __future__ import annotations
 
 import json
 import pathlib
-import re
 import statistics
 
 from gain import ALONE, PARALLEL, Losses, Run
+from measured import fill
+from measured import table as as_table
 
 DOCS = pathlib.Path(__file__).resolve().parents[1] / "docs/training"
 SEEDS = range(3)
@@ -59,19 +60,13 @@ def table(columns: dict[str, Column], path: pathlib.Path) -> str:
         values = [losses.gain(run) for run in runs(method, column)]
         return f"{statistics.fmean(values):.2f}{'' if len(values) == len(SEEDS) else ' ¹²'[len(values)]}" if values else "–"
 
-    rows = [["", *columns], ["---", *["---:"] * len(columns)]]
-    rows += [[f"{name}: loss", *(loss(name, column) for column in columns.values())] for name in (ALONE, PARALLEL)]
+    rows = [[f"{name}: loss", *(loss(name, column) for column in columns.values())] for name in (ALONE, PARALLEL)]
     gains = [[words, *(gain(method, column) for column in columns.values())] for method, words in ROWS.items()]
-    return "".join(f"| {' | '.join(row)} |\n" for row in rows + [row for row in gains if set(row[1:]) != {"–"}])
+    return as_table(["", *columns], rows + [row for row in gains if set(row[1:]) != {"–"}])
 
 
 def main() -> None:
-    page = DOCS / "experiments.md"
-    text = page.read_text()
-    for name, columns in (("gain", TASKS), ("conditions", CONDITIONS)):
-        marks = rf"(?<=<!-- measured: {name} -->\n).*?(?=<!-- end -->)"
-        text = re.sub(marks, table(columns, DOCS / "gain.json"), text, count=1, flags=re.DOTALL)
-    page.write_text(text)
+    fill(DOCS / "results.md", {"gain": table(TASKS, DOCS / "gain.json"), "conditions": table(CONDITIONS, DOCS / "gain.json")})
 
 
 if __name__ == "__main__":

@@ -6,6 +6,8 @@ import abc
 import gzip
 import pathlib
 import subprocess
+import sysconfig
+from pydoc_data.topics import topics
 from typing import Any
 
 import torch
@@ -24,6 +26,8 @@ class Task(abc.ABC):
     rate: float
     warm_up: int
     peers = 4
+    sites = 1
+    """`train` has that many equal parts with different data."""
     train: Tensor
     held_out: Tensor
 
@@ -52,12 +56,12 @@ class Block(nn.Module):
 
 
 class Transformer(nn.Module):
-    def __init__(self, symbols: int, width: int, length: int) -> None:
+    def __init__(self, symbols: int, width: int, length: int, blocks: int = 2) -> None:
         super().__init__()
         self.symbols = nn.Embedding(symbols, width)
         self.places = nn.Parameter(0.02 * torch.randn(length, width))
         nn.init.normal_(self.symbols.weight, std=0.02)
-        self.layers = nn.Sequential(Block(width), Block(width), nn.LayerNorm(width), nn.Linear(width, symbols))
+        self.layers = nn.Sequential(*(Block(width) for _ in range(blocks)), nn.LayerNorm(width), nn.Linear(width, symbols))
 
     def forward(self, text: Tensor) -> Any:
         return self.layers(self.symbols(text) + self.places)
@@ -70,18 +74,45 @@ class Gpt(Task):
     LENGTH, PIECE = 48, 8192
 
     def __init__(self) -> None:
-        text = subprocess.run(["bible", "-f", "gen1:1-rev22:21"], capture_output=True, check=True).stdout
+        text = self.text()
         self.alphabet, coded = torch.unique(torch.frombuffer(bytearray(text), dtype=torch.uint8), return_inverse=True)
         pieces = coded.unfold(0, self.PIECE, self.PIECE)
         is_held = torch.arange(len(pieces)) % 20 == 0
         self.train = pieces[~is_held].flatten().unfold(0, self.LENGTH + 1, 1)[:-1]
         self.held_out = pieces[is_held].flatten().unfold(0, self.LENGTH + 1, 8 * (self.LENGTH + 1))
 
+    def text(self) -> bytes:
+        return subprocess.run(["bible", "-f", "gen1:1-rev22:21"], capture_output=True, check=True).stdout
+
     def model(self) -> nn.Module:
         return Transformer(len(self.alphabet), 64, self.LENGTH)
 
     def loss(self, model: nn.Module, rows: Tensor) -> Tensor:
         return functional.cross_entropy(model(rows[:, :-1]).flatten(0, 1), rows[:, 1:].flatten())
+
+
+class LargerGpt(Gpt):
+    """Four blocks of width 256 have 3.2 million parameters, and a batch has 2048 characters."""
+
+    steps, batch, rate, warm_up = 200, 32, 1e-3, 20
+    LENGTH = 64
+
+    def model(self) -> nn.Module:
+        return Transformer(len(self.alphabet), 256, self.LENGTH, 4)
+
+
+class Texts(Gpt):
+    """Four sites have the Bible, Debian's fortunes, the help texts of Python, and the source of its library."""
+
+    sites = 4
+
+    def text(self) -> bytes:
+        def joined(folder: str, pattern: str) -> bytes:
+            return b"".join(file.read_bytes() for file in sorted(pathlib.Path(folder).glob(pattern)))
+
+        files = joined("/usr/share/games/fortunes", "*.u8"), joined(sysconfig.get_path("stdlib"), "[a-f]*.py")
+        texts = super().text(), "".join(topics.values()).encode(), *files
+        return b"".join(b" ".join(one.split())[: 40 * self.PIECE] for one in texts)
 
 
 class Finetune(Task):
@@ -156,4 +187,11 @@ class Autoencoder(Task):
         return 196 * functional.mse_loss(model(rows), rows)
 
 
-TASKS: dict[str, type[Task]] = {"gpt": Gpt, "finetune": Finetune, "images": Images, "autoencoder": Autoencoder}
+TASKS: dict[str, type[Task]] = {
+    "gpt": Gpt,
+    "larger-gpt": LargerGpt,
+    "texts": Texts,
+    "finetune": Finetune,
+    "images": Images,
+    "autoencoder": Autoencoder,
+}

@@ -11,19 +11,23 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
-import fcntl
-import json
+import datetime
+import functools
 import multiprocessing
 import os
 import pathlib
 import subprocess
 import sys
+from collections.abc import Callable
+from typing import Any
 
 import torch
 from gain import ALONE, PARALLEL, Losses, Run, task_of
 from gain_tasks import TASKS
-from race_contestants import CONTESTANTS, LIGHTHOUSE_PORT, Loop, Machine
+from measured import Store
+from race_contestants import CONTESTANTS, Loop, Machine
 from race_hosts import ROOT, hosts, on_each
+from race_rivals import LIGHTHOUSE_PORT, RIVALS, Setting, seconds, train
 
 CLOUD = Machine(16)
 FLEETS = {
@@ -36,10 +40,13 @@ FLEETS = {
     "replaced": [*[CLOUD] * 3, Machine(16, is_replaced=True)],
     "slow-steps": [*[CLOUD] * 4, Machine(16, 10)],
     "slow-link": [*[CLOUD] * 4, Machine(160)],
+    "cloud-apart": [Machine(16, starts_after=20 * rank) for rank in range(4)],
     "home-apart": [Machine(80, starts_after=20 * rank) for rank in range(4)],
     "budget": [Machine(16, models_per_step=0.0065)] * 4,
 }
 ROUND_TRIP_STEPS = 0.1
+LIMIT = "limit"
+"""A contestant: data-parallel training on equal machines that never wait."""
 
 
 def steps_alone(losses: Losses, run: Run, loss: float) -> float:
@@ -56,59 +63,81 @@ def steps_alone(losses: Losses, run: Run, loss: float) -> float:
     return float(steps * 2 ** ((after(steps) - loss) / (after(steps) - after(2 * steps))))
 
 
-def race(run: Run, machines: list[Machine], pace_s: float, losses: Losses) -> dict[str, float]:
-    """`time` is 1 if the fastest machine never waits."""
+def on_fleet(run: Run, machines: list[Machine], pace_s: float, contestant: Callable[[Loop], float]) -> tuple[float, float]:
+    """The seconds and the held-out loss. With a pace of 0, the steps and the links have no limit."""
     task, first_step = task_of(run.task), multiprocessing.RawValue("q")
     bits = 32 * sum(parameter.numel() for parameter in task.model().parameters() if parameter.requires_grad)
 
     def live(rank: int) -> tuple[float, float]:
         loop = Loop(task, machines, rank, run.steps, run.seed, pace_s, first_step)
-        seconds = CONTESTANTS[run.method](loop)
+        seconds = contestant(loop)
+        loop.store.set(f"ended {rank}", "")
+        if rank:
+            return seconds, 0.0
+        loop.store.wait([f"ended {other}" for other in range(len(machines))])
         with torch.no_grad():
-            return seconds, float(task.loss(loop.model.eval(), task.held_out)) if rank == 0 and run.method != "DDP" else 0.0
+            return seconds, float(task.loss(loop.model.eval(), task.held_out))
 
-    with hosts([bits / (machine.link * pace_s) for machine in machines], 1e3 * ROUND_TRIP_STEPS * pace_s) as network:
+    rates = [bits / (machine.link * pace_s) if pace_s else 0 for machine in machines]
+    with hosts(rates, 1e3 * ROUND_TRIP_STEPS * pace_s) as network:
         if run.method == "torchft":
             lighthouse = [pathlib.Path(sys.executable).with_name("torchft_lighthouse"), f"--bind=0.0.0.0:{LIGHTHOUSE_PORT}"]
             network.start(0, [*lighthouse, f"--min_replicas={run.peers}"], stderr=subprocess.DEVNULL)
         results = on_each(network, live)
-    time, loss = max(results)[0] / (run.steps * pace_s), results[0][1] or losses.of(run.baseline(PARALLEL))
-    return {
-        "loss": round(loss, 4),
-        "time": round(time, 3),
-        "speedup": round(steps_alone(losses, run, loss) / run.steps / time, 2),
-    }
+    return max(results)[0], round(results[0][1], 4)
 
 
-def use_python_with_others() -> None:
+def loss_of(setting: Setting, run: Run, losses: Losses) -> float:
+    key, whole_run = f"{run.key()}: {setting}", functools.partial(train, setting)
+    return float(losses.once(key, lambda: on_fleet(run, [CLOUD] * run.peers, 0, whole_run)[1]))
+
+
+def race(run: Run, machines: list[Machine], pace_s: float, losses: Losses) -> dict[str, Any]:
+    """`time` is 1 if the fastest machine never waits. A rival has the result of its best setting."""
+
+    def result(seconds: float, loss: float) -> dict[str, Any]:
+        time = seconds / (run.steps * pace_s)
+        return {"loss": loss, "time": round(time, 3), "speedup": round(steps_alone(losses, run, loss) / run.steps / time, 2)}
+
+    if run.method == LIMIT:
+        return result(run.steps * pace_s, losses.of(run.baseline(PARALLEL)))
+    if run.method not in RIVALS:
+        return result(*on_fleet(run, machines, pace_s, CONTESTANTS[run.method]))
+    timed = functools.cache(lambda setting: on_fleet(run, machines, pace_s, functools.partial(seconds, setting))[0])
+    tried = {str(setting): result(timed(setting), loss_of(setting, run, losses)) for setting in RIVALS[run.method]}
+    speedups = {name: one["speedup"] for name, one in tried.items()}
+    best = max(speedups, key=speedups.__getitem__)
+    return tried[best] | {"setting": best, "tried": speedups}
+
+
+def origin() -> dict[str, str]:
+    commit = subprocess.run(["git", "-C", ROOT, "rev-parse", "--short", "HEAD"], capture_output=True, text=True).stdout
+    return {"commit": commit.strip(), "date": datetime.date.today().isoformat()}
+
+
+def use_python_with_others(has_hivemind: bool) -> None:
     from survivors import torchft_python
 
     if sys.executable != (python := str(torchft_python(ROOT / "build"))):  # type: ignore[no-untyped-call]
-        subprocess.run([python, "-m", "pip", "install", "--quiet", "hivemind==1.1.12"], check=True)
+        if has_hivemind:
+            subprocess.run([python, "-m", "pip", "install", "--quiet", "hivemind==1.1.12"], check=True)
         os.execve(python, [python, *sys.argv], {"RUST_LOG": "error", **os.environ})
-
-
-def keep(path: pathlib.Path, key: str, result: dict[str, float]) -> None:
-    with path.open("a+") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        rows = sorted((json.loads(path.read_text() or "{}") | {key: result}).items())
-        file.truncate(0)
-        file.write("{\n" + ",\n".join(f"{json.dumps(name)}: {json.dumps(row)}" for name, row in rows) + "\n}\n")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("task", choices=TASKS)
     parser.add_argument("fleets", nargs="+", choices=FLEETS)
-    parser.add_argument("--contestants", nargs="+", choices=CONTESTANTS, default=["AutoDiLoCo"])
+    parser.add_argument("--contestants", nargs="+", choices=[*CONTESTANTS, *RIVALS, LIMIT], default=["AutoDiLoCo"])
     parser.add_argument("--steps", type=int, help="default: the task's")
     parser.add_argument("--seeds", type=int, nargs="+", default=[0])
     parser.add_argument("--pace-s", type=float, default=0.05, help="the cores must make a step of each machine in this time")
     parser.add_argument("--results", type=pathlib.Path, help="a folder: race.json gets the results, and gain.json the lone runs")
     options = parser.parse_args()
     if {"torchft", "Hivemind"} & set(options.contestants):
-        use_python_with_others()
+        use_python_with_others("Hivemind" in options.contestants)
     torch.set_num_threads(1)
+    source = origin()
     losses, steps = Losses(options.results and options.results / "gain.json"), options.steps or TASKS[options.task].steps
     for seed in options.seeds:
         for fleet in options.fleets:
@@ -116,7 +145,7 @@ def main() -> None:
                 result = race(Run(options.task, name, len(FLEETS[fleet]), steps, 0, seed), FLEETS[fleet], options.pace_s, losses)
                 print(key := f"{options.task} {steps} {fleet} {name} {seed}", result, flush=True)
                 if options.results:
-                    keep(options.results / "race.json", key, result)
+                    Store(options.results / "race.json").put(key, result | source)
 
 
 if __name__ == "__main__":

@@ -20,10 +20,11 @@ import lab  # type: ignore[import-not-found]  # noqa: E402
 
 @contextlib.contextmanager
 def hosts(bits_per_s: Sequence[float], round_trip_ms: float) -> Iterator[Any]:
-    """Host 0 has a master, which uses TLS. Each other host has one of the rates in both directions."""
-    with lab.Lab(len(bits_per_s) + 1, delay=f"{round_trip_ms / 2}ms") as network:
+    """Host 0 has a master, which uses TLS. Each other host has one of the rates in both directions; 0 is no limit."""
+    with lab.Lab(len(bits_per_s) + 1, delay=f"{round_trip_ms / 2}ms", mtu=1500 if any(bits_per_s) else 9000) as network:
         for host, rate in enumerate(map(int, bits_per_s), 1):
-            network.limit_access(host, rate)
+            if rate:
+                network.limit_access(host, rate)
         network.master(ROOT / "build", "--log-level", "ERROR", stderr=None)
         yield network
 

@@ -1,27 +1,25 @@
 #!/usr/bin/env python3
-"""Writes the results in docs/training/race.json, which race.py --results fills, to race.svg and between the marks of race.md."""
+"""Writes docs/training/race.json, which race.py --results fills, to race.svg and between the marks of results.md."""
 
 from __future__ import annotations
 
 import json
 import pathlib
-import re
 import statistics
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "tools/dev"))
 import figure  # noqa: E402
+from measured import fill, table  # noqa: E402
 
 DOCS = ROOT / "docs/training"
 RESULTS = json.loads((DOCS / "race.json").read_text())
 FLEETS = {"lan": "local network", "cloud": "cloud links", "home": "home links", "mixed": "unequal machines"}
 CONTESTANTS = {
     "AutoDiLoCo": ("PCCL, AutoDiLoCo", figure.GREEN),
-    "DiLoCo": ("PCCL, DiLoCo", "#8fc7b1"),
-    "torchft": ("torchft, DiLoCo", figure.BLUE),
-    "Hivemind": ("Hivemind", figure.ORANGE),
-    "DDP": ("PyTorch DDP, Gloo", figure.GREY),
+    "torchft": ("torchft, best setting", figure.BLUE),
+    "DDP": ("PyTorch DDP, best setting", figure.GREY),
 }
 CONDITIONS = {
     "gpt 1000 two": "2 machines",
@@ -31,8 +29,10 @@ CONDITIONS = {
     "gpt 1000 replaced": "one of the four is replaced after each tenth of the run",
     "gpt 1000 slow-steps": "a fifth machine has a tenth of the speed",
     "gpt 1000 slow-link": "a fifth machine has a tenth of the link",
+    "gpt 1000 cloud-apart": "the machines start 20 steps apart",
     "gpt 1000 home-apart": "home links, and the machines start 20 steps apart",
     "gpt 1000 budget": "`max_gb_per_hour` allows a quarter of the bytes",
+    "texts 1000 cloud": "another text at each site, with `different_data`",
     "finetune 60 cloud": "fine-tuning of SmolLM2-135M with LoRA",
     "images 600 cloud": "image classifier",
     "images 600 home": "image classifier, home links",
@@ -51,15 +51,21 @@ def cell(race: str) -> str:
     return f"{statistics.fmean(values):.2f}" + (f" ({min(values):.2f} to {max(values):.2f})" if len(values) > 1 else "")
 
 
-def table(head: list[str], rows: list[list[str]]) -> str:
-    return "".join(f"| {' | '.join(row)} |\n" for row in [head, ["---", *["---:"] * (len(head) - 1)], *rows])
+def origin(race: str) -> str:
+    rows = {key.split()[-1]: row for key, row in RESULTS.items() if key.startswith(f"{race} ")}
+    return f"{', '.join(sorted({row.get('commit', 'up to 272259f') for row in rows.values()}))}; {', '.join(rows)}"
+
+
+def settings(name: str) -> list[list[str]]:
+    tried = [RESULTS[f"gpt 1000 {fleet} {name} 0"]["tried"] for fleet in FLEETS]
+    return [[f"{name}: {setting}", *(f"{one[setting]:.2f}" for one in tried)] for setting in tried[0]]
 
 
 def chart() -> str:
     drawn, [axes] = figure.panels("How many times sooner four machines reach a model than one", height_in=3.8)
     for place, (name, (label, colour)) in enumerate(CONTESTANTS.items()):
         heights = [statistics.fmean(speedups(f"gpt 1000 {fleet} {name}") or [0]) for fleet in FLEETS]
-        bars = axes.bar([x + 0.17 * (place - 2) for x in range(len(FLEETS))], heights, 0.16, color=colour, label=label)
+        bars = axes.bar([x + 0.26 * (place - 1) for x in range(len(FLEETS))], heights, 0.25, color=colour, label=label)
         axes.bar_label(
             bars,
             [f"{height:.2f}" if height else "none" for height in heights],
@@ -67,25 +73,31 @@ def chart() -> str:
             fontsize=9,
             bbox={"color": "white", "pad": 0},
         )
-    axes.axhline(1, color=figure.RED, linestyle="--", linewidth=1, zorder=0.9)
-    axes.set(title="A GPT of 113 000 parameters, 1000 steps, emulated links. Below the line, one machine alone is faster.")
-    axes.set(ylabel="times sooner", ylim=(0, 3.3), xticks=range(len(FLEETS)), xticklabels=FLEETS.values())
+    axes.axhline(1, color=figure.RED, linestyle="--", linewidth=1, zorder=0.9, label="one machine")
+    limit = statistics.fmean(speedups("gpt 1000 lan limit"))
+    axes.hlines(limit, -0.45, 2.45, color="black", linestyle=":", linewidth=1, label="DDP without waits, same learning rate")
+    axes.set(title="A GPT of 113 000 parameters, 1000 steps of 192 characters, emulated links")
+    axes.set(ylabel="times sooner", xticks=range(len(FLEETS)), xticklabels=FLEETS.values())
     axes.grid(False, axis="x")
     return figure.svg(drawn)
 
 
 def main() -> None:
-    fleets = [[label, *(cell(f"gpt 1000 {fleet} {name}") for fleet in FLEETS)] for name, (label, _) in CONTESTANTS.items()]
+    fleets = [
+        [label, *(cell(f"gpt 1000 {fleet} {name}") for fleet in FLEETS), origin(f"gpt 1000 cloud {name}")]
+        for name, (label, _) in CONTESTANTS.items()
+    ]
     others = [
-        [words, "`{0} {2} --steps {1}`".format(*race.split()), cell(f"{race} AutoDiLoCo")]
+        [words, "`{0} {2} --steps {1}`".format(*race.split()), cell(f"{race} AutoDiLoCo"), origin(f"{race} AutoDiLoCo")]
         for race, words in CONDITIONS.items()
         if speedups(f"{race} AutoDiLoCo")
     ]
-    tables = {"fleets": table(["", *FLEETS.values()], fleets), "conditions": table(["", "arguments", "times sooner"], others)}
-    text = (DOCS / "race.md").read_text()
-    for name, content in tables.items():
-        text = re.sub(rf"(?<=<!-- measured: {name} -->\n).*?(?=<!-- end -->)", content, text, count=1, flags=re.DOTALL)
-    (DOCS / "race.md").write_text(text)
+    tables = {
+        "fleets": table(["", *FLEETS.values(), "commit; seeds"], fleets),
+        "rivals": table(["", *FLEETS.values()], settings("torchft") + settings("DDP")),
+        "races": table(["", "arguments", "times sooner", "commit; seeds"], others),
+    }
+    fill(DOCS / "results.md", tables)
     (DOCS / "race.svg").write_text(chart())
 
 

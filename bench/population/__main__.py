@@ -1,6 +1,6 @@
 """Compares "auto" with one machine, the plain average and data-parallel training, on 202 drawn runs.
 
-It writes the losses to docs/training/population.json, and the table and the chart of experiments.md. It repeats no run that the
+It writes the losses to docs/training/population.json, and the table and the chart of results.md. It repeats no run that the
 file has. Needs JAX and Matplotlib, and PyTorch for the real peers:
 
     PYTHONPATH=build/python:bench build/venv/bin/python -m population

@@ -1,15 +1,18 @@
-"""The table and the chart of the population in experiments.md."""
+"""The table and the chart of the population in results.md."""
 
 from __future__ import annotations
 
 import dataclasses
 import pathlib
-import re
 import statistics
+import sys
 
 import numpy as np
 
 from .runs import Run
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/dev"))
+import measured  # noqa: E402
 
 SMALLEST_LEAD = 0.005  # of data-parallel training, as a share of the loss: a smaller divisor would only magnify noise
 MANY_ROUNDS = 30
@@ -30,7 +33,7 @@ class Result:
 
     def __str__(self) -> str:
         differences = np.subtract(self.losses["plain"], self.losses["auto"]) / self.lead
-        by_seed = ", ".join(f"{each:+.2f}" for each in differences)
+        by_seed = ", ".join(f"{round(each, 2) + 0:+.2f}" for each in differences)
         gains = f'"auto" gains {self.gain():.2f} and the plain average {self.gain("plain"):.2f}'
         return f"{self.run}. {gains} (difference by seed: {by_seed})"
 
@@ -49,8 +52,7 @@ def table(groups: dict[str, list[Result]]) -> str:
         }
 
     columns = [column(group) for group in groups.values()]
-    rows = [['"auto" (plain average)', *groups], ["---", *["---:"] * len(groups)]]
-    return "".join(f"| {' | '.join(row)} |\n" for row in rows + [[name, *(c[name] for c in columns)] for name in columns[0]])
+    return measured.table(['"auto" (plain average)', *groups], [[name, *(c[name] for c in columns)] for name in columns[0]])
 
 
 def chart(groups: dict[str, list[Result]], path: pathlib.Path) -> None:
@@ -80,6 +82,5 @@ def write(results: list[Result], docs: pathlib.Path) -> None:
 - The worst of all runs: {min(results, key=Result.gain)}.
 - Real peers repeat {len(apart)} of the runs kept out. Their gains differ from the simulated ones by at most {max(apart):.2f}.
 """
-    page = docs / "experiments.md"
-    page.write_text(re.sub(r"(?s)(?<=<!-- measured: population -->\n).*?(?=<!-- end -->)", text, page.read_text(), count=1))
+    measured.fill(docs / "results.md", {"population": text})
     chart(groups, docs / "training-population.svg")
