@@ -24,6 +24,7 @@ import time
 
 import figures
 import language
+import measured
 from fleet import Fleet
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -318,9 +319,7 @@ class Results:
     def write(self):
         rows = ",\n".join(json.dumps(self.runs[key], sort_keys=True) for key in sorted(self.runs))
         graphs = ",\n".join(json.dumps(row, sort_keys=True) for row in self.graphs)
-        part = self.path.with_suffix(".part")
-        part.write_text('{"runs": [\n' + rows + '\n],\n"graphs": [\n' + graphs + "\n]}\n")
-        part.replace(self.path)
+        measured.replace(self.path, '{"runs": [\n' + rows + '\n],\n"graphs": [\n' + graphs + "\n]}\n")
 
 
 def carry_out(specs, results, arguments):

@@ -1,10 +1,14 @@
-"""Tables and mean curves of the measurements of experiments.py. Tables are written between the marks of docs/training/experiments.md."""
+"""Tables and mean curves of the measurements of experiments.py. Tables are written between the marks of docs/training/results.md."""
 
 import itertools
-import re
+import pathlib
 import statistics
+import sys
 
 from language import FEWEST, FEWEST_MUON
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/dev"))
+import measured  # noqa: E402
 
 NAMES = {"ddp": "data-parallel", "diloco": "DiLoCo", "async": "async", "eager": "eager", "streaming": "streaming", "co2": "CO2",
          "one": "one process, all data", "alone": "one process, its shard alone"}  # fmt: skip
@@ -409,7 +413,7 @@ def gossip_curves(runs, values, **conditions):
     return out
 
 
-LEGEND = """All tables of experiments.md, which describes the model and the data. `make experiments` writes this file.
+LEGEND = """All tables of results.md, which describes the model and the data. `make experiments` writes this file.
 Numbers without a unit are test accuracies in percent. Unless a table says otherwise, it has four peers.
 Only the table auto has that outer optimizer. The others have the outer settings of the methods' papers.
 
@@ -433,10 +437,9 @@ TABLES = {"auto": (auto,), "methods": (methods,), "rounds": (rounds,), "stabilit
 def write(runs, graphs, docs):
     """`runs` and `graphs` have the form of docs/training/training.json."""
     known = Runs(runs)
-    page = docs / "experiments.md"
+    page = docs / "results.md"
     if not page.exists():
         return
-    text = page.read_text()
     tables = {}
     for group, makes in TABLES.items():
         tables |= {make.__name__: make(known) for make in makes if known.of(group)}
@@ -444,7 +447,4 @@ def write(runs, graphs, docs):
         tables["graph_losses"] = graph_losses(graphs)
     full = "".join(f"\n{name}\n{made}\n" for name, made in tables.items())
     (docs / "training-tables.txt").write_text(f"{LEGEND}{full}")
-    for name, made in tables.items():
-        mark = re.compile(rf"(<!-- measured: {name} -->\n).*?(<!-- end -->)", re.DOTALL)
-        text = mark.sub(lambda m, made=made: m[1] + made + "\n" + m[2], text)
-    page.write_text(text)
+    measured.fill(page, {name: made + "\n" for name, made in tables.items()})

@@ -107,7 +107,7 @@ def over_ssh(machines):
     ssh.write_text(f'#!/bin/sh\nexec /usr/bin/ssh -i {folder}/user -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR '
                    '-o ConnectionAttempts=20 "$@"\n')
     ssh.chmod(0o755)
-    command = replaced(documented("cluster.md", "for host in", "done"), {"host1 host2 host3": " ".join(hosts), "pccl://...": join, "train.py": trainer,
+    command = replaced(documented("cluster.md", "for host in", "done"), {"host1 host2 host3": " ".join(hosts), "pccl://...": join, "train.py 5 checkpoints": trainer,
                                                                        "train.log": f"{folder}/'$host'.log"})
     machines.lab.run(0, ["bash", "-ec", command], env=machines.environment | {"PATH": f"{ssh.parent}:{machines.environment['PATH']}"})
     machines.lose_one(len(hosts), lambda: processes([trainer])[0])

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes the pictures of docs/operate/hang.md: the status page 4 seconds after each of its five faults.
+"""Makes the pictures of docs/operate/troubleshooting.md: the status page 4 seconds after each of its five faults.
 
     sudo hang_pictures.py [--build build] [--out docs/_static] [CASE ...]
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Real trainers on this host meet the faults of docs/concepts/lineage.md in a random order.
+"""Real trainers on this host meet the faults of docs/reference/lineage.md in a random order.
 
 After each action, a peer or a file must hold the best state so far, and no trainer may have ended or taken another model.
 
@@ -129,8 +129,12 @@ class Run:
         self.start()
         self.settle()
         weights = {
-            self.add_trainer: 3, self.end_trainer: 1, self.save_within_a_join: 2,
-            self.outage: 3, self.restart_master: 1, self.restart_run: 1,
+            self.add_trainer: 3,
+            self.end_trainer: 1,
+            self.save_within_a_join: 2,
+            self.outage: 3,
+            self.restart_master: 1,
+            self.restart_run: 1,
         }
         for number, action in enumerate(self.random.choices(*zip(*weights.items(), strict=True), k=self.args.actions)):
             action()

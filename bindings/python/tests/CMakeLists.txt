@@ -54,7 +54,8 @@ if(TARGET pccl-master)
   set_tests_properties(readme.commands_of_the_documentation_run readme.pytorch_survives_a_kill_and_a_join
                        PROPERTIES LABELS integration TIMEOUT 180 PROCESSORS 2 ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
   add_test(NAME readme.tutorial COMMAND ${Python_EXECUTABLE} ${PROJECT_SOURCE_DIR}/tests/readme/tutorial.py ${PROJECT_BINARY_DIR})
-  set_tests_properties(readme.tutorial PROPERTIES LABELS integration TIMEOUT 600 PROCESSORS 2 ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
+  add_test(NAME readme.machines COMMAND ${Python_EXECUTABLE} ${PROJECT_SOURCE_DIR}/tests/readme/machines.py ${PROJECT_BINARY_DIR})
+  set_tests_properties(readme.tutorial readme.machines PROPERTIES SKIP_RETURN_CODE 77 LABELS integration TIMEOUT 600 PROCESSORS 2 ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
 endif()
 
 # Compiles the backend of torch.distributed, which takes minutes on a busy machine, so that no test waits for it.
