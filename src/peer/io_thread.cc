@@ -155,7 +155,12 @@ bool IoThread::look_at_lanes(Time now) {
 }
 
 bool IoThread::look_at_loop(bool waits) {
-    return (waits && !crowded_ ? memory_lanes_.poll_for_a_moment() : memory_lanes_.poll()) || io_.poll_one() > 0;
+    const bool moved = waits && !crowded_ ? memory_lanes_.poll_for_a_moment() : memory_lanes_.poll();
+    const Time now = monotonic_now();
+    if (moved && now < loop_due_) return true;  // later, busy lanes would keep timers and sockets waiting
+    if (io_.poll_one() > 0) return true;
+    loop_due_ = now + kLoopInterval;
+    return moved;
 }
 
 /// Returns the time afterwards.
