@@ -55,7 +55,7 @@ Status FixedTrainer::advance(bool end_round) {
     const bool is_timed = schedule_.rounds().adapts() || auto_rule_.adapts_delay();
     if (is_timed && left_at_ != Clock::Time()) steps_s_ += seconds_of(now() - left_at_);
     const RunProgress &progress = state_.counters.run, before = progress;
-    const Status returned = participation_.step(presence_ >= Presence::called) ? return_to_run() : Status{};
+    Status returned = participation_.step(presence_ >= Presence::called) ? return_to_run() : Status{};
     if (has_made_last_round()) return returned;
     const Status outcome = run(fixed::InnerStep{end_round || presence_ == Presence::over, !returned || participation_.is_late()});
     // Programs count their rounds by this event too. The other event also tells them that their parameters are new.

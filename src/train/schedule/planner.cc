@@ -307,7 +307,7 @@ bool Plan::differs_much(const Plan &logged) const {
 
 std::string Plan::choice_text() const {
     return "rounds of " + std::to_string(kSyncsPerRound * interval) + " steps, an overlap of " + short_number(overlap()) +
-           " steps, and values of " + std::to_string(bits_for(elements, members)) + " bits";
+           ", and values of " + std::to_string(bits_for(elements, members)) + " bits";
 }
 
 std::string Plan::reason_text() const {

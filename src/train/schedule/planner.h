@@ -114,7 +114,7 @@ struct Plan {
 
     /// Whether the log needs a line, if its last one described `logged`.
     bool differs_much(const Plan &logged) const;
-    /// "rounds of 8 steps, an overlap of 2 steps, and values of 4 bits"
+    /// "rounds of 8 steps, an overlap of 2, and values of 4 bits"
     std::string choice_text() const;
     /// The reason, and the measurements.
     std::string reason_text() const;

@@ -196,7 +196,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     def join(self, *, timeout: float | None = None) -> None:
         """Joins the run: connects, waits until the members admit this peer, and receives the run's parameters.
 
-        Admission takes up to three outer steps. Methods that average fetch a state of 4 MiB or more before that, which can take longer.
+        Admission takes up to three outer steps. Methods that average fetch a large state before that, which can take longer.
 
         Raises PCCLError: MASTER_CONNECTION_FAILED if there is no master (may be tried again), INVALID_USAGE if the peers' methods, settings
         or tensors differ: it names the first that does, with both values.

@@ -89,7 +89,7 @@ class Recut:
         def open_parts() -> None:
             island = secrets.randbits(62) + 1
             for number in range(cut.parts):
-                arguments = communicator._arguments | {"peer_group": number, "progress": False}
+                arguments: Any = communicator._arguments | {"peer_group": number, "progress": False}
                 own = self._settings | ({"island_consensus": self._crew.agree} if cut.parts > 1 else {})
                 if settings.get("state_file"):
                     own["state_file"] = f"{settings['state_file']}.part{number}of{cut.parts}"
@@ -124,7 +124,7 @@ class Recut:
             result = call(library)
             if thawed := library.take_thawed():
                 part.model.arrange(thawed)
-            status = result if name in ("step", "end_round", "finish") else library.status()
+            status: Any = result if name in ("step", "end_round", "finish") else library.status()
             if uses_tensors:
                 part.model.put(bool(status[_EVENTS] & _pccl.trainer_events["state_received"]))
             part.copies.tend_frozen()
@@ -164,7 +164,7 @@ class Recut:
 
     def is_due(self, limit: float | None = None) -> bool:
         self._is_due = self._holders.together("step", lambda: any(self._each(lambda part: part.library.is_due(limit))))
-        return self._is_due
+        return bool(self._is_due)
 
     def step(self, limit: float | None) -> tuple[Any, ...]:
         self._call("step", lambda library: library.step(limit), self._is_due)
