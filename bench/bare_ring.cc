@@ -98,7 +98,7 @@ public:
         const std::size_t block = (count + n_ - 1) / n_ * sizeof(float);
         // Small blocks are cut as well, so that neighbours work at the same time.
         chunk_ = std::clamp(block / 4 / 64 * 64, std::min(kSmallestChunk, most_), most_);
-        if (stages_ >= kFrames) chunk_ = std::min(block, most_);
+        if (stages_ >= kFrames) chunk_ = std::min(block, most_);  // as in PCCL
         if (stages_ >= kKeptInput && input == output) kept_.resize(count);
         slices_ = (block + chunk_ - 1) / chunk_;
         steps_ = 2 * (n_ - 1);

@@ -112,6 +112,8 @@ class Texts(Gpt):
 
         files = joined("/usr/share/games/fortunes", "*.u8"), joined(sysconfig.get_path("stdlib"), "[a-f]*.py")
         texts = super().text(), "".join(topics.values()).encode(), *files
+        if not all(texts):
+            raise SystemExit("the task lacks a text. Install the Debian package fortunes")
         return b"".join(b" ".join(one.split())[: 40 * self.PIECE] for one in texts)
 
 

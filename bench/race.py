@@ -104,7 +104,8 @@ def race(run: Run, machines: list[Machine], pace_s: float, losses: Losses) -> di
     if run.method not in RIVALS:
         return result(*on_fleet(run, machines, pace_s, CONTESTANTS[run.method]))
     timed = functools.cache(lambda setting: on_fleet(run, machines, pace_s, functools.partial(seconds, setting))[0])
-    tried = {str(setting): result(timed(setting), loss_of(setting, run, losses)) for setting in RIVALS[run.method]}
+    settings = [one for one in RIVALS[run.method] if one.period <= run.steps]
+    tried = {str(setting): result(timed(setting), loss_of(setting, run, losses)) for setting in settings}
     speedups = {name: one["speedup"] for name, one in tried.items()}
     best = max(speedups, key=speedups.__getitem__)
     return tried[best] | {"setting": best, "tried": speedups}

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import importlib
+import math
 import os
 import socket
 import time
@@ -22,7 +23,7 @@ from race_contestants import LIMIT, Loop
 from torch._C._distributed_c10d import TCPStore
 from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_hook
 
-LIGHTHOUSE_PORT = 29510
+LIGHTHOUSE_PORT, TIMED_S = 29510, 2
 
 
 @dataclasses.dataclass(frozen=True)
@@ -35,7 +36,7 @@ class Ddp:
     rank: int = 0
     """Of PowerSGD."""
     rate_factor: float = dataclasses.field(default=1, compare=False)
-    UNTIMED_PERIODS, TIMED_PERIODS = 3, 4
+    UNTIMED_PERIODS = 3
 
     def __str__(self) -> str:
         wire = f"PowerSGD of rank {self.rank}" if self.rank else f"{self.bits} bits"
@@ -64,7 +65,7 @@ class Torchft:
     overlap: int = 0
     rate: float = dataclasses.field(default=0.7, compare=False)
     momentum: float = dataclasses.field(default=0.9, compare=False)
-    UNTIMED_PERIODS, TIMED_PERIODS = 1, 2
+    UNTIMED_PERIODS = 1
 
     def __str__(self) -> str:
         overlap = f", overlap {self.overlap}" * (self.overlap > 0)
@@ -95,8 +96,9 @@ class Torchft:
         with importlib.import_module("torchft.local_sgd").DiLoCo(
             manager, fragments, loop.optimizer, outer, self.period, pin_memory=False, use_bucketization=True,
             fragment_sync_delay=self.overlap, fragment_update_alpha=0.5 if self.overlap else 0,
-        ):  # fmt: skip
+        ) as diloco:  # fmt: skip
             yield make
+            diloco._restore_parameters()  # the common model
 
 
 Setting = Ddp | Torchft
@@ -114,17 +116,20 @@ def seconds(setting: Setting, loop: Loop) -> float:
     loop.machine = dataclasses.replace(loop.machine, pauses=False)
     with setting.periods(loop) as make:
         for _ in range(setting.UNTIMED_PERIODS):
+            start = time.monotonic()
             make(0)
-        start = time.monotonic()
-        for _ in range(setting.TIMED_PERIODS):
+        if loop.rank == 0:
+            loop.store.set("periods", str(math.ceil(TIMED_S / (time.monotonic() - start))))
+        count, start = int(loop.store.get("periods")), time.monotonic()
+        for _ in range(count):
             make(0)
-        return (time.monotonic() - start) / (setting.TIMED_PERIODS * setting.period) * loop.steps
+        return (time.monotonic() - start) / count * (loop.steps // setting.period)
 
 
 RIVALS: dict[str, list[Setting]] = {
     "torchft": [
-        Torchft(10, 4, 1, 0.8), Torchft(20), Torchft(20, 0, 1, 0.7), Torchft(20, 9), Torchft(20, 9, 1, 0.7),
-        Torchft(50, 24, 1, 0.7), Torchft(100, 0, 1, 0.5),
+        Torchft(10, 4, 1, 0.8), Torchft(20), Torchft(20, 0, 1, 0.7), Torchft(20, 9), Torchft(26, 12, 1, 0.7),
+        Torchft(50, 24, 1, 0.7), Torchft(100, 49, 1, 0.5),
     ],
     "DDP": [
         Ddp(bits=32), Ddp(), Ddp(rate_factor=2), Ddp(2, rate_factor=2), Ddp(8, rate_factor=4), Ddp(rank=1, rate_factor=2),

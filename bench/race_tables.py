@@ -87,6 +87,8 @@ def main() -> None:
         [label, *(cell(f"gpt 1000 {fleet} {name}") for fleet in FLEETS), origin(f"gpt 1000 cloud {name}")]
         for name, (label, _) in CONTESTANTS.items()
     ]
+    fixed = (cell(f"gpt 1000 {fleet} DiLoCo") for fleet in FLEETS)
+    fleets.append(["PCCL, DiLoCo with rounds of 100", *fixed, origin("gpt 1000 cloud DiLoCo")])
     others = [
         [words, "`{0} {2} --steps {1}`".format(*race.split()), cell(f"{race} AutoDiLoCo"), origin(f"{race} AutoDiLoCo")]
         for race, words in CONDITIONS.items()

@@ -9,7 +9,14 @@ from typing import Any
 measuring: Any = importlib.import_module("measuring")
 MIB, RANKS = 1 << 20, 4
 CALLS = {MIB: 100, 4 * MIB: 30, 16 * MIB: 10, 64 * MIB: 4}
-STAGES = ("the bare ring", "+ frames", "+ checksums", "+ the copy of the input", "+ agreement", "+ a change of threads")
+STAGES = (
+    "the bare ring",
+    "+ frames of 256 KiB",
+    "+ checksums",
+    "+ the copy of the input",
+    "+ agreement",
+    "+ a change of threads",
+)
 Table = tuple[list[str], list[Any]]
 
 
@@ -33,7 +40,13 @@ def equal_work(context: Any) -> Table:
         cases.append(("all-reduce, two buffers", size, dict.fromkeys(names, ()) | {"Gloo": ("--apart",)}))
         cases.append(("all-reduce, in place", size, {name: ("--in-place",) * (name != "Gloo") for name in names}))
     for call in ("broadcast", "scatter", "all-to-all"):
-        cases.append((call, MIB, {name: ("--agree",) * (name not in ours) + ("--collective", call) for name in names[1:]}))
+        cases.append(
+            (
+                f"{call}, with a barrier",
+                MIB,
+                {name: ("--agree",) * (name not in ours) + ("--collective", call) for name in names[1:]},
+            )
+        )
     rows = []
     for call, size, options in sorted(cases, key=lambda case: case[:2]):
         us = times(context, size, {name: (name, *own) for name, own in options.items()})
@@ -51,5 +64,8 @@ def account(context: Any) -> Table:
         for words, how in (("two buffers", ()), ("in place", ("--in-place",))):
             entries: dict[str, Any] = {stage: ("bare_ring", "--stages", count, *how) for count, stage in enumerate(STAGES)}
             columns[f"{measuring.size_name(size)}, {words}"] = times(context, size, entries | {"PCCL": ("PCCL", *how)})
-    rows = [[stage, *(f"{us[stage] / us[STAGES[0]]:.2f}" for us in columns.values())] for stage in (*STAGES, "PCCL")]
+    rows = [
+        [stage, *(f"{us[stage] / us[STAGES[0]]:.2f}" if all(us.values()) else "" for us in columns.values())]
+        for stage in (*STAGES, "PCCL")
+    ]
     return ["time, as a multiple", *columns], [measuring.row(cells, [], collective=cells[0]) for cells in rows]
