@@ -108,7 +108,7 @@ def over_ssh(machines):
                    '-o ConnectionAttempts=20 "$@"\n')
     ssh.chmod(0o755)
     command = replaced(documented("cluster.md", "for host in", "done"), {"host1 host2 host3": " ".join(hosts), "pccl://...": join, "train.py 5 checkpoints": trainer,
-                                                                       "train.log": f"{folder}/'$host'.log"})
+                                                                       ". ~/pccl-venv/bin/activate; cd ~/pccl/examples/tutorial": "", "train.log": f"{folder}/'$host'.log"})
     machines.lab.run(0, ["bash", "-ec", command], env=machines.environment | {"PATH": f"{ssh.parent}:{machines.environment['PATH']}"})
     machines.lose_one(len(hosts), lambda: processes([trainer])[0])
     for pid in processes([trainer], runs=True):

@@ -116,7 +116,7 @@ TEST(Repairs, SecondLossIsRepairedDuringTheFirstRepair) {
 }
 
 TEST(Repairs, LastSurvivorSucceedsWithFinalAndOwnValues) {
-    const auto answers = average_in_parts({0b1111, 0b0100}, {{0, 0.7 / 4}, {1, 0.8 / 4}, {3, 0.9 / 4}}, {{"in_place", true}});
+    const auto answers = average_in_parts({0b1111, 0b0100}, {{0, 0.3 / 4}, {1, 0.35 / 4}, {3, 0.4 / 4}}, {{"in_place", true}});
     auto result = expect_repaired(answers, kCount, 0b0100);
     EXPECT_GT(result.participants[0b1111], 0u);
     EXPECT_GT(result.participants[0b0100], 0u);

@@ -76,7 +76,7 @@ def relays(session, command):
 def reaches_the_run(session, command):
     """There is no such peer."""
     output = succeeds(session, f"{command} --yes", allowed=range(WRONG_COMMAND_LINE))
-    assert "no peer 3" in output, output
+    assert ("peer 3 is not kept out" if "let-in" in command else "no peer 3") in output, output
 
 
 def finds_no_trainer(session, command):
@@ -108,6 +108,8 @@ COMMANDS = {
     "pccl-relay": relays,
     "pccl-ctl": changes_the_run,
     "pccl-ctl --token-file admin.token drain": reaches_the_run,
+    "pccl-ctl --token-file admin.token remove": reaches_the_run,
+    "pccl-ctl --token-file admin.token let-in": reaches_the_run,
     "pccl-ctl --token-file admin.token pause": finds_no_trainer,
     "pccl-master token revoke": names_a_token,
 }

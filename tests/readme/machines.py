@@ -19,7 +19,7 @@ from processes import Child, until  # noqa: E402
 
 BUILD, EXAMPLES = pathlib.Path(sys.argv[1]).resolve(), ROOT / "examples/tutorial"
 PAGES, STEP_S = ("README.md", "docs/start/cluster.md", "docs/start/spot.md"), (0.02, 0.02, 0.03)
-EPOCHS, LIMIT_S = 2, 240
+EPOCHS, LIMIT_S = 2, 150
 STRETCH = """
 import time
 from torch.optim.optimizer import register_optimizer_step_post_hook
@@ -43,6 +43,7 @@ def check_first_screen():
 def fleet(folder, count=3):
     """Its end kills the master and all machines."""
     with lab.Lab(4, delay="10ms") as network:
+        network.run(0, "ip route add default dev wan0".split())  # the join string has the address of that route
         master = typed(PAGES[1], "pccl-master --journal").replace("/var/lib/pccl", str(folder)).split()
         Child([BUILD / "bin" / master[0], *master[1:]], lab=network).find("listening")
         join = until(lambda: network.join_file.exists() and network.join_file.read_text().strip(), LIMIT_S)

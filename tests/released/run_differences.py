@@ -74,6 +74,8 @@ INTENDED = [
      lambda p: p.entrance == "transformers" and p.stop == "preempted"),
     ("272259f", "a stop outside an evaluation, as by a clock or a signal, ended the other peer's training as a success", LENGTHS,
      lambda p: p.entrance in ("transformers", "lightning") and p.stop == "early" and not p.newcomer),
+    ("272259f", "a peer that skipped steps left the rest of each epoch unread", FIRST_DATA + SECOND_DATA,
+     lambda p: p.is_auto and p.entrance in ("transformers", "lightning")),
 ]  # fmt: skip
 
 # As INTENDED, with today's wrong result. The release was right. A row is removed when its break is mended.

@@ -43,8 +43,10 @@ def expect_steps_in_model(results):
 
 
 def call_newcomer(master, event):
+    """AutoDiLoCo can admit it while this program waits."""
+    members = len(pccl.read_status(master)["members"])
     event.set()
-    until(lambda: pccl.read_status(master)["newcomers"])
+    until(lambda: (now := pccl.read_status(master))["newcomers"] or len(now["members"]) > members)
 
 
 def joins_late(number, names, master, folder, late, settings):
@@ -80,6 +82,8 @@ def loses_source(number, name, master, folder, events):
         if number == 0 and step == 13:
             pccl.torch._model.Mirror.update = lambda _: os.kill(os.getpid(), signal.SIGKILL)
             call_newcomer(master, events[2])
+        if number == 0 and name.startswith("auto_") and len(pccl.read_status(master)["members"]) == 3:
+            os.kill(os.getpid(), signal.SIGKILL)  # an admission during its pause does not ask the program
 
     assert number == 0 or events[number].wait(60)
     return ENTRANCES[name](master, folder, number, before).run()

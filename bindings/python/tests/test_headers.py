@@ -53,7 +53,7 @@ def fields(kind):
 
 def trainer_parameters():
     methods = pytest.importorskip("pccl.torch", exc_type=ImportError)
-    kinds = (methods.DiLoCo, methods.AsyncDiLoCo, methods.StreamingDiLoCo, methods.CO2, methods.Gossip, methods.SparseLoCo)
+    kinds = (methods.DiLoCo, methods.AsyncDiLoCo, methods.StreamingDiLoCo, methods.CO2, methods.Gossip, methods.SparseLoCo, methods.AutoDiLoCo)
     return parameters(*kinds)
 
 

@@ -185,7 +185,7 @@ def test_newcomer_catches_up_and_no_state_is_sent_at_its_admission(master, metho
             stack.callback(trainer.close)
         all_at_once(trainers[0].join, trainers[1].join)
         step_all(2)
-        before = step_all(2)[0]
+        before, other = step_all(2)
         joining = threading.Thread(target=trainers[2].join)
         joining.start()
         until(is_ready)
@@ -193,7 +193,9 @@ def test_newcomer_catches_up_and_no_state_is_sent_at_its_admission(master, metho
             time.sleep(0.5)
         joining.join()
         per_round = before.tx_bytes / (1 if method == "AsyncDiLoCo" else 2)
-        assert status.tx_bytes - before.tx_bytes < 2.5 * per_round * (status.inner_steps - before.inner_steps)
+        sent = status.tx_bytes - before.tx_bytes + trainers[1].status.tx_bytes - other.tx_bytes
+        fetched = (8 if method == "DiLoCo" else 4) * sum(SIZES) + models[0].frozen.nbytes  # the counters include it, once
+        assert sent - fetched < 2 * 2.5 * per_round * (status.inner_steps - before.inner_steps)
         assert trainers[2].status.rx_bytes > 8 * sum(SIZES)
         assert not any(status.diverged for _ in range(2) for status in step_all(3))
         ends = all_at_once(*[trainer.finish for trainer in trainers])

@@ -22,10 +22,12 @@ TEST_P(Lineage, TrainedStateWinsAfterAnOutage) {
     for (int moment = first_moment(); moment < 12 && !HasFailure(); moment += thinning()) {
         SCOPED_TRACE("moment " + std::to_string(moment));
         Scene scene(settings(), 1 + static_cast<std::uint64_t>(moment));
-        Peer &a = scene.add({}), &b = scene.add({.at = milliseconds(10)});
+        const std::uint64_t until = 480;  // the members train without their master, and must outlast the outage
+        Peer &a = scene.add({.until = until}), &b = scene.add({.at = milliseconds(10), .until = until});
         const Duration outage = seconds(2) + milliseconds(23 * moment);
         // A fresh peer comes before the outage, during it, or after the master has removed the members.
-        Peer &fresh = scene.add({.at = moment % 3 == 0 ? outage - milliseconds(40) : outage + seconds(moment % 3 == 1 ? 3 : 12)});
+        Peer &fresh = scene.add(
+            {.at = moment % 3 == 0 ? outage - milliseconds(40) : outage + seconds(moment % 3 == 1 ? 3 : 12), .until = until});
         scene.at(outage, [&] {
             scene.simulation.cut_off(*a.process, seconds(15));
             scene.simulation.cut_off(*b.process, seconds(15) + milliseconds(100 * moment));
