@@ -110,6 +110,17 @@ def with_pccl(loop: Loop, method: Any) -> float:
         loop.renew()
 
 
+def with_auto_diloco(loop: Loop) -> float:
+    """The run can refuse a machine whose link is much slower than the first one's."""
+    try:
+        return with_pccl(loop, pccl.torch.AutoDiLoCo)
+    except pccl.PCCLError as error:
+        if loop.machine.link <= loop.machines[0].link or "cannot help" not in str(error):
+            raise
+        print(error, flush=True)
+        return 0.0
+
+
 def with_hivemind(loop: Loop) -> float:
     """The settings of its quick start: local updates, and an average after 312 batches of all peers together.
     All follow the schedule of the first machine, which is the fastest."""
@@ -133,7 +144,7 @@ def with_hivemind(loop: Loop) -> float:
 
 
 CONTESTANTS: dict[str, Callable[[Loop], float]] = {
-    "AutoDiLoCo": functools.partial(with_pccl, method=pccl.torch.AutoDiLoCo),
+    "AutoDiLoCo": with_auto_diloco,
     "DiLoCo": functools.partial(with_pccl, method=None),
     "Hivemind": with_hivemind,
 }

@@ -53,5 +53,7 @@ def on_each(network: Any, live: Callable[[int], Any]) -> list[Any]:
     while missing := [reader for reader, _ in pipes if not reader.poll()]:
         multiprocessing.connection.wait(missing, 0.5)
         if any(process.exitcode and not reader.poll() for process, (reader, _) in zip(processes, pipes, strict=True)):
+            for process in processes:
+                process.kill()
             sys.exit("race: a peer has failed; its errors are above")
     return [reader.recv() for reader, _ in pipes]
