@@ -193,9 +193,9 @@ void AdaptiveTrainer::tick() {
 /// The plan makes room for newcomers, so they fetch smaller states too. A piece must arrive between two averages.
 /// An island that returns from a rest cannot try again.
 OuterTrainer::FetchLimits AdaptiveTrainer::fetch_limits() const {
-    constexpr std::size_t kSmallestPiece = 4096;
+    constexpr std::size_t kSmallestPiece = 4096, kSmallestState = kPiecesOfLargeState * kSmallestPiece;
     const std::size_t bytes = collectives_->large_state_bytes() / kPiecesOfLargeState;
-    return {bytes, std::min(bytes, std::max(kSmallestPiece, std::bit_floor(state_.size / 16))),
+    return {std::min(bytes, kSmallestState), std::min(bytes, std::max(kSmallestPiece, std::bit_floor(state_.size / 16))),
             steps_made_ == 0 || consensus_.is_single_process()};
 }
 
