@@ -18,8 +18,8 @@ RESULTS = json.loads((DOCS / "race.json").read_text())
 FLEETS = {"lan": "local network", "cloud": "cloud links", "home": "home links", "mixed": "unequal machines"}
 CONTESTANTS = {
     "AutoDiLoCo": ("PCCL, AutoDiLoCo", figure.GREEN),
-    "torchft": ("torchft, best setting", figure.BLUE),
-    "DDP": ("PyTorch DDP, best setting", figure.GREY),
+    "torchft": ("torchft", figure.BLUE),
+    "DDP": ("PyTorch DDP", figure.GREY),
 }
 CONDITIONS = {
     "gpt 1000 two": "2 machines",
@@ -75,7 +75,7 @@ def chart() -> str:
         )
     axes.axhline(1, color=figure.RED, linestyle="--", linewidth=1, zorder=0.9, label="one machine")
     limit = statistics.fmean(speedups("gpt 1000 lan limit"))
-    axes.hlines(limit, -0.45, 2.45, color="black", linestyle=":", linewidth=1, label="DDP without waits, same learning rate")
+    axes.hlines(limit, -0.45, 2.45, color="black", linestyle=":", linewidth=1, label="DDP without waits")
     axes.set(title="A GPT of 113 000 parameters, 1000 steps of 192 characters, emulated links")
     axes.set(ylabel="times sooner", xticks=range(len(FLEETS)), xticklabels=FLEETS.values())
     axes.grid(False, axis="x")
