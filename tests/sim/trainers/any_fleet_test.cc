@@ -47,7 +47,7 @@ protected:
         Machine &machine = machines.emplace_back(std::move(given));
         machine.process = &simulation.add(machine.at, [this, &machine](auto &) { live(machine); });
         machine.process->uplink().bytes_per_s = machine.link;
-        machine.process->fetch = std::make_shared<SimulatedFetch>(*machine.process, kModelBytes / 4, 1e9);
+        machine.process->fetch = std::make_shared<SimulatedFetch>(*machine.process, large_bytes, 1e9);
         return machine;
     }
     /// They begin together. The first one's step is the time of the script.
@@ -74,15 +74,16 @@ protected:
 
     pcclTrainerConfig_t config{};
     std::uint64_t length = 400;
+    std::size_t elements = kElements, large_bytes = kModelBytes / 4;
     std::string log;
     std::deque<Machine> machines;
     TrainerSimulation simulation{1, {.delay_max = 2ms}, 1ms};
 
 private:
     void live(Machine &machine) {
-        machine.w.assign(kElements, machine.first_value);
+        machine.w.assign(elements, machine.first_value);
         std::unique_ptr<train::Trainer> trainer;
-        ASSERT_TRUE(train::Trainer::make(config, machine.process->collectives(), {{"w", machine.w.data(), kElements, pcclFloat}},
+        ASSERT_TRUE(train::Trainer::make(config, machine.process->collectives(), {{"w", machine.w.data(), elements, pcclFloat}},
                                          trainer));
         const pcclTensorInfo_t buffer{"buffer", &machine.buffer, 1, pcclFloat, pcclDeviceCpu, true};
         ASSERT_TRUE(trainer->share(&buffer, 1));
@@ -135,6 +136,17 @@ TEST_F(AnyFleet, EqualFirstWeightsAreNotSent) {
     EXPECT_EQ(founder.process->fetch->served_bytes, 0U);
     EXPECT_LT(second.first_step, 55U);
     EXPECT_GE(second.value_at_join, 30.0F) << "it begins with the founder's steps";
+}
+
+TEST_F(AnyFleet, NobodyWaitsForAStateOf64KiB) {
+    elements = kElements / 8;
+    large_bytes = 4U << 20U;  // as outside the simulator
+    add({.link = kHomeLink / 8});
+    const Machine &second = add({.at = 1500ms, .link = kHomeLink / 8, .first_value = 7.0F});
+    run();
+    expect_one_model();
+    EXPECT_GT(machines.front().process->fetch->served_bytes, 0U);
+    EXPECT_LT(second.process->synchronized_bytes, 4096U);
 }
 
 TEST_F(AnyFleet, MachinesWithTheMembersLinkJoinAtAnyTime) {
