@@ -78,3 +78,7 @@ foreach(case frozen_relay blocked_relays large_packets lan_beside_vpn lan_beside
   set_tests_properties(netlab.paths.${case} PROPERTIES LABELS netlab TIMEOUT 120 SKIP_RETURN_CODE 77
                        ENVIRONMENT "NETLAB_FORWARDER=$<TARGET_FILE:netlab-forwarder>")
 endforeach()
+
+add_test(NAME netlab.lanes COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/lanes_test.py ${PROJECT_BINARY_DIR})
+set_tests_properties(netlab.lanes PROPERTIES LABELS netlab TIMEOUT 120 PROCESSORS 2 SKIP_RETURN_CODE 77
+                     ENVIRONMENT "NETLAB_FORWARDER=$<TARGET_FILE:netlab-forwarder>")

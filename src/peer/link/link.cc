@@ -73,6 +73,13 @@ std::uint64_t Link::read_bytes() const {
     return bytes;
 }
 
+void Link::add_lanes_for_path() {
+    if (lanes_dialled_ >= lanes_for_path_ || lanes_.empty()) return;
+    if (read_bytes() + lanes_.front()->written_bytes() < bytes_before_lanes_) return;
+    for (; lanes_dialled_ < lanes_for_path_; ++lanes_dialled_)
+        dial_lane();
+}
+
 /// A lane has one worker, so a link that the processor limits needs more lanes than its path does.
 void Link::add_lanes_for_workers() {
     if (!dials_ || route_.way != wire::Way::direct || lanes_asked_ > 0 || lanes_dialled_ >= choice_.workers()) return;
@@ -83,6 +90,7 @@ void Link::add_lanes_for_workers() {
 
 void Link::tick(Time now) {
     if (!up_ || closed_) return;
+    add_lanes_for_path();
     add_lanes_for_workers();
     measure_rate();
     if (!producers_.empty()) {

@@ -67,6 +67,8 @@ public:
 
     /// Connects the first lane, and the others after the first was accepted, unless this end only waits.
     void start();
+    /// Further lanes wait until the link has carried far more bytes than their handshakes need.
+    void defer_lanes() { bytes_before_lanes_ = lanes_asked_ > 0 ? 0 : 1U << 20U; }
     PathFinder *finder() { return finder_.get(); }
     /// True if the master lets the other end dial, and if a connection of that end can be a lane now.
     bool may_be_dialled() const { return !leads_ || how_.search.both; }
@@ -172,6 +174,7 @@ private:
     void on_accept(Lane &lane);
     void fail(const std::string &why);
     void fail_soon(std::string why);
+    void add_lanes_for_path();
     void add_lanes_for_workers();
     void watch(Time now);
     void tune(Time now);
@@ -198,7 +201,8 @@ private:
     const Options &options_;
     const Credentials &credentials_;
     WorkerChoice &choice_;
-    std::size_t lanes_dialled_ = 0;
+    std::size_t lanes_dialled_ = 0, lanes_for_path_ = 0;
+    std::uint64_t bytes_before_lanes_ = 0;
     std::optional<tls::LinkSecret> secret_;
     Duration dead_after_;
     Time watched_{};

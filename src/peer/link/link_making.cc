@@ -171,8 +171,9 @@ void Link::on_accept(Lane &lane) {
             found(std::move(other));
         // The other ways make all their lanes by themselves.
         const bool dials_more = route_.way == wire::Way::direct && !wire::is_trial(attempt());
-        for (lanes_dialled_ = 1; dials_more && lanes_dialled_ < lanes_for(lanes_asked_, round_trip_); ++lanes_dialled_)
-            dial_lane();
+        lanes_dialled_ = 1;
+        lanes_for_path_ = dials_more ? lanes_for(lanes_asked_, round_trip_) : 1;
+        add_lanes_for_path();
         owner_.on_link_up(*this);
     }
     kick();

@@ -349,6 +349,11 @@ void LinkTable::make(const wire::OpenLink &how) {
     const auto link = std::make_shared<Link>(io_, static_cast<LinkOwner &>(*this), static_cast<PathServices &>(*this), consumers_,
                                              recorder_, how, hello, options_, credentials_, worker_choice_, dead_after_);
     (is_trial ? trials_ : links_)[how.other] = link;
+    // The handshakes of many links fill a slow uplink. Its queue then looks like a long path, which calls for more lanes.
+    constexpr std::size_t kManyLinks = 24;
+    if (links_.size() > kManyLinks)
+        for (const auto &[other, one] : links_)
+            one->defer_lanes();
     link->start();
     for (auto it = pending_.begin(); it != pending_.end();) {
         const auto current = it++;
