@@ -13,7 +13,7 @@ from .._model import Model
 from ._holders import Holders
 from ._part import PartMirror, by_name
 
-Room = Callable[[str, int, bool], torch.Tensor | None]
+Room = Callable[[str, int, bool], "torch.Tensor | None"]
 """Returns the bytes for a part with this name and size, or None to skip it. The last argument: the part is dense."""
 
 
