@@ -5,6 +5,7 @@
 
 Tasks, links and stretched steps are those of race.py. One machine makes four times the task's steps. The task "finetune" runs in
 the Trainer of Transformers. DDP's loss is that of one process with the batches of all machines, at the best of three rates.
+The hosts have no internet: once the model is in the cache, HF_HUB_OFFLINE=1 saves their attempts.
 """
 
 from __future__ import annotations
