@@ -14,6 +14,7 @@ from torch import nn
 from world import torch_processes, until
 
 SLOW = pytest.mark.slow
+THAWS_AT = 8
 METHODS = {
     "auto": (AutoDiLoCo, {}),
     "diloco": (DiLoCo, {"sync_every": 4, "outer_optimizer": "auto"}),
@@ -75,12 +76,12 @@ def train(own, method="auto", width=12, steps=40, late=(), stop=None, dies=None,
         first, most = peer.steps, 0
         for batch in peer.batches() if "epochs" in settings else iter(lambda: peer.done, True):
             read += batch.tolist() if "epochs" in settings else []
-            if thaws and peer.steps >= 8:
+            if thaws and peer.steps >= THAWS_AT:
                 model.requires_grad_(True)
             for one, move in moves.items():
                 if one.requires_grad:
                     one.detach().add_(move)
-            time.sleep(0.02 if most == own.machines else 0.3)
+            time.sleep(0.08 if most == own.machines else 0.3)
             status = peer.step()
             assert not status.diverged
             most = max(most, status.world_size)
@@ -153,7 +154,8 @@ def check(results, steps=40, width=12, thaws=False):
     first = next(iter(results.values()))["values"]
     assert all((a == b).all() for one in results.values() for a, b in zip(first, one["values"], strict=True))
     for before, after in zip(net(0, width).parameters(), first, strict=True):
-        moved, wanted = torch.from_numpy(after) - before.detach(), steps * direction(before)
+        trained = steps if before.requires_grad else steps - THAWS_AT
+        moved, wanted = torch.from_numpy(after) - before.detach(), trained * direction(before)
         assert (moved - wanted).norm() < 0.5 * wanted.norm() if before.requires_grad or thaws else not moved.any()
 
 
