@@ -12,6 +12,7 @@ namespace pccl::train {
 void PieceChoice::reset(std::vector<State> states, std::size_t first_constant, std::uint64_t seed) {
     order_.clear();
     left_to_fellows_.clear();
+    if (states.size() != states_.size()) fellows_.clear();
     for (auto &[id, fellow] : fellows_)
         fellow.next = SIZE_MAX;  // until its next stock
     states_ = std::move(states);

@@ -40,8 +40,8 @@ public:
 
 private:
     struct Fellow {
-        std::vector<std::byte> stock;
-        std::size_t next = 0;  ///< in `order_`
+        std::vector<std::byte> stock;  ///< covers all of `states_`
+        std::size_t next = 0;          ///< in `order_`
     };
     static State state_in(const Fellow &fellow, std::size_t piece);
     bool is_covered(std::size_t piece) const;

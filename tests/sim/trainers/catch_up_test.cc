@@ -224,6 +224,18 @@ TEST(CatchUpEnds, RefusedNewcomerEndsAndStallsNobody) {
     EXPECT_LT(scene.programs[0].longest_step, kStep + kStep / 2);
 }
 
+TEST(CatchUpEnds, SourceIsLostBeforeAnyHasAnswered) {
+    for (int moment = 0; moment < 30 && !HasFailure(); ++moment) {
+        SCOPED_TRACE("moment " + std::to_string(moment));
+        Scene scene(diloco(), 1, 1, 2 * kRate);
+        scene.run(kArrival + milliseconds(moment), [&] {
+            scene.kill(1);
+            scene.simulation.break_link(*scene.processes[0], *scene.processes[2]);
+        });
+        scene.expect_equal_survivors();
+    }
+}
+
 TEST(CatchUpEnds, NewcomerThatCatchesUpIsNotRefused) {
     Scene scene(diloco(), 1, 1, kRate, true);
     scene.run();
