@@ -20,12 +20,13 @@ from typing import Any
 import torch
 from gain import task_of
 from gain_tasks import TASKS, Task
-from race import FLEETS, ROUND_TRIP_STEPS
+from race import FLEETS
 from race_hosts import hosts, master, on_each
 
 import pccl.torch
 
 RATE_FACTORS = (1, 2, 4)
+ROUND_TRIP_STEPS = 0.1
 
 
 @dataclasses.dataclass

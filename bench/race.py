@@ -27,13 +27,13 @@ from gain_tasks import TASKS
 from measured import Store
 from race_contestants import CONTESTANTS, Loop, Machine
 from race_hosts import ROOT, hosts, on_each
-from race_rivals import LIGHTHOUSE_PORT, RIVALS, Setting, seconds, train
+from race_rivals import FEW, LIGHTHOUSE_PORT, RIVALS, Setting, seconds, train
 
-CLOUD = Machine(16)
+CLOUD, HOME = Machine(16), Machine(80, round_trip=0.1)
 FLEETS = {
-    "lan": [Machine(1.6)] * 4,
+    "lan": [Machine(1.6, round_trip=0.0005)] * 4,
     "cloud": [CLOUD] * 4,
-    "home": [Machine(80)] * 4,
+    "home": [HOME] * 4,
     "mixed": [CLOUD, Machine(16, pauses=True), Machine(16, 1.5), Machine(16, 3)],
     "two": [CLOUD] * 2,
     "eight": [CLOUD] * 8,
@@ -41,10 +41,9 @@ FLEETS = {
     "slow-steps": [*[CLOUD] * 4, Machine(16, 10)],
     "slow-link": [*[CLOUD] * 4, Machine(160)],
     "cloud-apart": [Machine(16, starts_after=20 * rank) for rank in range(4)],
-    "home-apart": [Machine(80, starts_after=20 * rank) for rank in range(4)],
+    "home-apart": [dataclasses.replace(HOME, starts_after=20 * rank) for rank in range(4)],
     "budget": [Machine(16, models_per_step=0.0065)] * 4,
 }
-ROUND_TRIP_STEPS = 0.1
 LIMIT = "limit"
 """A contestant: data-parallel training on equal machines that never wait."""
 
@@ -79,7 +78,7 @@ def on_fleet(run: Run, machines: list[Machine], pace_s: float, contestant: Calla
             return seconds, float(task.loss(loop.model.eval(), task.held_out))
 
     rates = [bits / (machine.link * pace_s) if pace_s else 0 for machine in machines]
-    with hosts(rates, 1e3 * ROUND_TRIP_STEPS * pace_s) as network:
+    with hosts(rates, 1e3 * max(machine.round_trip for machine in machines) * pace_s) as network:
         if run.method == "torchft":
             lighthouse = [pathlib.Path(sys.executable).with_name("torchft_lighthouse"), f"--bind=0.0.0.0:{LIGHTHOUSE_PORT}"]
             network.start(0, [*lighthouse, f"--min_replicas={run.peers}"], stderr=subprocess.DEVNULL)
@@ -104,7 +103,7 @@ def race(run: Run, machines: list[Machine], pace_s: float, losses: Losses) -> di
     if run.method not in RIVALS:
         return result(*on_fleet(run, machines, pace_s, CONTESTANTS[run.method]))
     timed = functools.cache(lambda setting: on_fleet(run, machines, pace_s, functools.partial(seconds, setting))[0])
-    settings = [one for one in RIVALS[run.method] if one.period <= run.steps]
+    settings = [one for one in (FEW if run.task == "larger-gpt" else RIVALS)[run.method] if one.period <= run.steps]
     tried = {str(setting): result(timed(setting), loss_of(setting, run, losses)) for setting in settings}
     speedups = {name: one["speedup"] for name, one in tried.items()}
     best = max(speedups, key=speedups.__getitem__)
@@ -146,7 +145,7 @@ def main() -> None:
                 result = race(Run(options.task, name, len(FLEETS[fleet]), steps, 0, seed), FLEETS[fleet], options.pace_s, losses)
                 print(key := f"{options.task} {steps} {fleet} {name} {seed}", result, flush=True)
                 if options.results:
-                    Store(options.results / "race.json").put(key, result | source)
+                    Store(options.results / "race.json").put(key, result | source | {"pace_s": options.pace_s})
 
 
 if __name__ == "__main__":

@@ -34,6 +34,8 @@ class Machine:
     """In steps."""
     models_per_step: float = 0
     """Its budget, in float32 models."""
+    round_trip: float = 0.025
+    """In steps."""
 
 
 @dataclasses.dataclass

@@ -130,9 +130,16 @@ RIVALS: dict[str, list[Setting]] = {
     "torchft": [
         Torchft(4, 1, 0.7, 0.8), Torchft(10, 0, 1, 0.5), Torchft(10, 4, 1, 0.5), Torchft(20), Torchft(20, 0, 1, 0.3),
         Torchft(20, 9), Torchft(26, 12, 1, 0.7), Torchft(50, 24, 1, 0.7), Torchft(100, 49, 1, 0.5),
+        Torchft(142, 70, 1, 0.5),
     ],
     "DDP": [
         Ddp(bits=32), Ddp(), Ddp(rate_factor=2), Ddp(2, rate_factor=2), Ddp(8, rate_factor=4), Ddp(rank=1, rate_factor=2),
         Ddp(rank=4, rate_factor=2), Ddp(rank=4), Ddp(rank=8, rate_factor=2), Ddp(2, rank=4, rate_factor=2),
+        Ddp(2, rank=8, rate_factor=2), Ddp(4, rank=8, rate_factor=4),
     ],
 }  # fmt: skip
+FEW: dict[str, list[Setting]] = {
+    "torchft": [Torchft(10, 4, 1, 0.5), Torchft(20, 9), Torchft(28, 13, 1, 0.7)],
+    "DDP": [Ddp(rate_factor=2), Ddp(rank=4, rate_factor=2), Ddp(rank=16, rate_factor=2)],
+}
+"""For a task whose runs take long."""
