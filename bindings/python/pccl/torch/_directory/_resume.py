@@ -60,7 +60,7 @@ class Resumer:
         while folder := self._team.first(lambda: self._job(self._choose)):
             if resumed := self._load(folder, with_outer=True):
                 if self._team.rank == 0:
-                    self._report(resumed.checkpoint)
+                    self._report(resumed.checkpoint, "sample" if "epochs" in resumed.loop else "step")
                 return resumed
         return None
 
@@ -160,12 +160,12 @@ class Resumer:
         team.each(load)
         return resumed
 
-    def _report(self, checkpoint: Checkpoint) -> None:
+    def _report(self, checkpoint: Checkpoint, unit: str) -> None:
         """Also completes a save that was killed before its export."""
-        _tell(f"this peer has loaded the checkpoint of step {checkpoint.progress.step} from {self._url}")
+        _tell(f"this peer has loaded the checkpoint of {unit} {checkpoint.progress.step} from {self._url}")
         try:
             Job(lambda: export(self._store, checkpoint)).result()
             if (step := Job(lambda: exported(self._store)).result()[0]) > checkpoint.progress.step:
-                _tell(f"{MODEL_FILE} has step {step}, and stays until the run has passed that")
+                _tell(f"{MODEL_FILE} has {unit} {step}, and stays until the run has passed that")
         except Exception as error:
             _tell(f"{MODEL_FILE} in {self._url} cannot be updated: {error}. The next save tries again")
