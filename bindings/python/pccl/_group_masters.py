@@ -36,7 +36,7 @@ def host_master(store_host: str) -> str:
             _processes[os.getpid()] = process
         assert process.stdin and process.stdout
         process.stdin.write(f"{store_host}\n".encode())
-        answer: str = process.stdout.readline().decode().strip()
+        answer = next((line.rpartition(b"\0")[2] for line in process.stdout if b"\0" in line), b"").decode().strip()
     if not answer:
         raise RuntimeError("cannot start the process that serves the group's master: its errors are on standard error")
     return answer
@@ -62,7 +62,7 @@ def serve() -> None:
             print(f"pccl: cannot start a master: {error}", file=sys.stderr)
             answer = ""
         with contextlib.suppress(BrokenPipeError):
-            os.write(1, f"{answer}\n".encode())
+            os.write(1, f"\0{answer}\n".encode())  # the zero sets it apart from output of Python's start
 
 
 def _start(address: str) -> str:

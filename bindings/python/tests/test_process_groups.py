@@ -498,6 +498,20 @@ def test_trainer_uses_the_backend_in_any_import_order(tmp_path: pathlib.Path) ->
     assert first == second and first.startswith("pccl [[")
 
 
+def test_output_at_pythons_start_is_no_join_string(tmp_path: pathlib.Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text("print('a banner\\nand half a line', end='', flush=True)")
+    program = """
+        import torch.distributed as dist, pccl.torch, pccl._group_masters
+        dist.init_process_group("pccl", store=dist.HashStore(), rank=0, world_size=1)
+        dist.destroy_process_group()
+        with pccl.Communicator(pccl._group_masters.host_master("")) as peer:
+            peer.connect()
+            print("joined")
+    """
+    process = script(program, env={"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path])})
+    assert finish(process, 60)[0] == "a banner\nand half a linejoined\n"
+
+
 _TRAIN = """
 import os, signal, time, torch, torch.distributed as dist, pccl.torch
 dist.init_process_group("pccl")

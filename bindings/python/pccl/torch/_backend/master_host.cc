@@ -80,15 +80,17 @@ std::string host_master(const std::string &store_host) {
     const std::string request = store_host + "\n";
     if (::write(process.requests, request.data(), request.size()) != static_cast<ssize_t>(request.size()))
         fail(std::strerror(errno));
-    for (char c = 0; c != '\n';) {
+    for (char c = 0; c != '\n' || !answer.starts_with('\0');) {
         const ssize_t got = ::read(process.answers, &c, 1);
         if (got < 0 && errno == EINTR) continue;
         if (got <= 0) {
             process.owner = 0;
             fail("it ended. Its errors are on standard error");
         }
+        if (c == '\0') answer.clear();  // an answer begins
         if (c != '\n') answer += c;
     }
+    answer.erase(0, 1);
     if (answer.empty()) fail("its errors are on standard error");
     return answer;
 }
