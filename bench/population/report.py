@@ -35,7 +35,7 @@ class Result:
         differences = np.subtract(self.losses["plain"], self.losses["auto"]) / self.lead
         by_seed = ", ".join(f"{round(each, 2) + 0:+.2f}" for each in differences)
         gains = f'"auto" gains {self.gain():.2f} and the plain average {self.gain("plain"):.2f}'
-        return f"{self.run}. {gains} (difference by seed: {by_seed})"
+        return f"{self.run}. {gains}" + (f" (difference by seed: {by_seed})" if differences.round(2).any() else "")
 
 
 def table(groups: dict[str, list[Result]]) -> str:
