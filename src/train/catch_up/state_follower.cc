@@ -17,6 +17,8 @@ constexpr std::chrono::milliseconds kPollInterval{20}, kNewcomerPollInterval{100
 /// A member that does not report its mark for this time gets no requests, and its pieces are requested from others.
 constexpr std::chrono::seconds kSourceSilence{3};
 constexpr std::chrono::seconds kRequestLost{60}, kLongStall{3};
+/// A link must be far slower for this time before a refusal. A member survives an outage of 10 s, and a newcomer must too.
+constexpr std::chrono::seconds kSlowBeforeRefusal{12};
 /// The linked peers may all be newcomers.
 constexpr std::chrono::seconds kNoMemberAnswers{10};
 constexpr std::size_t kMostRequests = 256;  // to one member
@@ -38,10 +40,10 @@ Status StateFollower::during(const std::function<Status()> &connect) {
     requested_.clear();
     mark_ = current_at_ = kNoMark;
     phase_ = CatchUpAsk::fetching;
-    pace_.emplace(pieces_.fragments() * (owner_.abort_join ? 2 : 1));  // such members lengthen their rounds first
+    begin_measurement();
     refusal_ = {};
     choice_ = {};
-    receiving_ = {};
+    slow_for_ = {};
     order_seed_ = 0;
     unanswered_since_.reset();
     stop_ = false;
@@ -80,6 +82,7 @@ void StateFollower::work() {
         serve_fellows();
         // A longer turn of this loop was a stop of the process, which says nothing about its link.
         if (!requested_.empty()) receiving_ += std::min<Clock::Time::duration>(clock_.now() - now, kReportInterval);
+        if (falls_behind() && is_far_slower() && (slow_for_ += receiving_) < kSlowBeforeRefusal) begin_measurement();
         report(now);
     }
     phase_ = CatchUpAsk::stopped;
@@ -88,6 +91,17 @@ void StateFollower::work() {
         send(id, kNoPiece);
     if (!stop_ && falls_behind()) return give_up(clock_.now());
     calls_.hold_admission(false, 0, 0);
+}
+
+void StateFollower::begin_measurement() {
+    pace_.emplace(pieces_.fragments() * (owner_.abort_join ? 2 : 1));  // such members lengthen their rounds first
+    restart_rate();
+}
+
+void StateFollower::restart_rate() {
+    behind_since_ = clock_.now();
+    receiving_ = {};
+    arrived_before_ = calls_.arrived_bytes();
 }
 
 /// While it has had open requests.
@@ -107,6 +121,7 @@ bool StateFollower::is_far_slower() const {
 }
 
 bool StateFollower::falls_behind() const {
+    if (slow_for_.count() != 0 && receiving_ <= kLongStall) return false;  // the members must not wait for a link in doubt
     return pace_->falls_behind() || (is_far_slower() && 2.0 * bytes_per_s() < static_cast<double>(needed_per_s_));
 }
 
@@ -367,11 +382,7 @@ void StateFollower::follow_mark(const CatchUpAnswer &head) {
         if (!is_changed && has(i) && newest == mark_ + 1) marks_[i] = newest;
     }
     if (has_change) step_share_ = std::min(static_cast<double>(head.average_bytes) / static_cast<double>(changed), 1.0);
-    if (mark_ == kNoMark || is_current()) {
-        behind_since_ = clock_.now();
-        receiving_ = {};
-        arrived_before_ = calls_.arrived_bytes();
-    }
+    if (mark_ == kNoMark || is_current()) restart_rate();
     if (mark_ != kNoMark) pace_->advanced(newest > mark_ ? newest - mark_ : 1, head.average_bytes, current, is_current());
     mark_ = newest;
     list_missing();

@@ -74,6 +74,8 @@ private:
     };
 
     void work();
+    void begin_measurement();
+    void restart_rate();
     double bytes_per_s() const;
     bool is_far_slower() const;
     bool falls_behind() const;
@@ -129,8 +131,9 @@ private:
     CatchUpAsk::Phase phase_ = CatchUpAsk::fetching;
     std::optional<CatchUpPace> pace_;
     Status refusal_;
-    Clock::Time::duration receiving_{};  ///< the time with open requests since this peer was last current
-    Clock::Time behind_since_;           ///< when it learned the first mark, or the first one after it was current
+    Clock::Time::duration slow_for_{};   ///< the sum of the measurements that have found its link far slower
+    Clock::Time::duration receiving_{};  ///< the time with open requests since `behind_since_`
+    Clock::Time behind_since_;           ///< the start of the measurement, or the first mark after it was current
     std::uint64_t arrived_before_ = 0;   ///< FetchCalls::arrived_bytes() at that time
     std::uint64_t needed_per_s_ = 0;     ///< the last CatchUpAnswer::averages_per_s
     std::optional<Clock::Time> unanswered_since_;

@@ -172,6 +172,30 @@ TEST_F(AnyFleet, SlowOrLostNewcomerHoldsUpNoOther) {
     EXPECT_LT(sound.first_step, 350U);
 }
 
+TEST_F(AnyFleet, ShortOutageRefusesNoNewcomer) {
+    add_founders(2);
+    const Machine &newcomer = add({.at = 4s});
+    at_step(60, [&] {
+        for (std::size_t i = 0; i < 2; ++i)
+            machines[i].process->fetch->stall(9s);
+    });
+    run();
+    expect_one_model();
+    EXPECT_LT(newcomer.first_step, 320U);
+}
+
+TEST_F(AnyFleet, NewcomerThatStaysFarSlowerIsRefused) {
+    add_founders(2);
+    const Machine &newcomer = add({.at = 4s});
+    at_step(60, [&] {
+        for (std::size_t i = 0; i < 2; ++i)
+            machines[i].process->fetch->stall(1min);
+    });
+    run();
+    EXPECT_THAT(newcomer.outcome.what(), HasSubstr("cannot help, and has not joined"));
+    EXPECT_TRUE(machines[0].outcome && machines[0].w == machines[1].w) << log;
+}
+
 TEST_F(AnyFleet, LoneMemberLeavesWithItsHeldSteps) {
     Machine &founder = add({});
     at_step(35, [&] { founder.process->has_notice = true; });
