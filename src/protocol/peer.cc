@@ -416,8 +416,9 @@ void Peer::on(const wire::Removed &m) {
     if (pause_ms > 0) dial_at_ = now_ + std::chrono::milliseconds(pause_ms);
     effects_->push_back(HangUp{});
     const bool is_for_trainer = news_.further_step != 0 || (!cut_.empty() && id_ == PeerId{} && m.code == pcclInvalidUsage);
+    const bool is_repeated = std::exchange(last_removal_, m.why) == m.why && id_ == PeerId{};
     const LogLevel level = is_for_trainer ? LogLevel::info : LogLevel::warn;  // which reports it, or adopts the cut
-    if (m.code != pcclSuccess) effects_->push_back(Log{level, "removed by the master: " + m.why});
+    if (m.code != pcclSuccess) effects_->push_back(Log{is_repeated ? LogLevel::debug : level, "removed by the master: " + m.why});
     end_everything(m.code == pcclSuccess ? pcclMasterConnectionFailed : m.code, m.why + "; call pcclConnect to join again",
                    ErrorReason::removed);
 }

@@ -569,6 +569,7 @@ private:
 
     std::optional<Failure> ended_;  ///< how the last membership ended
     std::optional<Time> dial_at_;   ///< no attempt to join before this time
+    std::string last_removal_;      ///< the reason in the last Removed
     std::optional<Exclusive> exclusive_;
     std::deque<Question> questions_;
     RunNews news_;

@@ -256,6 +256,16 @@ TEST_F(PeerTest, AbortedUpdateStillStartsAGeneration) {
     EXPECT_EQ(sent<wire::AskPending>().back().k, 0u);
 }
 
+TEST_F(PeerTest, RepeatedRefusalWarnsOnce) {
+    for (const std::uint64_t attempt : {1U, 2U, 3U}) {
+        step(Connect{CallId{attempt}});
+        step(MasterUp{});
+        receive(wire::Removed{pcclMasterConnectionFailed, "unknown token"});
+        EXPECT_EQ(outcome(CallId{attempt}), pcclMasterConnectionFailed);
+    }
+    EXPECT_EQ(std::ranges::count(effects<Log>(), LogLevel::warn, &Log::level), 1);
+}
+
 TEST_F(PeerTest, RemovedPeerCanJoinAgain) {
     join();
     const CallId call = reduce(5);
