@@ -180,6 +180,8 @@ bool announce(const pcclMasterInstance_t *master, const std::string &address, co
         access = "connections use TLS; peers on other machines join with the variable above";
     }
     if (!url.empty()) lines += "pccl-master: the run is shown at " + url + "\n";
+    if (join.starts_with("pccl://127.") && !address.starts_with("127."))
+        access += "\npccl-master: that address works only on this machine: give --advertise one that the others reach";
     std::printf("%spccl-master: %s\n", lines.c_str(), access.c_str());
     std::fflush(stdout);
     return true;
