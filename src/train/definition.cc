@@ -29,6 +29,11 @@ std::string without_prefix(const std::string &name) {
     return name.starts_with(kPrefix) ? name.substr(std::char_traits<char>::length(kPrefix)) : name;
 }
 
+std::string epochs_in(const std::string &line) {
+    const std::size_t at = line.starts_with("pccl.trainer") ? line.rfind("epochs of ") : std::string::npos;
+    return at == std::string::npos ? "" : line.substr(at);
+}
+
 /// The line of a tensor of pccl.torch ends with its kind, which a hash of its content can follow.
 bool has_kind(std::string_view line, std::string_view kind) { return line.substr(0, line.rfind(", content ")).ends_with(kind); }
 
@@ -90,6 +95,9 @@ Error explain_refusal(const Error &refusal, const std::vector<pcclTensorInfo_t> 
         const std::size_t name = why.find(", '", at);
         if (name == std::string::npos || (run = quoted(why, name + 3, type)).empty()) return refusal;
     }
+    if (!epochs_in(here).empty() && !epochs_in(run).empty() && epochs_in(here) != epochs_in(run))
+        return {refusal.code, "this peer was refused since its data differ from the run's: here " + epochs_in(here) +
+                                  ", in the run " + epochs_in(run) + ". Give every peer the same data and sampler"};
     return {refusal.code,
             "this peer was refused since its definition differs from the run's: here \"" + without_prefix(here) +
                 "\", in the run \"" + without_prefix(run) +

@@ -246,7 +246,7 @@ def test_other_data_is_refused_with_both_lengths(master):
             refusals.append(str(error))
 
     all_at_once(lambda: member.train(master, lambda peer: refusals and peer.finish()), join)
-    assert "epochs of 150 samples" in refusals[0] and "epochs of 203 samples" in refusals[0]
+    assert "here epochs of 150 samples" in refusals[0] and "in the run epochs of 203 samples" in refusals[0]
 
 
 @pytest.mark.parametrize(

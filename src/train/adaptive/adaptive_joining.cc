@@ -99,8 +99,8 @@ Status AdaptiveTrainer::await_held_steps() {
         if (has_waited) set_clock(std::max(clock(), schedule_.run_step()));
         pace_.call_ends(now(), 0.0);
         if (!waits && has_waited && plan.whole_from == 0 && consensus_.is_single_process())
-            pcclLogWarning(
-                "this peer begins without the run's last steps, because the member that has made them pauses or is lost");
+            pcclLogWarning("this peer begins without the run's last steps, because the member that has made them is late or "
+                           "lost. A late member sends them with its next averages");
         if (!waits) return arithmetic_->wait();
         if (interrupted_) return interruption();
         if (schedule_.stage() == Stage::idle) await_call(kHolderPauseS + plan.gap_after_s(average_s_));
