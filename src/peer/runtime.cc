@@ -256,6 +256,7 @@ void Runtime::disconnected() {
     const CallPtr call = std::exchange(disconnecting_, nullptr);
     if (!call) return;  // an exception has ended it
     links_.drop_all();
+    engine_.end_epoch();
     fetch_.clear({});
     leaving_ = false;
     published_.forget_end();
@@ -422,6 +423,7 @@ void Runtime::execute(PeerEffect &effect) {
             self.published_.end_membership({e.code, e.why, e.reason});
             // When leaving, links stay open until the master has received Leave. Otherwise it would take their end for a loss.
             if (!self.leaving_) self.links_.drop_all();
+            if (!self.leaving_) self.engine_.end_epoch();
             self.messages_.end(e.code, e.why);
             if (!self.leaving_) self.fetch_.clear({e.code, e.why});
         }

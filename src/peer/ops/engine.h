@@ -34,6 +34,8 @@ public:
     Engine(EngineHost &host, LinkTable &links) : host_(host), links_(links) {}
 
     void start_epoch(const protocol::StartEpoch &epoch, PeerId self);
+    /// The membership has ended. Frames wait for the next view, which can have any number if it is from another master.
+    void end_epoch() { epoch_ = {}; }
     /// The members of this epoch whose site is not that of this peer.
     std::set<PeerId> at_other_sites() const;
     /// Operations that start after this have their shards in this order.
