@@ -6,10 +6,9 @@ import threading
 import time
 
 import numpy as np
+import pccl
 import pytest
 from world import all_at_once
-
-import pccl
 
 
 def pump(source, sink, delay_s):
