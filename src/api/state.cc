@@ -32,7 +32,8 @@ using namespace pccl::api;
 pcclResult_t pcclInit() {
     if (!initialized()) {
         pccl::reserve_standard_descriptors();
-        if (sys::getenv("PCCL_ASSERTIONS")) pccl::abort_on_broken_invariants(pccl::word_variable("PCCL_ASSERTIONS") == "abort");
+        if (pccl::sys::getenv("PCCL_ASSERTIONS"))
+            pccl::abort_on_broken_invariants(pccl::word_variable("PCCL_ASSERTIONS") == "abort");
     }
     initialized_flag.store(true, std::memory_order_release);
     return succeed();

@@ -7,6 +7,7 @@
 #include "base/trainer_tags.h"
 #include "base/units.h"
 #include "train/adaptive/adaptive_trainer.h"
+#include "train/epochs/epoch_share.h"
 
 namespace pccl::train {
 namespace {
