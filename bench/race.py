@@ -27,7 +27,7 @@ from gain_tasks import TASKS
 from measured import Store
 from race_contestants import CONTESTANTS, Loop, Machine
 from race_hosts import ROOT, hosts, on_each
-from race_rivals import FEW, LIGHTHOUSE_PORT, RIVALS, Setting, seconds, train
+from race_rivals import FEW, LIGHTHOUSE_PORT, RIVALS, Ddp, Setting, seconds, train
 
 CLOUD, HOME = Machine(16), Machine(80, round_trip=0.1)
 FLEETS = {
@@ -45,7 +45,7 @@ FLEETS = {
     "budget": [Machine(16, models_per_step=0.0065)] * 4,
 }
 LIMIT = "limit"
-"""A contestant: data-parallel training on equal machines that never wait."""
+"""A contestant: data-parallel training on equal machines that never wait, with the better of two learning rates."""
 
 
 def steps_alone(losses: Losses, run: Run, loss: float) -> float:
@@ -99,7 +99,8 @@ def race(run: Run, machines: list[Machine], pace_s: float, losses: Losses) -> di
         return {"loss": loss, "time": round(time, 3), "speedup": round(steps_alone(losses, run, loss) / run.steps / time, 2)}
 
     if run.method == LIMIT:
-        return result(run.steps * pace_s, losses.of(run.baseline(PARALLEL)))
+        faster = loss_of(Ddp(rate_factor=2), dataclasses.replace(run, method="DDP"), losses)
+        return result(run.steps * pace_s, min(losses.of(run.baseline(PARALLEL)), faster))
     if run.method not in RIVALS:
         return result(*on_fleet(run, machines, pace_s, CONTESTANTS[run.method]))
     timed = functools.cache(lambda setting: on_fleet(run, machines, pace_s, functools.partial(seconds, setting))[0])

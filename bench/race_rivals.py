@@ -135,7 +135,7 @@ RIVALS: dict[str, list[Setting]] = {
     "DDP": [
         Ddp(bits=32), Ddp(), Ddp(rate_factor=2), Ddp(2, rate_factor=2), Ddp(8, rate_factor=4), Ddp(rank=1, rate_factor=2),
         Ddp(rank=4, rate_factor=2), Ddp(rank=4), Ddp(rank=8, rate_factor=2), Ddp(2, rank=4, rate_factor=2),
-        Ddp(2, rank=8, rate_factor=2), Ddp(4, rank=8, rate_factor=4),
+        Ddp(2, rank=8, rate_factor=2), Ddp(4, rank=8, rate_factor=4), Ddp(rank=16, rate_factor=2),
     ],
 }  # fmt: skip
 FEW: dict[str, list[Setting]] = {

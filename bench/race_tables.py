@@ -7,6 +7,7 @@ import json
 import pathlib
 import statistics
 import sys
+from collections.abc import Iterable
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "tools/dev"))
@@ -51,14 +52,33 @@ def cell(race: str) -> str:
     return f"{statistics.fmean(values):.2f}" + (f" ({min(values):.2f} to {max(values):.2f})" if len(values) > 1 else "")
 
 
-def origin(race: str) -> str:
-    rows = {key.split()[-1]: row for key, row in RESULTS.items() if key.startswith(f"{race} ")}
-    return f"{', '.join(sorted({row.get('commit', 'up to 272259f') for row in rows.values()}))}; {', '.join(rows)}"
+def origin(*races: str) -> str:
+    keys = [key for key in RESULTS if key.rpartition(" ")[0] in races]
+    commits, seeds = {RESULTS[key]["commit"] for key in keys}, {key.split()[-1] for key in keys}
+    return f"{', '.join(sorted(commits))}; {', '.join(sorted(seeds))}"
 
 
-def settings(name: str) -> list[list[str]]:
-    tried = [RESULTS[f"gpt 1000 {fleet} {name} 0"]["tried"] for fleet in FLEETS]
-    return [[f"{name}: {setting}", *(f"{one[setting]:.2f}" for one in tried)] for setting in tried[0]]
+def row_of(label: str, name: str) -> list[str]:
+    races = [f"gpt 1000 {fleet} {name}" for fleet in FLEETS]
+    return [label, *map(cell, races), origin(*races)]
+
+
+def settings(task: str, fleets: Iterable[str]) -> list[list[str]]:
+    rows = []
+    for name in ("torchft", "DDP"):
+        tried = [RESULTS[f"{task} {fleet} {name} 0"]["tried"] for fleet in fleets]
+        rows += [[f"{name}: {how}", *(f"{one[how]:.2f}" if how in one else "–" for one in tried)] for how in tried[0]]
+    return rows
+
+
+def larger() -> str:
+    rows = []
+    for name, (label, _) in CONTESTANTS.items():
+        race = f"larger-gpt 200 cloud {name}"
+        best = RESULTS[f"{race} 0"]
+        rows.append([label, f"{best['loss']:.3f}", f"{best['time']:.2f}", cell(race), origin(race)])
+    head = ["", "held-out loss", "time over that of the steps", "times sooner", "commit; seeds"]
+    return table(head, rows) + "\n" + table(["", "times sooner"], settings("larger-gpt 200", ["cloud"]))
 
 
 def chart() -> str:
@@ -83,12 +103,8 @@ def chart() -> str:
 
 
 def main() -> None:
-    fleets = [
-        [label, *(cell(f"gpt 1000 {fleet} {name}") for fleet in FLEETS), origin(f"gpt 1000 cloud {name}")]
-        for name, (label, _) in CONTESTANTS.items()
-    ]
-    fixed = (cell(f"gpt 1000 {fleet} DiLoCo") for fleet in FLEETS)
-    fleets.append(["PCCL, DiLoCo with rounds of 100", *fixed, origin("gpt 1000 cloud DiLoCo")])
+    fleets = [row_of(label, name) for name, (label, _) in CONTESTANTS.items()]
+    fleets.append(row_of("PCCL, DiLoCo with rounds of 100", "DiLoCo"))
     others = [
         [words, "`{0} {2} --steps {1}`".format(*race.split()), cell(f"{race} AutoDiLoCo"), origin(f"{race} AutoDiLoCo")]
         for race, words in CONDITIONS.items()
@@ -96,7 +112,8 @@ def main() -> None:
     ]
     tables = {
         "fleets": table(["", *FLEETS.values(), "commit; seeds"], fleets),
-        "rivals": table(["", *FLEETS.values()], settings("torchft") + settings("DDP")),
+        "rivals": table(["", *FLEETS.values()], settings("gpt 1000", FLEETS)),
+        "larger": larger(),
         "races": table(["", "arguments", "times sooner", "commit; seeds"], others),
     }
     fill(DOCS / "results.md", tables)
