@@ -1,6 +1,6 @@
-"""The process that serves the masters of process groups for both backends of torch.distributed.
+"""The process that serves the masters of process groups for the Python backend of torch.distributed.
 
-It is separate, so that a group outlives the rank that formed it. It does not import PyTorch.
+It is separate, so that a group outlives the rank that formed it. It behaves as torch/_backend/master_host_main.cc and does not import PyTorch.
 """
 
 from __future__ import annotations
@@ -21,21 +21,17 @@ _processes: dict[int, subprocess.Popen[bytes]] = {}
 """By the id of the process that started it: a fork starts its own."""
 
 
-def command() -> list[str]:
-    """Runs `serve`."""
-    return [sys.executable, "-c", f"import sys; sys.path[0] = {str(pathlib.Path(__file__).parents[1])!r}; from {__name__} import serve; serve()"]
-
-
 def host_master(store_host: str) -> str:
     """Starts a master, which ends when its last peer has left, and returns its join string. All ranks reach `store_host`; "": it is unknown."""
     with _lock:
         process = _processes.get(os.getpid())
         if process is None or process.poll() is not None:
+            program = f"import sys; sys.path[0] = {str(pathlib.Path(__file__).parents[1])!r}; from {__name__} import serve; serve()"
             # The process has its own session, because Ctrl-C is for the ranks alone.
-            process = subprocess.Popen(command(), bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
+            process = subprocess.Popen([sys.executable, "-c", program], bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
             _processes[os.getpid()] = process
         assert process.stdin and process.stdout
-        process.stdin.write(f"{store_host}\n".encode())
+        process.stdin.write(f"{_address_towards(store_host)}\n".encode())
         answer = next((line.rpartition(b"\0")[2] for line in process.stdout if b"\0" in line), b"").decode().strip()
     if not answer:
         raise RuntimeError("cannot start the process that serves the group's master: its errors are on standard error")
@@ -54,10 +50,10 @@ def _address_towards(host: str) -> str:
 
 
 def serve() -> None:
-    """Starts a master for each line of the input, which has a `store_host`, and prints its join string."""
+    """Starts a master for each line of the input, which has the address to advertise, and prints its join string."""
     for line in sys.stdin:
         try:
-            answer = _start(_address_towards(line.strip()))
+            answer = _start(line.strip())
         except Exception as error:
             print(f"pccl: cannot start a master: {error}", file=sys.stderr)
             answer = ""

@@ -512,6 +512,18 @@ def test_output_at_pythons_start_is_no_join_string(tmp_path: pathlib.Path) -> No
     assert finish(process, 60)[0] == "a banner\nand half a linejoined\n"
 
 
+def test_compiled_backend_needs_no_interpreter_for_its_master() -> None:
+    """A frozen or embedded Python has none."""
+    program = """
+        import sys, torch.distributed as dist, pccl.torch
+        sys.executable = ""
+        dist.init_process_group("pccl", store=dist.HashStore(), rank=0, world_size=1)
+        print(dist.get_world_size())
+        dist.destroy_process_group()
+    """
+    assert finish(script(program, env={"PCCL_TORCH_BACKEND": "compiled"}), 60)[0] == "1\n"
+
+
 _TRAIN = """
 import os, signal, time, torch, torch.distributed as dist, pccl.torch
 dist.init_process_group("pccl")

@@ -23,7 +23,6 @@ import time
 from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, ThreadPoolExecutor, wait
 from types import ModuleType
 
-from .. import _group_masters
 from ._process_group._cache import descriptors_of, private_folder
 
 _HERE = pathlib.Path(__file__).resolve().parent
@@ -31,6 +30,7 @@ _SOURCES = _HERE / "_backend"
 _PACKAGE = _HERE.parent
 _MODULE = "_pccl_torch"
 _LIBRARY = "libpccl.so.2"
+_PROGRAM = "pccl-masters"
 
 
 class BuildError(ImportError):
@@ -47,7 +47,7 @@ def load() -> ModuleType:
     assert spec is not None
     module = importlib.util.module_from_spec(spec)
     loader.exec_module(module)
-    module.set_master_command([os.fsencode(word) for word in _group_masters.command()])
+    module.set_master_program(str(library.with_name(_PROGRAM)))
     sys.modules[_MODULE] = module
     return module
 
@@ -63,7 +63,8 @@ def _check_version() -> None:
 
 
 def _cached() -> pathlib.Path:
-    sources = sorted(_SOURCES.glob("*.cc"))
+    program = _SOURCES / "master_host_main.cc"
+    sources = [file for file in sorted(_SOURCES.glob("*.cc")) if file != program]
     flags = _flags()
     key = hashlib.sha256(shlex.join(flags).encode())
     for file in [*sorted(_SOURCES.iterdir()), *sorted(_includes().rglob("*.h"))]:
@@ -83,7 +84,7 @@ def _cached() -> pathlib.Path:
     with open(os.open(folder / "lock", os.O_WRONLY | os.O_CREAT, 0o600), "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # several ranks start at once
         if not library.exists():
-            _compile(sources, flags, library)
+            _compile(sources, program, flags, library)
     return library
 
 
@@ -132,7 +133,7 @@ def _units(sources: list[pathlib.Path]) -> list[list[pathlib.Path]]:
     return [[source for source in sources if source not in alone], *([source] for source in reversed(alone))]
 
 
-def _compile(sources: list[pathlib.Path], flags: list[str], library: pathlib.Path) -> None:
+def _compile(sources: list[pathlib.Path], program: pathlib.Path, flags: list[str], library: pathlib.Path) -> None:
     import torch
 
     if not os.path.exists(os.path.join(sysconfig.get_paths()["include"], "Python.h")):
@@ -144,17 +145,21 @@ def _compile(sources: list[pathlib.Path], flags: list[str], library: pathlib.Pat
     with tempfile.TemporaryDirectory(dir=library.parent) as folder:
         units = _units(sources)
         objects = [os.path.join(folder, f"{unit[-1].stem}.o") for unit in units]
+        masters = os.path.join(folder, _PROGRAM)
         commands = [
             [*compiler, *flags, *(word for source in unit[:-1] for word in ("-include", str(source))), "-c", str(unit[-1]), "-o", out]
             for unit, out in zip(units, objects)
         ]
+        commands.append([*compiler, *flags, str(program), "-o", masters, str(_PACKAGE / _LIBRARY), "-pthread", f"-Wl,-rpath,{_PACKAGE}"])
         _run_all(commands, folder, f'pccl: building the "pccl" backend for PyTorch {torch.__version__}, once')
         built = os.path.join(folder, library.name)
         _run([
             *compiler, "-shared", "-o", built, *objects, "-L", str(_of_torch("lib", "libtorch_python.so")), "-ltorch_python", "-ltorch", "-ltorch_cpu", "-lc10",
             str(_PACKAGE / _LIBRARY),
         ], folder)
-        os.chmod(built, 0o700)  # whatever the umask permits
+        for file in (masters, built):
+            os.chmod(file, 0o700)  # whatever the umask permits
+        os.replace(masters, library.with_name(_PROGRAM))
         os.replace(built, library)
 
 

@@ -78,7 +78,7 @@ Group::Group(c10d::Store &store, int rank, int size, const std::string &master, 
     require(pcclInit(), "cannot initialize PCCL");
     try {
         if (master.empty() && rank == 0) {
-            const std::string own = host_master(host_of(store));
+            const std::string own = host_master(address_towards(host_of(store)));
             join(own, size, deadline, takeover, offer_master(store, own));
             store.set(kAnswerKey, "0");  // the join string is a secret
         } else {

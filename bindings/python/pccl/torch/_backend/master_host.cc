@@ -2,7 +2,9 @@
 #include "master_host.h"
 
 #include <fcntl.h>
+#include <netdb.h>
 #include <spawn.h>
+#include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -19,7 +21,7 @@ namespace {
 
 struct Host {
     std::mutex mutex;
-    std::vector<std::string> command;
+    std::string program;
     pid_t owner = 0;  ///< the process that started it: a fork starts its own
     pid_t child = 0;
     int requests = -1, answers = -1;
@@ -43,12 +45,10 @@ void start(Host &host) {
     posix_spawn_file_actions_adddup2(&files, out[1], 1);
     posix_spawnattr_init(&attributes);
     posix_spawnattr_setflags(&attributes, POSIX_SPAWN_SETSID);  // Ctrl-C is for the ranks alone
-    std::vector<char *> arguments;
-    for (std::string &word : host.command)
-        arguments.push_back(word.data());
-    arguments.push_back(nullptr);
+    std::string program = host.program;
+    char *const arguments[] = {program.data(), nullptr};
     pid_t child = 0;
-    const int error = posix_spawn(&child, arguments[0], &files, &attributes, arguments.data(), environ);
+    const int error = posix_spawn(&child, program.c_str(), &files, &attributes, arguments, environ);
     posix_spawn_file_actions_destroy(&files);
     posix_spawnattr_destroy(&attributes);
     ::close(in[0]);
@@ -62,12 +62,33 @@ void start(Host &host) {
 
 }  // namespace
 
-void set_master_command(std::vector<std::string> command) {
+void set_master_program(std::string path) {
     const std::lock_guard lock(host().mutex);
-    host().command = std::move(command);
+    host().program = std::move(path);
 }
 
-std::string host_master(const std::string &store_host) {
+std::string address_towards(const std::string &host) {
+    addrinfo hints{}, *found = nullptr;
+    hints.ai_socktype = SOCK_DGRAM;
+    if (host.empty() || ::getaddrinfo(host.c_str(), "9", &hints, &found) != 0) return "";
+    std::string address;
+    for (const addrinfo *one = found; one && address.empty(); one = one->ai_next) {
+        const int probe = ::socket(one->ai_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+        sockaddr_storage own{};
+        socklen_t length = sizeof own;
+        char text[NI_MAXHOST] = "";
+        // Nothing is sent: the system only chooses the interface.
+        if (probe >= 0 && ::connect(probe, one->ai_addr, one->ai_addrlen) == 0 &&
+            ::getsockname(probe, reinterpret_cast<sockaddr *>(&own), &length) == 0 &&
+            ::getnameinfo(reinterpret_cast<sockaddr *>(&own), length, text, sizeof text, nullptr, 0, NI_NUMERICHOST) == 0)
+            address = text;
+        if (probe >= 0) ::close(probe);
+    }
+    ::freeaddrinfo(found);
+    return address.starts_with("127.") || address == "::1" ? "" : address;
+}
+
+std::string host_master(const std::string &address) {
     Host &process = host();
     const std::lock_guard lock(process.mutex);
     if (process.owner == ::getpid() && ::waitpid(process.child, nullptr, WNOHANG) != 0) {  // it was killed
@@ -77,20 +98,18 @@ std::string host_master(const std::string &store_host) {
     }
     if (process.owner != ::getpid()) start(process);
     std::string answer;
-    const std::string request = store_host + "\n";
+    const std::string request = address + "\n";
     if (::write(process.requests, request.data(), request.size()) != static_cast<ssize_t>(request.size()))
         fail(std::strerror(errno));
-    for (char c = 0; c != '\n' || !answer.starts_with('\0');) {
+    for (char c = 0; c != '\n';) {
         const ssize_t got = ::read(process.answers, &c, 1);
         if (got < 0 && errno == EINTR) continue;
         if (got <= 0) {
             process.owner = 0;
             fail("it ended. Its errors are on standard error");
         }
-        if (c == '\0') answer.clear();  // an answer begins
         if (c != '\n') answer += c;
     }
-    answer.erase(0, 1);
     if (answer.empty()) fail("its errors are on standard error");
     return answer;
 }

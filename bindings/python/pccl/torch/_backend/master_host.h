@@ -2,16 +2,18 @@
 #pragma once
 
 #include <string>
-#include <vector>
 
 namespace pccl_torch {
 
-/// The command of _group_masters.py. This file starts it itself, because a group forms without the GIL.
-void set_master_command(std::vector<std::string> command);
+/// The program of master_host_main.cc.
+void set_master_program(std::string path);
 
 /// Starts a master, which ends when its last peer has left, and returns the join string. The first call starts the process.
 /// Throws.
-/// All ranks reach `store_host`; "": it is unknown.
-std::string host_master(const std::string &store_host);
+/// `address`: this machine's address for the other ranks; "": that of the interface with the default route.
+std::string host_master(const std::string &address);
+
+/// Returns this machine's address on the way to a host; "" if there is none, or if the host is this machine's loopback.
+std::string address_towards(const std::string &host);
 
 }  // namespace pccl_torch

@@ -67,5 +67,5 @@ PYBIND11_MODULE(PCCL_TORCH_MODULE, module) {
         .def("membership", &Backend::group)
         .def("handle", &Backend::handle, "Names this process in pccl.torch.reconfigure().");
     module.def("shut_down_all", &shut_down_all, without_gil);
-    module.def("set_master_command", &set_master_command, py::arg("command"));
+    module.def("set_master_program", &set_master_program, py::arg("path"));
 }
