@@ -252,12 +252,16 @@ void Runtime::leave(std::function<void()> then) {
     master_.leave(std::move(then));
 }
 
+void Runtime::end_transfers(const Error &why) {
+    links_.drop_all();
+    engine_.end_epoch();
+    fetch_.clear(why);
+}
+
 void Runtime::disconnected() {
     const CallPtr call = std::exchange(disconnecting_, nullptr);
     if (!call) return;  // an exception has ended it
-    links_.drop_all();
-    engine_.end_epoch();
-    fetch_.clear({});
+    end_transfers({});
     leaving_ = false;
     published_.forget_end();
     call->end();
@@ -422,10 +426,8 @@ void Runtime::execute(PeerEffect &effect) {
         void operator()(DropAllLinks &e) {
             self.published_.end_membership({e.code, e.why, e.reason});
             // When leaving, links stay open until the master has received Leave. Otherwise it would take their end for a loss.
-            if (!self.leaving_) self.links_.drop_all();
-            if (!self.leaving_) self.engine_.end_epoch();
+            if (!self.leaving_) self.end_transfers({e.code, e.why});
             self.messages_.end(e.code, e.why);
-            if (!self.leaving_) self.fetch_.clear({e.code, e.why});
         }
         void operator()(StartEpoch &e) {
             self.record_members(e);
