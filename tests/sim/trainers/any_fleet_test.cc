@@ -56,6 +56,14 @@ protected:
         for (std::uint32_t i = 0; i < count; ++i)
             add({.at = 1ms * i, .link = link});
     }
+    const Machine &add_newcomer_whose_sources_stall(std::chrono::seconds time) {
+        add_founders(2);
+        at_step(60, [this, time] {
+            for (std::size_t i = 0; i < 2; ++i)
+                machines[i].process->fetch->stall(time);
+        });
+        return add({.at = 4s});
+    }
     void at_step(std::uint64_t step, std::function<void()> act) { script_.emplace(step, std::move(act)); }
     void set_link(std::size_t machine, double bytes_per_s) { machines[machine].process->uplink().bytes_per_s = bytes_per_s; }
     void run() {
@@ -173,24 +181,14 @@ TEST_F(AnyFleet, SlowOrLostNewcomerHoldsUpNoOther) {
 }
 
 TEST_F(AnyFleet, ShortOutageRefusesNoNewcomer) {
-    add_founders(2);
-    const Machine &newcomer = add({.at = 4s});
-    at_step(60, [&] {
-        for (std::size_t i = 0; i < 2; ++i)
-            machines[i].process->fetch->stall(9s);
-    });
+    const Machine &newcomer = add_newcomer_whose_sources_stall(9s);
     run();
     expect_one_model();
     EXPECT_LT(newcomer.first_step, 320U);
 }
 
 TEST_F(AnyFleet, NewcomerThatStaysFarSlowerIsRefused) {
-    add_founders(2);
-    const Machine &newcomer = add({.at = 4s});
-    at_step(60, [&] {
-        for (std::size_t i = 0; i < 2; ++i)
-            machines[i].process->fetch->stall(1min);
-    });
+    const Machine &newcomer = add_newcomer_whose_sources_stall(1min);
     run();
     EXPECT_THAT(newcomer.outcome.what(), HasSubstr("cannot help, and has not joined"));
     EXPECT_TRUE(machines[0].outcome && machines[0].w == machines[1].w) << log;
