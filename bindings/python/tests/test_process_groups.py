@@ -521,7 +521,7 @@ def test_compiled_backend_needs_no_interpreter_for_its_master() -> None:
         print(dist.get_world_size())
         dist.destroy_process_group()
     """
-    assert finish(script(program, env={"PCCL_TORCH_BACKEND": "compiled"}), 60)[0] == "1\n"
+    assert finish(script(program, env={"PCCL_TORCH_BACKEND": "c++"}), 60)[0] == "1\n"
 
 
 _TRAIN = """
