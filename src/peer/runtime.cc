@@ -255,13 +255,16 @@ void Runtime::leave(std::function<void()> then) {
 void Runtime::end_transfers(const Error &why) {
     links_.drop_all();
     engine_.end_epoch();
+    engine_.set_order({});
+    keeps_order_ = options_.fixed_order;
+    messages_.clear(why);
     fetch_.clear(why);
 }
 
 void Runtime::disconnected() {
     const CallPtr call = std::exchange(disconnecting_, nullptr);
     if (!call) return;  // an exception has ended it
-    end_transfers({});
+    end_transfers({pcclRankConnectionLost, "this peer left the run"});
     leaving_ = false;
     published_.forget_end();
     call->end();
@@ -426,8 +429,10 @@ void Runtime::execute(PeerEffect &effect) {
         void operator()(DropAllLinks &e) {
             self.published_.end_membership({e.code, e.why, e.reason});
             // When leaving, links stay open until the master has received Leave. Otherwise it would take their end for a loss.
-            if (!self.leaving_) self.end_transfers({e.code, e.why});
-            self.messages_.end(e.code, e.why);
+            if (self.leaving_)
+                self.messages_.end(e.code, e.why);
+            else
+                self.end_transfers({e.code, e.why});
         }
         void operator()(StartEpoch &e) {
             self.record_members(e);

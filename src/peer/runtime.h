@@ -178,7 +178,7 @@ private:
     void report_rates(Time now);
     void leave(std::function<void()> then);
     void disconnected();
-    /// Drops the links, the view and the fetches of a membership that has ended.
+    /// Drops the links, view, order, messages and fetches of a membership that has ended.
     void end_transfers(const Error &why);
     // runtime_trace.cc
     Trace take_trace();

@@ -137,6 +137,7 @@ void Runtime::await(PendingCall &call) {
 
 /// Allocates on the calling thread, where a lack of memory fails this call only.
 Status Runtime::prepare(Tag tag, ReduceRequest &request) {
+    if (request.spec.error_feedback) residuals_.enter(group().run);
     if (!request.use.place.host()) {
         const auto *driver = device::driver();
         if (driver && !device_reported_.exchange(true)) self_report_.set_device(driver->describe(request.use.place.device));

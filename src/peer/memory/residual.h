@@ -87,6 +87,11 @@ public:
         residual = std::make_shared<Residual>(count, operand, place);
         return residual;
     }
+    /// Drops the residuals of another run. 0: this peer is in none.
+    void enter(std::uint64_t run) {
+        const std::lock_guard lock(mutex_);
+        if (run != 0 && std::exchange(run_, run) != run) residuals_.clear();
+    }
     void drop(Tag tag) {
         const std::lock_guard lock(mutex_);
         residuals_.erase(tag);
@@ -94,6 +99,7 @@ public:
 
 private:
     std::mutex mutex_;
+    std::uint64_t run_ = 0;
     std::unordered_map<Tag, std::shared_ptr<Residual>> residuals_;
 };
 
