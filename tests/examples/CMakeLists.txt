@@ -7,12 +7,12 @@ foreach(case diloco async eager streaming co2 gossip pushsum ddp compressed weig
            COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/diloco_test.py --build ${CMAKE_BINARY_DIR} ${case})
   list(APPEND names diloco.survives.${case})
 endforeach()
-set(inner 80)
+set(length --steps 40 --inner 80)
 if(PCCL_SANITIZE)
-  set(inner 12)  # the model's arithmetic is many times slower
+  set(length --steps 16 --inner 60)  # the model's arithmetic is many times slower
 endif()
 add_test(NAME diloco.demo COMMAND Python3::Interpreter ${PROJECT_SOURCE_DIR}/examples/diloco/demo.py --build ${CMAKE_BINARY_DIR}
-                                  --steps 40 --inner ${inner} --min-accuracy 80)
+                                  ${length} --min-accuracy 80)
 list(APPEND names diloco.demo)
 add_test(NAME diloco.errors_are_reported
          COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/diloco_test.py --build ${CMAKE_BINARY_DIR} mistakes)
