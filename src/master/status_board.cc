@@ -27,6 +27,7 @@ void StatusBoard::serve(Time now, const std::function<protocol::RunStatus()> &sn
     const std::lock_guard lock(mutex_);
     status_ = std::move(status);
     taken_ = now;
+    shown_event_ = last_event_;
     if (sample) {
         next_sample_ = now + kSampleInterval;
         samples_.add(now, seconds_since_1970(), *status_);
@@ -37,7 +38,7 @@ void StatusBoard::serve(Time now, const std::function<protocol::RunStatus()> &sn
 Result<std::shared_ptr<const protocol::RunStatus>> StatusBoard::status() {
     const Time asked = monotonic_now();
     std::unique_lock lock(mutex_);
-    const auto fresh = [&] { return status_ && asked - taken_ < kFresh; };
+    const auto fresh = [&, event = last_event_] { return status_ && asked - taken_ < kFresh && shown_event_ >= event; };
     if (!fresh()) {
         wanted_ = true;
         wake_();

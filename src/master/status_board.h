@@ -1,7 +1,7 @@
 // The status of the run, written by the master's thread and read by others: the present state, the events and the samples.
 //
-// Guarantee: a reader never waits for more than kLongestWait, and costs the master's thread one snapshot per kFresh at most,
-// however many readers there are. Without readers there is one snapshot per sample.
+// Guarantee: a reader never waits for more than kLongestWait, and costs the master's thread one snapshot per kFresh and one per
+// event at most, however many readers there are. Without readers there is one snapshot per sample.
 #pragma once
 
 #include <condition_variable>
@@ -46,7 +46,7 @@ public:
     Time next_sample() const { return next_sample_; }
 
     // Any thread.
-    /// pcclInvalidUsage if the master does not serve.
+    /// Shows the effect of every event before the call. pcclInvalidUsage if the master does not serve.
     Result<std::shared_ptr<const protocol::RunStatus>> status();
     /// Later than the event with this number, oldest first.
     std::vector<TimelineEvent> events_after(std::uint64_t number) const;
@@ -61,7 +61,8 @@ private:
     bool wanted_ = false;
     std::shared_ptr<const protocol::RunStatus> status_;
     Time taken_;
-    Time next_sample_;  ///< the master's thread only
+    std::uint64_t shown_event_ = 0;  ///< the last one before status_
+    Time next_sample_;               ///< the master's thread only
     std::deque<TimelineEvent> events_;
     std::uint64_t last_event_ = 0;
     SampleHistory samples_;

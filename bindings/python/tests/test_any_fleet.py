@@ -99,3 +99,13 @@ def test_restarted_master_keeps_the_machine_out(tmp_path):
         second.run()
         with pytest.raises(pccl.PCCLError, match="let-in 1"):
             pccl.Communicator(second.join_string).connect()
+
+
+def test_status_shows_a_command_that_has_returned(master):
+    with pccl.Communicator(master.join_string) as peer:
+        peer.connect()
+        assert reasons(master) == []
+        master.command("keep_out", 1)
+        assert reasons(master) == ["kept_out"]
+        master.command("let_in", 1)
+        assert reasons(master) == []
