@@ -173,7 +173,8 @@ Status Trainer::check_parts_agree() {
     if (least == own + 1) return {};
     return Error{pcclInvalidUsage, "the parts of this island's model do not belong together: this process has inner step " +
                                        std::to_string(own) + ", and another has " + std::to_string(least - 1) +
-                                       ". End the run, and give all processes the parts of one checkpoint"};
+                                       ". They have loaded different checkpoints, or the last member was lost while they joined. "
+                                       "Start all processes again, with the parts of one checkpoint or with none"};
 }
 
 /// The text that names the first tensor of the outer state that is not finite; empty if all are finite.

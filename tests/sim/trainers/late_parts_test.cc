@@ -107,6 +107,11 @@ struct Training {
         EXPECT_EQ(simulation.misuse(), "");
         messages = simulation.messages();
         const std::size_t lost = script.victim / script.processes, survivor = lost == 0 ? 1 : 0;
+        const auto has_trained_if_lost = [&](const Program &one) { return one.steps.empty() != (one.island == lost); };
+        if (std::ranges::all_of(programs, has_trained_if_lost)) {
+            expect_half_a_model_to_be_refused(lost);
+            return;
+        }
         for (const Program &program : programs) {
             if (program.island == lost) continue;
             EXPECT_TRUE(program.outcome) << program.outcome.what();
@@ -114,6 +119,18 @@ struct Training {
             EXPECT_EQ(program.w, programs[survivor * script.processes + program.part].w);
         }
     }
+    /// The only island with the model has died after one group of the newcomers had its part, and before the other had.
+    void expect_half_a_model_to_be_refused(std::size_t lost) {
+        for (const Program &program : programs) {
+            if (program.island == lost) continue;
+            ASSERT_FALSE(program.outcome);
+            if (program.status.inner_steps == 0) continue;
+            EXPECT_NE(program.outcome.what().find("the last member was lost while they joined"), std::string::npos);
+            ++refusals;
+        }
+        EXPECT_EQ(refusals, kIslands - 1);
+    }
+    std::size_t refusals = 0;
     std::array<Meeting, kIslands> consensus, compute;
     std::deque<Program> programs;
     std::uint64_t messages = 0;
@@ -173,6 +190,16 @@ TEST_P(LateParts, SurvivorsAgreeWhereverAProcessIsKilled) {
         SCOPED_TRACE("process " + std::to_string(script.victim) + " killed after " + std::to_string(script.killed_after));
         const Training run(any, script);
     }
+}
+
+TEST_P(LateParts, NewcomersNeverTrainHalfOfALostFoundersModel) {
+    constexpr std::size_t kFounder = 2;
+    std::size_t refusals = 0;
+    for (Script script{2, 12, 12, kHang, kFounder, 70}; script.killed_after < 130 && !HasFailure(); ++script.killed_after) {
+        SCOPED_TRACE("killed after " + std::to_string(script.killed_after));
+        refusals += Training(config(1), script).refusals;
+    }
+    EXPECT_NE(refusals, 0U) << "no kill has met the admission";
 }
 
 INSTANTIATE_TEST_SUITE_P(Methods, LateParts,
