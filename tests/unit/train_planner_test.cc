@@ -149,7 +149,8 @@ TEST(PlannerAtRealSizes, BudgetIsKeptAndUsed) {
             plan = settled(fleet, plan, 1);
         const double share = (sent + kSyncsPerRound * plan.sent_bytes) / (fleet.most_bytes_per_s * 2.0 * 20'000);
         EXPECT_THAT(share, testing::AllOf(testing::Gt(0.9), testing::Le(1.0)));
-        EXPECT_THAT(plan.reason_text(), testing::ContainsRegex("GB an hour.* [1-9][0-9]* % longer"));
+        EXPECT_THAT(plan.reason_text(), testing::ContainsRegex("GB an hour.* about .+ % longer"));
+        EXPECT_GT(std::stoi(plan.reason_text().substr(plan.reason_text().find("about ") + 6)), 0);
     }
 }
 
