@@ -34,6 +34,7 @@ std::string MasterProcess::log() const {
 }
 
 void MasterProcess::start() {
+    kill();  // a master that still runs holds the port
     std::vector<std::string> argv = {std::filesystem::path(tools::self_path()).parent_path() / "pccl-master",
                                      "--listen",
                                      address(),
