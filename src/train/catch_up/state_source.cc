@@ -149,6 +149,7 @@ void StateSource::work() {
         wire::FetchNote note;
         if (!calls_.next_ask(kind_, kIdleMs, note)) continue;
         std::vector<std::byte> content = answer(note.from, note.bytes());
+        // NOLINTNEXTLINE(clang-analyzer-cplusplus.Move): each turn of the loop has a new `content`
         sent_bytes_ += content.size();
         const bool is_echo = note.size > sizeof(CatchUpAsk);
         is_echo ? calls_.answer_at_once(note.from, std::move(content)) : calls_.answer(note.from, std::move(content));
