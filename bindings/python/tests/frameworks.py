@@ -210,6 +210,7 @@ def in_processes(count, body, *arguments):
 
 def _run(results, body, number, arguments):
     torch.set_num_threads(1)
+    torch.manual_seed(0)
     processes()  # otherwise each worker of a loader imports the frameworks again, in every epoch
     try:
         results.put((number, None, body(number, *arguments)))

@@ -17,7 +17,8 @@ from lightning.pytorch.callbacks import ModelCheckpoint
 from torch.utils import data
 from world import until
 
-ROWS = [{"x": torch.full((3,), i / 99), "labels": torch.tensor(i)} for i in range(122)]
+# All rows have about one size. A peer with far larger ones can be an outlier, and its samples are then repeated.
+ROWS = [{"x": torch.cos(i + 2 * torch.arange(3.0)), "labels": torch.tensor(i)} for i in range(122)]
 STEPS = 3 * 21  # with batches of 3, and two in a step
 
 
