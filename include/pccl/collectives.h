@@ -57,7 +57,7 @@ PCCL_EXPORT pcclResult_t pcclGetShard(const pcclComm_t *communicator, size_t cou
 
 /** Defines the order of the members: of their shards (pcclShard_t::rank), and of the parts of pcclGetParts. Every member passes
  * the same list. It replaces the order of joining, and applies to calls that begin later. Members that are not in the list come
- * last, in the order of joining. Does not communicate.
+ * last, in the order of joining. Does not communicate. A peer that connects again must repeat the call.
  * @param[in] members  `count` ids. NULL with a count of 0: the order of joining.
  * @retval pcclInvalidUsage     Not connected. Call pcclConnect first.
  * @retval pcclInvalidArgument  `members` is NULL, or has an id of another run. */

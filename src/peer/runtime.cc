@@ -228,6 +228,11 @@ void Runtime::set_order(std::vector<PeerId> order) {
     });
 }
 
+void Runtime::forget_order() {
+    engine_.set_order({});
+    keeps_order_ = options_.fixed_order;
+}
+
 bool Runtime::forked() const { return generation_ != fork_generation(); }
 
 Status Runtime::check_process() const {
@@ -255,8 +260,7 @@ void Runtime::leave(std::function<void()> then) {
 void Runtime::end_transfers(const Error &why) {
     links_.drop_all();
     engine_.end_epoch();
-    engine_.set_order({});
-    keeps_order_ = options_.fixed_order;
+    forget_order();
     messages_.clear(why);
     fetch_.clear(why);
 }

@@ -180,6 +180,7 @@ private:
     void disconnected();
     /// Drops the links, view, order, messages and fetches of a membership that has ended.
     void end_transfers(const Error &why);
+    void forget_order();
     // runtime_trace.cc
     Trace take_trace();
     TraceOrigin trace_origin(const std::string &reason) const;

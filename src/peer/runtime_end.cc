@@ -26,7 +26,7 @@ void Runtime::start_over(const char *what) {
     effects_.clear();
     feeding_ = false;
     links_.clear({pcclInternalError, what});
-    keeps_order_ = options_.fixed_order;
+    forget_order();
     advertised_.forget_all();
     master_.drop();
     peer_ = Peer(peer_options(options_));
