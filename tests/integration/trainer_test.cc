@@ -121,7 +121,6 @@ INSTANTIATE_TEST_SUITE_P(
 
 TEST(Trainer, ContinuesWhenTheMasterIsKilledAndRestarted) {
     MasterProcess master;
-    master.start();
     WorldOptions options;
     options.master = master.address();
     Trainers trainers(options);
@@ -149,7 +148,6 @@ TEST(Trainer, PeerWithAnotherConfigurationIsRefused) {
 
 TEST(Trainer, ReportsALostMasterAndJoinsTheNextOne) {
     MasterProcess master;
-    master.start();
     WorldOptions options;
     options.master = master.address();
     World world(options);
