@@ -154,7 +154,6 @@ Status Trainer::join() {
     Status outcome = enter();
     membership_->set_intent(Intent::returns);
     if (resumes && !outcome && outcome.error().reason == ErrorReason::run_finished) return end_without_joining(outcome.error());
-    if (outcome) outcome = check_parts_agree();
     if (outcome) outcome = agree_to_watch_deadline();
     outcome = leave(consensus_.conclude(std::move(outcome)));
     if (outcome) return outcome;
@@ -168,11 +167,13 @@ Status Trainer::join() {
 /// Each group of an island elects its part of the model by itself.
 Status Trainer::check_parts_agree() {
     const std::uint64_t own = state_.counters.inner_steps;
-    std::uint64_t least = own + 1;
+    std::uint64_t least = own + 1, most = own;
     PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::step, least));
-    if (least == own + 1) return {};
+    PCCL_TRY(consensus_.largest(IslandConsensus::Topic::step, most));
+    if (least == most + 1) return {};
     return Error{pcclInvalidUsage, "the parts of this island's model do not belong together: this process has inner step " +
-                                       std::to_string(own) + ", and another has " + std::to_string(least - 1) +
+                                       std::to_string(own) + ", and another has " +
+                                       std::to_string(own == most ? least - 1 : most) +
                                        ". They have loaded different checkpoints, or the last member was lost while they joined. "
                                        "Start all processes again, with the parts of one checkpoint or with none"};
 }
@@ -228,7 +229,8 @@ Status Trainer::enter() {
         result.own = result.resumed ? &*own : nullptr;
     }
     PCCL_TRY(record_sync(result));
-    return result.own ? complete_resumption(*result.own, unequal) : arithmetic_->wait();
+    PCCL_TRY(result.own ? complete_resumption(*result.own, unequal) : arithmetic_->wait());
+    return check_parts_agree();
 }
 
 Status Trainer::guard_state() {

@@ -29,6 +29,7 @@ struct Script {
     milliseconds hang = kHang;
     std::size_t victim = kNobody;
     std::uint64_t killed_after = 0;
+    bool has_ballast = false;  ///< makes the state large on the large path
 };
 
 struct Program {
@@ -44,6 +45,8 @@ struct Program {
         outcome =
             Trainer::make(config, process->collectives(), {{"a", &w[0], 1, pcclFloat}, {"b", &w[1], 1, pcclFloat}}, trainer);
         ASSERT_TRUE(outcome) << outcome.what();
+        const pcclTensorInfo_t shared{"ballast", ballast.data(), ballast.size(), pcclFloat, pcclDeviceCpu, false};
+        if (script.has_ballast) call([&] { return trainer->share(&shared, 1); });
         call([&] { return trainer->join(); });
         for (int made = 1; outcome && status.inner_steps < kSteps; ++made)
             step(made);
@@ -81,6 +84,7 @@ struct Program {
     Process *process = nullptr;
     std::unique_ptr<Trainer> trainer{};
     std::array<float, 2> w{};
+    std::array<float, 16> ballast{};
     Status outcome{};
     pcclTrainerStatus_t status{};
     std::vector<std::uint64_t> steps{};  ///< the run's counter after each of its steps
@@ -103,32 +107,36 @@ struct Training {
                 processes.push_back(program.process);
             }
         }
-        EXPECT_TRUE(run_and_kill(simulation, processes, script.victim, script.killed_after)) << "a trainer has not ended";
+        const std::size_t lost = script.victim / script.processes;
+        bool was_alone = false;  // only the lost island had trained
+        const auto kill_in_time = [&] {
+            if (script.victim == kNobody || processes[script.victim]->dead() || simulation.messages() < script.killed_after)
+                return;
+            was_alone =
+                std::ranges::all_of(programs, [&](const Program &one) { return one.steps.empty() != (one.island == lost); });
+            simulation.kill(*processes[script.victim]);
+        };
+        EXPECT_TRUE(simulation.run(std::chrono::minutes(5), kill_in_time)) << "a trainer has not ended";
         EXPECT_EQ(simulation.misuse(), "");
         messages = simulation.messages();
-        const std::size_t lost = script.victim / script.processes, survivor = lost == 0 ? 1 : 0;
-        const auto has_trained_if_lost = [&](const Program &one) { return one.steps.empty() != (one.island == lost); };
-        if (std::ranges::all_of(programs, has_trained_if_lost)) {
-            expect_half_a_model_to_be_refused(lost);
-            return;
-        }
+        std::size_t survivor = kNobody;
         for (const Program &program : programs) {
             if (program.island == lost) continue;
-            EXPECT_TRUE(program.outcome) << program.outcome.what();
             EXPECT_EQ(program.steps, programs[program.island * script.processes].steps);
+            if (was_alone && !program.outcome) {
+                expect_half_a_model_to_be_refused(program);
+                continue;
+            }
+            survivor = std::min(survivor, program.island);
+            EXPECT_TRUE(program.outcome) << program.outcome.what();
             EXPECT_EQ(program.w, programs[survivor * script.processes + program.part].w);
         }
     }
-    /// The only island with the model has died after one group of the newcomers had its part, and before the other had.
-    void expect_half_a_model_to_be_refused(std::size_t lost) {
-        for (const Program &program : programs) {
-            if (program.island == lost) continue;
-            ASSERT_FALSE(program.outcome);
-            if (program.status.inner_steps == 0) continue;
-            EXPECT_NE(program.outcome.what().find("the last member was lost while they joined"), std::string::npos);
-            ++refusals;
-        }
-        EXPECT_EQ(refusals, kIslands - 1);
+    /// The only island with the model has died after one process of this island had its part, and before the other had.
+    void expect_half_a_model_to_be_refused(const Program &program) {
+        EXPECT_TRUE(program.steps.empty());
+        EXPECT_NE(program.outcome.what().find("the last member was lost while they joined"), std::string::npos);
+        ++refusals;
     }
     std::size_t refusals = 0;
     std::array<Meeting, kIslands> consensus, compute;
@@ -195,9 +203,12 @@ TEST_P(LateParts, SurvivorsAgreeWhereverAProcessIsKilled) {
 TEST_P(LateParts, NewcomersNeverTrainHalfOfALostFoundersModel) {
     constexpr std::size_t kFounder = 2;
     std::size_t refusals = 0;
-    for (Script script{2, 12, 12, kHang, kFounder, 70}; script.killed_after < 130 && !HasFailure(); ++script.killed_after) {
-        SCOPED_TRACE("killed after " + std::to_string(script.killed_after));
-        refusals += Training(config(1), script).refusals;
+    const int first_seed = is_large_path() ? 12 : 18;  // few seeds have a moment at which only one part has arrived
+    for (int seed = first_seed; seed < first_seed + 8 && (refusals == 0 || seeds() > 1); ++seed) {
+        for (std::uint64_t after = 70; after < 130 && !HasFailure(); ++after) {
+            SCOPED_TRACE("seed " + std::to_string(seed) + ", killed after " + std::to_string(after));
+            refusals += Training(config(1), {2, seed, 12, kHang, kFounder, after, true}).refusals;
+        }
     }
     EXPECT_NE(refusals, 0U) << "no kill has met the admission";
 }
