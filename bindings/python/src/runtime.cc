@@ -36,7 +36,14 @@ thread_local BlockingCall *current_call = nullptr;
 }
 
 void raise_as(const char *type, pcclResult_t result, const char *function, const std::string &why, uint32_t reason = 0) {
-    const nb::object error = nb::module_::import_("pccl._errors").attr(type)(static_cast<int>(result), function, why);
+    nb::object error;
+    try {
+        error = nb::module_::import_("pccl._errors").attr(type)(static_cast<int>(result), function, why);
+    } catch (const std::exception &) {
+        throw;
+    } catch (...) {  // At its end, the interpreter unwinds a daemon thread that runs Python code. nanobind would crash on that.
+        sleep_for_ever();
+    }
     if (reason != 0) error.attr("_reason") = reason;
     PyErr_SetObject(error.type().ptr(), error.ptr());
     throw nb::python_error();

@@ -51,6 +51,27 @@ def test_interpreter_may_end_at_any_time(ending):
     assert "Fatal" not in err and "terminate" not in err
 
 
+def test_interpreter_may_end_while_a_daemon_makes_an_error():
+    process = script(
+        """
+    import pccl, sys, threading, time
+    def make_slowly(*_):
+        making.set()
+        while True:
+            time.sleep(0.001)
+    class Last:
+        def __del__(self, sleep=time.sleep):
+            sleep(0.2)
+    node, making = pccl.MasterNode("127.0.0.1:0"), threading.Event()
+    node.close()
+    pccl.PCCLError.__init__, sys.modules["kept"] = make_slowly, Last()
+    threading.Thread(target=node.status, daemon=True).start()
+    print(making.wait(30))
+    """
+    )
+    assert finish(process)[0].split() == ["True"]
+
+
 def test_uncaught_ctrl_c_leaves_the_run():
     process = script(
         PEERS
