@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <cstdlib>
+#include <functional>
 #include <vector>
 
 #include <gtest/gtest.h>
@@ -40,10 +41,12 @@ inline std::uint64_t seeds() {
 /// Runs until all trainers have ended. Kills the process `victim`, if there is one, after this number of messages. False: a
 /// trainer still runs after five minutes.
 inline bool run_and_kill(TrainerSimulation &simulation, const std::vector<TrainerSimulation::Process *> &processes,
-                         std::size_t victim, std::uint64_t after) {
+                         std::size_t victim, std::uint64_t after, const std::function<void()> &before_kill = {}) {
     return simulation.run(std::chrono::minutes(5), [&] {
-        if (victim < processes.size() && !processes[victim]->dead() && simulation.messages() >= after)
+        if (victim < processes.size() && !processes[victim]->dead() && simulation.messages() >= after) {
+            if (before_kill) before_kill();
             simulation.kill(*processes[victim]);
+        }
     });
 }
 

@@ -109,14 +109,12 @@ struct Training {
         }
         const std::size_t lost = script.victim / script.processes;
         bool was_alone = false;  // only the lost island had trained
-        const auto kill_in_time = [&] {
-            if (script.victim == kNobody || processes[script.victim]->dead() || simulation.messages() < script.killed_after)
-                return;
+        const auto before_kill = [&] {
             was_alone =
                 std::ranges::all_of(programs, [&](const Program &one) { return one.steps.empty() != (one.island == lost); });
-            simulation.kill(*processes[script.victim]);
         };
-        EXPECT_TRUE(simulation.run(std::chrono::minutes(5), kill_in_time)) << "a trainer has not ended";
+        EXPECT_TRUE(run_and_kill(simulation, processes, script.victim, script.killed_after, before_kill))
+            << "a trainer has not ended";
         EXPECT_EQ(simulation.misuse(), "");
         messages = simulation.messages();
         std::size_t survivor = kNobody;
@@ -131,9 +129,16 @@ struct Training {
             EXPECT_TRUE(program.outcome) << program.outcome.what();
             EXPECT_EQ(program.w, programs[survivor * script.processes + program.part].w);
         }
+        // Newcomers that catch up in the background can be admitted one by one. Others are admitted together.
+        if (refusals != 0 && !(script.has_ballast && is_large_path())) {
+            EXPECT_EQ(refusals, (kIslands - 1) * script.processes);
+        }
     }
     /// The only island with the model has died after one process of this island had its part, and before the other had.
     void expect_half_a_model_to_be_refused(const Program &program) {
+        const Program &other = programs[program.island * program.script.processes + 1 - program.part];
+        ASSERT_FALSE(other.outcome);
+        EXPECT_NE(program.status.inner_steps == 0, other.status.inner_steps == 0) << "exactly one part must have arrived";
         EXPECT_TRUE(program.steps.empty());
         EXPECT_NE(program.outcome.what().find("the last member was lost while they joined"), std::string::npos);
         ++refusals;
