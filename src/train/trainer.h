@@ -182,9 +182,10 @@ public:
     Status upcoming_samples(std::uint64_t epoch, std::uint64_t most, Places &out) const;
     /// Leaves the parameters alone. If it gives nothing before the epoch has ended, await_samples() must follow.
     Status take_samples(std::uint64_t epoch, std::uint64_t most, Places &out);
-    /// Launches or completes one sync. If that ends the epoch, all members get one caller's `attachment` with the model.
-    Status await_samples(const std::string &attachment);
-    /// Repeats the last two.
+    /// Makes syncs until it has taken samples, the epoch has ended, or this peer must end. At the end of an epoch, all members
+    /// get one caller's `attachment` with the model.
+    Status await_samples(std::uint64_t epoch, std::uint64_t most, const std::string &attachment, Places &out);
+    /// As await_samples(), with the events of this call only.
     Status next_samples(std::uint64_t epoch, std::uint64_t most, Places &out);
 
     /// While it exists, the program uses the trainer, and no round is made without it (attendance.h). For all functions above
@@ -400,6 +401,7 @@ private:
     // In trainer_epochs.cc.
     Status check_shares_epochs() const;
     bool has_ended(std::uint64_t epoch) const;
+    Status sync_while_waiting(const std::string &attachment);
     void add_epoch_status(pcclTrainerStatus_t &status) const;
     void add_account(std::vector<pcclTensorInfo_t> &tensors);
     Status accept_shared_state() override;

@@ -69,9 +69,8 @@ Status Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, Places &ou
     return {};
 }
 
-/// The events add to those of the last step, so that the program can look at them once.
-Status Trainer::await_samples(const std::string &attachment) {
-    PCCL_TRY(check_shares_epochs());
+/// Launches or completes one sync.
+Status Trainer::sync_while_waiting(const std::string &attachment) {
     look_at_deadline();
     Status outcome = leave(attend());
     if (outcome) outcome = leave(await_host_parameters(parameters_, config_.stream));
@@ -89,15 +88,21 @@ Status Trainer::await_samples(const std::string &attachment) {
     return depart_if_over(std::move(outcome), true);
 }
 
-Status Trainer::next_samples(std::uint64_t epoch, std::uint64_t most, Places &out) {
-    status_.events = life_.has_left() ? PCCL_TRAINER_LEFT : 0;
+/// The whole wait is one call. Between two calls, syncs in the background would take the place of those with the program's steps,
+/// and would deal its new samples to others. The events add to those of the last step, so that the program can look at them once.
+Status Trainer::await_samples(std::uint64_t epoch, std::uint64_t most, const std::string &attachment, Places &out) {
     out.clear();
-    while (!life_.has_left()) {
+    while (!life_.has_left() && (status_.events & PCCL_TRAINER_RUN_FINISHED) == 0) {
         PCCL_TRY(take_samples(epoch, most, out));
         if (!out.empty() || has_ended(epoch)) break;
-        PCCL_TRY(await_samples(""));
+        PCCL_TRY(sync_while_waiting(attachment));
     }
     return {};
+}
+
+Status Trainer::next_samples(std::uint64_t epoch, std::uint64_t most, Places &out) {
+    status_.events = life_.has_left() ? PCCL_TRAINER_LEFT : 0;
+    return await_samples(epoch, most, "", out);
 }
 
 void Trainer::add_epoch_status(pcclTrainerStatus_t &status) const {

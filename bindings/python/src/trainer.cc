@@ -484,13 +484,15 @@ void Trainer::share_epochs(const std::vector<std::uint64_t> &fields) {
     with_library("pcclTrainerShareEpochs", Access::trains, [&](pccl::train::Trainer &t) { return t.share_epochs(epochs); });
 }
 
-nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::uint64_t ahead) {
+nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::uint64_t ahead,
+                                const std::optional<nb::bytes> &attachment) {
+    const std::string bytes = attachment ? std::string(attachment->c_str(), attachment->size()) : "";
     pccl::train::Trainer::Places taken, upcoming;
     std::uint64_t position = 0;
     with_library("pcclTrainerTakeSamples", Access::trains, [&](pccl::train::Trainer &t) -> pccl::Status {
-        PCCL_TRY(t.take_samples(epoch, most, taken));
+        PCCL_TRY(attachment ? t.await_samples(epoch, most, bytes, taken) : t.take_samples(epoch, most, taken));
         position = t.status().inner_steps;
-        return t.upcoming_samples(epoch, ahead, upcoming);
+        return taken.empty() ? pccl::Status{} : t.upcoming_samples(epoch, ahead, upcoming);
     });
     const auto listed = [](const pccl::train::Trainer::Places &places) {
         nb::list ranges;
@@ -499,11 +501,6 @@ nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::ui
         return ranges;
     };
     return nb::make_tuple(listed(taken), listed(upcoming), position);
-}
-
-void Trainer::await_samples(const nb::bytes &attachment) {
-    const std::string bytes(attachment.c_str(), attachment.size());
-    with_library("pcclTrainerTakeSamples", Access::trains, [&](pccl::train::Trainer &t) { return t.await_samples(bytes); });
 }
 
 void Trainer::synchronize(const nb::bytes &attachment, std::optional<double> timeout) {
@@ -713,8 +710,8 @@ void bind_trainer(nb::module_ &module) {
         .def("set_run_steps", &Trainer::set_run_steps)
         .def("synchronize", &Trainer::synchronize, nb::arg("attachment"), nb::arg("timeout").none())
         .def("share_epochs", &Trainer::share_epochs)
-        .def("take_samples", &Trainer::take_samples)
-        .def("await_samples", &Trainer::await_samples)
+        .def("take_samples", &Trainer::take_samples, nb::arg("epoch"), nb::arg("most"), nb::arg("ahead"),
+             nb::arg("attachment") = nb::none())
         .def("take_attachment", &Trainer::take_attachment)
         .def("add_cost", &Trainer::add_cost)
         .def("stop_for", &Trainer::stop_for)

@@ -48,8 +48,9 @@ public:
     void share_epochs(const std::vector<std::uint64_t> &fields);
     /// (the places that it has taken, the `ahead` places that will probably follow, the run's position). Places are lists of
     /// (first, count).
-    nb::tuple take_samples(std::uint64_t epoch, std::uint64_t most, std::uint64_t ahead);
-    void await_samples(const nb::bytes &attachment);
+    /// With an `attachment`, it waits for them.
+    nb::tuple take_samples(std::uint64_t epoch, std::uint64_t most, std::uint64_t ahead,
+                           const std::optional<nb::bytes> &attachment);
     void synchronize(const nb::bytes &attachment, std::optional<double> timeout);
     nb::bytes take_attachment();
     void add_cost(double seconds);

@@ -6,6 +6,7 @@
 
 #include "sim/trainers/fixture.h"
 #include "sim/trainers/meeting.h"
+#include "sim/trainers/progress.h"
 #include "train/epochs/sample_account.h"
 #include "train/trainer.h"
 
@@ -23,6 +24,7 @@ struct Machine {
     Duration pause{}, evaluation{};
     std::size_t fails_from = SIZE_MAX, fails_for = 1;  ///< these batches give `fault`
     float fault = NAN;
+    Duration gap{};  ///< between any two calls
 };
 
 struct Script {
@@ -51,7 +53,7 @@ struct Program {
             while (train_batch(epoch)) {
             }
             if (trains()) models[epoch] = w;
-            process->spend(machine.evaluation);
+            work(machine.evaluation);
         }
         call([&] { return trainer->finish(true); });
         if (!script.save.empty()) call([&] { return trainer->save(script.save); });
@@ -61,14 +63,16 @@ struct Program {
     }
     bool train_batch(std::uint64_t epoch) {
         train::Trainer::Places places;
-        call([&] { return trainer->next_samples(epoch, machine.batch, places); });
+        // The Python package first asks without a wait.
+        if (machine.gap != Duration{} && trains()) call([&] { return trainer->take_samples(epoch, machine.batch, places); });
+        if (places.empty()) call([&] { return trainer->next_samples(epoch, machine.batch, places); });
         if (!trains() || places.empty()) return false;
-        process->spend(machine.step + (++batches == machine.pauses_at && part == 0 ? machine.pause : Duration{}));
+        work(machine.step + (++batches == machine.pauses_at && part == 0 ? machine.pause : Duration{}));
         const bool fails = part == 0 && batches >= machine.fails_from && batches - machine.fails_from < machine.fails_for;
         for (const auto &[first, count] : places) {
             for (std::uint64_t place = first; place < first + count; ++place) {
                 read.push_back(place);
-                if (place == script.slow_place) process->spend(seconds(13));
+                if (place == script.slow_place) work(seconds(13));
                 for (std::size_t at = place; at < w.size(); at += script.total())
                     w[at] += fails || place == script.invalid_place ? machine.fault : epoch == 0 ? 1.0F : script.second_rate;
             }
@@ -80,7 +84,12 @@ struct Program {
         return true;
     }
     bool trains() const { return outcome && !process->dead() && (events & PCCL_TRAINER_LEFT) == 0; }
+    void work(Duration time) const {
+        on_work(time);
+        process->spend(time);
+    }
     void call(const std::function<Status()> &function) {
+        if (machine.gap != Duration{} && trainer->life().trains()) process->spend(machine.gap);
         const train::Trainer::Use use(*trainer);
         if (outcome) outcome = function();
         status = trainer->status();
@@ -102,6 +111,7 @@ struct Program {
     std::vector<std::uint64_t> read{};
     std::size_t batches = 0;
     Process *process = nullptr;
+    std::function<void(Duration)> on_work{};
     std::unique_ptr<train::Trainer> trainer{};
     Status outcome{};
     pcclTrainerStatus_t status{};
@@ -117,6 +127,7 @@ struct Fleet {
             Meeting &island = islands.emplace_back();
             for (std::uint32_t part = 0; part < script.processes; ++part) {
                 Program &program = programs.emplace_back(Program{script, machine, part, island, programs.size()});
+                program.on_work = [this](Duration time) { progress.works_until(simulation.now() + time); };
                 program.process = &simulation.add(
                     machine.at, [&](Process &) { program.live(); }, GroupId{part},
                     script.processes > 1 ? Island{islands.size(), script.processes} : Island{});
@@ -136,9 +147,11 @@ struct Fleet {
     /// `fault` happens once, as soon as `is_time` holds. Returns the seconds of the run.
     double run(const std::function<bool()> &is_time = {}, std::function<void()> fault = {}) {
         const Time start = simulation.now();
+        progress.works_until(start);
         EXPECT_TRUE(simulation.run(std::chrono::minutes(5),
                                    [&] {
                                        if (fault && is_time()) std::exchange(fault, {})();
+                                       progress.check(simulation.now());
                                    }))
             << "a trainer has not ended\n"
             << log;
@@ -176,6 +189,7 @@ struct Fleet {
     std::deque<Meeting> islands;
     std::deque<Program> programs;
     std::string log;
+    ProgressChecker progress;
     TrainerSimulation simulation;
 };
 
@@ -217,7 +231,7 @@ TEST(Epochs, HoldWhereverAPeerIsKilled) {
 
 enum class Fault : std::uint8_t { none, kill, notice, master, link, not_finite, broken, outlier, hang, outage, count };
 
-void train_with_drawn_fault(std::uint64_t seed) {
+void train_with_drawn_fault(std::uint64_t seed, bool has_gaps = false) {
     SCOPED_TRACE("seed " + std::to_string(seed));
     std::mt19937_64 random(seed);
     const auto within = [&](unsigned most) { return milliseconds(random() % most); };
@@ -239,6 +253,8 @@ void train_with_drawn_fault(std::uint64_t seed) {
     if (fault == Fault::broken) faulty.fails_for = SIZE_MAX;
     if (fault == Fault::outlier) faulty.fault = 1e6F;
     if (fault == Fault::hang) faulty.pauses_at = 1 + random() % 30, faulty.pause = seconds(25);
+    for (Machine &machine : script.machines)
+        machine.gap = has_gaps && random() % 4 != 0 ? within(200) : Duration{};
     Fleet fleet(script);
     TrainerSimulation &simulation = fleet.simulation;
     Process &victim = *fleet.of(1).process;
@@ -257,6 +273,23 @@ void train_with_drawn_fault(std::uint64_t seed) {
 TEST(Epochs, HoldWithDrawnSpeedsAndFaults) {
     for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 70 * seeds(); seed += thinning())
         train_with_drawn_fault(seed);
+}
+
+TEST(Epochs, HoldWithGapsBetweenCallsAndFaults) {
+    for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 40 * seeds(); seed += thinning())
+        train_with_drawn_fault(seed, true);
+}
+
+TEST(Epochs, ProgramThatIsSlowBetweenCallsEndsItsEpochs) {
+    for (const int gap_ms : {30, 70, 200, 1100}) {
+        for (const int other_ms : {0, gap_ms}) {
+            SCOPED_TRACE("gaps of " + std::to_string(gap_ms) + " and " + std::to_string(other_ms) + " ms");
+            Fleet fleet(
+                {.machines = {{.gap = milliseconds(gap_ms)}, {.gap = milliseconds(other_ms)}}, .samples = 40, .epochs = 3});
+            fleet.run();
+            fleet.check();
+        }
+    }
 }
 
 TEST(Epochs, AccumulatingProgramsReadEachSampleOnce) {

@@ -181,11 +181,9 @@ class Recut:
     def synchronize(self, attachment: bytes, limit: float | None) -> None:
         self._call("synchronize", lambda library: library.synchronize(attachment, limit))
 
-    def await_samples(self, attachment: bytes) -> None:
-        self._call("await_samples", lambda library: library.await_samples(attachment))
-
-    def take_samples(self, *arguments: int) -> Any:
-        return self._call("take_samples", lambda library: library.take_samples(*arguments), uses_tensors=False)
+    def take_samples(self, epoch: int, most: int, ahead: int, attachment: bytes | None = None) -> Any:
+        waits = attachment is not None
+        return self._call("take_samples", lambda library: library.take_samples(epoch, most, ahead, attachment), waits)
 
     def make_equal(self, values: torch.Tensor, averaged: int, patience_s: float, limit: float | None) -> None:
         """The averaged values are shards, which only equal layouts can exchange."""

@@ -94,7 +94,7 @@ class EpochLoop:
                 return status
             if shared.take() or shared.has_epoch_ended:
                 return status
-            status = self._peer._role.await_samples()
+            status = shared.wait()
 
     def has_batch(self) -> bool:
         peer, shared = self._peer, self.shared

@@ -12,6 +12,7 @@ from typing import Any
 
 from ..._arguments import shown
 from .._training._role import Role
+from .._training._status import TrainerStatus
 from ._epoch_order import EpochOrder
 from ._prefetch import Prefetcher
 
@@ -137,15 +138,26 @@ class SharedEpochs:
 
     def take(self) -> bool:
         """Whether the program has a next batch. It does not wait for one."""
-        order = self._order
-        while not self._taken and not self.has_epoch_ended:
-            ahead = (self._prefetcher.depth + 1) * order.per_take
-            taken, upcoming, self.position = self._role.take_samples(self.epoch, order.per_take, ahead)
-            if not taken:
-                break
-            self._taken += order.indices(self.seed, taken)
-            self._upcoming = order.indices(self.seed, upcoming)
+        while not self._taken and not self.has_epoch_ended and self._receive(*self._role.take_samples(*self._request())):
+            pass
         return bool(self._taken)
+
+    def wait(self) -> TrainerStatus:
+        """If `take` has no batch before the end of the epoch."""
+        taken = self._role.await_samples(*self._request())
+        self.seed = (status := self._role.status).seed  # the peer can have joined another run
+        self._receive(*taken)
+        return status
+
+    def _request(self) -> tuple[int, int, int]:
+        return self.epoch, self._order.per_take, (self._prefetcher.depth + 1) * self._order.per_take
+
+    def _receive(self, taken: list[tuple[int, int]], upcoming: list[tuple[int, int]], position: int) -> bool:
+        self.position = position
+        if taken:
+            self._taken += self._order.indices(self.seed, taken)
+            self._upcoming = self._order.indices(self.seed, upcoming)
+        return bool(taken)
 
     @property
     def has_more(self) -> bool:

@@ -115,16 +115,12 @@ class _Replica(Role):
                 if shared is not own and self._island.replica != 0:
                     own.copy_(shared)
 
-    def _attachment(self) -> bytes:
-        own = super()._attachment()
-        return bytes(self._island.share_object(own)) if self._island.replicas > 1 else own
-
     def introduction(self) -> tuple[Record, int]:
         """The first process's stream counts for all."""
         island, (record, stream) = self._island, self.library.introduction()
         chosen = torch.tensor([stream if (island.replica, island.part) == (0, 0) else 0], device="cpu")
         island._settle(dist.all_reduce(chosen, group=island._all, async_op=True))
-        return Record(island.share_object(record) if island.replicas > 1 else record), int(chosen)
+        return Record(self._of_first_replica(record)), int(chosen)
 
 
 class FirstReplica(_Replica):

@@ -9,7 +9,7 @@ import warnings
 import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 import torch
 
@@ -44,6 +44,7 @@ _WATCHED_STEPS, _WATCHED_CHANGES = 1024, 8
 _REMEDIES: dict[int, str] = {Reason.FROZEN_DIFFERS: "share_frozen=False", Reason.BUFFER_DIFFERS: "share_buffers=False"}
 """The settings that leave out a tensor for which the run has refused a peer."""
 
+_Value = TypeVar("_Value")
 Taken = tuple[list[tuple[int, int]], list[tuple[int, int]], int]
 """The ranges of places that the program has taken, those that will probably follow, and the run's position."""
 
@@ -331,8 +332,14 @@ class Role:
     def synchronize(self, limit: float | None) -> TrainerStatus:
         return self._without_step(lambda buffers: self.library.synchronize(buffers, limit))
 
-    def await_samples(self) -> TrainerStatus:
-        return self._without_step(lambda buffers: self.library.await_samples(buffers))
+    def await_samples(self, epoch: int, most: int, ahead: int) -> Taken:
+        """As `take_samples`, and makes syncs until it has some, the epoch has ended, or this peer must end."""
+        taken: list[Taken] = []
+        self._without_step(lambda buffers: taken.append(self.library.take_samples(epoch, most, ahead, buffers)))
+        return self._of_first_replica(taken)[0]
+
+    def _of_first_replica(self, own: _Value) -> _Value:
+        return self._island.share_object(own) if self._island and self._island.replicas > 1 else own
 
     def _without_step(self, sync: Callable[[bytes], None]) -> TrainerStatus:
         def call() -> tuple[Any, ...]:
@@ -352,11 +359,8 @@ class Role:
 
     def _with_buffers(self, status: TrainerStatus) -> TrainerStatus:
         if self.buffers is not None and status.run_model:
-            self.buffers.load(self._attachment())
+            self.buffers.load(self._of_first_replica(self.library.take_attachment()))
         return status
-
-    def _attachment(self) -> bytes:
-        return self.library.take_attachment()
 
     def _timed_step(self, call: Callable[[], tuple[Any, ...]], due: bool) -> TrainerStatus:
         """Tells the planner the time of the copies and checks around the library's call."""
