@@ -152,11 +152,7 @@ Status AdaptiveTrainer::sync_for_samples(const std::string &attachment) {
 void AdaptiveTrainer::await_call(double most_s) {
     attendance_->move_to(present_round());
     const auto until = now() + duration_of(std::max(kLeastRestS, most_s));
-    std::vector<pcclPeerId_t> members;
-    const auto has_all_members = [&] {
-        return collectives_->point_to_point()->members(members) && members.size() >= membership_->world();
-    };
-    while (now() < until && !interrupted_ && !attendance_->is_over(present_round()) && has_all_members())
+    while (now() < until && !interrupted_ && !attendance_->is_over(present_round()) && has_members(membership_->world()))
         collectives_->clock().pause(kRestLook);
 }
 

@@ -111,14 +111,20 @@ Status AdaptiveTrainer::await_held_steps() {
 
 // ---- Newcomers
 
-/// A budget can put the next sync off for an hour.
+/// A budget can put the next sync off for an hour. It can be that of a lost member, and only a sync changes the plan.
 bool AdaptiveTrainer::is_urged() const {
     const Plan &plan = schedule_.plan();
     if (plan.members < 2) return false;
     if (plan.served_steps != 0 && sync_->source() && sync_->source()->are_followers_ready()) return true;
     if (plan.reason != Plan::Reason::budget) return false;
+    if (!has_members(plan.members)) return true;
     const RunNews news = collectives_->news();
     return needs_sync(news.order, meter_.report(), consensus_) || (collectives_->leave_requested() && !news.must_serve);
+}
+
+bool AdaptiveTrainer::has_members(std::uint64_t count) const {
+    std::vector<pcclPeerId_t> members;
+    return collectives_->point_to_point()->members(members) && members.size() >= count;
 }
 
 void AdaptiveTrainer::publish_plan(const Plan &plan) {

@@ -81,6 +81,7 @@ private:
     void keep_held_steps() override;
     Status await_held_steps();
     bool is_urged() const;
+    bool has_members(std::uint64_t count) const;
     void publish_plan(const Plan &plan);
     void prepare_for_newcomers() override;
     Status follow_probe();

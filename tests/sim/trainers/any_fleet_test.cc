@@ -23,6 +23,7 @@ struct Machine {
     double link = kFastLink;
     float first_value = 0.0F;
     std::function<void(Machine &)> before_step{};
+    double max_gb_per_hour = 0.0;
 
     TrainerSimulation::Process *process = nullptr;
     std::vector<float> w{};
@@ -91,8 +92,10 @@ private:
     void live(Machine &machine) {
         machine.w.assign(elements, machine.first_value);
         std::unique_ptr<train::Trainer> trainer;
-        ASSERT_TRUE(train::Trainer::make(config, machine.process->collectives(), {{"w", machine.w.data(), elements, pcclFloat}},
-                                         trainer));
+        pcclTrainerConfig_t own = config;
+        own.max_gb_per_hour = machine.max_gb_per_hour;
+        ASSERT_TRUE(
+            train::Trainer::make(own, machine.process->collectives(), {{"w", machine.w.data(), elements, pcclFloat}}, trainer));
         const pcclTensorInfo_t buffer{"buffer", &machine.buffer, 1, pcclFloat, pcclDeviceCpu, true};
         ASSERT_TRUE(trainer->share(&buffer, 1));
         trainer->set_run_steps(length);
@@ -283,13 +286,26 @@ TEST_F(AnyFleet, RestingMachineContinuesIfAllOthersAreLost) {
 }
 
 TEST_F(AnyFleet, BudgetLimitsTheBytes) {
-    config.max_gb_per_hour = 100e3 * 3600 / 1e9;
     add_founders(2);
+    for (Machine &machine : machines)
+        machine.max_gb_per_hour = 100e3 * 3600 / 1e9;
     run();
     expect_one_model();
     EXPECT_LT(machines.front().status.tx_bytes, 20 * 100e3);
     EXPECT_GT(machines.front().status.tx_bytes, 15 * 100e3);
     EXPECT_THAT(log, HasSubstr("may send 360 MB an hour"));
+}
+
+TEST_F(AnyFleet, BudgetEndsWithItsMember) {
+    add_founders(2);
+    const Machine &visitor = add({.at = 2ms, .max_gb_per_hour = 1e-3});
+    at_step(250, [&] {
+        EXPECT_GT(machines.front().status.round_steps, 400U);
+        simulation.kill(*visitor.process);
+    });
+    at_step(265, [&] { EXPECT_LT(machines.front().status.round_steps, 40U); });
+    run();
+    EXPECT_TRUE(machines[0].w == machines[1].w);
 }
 
 TEST_F(AnyFleet, ManySlowMachinesDoNotBrakeAFastOne) {
