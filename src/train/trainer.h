@@ -146,6 +146,8 @@ public:
     void set_inner_memory(std::uint64_t steps) { inner_memory_ = steps; }
     /// With an adaptive schedule: this peer counts by this amount of data, whatever its speed is. 0: by the samples of its steps.
     void set_data_weight(double weight) { data_weight_ = weight; }
+    /// With shared epochs: the program knows that its learning rate has not jumped at the beginning of this epoch.
+    void set_steady_rate(bool is_steady) { has_steady_rate_ = is_steady; }
     /// Aborts everything in flight. The trainer does not use the communicator afterwards, and keeps its state.
     void close();
     /// A run that this peer founds begins at this inner step.
@@ -349,6 +351,7 @@ protected:
     std::optional<std::uint64_t> agreed_step_;
     std::uint64_t inner_memory_ = 0;
     double data_weight_ = 0.0;
+    bool has_steady_rate_ = false;
     std::set<std::size_t> written_;    ///< fragments, by their first element
     std::uint32_t missed_events_ = 0;  ///< PCCL_TRAINER_* flags of rounds made without the program
 

@@ -387,6 +387,13 @@ void Trainer::set_inner_memory(std::uint64_t steps) {
     });
 }
 
+void Trainer::set_steady_rate(bool is_steady) {
+    with_library("pcclTrainerStep", Access::reads, [is_steady](pccl::train::Trainer &t) {
+        t.set_steady_rate(is_steady);
+        return pccl::Status{};
+    });
+}
+
 void Trainer::set_data_weight(double weight) {
     with_library("pcclTrainerStep", Access::reads, [weight](pccl::train::Trainer &t) {
         t.set_data_weight(weight);
@@ -698,6 +705,7 @@ void bind_trainer(nb::module_ &module) {
         .def("offer_tensors", &Trainer::offer_tensors)
         .def("take_seat", &Trainer::take_seat)
         .def("set_inner_memory", &Trainer::set_inner_memory)
+        .def("set_steady_rate", &Trainer::set_steady_rate)
         .def("set_data_weight", &Trainer::set_data_weight)
         .def("thaw", &Trainer::thaw)
         .def("take_thawed", &Trainer::take_thawed)

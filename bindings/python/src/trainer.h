@@ -35,6 +35,7 @@ public:
     /// The functions of pccl::train::ProgramHooks, which must not raise. `record` can be None.
     void set_program(const nb::object &prepare_tensors, const nb::object &record, std::optional<std::uint64_t> stream);
     void move_by_ranges(const std::vector<std::string> &names, const nb::object &slot, const nb::object &move);
+    void set_steady_rate(bool is_steady);
     void set_inner_memory(std::uint64_t steps);
     void set_data_weight(double weight);
     nb::list take_written();

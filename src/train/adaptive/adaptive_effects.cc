@@ -13,9 +13,9 @@ namespace pccl::train {
 namespace {
 
 constexpr double kUselessSpeed = 0.125;
-// The rates of a warm-up differ most in its first rounds. A schedule by epochs can multiply the rate by a thousand at once.
+// The rates of a warm-up differ most in its first rounds.
 constexpr std::uint64_t kYoungSyncs = std::uint64_t{4} * kSyncsPerRound;
-constexpr double kYoungTolerance = 64.0, kNewEpochTolerance = 4096.0;
+constexpr double kYoungTolerance = 64.0;
 
 }  // namespace
 
@@ -75,7 +75,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     if (epochs_) {
         PCCL_TRY(add_samples(effect, report));
         const SampleAccount &account = epochs_->account();
-        if (account.begin() != 0 && account.done() == account.begin()) c.tolerance = kNewEpochTolerance;
+        c.may_jump = !has_steady_rate_ && account.begin() != 0 && account.done() == account.begin();
         c.run_steps = epochs_->final_clock(run_steps_);
     }
     c.words = report.words(collectives_->self(), true);

@@ -83,6 +83,7 @@ struct Contribution {
     std::uint64_t inner_memory = 0;
     double reserved_weight = 0.0;     ///< in an uneven average: counts in the divisor, for steps that a later one will have
     double tolerance = 0.0;           ///< usual norms that an outlier must exceed too; equal at all members
+    bool may_jump = false;            ///< in an uneven average: this peer's learning rate can have jumped since the last round
     Movement movement;                ///< with `plan`; the averager measures it
     NormHistory norms;                ///< with `plan`
     std::optional<float> clipped_by;  ///< a factor: the members have found that it is an outlier. `movement` includes it

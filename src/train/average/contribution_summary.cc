@@ -9,14 +9,18 @@
 namespace pccl::train {
 namespace {
 
+/// In usual norms. A schedule by epochs can multiply the rate by a thousand at once.
+constexpr double kLargestJump = 4096.0;
+
 std::uint64_t microseconds(double seconds) { return static_cast<std::uint64_t>(seconds * 1e6); }
 
 }  // namespace
 
 ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t self, std::vector<std::uint64_t> extra)
     : verify_(c.verify), own_left_out_(c.not_finite != kAllFinite), own_stale_(c.stale), measures_(c.plan != nullptr),
-      weighted_(c.weighted), is_uneven_(c.is_uneven), tolerance_(c.tolerance), clipped_before_(c.norms.clipped),
-      vote_tag_(c.tag + trainer_tags::kSizes), first_extra_(measures_ ? kWords : kLargest), words_(first_extra_), given_{} {
+      weighted_(c.weighted), is_uneven_(c.is_uneven), may_jump_(c.may_jump && c.norms.clipped == 0), tolerance_(c.tolerance),
+      clipped_before_(c.norms.clipped), vote_tag_(c.tag + trainer_tags::kSizes), first_extra_(measures_ ? kWords : kLargest),
+      words_(first_extra_), given_{} {
     words_[kDigest] = c.digest;
     words_[kComplement] = ~c.digest;
     words_[kNonFinite] = own_left_out_ ? NonFiniteElement(self, c.not_finite).word() : 0;
@@ -51,6 +55,7 @@ ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t se
 void ContributionSummary::set_movement(Movement movement) {
     movement_ = given_[kOutliers] != 0.0 ? Movement() : movement;
     given_[kMoved] = movement_ ? 1.0 : 0.0;
+    given_[kJumps] = may_jump_ ? given_[kMoved] : 0.0;
     given_[kMovedNorms] = movement_.norm();
     words_[kLargest] = movement_.word();
     words_[kSmallest] = movement_ ? ~movement_.word() : 0;
@@ -104,7 +109,9 @@ Status ContributionSummary::guard(Collectives &collectives, std::uint32_t member
                                     : sums_[kMoved] == 1.0 && (out.late != 0 || (is_uneven_ && members > 1))) {
         usual = OutlierVote::usual_among_few(smallest, largest, out.norms);
     }
-    if (usual == 0.0 || is_as_before || largest.norm() < tolerance_ * usual) {
+    // A second contribution shows whether the rate has jumped.
+    const double tolerance = sums_[kMoved] == 1.0 && sums_[kJumps] != 0.0 ? kLargestJump : tolerance_;
+    if (usual == 0.0 || is_as_before || largest.norm() < tolerance * usual) {
         const bool lacks_majority = out.outliers.count != 0 && out.counted <= 2;  // the clipped norm then counts as usual
         out.norms.add(
             {lacks_majority ? std::sqrt(out.measures.peer_square) : sums_[kMovedNorms] / sums_[kMoved], highest_[kSteps]});

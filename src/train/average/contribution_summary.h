@@ -100,10 +100,11 @@ private:
         kWeightedSteps,  ///< from here on, only in an uneven average
         kNoiseSquares,
         kReservedWeight,
+        kJumps,
         kSums
     };
 
-    bool verify_, own_left_out_, own_stale_, measures_, weighted_, is_uneven_;
+    bool verify_, own_left_out_, own_stale_, measures_, weighted_, is_uneven_, may_jump_;
     double tolerance_;
     Movement movement_;  ///< none if it is clipped: it then takes no part in a vote
     std::uint64_t clipped_before_;

@@ -34,6 +34,7 @@ struct Script {
     std::uint32_t min_peers = 2, processes = 1;
     Duration delay = milliseconds(4);
     std::string load{}, save{};
+    bool has_steady_rate = false;  ///< and the programs state that
 
     std::uint64_t total() const { return samples * epochs; }
 };
@@ -47,6 +48,7 @@ struct Program {
         if (script.processes > 1) config.island_consensus = agree;
         ASSERT_TRUE(train::Trainer::make(config, process->collectives(), {{"w", w.data(), w.size(), pcclFloat}}, trainer));
         call([&] { return trainer->share_epochs({script.samples, script.total(), machine.batch, own_seed}); });
+        trainer->set_steady_rate(script.has_steady_rate);
         if (!script.load.empty()) call([&] { return trainer->load(script.load); });
         call([&] { return trainer->join(); });
         for (std::uint64_t epoch = status.inner_steps / script.samples; trains() && epoch < script.epochs; ++epoch) {
@@ -330,6 +332,24 @@ TEST(Epochs, LargerStepsAreNotRepeated) {
     Fleet fleet({.machines = {{.fails_from = 40, .fault = 40.0F}, {.step = milliseconds(400)}}, .second_rate = 1000.0F});
     fleet.run();
     EXPECT_EQ(fleet.of(0).read.size() + fleet.of(1).read.size(), 400U) << fleet.log;
+}
+
+/// With an evaluation at the others, the faulty machine has the first averages of each epoch to itself.
+TEST(Epochs, NewEpochAdmitsNoOutlier) {
+    for (const Duration evaluation : {Duration{}, Duration(milliseconds(400))}) {
+        for (const std::size_t batch : {40, 50, 51, 52, 53}) {
+            SCOPED_TRACE("from batch " + std::to_string(batch) + " with an evaluation of " + pccl::to_string(evaluation));
+            const Machine sound{.evaluation = evaluation}, faulty{.fails_from = batch, .fails_for = SIZE_MAX, .fault = 1000.0F};
+            Fleet fleet({.machines = {sound, faulty, sound, sound},
+                         .samples = 400,
+                         .epochs = 3,
+                         .min_peers = 4,
+                         .has_steady_rate = batch >= 50});
+            fleet.run();
+            fleet.check(1);
+            EXPECT_LT(std::ranges::max(fleet.of(0).w), 10.0F) << fleet.log;
+        }
+    }
 }
 
 TEST(Epochs, InvalidSampleIsGivenUpWithAWarning) {

@@ -46,6 +46,7 @@ _TOLD_TO_ALL = (
     "note_finished",
     "set_inner_memory",
     "set_data_weight",
+    "set_steady_rate",
 )
 
 

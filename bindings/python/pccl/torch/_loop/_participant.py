@@ -431,6 +431,8 @@ class Participant:
         if self._role.traits.counts_samples:
             of_loader = epochs.shared.note_step() if epochs else loop.data.step_samples()
             self._role.samples = float(samples or of_loader or self._role.samples)
+        if epochs:
+            epochs.shared.note_rates(loop.pacer.groups())
         status = self.method.step()
         step = status.inner_steps
         if epochs:

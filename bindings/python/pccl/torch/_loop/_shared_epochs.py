@@ -45,6 +45,8 @@ class SharedEpochs:
         self._sizes: collections.Counter[int] = collections.Counter()
         self._batches = self._samples = 0
         """Those that the program has got since its last step."""
+        self._first_rates: tuple[int, list[float]] = -1, []
+        """The last epoch with a step, and the learning rates at its first one."""
         self.stops: list[int] = []
         """A skip ends at the last multiple of these that it crosses, unless it ends the epoch. Peers evaluate and save there."""
 
@@ -100,6 +102,15 @@ class SharedEpochs:
             self.per_step = batches
         self._has_short_step |= 0 < batches < self.per_step and not self._upcoming
         return samples
+
+    def note_rates(self, groups: list[dict[str, Any]]) -> None:
+        """At a step. Only a jump of the rate excuses far longer steps at the beginning of an epoch."""
+        epoch, before = self._first_rates
+        if epoch != self.epoch:
+            rates = [float(group.get("lr") or 0) for group in groups]
+            is_steady = len(rates) == len(before) > 0 and all(now <= 2 * then for now, then in zip(rates, before, strict=True))
+            self._first_rates = self.epoch, rates
+            self._role.library.set_steady_rate(is_steady)
 
     def describe(self) -> dict[str, Any]:
         """For newcomers and checkpoints."""

@@ -133,7 +133,7 @@ class Pacer:
         self._has_warned = False
         self.recount()
 
-    def _groups(self) -> list[dict[str, Any]]:
+    def groups(self) -> list[dict[str, Any]]:
         return [group for optimizer in self._optimizers for group in getattr(optimizer, "param_groups", [])]
 
     def recount(self, counts: list[int] | None = None) -> None:
@@ -158,7 +158,7 @@ class Pacer:
         if self._watches_rates and self._skipped:
             self._look_for_scheduler()
         stale, self._stale_rate = self._stale_rate, None
-        if stale is not None and stale == self._groups()[0]["lr"]:
+        if stale is not None and stale == self.groups()[0]["lr"]:
             self.warn(
                 "a member has changed its rate without a scheduler", "Pass one as scheduler=, or compute it from peer.steps"
             )
@@ -166,7 +166,7 @@ class Pacer:
     def expect_other_rate(self) -> None:
         """At the join. Without a scheduler, the program must set that rate before its first step."""
         if self._watches_rates:
-            self._stale_rate = float(self._groups()[0]["lr"])
+            self._stale_rate = float(self.groups()[0]["lr"])
 
     def warn(self, cause: str, remedy: str) -> None:
         if not self._has_warned:
@@ -175,13 +175,13 @@ class Pacer:
 
     def _look_for_scheduler(self) -> None:
         """PyTorch's schedulers leave "initial_lr" in the groups. A rate that is a tensor would cost a wait for its device."""
-        rates = [group["lr"] for group in self._groups() if "initial_lr" in group and isinstance(group["lr"], float)]
+        rates = [group["lr"] for group in self.groups() if "initial_lr" in group and isinstance(group["lr"], float)]
         before, self._rates = self._rates, rates
         if before and rates != before:
             self.warn_of_missing()
 
     def warn_of_missing(self) -> None:
-        if self._watches_rates and any("initial_lr" in group for group in self._groups()):
+        if self._watches_rates and any("initial_lr" in group for group in self.groups()):
             self._watches_rates = False
             self.warn("it skips steps, and Participant does not have the scheduler", "Pass it as scheduler=")
 
@@ -242,7 +242,7 @@ class Pacer:
         """Most schedulers cannot step back. They return to the first or the last state that is kept here, and step again."""
         schedulers = [unwrapped(one.scheduler) for one in self._followed]
         if schedulers and all(hasattr(one, "state_dict") and hasattr(one, "load_state_dict") for one in schedulers):
-            groups = [{key: copy.deepcopy(group[key]) for key in _ENTRIES if key in group} for group in self._groups()]
+            groups = [{key: copy.deepcopy(group[key]) for key in _ENTRIES if key in group} for group in self.groups()]
             with contextlib.suppress(Exception):  # `advance` can do without it
                 self._snapshots[1:] = [_Snapshot(self.counts(), [dict(one.state_dict()) for one in schedulers], groups)]
 
@@ -262,7 +262,7 @@ class Pacer:
                 for one, count, state in zip(self._followed, snapshot.counts, snapshot.states, strict=True):
                     unwrapped(one.scheduler).load_state_dict(state)
                     one.marks, one.count = _counters(unwrapped(one.scheduler)), count
-                for group, entries in zip(self._groups(), snapshot.groups, strict=False):
+                for group, entries in zip(self.groups(), snapshot.groups, strict=False):
                     for key, value in entries.items():
                         set_entry(group, key, value)
                 return
