@@ -439,12 +439,13 @@ Status Trainer::end_training(bool last_round) {
     return outcome ? arithmetic_->wait() : outcome;
 }
 
-Status Trainer::add_weight(double weight) {
+Status Trainer::add_weight(double weight, WeightUnit unit) {
     if (!config_.weighted)
         return Error{pcclInvalidUsage, "contributions have equal weights in this configuration. Set `weighted` to use weights"};
     if (!std::isfinite(weight) || weight < 0.0) return invalid("weight is negative, infinite or not a number");
     weight_ += weight;
     weight_given_ = true;
+    weight_unit_ = unit;
     return {};
 }
 

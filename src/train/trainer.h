@@ -72,6 +72,13 @@ enum class StopCause : std::uint8_t {
     signal       ///< the peer leaves, and the members wait for another if they need one
 };
 
+/// With an adaptive schedule. The Python package uses these numbers.
+enum class WeightUnit : std::uint8_t {
+    of_program,  ///< it has chosen one for all its peers
+    samples,
+    batches  ///< of an unknown size. Beside members that count samples, a step counts as one of theirs
+};
+
 class EpochShare;
 
 class Trainer : JoinHooks {
@@ -152,7 +159,7 @@ public:
     void close();
     /// A run that this peer founds begins at this inner step.
     Status start_at(std::uint64_t inner_steps);
-    Status add_weight(double weight);
+    Status add_weight(double weight, WeightUnit unit = WeightUnit::of_program);
     Status save(const std::string &path) const;
     /// Waits for the averages in flight, and writes an exact checkpoint.
     Status save_exact(const std::string &path);
@@ -338,6 +345,7 @@ protected:
     std::shared_ptr<EpochShare> epochs_;  ///< or NULL
     double weight_ = 0.0;                 ///< sum of the caller's weights since the last contribution
     bool weight_given_ = false;
+    WeightUnit weight_unit_ = WeightUnit::batches;
     enum class Ending : std::uint8_t { open, stops_run, is_stopped, is_signalled, is_unconfirmed };
     std::uint64_t steps_made_ = 0;               ///< by this program, including those outside the run
     std::uint64_t run_steps_ = 0;                ///< 0: not known

@@ -38,6 +38,7 @@ Status Trainer::share_epochs(const Epochs &epochs) {
     epochs_ = std::make_shared<EpochShare>(data, epochs.batch);
     description_ += ", " + data_text(data) + (epochs.order != 0 ? " in order " + std::to_string(epochs.order) : "");
     run_steps_ = epochs.total;
+    weight_unit_ = WeightUnit::samples;
     meter_.set_epoch_samples(data.samples);
     return {};
 }

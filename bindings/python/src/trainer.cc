@@ -629,8 +629,9 @@ bool Trainer::is_due(std::optional<double> timeout) {
     return due;
 }
 
-void Trainer::add_weight(double weight) {
-    in_turn("pcclTrainerAddWeight", Access::reads, {}, [&] { return pcclTrainerAddWeight(trainer_, weight); });
+void Trainer::add_weight(double weight, int unit) {
+    with_library("pcclTrainerAddWeight", Access::reads,
+                 [&](pccl::train::Trainer &t) { return t.add_weight(weight, static_cast<pccl::train::WeightUnit>(unit)); });
 }
 
 void Trainer::outer_parameters(std::size_t index, const View &out) {

@@ -77,7 +77,7 @@ public:
     void start_at(std::uint64_t inner_steps);
     nb::tuple status();
     bool is_due(std::optional<double> timeout);
-    void add_weight(double weight);
+    void add_weight(double weight, int unit);
     void outer_parameters(std::size_t index, const View &out);
     void save(const std::string &path, bool exact);
     void load(const std::string &path);

@@ -80,6 +80,21 @@ def test_samples_are_the_weight(master, is_stated):
     assert all_at_once(lambda: live(30, 1.0), lambda: live(10, -1.0)) == pytest.approx([0.5, 0.5])
 
 
+@pytest.mark.parametrize("unknown", [None, DataLoader(range(99), None)], ids=["no loader", "no batch size"])
+def test_step_of_an_unknown_size_counts_as_the_others(master, unknown):
+    def live(loader, element):
+        model = nn.ParameterList([torch.zeros(8)])
+        with Participant(AutoDiLoCo, model, loader=loader, total_steps=6, master=master, min_peers=2, vary_data=False) as peer:
+            while not peer.done:
+                model[0].data[element::2] += 1
+                peer.step()
+                peer.synchronize()
+        return model[0][element::2].sum().item()
+
+    known, other = all_at_once(lambda: live(DataLoader(range(999), 64), 0), lambda: live(unknown, 1))
+    assert other / known == pytest.approx(1, abs=0.3)
+
+
 def test_recovered_peer_does_not_wait_for_a_hanging_one(master):
     def live(hangs):
         model = nn.ParameterList([torch.zeros(2_000_000)])

@@ -21,6 +21,12 @@ constexpr double kYoungTolerance = 64.0;
 
 // ---- Averages
 
+adaptive::Steps AdaptiveTrainer::in_common_unit(adaptive::Steps steps) const {
+    if (const double samples = schedule_.plan().step_samples; weight_unit_ == WeightUnit::batches && samples > 0.0)
+        steps.weight = static_cast<double>(steps.count) * samples;
+    return steps;
+}
+
 /// A slow site makes fewer steps, so each must count more if its data is to count in full. That shortens the average.
 double AdaptiveTrainer::weight_of(const adaptive::Steps &steps) const {
     const Plan &plan = schedule_.plan();
@@ -51,7 +57,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     c.weighted = c.is_uneven = true;
     if (state_.counters.run.outer_steps < kYoungSyncs) c.tolerance = kYoungTolerance;
     c.steps = effect.steps.count;
-    c.weight = weight_of(effect.steps);
+    c.weight = weight_of(in_common_unit(effect.steps));
     // Otherwise the fast sites would have the syncs to themselves that fall within a slow site's step.
     const bool is_stepping = seconds_of(start - pace_.next_step_at()) < kJitterS + pace_.step_s();
     if (data_weight_ != 0.0 && effect.steps.count == 0 && is_stepping) c.reserved_weight = weight_of({1, 1.0});
@@ -68,7 +74,8 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
                       .attachment = effect.attachment,
                       .elements = elements,
                       .is_doubted = schedule_.uncounted_steps() != 0 && effect.steps.count == 0,
-                      .steps = effect.steps,
+                      .steps = in_common_unit(effect.steps),
+                      .counts_samples = weight_unit_ == WeightUnit::samples,
                       .sent_bytes = sent_bytes_,
                       .most_bytes_per_s = std::min(config_.max_gb_per_hour, 1e9) * 1e9 / 3600.0,
                       .may_rest = sync_->source() != nullptr};

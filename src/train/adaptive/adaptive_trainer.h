@@ -120,6 +120,7 @@ private:
     Status carry_out(const adaptive::ReportPlan &effect, Answer &answer);
     Status carry_out(const adaptive::ReportLoss &effect, Answer &answer);
     Status carry_out(adaptive::Warning effect, Answer &answer);
+    adaptive::Steps in_common_unit(adaptive::Steps steps) const;
     double weight_of(const adaptive::Steps &steps) const;
     void note_opposition(const AverageMeasures &measures);
     void announce_sync(std::uint64_t sync);

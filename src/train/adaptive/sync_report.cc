@@ -24,6 +24,7 @@ enum SyncWord {
     kLead,
     kSentBytes,
     kBudget,
+    kSamplesOfStep,
     kSyncWords
 };
 
@@ -43,6 +44,8 @@ std::vector<std::uint64_t> SyncReport::words(std::uint64_t self, bool counts) co
     out[kLead] = counts ? Movement(steps.weight, steps.count).word() : 0;  // in the order of the weights
     out[kSentBytes] = sent_bytes;
     out[kBudget] = most_bytes_per_s > 0.0 ? ~std::bit_cast<std::uint64_t>(most_bytes_per_s) : 0;
+    if (counts && counts_samples && steps.count != 0)
+        out[kSamplesOfStep] = std::bit_cast<std::uint64_t>(steps.weight / static_cast<double>(steps.count));
     out.insert(out.end(), samples.words.begin(), samples.words.end());
     if (!counts && !samples.words.empty()) out[kSyncWords + sample_words::place_of(samples.seat, sample_words::kWhole)] = 0;
     return out;
@@ -83,6 +86,7 @@ Status SyncReport::decide(Collectives &collectives, const Average &average, Sync
                            .lead_steps = Movement(all[kLead]).steps(),
                            .mean_steps = average.measures.mean_steps,
                            .most_steps = static_cast<double>(average.measures.steps)});
+    if (all[kSamplesOfStep] != 0) out.plan.step_samples = std::bit_cast<double>(all[kSamplesOfStep]);
     out.request = static_cast<adaptive::Request>(std::min(all[kRequest], static_cast<std::uint64_t>(adaptive::Request::end)));
     out.request_step = ~all[kRequestStep];
     const Clock::Time start = collectives.clock().now();

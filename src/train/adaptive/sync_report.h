@@ -31,6 +31,7 @@ struct SyncReport {
     std::size_t elements = 0;      ///< of the fragment
     bool is_doubted = false;       ///< its last steps did not count, and it sends no new ones
     adaptive::Steps steps{};       ///< of its contribution
+    bool counts_samples = false;   ///< in the weight of these steps
     std::uint64_t sent_bytes = 0;  ///< for its last average
     double most_bytes_per_s = 0.0;
     bool may_rest = false;  ///< members can tell resting peers their times; equal at all members

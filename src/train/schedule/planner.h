@@ -81,6 +81,7 @@ struct Plan {
     double excess_bytes = 0.0;  ///< sent beyond the budget so far
     double stretch = 1.0;       ///< gives the last average the length of its heaviest contribution
     double slow_weight = 1.0;   ///< the factor for the weights of slow members, which limits `stretch`
+    double step_samples = 0.0;  ///< the most in one step of the last contributions that have counted them
 
     Plan after(const SyncMeasures &measures) const;
 

@@ -84,7 +84,7 @@ class Recut:
         self._crew, self._is_due, self._is_closed = Crew(cut.parts), True, False
         weakref.finalize(self, self._crew.end)
         self._parts: list[_Part] = []
-        self._deferred: list[tuple[str, float]] = []
+        self._deferred: list[tuple[str, tuple[float, ...]]] = []
         self._departure_room: Room | None = None
 
         def open_parts() -> None:
@@ -120,8 +120,8 @@ class Recut:
 
         def of_part(part: _Part) -> tuple[Any, _Outcome]:
             library = part.library
-            for function, value in deferred:
-                getattr(library, function)(value)
+            for function, values in deferred:
+                getattr(library, function)(*values)
             result = call(library)
             if thawed := library.take_thawed():
                 part.model.arrange(thawed)
@@ -281,11 +281,11 @@ class Recut:
     def relocate(self, *_: object) -> None:
         """The parts have memory of their own."""
 
-    def add_weight(self, weight: float) -> None:
-        self._deferred.append(("add_weight", weight))
+    def add_weight(self, weight: float, unit: int) -> None:
+        self._deferred.append(("add_weight", (weight, unit)))
 
     def add_cost(self, seconds: float) -> None:
-        self._deferred.append(("add_cost", seconds))
+        self._deferred.append(("add_cost", (seconds,)))
 
     def set_program(self, _: object, record: Any, stream: int | None) -> None:
         for part in self._parts:

@@ -46,14 +46,14 @@ def length_of(source: Any) -> int | None:
 
 
 def batch_samples(loader: Any) -> float:
-    """The mean samples of a batch in this process; 1 if the loader does not show them."""
+    """The mean samples of a batch in this process; 0 if the loader does not show them."""
     loader = getattr(loader, "base_dataloader", loader)
     source = getattr(loader, "batch_sampler", None)
     parts = getattr(source, "num_processes", 1)
     if isinstance(size := getattr(loader, "batch_size", None) or getattr(source, "batch_size", None), int):
         return size / parts if getattr(source, "split_batches", False) else size
     samples, batches = length_of(getattr(loader, "dataset", None)), length_of(source)
-    return samples / (batches * parts * getattr(source, "num_replicas", 1)) if samples and batches else 1
+    return samples / (batches * parts * getattr(source, "num_replicas", 1)) if samples and batches else 0
 
 
 def set_epoch(loader: Any, epoch: int) -> None:

@@ -15,6 +15,7 @@ import torch
 
 from ..._serving import _tell
 from .._state._program_state import ProgramState, Scope
+from .._training._record import WeightUnit
 from . import _random
 from ._data_order import DataOrder, batch_samples, is_plain, length_of, restores_place, set_epoch, warn_of_same_data
 
@@ -79,10 +80,11 @@ class DataPlace:
         for order in self.orders:
             order.stay_behind(self._counts["cut"])
 
-    def step_samples(self) -> float:
+    def step_weight(self) -> tuple[float, WeightUnit]:
         if self._batch_samples is None:
-            self._batch_samples = sum(map(batch_samples, self._loaders)) or 1
-        return (self._given or self._per_step) * self._batch_samples
+            self._batch_samples = sum(map(batch_samples, self._loaders))
+        batches = self._given or self._per_step
+        return (batches * self._batch_samples, WeightUnit.SAMPLES) if self._batch_samples else (batches, WeightUnit.BATCHES)
 
     def note_step(self, skipped: int) -> None:
         batches, self._given = self._given or self._per_step, 0

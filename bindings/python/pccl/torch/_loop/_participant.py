@@ -29,7 +29,7 @@ from .._state._schedule_pace import Pacer
 from .._state._schedule_part import Schedules
 from .._trainer import Trainer, TrainerStatus, call_with_additions
 from .._training import _entry
-from .._training._record import Driver, StopCause
+from .._training._record import Driver, StopCause, WeightUnit
 from .._training._role import Phase
 from . import _dormant
 from ._autosave import Autosave
@@ -429,8 +429,9 @@ class Participant:
             return self.status
         loop.pacer.note_step(self._span, self._due)
         if self._role.traits.counts_samples:
-            of_loader = epochs.shared.note_step() if epochs else loop.data.step_samples()
-            self._role.samples = float(samples or of_loader or self._role.samples)
+            weight, unit = (epochs.shared.note_step(), WeightUnit.SAMPLES) if epochs else loop.data.step_weight()
+            if samples or weight:
+                self._role.step_weight = (float(samples), WeightUnit.SAMPLES) if samples else (weight, unit)
         if epochs:
             epochs.shared.note_rates(loop.pacer.groups())
         status = self.method.step()

@@ -24,6 +24,12 @@ class StopCause(enum.IntEnum):
     EARLY_STOP, SIGNAL = range(2)
 
 
+class WeightUnit(enum.IntEnum):
+    """As in src/train/trainer.h."""
+
+    OF_PROGRAM, SAMPLES, BATCHES = range(3)
+
+
 @dataclass(frozen=True)
 class RunRecord:
     """As in src/base/lineage.h. All fields are 0 for a state that no run has had."""

@@ -35,7 +35,7 @@ from .._state._places import Places
 from .._state._program_state import Hooks, ProgramState, Record, Scope
 from .._state._trained import Iterates
 from ._caution import PLAIN, LossWatch, inner_memory
-from ._record import Driver, RunRecord, RunState
+from ._record import Driver, RunRecord, RunState, WeightUnit
 from ._status import TrainerStatus
 from ._traits import TRAITS
 
@@ -102,8 +102,8 @@ class Role:
         self._hooks = Hooks()
         self._total_steps = 0
         self._epochs: list[int] = []
-        self.samples: float = 1
-        """Those of the next step in this process."""
+        self.step_weight = 1.0, WeightUnit.BATCHES
+        """That of the next step in this process."""
         self._is_weighed_by_program = False
         self._asked: set[str] = set()
         self._is_in_call = False  # a signal handler can save during one
@@ -200,7 +200,7 @@ class Role:
         self.library.set_run_record(record.name, record.length, record.state)
 
     def add_weight(self, weight: float) -> None:
-        self.library.add_weight(weight)
+        self.library.add_weight(weight, WeightUnit.OF_PROGRAM)
         self._is_weighed_by_program = True
 
     def count_by_data(self, samples: float) -> None:
@@ -314,7 +314,8 @@ class Role:
         """Makes a step, and checks whether the inner optimizer overwrites the averages."""
         call = self.library.end_round if ends_round else self.library.step
         if self.traits.counts_samples and not self._is_weighed_by_program:
-            self.library.add_weight(self.samples * self.data_rank()[1])
+            weight, unit = self.step_weight
+            self.library.add_weight(weight * self.data_rank()[1], unit)
         if self._setup.is_auto:
             memory = PLAIN if self.loss_watch.plain_windows else inner_memory(self._masters.optimizers)
             if memory != self._inner_memory:
