@@ -103,12 +103,12 @@ struct RunNews {
     static constexpr std::uint64_t kLongAgo = UINT64_MAX;
     static constexpr std::size_t kMostRuns = 16;
 
-    std::uint32_t lineage = 0;     ///< of the group's last run, if a peer has ended its loop there
-    std::uint32_t finishers = 0;   ///< peers that have ended their loop since it was last founded
-    std::uint64_t over_ms = 0;     ///< it has been finished and without trainers for this time; 0: it is not
-    bool is_quiet = false;         ///< no question about newcomers gets a yes until this peer has confirmed other news
-    bool must_serve = false;       ///< newcomers wait, and this peer is the first of those that hold the state
-    bool is_alone = false;         ///< with `must_serve`: the run has no other member
+    std::uint32_t lineage = 0;    ///< of the group's last run, if a peer has ended its loop there
+    std::uint32_t finishers = 0;  ///< peers that have ended their loop since it was last founded
+    std::uint64_t over_ms = 0;  ///< since it has finished, or its last program has left its loop; 0: neither, or it has trainers
+    bool is_quiet = false;      ///< no question about newcomers gets a yes until this peer has confirmed other news
+    bool must_serve = false;    ///< newcomers wait, and this peer is the first of those that hold the state
+    bool is_alone = false;      ///< with `must_serve`: the run has no other member
     std::uint64_t final_step = 0;  ///< the inner step at which the last of the finishers has finished; 0: not known
     RunOrder order{};
     std::vector<RunEntry> runs{};    ///< of the group, the latest last; only for a peer that does not train

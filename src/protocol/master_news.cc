@@ -23,7 +23,9 @@ RunNews Master::news_for_joining(const Peer &peer, bool has_trainers) const {
     news.has_trainers = has_trainers;
     news.is_abandoned = !has_trainers && abandoned_.contains(peer.group);
     const KnownRun *const run = memory_.latest(peer.group);
-    if (!run || run->record.state != RunState::finished || run->rollback == Rollback::allowed || has_trainers) return news;
+    if (!run || run->rollback == Rollback::allowed || has_trainers) return news;
+    const bool is_stopped = run->record.state == RunState::running && run->finished_at && news.is_abandoned;
+    if (run->record.state != RunState::finished && !is_stopped) return news;
     news.over_ms =
         run->finished_at ? 1 + static_cast<std::uint64_t>((now_ - *run->finished_at).count() / 1000) : RunNews::kLongAgo;
     return news;

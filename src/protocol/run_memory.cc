@@ -73,6 +73,7 @@ bool RunMemory::reached(const Heir &heir, RunStep step, std::uint64_t length) {
     RunRecord &record = run->record;
     const RunRecord before = record;
     if (step.inner > run->reached.inner) run->before_visit.reset();
+    if (step > run->reached) run->finished_at.reset();
     if (record.state == RunState::finished && step > record.furthest) record.state = RunState::running;
     if (record.state != RunState::finished) record.length = std::max(record.length, length);
     run->reached = std::max(run->reached, step);
@@ -96,6 +97,7 @@ void RunMemory::finish(const Heir &heir, LoopEnd how, const RunRecord &own, Time
     RunRecord &record = run->record;
     if (own.state == RunState::paused && record.state == RunState::running) record.state = RunState::paused;
     const bool is_early = own.furthest.outer < run->reached.outer || (own.length == 0 && own.furthest.inner < record.length);
+    if (how == LoopEnd::own && !is_early) run->finished_at = now;
     if (own.state != RunState::finished || (is_early && how != LoopEnd::ordered)) return;
     // Any peer with a greater length than that of the finishers can continue the run, unless an operator has finished it.
     if (own.length != 0 && how != LoopEnd::ordered)

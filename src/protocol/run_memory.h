@@ -15,7 +15,7 @@ namespace pccl::protocol {
 struct KnownRun : RunEntry {
     GroupId group{};
     std::uint32_t finishers = 0;        ///< since it was last founded
-    std::optional<Time> finished_at{};  ///< not in the journal
+    std::optional<Time> finished_at{};  ///< or when a program left its loop at the last step so far; not in the journal
     std::uint64_t final_step = 0;       ///< the inner step of its last finisher; not in the journal
     std::optional<RunEntry>
         before_visit{};  ///< its end, while those who have founded it again have made no step; not in the journal

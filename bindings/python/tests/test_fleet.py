@@ -163,6 +163,24 @@ print("exports") if is_again else exit(7)"""
     assert (ended.returncode, ended.stdout) == expected, ended.stderr
 
 
+@pytest.mark.parametrize(("end", "expected"), [("break", "exports\n"), ("os._exit(7)", "again\nexports\n")])
+def test_restart_trains_again_after_a_crash_and_not_after_a_break(master, tmp_path, end, expected):
+    source = f"""
+import os, pccl.torch, torch
+is_again = os.path.exists(file := {str(tmp_path / "started")!r})
+open(file, "w").close()
+with pccl.torch.Participant(pccl.torch.AutoDiLoCo, torch.nn.Linear(1, 1), total_steps=100) as peer:
+    is_again and print("again")
+    while not peer.done:
+        if peer.step().inner_steps == 20 and not is_again:
+            {end}
+print("exports")
+exit(0 if is_again else 7)"""
+    command = [program("pccl-run"), "--master", master, "--delay", "10ms", "--failures", "3", sys.executable, "-c", source]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
+    assert ended.stdout == expected, ended.stderr
+
+
 def test_signal_before_a_hook_is_not_lost():
     with pytest.raises(KeyboardInterrupt), Hooks() as hooks:
         with pytest.raises(KeyboardInterrupt):  # the library drops it

@@ -102,8 +102,15 @@ Status RunMembership::why_not_to_train() {
         claim.lineage.id = last.record.lineage;
     }
     const StateClaim members = members_claim(last);
-    if (decide_join(claim, {news.runs, news.has_trainers ? &members : nullptr}) != JoinDecision::ends) return {};
-    const std::string end = end_text(entry_for(news.runs, claim).record);
+    // A person can continue a run that its programs have stopped. A restart that lacks its last steps would replace its model.
+    const bool has_missed_stop = is_own && news.over_ms != 0 && last.record.state == RunState::running &&
+                                 claim.inner_steps < news.final_step && claim.name == last.record.name &&
+                                 (intent_ == Intent::starts || claim.standing == Standing::fresh);
+    if (!has_missed_stop && decide_join(claim, {news.runs, news.has_trainers ? &members : nullptr}) != JoinDecision::ends)
+        return {};
+    const std::string end = has_missed_stop
+                                ? "the run's programs have ended their loops at step " + std::to_string(news.final_step)
+                                : end_text(entry_for(news.runs, claim).record);
     if (intent_ != Intent::starts) return run_has_ended(end);
     note_run_finished(collectives_.leave_file());
     return run_has_ended(end + ", so this restarted peer has nothing to train. If this is another training, give it a `name`");
