@@ -20,6 +20,7 @@
 #include <pccl/train.h>
 
 #include "base/result.h"
+#include "train/average/contribution_summary.h"
 #include "train/checkpoint/checkpoints.h"
 #include "train/compute/arithmetic.h"
 #include "train/life.h"
@@ -69,7 +70,8 @@ enum class Driver : std::uint8_t {
 /// Why a program ends its loop before the run's length. Without a cause, nobody waits for it, and the run can continue.
 enum class StopCause : std::uint8_t {
     early_stop,  ///< the run is finished. Members that would have fewer than `min_peers` without this peer learn of that
-    signal       ///< the peer leaves, and the members wait for another if they need one
+    signal,      ///< the peer leaves, and the members wait for another if they need one
+    halt         ///< those members end as after an early stop, and the run can continue later
 };
 
 /// With an adaptive schedule. The Python package uses these numbers.
@@ -137,7 +139,7 @@ public:
     /// The program has come to its end. finish() includes this.
     void note_finished();
     /// Before finish(true).
-    void stop_for(StopCause cause) { ending_ = cause == StopCause::signal ? Ending::is_signalled : Ending::stops_run; }
+    void stop_for(StopCause cause);
     /// Before join(). A callback sets Driver::directory after it, because its program chooses the checkpoint.
     void set_driver(Driver driver);
     RunRecord record() const { return membership_->record(); }
@@ -145,7 +147,7 @@ public:
     void set_record(const RunRecord &record) { membership_->set_record(record); }
     /// A save of this step has ended, for the status and for a waiting operator. `failure` is "" after success.
     void note_saved(std::uint64_t inner_steps, const std::string &failure) const;
-    bool is_run_stopped() const { return ending_ == Ending::is_stopped; }
+    bool is_run_stopped() const { return ending_ == Ending::is_stopped || ending_ == Ending::is_halted; }
     /// The inner step at which the program ends, for pcclOuterAuto. The members use the largest that one of them has.
     void set_run_steps(std::uint64_t steps) { run_steps_ = steps; }
     /// For pcclOuterAuto: the steps for which the inner optimizer repeats a gradient. 0: about ten. A million gives plain
@@ -346,12 +348,15 @@ protected:
     double weight_ = 0.0;                 ///< sum of the caller's weights since the last contribution
     bool weight_given_ = false;
     WeightUnit weight_unit_ = WeightUnit::batches;
-    enum class Ending : std::uint8_t { open, stops_run, is_stopped, is_signalled, is_unconfirmed };
+    enum class Ending : std::uint8_t { open, stops_run, is_stopped, halts_run, is_halted, is_signalled, is_unconfirmed };
     std::uint64_t steps_made_ = 0;               ///< by this program, including those outside the run
     std::uint64_t run_steps_ = 0;                ///< 0: not known
     std::uint64_t steps_at_entry_ = 0;           ///< `steps_made_` when it last entered the run
     std::atomic<Ending> ending_ = Ending::open;  ///< note_finished() reads it during a round without the program
 
+    Stop own_stop() const {
+        return ending_ == Ending::stops_run ? Stop::finishes : ending_ == Ending::halts_run ? Stop::halts : Stop::none;
+    }
     /// The order to end that all members have learnt from one average.
     RunOrder common_order() const { return RunOrder::of_word(common_word_); }
     std::atomic<std::uint64_t> common_word_ = 0;

@@ -12,6 +12,15 @@
 
 namespace pccl::train {
 
+void Trainer::stop_for(StopCause cause) {
+    if (cause != StopCause::halt)
+        ending_ = cause == StopCause::signal ? Ending::is_signalled : Ending::stops_run;
+    else if (ending_ == Ending::open && !method_.is_local() && !collectives_->leave_requested())
+        ending_ = Ending::halts_run;
+    else if (ending_ == Ending::is_halted)
+        pcclLogWarning("this peer stops early, because another program has stopped and fewer than `min_peers` would be left");
+}
+
 Status Trainer::finish(bool last_round) {
     const FloatMode mode;
     if (life_.phase() == Phase::departing) return publish_after_departure();

@@ -79,6 +79,28 @@ def test_cause_of_a_stop_of_lightning(master: str, tmp_path: Path, stopper: Any,
         assert not vars(thing).keys() & {"save_checkpoint", "run", "_run_early_stopping_check"}
 
 
+def stop_or_follow(number: int, master: str, folder: Path, kind: Any, is_timed: bool) -> tuple[int, RunState]:
+    def after(step: int, _: Any) -> None:
+        if number == 0 and step == 6 and is_timed:
+            next(one for one in program.trainer.callbacks if isinstance(one, Timer))._duration = 0
+        elif number == 0 and step == 6:
+            stop(program.trainer) if kind is WithLightning else setattr(program.trainer.control, "should_training_stop", True)
+
+    options = {"max_time": {"days": 1}} if is_timed else {}
+    program = kind(folder / str(number), {"master": master, "min_peers": 2}, steps=30, after=after, options=options)
+    return program.train(), state_of_run(program)
+
+
+@both_frameworks
+def test_own_stop_ends_the_peers_that_need_this_one(master: str, tmp_path: Path, kind: Any) -> None:
+    assert in_processes(2, stop_or_follow, master, tmp_path, kind, False) == [(6, RunState.RUNNING), (8, RunState.RUNNING)]
+
+
+def test_time_limit_ends_no_other_peer(master: str, tmp_path: Path) -> None:
+    ends = in_processes(2, stop_or_follow, master, tmp_path, WithLightning, True)
+    assert ends == [(7, RunState.RUNNING), (30, RunState.FINISHED)]
+
+
 def resume(program: Any, step: int) -> int:
     if (last := program.folder / "last.ckpt").exists():
         last.rename(program.folder / f"step={step}.ckpt")

@@ -62,7 +62,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     const bool is_stepping = seconds_of(start - pace_.next_step_at()) < kJitterS + pace_.step_s();
     if (data_weight_ != 0.0 && effect.steps.count == 0 && is_stepping) c.reserved_weight = weight_of({1, 1.0});
     c.average_s = average_s_;
-    c.stops = effect.ends && ending_ == Ending::stops_run;
+    if (effect.ends) c.stop = own_stop();
     SyncReport report{.plan = schedule_.plan(),
                       .step = effect.step,
                       .step_s = pace_.step_s(),

@@ -55,7 +55,7 @@ struct Contribution {
     bool last = false;                     ///< this peer makes its last rounds
     bool very_last = false;                ///< and no average follows this one
     bool thaws = false;                    ///< the program trains a parameter that has not thawed
-    bool stops = false;                    ///< the program stops early
+    Stop stop = Stop::none;                ///< of the program
     RunOrder order{};                      ///< that ends training, if this peer has received one
 
     StoredAverage *result = nullptr;         ///< describes `recv` afterwards
@@ -121,10 +121,11 @@ struct Average {
     bool stale = false;        ///< some members, but not all, need the run's state; equal at all members
     bool lacks_links = false;  ///< Contribution::makes_links has failed; equal at all members
     bool own_left_out = false, own_stale = false;
-    bool continues = true;              ///< a member is not in its last rounds; equal at all members
-    bool is_last = false;               ///< no member makes another average; equal at all members
-    bool thaws = false, stops = false;  ///< of any contribution
-    RunOrder order{};                   ///< of any contribution
+    bool continues = true;   ///< a member is not in its last rounds; equal at all members
+    bool is_last = false;    ///< no member makes another average; equal at all members
+    bool thaws = false;      ///< of any contribution
+    Stop stop = Stop::none;  ///< the largest of the contributions
+    RunOrder order{};        ///< of any contribution
     std::uint64_t tx_bytes = 0;
     std::uint64_t rx_bytes = 0;
     double seconds = 0.0;  ///< time from launch to end

@@ -28,7 +28,7 @@ ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t se
     words_[kStepTime] = microseconds(c.step_s);
     words_[kContinues] = !c.last ? 2 : c.very_last ? 0 : 1;
     words_[kThaws] = c.thaws ? 1 : 0;
-    words_[kStops] = c.order.ends_training() ? c.order.word() : c.stops ? 1 : 0;
+    words_[kStops] = c.order.ends_training() ? c.order.word() : static_cast<std::uint64_t>(c.stop);
     if (measures_) {
         words_[kOutlier] = c.clipped_by ? self : 0;
         words_[kRunSteps] = c.run_steps;
@@ -174,7 +174,7 @@ void ContributionSummary::count(std::uint32_t members, Average &out) const {
     out.continues = highest_[kContinues] == 2;
     out.is_last = highest_[kContinues] == 0;
     out.thaws = highest_[kThaws] != 0;
-    out.stops = highest_[kStops] == 1;
+    out.stop = highest_[kStops] <= static_cast<std::uint64_t>(Stop::finishes) ? static_cast<Stop>(highest_[kStops]) : Stop::none;
     out.order = RunOrder::of_word(highest_[kStops]);
     out.overflow = out.step_overflow = kAllFinite;
 }

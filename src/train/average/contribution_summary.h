@@ -21,6 +21,9 @@ struct Contribution;
 
 constexpr std::size_t kAllFinite = SIZE_MAX;
 
+/// What a program's early end means for the run. The numbers are below the word of any RunOrder.
+enum class Stop : std::uint8_t { none, halts, finishes };
+
 /// Names an element of a peer's contribution in one 64-bit word. The maximum over all peers is the word of one of them.
 class NonFiniteElement {
 public:

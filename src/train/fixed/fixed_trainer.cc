@@ -118,7 +118,7 @@ Status FixedTrainer::carry_out(const fixed::Launch &effect, Answer &answer) {
     c.weight = weight_given_ ? weight_ : static_cast<double>(round_steps);
     c.last = participation_.is_ending();
     c.very_last = effect.is_very_last;
-    c.stops = c.last && ending_ == Ending::stops_run;
+    if (c.last) c.stop = own_stop();
     if (c.last && round_steps == 0 && !weight_given_) c.weight = last_weight_;  // a further fragment with the same steps
     c.entering = effect.enters;
     c.steps = effect.steps;

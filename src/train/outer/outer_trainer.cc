@@ -64,7 +64,8 @@ Status OuterTrainer::collect(FragmentSync::Collected &collected, bool is_missed)
     note_outliers(fragment, average.outliers);
     note_agreement(average.measures);
     if (average.own_left_out || average.outliers.own) spoil_wanted();
-    if (average.stops && average.world <= config_.min_peers && ending_ == Ending::open) ending_ = Ending::is_stopped;
+    if (average.stop != Stop::none && average.world <= config_.min_peers && ending_ == Ending::open)
+        ending_ = average.stop == Stop::halts ? Ending::is_halted : Ending::is_stopped;
     if (average.order.ends_training()) common_word_ = average.order.word();
     if (average.thaws) thawing_ = average.is_last ? Thawing::at_end : Thawing::at_boundary;
     return note_contributions(fragment, average, is_missed);

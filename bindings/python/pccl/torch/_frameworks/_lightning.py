@@ -92,6 +92,12 @@ def _is_last_epoch(trainer: Any) -> bool:
     return bool(trainer.current_epoch + 1 + added == trainer.max_epochs)
 
 
+def _is_out_of_time(trainer: Any) -> bool:
+    """`max_time` limits this machine, and not the run."""
+    left_s = [one.time_remaining() for one in trainer.callbacks if hasattr(one, "time_remaining")]
+    return any(one is not None and one <= 0 for one in left_s)
+
+
 def _save_unless_present(save: Callable[..., None], filepath: Any, *arguments: Any, **named: Any) -> None:
     system, path = importlib.import_module("fsspec.core").url_to_fs(str(filepath))
     warn_of_kept(filepath) if system.exists(path) else save(filepath, *arguments, **named)
@@ -268,6 +274,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._loop.stop_cause = StopCause.SIGNAL
         elif not trainer.should_stop:  # the epochs have ended, whatever number of steps was estimated
             self._loop.stop_cause = StopCause.EARLY_STOP
+        elif self._loop.stop_cause is StopCause.HALT and _is_out_of_time(trainer):
+            self._loop.stop_cause = None
         self.participant.finish()
         self._take_averages()
         self._save_on_order(trainer)

@@ -180,6 +180,7 @@ class Participant:
         if self._epochs:
             self._loop.pacer.remember()
         self._stops_with_others = framework.shares_early_stop and not isinstance(self._entry, Island)
+        self._loop.stop_cause = StopCause.HALT if self._stops_with_others else None
         self._add_parts()
         self._autosave = Autosave(weakref.proxy(self), directory) if directory else None
 

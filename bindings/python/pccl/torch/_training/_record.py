@@ -21,7 +21,7 @@ class Driver(enum.IntEnum):
 class StopCause(enum.IntEnum):
     """As in src/train/trainer.h."""
 
-    EARLY_STOP, SIGNAL = range(2)
+    EARLY_STOP, SIGNAL, HALT = range(3)
 
 
 class WeightUnit(enum.IntEnum):
