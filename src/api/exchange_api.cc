@@ -227,6 +227,7 @@ pcclResult_t pcclAwaitPost(const pcclPostOp_t *post, uint32_t timeout_ms) {
         if (!found)
             return fail(pcclInvalidUsage, "no message with this handle is outstanding: it was never posted, or an earlier "
                                           "pcclAwaitPost returned its outcome");
+        const OpenWait wait = comm.runtime.open_wait("the delivery of a message");
         const auto outcome = comm.runtime.office().await(*found, deadline(timeout_ms));
         if (!outcome && outcome.error().code == pcclTimeout) return fail(outcome.error());
         const std::lock_guard lock(comm.mutex);

@@ -62,6 +62,10 @@ void show_training(const pcclComm_t *comm, const TrainingReport &report) {
     if (!comm->runtime.forked()) mutable_of(comm)->runtime.show_training(report);
 }
 
+OpenWait open_wait(const pcclComm_t *comm, const char *what, OpenWaits::Progress progress) {
+    return mutable_of(comm)->runtime.open_wait(what, progress);
+}
+
 std::weak_ptr<void> lifetime_of(const pcclComm_t *comm) { return comm->runtime.lifetime(); }
 
 bool copy_if_readable(void *to, const void *from, std::size_t bytes) {

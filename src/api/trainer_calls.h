@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "base/lineage.h"
+#include "base/open_waits.h"
 #include "base/result.h"
 #include "base/training_report.h"
 #include "op/streams.h"
@@ -51,6 +52,8 @@ Status check_connected(const pcclComm_t *comm);
 void show_min_peers(const pcclComm_t *comm, std::uint32_t members);
 /// Does not block.
 void show_training(const pcclComm_t *comm, const TrainingReport &report);
+/// The log and the status name this wait if it makes no progress for a minute.
+OpenWait open_wait(const pcclComm_t *comm, const char *what, OpenWaits::Progress progress);
 /// Expires with the communicator. A program can destroy that before a trainer that has nothing in flight.
 std::weak_ptr<void> lifetime_of(const pcclComm_t *comm);
 

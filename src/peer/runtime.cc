@@ -192,6 +192,7 @@ PostPtr Runtime::post(PeerId to, Tag tag, const std::byte *data, std::size_t byt
 
 Status Runtime::take_message(Tag tag, std::size_t capacity, std::optional<Time> deadline, Message &out) {
     record_caller();
+    const OpenWait wait = open_wait("a message");
     const Status taken = office_.take(tag, capacity, deadline, out);
     if (taken) room_made();
     return taken;
@@ -199,6 +200,7 @@ Status Runtime::take_message(Tag tag, std::size_t capacity, std::optional<Time> 
 
 Status Runtime::await_receive(const ReceivePtr &receive, std::size_t capacity, std::optional<Time> deadline, Message &out) {
     record_caller();
+    const OpenWait wait = open_wait("a message");
     const Status taken = office_.await(receive, capacity, deadline, out);
     if (taken) room_made();
     return taken;
@@ -317,6 +319,7 @@ void Runtime::tick() {
     post_ready_inputs();
     links_.tick(now, master_.up_since());
     look_for_leave_file(now);
+    report_wait(now);
     report_self(now);
     report_rates(now);
     update_progress(now);

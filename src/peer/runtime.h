@@ -17,6 +17,7 @@
 #include <string>
 #include <thread>
 
+#include "base/open_waits.h"
 #include "peer/control/advertised_host.h"
 #include "peer/control/master_contact.h"
 #include "peer/control/self_report.h"
@@ -54,11 +55,12 @@ struct PendingCall {
     bool committed = false;  ///< the operation's result is final; otherwise the caller must apply its undo log
 
     ReduceRequest reduce;
-    std::atomic<bool> accepted{false};  ///< see ReduceRequest
-    Time began;                         ///< when the I/O thread received the call
-    bool operates = false;              ///< it is an operation
-    TagClaims::Claim claim;             ///< held on the operation's tag until the operation has ended
-    bool refused = false;               ///< it failed on the calling thread, and the I/O thread does not know of it
+    std::atomic<bool> accepted{false};        ///< see ReduceRequest
+    Time began;                               ///< when the I/O thread received the call
+    std::optional<std::uint64_t> seen_bytes;  ///< that it had moved at the I/O thread's last look
+    bool operates = false;                    ///< it is an operation
+    TagClaims::Claim claim;                   ///< held on the operation's tag until the operation has ended
+    bool refused = false;                     ///< it failed on the calling thread, and the I/O thread does not know of it
     std::shared_ptr<SyncSession> sync;
 
     std::atomic<bool> awaited{false};  ///< a thread waits for it
@@ -140,6 +142,7 @@ public:
     std::weak_ptr<void> lifetime() const { return lifetime_; }
     void show_training(const TrainingReport &training);
     void show_min_peers(std::uint32_t members) { self_report_.set_min_peers(members); }
+    OpenWait open_wait(const char *what, OpenWaits::Progress progress = OpenWaits::Progress::none);
     void abort();
     /// The number of calls of abort(). A caller that retries after losses stops when it changes.
     std::uint64_t aborts() const { return aborts_; }
@@ -181,6 +184,10 @@ private:
     /// Drops the links, view, order, messages and fetches of a membership that has ended.
     void end_transfers(const Error &why);
     void forget_order();
+    // runtime_waits.cc
+    /// Returns the oldest call that a thread waits for; or NULL.
+    const PendingCall *look_at_transfers(Time now);
+    void report_wait(Time now);
     // runtime_trace.cc
     Trace take_trace();
     TraceOrigin trace_origin(const std::string &reason) const;
@@ -260,6 +267,10 @@ private:
     Time next_look_;  ///< for the leave file
     wire::Blocked blocked_ = wire::Blocked::none;
     Time next_look_at_calls_;
+    OpenWaits waits_;
+    Time next_look_at_waits_, moved_at_;
+    std::uint64_t seen_progress_ = 0;
+    Duration logged_wait_{};
     std::atomic<bool> device_reported_{false};
 
     std::deque<protocol::PeerInput> inputs_;

@@ -68,12 +68,13 @@ struct Finding {
         overdue_round,
         save_fails,
         left_out,
-        slow_machine
+        slow_machine,
+        long_wait  ///< that a member reports itself
     } kind;
-    static constexpr int kKinds = static_cast<int>(Kind::slow_machine) + 1;
+    static constexpr int kKinds = static_cast<int>(Kind::long_wait) + 1;
 
     PeerId who;    ///< 0: no peer of the run is the cause
-    PeerId other;  ///< the other end of a path, or a member that waits for `min_peers`
+    PeerId other;  ///< the other end of a path, or a member that waits
     Duration lasting{};
     std::string what;  ///< the condition that begins and ends: "peer 3 holds the others up"
     std::string evidence;

@@ -142,7 +142,7 @@ Status Trainer::join() {
         checkpoints_.forget();
         return {};
     }
-    const Busy busy(*this);
+    const Busy busy(*this, "its admission, and the run's state");
     if (life_.has_joined())
         abandon();
     else if (!checkpoints_.is_loaded())

@@ -494,7 +494,8 @@ private:
 /// While it exists, a call is running that interrupt() can end.
 class Busy {
 public:
-    explicit Busy(Trainer &trainer) : trainer_(trainer) {
+    explicit Busy(Trainer &trainer, const char *waits_for = "the other members' part of an average")
+        : trainer_(trainer), wait_(trainer.collectives_->open_wait(waits_for, OpenWaits::Progress::bytes)) {
         trainer_.busy_thread_ = std::this_thread::get_id();
         trainer_.busy_ = true;
     }
@@ -504,6 +505,7 @@ public:
 
 private:
     Trainer &trainer_;
+    const OpenWait wait_;
 };
 
 }  // namespace pccl::train

@@ -30,7 +30,7 @@ Status Trainer::finish(bool last_round) {
         return Error{pcclInvalidUsage, "this peer is not in the run, so there is nothing to finish. Call pcclTrainerJoin first"};
     status_.events = 0;
     if (Status attended = attend(); !attended) return depart_if_over(leave(std::move(attended)), true);
-    const Busy busy(*this);
+    const Busy busy(*this, "the other members' part of the last average");
     return finish_training(last_round);
 }
 

@@ -93,9 +93,13 @@ Status Trainer::sync_while_waiting(const std::string &attachment) {
 /// and would deal its new samples to others. The events add to those of the last step, so that the program can look at them once.
 Status Trainer::await_samples(std::uint64_t epoch, std::uint64_t most, const std::string &attachment, Places &out) {
     out.clear();
+    OpenWait wait;
+    std::optional<std::uint64_t> done;
     while (!life_.has_left() && (status_.events & PCCL_TRAINER_RUN_FINISHED) == 0) {
         PCCL_TRY(take_samples(epoch, most, out));
         if (!out.empty() || has_ended(epoch)) break;
+        if (const std::uint64_t now = epochs_->account().done(); std::exchange(done, now) != now)
+            wait = collectives_->open_wait("the other members' last steps of this epoch", OpenWaits::Progress::none);
         PCCL_TRY(sync_while_waiting(attachment));
     }
     return {};

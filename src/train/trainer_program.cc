@@ -200,7 +200,7 @@ Status Trainer::make_equal(FinalValues::Values values, std::chrono::milliseconds
         return Error{pcclInvalidUsage, "the trainer has not finished. Call pcclTrainerFinish first"};
     if (values.averaged > values.bytes.size() / sizeof(float)) return invalid("the values have fewer floats than `averaged`");
     if (method_.is_local() || values.bytes.empty()) return {};
-    const Busy busy(*this);
+    const Busy busy(*this, "the other members to finish too");
     const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     PCCL_TRY(open_mailbox());
     // With a quorum, peers that have one model can end at different inner steps.

@@ -39,6 +39,7 @@ Status Trainer::advance_or_rejoin(bool end_round, bool is_due) {
 }
 
 Status Trainer::rejoin(const Status &cause, bool patient) {
+    const OpenWait wait = collectives_->open_wait("its return to the run", OpenWaits::Progress::bytes);
     const std::uint64_t further_step = collectives_->last_news().further_step;
     if (in_run_ && further_step != 0)
         pcclLogWarning(("this peer continues with the further state that another has brought, of " +

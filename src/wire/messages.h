@@ -443,12 +443,14 @@ struct PeerReport {
     PullProgress pull = {};
     std::uint32_t min_peers = 0;  ///< its trainer waits until this many members have the state; 0: it does not
     TrainingReport training = {};
+    std::string waits_for = {};  ///< in a call that has made no progress for a minute; "": it has none
+    std::uint32_t waited_s = 0;
 };
 template <class V> void visit(V &v, PeerReport &m) {
     v(bounded(m.name, kMaxLabel), bounded(m.host, kMaxLabel), bounded(m.version, kMaxLabel), m.operations, m.sent, m.received,
       m.communicating_us, m.duration_us, bounded(m.durations, kDurationBuckets), bounded(m.published, kMaxPublished),
       bounded(m.device, kMaxLabel), bounded(m.trace, kMaxText), m.leaving, bounded(m.paths, kMaxReported), m.pull, m.min_peers,
-      m.training);
+      m.training, bounded(m.waits_for, kMaxText), m.waited_s);
 }
 
 /// The parts of the status of a run.

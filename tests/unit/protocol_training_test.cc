@@ -82,6 +82,20 @@ TEST_F(TrainingHealth, LongAverageAndKnownPauseAreNoHang) {
     expect("training: Round");
 }
 
+TEST_F(TrainingHealth, CallWithoutProgressIsNamed) {
+    for (wire::PeerReport &report : reports_) {
+        report.waits_for = "the last steps";
+        report.waited_s = 61;
+        train(1);
+        expect(&report == &reports_.back() ? "waiting: Peer 1 (lab-1), peer 2 (lab-2), peer 3 (lab-3) wait for the last steps"
+                                           : "training: Peer 1 (lab-1)");
+    }
+    for (wire::PeerReport &report : reports_)
+        report.waited_s = 0;
+    train(1);
+    expect("training: Round");
+}
+
 TEST_F(TrainingHealth, DivergedRunIsStalled) {
     for (std::size_t i = 0; i < 3; ++i)
         of(i).void_averages = 2;

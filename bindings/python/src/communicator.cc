@@ -160,6 +160,12 @@ void Communicator::abort() const {
     check(pcclAbort(comm_), "pcclAbort");
 }
 
+nb::capsule Communicator::open_wait(const std::string &what) const {
+    check_usable("pcclPublish");
+    return {new pccl::OpenWait(pccl::api::open_wait(comm_, what.c_str(), pccl::OpenWaits::Progress::bytes)),
+            [](void *wait) noexcept { delete static_cast<pccl::OpenWait *>(wait); }};
+}
+
 void Communicator::publish(const std::string &name, double value) const {
     check_usable("pcclPublish");
     check(pcclPublish(comm_, name.c_str(), value), "pcclPublish");
@@ -713,6 +719,7 @@ void bind_communicator(nb::module_ &module) {
         .def("get_attribute", &Communicator::get_attribute, nb::arg("attribute"))
         .def("abort", &Communicator::abort)
         .def("publish", &Communicator::publish, nb::arg("name"), nb::arg("value"))
+        .def("open_wait", &Communicator::open_wait)
         .def("disconnect", &Communicator::disconnect)
         .def_prop_ro("leave_requested", &Communicator::leave_requested)
         .def("write_trace", &Communicator::write_trace, nb::arg("path"))

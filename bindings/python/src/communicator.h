@@ -105,6 +105,8 @@ public:
     void optimize_topology(std::optional<double> timeout);
     int get_attribute(int attribute) const;
     void abort() const;
+    /// As pccl::api::open_wait.
+    nb::capsule open_wait(const std::string &what) const;
     void publish(const std::string &name, double value) const;
     void disconnect();
     bool leave_requested() const;

@@ -39,6 +39,10 @@ public:
     TrainingReport::Phase training_phase();
 
     void set_pull(const wire::PullProgress &pull) { changed_ = std::exchange(report_.pull, pull) != pull || changed_; }
+    void set_wait(const std::string &what, std::uint32_t waited_s) {
+        report_.waits_for = what.substr(0, wire::kMaxText);
+        changed_ = std::exchange(report_.waited_s, waited_s) != waited_s || changed_;
+    }
     void operation_began(Time now);
     void operation_ended(Time now, Time began, bool succeeded);
     /// Bytes of a call that has ended.

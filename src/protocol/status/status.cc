@@ -141,6 +141,11 @@ RunStatus::Health health_with(const Finding &problem, const RunStatus &status) {
     case Finding::Kind::save_fails:
     case Finding::Kind::left_out:
     case Finding::Kind::slow_machine: return Health::training;
+    case Finding::Kind::long_wait:  // a thread can wait for a message while the run trains
+        return std::ranges::all_of(status.members, [](const PeerStatus &one) { return one.report.waited_s != 0; }) &&
+                       !status.trainings.empty()
+                   ? Health::waiting
+                   : Health::training;
     case Finding::Kind::no_outer_step: return Health::stalled;
     case Finding::Kind::overdue_round: return problem.lasting >= kPauseIsAStall ? Health::stalled : Health::waiting;
     case Finding::Kind::slow_link: return Health::waiting;
@@ -200,10 +205,10 @@ const char *name_of(RunState state) {
 }
 
 const char *name_of(Finding::Kind kind) {
-    static constexpr const char *kNames[] = {"hung",           "dead_path",   "straggler",     "slow_link",     "no_progress",
-                                             "state_transfer", "view_change", "probes",        "min_peers",     "recovery",
-                                             "slow_peer",      "call",        "no_outer_step", "overdue_round", "save_fails",
-                                             "left_out",       "slow_machine"};
+    static constexpr const char *kNames[] = {"hung",           "dead_path",    "straggler",     "slow_link",     "no_progress",
+                                             "state_transfer", "view_change",  "probes",        "min_peers",     "recovery",
+                                             "slow_peer",      "call",         "no_outer_step", "overdue_round", "save_fails",
+                                             "left_out",       "slow_machine", "long_wait"};
     static_assert(std::size(kNames) == Finding::kKinds);
     return kNames[static_cast<std::size_t>(kind)];
 }
@@ -249,6 +254,7 @@ RunStatus status_of(const RunSnapshot &run) {
             status.trainers_bytes_per_s += 1e6 * static_cast<double>(window.sent_bytes) / static_cast<double>(window.time_us);
     }
     std::ranges::move(training.problems, std::back_inserter(status.problems));
+    std::ranges::move(long_waits(run), std::back_inserter(status.problems));
     // The waits of its rounds come and go, and must not hide that a run learns nothing.
     std::stable_partition(status.problems.begin(), status.problems.end(),
                           [](const Finding &problem) { return problem.kind == Finding::Kind::no_outer_step; });

@@ -288,4 +288,23 @@ std::vector<Finding> waits(const RunSnapshot &run) {
     return found;
 }
 
+std::vector<Finding> long_waits(const RunSnapshot &run) {
+    std::map<std::string, std::vector<PeerId>> by_cause;
+    for (const auto &[id, peer] : run.peers) {
+        const wire::PeerReport &report = run.reports.of(id);
+        if (peer.is_member() && report.waited_s != 0 && report.min_peers == 0) by_cause[report.waits_for].push_back(id);
+    }
+    std::vector<Finding> found;
+    for (const auto &[cause, ids] : by_cause) {
+        const std::chrono::seconds lasting(run.reports.of(ids.front()).waited_s);
+        found.push_back({Finding::Kind::long_wait,
+                         {},
+                         ids.front(),
+                         lasting,
+                         labels(run, ids) + (ids.size() == 1 ? " waits for " : " wait for ") + cause,
+                         "the call has made no progress for " + whole_seconds(lasting)});
+    }
+    return found;
+}
+
 }  // namespace pccl::protocol

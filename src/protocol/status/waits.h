@@ -24,5 +24,7 @@ Awaited awaited_by(const RunSnapshot &run, const RunSnapshot::Peer &newcomer);
 
 /// All present waits, however short. Causes come before the waits that they can cause.
 std::vector<Finding> waits(const RunSnapshot &run);
+/// The calls without progress that the members report, by what they wait for.
+std::vector<Finding> long_waits(const RunSnapshot &run);
 
 }  // namespace pccl::protocol

@@ -183,6 +183,7 @@ Status AdaptiveTrainer::await_end_of_rest(RestTerms terms) {
     constexpr std::array kCauses{"it has lost its connection", "it has rested for long", "the run needs it",
                                  "the others gain nothing without it", "its link has recovered"};
     const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
+    const OpenWait wait = collectives_->open_wait("the end of its rest", OpenWaits::Progress::none);
     status_.cannot_help = true;
     show_phase(TrainingReport::Phase::joining);
     const Result<End> own = Rest(*collectives_, interrupted_, std::move(terms), rests_++).await_end();

@@ -68,6 +68,9 @@ public:
     void show_training(const TrainingReport &report) override {
         if (!lifetime_.expired()) api::show_training(comm_, report);
     }
+    OpenWait open_wait(const char *what, OpenWaits::Progress progress) override {
+        return lifetime_.expired() ? OpenWait() : api::open_wait(comm_, what, progress);
+    }
     wire::FetchCalls *fetch_calls() override { return comm_ ? &api::fetch_calls_of(comm_) : nullptr; }
 
     Status shard(std::size_t count, pcclShard_t &out) override {

@@ -91,6 +91,8 @@ public:
     /// Shows in the status that this peer waits for this many members; 0: it does not.
     virtual void show_min_peers(std::uint32_t /*members*/) {}
     virtual void show_training(const TrainingReport & /*report*/) {}
+    /// As api::open_wait.
+    virtual OpenWait open_wait(const char * /*what*/, OpenWaits::Progress /*progress*/) { return {}; }
     /// The next synchronization may use these checksums of the tensor at `data` (kernel::chunk_checksums) unless they are empty.
     /// They are emptied if the tensor may change.
     virtual void lend_checksums(const void * /*data*/, std::vector<std::uint64_t> &list) { list.clear(); }

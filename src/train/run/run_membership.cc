@@ -35,10 +35,12 @@ public:
         Clock &clock = collectives_.clock();
         if (present >= needed) {
             waits_ = has_warned_ = false;
+            wait_.reset();
             return;
         }
         if (!std::exchange(is_shown_, true)) collectives_.show_min_peers(needed);
         if (!std::exchange(waits_, true)) since_ = clock.now();
+        if (!wait_) wait_ = collectives_.open_wait("the members that `min_peers` requires", OpenWaits::Progress::bytes);
         if (clock.now() - since_ < kSilentWait || std::exchange(has_warned_, true)) return;
         const std::string text = "this peer waits for more members: the run has " + std::to_string(present) + " of the " +
                                  std::to_string(needed) + " that `min_peers` requires. Start more peers with the same master";
@@ -48,6 +50,7 @@ public:
 private:
     Collectives &collectives_;
     Clock::Time since_;
+    OpenWait wait_;
     bool is_shown_ = false;
     bool waits_ = false;
     bool has_warned_ = false;
