@@ -1,6 +1,6 @@
 # Whether libpccl_cuda.so is built: PCCL_HAS_CUDA. libpccl.so itself never needs CUDA.
 set(PCCL_BUILD_CUDA AUTO CACHE STRING "Build libpccl_cuda.so for NVIDIA GPUs: ON, OFF, or AUTO where nvcc is found")
-set(PCCL_CUDA_CODE "sm_80,sm_90,sm_100,sm_120,compute_80" CACHE STRING
+set(PCCL_CUDA_CODE "sm_75,sm_80,sm_90,sm_100,sm_120,compute_80" CACHE STRING
     "GPUs to compile for, as nvcc names them. compute_80 is PTX, from which the driver compiles for later GPUs")
 
 set(PCCL_HAS_CUDA OFF)

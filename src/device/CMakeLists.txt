@@ -39,7 +39,11 @@ function(pccl_cuda_library name runtime)
 endfunction()
 
 if(PCCL_HAS_CUDA)
-  pccl_cuda_library(pccl_cuda CUDA::cudart_static "--generate-code=arch=compute_80,code=[${PCCL_CUDA_CODE}]")
+  # Turing lacks one instruction that the others use.
+  string(REPLACE "," ";" codes "${PCCL_CUDA_CODE}")
+  list(TRANSFORM codes PREPEND "--generate-code=arch=compute_80,code=")
+  list(TRANSFORM codes REPLACE "compute_80(,code=.*_75)$" "compute_75\\1")
+  pccl_cuda_library(pccl_cuda CUDA::cudart_static ${codes})
   install(TARGETS pccl_cuda LIBRARY DESTINATION ${CMAKE_INSTALL_LIBDIR} COMPONENT pccl)
 endif()
 

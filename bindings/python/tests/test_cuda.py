@@ -218,7 +218,7 @@ def test_graph_is_captured_beside_an_operation_and_holds_none(pair):
     ("machine", "words"),
     [
         ({"EMULATOR_DRIVER": "11040"}, ("supports CUDA 11.4", "Install driver 5")),
-        ({"EMULATOR_MAJOR": "7"}, ("capability 7.0", "8.0")),
+        ({"EMULATOR_MAJOR": "7"}, ("capability 7.0", "7.5")),
     ],
 )
 def test_old_driver_or_gpu_is_named(machine, words):
@@ -235,5 +235,6 @@ def test_doctor_runs_a_kernel_on_each_gpu(master):
 
     assert doctor().count("a kernel has run on GPU") == 2
     assert "compute capability 7.0" in doctor(EMULATOR_MAJOR="7")
+    assert "compute capability" not in doctor(EMULATOR_MAJOR="7", EMULATOR_MINOR="5")
     assert "has no memory pools" in doctor(EMULATOR_POOLS="0")
     assert doctor(PCCL_CUDA_LIBRARY="", LD_LIBRARY_PATH=str(FOLDER)).count("a kernel has run on GPU") == 2  # as under WSL2

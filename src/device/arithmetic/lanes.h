@@ -59,7 +59,7 @@ template <class T> void exchange(PerLane<T> &values, int distance) {
 
 /// Gives all lanes of each group the largest value of the group. Groups have `width` neighbouring lanes, a power of two.
 template <class Integer> PCCL_ELEMENT void share_max(PerLane<Integer> &values, int width) {
-#if defined(__CUDA_ARCH__)
+#if defined(__CUDA_ARCH__) && __CUDA_ARCH__ >= 800
     if constexpr (sizeof(Integer) == 4) {
         if (width == kLanes) {  // one instruction
             values.own = __reduce_max_sync(~0U, values.own);

@@ -8,7 +8,7 @@
 namespace pccl::device::cuda {
 namespace {
 
-constexpr int kLeastCapability = 80;
+constexpr int kLeastCapability = 75;
 
 std::vector<const void *> &kernels() {
     static auto *const all = new std::vector<const void *>;
@@ -43,7 +43,7 @@ Status Gpu::usable() {
     if (capability_ >= kLeastCapability) return {};
     return Error{pcclInvalidArgument, "GPU " + std::to_string(number_) + " (" + properties.name + ") has compute capability " +
                                           std::to_string(properties.major) + "." + std::to_string(properties.minor) +
-                                          ", and PCCL needs 8.0 or more: an A100, an RTX 30 or a newer one"};
+                                          ", and PCCL needs 7.5 or more: a T4, an RTX 20 or a newer one"};
 }
 
 Status Gpu::prepare() {

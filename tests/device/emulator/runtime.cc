@@ -1,11 +1,10 @@
 // The functions of CUDA's runtime and driver that PCCL and its tests call, for two emulated GPUs. The library is named
 // libcuda.so.1, and is linked in place of the runtime. A function that is missing here is an error of the linker.
 //
-// EMULATOR_DRIVER is the version of CUDA that the driver supports, and EMULATOR_MAJOR the GPUs' compute capability.
-// With EMULATOR_POOLS=0, the GPUs report no memory pools, as virtual GPUs do.
-// EMULATOR_MEMORY_MIB is the memory of both GPUs together.
-// emulator_count() returns how often something has happened: "context N", "allocation", "stream", "urgent stream", "kernel
-// load", "launch", "stream wait" and "device-wide wait". "device bytes" are those allocated now.
+// EMULATOR_DRIVER is the version of CUDA that the driver supports, and EMULATOR_MAJOR and EMULATOR_MINOR the GPUs' compute
+// capability. With EMULATOR_POOLS=0, the GPUs report no memory pools, as virtual GPUs do. EMULATOR_MEMORY_MIB is the memory of
+// both GPUs together. emulator_count() returns how often something has happened: "context N", "allocation", "stream", "urgent
+// stream", "kernel load", "launch", "stream wait" and "device-wide wait". "device bytes" are those allocated now.
 #include <cuda.h>
 #include <cuda_runtime_api.h>
 
@@ -195,6 +194,7 @@ cudaError_t cudaGetDeviceProperties(cudaDeviceProp *properties, int) {
     *properties = {};
     std::ranges::copy(std::string_view("emulator"), properties->name);
     properties->major = setting("EMULATOR_MAJOR", 8);
+    properties->minor = setting("EMULATOR_MINOR", 0);
     properties->memoryPoolsSupported = setting("EMULATOR_POOLS", 1);
     return cudaSuccess;
 }
