@@ -7,7 +7,6 @@ are there, and removes the whole island when one of them is lost. Decisions betw
 from __future__ import annotations
 
 import contextlib
-import datetime
 import itertools
 import os
 import secrets
@@ -24,13 +23,13 @@ from .._closing import keywords_of
 from .._communicator import Communicator
 from .._enums import Attribute, Compression, LocalLinks
 from .._errors import PCCLError, Reason
+from ._base._groups import OTHER_PROCESSES, host_group, waiting_for
 from ._state._differences import checksums, ranges_of
 
 if TYPE_CHECKING:
     from torch.distributed.device_mesh import DeviceMesh
     from typing_extensions import Self
 
-_FOR_EVER = datetime.timedelta(days=30)  # a process may wait for another while that one waits for other islands
 _LOOK_AROUND = 0.5  # seconds between two looks whether this process is still in the run
 _FAILED = 0
 _REASON_WAIT_S = 5.0
@@ -112,9 +111,9 @@ class Island(OfThisProcess):
         self._replicas = [self._group_of(grid[:, part]) for part in range(self.parts if self.replicas > 1 else 0)]
         self._leader = int(grid[0, self.part])
         self._gpus = self._group_for_gpus(mesh)
+        self.communicator: Optional[Communicator] = None
         chosen = torch.tensor([secrets.randbits(62) + 1], device="cpu")
         self._settle(dist.broadcast(chosen, int(grid[0, 0]), group=self._all, async_op=True), self.timeout)
-        self.communicator: Optional[Communicator] = None
         if self.replica == 0:
             self.communicator = Communicator(
                 master, self.part, lanes=lanes, listen_address=listen_address, listen_port_first=listen_port_first,
@@ -126,7 +125,7 @@ class Island(OfThisProcess):
 
     @staticmethod
     def _group_of(ranks: torch.Tensor) -> Any:
-        return dist.new_group(ranks.tolist(), backend="gloo", timeout=_FOR_EVER)
+        return host_group(ranks.tolist())
 
     def _group_for_gpus(self, mesh: DeviceMesh | None) -> Any:
         """The program's own group of this part's replicas, if it accepts tensors on a GPU. A second one would take GPU memory."""
@@ -227,15 +226,18 @@ class Island(OfThisProcess):
         """Waits for `work`. Raises IslandError after `limit` seconds, or if this process was removed from the run. Ctrl-C interrupts it."""
         start = time.monotonic()
         pause, look = 5e-5, start + _LOOK_AROUND
-        while not work.is_completed():
-            time.sleep(pause)
-            pause = min(1.5 * pause, 0.005)
-            now = time.monotonic()
-            if limit is not None and now - start > limit:
-                raise IslandError(f"this island has failed: another process did not answer within {limit:g} s. End its processes and start them again") from TimeoutError()
-            if now > look:
-                look = now + _LOOK_AROUND
-                self._look_around()
+        with contextlib.ExitStack() as reported:
+            while not work.is_completed():
+                time.sleep(pause)
+                pause = min(1.5 * pause, 0.005)
+                now = time.monotonic()
+                if limit is not None and now - start > limit:
+                    raise IslandError(f"this island has failed: another process did not answer within {limit:g} s. End its processes and start them again") from TimeoutError()
+                if now > look:
+                    if look == start + _LOOK_AROUND:
+                        reported.enter_context(waiting_for(OTHER_PROCESSES, self.communicator))
+                    look = now + _LOOK_AROUND
+                    self._look_around()
         try:
             work.wait()
         except RuntimeError as error:

@@ -14,6 +14,7 @@ import torch
 import torch.distributed as dist
 
 from ..._errors import PCCLError, Reason
+from .._base._groups import host_group
 from . import _dcp
 
 _PIECE_BYTES = 4 << 20
@@ -85,7 +86,7 @@ def write(content: torch.Tensor, file: IO[bytes]) -> None:
 @functools.lru_cache(maxsize=1)
 def group_on_hosts(_world: Any) -> Any:
     """The default group can be NCCL, whose buffers are on a GPU."""
-    return dist.new_group(backend="gloo")
+    return host_group()
 
 
 def gather(state: dict[str, Any]) -> list[dict[str, Any]]:

@@ -1,0 +1,55 @@
+"""The groups in which the processes of one machine meet on the host, and their waits."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import torch.distributed as dist
+
+from ..._communicator import Communicator
+from ..._errors import PCCLError
+from ..._serving import _tell
+from ._torch_private import default_group
+
+LONG_WAIT_S = 60.0
+"""As in src/base/open_waits.h."""
+OTHER_PROCESSES = "the other processes of its island, which must all make the same calls"
+_FOR_EVER = datetime.timedelta(days=30)  # a process may wait for another while that one waits for other islands
+
+
+def host_group(ranks: list[int] | None = None) -> Any:
+    """All processes call it. If NCCL has a bound device, PyTorch lets those outside a new group call ncclCommSplit. That is a
+    collective of all, which the members of a Gloo group never call."""
+    default: Any = default_group()
+    device, default.bound_device_id = default.bound_device_id, None
+    try:
+        with waiting_for(OTHER_PROCESSES):
+            return dist.new_group(ranks, backend="gloo", timeout=_FOR_EVER)
+    finally:
+        default.bound_device_id = device
+
+
+@contextlib.contextmanager
+def waiting_for(what: str, communicator: Communicator | None = None) -> Iterator[None]:
+    """Logs a long wait. With an open communicator, the run's status shows it too."""
+    ended, wait = threading.Event(), None
+
+    def watch() -> None:
+        waited_s = 0.0
+        while not ended.wait(pause_s := waited_s or LONG_WAIT_S):
+            waited_s += pause_s
+            _tell(f"this process has waited for {waited_s:.0f} s for {what}")
+
+    with contextlib.suppress(PCCLError):
+        wait = communicator._communicator.open_wait(what) if communicator is not None else None
+    if wait is None:
+        threading.Thread(target=watch, name="pccl-wait", daemon=True).start()
+    try:
+        yield
+    finally:
+        del wait
+        ended.set()
