@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import secrets
 import socket
 import time
@@ -59,8 +60,7 @@ class Resumer:
         self._check_is_shared()
         while folder := self._team.first(lambda: self._job(self._choose)):
             if resumed := self._load(folder, with_outer=True):
-                if self._team.rank == 0:
-                    self._report(resumed.checkpoint, "sample" if "epochs" in resumed.loop else "step")
+                self._team.first(functools.partial(self._report, resumed))
                 return resumed
         return None
 
@@ -160,8 +160,9 @@ class Resumer:
         team.each(load)
         return resumed
 
-    def _report(self, checkpoint: Checkpoint, unit: str) -> None:
+    def _report(self, resumed: Resumed) -> None:
         """Also completes a save that was killed before its export."""
+        checkpoint, unit = resumed.checkpoint, "sample" if "epochs" in resumed.loop else "step"
         _tell(f"this peer has loaded the checkpoint of {unit} {checkpoint.progress.step} from {self._url}")
         try:
             Job(lambda: export(self._store, checkpoint)).result()

@@ -20,6 +20,7 @@ from ..._communicator import Communicator
 from ..._enums import Method
 from ..._errors import PCCLError
 from ..._serving import _tell
+from .._base._groups import waiting_for
 from .._training._role import Role
 from .._training._status import TrainerStatus
 from ._catalogue import Catalogue, folder_name
@@ -244,10 +245,20 @@ class Saver:
         else:
             for pause_s in _LAST_PAUSES_S:
                 time.sleep(pause_s)
-                (job := Job(write)).wait()
+                with waiting_for(f"its last save to {self._url}"):
+                    (job := Job(write)).wait()
                 is_slow = time.monotonic() - job.began_at > 10.0  # its client has tried again already
                 if job.error is None or is_slow or isinstance(job.error, FloatingPointError | TimeoutError):
                     break
             self._report(self._step, job.error)
         self._job, self._staging = None, Staging()
         self._departure, self._departure_copy = _Departure.NONE, OuterCopy(self._role.model, self._staging, with_own=True)
+
+    def await_team(self) -> None:
+        """After `end`, in all processes. One that returned earlier would wait in the program's next collective, whose timeout
+        ends them all within the save."""
+        try:
+            failures = self.team.each(lambda: self.failure, "the last save of the other processes")
+        except RuntimeError as error:
+            failures = [None if self.team.rank == 0 else f"a process of this island was lost during the last save: {error}"]
+        self.failure = next(filter(None, [self.failure, *failures]), None)

@@ -8,6 +8,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from .._base._groups import OTHER_PROCESSES, host_group, waiting_for
 from .._island import Island, IslandError
 from .._training import _entry
 
@@ -23,7 +24,7 @@ class Team:
         elif self.size > 1:
             self.rank, self.parts = dist.get_rank(), self.size if is_sharded or _entry._mesh_of(module) is None else 1
         # The island's own groups are also used by the library's threads.
-        self._group = Island._group_of(torch.arange(self.size, device="cpu")) if self.size > 1 else None
+        self._group = host_group() if self.size > 1 else None
         forms = self.each(lambda: [(name, list(one.shape)) for name, one in module.named_parameters()])
         is_partial = self.parts == 1 and any(one.to_local().shape != one.shape for one in _distributed(module))
         if (self.parts > 1 and not is_sharded) or is_partial or any(one != forms[0] for one in forms):
@@ -36,17 +37,22 @@ class Team:
     def is_first_replica(self) -> bool:
         return self.rank < self.parts
 
-    def each(self, work: Callable[[], Any]) -> list[Any]:
+    def each(self, work: Callable[[], Any], waits_for: str = OTHER_PROCESSES) -> list[Any]:
         """The results of all processes, by rank. If one raises, all do."""
         if self._group is None:
             return [work()]
         outcomes: list[Any] = [None] * self.size
+
+        def gather(result: Any, failure: str) -> None:
+            with waiting_for(waits_for, self._island.communicator if self._island else None):
+                dist.all_gather_object(outcomes, (self.rank, result, failure), group=self._group)
+
         try:
             result = work()
         except Exception as error:
-            dist.all_gather_object(outcomes, (self.rank, None, f"{type(error).__name__}: {error}"), group=self._group)
+            gather(None, f"{type(error).__name__}: {error}")
             raise
-        dist.all_gather_object(outcomes, (self.rank, result, ""), group=self._group)
+        gather(result, "")
         for rank, _, failure in outcomes:
             if failure:
                 raise IslandError(f"process {rank} of this island cannot use checkpoint_dir: {failure}")
@@ -54,7 +60,7 @@ class Team:
 
     def first(self, work: Callable[[], Any]) -> Any:
         """The result of rank 0, which alone does the work."""
-        return self.each(work if self.rank == 0 else lambda: None)[0]
+        return self.each(work if self.rank == 0 else lambda: None, "the first process, which uses checkpoint_dir")[0]
 
     def least(self, *values: int) -> list[int]:
         if self._group is None:

@@ -142,6 +142,7 @@ class Autosave:
             self._end(
                 None if is_visitor else saver.take_last(status, Stage.FINISHED if has_finished else Stage.ENDED, waits=True)
             )
+            saver.await_team()
         finally:
             if peer.in_run:
                 peer._close(None)
