@@ -179,6 +179,24 @@ def test_registered_objects_resume(master, tmp_path):
         make(Notes(path=tmp_path), 2.0)
 
 
+class Quantized(Net):
+    """Saves two tensors that it does not load, as a 4-bit layer of bitsandbytes does."""
+
+    def __init__(self, block=64):
+        super().__init__()
+        self.scales, self.block = torch.rand(3), block
+
+    def _save_to_state_dict(self, destination, prefix, keep_vars):
+        destination.update({"base.weight.absmax": self.scales, "base.weight.format": torch.tensor(self.block)})
+
+
+def test_tensors_that_a_module_does_not_load_resume(tmp_path):
+    first, again = alone(tmp_path, 6, make=Quantized), alone(tmp_path, 9, make=Quantized, seed=1)
+    assert again.first == 6 and torch.equal(again.model.scales, first.model.scales)
+    with pytest.raises(ValueError, match="another 'base.weight.format'"):
+        alone(tmp_path, make=lambda: Quantized(128))
+
+
 def test_other_model_or_name_is_refused(tmp_path):
     alone(tmp_path, 2)
     with pytest.raises(ValueError, match=r"'base.weight' has the shape \[5, 3\] there and \[6, 3\] here"):

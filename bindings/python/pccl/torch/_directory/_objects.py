@@ -21,7 +21,7 @@ from .._state._trained import held_by
 from ._checkpoint import Checkpoint
 from ._shards import Shard, empty_as
 from ._snapshot import Snapshot
-from ._tensor_file import TYPE_NAMES, Damaged
+from ._tensor_file import TYPE_NAMES, Damaged, checksum
 
 FROZEN_BYTES = 16 << 20
 """Fewer frozen parameters are saved like the others."""
@@ -255,9 +255,24 @@ class Loading:
         extra = self.decoded("extra")
         for name, key in self._keys.items():
             self._state[key] = self._tensors.get(f"model.{name}", extra.get(name, self._state[key]))
-        self._objects._module.load_state_dict(self._state)
+        outcome = self._objects._module.load_state_dict(self._state, strict=False)
+        if unloaded := [key for key in getattr(outcome, "unexpected_keys", ()) if torch.is_tensor(self._state.get(key))]:
+            self._write_in_place(unloaded)
         for name, parameter in self._outside.items():
             parameter.detach().copy_(self._tensors[name])
+
+    def _write_in_place(self, keys: list[str]) -> None:
+        """A module can save tensors that it does not load, such as the scales of a 4-bit layer of bitsandbytes."""
+        own = self._objects._module.state_dict()
+        for key in keys:
+            if own[key].shape == self._state[key].shape:
+                own[key].copy_(self._state[key])
+        own = self._objects._module.state_dict()
+        if other := [key for key in keys if checksum(Shard.of(own[key]).values) != checksum(Shard.of(self._state[key]).values)]:
+            raise ValueError(
+                f"the checkpoint cannot be resumed: it has another '{other[0]}', which the model does not load. "
+                "Make the same model as before, with the same quantization"
+            )
 
     def load_others(self) -> None:
         for name, thing in (self._objects._optimizers | self._objects.others).items():
