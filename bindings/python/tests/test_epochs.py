@@ -235,6 +235,16 @@ def test_sampler_keeps_its_own_cursor(master, tmp_path):
         assert samples([script], epochs - 1) == list(range(epochs - 1, 200, 4))
 
 
+def test_default_device_can_be_another_than_the_host(master, tmp_path):
+    model, loader, read = nn.Linear(2, 2), data.DataLoader(torch.arange(12), 4), []
+    for epochs in (1, 2):
+        with torch.device("meta"), Participant(model, loader=loader, epochs=epochs, master=master, checkpoint_dir=tmp_path) as peer:
+            for batch in peer.batches():
+                read += batch.tolist()
+                peer.step()
+    assert read == 2 * list(range(12)) and peer.save_failure is None
+
+
 def test_other_data_is_refused_with_both_lengths(master):
     member, refusals = Script(pause_s=0.02, epochs=1000), []
 

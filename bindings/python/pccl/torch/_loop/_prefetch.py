@@ -50,7 +50,8 @@ class Prefetcher:
         # The seeds of the workers must differ between the peers.
         self._loader.generator = torch.Generator().manual_seed(int(torch.randint(2**62, (), device="cpu")))
         self._requests.refusals = 0
-        return iter(self._loader)  # type: ignore[no-any-return]
+        with torch.device("cpu"):  # the generator fills a tensor on the default device
+            return iter(self._loader)  # type: ignore[no-any-return]
 
     def load(self, plan: list[Any]) -> Any:
         """The batch with the first indices of `plan`. Prefetched batches that the peer has returned since are dropped."""
