@@ -102,3 +102,29 @@ def test_trainer_expects_what_a_callback_can_unfreeze(master: str, tmp_path: pat
     program.callback = kind(master=master)
     fit(program, Freezes(), max_steps=2)
     assert program.callback.method.outer_parameters().keys() == dict(program.module.named_parameters()).keys()
+
+
+class Every(lightning.Callback):
+    def on_train_batch_end(self, trainer, *_):
+        if trainer.global_step % 10 == 0:
+            self.last = trainer.global_step
+
+
+class Timing(Every):
+    def on_train_batch_start(self, *_):
+        self.began = 0
+
+
+class Summing(lightning.Callback):
+    def on_train_batch_end(self, trainer, module, outputs, *_):
+        self.total += outputs["loss"]
+        if trainer.global_step % 10 == 0:
+            print(self.total)
+
+
+@pytest.mark.parametrize(("kind", "default", "warns"), [(Every, True, 0), (Timing, False, 1), (Summing, False, 1)])
+def test_callback_that_works_on_batches_must_ask_for_skipped_steps(kind, default, warns, recwarn):
+    assert counts_steps(callback := kind(), "on_train_batch_end") is default
+    for callback.pccl_replay in (True, False):
+        assert counts_steps(callback, "on_train_batch_end") is callback.pccl_replay
+    assert len(recwarn) == warns

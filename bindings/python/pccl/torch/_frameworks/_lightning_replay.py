@@ -25,7 +25,9 @@ def _kinds_of(callback: Any) -> set[str]:
 
 def _is_replayed(callback: Any) -> bool:
     kinds = _kinds_of(callback)
-    return "WeightAveraging" in kinds or (kinds <= _REPLAYED and counts_steps(callback, "on_train_batch_end"))
+    if kinds <= _REPLAYED or hasattr(callback, "pccl_replay"):
+        return counts_steps(callback, "on_train_batch_end")
+    return "WeightAveraging" in kinds
 
 
 def replay(trainer: Any, own: Any, skipped: Skipped, per_step: int, *arguments: Any) -> None:

@@ -1,12 +1,25 @@
-"""Finds the callbacks that act "every N steps", so that they get the steps which their peer has skipped."""
+"""Finds the callbacks that act "every N steps", so that they get the steps which their peer has skipped.
+
+A callback states that in its attribute `pccl_replay`. The rest of this module serves programs of 2.3.0 and 2.4.0, which lack it.
+"""
 
 from __future__ import annotations
 
 import dis
 import functools
 import inspect
+import itertools
+import warnings
 from types import CodeType
 from typing import Any
+
+_FRAMEWORKS = ("transformers.", "lightning.", "pytorch_lightning.")
+_OPENING_HOOKS = {"on_step_end": "on_step_begin", "on_train_batch_end": "on_train_batch_start"}
+_WRITES = {"STORE_ATTR", "STORE_SUBSCR", "STORE_GLOBAL", "STORE_DEREF", "append", "extend", "pop", "update"}
+
+
+def _is_modulo(instruction: dis.Instruction) -> bool:
+    return instruction.opname == "BINARY_MODULO" or instruction.argrepr == "%"
 
 
 @functools.lru_cache(256)
@@ -22,21 +35,44 @@ def _words(kind: type, hook: Any) -> set[str]:
         for code in codes:
             codes += [one for one in code.co_consts if isinstance(one, CodeType)]
             words.update(code.co_names)
-            words.update("%" for one in dis.get_instructions(code) if one.opname == "BINARY_MODULO" or one.argrepr == "%")
+            words.update("%" for one in dis.get_instructions(code) if _is_modulo(one))
             scopes = function.__globals__, *map(vars, kind.__mro__)
             functions += [one for scope in scopes for name in code.co_names if inspect.isfunction(one := scope.get(name))]
     return words
 
 
+def _function_of(owner: Any, hook: str) -> Any:
+    method = getattr(owner, hook, None)
+    return getattr(method, "__func__", method)
+
+
 def words_of(owner: Any, hook: str) -> set[str]:
     """The names in a hook and in the methods and functions that it names, and "%" if they use that operator."""
-    method = getattr(owner, hook, None)
-    return _words(type(owner), getattr(method, "__func__", method))  # type: ignore[arg-type]
+    return _words(type(owner), _function_of(owner, hook))  # type: ignore[arg-type]
+
+
+@functools.lru_cache(256)
+def _works_on_each_batch(name: str, hook: Any, opening_hook: Any) -> bool:
+    """It is one of a pair of hooks, or it writes something before its test."""
+    is_paired = opening_hook is not None and not (getattr(opening_hook, "__module__", None) or "").startswith(_FRAMEWORKS)
+    before_test = itertools.takewhile(lambda one: not _is_modulo(one), dis.get_instructions(inspect.unwrap(hook)))
+    if works := is_paired or any(_WRITES & {one.opname, str(one.argval)} for one in before_test):
+        warnings.warn(
+            f"{name} can miss a multiple of global_step: it gets each batch once, and this peer skips steps. "
+            "Give it the attribute pccl_replay: True to get the skipped steps too, or False",
+            stacklevel=2,
+        )
+    return works
 
 
 def counts_steps(callback: Any, hook: str) -> bool:
     """Any other hook works on the batch, and must see each one once."""
-    return words_of(callback, hook) >= {"global_step", "%"}
+    if hasattr(callback, "pccl_replay"):
+        return bool(callback.pccl_replay)
+    if not words_of(callback, hook) >= {"global_step", "%"}:
+        return False
+    own, opening = _function_of(callback, hook), _function_of(callback, _OPENING_HOOKS[hook])
+    return own.__module__.startswith(_FRAMEWORKS) or not _works_on_each_batch(type(callback).__name__, own, opening)
 
 
 def missed_steps(callbacks: list[Any], own: Any, own_step: int, run_step: int) -> list[tuple[int, list[Any]]]:
