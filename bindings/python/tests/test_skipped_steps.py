@@ -1,5 +1,6 @@
 """A peer that skips steps: the pace of its schedulers, its weight, and what it reports."""
 
+import functools
 import random
 import threading
 import time
@@ -44,6 +45,36 @@ def test_scheduler_keeps_the_pace_of_its_program(steps_now, expected, tolerance)
             span = span[1], span[1] + drawn.randint(1, 4)
             pacer.skip(span[0] + 1, span[1])
         assert abs(scheduler.last_epoch - expected(span[1])) <= tolerance, seed
+
+
+def lags(make, pauses, overflows=False, fused=False):
+    """After each step of a peer with a fifth of the speed, whose program leaves its scheduler alone in `pauses`."""
+    optimizer = torch.optim.Adam([weight := nn.Parameter(torch.zeros(1))], 1, fused=fused)
+    scaler, scheduler = torch.amp.GradScaler("cpu"), make(optimizer)
+    (pacer := Pacer([optimizer], [scheduler])).begin(200)
+    for own in range(40):
+        optimizer.zero_grad()
+        scaler.scale(weight.sum() * (float("inf") if overflows and own in pauses else 1)).backward()
+        scaler.step(optimizer)
+        scaler.update()
+        if own not in pauses:
+            scheduler.step()
+        pacer.note_step((max(0, 5 * own - 5), 5 * own), set())
+        pacer.skip(5 * own + 1, 5 * own + 5)
+        yield 5 * own + 5 - scheduler.last_epoch
+
+
+@pytest.mark.parametrize("pauses", [range(6), range(10, 16)])
+def test_overflows_cost_a_schedule_only_their_own_steps(pauses):
+    endless = functools.partial(lr_scheduler.ExponentialLR, gamma=0.99)
+    assert [[*lags(endless, pauses, True, fused)][-1] for fused in (False, True)] == [6, 6]
+    assert max(lags(lambda one: lr_scheduler.CosineAnnealingLR(one, 200), pauses)) == 6
+    assert max(lags(lambda one: lr_scheduler.LambdaLR(one, lambda step: min(step / 9, 1 - step / 200)), pauses)) == 6
+
+
+def test_schedule_of_a_later_phase_or_of_epochs_waits():
+    assert 30 <= [*lags(lambda one: lr_scheduler.CosineAnnealingLR(one, 170), range(6))][-1] < 35
+    assert [*lags(lambda one: lr_scheduler.LambdaLR(one, lambda epoch: 0.95**epoch), range(40))][-1] == 200
 
 
 def test_slow_peer_names_the_missing_scheduler_and_its_unread_data(master, capfd):

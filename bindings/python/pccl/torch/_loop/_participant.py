@@ -344,6 +344,7 @@ class Participant:
             young = max(0, self._warmup_steps - self.steps) if role.traits.applies_on_arrival else 0
             self._warm_up = _schedule.WarmUp(self._optimizers, *saved.get("warm_up", (self._warmup_steps * is_fresh, young)))
             saved.clear()
+            self._loop.pacer.begin(None if self._epochs or not role.traits.skips_in_epochs else self.total_steps)
             if autosave:
                 autosave.begin()
             if self._epochs:
@@ -574,6 +575,7 @@ class Participant:
     def _close(self, failure: type[BaseException] | None) -> None:
         self.in_run = False
         self._warm_up.close()
+        self._loop.pacer.updates.close()
         self._loop.data.close()
         if self._epochs:
             self._epochs.shared.close()

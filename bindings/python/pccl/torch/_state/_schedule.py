@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import itertools
 import warnings
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -30,6 +31,45 @@ def steps_by_itself(scheduler: Any) -> bool:
     except (TypeError, AttributeError):
         return False
     return not hasattr(scheduler, "patience")
+
+
+def has_length(scheduler: Any, steps: int) -> bool:
+    """Whether its settings show a schedule for this many steps. One of epochs would have ended or begun again long before."""
+    own, steps = unwrapped(scheduler), steps * steps_per_step(scheduler)
+    if not type(own).__module__.startswith("torch."):
+        return False
+    if not isinstance(own, torch.optim.lr_scheduler.LambdaLR):
+        return any(getattr(own, name, None) == steps for name in ("T_max", "total_steps", "total_iters"))
+    try:
+        factors = [float(own.lr_lambdas[0](steps * sixteenth // 16)) for sixteenth in range(16)]
+    except Exception:  # such as a table of epochs
+        return False
+    falls_to_end = all(one > later > 0 for one, later in itertools.pairwise(factors[8:])) and 4 * factors[8] > max(factors)
+    return falls_to_end or len(set(factors)) == 1
+
+
+class Updates:
+    """Notices that a GradScaler has left a step of the optimizers out."""
+
+    def __init__(self, optimizers: Iterable[Any]) -> None:
+        self._overflows: dict[int, Any] = {}
+        """Of each optimizer that was called. A fused one gets a tensor, and leaves the step out itself."""
+        hooked = [[layer for layer in layers_of(one) if has_step_hooks(layer)] for one in optimizers]
+        self._hooks = [layers[-1].register_step_post_hook(self._note) for layers in hooked if layers]
+
+    def _note(self, optimizer: Any, *_: Any) -> None:
+        self._overflows[id(optimizer)] = getattr(optimizer, "found_inf", None)
+
+    def were_made(self) -> bool:
+        """Since `forget`. It can wait for a device."""
+        return not self._hooks or not all(self._overflows.values())
+
+    def forget(self) -> None:
+        self._overflows.clear()
+
+    def close(self) -> None:
+        for hook in self._hooks:
+            hook.remove()
 
 
 def set_entry(group: dict[str, Any], key: str, value: Any) -> None:

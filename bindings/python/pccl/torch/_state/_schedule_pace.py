@@ -16,10 +16,12 @@ from dataclasses import dataclass, field
 from fractions import Fraction
 from typing import Any
 
-from ._schedule import advance, set_entry, steps_by_itself, steps_per_step, unwrapped
+from ._schedule import Updates, advance, has_length, set_entry, steps_by_itself, steps_per_step, unwrapped
 
 _MOST_RESTS = 3
-"""Steps in a row that a GradScaler can leave out without a loss of the skipped ones."""
+"""Updates in a row that a scheduler can leave out without a loss of the skipped steps."""
+_MOST_OVERFLOWS = 16
+"""In a row: a GradScaler begins with 2^16, and halves that."""
 _ENTRIES = ("lr", "momentum", "betas")
 
 
@@ -47,6 +49,10 @@ class _Followed:
     """Skipped steps that it has not made."""
     rests: int = 0
     """The program's steps since it last made one."""
+    idle_updates: int = 0
+    """Those of them in which the optimizers have updated the model."""
+    is_of_steps: bool = False
+    """Its own settings say so, and it is the only one of its optimizer."""
     gaps: list[int] = field(default_factory=list)
     """The last values of `rests` at its steps, plus one."""
     events: int = 0
@@ -56,6 +62,8 @@ class _Followed:
     intervals: set[int] | None = None
     """The arguments for which `Participant.every` was true exactly at its steps."""
     has_rested: bool = False
+    has_waited: bool = False
+    """For its phase of the training, before its last step."""
     was_paced: bool = False
     made: list[int] = field(default_factory=list)
     """Its steps in the last steps of the program that had any."""
@@ -77,14 +85,17 @@ class _Followed:
         self.count += made
         return made
 
-    def note_step(self, span: tuple[int, int], due: set[int]) -> None:
+    def note_step(self, span: tuple[int, int], due: set[int], updates: Updates) -> None:
         """The program's last step has moved the run over `span`, and `every` was true for `due` afterwards."""
         made, self.carried = self.carried + self.look() if self.marks else 1, 0  # one without a counter is taken to step
         self.count += 0 if self.marks else 1
         if made <= 0:
             self.rests, self.has_rested = self.rests + 1, True
             self.intervals = self.intervals and self.intervals - due
-            if self.pace * self.rests >= 1:
+            self.idle_updates += self.idle_updates <= _MOST_RESTS and (self.rests > _MOST_OVERFLOWS or updates.were_made())
+            if self._omits_step():
+                self.pace = Fraction(1)
+            elif self.pace * self.rests >= 1:
                 self.pace = Fraction(0)
             return
         gap, self.rests = self.rests + 1, 0
@@ -100,14 +111,24 @@ class _Followed:
             every = max(self.intervals)
             self.pace, self.missed = Fraction(0), max(0, span[1] // every - span[0] // every - 1)
         elif gap == 1:
-            if len(self.gaps) > 1 and self.gaps[-2] > _MOST_RESTS + 1:  # it has waited for its phase of the training
+            if self.has_waited:
                 self.owed = 0
             self.pace = Fraction(statistics.median_low(self.made))
             self.owed -= max(0, min(self.owed, made - int(self.pace)))  # a program can catch up by itself
+        elif self._omits_step():
+            self.pace = Fraction(1)
         else:
             counts_own_steps = self.gaps == [gap] * 3 and self.periods[0] > self.periods[1]
             self.pace = Fraction(made, gap) if counts_own_steps else Fraction(0)
         self.was_paced |= bool(self.pace)
+        self.has_waited, self.idle_updates = self.idle_updates > _MOST_RESTS, 0
+
+    def _omits_step(self) -> bool:
+        """A schedule of steps does not pause again and again, or for long, and nothing else sets its rate."""
+        if not self.is_of_steps or self.rests > _MOST_OVERFLOWS or sum(gap > 1 for gap in self.gaps) > 1:
+            return False
+        own = unwrapped(self.scheduler)
+        return bool(own.get_last_lr() == [group["lr"] for group in own.optimizer.param_groups])
 
 
 @dataclass(frozen=True)
@@ -131,7 +152,16 @@ class Pacer:
         self._skipped = 0
         self._stale_rate: float | None = None
         self._has_warned = False
+        self.updates = Updates([])
         self.recount()
+
+    def begin(self, total_steps: int | None) -> None:
+        """At the join. `updates` must be closed at the end."""
+        if self._followed and not self._is_stated:
+            self.updates = Updates(self._optimizers)
+            owners = [id(getattr(unwrapped(one.scheduler), "optimizer", None)) for one in self._followed]
+            for one, owner in zip(self._followed, owners, strict=True):
+                one.is_of_steps = total_steps is not None and owners.count(owner) == 1 and has_length(one.scheduler, total_steps)
 
     def groups(self) -> list[dict[str, Any]]:
         return [group for optimizer in self._optimizers for group in getattr(optimizer, "param_groups", [])]
@@ -154,7 +184,8 @@ class Pacer:
 
     def note_step(self, span: tuple[int, int], due: set[int]) -> None:
         for one in self._followed:
-            one.look() if self._is_stated else one.note_step(span, due)
+            one.look() if self._is_stated else one.note_step(span, due, self.updates)
+        self.updates.forget()
         if self._watches_rates and self._skipped:
             self._look_for_scheduler()
         stale, self._stale_rate = self._stale_rate, None
