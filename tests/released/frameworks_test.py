@@ -1,11 +1,14 @@
 """The checks of the releases that need Transformers and Lightning. Among them is recording today's build as a release."""
 
 import importlib
+import json
+import shutil
 import unittest
 from unittest import mock
 
 import add_release
 import command_lines
+import directories
 import participant_states
 import peer_samples
 import run_choices
@@ -24,8 +27,21 @@ class Holds(GuardCase):
     def test_samples_of_peers(self):
         self.assert_all_releases_hold(peer_samples)
 
+    def test_directories(self):
+        self.assert_all_releases_hold(directories)
+
 
 class CanFail(GuardCase):
+    def test_changed_directories_are_found(self):
+        folder = opened(HERE / "0de4f35", self.folder) / directories.FOLDER
+        expected = json.loads((folder / directories.EXPECTED).read_text())
+        (folder / directories.EXPECTED).write_text(json.dumps({one: expected[one] for one in ("resuming plain", "resuming paused")}))
+        shutil.rmtree(folder / "plain")
+        shutil.copytree(folder / "finished", folder / "plain")
+        for file in folder.glob("paused/step-*/*.json"):
+            self.change_byte(file, 100)
+        self.assert_finds(directories.breaks(BUILD, folder.parents[1]), "plain gives other results", "paused fails")
+
     def test_changed_states_are_found(self):
         release = self.copy(THIRD)
         for name, change in (

@@ -67,6 +67,7 @@ CHOSEN = (
     "entrance=lightning loader=stream vary_data=no resume=own workers=one",
     "entrance=hook scheduler=table second=newcomer",
     "entrance=transformers stop=preempted",
+    "entrance=lightning stop=early",
     "second=newcomer stop=kill",
     "resume=own saved=end",
     "scheduler=cosine resume=own method=AutoDiLoCo",

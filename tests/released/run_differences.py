@@ -4,6 +4,7 @@ from release import is_close
 from run_choices import PARTICIPANTS
 
 BYTES_IN_ALL, BYTES_IN_A_ROUND = 64 << 10, 256  # by which today's build can exceed a release
+STEPS_OF_EPOCH = 7
 BATCHES_OF_STREAM = 8  # in an epoch, at most
 # aspect: (relative tolerance, absolute tolerance). PyTorch's last bits depend on the processor.
 TOLERANCES = {"steps": (0, 0), "batches": (0, 0), "rates": (1e-9, 1e-12), "model": (1e-5, 1e-5)}
@@ -72,10 +73,10 @@ INTENDED = [
      lambda p: p.entrance == "transformers" and p.stop == "preempted" and not p.newcomer),
     ("6a69657 272259f", "a preempted peer lacked `left`, so its program exported an unfinished model", ["second ending"],
      lambda p: p.entrance == "transformers" and p.stop == "preempted"),
-    ("272259f", "a stop outside an evaluation, as by a clock or a signal, ended the other peer's training as a success", LENGTHS,
+    ("0de4f35", "after a callback's own stop, the other peer trained on with fewer than `min_peers`", (*LENGTHS, "first model"),
      lambda p: p.entrance in ("transformers", "lightning") and p.stop == "early" and not p.newcomer),
-    ("272259f", "a peer that skipped steps left the rest of each epoch unread", FIRST_DATA + SECOND_DATA,
-     lambda p: p.is_auto and p.entrance in ("transformers", "lightning")),
+    ("272259f", "a peer that skipped steps left the rest of each epoch unread", ["cut epochs"],
+     lambda p: p.is_auto and p.entrance in ("transformers", "lightning") and p.loader not in ("iterable", "stream", *ENDLESS)),
 ]  # fmt: skip
 
 # As INTENDED, with today's wrong result. The release was right. A row is removed when its break is mended.
@@ -132,6 +133,14 @@ def lost_rows(program, then, now):
             yield aspect, f"the last epoch lacks {sorted(old - new)}"
 
 
+def after_cut_epochs(then, now):
+    """The aspects that follow if a peer continues its cut epochs. Its first epoch and the sizes of its batches must stay."""
+    for aspects, steps, old, new in zip((FIRST_DATA, SECOND_DATA), then["steps"], then["batches"], now["batches"], strict=True):
+        uncut = sum(step < STEPS_OF_EPOCH for step in steps)
+        if old != new and old[:uncut] == new[:uncut] and list(map(len, old)) == list(map(len, new)):
+            yield from aspects
+
+
 def rows_for(table, commit, program):
     return [(text, aspects) for releases, text, aspects, applies in table if commit in releases and applies(program)]
 
@@ -144,6 +153,8 @@ def known(commit, program, then, now):
 def unintended(commit, program, then, now):
     allowed = {aspect for _, aspects in rows_for(INTENDED + KNOWN_BREAKS, commit, program) for aspect in aspects}
     allowed.update(left_to_chance(program))
+    if "cut epochs" in allowed and "error" not in then | now:
+        allowed.update(after_cut_epochs(then, now))
     if "success" in allowed and "error" in now:
         return [f"error: {now['error']}"]
     found = [*differences(then, now), *lost_rows(program, then, now)]

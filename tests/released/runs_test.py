@@ -8,7 +8,7 @@ import runs
 from guard_case import BUILD, GuardCase
 from release import HERE
 
-THIRD, FOURTH, FIFTH = (runs.recorded(HERE / commit) for commit in ("c5ed40f", "6a69657", "272259f"))
+THIRD, FOURTH, FIFTH, SIXTH = (runs.recorded(HERE / commit) for commit in ("c5ed40f", "6a69657", "272259f", "0de4f35"))
 SAMPLE = runs.names(run_choices.SEEDS_IN_SAMPLE)
 
 
@@ -46,6 +46,17 @@ class CanFail(GuardCase):
             ("entrance=transformers stop=preempted", "first last step"),
         }
         self.assertLessEqual(expected, {tuple(sentence.split(": ")[:2]) for sentence in runs.compare("6a69657", FOURTH, sample)})
+
+    def test_comparison_finds_the_break_of_0de4f35(self):
+        programs = {sentence.split(": ")[0] for sentence in runs.compare("272259f", FIFTH, SIXTH)}
+        self.assertEqual(programs, {"entrance=transformers stop=early", "entrance=lightning stop=early"})
+
+    def test_cut_epochs_excuse_no_other_difference(self):
+        name = "entrance=lightning scheduler=cosine method=AutoDiLoCo"
+        first, second = SIXTH[name]["batches"]
+        self.assert_finds(runs.compare("272259f", FIFTH, {name: SIXTH[name] | {"batches": [first[::-1], second]}}), "first batches")
+        other_model = FIFTH[name] | {"model": SIXTH[name]["model"]}
+        self.assert_finds(runs.compare("272259f", FIFTH, {name: other_model}), "first model", "second model")
 
     def test_nested_loops_must_end_with_one_model(self):
         name = "second=newcomer rounds=long loop=nested"
