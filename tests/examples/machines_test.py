@@ -119,7 +119,7 @@ def over_ssh(machines):
 def with_torchrun(machines):
     trainer = machines.folder / "island.py"
     trainer.write_text(ISLAND)
-    command = replaced(documented("fleet.md", "pccl-run torchrun"), {"per-node 8": "per-node 2", "train.py": trainer})
+    command = replaced(documented("fleet.md", "pccl-run torchrun"), {"per-node 8": "per-node 2", "train.py 5 checkpoints": trainer})
     for host in (1, 2):
         machines.shell(host, command, PCCL_MASTER=machines.token.read_text().strip())
     machines.lose_one(4, lambda: processes(["-u", trainer])[0])

@@ -62,7 +62,8 @@ def names_a_token(session, command):
 
 
 def runs_a_trainer(session, command):
-    succeeds(session, f"PCCL_MASTER=$(cat join) {command}")
+    """The tutorial's program, with few samples and a folder for its bucket."""
+    assert "finished" in succeeds(session, f"PCCL_MASTER=$(cat join) {command.replace('s3://', '')}")
 
 
 def runs_elsewhere(_session, _command):
@@ -130,7 +131,8 @@ class Session:
                             "PYTHONPATH": f"{build}/python", "METADATA_URL": f"http://127.0.0.1:{free_port()}", "no_proxy": "*",
                             "RES_OPTIONS": "attempts:0"}
         self.port = free_port()
-        (folder / "train.py").write_text("import os\nassert os.environ['PCCL_MASTER']\n")
+        shutil.copy(root / "examples/tutorial/train.py", folder)
+        (folder / "task.py").write_text((root / "examples/tutorial/task.py").read_text() + "_held_out = _training = _training[:256]\n")
         for secret in ("ha.key", "etcd.password"):
             (folder / secret).write_text("0" * 64)
             (folder / secret).chmod(0o600)
@@ -160,6 +162,8 @@ def main():
     root, build = (pathlib.Path(path).resolve() for path in sys.argv[1:3])
     pages = [*(root / "docs/start").glob("*.md"), *(root / "docs/operate").glob("*.md")]
     found = {command.strip() for page in pages for command in COMMAND.findall(page.read_text())}
+    for page in pages:
+        assert not re.search(r"(python|py|torchrun|sbatch) [^`\n]*\btrain\.py(?! \d+ \S)", page.read_text()), f"{page}: train.py needs EPOCHS and DIRECTORY"
     order = list(COMMANDS)
     with tempfile.TemporaryDirectory(prefix="pccl-commands-") as name:
         session = Session(pathlib.Path(name), root, build)

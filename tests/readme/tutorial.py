@@ -55,6 +55,7 @@ def lose_one_and_then_all():
         a, b = start(ENDLESS, "a"), start(ENDLESS, "b")
         together = b.find(r"epoch \d+: held-out loss \S+ peers 2\n", LIMIT_S)
         a.find(re.escape(together[0]))
+        until(lambda: saved_step("b"), LIMIT_S)
         b.kill()
         step = max(saved_step("a"), saved_step("b"))
         until(lambda: saved_step("a") > step, LIMIT_S)
@@ -63,9 +64,14 @@ def lose_one_and_then_all():
 
 
 def leave_on_notice(saved):
+    """The peer with the older checkpoint comes first."""
     with new_master() as start:
+        b = start(ENDLESS, "b")
+        assert 0 < step_of(b, "joined") < saved, b.tail()
         a = start(ENDLESS, "a", BUILD / "bin/pccl-run")
         assert step_of(a, "joined") >= saved, a.tail()
+        a.find(re.escape(b.find(r"epoch \d+: held-out loss \S+ peers 2\n", LIMIT_S)[0]))
+        b.kill()
         a.process.send_signal(signal.SIGTERM)
         step = step_of(a, "left")
         assert a.process.wait(60) == 0, a.tail()
