@@ -56,10 +56,10 @@ def test_files_of_one_family_are_checked_like_single_ones(tmp_path, clash):
     }
     done = lint(tmp_path, files, exempt=["src/old.h"])
     errors = set(re.findall(r"(\w+\.\w+):\d+:\d+: error: .*\[([\w.-]+)", done.stdout))
-    assert errors == {(name, "modernize-use-nullptr") for name in ("only.h", "zero.cc", "zero.h")} | {
-        (name, "clang-analyzer-core.NullDereference") for name in ("null.cc", "only.h")
-    }, done
+    assert errors == {(name, "modernize-use-nullptr") for name in ("only.h", "zero.cc", "zero.h")}, done
     assert ("do not compile as one" in done.stdout) == bool(clash)
+    deep = lint(tmp_path, files, exempt=["src/old.h"], options=["--deep"]).stdout
+    assert set(re.findall(r"(\w+\.\w+):.* error: .*\[clang-analyzer-core.NullDereference", deep)) == {"null.cc", "only.h"}
 
 
 def test_deep_lint_checks_each_file_alone(tmp_path):

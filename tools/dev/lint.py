@@ -39,7 +39,6 @@ FAMILIES = (
     r"tests/(unit|tools|suite|security)/(?!key_log).*",
 )
 FOR_WINDOWS = ("src/system/windows/", "tests/ports/posix_calls.h")  # clang-tidy lacks their headers
-QUICK_ANALYZER = ["-Xclang", "-analyzer-config", "-Xclang", "max-nodes=20000"]  # of a function; the default is 225000
 
 
 def language(path: pathlib.Path) -> str | None:
@@ -92,7 +91,7 @@ class Tidy:
     def __init__(self, root: pathlib.Path, build: pathlib.Path, names: list[str], deep: bool) -> None:
         self.root, self.names, self.commands = root, names, compile_commands(build)
         self.families: tuple[str, ...] = () if deep else FAMILIES
-        self.limit = [] if deep else QUICK_ANALYZER
+        self.is_deep = deep
 
     def jobs(self) -> Iterator[Callable[[], str]]:
         families: dict[str, list[str]] = {}
@@ -102,15 +101,11 @@ class Tidy:
                 families.setdefault(family, []).append(name)
         for files in sorted(families.values(), key=len, reverse=True):
             yield functools.partial(self.together, files)
-            if len(files) > 1:  # the analyzer starts from the functions of a header only if that is the main file
-                headers = [name for name in files if name.endswith(".h") and not is_test(name)]
-                yield from (functools.partial(self.run, name, [name], only_analyzer=True) for name in headers)
 
     def together(self, files: list[str]) -> str:
         if len(files) == 1:
             return self.run(files[0], files)
         with tempfile.TemporaryDirectory() as folder:
-            # The analyzer starts from the functions of an included source only if the main file has this name.
             main = pathlib.Path(folder, "UnifiedSource.cc")
             main.write_text("".join(f'#include "{self.root / name}"  // NOLINT\n' for name in files))
             found = self.run(str(main), files)
@@ -119,16 +114,16 @@ class Tidy:
         print(f"lint: the files from {files[0]} to {files[-1]} do not compile as one, so their halves are checked", flush=True)
         return self.together(files[: len(files) // 2]) + self.together(files[len(files) // 2 :])
 
-    def run(self, main: str, files: list[str], only_analyzer: bool = False) -> str:
+    def run(self, main: str, files: list[str]) -> str:
         headers = [header for name in files if (header := f"{name.rpartition('.')[0]}.h") in self.names]
         reported = "|".join(name.replace(".", "[.]") for name in files + headers)
         tidy = [os.environ.get("CLANG_TIDY", "clang-tidy-22"), "--quiet", "--warnings-as-errors=*", "--config-file=.clang-tidy"]
-        if only_analyzer:
-            tidy.append("--checks=-bugprone-*,-cert-*,-concurrency-*,-misc-*,-modernize-*,-performance-*,-readability-*")
-        elif is_test(files[0]):  # the analyzer needs minutes for the paths through GoogleTest's macros
+        if is_test(files[0]):  # the analyzer needs minutes for the paths through GoogleTest's macros
             tidy.append("--checks=-clang-analyzer-*,-cert-err58-cpp")
+        elif not self.is_deep:
+            tidy.append("--checks=-clang-analyzer-*")
         flags = [flag for name in files for flag in flags_for(self.root / name, self.commands)]
-        return findings(self.root, [*tidy, f"--header-filter=({reported})$", main, "--", *flags, *self.limit])
+        return findings(self.root, [*tidy, f"--header-filter=({reported})$", main, "--", *flags])
 
 
 def checks(root: pathlib.Path, build: pathlib.Path, names: list[str], deep: bool) -> Iterator[Callable[[], str]]:
@@ -159,7 +154,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--root", type=pathlib.Path, default=pathlib.Path(__file__).parents[2])
     parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build"))
-    parser.add_argument("--deep", action="store_true", help="check each C++ file alone, and with the full static analyzer")
+    parser.add_argument("--deep", action="store_true", help="check each C++ file alone, and with the static analyzer")
     parser.add_argument("files", nargs="*", help="check only these, relative to the root")
     arguments = parser.parse_args()
     root, build = arguments.root.resolve(), arguments.build.resolve()
