@@ -13,8 +13,10 @@ std::uint64_t less_or_zero(std::uint64_t value, std::uint64_t by) { return value
 
 }  // namespace
 
+/// An equal account stays, because it also knows the failures of the members.
 void EpochShare::adopt(const SampleAccount &account) {
-    if (account.seats() != account_.seats() || account.pack() != account_.pack()) leave();
+    if (account.seats() == account_.seats() && account.pack() == account_.pack()) return;
+    leave();
     account_ = account;
 }
 
@@ -26,7 +28,7 @@ void EpochShare::add_seats(std::size_t newcomers, std::optional<std::size_t> own
         fleet_used_ = account_.end();
         least_position_ = 0;
     }
-    account_.add_seats(newcomers);
+    if (newcomers != 0) account_.add_seats(newcomers);
     account_.set_seed(seed);
 }
 
