@@ -84,6 +84,9 @@ void FragmentSync::add_buffers(std::size_t index, Contribution &c, std::uint32_t
     for (std::size_t other = 0; other < norms_.size(); ++other) {
         if (other != index && norms_[other].last.word() > c.other_norm.word()) c.other_norm = norms_[other].last;
     }
+    // A peer that is wrong in other fragments must not set the usual norm of one that has never moved.
+    const bool is_wrong = std::ranges::find(norms_, NormHistory::kWrong, &NormHistory::clipped) != norms_.end();
+    if (c.is_uneven && is_wrong && !c.norms.last) c.norms.add(c.other_norm);
 }
 
 Status FragmentSync::launch(std::size_t fragment, Contribution c, std::uint32_t members) {

@@ -34,7 +34,8 @@ struct Script {
     std::uint32_t min_peers = 2, processes = 1;
     Duration delay = milliseconds(4);
     std::string load{}, save{};
-    bool has_steady_rate = false;  ///< and the programs state that
+    bool marks_all_fragments = true;  ///< or only the first one in the first epoch
+    bool has_steady_rate = false;     ///< and the programs state that
 
     std::uint64_t total() const { return samples * epochs; }
 };
@@ -75,7 +76,8 @@ struct Program {
             for (std::uint64_t place = first; place < first + count; ++place) {
                 read.push_back(place);
                 if (place == script.slow_place) work(seconds(13));
-                for (std::size_t at = place; at < w.size(); at += script.total())
+                for (std::size_t at = place; at < (epoch != 0 || script.marks_all_fragments ? w.size() : script.total());
+                     at += script.total())
                     w[at] += fails || place == script.invalid_place ? machine.fault : epoch == 0 ? 1.0F : script.second_rate;
             }
         }
@@ -350,6 +352,13 @@ TEST(Epochs, NewEpochAdmitsNoOutlier) {
             EXPECT_LT(std::ranges::max(fleet.of(0).w), 10.0F) << fleet.log;
         }
     }
+}
+
+TEST(Epochs, OutlierSetsNoNormOfAnUnusedFragment) {
+    const Machine sound{.evaluation = milliseconds(900)}, faulty{.fails_from = 25, .fails_for = SIZE_MAX, .fault = 1000.0F};
+    Fleet fleet({.machines = {sound, faulty, sound}, .min_peers = 3, .marks_all_fragments = false});
+    fleet.run();
+    EXPECT_LT(std::ranges::max(fleet.of(0).w), 10.0F) << fleet.log;
 }
 
 TEST(Epochs, InvalidSampleIsGivenUpWithAWarning) {
