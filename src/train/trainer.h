@@ -187,9 +187,12 @@ public:
         std::uint64_t samples = 0, total = 0, batch = 0, seed = 0;
         std::uint64_t length = samples;  ///< of the data set
         std::uint64_t order = 0;         ///< a hash of the sampler's output, which peers compare
+        std::uint64_t shuffle = 0;       ///< as in SampleAccount::Data, if this peer founds the run
     };
     using Places = std::vector<std::pair<std::uint64_t, std::uint64_t>>;  ///< the first place and the count of each range
     Status share_epochs(const Epochs &epochs);
+    /// That of the run.
+    std::uint64_t shuffle() const;
     Status upcoming_samples(std::uint64_t epoch, std::uint64_t most, Places &out) const;
     /// Leaves the parameters alone. If it gives nothing before the epoch has ended, await_samples() must follow.
     Status take_samples(std::uint64_t epoch, std::uint64_t most, Places &out);

@@ -34,7 +34,7 @@ Status Trainer::share_epochs(const Epochs &epochs) {
     }
     if (epochs.total == 0 || epochs.total > SampleAccount::kMostPlaces)
         return invalid("the epochs have no sample, or more than 2^62. Pass another number of epochs");
-    const SampleAccount::Data data{epochs.samples, epochs.length, epochs.seed % SampleAccount::kMostPlaces};
+    const SampleAccount::Data data{epochs.samples, epochs.length, epochs.seed % SampleAccount::kMostPlaces, epochs.shuffle};
     epochs_ = std::make_shared<EpochShare>(data, epochs.batch);
     description_ += ", " + data_text(data) + (epochs.order != 0 ? " in order " + std::to_string(epochs.order) : "");
     run_steps_ = epochs.total;
@@ -42,6 +42,8 @@ Status Trainer::share_epochs(const Epochs &epochs) {
     meter_.set_epoch_samples(data.samples);
     return {};
 }
+
+std::uint64_t Trainer::shuffle() const { return epochs_ ? epochs_->account().data().shuffle : 0; }
 
 bool Trainer::has_ended(std::uint64_t epoch) const {
     const std::uint64_t position = state_.counters.inner_steps;
@@ -155,8 +157,10 @@ Status Trainer::read_account(const OwnState &own, std::vector<std::uint64_t> &wo
     const std::size_t bytes = own.parts.at("samples").bytes;
     words.resize(std::min(bytes / sizeof(std::uint64_t), SampleAccount::kMostWords));
     PCCL_TRY(own.get_buffer("samples", words.data(), 0, words.size() * sizeof(std::uint64_t)));
-    const auto account = SampleAccount::unpack(words);
+    auto account = SampleAccount::unpack(words);
     if (!account) return invalid("its account of samples is damaged. Load an older checkpoint");
+    if (account->data().shuffle == 0) account->set_order(account->data().seed, shuffle());  // a file of 2.4.0
+    words = account->pack();
     const std::string saved = data_text(account->data()), own_data = data_text(epochs_->account().data());
     if (saved == own_data) return {};
     return invalid("it has " + saved + ", and this program has " + own_data + ". Use the same data, or begin another run");

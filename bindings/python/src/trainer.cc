@@ -487,7 +487,8 @@ void Trainer::set_run_steps(std::uint64_t steps) {
 }
 
 void Trainer::share_epochs(const std::vector<std::uint64_t> &fields) {
-    const pccl::train::Trainer::Epochs epochs{fields.at(0), fields.at(1), fields.at(2), fields.at(3), fields.at(4), fields.at(5)};
+    const pccl::train::Trainer::Epochs epochs{fields.at(0), fields.at(1), fields.at(2), fields.at(3),
+                                              fields.at(4), fields.at(5), fields.at(6)};
     with_library("pcclTrainerShareEpochs", Access::trains, [&](pccl::train::Trainer &t) { return t.share_epochs(epochs); });
 }
 
@@ -495,10 +496,11 @@ nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::ui
                                 const std::optional<nb::bytes> &attachment) {
     const std::string bytes = attachment ? std::string(attachment->c_str(), attachment->size()) : "";
     pccl::train::Trainer::Places taken, upcoming;
-    std::uint64_t position = 0;
+    std::uint64_t position = 0, shuffle = 0;
     with_library("pcclTrainerTakeSamples", Access::trains, [&](pccl::train::Trainer &t) -> pccl::Status {
         PCCL_TRY(attachment ? t.await_samples(epoch, most, bytes, taken) : t.take_samples(epoch, most, taken));
         position = t.status().inner_steps;
+        shuffle = t.shuffle();
         return taken.empty() ? pccl::Status{} : t.upcoming_samples(epoch, ahead, upcoming);
     });
     const auto listed = [](const pccl::train::Trainer::Places &places) {
@@ -507,7 +509,7 @@ nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::ui
             ranges.append(nb::make_tuple(first, count));
         return ranges;
     };
-    return nb::make_tuple(listed(taken), listed(upcoming), position);
+    return nb::make_tuple(listed(taken), listed(upcoming), position, shuffle);
 }
 
 void Trainer::synchronize(const nb::bytes &attachment, std::optional<double> timeout) {

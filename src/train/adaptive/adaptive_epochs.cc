@@ -45,10 +45,12 @@ template <class IsLargest> Status agree_in_island(IslandConsensus &island, std::
 /// Each newcomer writes its number into one of kDoors words, and tries again if a larger one has taken that.
 Status AdaptiveTrainer::seat_members() {
     if (!epochs_) return {};
-    std::uint64_t self = collectives_->self() + 1, seed = epochs_->account().data().seed;
+    std::uint64_t self = collectives_->self() + 1, seed = epochs_->account().data().seed,
+                  shuffle = epochs_->account().data().shuffle;
     bool is_new = !epochs_->seat(), differs = false;
     PCCL_TRY(consensus_.largest(kSampleTopic, self));
     PCCL_TRY(consensus_.largest(kSampleTopic, seed));
+    PCCL_TRY(consensus_.largest(kSampleTopic, shuffle));
     PCCL_TRY(consensus_.any(kSampleTopic, is_new));
     std::size_t newcomers = 0;
     std::optional<std::size_t> own;
@@ -62,7 +64,7 @@ Status AdaptiveTrainer::seat_members() {
             newcomers += peer != 0 ? 1 : 0;
         }
     }
-    epochs_->add_seats(newcomers, own, seed);
+    epochs_->add_seats(newcomers, own, seed, shuffle);
     PCCL_TRY(differs_in_island(consensus_, epochs_->account().pack(), differs));
     if (differs) {
         return Error{pcclInvalidUsage, "the parts of this island's model do not belong together: they have trained on different "

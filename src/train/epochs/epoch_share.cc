@@ -20,7 +20,7 @@ void EpochShare::adopt(const SampleAccount &account) {
     account_ = account;
 }
 
-void EpochShare::add_seats(std::size_t newcomers, std::optional<std::size_t> own, std::uint64_t seed) {
+void EpochShare::add_seats(std::size_t newcomers, std::optional<std::size_t> own, std::uint64_t seed, std::uint64_t shuffle) {
     if (own) {
         seat_ = account_.seats() + *own;
         queue_ = {};
@@ -29,7 +29,7 @@ void EpochShare::add_seats(std::size_t newcomers, std::optional<std::size_t> own
         least_position_ = 0;
     }
     if (newcomers != 0) account_.add_seats(newcomers);
-    account_.set_seed(seed);
+    account_.set_order(seed, shuffle);
 }
 
 // ---- The program

@@ -18,7 +18,7 @@ public:
     void adopt(const SampleAccount &account);
     std::optional<std::size_t> seat() const { return seat_; }
     /// After each synchronization. `own` is this peer's number among the `newcomers`, if it is one.
-    void add_seats(std::size_t newcomers, std::optional<std::size_t> own, std::uint64_t seed);
+    void add_seats(std::size_t newcomers, std::optional<std::size_t> own, std::uint64_t seed, std::uint64_t shuffle);
     void leave() { seat_.reset(); }
 
     // The program.

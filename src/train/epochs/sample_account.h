@@ -49,6 +49,7 @@ public:
         std::uint64_t samples = 0;  ///< of an epoch
         std::uint64_t length = 0;   ///< of the data set from which they are drawn
         std::uint64_t seed = 0;
+        std::uint64_t shuffle = 0;  ///< which of several equivalent ways draws the order from the seed; 0: not known
 
         bool operator==(const Data &) const = default;
     };
@@ -64,7 +65,10 @@ public:
     SampleAccount(Data data, std::uint64_t first) : data_(data), begin_(first), end_(first) {}
 
     const Data &data() const { return data_; }
-    void set_seed(std::uint64_t seed) { data_.seed = seed; }
+    void set_order(std::uint64_t seed, std::uint64_t shuffle) {
+        data_.seed = seed;
+        data_.shuffle = shuffle;
+    }
     /// The places of the present epoch. They are equal before the first deal and at the run's end.
     std::uint64_t begin() const { return begin_; }
     std::uint64_t end() const { return end_; }

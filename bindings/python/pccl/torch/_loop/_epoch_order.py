@@ -8,6 +8,7 @@ from __future__ import annotations
 import array
 import contextlib
 import copy
+import functools
 import hashlib
 import itertools
 import random
@@ -17,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import torch
-from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset, SequentialSampler
+from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset, RandomSampler, SequentialSampler
 
 from . import _random
 from ._data_order import length_of
@@ -25,6 +26,15 @@ from ._data_order import length_of
 _COMPARED = 1000
 """The first places, in which peers compare their orders."""
 _OF_PROCESS = threading.Lock()
+_SHUFFLES: dict[int, Any] = {1: RandomSampler, 2: functools.partial(DistributedSampler, num_replicas=1, rank=0)}
+"""A script shuffles with either of these, by its number of processes. A run keeps its founder's. Checkpoints store the numbers."""
+
+
+def _shuffle_of(sampler: Any) -> int:
+    """Its number in _SHUFFLES, or 0."""
+    if type(sampler) is RandomSampler and not sampler.replacement and len(sampler) == len(sampler.data_source):
+        return int(sampler.generator.device.type == torch.get_default_device().type == "cpu")
+    return 2 if type(sampler) is DistributedSampler and sampler.shuffle else 0
 
 
 def _refuse(why: str, remedy: str) -> ValueError:
@@ -130,15 +140,22 @@ class EpochOrder:
         self._cursors: list[dict[str, int]] = [{}]
         """By epoch: the integers that the sampler has changed in itself while it drew the earlier ones."""
         with _process_seeded(0):
-            self.places = len(_seeded(self._source, 0, 0))
+            self.places, self.shuffle = len(seeded := _seeded(self._source, 0, 0)), _shuffle_of(seeded)
+        generator = getattr(self._source, "generator", None)
+        self.own_seed = generator.initial_seed() if isinstance(generator, torch.Generator) else torch.initial_seed()
+        self._drawn: dict[tuple[int, int], Sequence[Any]] = {}
+        self._used_shuffle = self.shuffle
+        self.use_shuffle(1)
         self.fingerprint, again = (_hash(list(self._draw(0, 0, _COMPARED)), 3) + 1 for _ in range(2))
         if self.fingerprint != again:
             raise _refuse(
                 "the sampler draws two orders from one seed", "Draw from its `generator`, or from PyTorch's default one"
             )
-        generator = getattr(self._source, "generator", None)
-        self.own_seed = generator.initial_seed() if isinstance(generator, torch.Generator) else torch.initial_seed()
-        self._drawn: dict[tuple[int, int], Sequence[Any]] = {}
+
+    def use_shuffle(self, number: int) -> None:
+        """Any other sampler stays."""
+        if self.shuffle and (number := number or 1) != self._used_shuffle:
+            self._used_shuffle, self._source, self._drawn = number, _SHUFFLES[number](range(self.places)), {}
 
     def _draw(self, seed: int, epoch: int, most: int | None = None) -> Sequence[Any]:
         if type(self._source) is SequentialSampler:

@@ -36,7 +36,7 @@ class SharedEpochs:
         self._order = order = EpochOrder(loader, *role.data_rank())
         self._prefetcher = Prefetcher(loader)
         self.length = max(1, round(epochs * order.places))
-        role.share_epochs(order.places, self.length, order.per_take, order.own_seed, order.length, order.fingerprint)
+        role.share_epochs(order.places, self.length, order.per_take, order.own_seed, order.length, order.fingerprint, order.shuffle)
         self.position = self.epoch = self.seed = 0
         """`epoch` is the program's, which is behind the position until the program has ended it."""
         self._taken: collections.deque[Any] = collections.deque()
@@ -163,7 +163,8 @@ class SharedEpochs:
     def _request(self) -> tuple[int, int, int]:
         return self.epoch, self._order.per_take, (self._prefetcher.depth + 1) * self._order.per_take
 
-    def _receive(self, taken: list[tuple[int, int]], upcoming: list[tuple[int, int]], position: int) -> bool:
+    def _receive(self, taken: list[tuple[int, int]], upcoming: list[tuple[int, int]], position: int, shuffle: int) -> bool:
+        self._order.use_shuffle(shuffle)
         self.position = position
         if taken:
             self._taken += self._order.indices(self.seed, taken)

@@ -45,8 +45,8 @@ _REMEDIES: dict[int, str] = {Reason.FROZEN_DIFFERS: "share_frozen=False", Reason
 """The settings that leave out a tensor for which the run has refused a peer."""
 
 _Value = TypeVar("_Value")
-Taken = tuple[list[tuple[int, int]], list[tuple[int, int]], int]
-"""The ranges of places that the program has taken, those that will probably follow, and the run's position."""
+Taken = tuple[list[tuple[int, int]], list[tuple[int, int]], int, int]
+"""The ranges of places that the program has taken, those that will probably follow, the run's position, and its shuffle."""
 
 
 class Phase(enum.IntEnum):
