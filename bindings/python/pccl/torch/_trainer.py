@@ -351,7 +351,12 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
             )
         if "steps" in state and ("pccl" not in state or isinstance(self._role, FollowingReplica)):
             return self._role.load_steps(*state["steps"].tolist())
-        _state_bytes.load_with(self.load, state["pccl"], self._role.suffix)
+        try:
+            _state_bytes.load_with(self.load, state["pccl"], self._role.suffix)
+        except PCCLError as error:
+            if "part" in state or own[1] == 1:
+                raise
+            raise error._reworded(f"{error.message}. This process has one of {own[1]} shards, and cannot load the state of a whole model") from None
 
     # ---------------------------------------------------------------------------------------------------------------- life, end
 
