@@ -13,6 +13,7 @@ import torch
 from frameworks import WithLightning, WithTransformers, in_processes, processes
 from lightning.pytorch.callbacks import BaseFinetuning, GradientAccumulationScheduler, LambdaCallback
 from pccl.torch._frameworks import _lightning_private, _transformers_private
+from pccl.torch._frameworks._replay import counts_steps
 from world import until
 
 

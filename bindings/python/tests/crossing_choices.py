@@ -1,0 +1,46 @@
+"""The features of the README's program that test_crossing.py combines, and fleets that have every pair of them."""
+
+import collections
+import itertools
+import random
+
+CHOICES = {
+    "entrance": ("loop", "accelerate", "transformers", "lightning"),
+    # mixed: one machine of each of the first three kinds
+    "machine": ("single", "ddp", "fsdp2", "fsdp1", "mixed"),
+    "model": ("plain", "adapters", "bfloat16", "average"),
+    "length": ("epochs", "short", "steps"),
+    "store": ("own", "shared", "bucket"),
+    # lost: all machines and the master are killed. In a validation, all programs are `interrupted`, or have `stopped` early
+    "event": ("none", "slow", "late", "killed", "sleeping", "faulty", "lost", "interrupted", "stopped"),
+}
+
+
+class Choice(collections.namedtuple("Choice", CHOICES)):
+    def __str__(self):
+        return "-".join(self)
+
+    @property
+    def needs_gpu(self):
+        """Lightning refuses its FSDPStrategy on a CPU."""
+        return self.machine == "fsdp1" and self.entrance == "lightning"
+
+    @property
+    def refusal(self):
+        """The words of the error that an unsupported combination gets at its start."""
+        return "Use DDP or FSDP2" if self.machine == "fsdp1" and self.entrance in ("loop", "accelerate") else None
+
+    def pairs(self):
+        """A fleet that is refused shows nothing about its other features."""
+        return set(itertools.combinations(self[:2] if self.refusal else self, 2))
+
+
+def all_pairs(seed):
+    """Each fleet has as many new pairs as possible, so the first few have most values."""
+    fleets = [one for one in itertools.starmap(Choice, itertools.product(*CHOICES.values())) if not one.needs_gpu]
+    random.Random(seed).shuffle(fleets)
+    pairs = {one: one.pairs() for one in fleets}
+    missing = set().union(*pairs.values())
+    while missing:
+        yield (best := max(fleets, key=lambda one: len(pairs[one] & missing)))
+        missing -= pairs[best]

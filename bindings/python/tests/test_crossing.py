@@ -1,0 +1,208 @@
+"""Fleets of real processes run the README's program with combinations of its features, and one checker judges them all.
+
+`-m slow` takes fleets with every pair of features. CROSSING is the seed of other ones, or the names of fleets.
+"""
+
+import collections
+import json
+import os
+import random
+import re
+import signal
+import time
+
+import pccl
+import pytest
+from crossing_choices import CHOICES, Choice, all_pairs
+from crossing_program import PLACES, Process
+from world import torch_processes, until
+
+LIMIT_S, OPEN = 90, 2.0
+SAMPLE = (
+    "loop-ddp-plain-short-bucket-none",
+    "loop-single-adapters-epochs-own-faulty",
+    "accelerate-fsdp2-average-epochs-shared-interrupted",
+    "loop-fsdp1-plain-epochs-own-none",
+    "loop-mixed-bfloat16-epochs-shared-lost",
+    "accelerate-single-plain-steps-own-sleeping",
+    "transformers-ddp-adapters-epochs-own-late",
+    "transformers-single-average-steps-bucket-stopped",
+    "lightning-fsdp2-plain-epochs-own-killed",
+    "lightning-single-average-short-own-slow",
+)
+# The first two need no action. Busy cores can make the third true.
+NO_WARNINGS = re.compile("AutoDiLoCo plans|has loaded the checkpoint|cannot help much")
+
+
+class Life:
+    """The processes of one start of a machine."""
+
+    def __init__(self, fleet, number):
+        self.is_victim, layout = number == fleet.victim, fleet.layouts[number]
+        self.number, self.folder, self.processes = number, fleet.folder / f"life{len(fleet.lives)}-{layout}", []
+        self.folder.mkdir()
+        is_apart = layout == "fsdp2" and fleet.choice.entrance in ("transformers", "lightning")  # only equal shards load those
+        store = fleet.folder / f"store{number if fleet.choice.store == 'own' else is_apart}"
+        for rank in range(1 if layout == "single" else 2):
+            environment = {"PCCL_MASTER": f"127.0.0.1:{fleet.master.port}"}
+            if layout != "single":  # as torchrun sets them
+                environment |= {"RANK": str(rank), "LOCAL_RANK": str(rank), "WORLD_SIZE": "2", "LOCAL_WORLD_SIZE": "2"}
+                environment |= {"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": "0", "OMP_NUM_THREADS": "1"}
+            given = self.is_victim, store, self.folder / f"{rank}.notes", fleet.gate, fleet.moment, environment
+            self.processes.append(fleet.context.Process(target=Process(fleet.choice, layout, *given).live))
+            self.processes[-1].start()
+
+    def notes(self, kind):
+        lines = (line for file in self.folder.glob("*.notes") for line in file.read_text().split("\n")[:-1])
+        return [json.loads(line) for line in lines if line.startswith(f'{{"kind": "{kind}"')]
+
+    def log(self):
+        return "".join(f"==== {file}\n{file.read_text()}" for file in sorted(self.folder.glob("*.log")))
+
+    def has_ended(self):
+        return not any(one.is_alive() for one in self.processes)
+
+    def signal(self, number):
+        for process in self.processes:
+            if process.is_alive():
+                os.kill(process.pid, number)
+
+
+class Fleet:
+    def __init__(self, choice, folder):
+        self.choice, self.folder, drawn = choice, folder, random.Random(str(choice))
+        self.layouts = [choice.machine] * (3 if choice.event == "faulty" else 2)
+        self.layouts = drawn.sample(CHOICES["machine"][:3], 3) if choice.machine == "mixed" else self.layouts
+        self.victim, self.moment = drawn.randrange(len(self.layouts)), drawn.uniform(0.25, 0.45)
+        self.context = torch_processes("crossing_program", "torch._dynamo", "transformers.trainer")
+        self.gate, self.lives, self.present, self.master = self.context.Value("d", lock=False), [], {}, None
+
+    def wait(self, condition, what, errors="$^"):
+        def is_met():
+            for life in self.present.values():
+                assert all(re.search(errors, note["text"]) for note in life.notes("error")), life.notes("error")
+            return condition()
+
+        until(is_met, LIMIT_S, what, every_s=0.1)
+
+    def start(self, *numbers):
+        for number in numbers:
+            self.present[number] = Life(self, number)
+            self.lives.append(self.present[number])
+
+    def await_training(self):
+        self.wait(lambda: all(life.notes("batch") for life in self.present.values()), "all machines train")
+
+    def await_end(self, *errors):
+        self.wait(lambda: all(map(Life.has_ended, self.present.values())), "the run ends", *errors)
+
+    def begin(self, absent=None):
+        self.master = pccl.MasterNode("127.0.0.1:0", heartbeat_timeout=4 if self.choice.event == "sleeping" else LIMIT_S)
+        self.master.run()
+        self.gate.value = 0
+        self.start(*(number for number in range(len(self.layouts)) if number != absent))
+
+    def kill_all(self):
+        for life in self.lives:
+            life.signal(signal.SIGKILL)
+        self.master.close()
+
+    def let_victim_sleep(self):
+        """An island raises when it wakes, and is started again."""
+        victim, members = self.present[self.victim], len(self.master.status()["members"])
+        victim.signal(signal.SIGSTOP)
+        self.wait(lambda: len(self.master.status()["members"]) < members, "the master removes the sleeper")
+        victim.signal(signal.SIGCONT)
+        self.wait(lambda: victim.notes("error") or len(self.master.status()["members"]) == members, "it wakes", "PCCLError|Island")
+        if victim.notes("error"):
+            assert self.choice.machine != "single"
+            victim.signal(signal.SIGKILL)
+            self.start(self.victim)
+
+    def has_checkpoint(self):
+        files = ("model.safetensors", "*/trainer_state.json", "last.ckpt")
+        return any(file for name in files for file in self.folder.glob(f"store*/{name}"))
+
+    def run(self):
+        event = self.choice.event
+        self.begin(absent=self.victim if event == "late" else None)
+        if self.choice.refusal:
+            return self.await_end(self.choice.refusal)
+        self.await_training()
+        self.gate.value = self.moment if event in ("late", "killed", "sleeping", "lost") else OPEN
+        self.wait(lambda: any(one["share"] >= 0.25 for life in self.lives for one in life.notes("batch")), "it trains", "interr")
+        if event == "late":
+            self.start(self.victim)
+        elif event == "killed":
+            self.present.pop(self.victim).signal(signal.SIGKILL)
+        elif event == "sleeping":
+            self.let_victim_sleep()
+        elif event in ("lost", "interrupted"):
+            self.wait(self.has_checkpoint, "a machine saves") if event == "lost" else self.await_end("interrupted")
+            self.kill_all()
+            self.moment = OPEN
+            self.begin()
+        self.await_training()
+        self.gate.value = OPEN
+        self.await_end()
+
+
+def check_samples(fleet, end):
+    """The model has each sample, and only those that a fault has lost were read again."""
+    event, marks, done = fleet.choice.event, end["marks"], round(end["share"] * PLACES)
+    assert max(map(abs, marks)) < 5, "the model has a faulty step"
+    if event in ("lost", "interrupted"):
+        assert min(note["share"] for life in fleet.present.values() for note in life.notes("batch")) > 0, "it has begun again"
+    if fleet.choice.length == "steps":
+        return
+    assert [place for place, mark in enumerate(marks) if (mark > 1e-4) != (place < done)] == []
+    sound = [life for life in fleet.present.values() if not (life.is_victim and event in ("sleeping", "faulty"))]
+    reads = collections.Counter(place for life in sound for note in life.notes("batch") for place in note["places"])
+    if not (event in ("lost", "interrupted") and fleet.choice.store == "own"):  # an earlier checkpoint can come first
+        assert [place for place, count in reads.items() if count > 1] == []
+
+
+def check(fleet):
+    lives, choice = fleet.present.values(), fleet.choice
+    ends = [note for life in lives for note in life.notes("error" if choice.refusal else "end")]
+    assert len(ends) == sum(len(life.processes) for life in lives)
+    if choice.refusal:
+        assert not any(life.notes("batch") for life in lives)
+        return
+    for end in ends:
+        assert not end["left"] and (end["share"] < 1) == (choice.event == "stopped")
+        assert (end["model"] == ends[0]["model"]) is True, "the final models differ"
+        assert (end["file"] == end["model"]) is True, "the file has another model"
+    check_samples(fleet, ends[0])
+    if choice.event in ("none", "slow", "late", "stopped"):
+        validated = {}
+        for note in (note for life in lives for note in life.notes("validation")):
+            assert (validated.setdefault(note["share"], note["model"]) == note["model"]) is True, note["share"]
+        lines = [line for life in lives for line in re.findall(r"(?:\[pccl\]|pccl:).*", life.log())]
+        assert validated and [line for line in lines if not NO_WARNINGS.search(line)] == []
+
+
+def fleets():
+    wanted = os.environ.get("CROSSING", "0")
+    further = map(str, all_pairs(int(wanted))) if wanted.isdecimal() else wanted.split()
+    return [*SAMPLE, *(pytest.param(name, marks=pytest.mark.slow) for name in further)]
+
+
+@pytest.mark.parametrize("name", fleets())
+def test_fleet_ends_with_one_whole_model(name, tmp_path):
+    fleet = Fleet(Choice(*name.split("-")), tmp_path)
+    try:
+        fleet.run()
+        check(fleet)
+    except BaseException:
+        for life in fleet.lives:
+            life.signal(signal.SIGUSR2)  # for their stacks
+        time.sleep(0.5)
+        print(*map(Life.log, fleet.lives))
+        raise
+    finally:
+        fleet.kill_all()
+
+
+def test_sample_has_every_value():
+    assert {value for name in SAMPLE for value in name.split("-")} == set().union(*CHOICES.values())
