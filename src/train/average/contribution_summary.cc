@@ -18,7 +18,7 @@ std::uint64_t microseconds(double seconds) { return static_cast<std::uint64_t>(s
 
 ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t self, std::vector<std::uint64_t> extra)
     : verify_(c.verify), own_left_out_(c.not_finite != kAllFinite), own_stale_(c.stale), measures_(c.plan != nullptr),
-      weighted_(c.weighted), is_uneven_(c.is_uneven), may_jump_(c.may_jump && c.norms.clipped == 0), tolerance_(c.tolerance),
+      weighted_(c.weighted), is_uneven_(c.is_uneven), may_jump_(c.may_jump), tolerance_(c.tolerance),
       clipped_before_(c.norms.clipped), vote_tag_(c.tag + trainer_tags::kSizes), first_extra_(measures_ ? kWords : kLargest),
       words_(first_extra_), given_{} {
     words_[kDigest] = c.digest;

@@ -87,6 +87,7 @@ void FragmentSync::add_buffers(std::size_t index, Contribution &c, std::uint32_t
     // A peer that is wrong in other fragments must not set the usual norm of one that has never moved.
     const bool is_wrong = std::ranges::find(norms_, NormHistory::kWrong, &NormHistory::clipped) != norms_.end();
     if (c.is_uneven && is_wrong && !c.norms.last) c.norms.add(c.other_norm);
+    c.may_jump &= std::ranges::max(norms_, {}, &NormHistory::clipped).clipped == 0;
 }
 
 Status FragmentSync::launch(std::size_t fragment, Contribution c, std::uint32_t members) {
