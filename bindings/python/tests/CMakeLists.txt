@@ -36,6 +36,9 @@ foreach(test ${tests})
     endif()
   endforeach()
 endforeach()
+set_tests_properties(python.crossing PROPERTIES TIMEOUT 900)
+set_tests_properties(python.crossing.slow PROPERTIES TIMEOUT 3000)
+set_tests_properties(python.long_waits PROPERTIES PROCESSORS 1)  # it sleeps
 add_test(NAME python.status_page_as_that_of_the_program
          COMMAND ${Python_EXECUTABLE} ${PROJECT_SOURCE_DIR}/tests/tools/status_test.py --python ${Python_EXECUTABLE})
 set_tests_properties(python.status_page_as_that_of_the_program PROPERTIES LABELS python TIMEOUT 120 ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")

@@ -175,8 +175,8 @@ class Process:
             self.net = FullyShardedDataParallel(self.net, device_id=torch.device("cpu"), use_orig_params=True)
 
     def optimize(self, steps):
-        groups = [{"params": [self.net.marks]}, {"params": self.net.adapter.parameters(), "momentum": 0.5}]
-        optimizer = torch.optim.SGD(groups, 0.125, foreach=False)
+        """Lightning cannot load a sharded optimizer without a state. A real momentum would repeat the marks of lost steps."""
+        optimizer = torch.optim.SGD([one for one in self.net.parameters() if one.requires_grad], 0.125, 1e-9, foreach=False)
         return optimizer, torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0.5, steps)
 
 

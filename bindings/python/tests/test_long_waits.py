@@ -39,7 +39,7 @@ def test_log_and_status_name_each_wait(capfd):
             until(are_named, 80, every_s=1)
         finally:
             ended.set()
-            sender.post(receiver.peer_id, b"x", tag=1).wait()
+            sender.post(receiver.peer_id(), numpy.ones(1), tag=1).wait()
             print(*log)
 
     with contextlib.ExitStack() as stack:
@@ -48,7 +48,7 @@ def test_log_and_status_name_each_wait(capfd):
             master.run()
         (first, second), (sender, receiver) = (stack.enter_context(world(one.join_string, 2)) for one in masters[:2])
         all_at_once(
-            watch, lambda: reduce(first, False), lambda: reduce(second, True), lambda: receiver.receive(1),
+            watch, lambda: reduce(first, False), lambda: reduce(second, True), lambda: receiver.receive(1, timeout=100),
             lambda: train(masters[2], False), lambda: train(masters[2], True), lambda: stay("its island", sender),
             lambda: stay("a save"),
         )  # fmt: skip
