@@ -4,6 +4,7 @@ import functools
 import random
 import threading
 import time
+from unittest import mock
 
 import pytest
 import torch
@@ -74,7 +75,9 @@ def test_overflows_cost_a_schedule_only_their_own_steps(pauses):
 
 def test_schedule_of_a_later_phase_or_of_epochs_waits():
     assert 30 <= [*lags(lambda one: lr_scheduler.CosineAnnealingLR(one, 170), range(6))][-1] < 35
-    assert [*lags(lambda one: lr_scheduler.LambdaLR(one, lambda epoch: 0.95**epoch), range(40))][-1] == 200
+    assert [*lags(lambda one: lr_scheduler.LambdaLR(one, lambda epoch: 0.995**epoch), range(40))][-1] == 200
+    calls = mock.Mock(return_value=1.0)
+    assert [*lags(lambda one: lr_scheduler.LambdaLR(one, calls), range(40))][-1] == 200 and calls.call_count == 1
 
 
 def test_slow_peer_names_the_missing_scheduler_and_its_unread_data(master, capfd):

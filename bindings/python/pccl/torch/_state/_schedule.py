@@ -34,18 +34,20 @@ def steps_by_itself(scheduler: Any) -> bool:
 
 
 def has_length(scheduler: Any, steps: int) -> bool:
-    """Whether its settings show a schedule for this many steps. One of epochs would have ended or begun again long before."""
+    """Whether its settings show a schedule that ends after this many steps, or that is constant until then."""
     own, steps = unwrapped(scheduler), steps * steps_per_step(scheduler)
     if not type(own).__module__.startswith("torch."):
         return False
     if not isinstance(own, torch.optim.lr_scheduler.LambdaLR):
         return any(getattr(own, name, None) == steps for name in ("T_max", "total_steps", "total_iters"))
+    if not inspect.isfunction(getattr(factor := own.lr_lambdas[0], "func", factor)):  # an object can count its calls
+        return False
     try:
-        factors = [float(own.lr_lambdas[0](steps * sixteenth // 16)) for sixteenth in range(16)]
+        factors = [float(factor(steps * sixteenth // 16)) for sixteenth in range(17)]
     except Exception:  # such as a table of epochs
         return False
-    falls_to_end = all(one > later > 0 for one, later in itertools.pairwise(factors[8:])) and 4 * factors[8] > max(factors)
-    return falls_to_end or len(set(factors)) == 1
+    falls = all(one > later >= 0 for one, later in itertools.pairwise(factors[8:]))
+    return (falls and 4 * factors[8] > max(factors) > 100 * factors[16]) or len(set(factors)) == 1
 
 
 class Updates:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import functools
 import math
 import statistics
 import warnings
@@ -51,8 +52,8 @@ class _Followed:
     """The program's steps since it last made one."""
     idle_updates: int = 0
     """Those of them in which the optimizers have updated the model."""
-    is_of_steps: bool = False
-    """Its own settings say so, and it is the only one of its optimizer."""
+    run_steps: int | None = None
+    """The run's length, if it is the only scheduler of its optimizer."""
     gaps: list[int] = field(default_factory=list)
     """The last values of `rests` at its steps, plus one."""
     events: int = 0
@@ -123,9 +124,13 @@ class _Followed:
         self.was_paced |= bool(self.pace)
         self.has_waited, self.idle_updates = self.idle_updates > _MOST_RESTS, 0
 
+    @functools.cached_property
+    def _is_of_steps(self) -> bool:
+        return self.run_steps is not None and has_length(self.scheduler, self.run_steps)
+
     def _omits_step(self) -> bool:
         """A schedule of steps does not pause again and again, or for long, and nothing else sets its rate."""
-        if not self.is_of_steps or self.rests > _MOST_OVERFLOWS or sum(gap > 1 for gap in self.gaps) > 1:
+        if self.intervals or self.rests > _MOST_OVERFLOWS or sum(gap > 1 for gap in self.gaps) > 1 or not self._is_of_steps:
             return False
         own = unwrapped(self.scheduler)
         return bool(own.get_last_lr() == [group["lr"] for group in own.optimizer.param_groups])
@@ -161,7 +166,7 @@ class Pacer:
             self.updates = Updates(self._optimizers)
             owners = [id(getattr(unwrapped(one.scheduler), "optimizer", None)) for one in self._followed]
             for one, owner in zip(self._followed, owners, strict=True):
-                one.is_of_steps = total_steps is not None and owners.count(owner) == 1 and has_length(one.scheduler, total_steps)
+                one.run_steps = total_steps if owners.count(owner) == 1 else None
 
     def groups(self) -> list[dict[str, Any]]:
         return [group for optimizer in self._optimizers for group in getattr(optimizer, "param_groups", [])]
