@@ -245,6 +245,15 @@ def test_default_device_can_be_another_than_the_host(master, tmp_path):
     assert read == 2 * list(range(12)) and peer.save_failure is None
 
 
+@pytest.mark.parametrize("way", [1, -1])
+def test_another_shuffle_continues_the_order_of_the_run(master, tmp_path, way):
+    samplers = [data.DistributedSampler(EACH, 1, 0), data.SubsetRandomSampler(EACH)][::way]
+    first, *others = (Script(data.DataLoader(EACH, 4, sampler=one), epochs=2) for one in (samplers[0], *samplers))
+    first.train(master, lambda peer: peer.steps == 20 and peer.finish(), checkpoint_dir=tmp_path)
+    all_at_once(*(functools.partial(one.train, master, min_peers=2, checkpoint_dir=tmp_path) for one in others))
+    assert samples([first, *others], 0) == samples(others, 1) == EACH
+
+
 def test_other_data_is_refused_with_both_lengths(master):
     member, refusals = Script(pause_s=0.02, epochs=1000), []
 

@@ -30,19 +30,21 @@ _SHUFFLES: dict[int, Any] = {1: RandomSampler, 2: functools.partial(DistributedS
 """A script shuffles with either of these, by its number of processes. A run keeps its founder's. Checkpoints store the numbers."""
 
 
-def _shuffle_of(sampler: Any) -> int:
-    """Its number in _SHUFFLES, or 0."""
-    if type(sampler) is RandomSampler and not sampler.replacement and len(sampler) == len(sampler.data_source):
-        return int(sampler.generator.device.type == torch.get_default_device().type == "cpu")
-    return 2 if type(sampler) is DistributedSampler and sampler.shuffle else 0
-
-
 def _refuse(why: str, remedy: str) -> ValueError:
     return ValueError(f"invalid argument: epochs cannot be shared, because {why}. {remedy}")
 
 
 def _hash(thing: object, size: int) -> int:
     return int.from_bytes(hashlib.sha256(repr(thing).encode()).digest()[:size], "little")
+
+
+def _fingerprint(order: Sequence[Any]) -> int:
+    return _hash(list(order), 3) + 1
+
+
+def _shuffled(number: int, places: int, seed: int, epoch: int, most: int | None) -> Sequence[int]:
+    with torch.device("cpu"):
+        return array.array("q", itertools.islice(_seeded(_SHUFFLES[number](range(places)), seed, epoch), most))
 
 
 def _plain(item: Any) -> Any:
@@ -140,24 +142,30 @@ class EpochOrder:
         self._cursors: list[dict[str, int]] = [{}]
         """By epoch: the integers that the sampler has changed in itself while it drew the earlier ones."""
         with _process_seeded(0):
-            self.places, self.shuffle = len(seeded := _seeded(self._source, 0, 0)), _shuffle_of(seeded)
+            self.places = len(_seeded(self._source, 0, 0))
         generator = getattr(self._source, "generator", None)
         self.own_seed = generator.initial_seed() if isinstance(generator, torch.Generator) else torch.initial_seed()
         self._drawn: dict[tuple[int, int], Sequence[Any]] = {}
-        self._used_shuffle = self.shuffle
-        self.use_shuffle(1)
-        self.fingerprint, again = (_hash(list(self._draw(0, 0, _COMPARED)), 3) + 1 for _ in range(2))
+        self.shuffle = self._used_shuffle = 0
+        """The one of _SHUFFLES whose order the sampler draws, or 0."""
+        self.fingerprint, again = (_fingerprint(self._draw(0, 0, _COMPARED)) for _ in range(2))
         if self.fingerprint != again:
             raise _refuse(
                 "the sampler draws two orders from one seed", "Draw from its `generator`, or from PyTorch's default one"
             )
+        if type(self._source) is not SequentialSampler:
+            known = {_fingerprint(_shuffled(number, self.places, 0, 0, _COMPARED)): number for number in _SHUFFLES}
+            self.shuffle = self._used_shuffle = known.get(self.fingerprint, 0)
+            self.fingerprint = next(iter(known)) if self.shuffle else self.fingerprint
 
     def use_shuffle(self, number: int) -> None:
-        """Any other sampler stays."""
-        if self.shuffle and (number := number or 1) != self._used_shuffle:
-            self._used_shuffle, self._source, self._drawn = number, _SHUFFLES[number](range(self.places)), {}
+        """That of the run."""
+        if self.shuffle and number not in (0, self._used_shuffle):
+            self._used_shuffle, self._drawn = number, {}
 
     def _draw(self, seed: int, epoch: int, most: int | None = None) -> Sequence[Any]:
+        if self._used_shuffle != self.shuffle:
+            return _shuffled(self._used_shuffle, self.places, seed, epoch, most)
         if type(self._source) is SequentialSampler:
             return range(self.places)[:most]
         is_of_torch = all(type(one).__module__.startswith("torch.") for one in _layers(self._source))
