@@ -255,8 +255,12 @@ class Loading:
         extra = self.decoded("extra")
         for name, key in self._keys.items():
             self._state[key] = self._tensors.get(f"model.{name}", extra.get(name, self._state[key]))
-        outcome = self._objects._module.load_state_dict(self._state, strict=False)
-        if unloaded := [key for key in getattr(outcome, "unexpected_keys", ()) if torch.is_tensor(self._state.get(key))]:
+        try:
+            self._objects._module.load_state_dict(self._state)
+        except RuntimeError:
+            missing, unloaded = torch.nn.Module.load_state_dict(self._objects._module, self._state, strict=False)
+            if missing or not unloaded or not all(torch.is_tensor(self._state.get(key)) for key in unloaded):
+                raise
             self._write_in_place(unloaded)
         for name, parameter in self._outside.items():
             parameter.detach().copy_(self._tensors[name])
