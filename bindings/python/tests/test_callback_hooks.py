@@ -123,9 +123,23 @@ class Summing(lightning.Callback):
             print(self.total)
 
 
-@pytest.mark.parametrize(("kind", "default", "warns"), [(Every, True, 0), (Timing, False, 1), (Summing, False, 1)])
-def test_callback_that_works_on_batches_must_ask_for_skipped_steps(kind, default, warns, recwarn):
+class Counting(lightning.Callback):
+    def on_train_batch_end(self, trainer, *_):
+        if trainer.global_step % 10 == 0:
+            print(self.batches)
+        self.batches += 1
+
+
+class Averaging(lightning.Callback):
+    update = Every.on_train_batch_end
+
+    def on_train_batch_end(self, trainer, *_):
+        self.update(trainer)
+
+
+@pytest.mark.parametrize(("kind", "default"), [(Every, True), (Averaging, True), (Timing, False), (Summing, False), (Counting, False)])
+def test_callback_that_works_on_batches_must_ask_for_skipped_steps(kind, default, recwarn):
     assert counts_steps(callback := kind(), "on_train_batch_end") is default
     for callback.pccl_replay in (True, False):
         assert counts_steps(callback, "on_train_batch_end") is callback.pccl_replay
-    assert len(recwarn) == warns
+    assert len(recwarn) == (not default)

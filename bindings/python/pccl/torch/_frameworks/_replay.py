@@ -51,12 +51,20 @@ def words_of(owner: Any, hook: str) -> set[str]:
     return _words(type(owner), _function_of(owner, hook))  # type: ignore[arg-type]
 
 
+def _outside_test(hook: Any) -> list[dis.Instruction]:
+    """The instructions before the first `%`, and those after all branches unless one returns."""
+    code = list(dis.get_instructions(inspect.unwrap(hook)))
+    joined = max((one.argval for one in code if "JUMP" in one.opname), default=0)
+    returns = any(one.opname.startswith("RETURN") and one.offset < joined for one in code)
+    tail = [one for one in code if 0 < joined <= one.offset and not returns]
+    return [*itertools.takewhile(lambda one: not _is_modulo(one), code), *tail] if any(map(_is_modulo, code)) else []
+
+
 @functools.lru_cache(256)
 def _works_on_each_batch(name: str, hook: Any, opening_hook: Any) -> bool:
-    """It is one of a pair of hooks, or it writes something before its test."""
+    """It is one of a pair of hooks, or it writes something outside its test."""
     is_paired = opening_hook is not None and not (getattr(opening_hook, "__module__", None) or "").startswith(_FRAMEWORKS)
-    before_test = itertools.takewhile(lambda one: not _is_modulo(one), dis.get_instructions(inspect.unwrap(hook)))
-    if works := is_paired or any(_WRITES & {one.opname, str(one.argval)} for one in before_test):
+    if works := is_paired or any(_WRITES & {one.opname, str(one.argval)} for one in _outside_test(hook)):
         warnings.warn(
             f"{name} can miss a multiple of global_step: it gets each batch once, and this peer skips steps. "
             "Give it the attribute pccl_replay: True to get the skipped steps too, or False",
