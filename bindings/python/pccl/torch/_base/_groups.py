@@ -21,14 +21,14 @@ OTHER_PROCESSES = "the other processes of its island, which must all make the sa
 _FOR_EVER = datetime.timedelta(days=30)  # a process may wait for another while that one waits for other islands
 
 
-def host_group(ranks: list[int] | None = None) -> Any:
+def host_group(ranks: list[int] | None = None, timeout: datetime.timedelta | None = _FOR_EVER) -> Any:
     """All processes call it. If NCCL has a bound device, PyTorch lets those outside a new group call ncclCommSplit. That is a
     collective of all, which the members of a Gloo group never call."""
     default: Any = default_group()
     device, default.bound_device_id = default.bound_device_id, None
     try:
         with waiting_for(OTHER_PROCESSES):
-            return dist.new_group(ranks, backend="gloo", timeout=_FOR_EVER)
+            return dist.new_group(ranks, backend="gloo", timeout=timeout)
     finally:
         default.bound_device_id = device
 

@@ -229,24 +229,27 @@ class Saver:
 
     # ----------------------------------------------------------------------------------------------------------------- at the end
 
+    def _await(self, job: Job) -> None:
+        with waiting_for(f"its save to {self._url}"):
+            job.wait()
+
     def take_last(self, status: TrainerStatus, stage: Stage, waits: bool) -> Callable[[], None] | None:
         """`waits` for the running job, to reuse its memory."""
         if waits and self._job is not None:
-            self._job.wait()
+            self._await(self._job)
         self._follow(status)
         return self._take(stage)
 
     def end(self, write: Callable[[], None] | None) -> None:
         """Waits for the running job, and for `write`. An operator learns only the last outcome."""
         if self._job is not None:
-            self._job.wait()
+            self._await(self._job)
         if write is None:
             self._collect()
         else:
             for pause_s in _LAST_PAUSES_S:
                 time.sleep(pause_s)
-                with waiting_for(f"its last save to {self._url}"):
-                    (job := Job(write)).wait()
+                self._await(job := Job(write))
                 is_slow = time.monotonic() - job.began_at > 10.0  # its client has tried again already
                 if job.error is None or is_slow or isinstance(job.error, FloatingPointError | TimeoutError):
                     break

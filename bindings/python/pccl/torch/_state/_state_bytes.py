@@ -14,7 +14,7 @@ import torch
 import torch.distributed as dist
 
 from ..._errors import PCCLError, Reason
-from .._base._groups import host_group
+from .._base._groups import OTHER_PROCESSES, host_group, waiting_for
 from . import _dcp
 
 _PIECE_BYTES = 4 << 20
@@ -86,9 +86,10 @@ def write(content: torch.Tensor, file: IO[bytes]) -> None:
 @functools.lru_cache(maxsize=1)
 def group_on_hosts(_world: Any) -> Any:
     """The default group can be NCCL, whose buffers are on a GPU."""
-    return host_group()
+    return host_group(timeout=None)
 
 
+@waiting_for(OTHER_PROCESSES)
 def gather(state: dict[str, Any]) -> list[dict[str, Any]]:
     """Gives the first process the `Participant` states of all, and the others an empty list. The bytes move in pieces."""
     group, is_first = group_on_hosts(dist.group.WORLD), dist.get_rank() == 0

@@ -10,6 +10,7 @@ import torch
 import torch.distributed as dist
 
 from ..._communicator import Communicator
+from .._base._groups import OTHER_PROCESSES, waiting_for
 from .._base._torch_private import is_flat_fsdp
 from .._island import Island
 from .._masters import all_objects
@@ -41,6 +42,7 @@ def _uses_groups(arguments: dict[str, Any]) -> bool:
     return len(set(_of_all(arguments.get("peer_group", 0)))) > 1
 
 
+@waiting_for(OTHER_PROCESSES)
 def _of_all(own: Any) -> list[Any]:
     things: list[Any] = [None] * processes()
     dist.all_gather_object(things, own, group=group_on_hosts(dist.group.WORLD))
