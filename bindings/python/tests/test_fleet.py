@@ -163,13 +163,19 @@ print("exports") if is_again else exit(7)"""
     assert (ended.returncode, ended.stdout) == expected, ended.stderr
 
 
-@pytest.mark.parametrize(("end", "expected"), [("break", "exports\n"), ("os._exit(7)", "again\nexports\n")])
+@pytest.mark.parametrize(
+    ("end", "expected"),
+    [("break", "exports\n"), ("os._exit(7)", "again\nexports\n"), ("peer.method.save(file); peer.step(); peer.finish(); exit(7)", "again\nexports\n")],
+    ids=["break", "crash", "failure after finish"],
+)
 def test_restart_trains_again_after_a_crash_and_not_after_a_break(master, tmp_path, end, expected):
     source = f"""
 import os, pccl.torch, torch
 is_again = os.path.exists(file := {str(tmp_path / "started")!r})
-open(file, "w").close()
-with pccl.torch.Participant(pccl.torch.AutoDiLoCo, torch.nn.Linear(1, 1), total_steps=100) as peer:
+peer = pccl.torch.Participant(pccl.torch.AutoDiLoCo, torch.nn.Linear(1, 1), total_steps=100)
+if open(file, "a").tell():
+    peer.method.load(file)
+with peer:
     is_again and print("again")
     while not peer.done:
         if peer.step().inner_steps == 20 and not is_again:

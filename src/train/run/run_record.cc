@@ -105,7 +105,8 @@ Status RunMembership::why_not_to_train() {
     // A person can continue a run that its programs have stopped. A restart that lacks its last steps would replace its model.
     const bool has_missed_stop = is_own && news.over_ms != 0 && last.record.state == RunState::running &&
                                  claim.inner_steps < news.final_step && claim.name == last.record.name &&
-                                 (intent_ == Intent::starts || claim.standing == Standing::fresh);
+                                 (claim.standing == Standing::fresh ||
+                                  (intent_ == Intent::starts && !is_restarted_after_loop(collectives_.leave_file(), claim.name)));
     if (!has_missed_stop && decide_join(claim, {news.runs, news.has_trainers ? &members : nullptr}) != JoinDecision::ends)
         return {};
     const std::string end = has_missed_stop
@@ -212,6 +213,7 @@ void RunMembership::note_finished(LoopEnd how, RunState state) {
     report_progress(true);
 
     record_.state = state;
+    note_end_of_loop(collectives_.leave_file(), options_.name);
     collectives_.finished(how, record());
     if (!std::exchange(has_finished_, true)) ++trainings_of_process;
     if (const std::uint64_t step = std::exchange(absent_step_, 0); step != 0 && hooks_.inner_progress() == 0) {

@@ -27,6 +27,16 @@ inline void note_joined(const std::string &leave_file, std::uint32_t lineage, st
     sys::remove(leave_file + kRestartedFile);
 }
 
+/// The line has no lineage.
+inline void note_end_of_loop(const std::string &leave_file, std::uint64_t name) {
+    if (!leave_file.empty()) append_line(leave_file + kJoinedFile, "0 " + std::to_string(name));
+}
+
+/// Whether the program had ended its loop itself before it failed.
+inline bool is_restarted_after_loop(const std::string &leave_file, std::uint64_t name) {
+    return read_file(leave_file + kRestartedFile).ends_with("\n0 " + std::to_string(name) + "\n");
+}
+
 /// Whether the group's last run has finished in this time before the news.
 template <class Span> bool has_ended_within(const RunNews &news, Span time) {
     return news.over_ms != 0 && time.count() > 0 &&
