@@ -148,6 +148,10 @@ struct Fleet {
             of(machine, part).is_killed = true;
         if (!of(machine).process->dead()) simulation.kill(*of(machine).process);
     }
+    /// The other process of a killed island can wait for it after the run's end.
+    bool has_survivors_at_work() const {
+        return std::ranges::any_of(programs, [](const Program &one) { return !one.is_killed && !one.island.ended; });
+    }
     /// `fault` happens once, as soon as `is_time` holds. Returns the seconds of the run.
     double run(const std::function<bool()> &is_time = {}, std::function<void()> fault = {}) {
         const Time start = simulation.now();
@@ -155,7 +159,7 @@ struct Fleet {
         EXPECT_TRUE(simulation.run(std::chrono::minutes(5),
                                    [&] {
                                        if (fault && is_time()) std::exchange(fault, {})();
-                                       progress.check(simulation.now());
+                                       if (has_survivors_at_work()) progress.check(simulation.now());
                                    }))
             << "a trainer has not ended\n"
             << log;
