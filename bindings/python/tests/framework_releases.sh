@@ -9,14 +9,19 @@ export PYTHONPATH="$build/python"
 
 # check NAME MORE-TESTS PACKAGE...
 check() {
-    local folder="$build/venv-frameworks-$1" more="$2"
+    local folder="$build/venv-frameworks-$1" more
+    read -ra more <<<"$2"
     shift 2
     [[ -x $folder/bin/python ]] || "$build/venv/bin/python" -m venv "$folder"
     "$folder/bin/python" -m pip install --quiet --disable-pip-version-check pytest hypothesis numpy "$@"
     "$folder/bin/python" -m pytest -q -p no:cacheprovider -ra -m "not slow" \
-        "$here/test_data_order.py" "$here/test_participant.py" "$here/test_frameworks.py" ${more:+"$here/$more"}
+        "$here/test_data_order.py" "$here/test_participant.py" "$here/test_frameworks.py" "${more[@]/#/$here/}"
 }
 
 check oldest "" torch==2.4.1 transformers==4.46.3 lightning==2.4.0 accelerate==1.1.1
 check newest other_programs.py torch==2.14.1 torchvision==0.29.1 "transformers==5.27.*" "lightning==2.6.*" accelerate \
     trl sentence-transformers datasets timm diffusers
+
+# The README installs the newest PyTorch, whose private names shared epochs and checkpoints use.
+check latest "test_crossing.py test_epochs.py test_directory.py test_directory_islands.py test_skipped_steps.py" \
+    --upgrade torch transformers lightning accelerate
