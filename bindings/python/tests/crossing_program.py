@@ -308,8 +308,8 @@ def with_lightning(own):
     sharding = strategies.ModelParallelStrategy(2, 1, save_distributed_checkpoint=False)
     trainer = lightning.Trainer(
         accelerator="cpu", devices=1 if own.layout == "single" else 2, strategy=sharding if own.layout == "fsdp2" else "auto",
-        callbacks=[callback, *others], num_sanity_val_steps=0, logger=False, enable_progress_bar=False, enable_model_summary=False,
-        inference_mode=False, **{"max_epochs": own.epochs} if own.has_epochs else {"max_steps": STEPS, "val_check_interval": EVERY},
+        callbacks=[callback, *others], num_sanity_val_steps=0, logger=False, enable_progress_bar=False, inference_mode=False,
+        **{"max_epochs": own.epochs} if own.has_epochs else {"max_steps": STEPS, "val_check_interval": EVERY},
     )  # fmt: skip
     trainer.fit(module, data.DataLoader(own.rows, BATCH, shuffle=True), data.DataLoader(Rows(2), BATCH), ckpt_path="last")
     trainer.save_checkpoint(final := own.notes.parent / "final.ckpt")

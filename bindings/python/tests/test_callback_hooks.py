@@ -137,7 +137,9 @@ class Averaging(lightning.Callback):
         self.update(trainer)
 
 
-@pytest.mark.parametrize(("kind", "default"), [(Every, True), (Averaging, True), (Timing, False), (Summing, False), (Counting, False)])
+@pytest.mark.parametrize(
+    ("kind", "default"), [(Every, True), (Averaging, True), (Timing, False), (Summing, False), (Counting, False)]
+)
 def test_callback_that_works_on_batches_must_ask_for_skipped_steps(kind, default, recwarn):
     assert counts_steps(callback := kind(), "on_train_batch_end") is default
     for callback.pccl_replay in (True, False):

@@ -113,7 +113,9 @@ class Fleet:
         victim.signal(signal.SIGSTOP)
         self.wait(lambda: len(self.master.status()["members"]) < members, "the master removes the sleeper")
         victim.signal(signal.SIGCONT)
-        self.wait(lambda: victim.notes("error") or len(self.master.status()["members"]) == members, "it wakes", "PCCLError|Island")
+        self.wait(
+            lambda: victim.notes("error") or len(self.master.status()["members"]) == members, "it wakes", "PCCLError|Island"
+        )
         if victim.notes("error"):
             assert self.choice.machine != "single"
             victim.signal(signal.SIGKILL)

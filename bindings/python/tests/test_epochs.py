@@ -238,7 +238,10 @@ def test_sampler_keeps_its_own_cursor(master, tmp_path):
 def test_default_device_can_be_another_than_the_host(master, tmp_path):
     model, loader, read = nn.Linear(2, 2), data.DataLoader(torch.arange(12), 4), []
     for epochs in (1, 2):
-        with torch.device("meta"), Participant(model, loader=loader, epochs=epochs, master=master, checkpoint_dir=tmp_path) as peer:
+        with (
+            torch.device("meta"),
+            Participant(model, loader=loader, epochs=epochs, master=master, checkpoint_dir=tmp_path) as peer,
+        ):
             for batch in peer.batches():
                 read += batch.tolist()
                 peer.step()

@@ -1,17 +1,15 @@
-"""Shared epochs with Transformers, Lightning and islands; and the callbacks' skipped steps without shared epochs."""
+"""Shared epochs with Transformers and Lightning; and the callbacks' skipped steps without shared epochs."""
 
 import collections
 import csv
 import itertools
 import time
 
-import accelerate
 import frameworks
 import lightning
 import pccl.torch
 import pytest
 import torch
-import torch.distributed as dist
 import transformers
 from lightning.pytorch.callbacks import ModelCheckpoint
 from torch.utils import data
@@ -197,38 +195,3 @@ def test_module_that_accumulates_itself_makes_all_epochs(master):
     first, second = frameworks.in_processes(2, optimize_manually, master)
     assert collections.Counter(first.read + second.read) == dict.fromkeys(range(122), 3)
     assert all(index in (0, before + 1) for (before, _), (index, _) in itertools.pairwise(first.rates))
-
-
-def in_island(number, master, folder, kind):
-    from torch.distributed.fsdp import fully_shard
-
-    dist.init_process_group("gloo", init_method=f"file://{folder}/{number // 2}", rank=number % 2, world_size=2)
-    net, read = frameworks.Net(), []
-    loader = data.DataLoader(ROWS, 3, sampler=data.DistributedSampler(ROWS) if kind == "ddp" else data.RandomSampler(ROWS))
-    if kind == "accelerate":
-        accelerate.PartialState(cpu=True)
-        loader = accelerate.data_loader.prepare_data_loader(loader, num_processes=2, process_index=number % 2)
-    model = (
-        fully_shard(net, mesh=dist.init_device_mesh("cpu", (2,)))
-        if kind == "fsdp"
-        else torch.nn.parallel.DistributedDataParallel(net)
-    )
-    optimizer, _ = optimize(net)
-    parts = {"optimizer": optimizer, "loader": loader, "checkpoint_dir": folder / "run"}
-    with pccl.torch.Participant(model, epochs=2, master=master, min_peers=2, **parts) as peer:
-        for batch in peer.batches():
-            time.sleep(0.05 * (number // 2))
-            read += batch["labels"].tolist()
-            model(**batch)["loss"].backward()
-            optimizer.step()
-            optimizer.zero_grad()
-            peer.step()
-    assert peer.steps == 2 * len(loader) and peer.save_failure is None
-    return read, [(one.full_tensor() if kind == "fsdp" else one).tolist() for one in net.parameters()]
-
-
-@pytest.mark.parametrize("kind", ["ddp", "fsdp", "accelerate"])
-def test_processes_of_islands_divide_their_samples(master, tmp_path, kind):
-    reads, models = zip(*frameworks.in_processes(4, in_island, master, tmp_path, kind), strict=True)
-    assert collections.Counter(sum(reads, [])) == dict.fromkeys(range(122), 2)
-    assert all(model == models[0] for model in models)

@@ -165,7 +165,11 @@ print("exports") if is_again else exit(7)"""
 
 @pytest.mark.parametrize(
     ("end", "expected"),
-    [("break", "exports\n"), ("os._exit(7)", "again\nexports\n"), ("peer.method.save(file); peer.step(); peer.finish(); exit(7)", "again\nexports\n")],
+    [
+        ("break", "exports\n"),
+        ("os._exit(7)", "again\nexports\n"),
+        ("peer.method.save(file); peer.step(); peer.finish(); exit(7)", "again\nexports\n"),
+    ],
     ids=["break", "crash", "failure after finish"],
 )
 def test_restart_trains_again_after_a_crash_and_not_after_a_break(master, tmp_path, end, expected):

@@ -27,7 +27,7 @@ _COMPARED = 1000
 """The first places, in which peers compare their orders."""
 _OF_PROCESS = threading.Lock()
 _SHUFFLES: dict[int, Any] = {1: RandomSampler, 2: functools.partial(DistributedSampler, num_replicas=1, rank=0)}
-"""A script shuffles with either of these, by its number of processes. A run keeps its founder's. Checkpoints store the numbers."""
+"""A script shuffles with one of these, by its number of processes. A run keeps its founder's. Checkpoints store the numbers."""
 
 
 def _refuse(why: str, remedy: str) -> ValueError:

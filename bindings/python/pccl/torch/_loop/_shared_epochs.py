@@ -36,7 +36,9 @@ class SharedEpochs:
         self._order = order = EpochOrder(loader, *role.data_rank())
         self._prefetcher = Prefetcher(loader)
         self.length = max(1, round(epochs * order.places))
-        role.share_epochs(order.places, self.length, order.per_take, order.own_seed, order.length, order.fingerprint, order.shuffle)
+        role.share_epochs(
+            order.places, self.length, order.per_take, order.own_seed, order.length, order.fingerprint, order.shuffle
+        )
         self.position = self.epoch = self.seed = 0
         """`epoch` is the program's, which is behind the position until the program has ended it."""
         self._taken: collections.deque[Any] = collections.deque()
