@@ -141,8 +141,7 @@ endforeach()
 # The programs of `make test`. suite/targets.txt gives all other programs to `make test-rest`.
 add_custom_target(pccl-main-tests)
 foreach(target base_tests wire_tests topology_tests collective_tests protocol_tests kernel_tests device_tests codec_tests net_tests
-        tls_tests master_tests peer_tests api_tests train_tests sim_tests sim_trainer_tests integration_fault_tests integration_tests
-        hello train diloco)
+        tls_tests master_tests peer_tests api_tests train_tests sim_tests hello train diloco)
   if(TARGET ${target})
     add_dependencies(pccl-main-tests ${target})
   endif()

@@ -9,9 +9,10 @@ function(pccl_released_test name interpreter)
   add_test(NAME released.${name} COMMAND ${interpreter} -B ${CMAKE_CURRENT_FUNCTION_LIST_DIR}/${name}_test.py --verbose)
   set_tests_properties(released.${name} PROPERTIES LABELS released TIMEOUT 300 ENVIRONMENT
                        "BUILD=${PROJECT_BINARY_DIR};CC=${CMAKE_C_COMPILER};CXX=${CMAKE_CXX_COMPILER};PYTHONPATH=${PROJECT_BINARY_DIR}/python")
-  if(name STREQUAL "frameworks")  # runs_test.py needs the same interpreter
+  if(name STREQUAL "frameworks")  # these need the same interpreter
     pccl_released_test(runs ${interpreter})
-    set_tests_properties(released.frameworks released.runs PROPERTIES TIMEOUT 900)
+    pccl_released_test(recording ${interpreter})
+    set_tests_properties(released.frameworks released.recording released.runs PROPERTIES TIMEOUT 900)
   endif()
 endfunction()
 

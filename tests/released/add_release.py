@@ -1,6 +1,6 @@
 """Records the promises of the commit that is checked out, in a new folder tests/released/COMMIT. Run it after `.ci/run`:
 
-    build/venv/bin/python tests/released/add_release.py
+build/venv/bin/python tests/released/add_release.py
 """
 
 import importlib

@@ -54,7 +54,9 @@ class CanFail(GuardCase):
     def test_cut_epochs_excuse_no_other_difference(self):
         name = "entrance=lightning scheduler=cosine method=AutoDiLoCo"
         first, second = SIXTH[name]["batches"]
-        self.assert_finds(runs.compare("272259f", FIFTH, {name: SIXTH[name] | {"batches": [first[::-1], second]}}), "first batches")
+        self.assert_finds(
+            runs.compare("272259f", FIFTH, {name: SIXTH[name] | {"batches": [first[::-1], second]}}), "first batches"
+        )
         other_model = FIFTH[name] | {"model": SIXTH[name]["model"]}
         self.assert_finds(runs.compare("272259f", FIFTH, {name: other_model}), "first model", "second model")
 

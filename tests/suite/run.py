@@ -55,11 +55,13 @@ def main():
     arguments, more = parser.parse_known_args()
     targets = (arguments.target or ["test", "test-rest"]) + ["test-slow"] * arguments.all
     check_tables(*schedule.apply(arguments.build, arguments.tables), targets)
+    left_out = ["timed", "last"]
     if not arguments.all:
         command = "git rev-parse --verify -q HEAD"
         commit = subprocess.run(command, shell=True, cwd=schedule.HERE, capture_output=True, check=False).stdout
         seed = os.environ.setdefault("PCCL_TEST_BRIEF", str(int(commit[:6] or b"0", 16)))
         print(f"the sample of moments has the seed PCCL_TEST_BRIEF={seed}", flush=True)
+        left_out += [f"turn-{turn}" for turn in range(schedule.TURNS) if turn != int(seed) % schedule.TURNS and not more]
 
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # hundreds of processes import the same modules
     for name in [name for name in os.environ if name.lower() in ("https_proxy", "all_proxy")]:
@@ -69,7 +71,7 @@ def main():
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
     passes = {
-        "untimed": ["--parallel", arguments.jobs, "-LE", "^(timed|last)$"],
+        "untimed": ["--parallel", arguments.jobs, "-LE", f"^({'|'.join(left_out)})$"],
         "timed": ["--parallel", "1", "-L", "^timed$", "--repeat", "until-pass:2"],
         "real runs": ["--parallel", "1", "-L", "^last$"],
     }

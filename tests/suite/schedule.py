@@ -9,6 +9,7 @@ import subprocess
 HERE = pathlib.Path(__file__).parent
 SCHEDULE, TARGETS = HERE / "schedule.txt", HERE / "targets.txt"
 PROPERTIES = {"slow": "LABELS slow", "timed": "LABELS timed", "last": "LABELS last", "first": "COST 900"}
+TURNS = 3
 NOT_BUILT = "_NOT_BUILT"  # CMake lists one test with this ending for a program that does not exist
 
 
@@ -47,7 +48,11 @@ def assign(tests, schedule, targets):
 
     for kind, pattern in schedule:
         matching = [test for test in tests if test.has("name", pattern)]
-        give(matching, [kind, pattern], PROPERTIES[kind])
+        if kind == "rotating":
+            for turn in range(min(TURNS, max(1, len(matching)))):
+                give(matching[turn::TURNS], [kind, pattern], f"LABELS turn-{turn}")
+        else:
+            give(matching, [kind, pattern], PROPERTIES[kind])
         for test in matching:
             test.labels.add(kind)
     for target, field, pattern in targets:

@@ -21,9 +21,9 @@ def run(program, *arguments):
     return done.returncode, (done.stdout + done.stderr).replace("SKIPPED", "skipped")
 
 
-def suite(folder, script, label="unit", *options, targets="test label .*", more=""):
+def suite(folder, script, label="unit", *options, targets="test label .*", more="", rows=""):
     """Runs a suite of one test that passes and one that is this shell script."""
-    (folder / "schedule.txt").touch()
+    (folder / "schedule.txt").write_text(rows)
     (folder / "targets.txt").write_text(targets)
     (folder / "CTestTestfile.cmake").write_text(
         f"add_test(good true)\nadd_test(other sh -c [[{script}]])\n{more}\nset_tests_properties(good PROPERTIES LABELS unit)\n"
@@ -78,6 +78,15 @@ def test_each_target_runs_its_own_tests(tmp_path):
     assert status == 0 and "1 passed, 0 failed" in output and re.search(r"slowest tests:\n +[\d.]+ s  good\n", output)
     status, output = suite(tmp_path, "false", "unit", "--target", "test-rest", targets=targets)
     assert status == 1 and "0 passed, 1 failed" in output
+
+
+def test_rotating_test_runs_in_its_turn_or_on_request(tmp_path, monkeypatch):
+    def runs(seed, *options):
+        monkeypatch.setenv("PCCL_TEST_BRIEF", str(seed))
+        return "1 failed" in suite(tmp_path, "false", "unit", *options, rows="rotating other")[1]
+
+    assert [runs(seed) for seed in range(4)] == [True, False, False, True]
+    assert runs(1, "--all") and runs(1, "-R", "other")
 
 
 def test_test_without_a_target_fails_the_run(tmp_path):
