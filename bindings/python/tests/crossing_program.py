@@ -227,7 +227,7 @@ def with_accelerate(own):
 
 
 class ShardedTrainer(transformers.Trainer):
-    """Accelerate shards only on GPUs. This trainer takes a sharded model, and each process saves its own state."""
+    """Accelerate shards only on GPUs. This trainer takes a sharded model, and saves it whole."""
 
     def __init__(self, *arguments, **named):
         super().__init__(*arguments, **named)
@@ -237,6 +237,11 @@ class ShardedTrainer(transformers.Trainer):
         state = {name: one.full_tensor() if hasattr(one, "full_tensor") else one for name, one in self.model.state_dict().items()}
         if self.args.should_save:
             self._save(output_dir, state)
+
+    def _load_optimizer_and_scheduler(self, checkpoint):
+        """The file of the optimizer has only the first shard."""
+        if checkpoint:
+            self.lr_scheduler.load_state_dict(torch.load(f"{checkpoint}/scheduler.pt"))
 
     def _load_from_checkpoint(self, checkpoint, model=None):
         own, saved = self.model.state_dict(), safetensors.torch.load_file(f"{checkpoint}/model.safetensors")
