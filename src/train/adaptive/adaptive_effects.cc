@@ -311,7 +311,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::ReportPlan &, Answer &) {
     }
     PCCL_TRY(follow_probe());
     // A machine must become twice as fast to count as a help again, so that noise does not repeat the warning.
-    const bool is_slow = steps_made_ >= steps_at_entry_ + 8 && pace_.step_s() > kJitterS &&
+    const bool is_slow = steps_made_ >= steps_at_entry_ + 8 && pace_.step_s() > kJitterS && plan.step_s > 0.0 &&
                          plan.step_s < (status_.cannot_help ? 2 : 1) * kUselessSpeed * pace_.step_s();
     if (std::exchange(status_.cannot_help, is_slow) == status_.cannot_help) return {};
     collectives_->show(trainer_tags::kCannotHelp, status_.cannot_help ? 1.0 : 0.0);
