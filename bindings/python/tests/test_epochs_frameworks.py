@@ -38,7 +38,7 @@ def optimize(net):
     return optimizer, torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, STEPS)
 
 
-def with_transformers(notes, folder, resumes=False, **settings):
+def with_transformers(notes, folder, resumes=False, per_step=2, **settings):
     class Every(transformers.TrainerCallback):
         def on_step_end(self, args, state, control, **_):
             if state.global_step % 2 == 0:
@@ -61,8 +61,8 @@ def with_transformers(notes, folder, resumes=False, **settings):
 
     net = frameworks.Net()
     arguments = transformers.TrainingArguments(
-        folder, num_train_epochs=3, per_device_train_batch_size=3, gradient_accumulation_steps=2, use_cpu=True, report_to=[],
-        eval_strategy="epoch", save_steps=30,
+        folder, num_train_epochs=3, per_device_train_batch_size=3, gradient_accumulation_steps=per_step, use_cpu=True,
+        report_to=[], eval_strategy="epoch", save_steps=30,
     )  # fmt: skip
     callbacks = [Every(), pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, **settings), Each()]
     trainer = Trainer(net, arguments, train_dataset=ROWS, eval_dataset=ROWS[:2], optimizers=optimize(net), callbacks=callbacks)
@@ -134,6 +134,12 @@ def test_callbacks_share_the_epochs_and_resume(master, tmp_path, program):
     assert [step for step, _ in resumed.evaluations] == [42, 63]
     for notes in (fast, slow, resumed):
         check_rates(notes)
+
+
+def test_larger_steps_than_those_of_the_checkpoint_are_refused(master, tmp_path):
+    with_transformers(Notes(0), tmp_path, master=master, share_epochs=True)
+    with pytest.raises(ValueError, match="begin in epoch 2 instead of 1"):
+        with_transformers(Notes(0), tmp_path, resumes=True, per_step=4, master=master, share_epochs=True)
 
 
 class Waiting(Notes):

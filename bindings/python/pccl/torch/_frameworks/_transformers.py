@@ -26,6 +26,7 @@ from .._base import _versions
 from .._callbacks import Callback
 from .._loop._data_order import length_of
 from .._loop._loop_state import Skipped
+from .._loop._participant import Participant
 from .._state._schedule_pace import Pacer
 from .._training._record import StopCause
 from . import _transformers_private as private
@@ -89,6 +90,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if checkpoint:
             self._load(checkpoint, args)
         peer.join(state.global_step, batches_per_step=args.gradient_accumulation_steps)
+        self._check_epochs_left(peer, state)
         self._training = training = contextlib.ExitStack()
         self._saves = Saves(peer)
         training.callback(self._saves.close)
@@ -109,6 +111,17 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             # Transformers makes one step even so. It must not change the run's final model.
             peer.finish()
             control.should_training_stop = True
+
+    def _check_epochs_left(self, peer: Participant, state: Any) -> None:
+        """The Trainer has computed its first epoch from the checkpoint's step, and makes only the epochs after that."""
+        if not peer._epochs or peer.done:
+            return
+        if (first := state.global_step // self._epoch_steps) > max(peer._epochs.shared.epoch, math.floor(state.epoch or 0)):
+            peer.leave()
+            raise ValueError(
+                f"the checkpoint cannot be resumed: its steps had fewer samples, so Transformers would begin in epoch {first} "
+                f"instead of {peer._epochs.shared.epoch}, and end early. Use its batch size and its number of processes"
+            )
 
     def _wrap_methods(self) -> None:
         unwrap(self._trainer, "save_model")
