@@ -41,8 +41,8 @@ class Life:
         self.is_victim, layout = number == fleet.victim, fleet.layouts[number]
         self.number, self.folder, self.processes = number, fleet.folder / f"life{len(fleet.lives)}-{layout}", []
         self.folder.mkdir()
-        is_apart = layout == "fsdp2" and fleet.choice.entrance in ("transformers", "lightning")  # only equal shards load those
-        store = fleet.folder / f"store{number if fleet.choice.store == 'own' else is_apart}"
+        kind = layout * (fleet.choice.entrance in ("transformers", "lightning"))  # their checkpoints have one layout
+        self.store = store = fleet.folder / f"store{number if fleet.choice.store == 'own' else kind}"
         for rank in range(1 if layout == "single" else 2):
             environment = {"PCCL_MASTER": f"127.0.0.1:{fleet.master.port}"}
             if layout != "single":  # as torchrun sets them
@@ -80,10 +80,18 @@ class Fleet:
     def wait(self, condition, what, errors="$^"):
         def is_met():
             for life in self.present.values():
-                assert all(re.search(errors, note["text"]) for note in life.notes("error")), life.notes("error")
+                if (failures := life.notes("error")) and self.may_begin_behind() and "the group has only" in life.log():
+                    life.signal(signal.SIGKILL)  # a further checkpoint has displaced this island, which needs a restart
+                    self.start(life.number)
+                else:
+                    assert all(re.search(errors, note["text"]) for note in failures), failures
             return condition()
 
         until(is_met, LIMIT_S, what, every_s=0.1)
+
+    def may_begin_behind(self):
+        """After the loss of all, an earlier checkpoint can come first."""
+        return self.choice.event in ("lost", "interrupted") and len({life.store for life in self.lives}) > 1
 
     def start(self, *numbers):
         for number in numbers:
@@ -154,13 +162,14 @@ def check_samples(fleet, end):
     event, marks, done = fleet.choice.event, end["marks"], round(end["share"] * PLACES)
     assert max(map(abs, marks)) < 5, "the model has a faulty step"
     if event in ("lost", "interrupted"):
-        assert min(note["share"] for life in fleet.present.values() for note in life.notes("batch")) > 0, "it has begun again"
+        firsts = [life.notes("batch")[0]["share"] for life in fleet.present.values()]
+        assert (max if fleet.may_begin_behind() else min)(firsts) > 0, "it has begun again"
     if fleet.choice.length == "steps":
         return
     assert [place for place, mark in enumerate(marks) if (mark > 1e-4) != (place < done)] == []
     sound = [life for life in fleet.present.values() if not (life.is_victim and event in ("sleeping", "faulty"))]
     reads = collections.Counter(place for life in sound for note in life.notes("batch") for place in note["places"])
-    if not (event in ("lost", "interrupted") and fleet.choice.store == "own"):  # an earlier checkpoint can come first
+    if not fleet.may_begin_behind():
         assert [place for place, count in reads.items() if count > 1] == []
 
 
