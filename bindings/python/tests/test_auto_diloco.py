@@ -59,7 +59,10 @@ def error_of(model):
     return (model.float()(INPUT) - INPUT).square().mean().item()
 
 
-@pytest.mark.parametrize("kind", ["plain", "bfloat16", "frozen", "thawing", "not finite", "strided"])
+# A broken peer waits only two rounds for a sound one, so busy cores can let it move the run.
+@pytest.mark.parametrize(
+    "kind", ["plain", "bfloat16", "frozen", "thawing", pytest.param("not finite", marks=pytest.mark.timed), "strided"]
+)
 def test_unequal_peers_evaluate_and_end_with_one_model(master, kind):
     def live(model, pause_s):
         def each(peer):
