@@ -80,7 +80,7 @@ def counts_steps(callback: Any, hook: str) -> bool:
     if not words_of(callback, hook) >= {"global_step", "%"}:
         return False
     own, opening = _function_of(callback, hook), _function_of(callback, _OPENING_HOOKS[hook])
-    return own.__module__.startswith(_FRAMEWORKS) or not _works_on_each_batch(type(callback).__name__, own, opening)
+    return (own.__module__ or "").startswith(_FRAMEWORKS) or not _works_on_each_batch(type(callback).__name__, own, opening)
 
 
 def missed_steps(callbacks: list[Any], own: Any, own_step: int, run_step: int) -> list[tuple[int, list[Any]]]:
