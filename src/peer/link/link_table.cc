@@ -10,7 +10,6 @@
 #include "base/log.h"
 #include "net/interfaces.h"
 #include "peer/link/endpoint.h"
-#include "protocol/link_book.h"
 #include "protocol/link_claim.h"
 #include "system/descriptors.h"
 #include "system/port_holder.h"
@@ -351,7 +350,8 @@ void LinkTable::make(const wire::OpenLink &how) {
                                              recorder_, how, hello, options_, credentials_, worker_choice_, dead_after_);
     (is_trial ? trials_ : links_)[how.other] = link;
     // The handshakes of many links fill a slow uplink. Its queue then looks like a long path, which calls for more lanes.
-    if (links_.size() > protocol::kMostMeshed)
+    constexpr std::size_t kMostEagerLinks = 7;
+    if (links_.size() > kMostEagerLinks)
         for (const auto &[other, one] : links_)
             one->defer_lanes();
     link->start();
