@@ -40,6 +40,15 @@ extern "C" {
 PCCL_EXPORT pcclResult_t pcclTrainerShareEpochs(pcclTrainer_t *trainer, uint64_t samples, uint64_t epochs, uint64_t batch,
                                                 uint64_t seed);
 
+/** Makes the run choose a factor for the learning rate, because each member makes only a part of one machine's steps.
+ *
+ * In each step, the program must multiply its rate by `lr_factor` of the last status, and raise Adam's beta1 to the power
+ * `momentum_exponent`. SGD raises its momentum m to at most the power 2, and multiplies the gradient by (1 - m^2) / (1 - m) then.
+ * Both numbers are 1 while the peer is alone, or while a member has not made this call. Does not communicate.
+ *
+ * @retval pcclInvalidUsage  The call is not between pcclTrainerShareEpochs and pcclTrainerJoin. */
+PCCL_EXPORT pcclResult_t pcclTrainerScaleLearningRate(pcclTrainer_t *trainer);
+
 /** Gives the program samples for its next pcclTrainerStep. A program that accumulates gradients calls it for each batch.
  *
  * If this peer has no samples left, the call blocks until it gets more or the epoch ends, and can change the parameters. All

@@ -354,10 +354,12 @@ typedef struct pcclTrainerStatus_t {
     uint32_t bits;          /**< pcclMethodAutoDiLoCo: bits of each element of an average */
     /** pcclMethodAutoDiLoCo: this machine is far slower than the fastest, or has rested for its slow link until the end. */
     bool cannot_help;
-    double epoch;         /**< pccl/epochs.h: the epochs that the run has made, with the share of the present one */
-    double samples_per_s; /**< pccl/epochs.h: of all members, recently; 0: not known */
-    double time_left_s;   /**< pccl/epochs.h: until the run ends at that speed; 0 if the speed is not known */
-    uint64_t seed;        /**< pccl/epochs.h: equal at all members, for the order of the samples */
+    double epoch;             /**< pccl/epochs.h: the epochs that the run has made, with the share of the present one */
+    double samples_per_s;     /**< pccl/epochs.h: of all members, recently; 0: not known */
+    double time_left_s;       /**< pccl/epochs.h: until the run ends at that speed; 0 if the speed is not known */
+    uint64_t seed;            /**< pccl/epochs.h: equal at all members, for the order of the samples */
+    double lr_factor;         /**< pcclTrainerScaleLearningRate: for the learning rate of the next step; otherwise 1 */
+    double momentum_exponent; /**< pcclTrainerScaleLearningRate: for the momentum of the next step; otherwise 1 */
 } pcclTrainerStatus_t;
 
 #define PCCL_TRAINER_OUTER_STEP 1U     /**< the outer parameters have changed */

@@ -21,7 +21,7 @@ template <> struct Growing<pcclTrainerConfig_t> {  // train::set_defaults() sets
 template <> struct Growing<pcclTrainerStatus_t> {
     static constexpr const char *name = "pcclTrainerStatus_t", *init = "pcclTrainerStatusInit";
     static constexpr std::size_t least = offsetof(pcclTrainerStatus_t, world_size);
-    static void set_defaults(pcclTrainerStatus_t &) {}
+    static void set_defaults(pcclTrainerStatus_t &status) { status.lr_factor = status.momentum_exponent = 1.0; }
 };
 
 namespace train {

@@ -492,6 +492,7 @@ pcclTrainerStatus_t Trainer::status() const {
     out.outer_steps = state_.counters.run.scheduled_outer_steps();
     out.inner_steps = state_.counters.inner_steps;
     out.lineage = membership_->lineage().id;
+    out.lr_factor = out.momentum_exponent = 1.0;
     if (epochs_) add_epoch_status(out);
     return out;
 }

@@ -82,6 +82,7 @@ enum class WeightUnit : std::uint8_t {
 };
 
 class EpochShare;
+struct RateScale;
 
 class Trainer : JoinHooks {
 public:
@@ -157,6 +158,8 @@ public:
     void set_data_weight(double weight) { data_weight_ = weight; }
     /// With shared epochs: the program knows that its learning rate has not jumped at the beginning of this epoch.
     void set_steady_rate(bool is_steady) { has_steady_rate_ = is_steady; }
+    /// With scale_rate(): the factor falls while this holds at any member.
+    void set_rising_loss(bool rises) { has_rising_loss_ = rises; }
     /// Aborts everything in flight. The trainer does not use the communicator afterwards, and keeps its state.
     void close();
     /// A run that this peer founds begins at this inner step.
@@ -191,6 +194,7 @@ public:
     };
     using Places = std::vector<std::pair<std::uint64_t, std::uint64_t>>;  ///< the first place and the count of each range
     Status share_epochs(const Epochs &epochs);
+    Status scale_rate();
     /// That of the run.
     std::uint64_t shuffle() const;
     Status upcoming_samples(std::uint64_t epoch, std::uint64_t most, Places &out) const;
@@ -367,7 +371,8 @@ protected:
     std::optional<std::uint64_t> agreed_step_;
     std::uint64_t inner_memory_ = 0;
     double data_weight_ = 0.0;
-    bool has_steady_rate_ = false;
+    bool has_steady_rate_ = false, scales_rate_ = false, has_rising_loss_ = false;
+    RateScale rate_scale() const;
     std::set<std::size_t> written_;    ///< fragments, by their first element
     std::uint32_t missed_events_ = 0;  ///< PCCL_TRAINER_* flags of rounds made without the program
 

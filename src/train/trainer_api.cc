@@ -162,6 +162,10 @@ pcclResult_t pcclTrainerShareEpochs(pcclTrainer_t *trainer, uint64_t samples, ui
     return with(trainer, [&](Trainer &t) { return t.share_epochs({samples, total, batch, seed}); });
 }
 
+pcclResult_t pcclTrainerScaleLearningRate(pcclTrainer_t *trainer) {
+    return with(trainer, [](Trainer &t) { return t.scale_rate(); });
+}
+
 pcclResult_t pcclTrainerTakeSamples(pcclTrainer_t *trainer, uint64_t epoch, uint64_t *places, size_t most, size_t *count_out,
                                     pcclTrainerStatus_t *status) {
     return reporting(trainer, status, [&](Trainer &t) {

@@ -43,6 +43,16 @@ Status Trainer::share_epochs(const Epochs &epochs) {
     return {};
 }
 
+Status Trainer::scale_rate() {
+    if (!epochs_ || life_.has_joined())
+        return Error{pcclInvalidUsage,
+                     "the learning rate cannot be scaled now. Call this between pcclTrainerShareEpochs and pcclTrainerJoin"};
+    scales_rate_ = true;
+    return {};
+}
+
+RateScale Trainer::rate_scale() const { return epochs_ ? epochs_->rate_scale() : RateScale{}; }
+
 std::uint64_t Trainer::shuffle() const { return epochs_ ? epochs_->account().data().shuffle : 0; }
 
 bool Trainer::has_ended(std::uint64_t epoch) const {
@@ -117,6 +127,8 @@ void Trainer::add_epoch_status(pcclTrainerStatus_t &status) const {
     const auto position = static_cast<double>(status.inner_steps);
     status.epoch = position / static_cast<double>(epochs_->account().data().samples);
     status.seed = epochs_->account().data().seed;
+    status.lr_factor = rate_scale().factor();
+    status.momentum_exponent = rate_scale().momentum_exponent();
     if (window.time_us == 0 || window.inner_steps == 0) return;
     status.samples_per_s = 1e6 * static_cast<double>(window.inner_steps) / static_cast<double>(window.time_us);
     status.time_left_s = std::max(0.0, static_cast<double>(run_steps_) - position) / status.samples_per_s;

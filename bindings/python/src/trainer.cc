@@ -380,11 +380,16 @@ void Trainer::move_by_ranges(const std::vector<std::string> &names, const nb::ob
     };
 }
 
-void Trainer::set_inner_memory(std::uint64_t steps) {
-    with_library("pcclTrainerStep", Access::reads, [steps](pccl::train::Trainer &t) {
+void Trainer::set_inner_memory(std::uint64_t steps, bool has_rising_loss) {
+    with_library("pcclTrainerStep", Access::reads, [&](pccl::train::Trainer &t) {
         t.set_inner_memory(steps);
+        t.set_rising_loss(has_rising_loss);
         return pccl::Status{};
     });
+}
+
+void Trainer::scale_rate() {
+    with_library("pcclTrainerScaleLearningRate", Access::trains, [](pccl::train::Trainer &t) { return t.scale_rate(); });
 }
 
 void Trainer::set_steady_rate(bool is_steady) {
@@ -599,7 +604,7 @@ nb::tuple Trainer::to_tuple(const pcclTrainerStatus_t &s) const {
                           s.models_received, s.models_refused, s.non_finite_rounds, s.non_finite_peer,
                           named ? nb::object(nb::str(names_[s.non_finite_tensor].c_str())) : nb::none(), s.left_out, s.late,
                           s.rounds_missed, s.lineage, s.outlier_rounds, s.outlier_peer, s.round_steps, s.overlap_steps, s.bits,
-                          s.cannot_help, s.epoch, s.samples_per_s, s.time_left_s, s.seed);
+                          s.cannot_help, s.epoch, s.samples_per_s, s.time_left_s, s.seed, s.lr_factor, s.momentum_exponent);
 }
 
 template <class F> nb::tuple Trainer::reporting(const char *function, std::optional<double> timeout, F call) {
@@ -707,7 +712,8 @@ void bind_trainer(nb::module_ &module) {
         .def("take_written", &Trainer::take_written)
         .def("offer_tensors", &Trainer::offer_tensors)
         .def("take_seat", &Trainer::take_seat)
-        .def("set_inner_memory", &Trainer::set_inner_memory)
+        .def("set_inner_memory", &Trainer::set_inner_memory, nb::arg("steps"), nb::arg("has_rising_loss") = false)
+        .def("scale_rate", &Trainer::scale_rate)
         .def("set_steady_rate", &Trainer::set_steady_rate)
         .def("set_data_weight", &Trainer::set_data_weight)
         .def("thaw", &Trainer::thaw)

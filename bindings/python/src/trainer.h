@@ -36,7 +36,8 @@ public:
     void set_program(const nb::object &prepare_tensors, const nb::object &record, std::optional<std::uint64_t> stream);
     void move_by_ranges(const std::vector<std::string> &names, const nb::object &slot, const nb::object &move);
     void set_steady_rate(bool is_steady);
-    void set_inner_memory(std::uint64_t steps);
+    void scale_rate();
+    void set_inner_memory(std::uint64_t steps, bool has_rising_loss);
     void set_data_weight(double weight);
     nb::list take_written();
     bool offer_tensors(bool are_filled);

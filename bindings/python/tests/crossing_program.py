@@ -122,6 +122,7 @@ class Process:
         torch.manual_seed(os.getpid() if self.layout == "single" else 0)
         self.rank, self.has_epochs = int(os.environ.get("RANK", 0)), self.choice.length != "steps"
         self.epochs, self.url = EPOCHS[self.choice.length], "slow://" * (self.choice.store == "bucket") + str(self.store)
+        self.scale_lr = self.choice.length == "epochs"
         self.rows, self.participant, self.marks = Rows(PLACES // self.epochs), None, None
         self.net = Net(self.choice.model, lambda places: self.on_batch(places))  # a copy of the model must not copy the process
         try:
@@ -191,7 +192,7 @@ def with_loop(own, accelerator=None):
         model = accelerator.prepare(model) if accelerator else torch.nn.parallel.DistributedDataParallel(model)
     nccl_rules.enforce()
     parts = {"optimizer": optimizer, "scheduler": scheduler, "loader": loader, "checkpoint_dir": own.url}
-    length = {"epochs": own.epochs} if own.has_epochs else {"total_steps": STEPS}
+    length = {"epochs": own.epochs, "scale_lr": own.scale_lr} if own.has_epochs else {"total_steps": STEPS}
     peer, average = pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, **parts, **length), Average(own.net)
     own.participant = lambda: peer
     if own.choice.model == "average":
@@ -269,7 +270,7 @@ def with_transformers(own):
         str(own.store), per_device_train_batch_size=BATCH, save_steps=EVERY // 2, max_grad_norm=0, use_cpu=True, report_to=[],
         disable_tqdm=True, label_names=["labels"], prediction_loss_only=True, remove_unused_columns=False, **length,
     )  # fmt: skip
-    callback = pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, share_epochs=own.has_epochs)
+    callback = pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, share_epochs=own.has_epochs, scale_lr=own.scale_lr)
     own.participant = lambda: callback.participant
     trainer = (ShardedTrainer if "fsdp" in own.layout else transformers.Trainer)(
         own.net, arguments, train_dataset=own.rows, eval_dataset=Rows(BATCH), optimizers=own.optimize(STEPS),
@@ -305,7 +306,7 @@ def with_lightning(own):
             return [optimizer], [{"scheduler": scheduler, "interval": "step"}]
 
     (module := Module()).net = own.net
-    callback = pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, share_epochs=own.has_epochs)
+    callback = pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, share_epochs=own.has_epochs, scale_lr=own.scale_lr)
     own.participant = lambda: callback.participant
     others = [callbacks.ModelCheckpoint(own.url, every_n_train_steps=EVERY // 2, save_last=True)]
     if own.choice.model == "average" and own.choice.machine in ("single", "ddp"):  # Lightning cannot average shards

@@ -18,9 +18,11 @@ int main(int argc, char **argv) {
     pcclTrainerConfig_t config;
     pcclComm_t *comm = NULL;
     pcclTrainer_t *trainer = NULL;
+    pcclTrainerStatus_t status;
     uint64_t places[16];
     size_t count = 0;
     pcclInit();
+    pcclTrainerStatusInit(&status);
     pcclCommConfigInit(&network);
     network.master_address = argv[1];
     check(pcclCreateCommunicatorWithConfig(&network, &comm), pcclSuccess);
@@ -29,15 +31,18 @@ int main(int argc, char **argv) {
     check(pcclCreateTrainer(&config, comm, &parameter, 1, &trainer), pcclSuccess);
     check(pcclTrainerTakeSamples(trainer, 0, places, batch, &count, NULL), pcclInvalidUsage);
     check(pcclTrainerShareEpochs(trainer, 1000, UINT64_MAX, batch, 0), pcclInvalidArgument);
+    check(pcclTrainerScaleLearningRate(trainer), pcclInvalidUsage);
     check(pcclTrainerShareEpochs(trainer, 1000, 2, batch, batch), pcclSuccess);
+    check(pcclTrainerScaleLearningRate(trainer), pcclSuccess);
     check(pcclTrainerJoin(trainer), pcclSuccess);
     check(pcclTrainerPeekSamples(trainer, 0, places, 16, &count), pcclSuccess);
     if (count != 16) return 1;
     for (uint64_t epoch = 0; epoch < 2; epoch += count == 0) {
-        check(pcclTrainerTakeSamples(trainer, epoch, places, batch, &count, NULL), pcclSuccess);
+        check(pcclTrainerTakeSamples(trainer, epoch, places, batch, &count, &status), pcclSuccess);
+        if (status.lr_factor < 1 || status.lr_factor > 2) return 1;
         for (size_t i = 0; i < count; ++i)
             printf("%" PRIu64 " ", places[i]);
-        weights[0] += (float)count;
+        weights[0] += (float)status.lr_factor * (float)count;
         if (count != 0) check(pcclTrainerStep(trainer, NULL), pcclSuccess);
     }
     check(pcclTrainerFinish(trainer, NULL), pcclSuccess);

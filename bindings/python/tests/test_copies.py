@@ -8,7 +8,7 @@ import pytest
 import torch
 from pccl.torch import AutoDiLoCo, Participant
 from pccl.torch._base._boxes import boxes_of_range
-from pccl.torch._state import _copies, _schedule
+from pccl.torch._state import _copies, _step_rates
 from world import all_at_once, until
 
 
@@ -102,7 +102,7 @@ def test_masters_keep_steps_below_the_rounding(master, way):
 def test_graph_does_not_capture_the_warm_up(monkeypatch):
     weight = torch.zeros(1, requires_grad=True)
     weight.grad, optimizer = torch.ones(1), torch.optim.SGD([weight], 1.0)
-    _schedule.WarmUp([optimizer], 4)
+    _step_rates.StepRates([optimizer], 4)
     optimizer.step()
     monkeypatch.setattr(torch.cuda, "is_current_stream_capturing", lambda: True)
     optimizer.step()

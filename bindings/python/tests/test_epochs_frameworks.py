@@ -136,6 +136,24 @@ def test_callbacks_share_the_epochs_and_resume(master, tmp_path, program):
         check_rates(notes)
 
 
+def scaling_member(number, program, master, folder):
+    used = []
+    step = torch.optim.SGD._init_group
+    torch.optim.SGD._init_group = lambda self, group, *rest: used.append(group["lr"]) or step(self, group, *rest)
+    notes = program(Notes(0.03), folder / str(number), master=master, share_epochs=True, scale_lr=True, min_peers=2)
+    return notes, used
+
+
+@PROGRAMS
+def test_callbacks_scale_only_the_optimizers_step(master, tmp_path, program):
+    for notes, used in frameworks.in_processes(2, scaling_member, program, master, tmp_path):
+        check_rates(notes)
+        own = [0.01 * (1 - step / STEPS) / 2**epoch for step in range(STEPS) for epoch in range(3)]
+        assert any(all(rate != pytest.approx(one) for one in own) for rate in used)
+    with pytest.raises(ValueError, match="Pass share_epochs=True"):
+        program(Notes(0), tmp_path, scale_lr=True)
+
+
 def test_larger_steps_than_those_of_the_checkpoint_are_refused(master, tmp_path):
     with_transformers(Notes(0), tmp_path, master=master, share_epochs=True)
     with pytest.raises(ValueError, match="begin in epoch 2 instead of 1"):

@@ -45,6 +45,26 @@ void AdaptiveTrainer::note_opposition(const AverageMeasures &measures) {
                    "Otherwise `different_data=True` of Participant makes a site count by its data instead of its speed");
 }
 
+/// On the averager's thread, after the verdict.
+StepFactors AdaptiveTrainer::choose_step(std::size_t fragment, const Counters &counters, const RateScale &scale,
+                                         AverageMeasures measures) {
+    const Plan &plan = verdict_.plan;
+    measures.ends_run = verdict_.request != adaptive::Request::none;  // momentum makes the model worse until the next steps
+    const RoundTimes times{.step = static_cast<double>(plan.step),
+                           .end = static_cast<double>(plan.run_steps),
+                           .round = plan.round(),
+                           .overlap = plan.overlap(),
+                           .others_return = plan.members > 1,
+                           .has_short_rounds = true,
+                           .has_epochs = epochs_ != nullptr};
+    StepFactors factors = scale.is_active()
+                              ? auto_rule_.scaled_factors(counters, fragment, measures, times, scale, verdict_.rate_change)
+                              : auto_rule_.factors(counters, fragment, measures, times);
+    if (data_weight_ == 0.0) factors.rate = AutoRule::stretched(plan.stretch, measures);
+    if (plan.served_steps != 0 && plan.momentum == Plan::Momentum::dropped) factors.push = 0.0F;  // newcomers follow without it
+    return factors;
+}
+
 Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer) {
     const Clock::Time start = now();
     const std::size_t fragment = effect.fragment, elements = layout_.fragments[fragment].count;
@@ -57,7 +77,8 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     c.weighted = c.is_uneven = true;
     if (state_.counters.run.outer_steps < kYoungSyncs) c.tolerance = kYoungTolerance;
     c.steps = effect.steps.count;
-    c.weight = weight_of(in_common_unit(effect.steps));
+    const adaptive::Steps steps = in_common_unit(effect.steps);
+    c.weight = weight_of(steps);
     // Otherwise the fast sites would have the syncs to themselves that fall within a slow site's step.
     const bool is_stepping = seconds_of(start - pace_.next_step_at()) < kJitterS + pace_.step_s();
     if (data_weight_ != 0.0 && effect.steps.count == 0 && is_stepping) c.reserved_weight = weight_of({1, 1.0});
@@ -74,7 +95,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
                       .attachment = effect.attachment,
                       .elements = elements,
                       .is_doubted = schedule_.uncounted_steps() != 0 && effect.steps.count == 0,
-                      .steps = in_common_unit(effect.steps),
+                      .steps = steps,
                       .counts_samples = weight_unit_ == WeightUnit::samples,
                       .sent_bytes = sent_bytes_,
                       .most_bytes_per_s = std::min(config_.max_gb_per_hour, 1e9) * 1e9 / 3600.0,
@@ -83,37 +104,26 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
         PCCL_TRY(add_samples(effect, report));
         const SampleAccount &account = epochs_->account();
         c.may_jump = !has_steady_rate_ && account.begin() != 0 && account.done() == account.begin();
+        if (rate_scale().is_active()) c.parameters = state_.parameters + layout_.fragments[fragment].first;
         c.run_steps = epochs_->final_clock(run_steps_);
     }
     c.words = report.words(collectives_->self(), true);
+    c.summary_by_tree = epochs_ && schedule_.plan().has_costly_summary(c.words.size() * sizeof(std::uint64_t));
     c.words_if_flawed = report.words(collectives_->self(), false);
     c.conclude = [this, report](const Average &average) -> Status {
         PCCL_TRY(report.decide(*collectives_, average, verdict_));
         publish_plan(verdict_.plan);
         return {};
     };
-    c.plan = [this, fragment, counters = state_.counters](AverageMeasures measures) {
-        const Plan &plan = verdict_.plan;
-        // Momentum makes the model worse until the next steps.
-        measures.ends_run = verdict_.request != adaptive::Request::none || verdict_.closes_epoch;
-        StepFactors factors = auto_rule_.factors(counters, fragment, measures,
-                                                 {.step = static_cast<double>(plan.step),
-                                                  .end = static_cast<double>(plan.run_steps),
-                                                  .round = plan.round(),
-                                                  .overlap = plan.overlap(),
-                                                  .others_return = plan.members > 1,
-                                                  .has_short_rounds = true});
-        if (data_weight_ == 0.0) factors.rate = AutoRule::stretched(plan.stretch, measures);
-        if (plan.served_steps != 0 && plan.momentum == Plan::Momentum::dropped)
-            factors.push = 0.0F;  // newcomers follow without it
-        return factors;
+    c.plan = [this, fragment, counters = state_.counters, scale = rate_scale()](const AverageMeasures &measures) {
+        return choose_step(fragment, counters, scale, measures);
     };
     erased_ = {};
     const bool rounds = c.quantization.algorithm != pcclQuantNone && place_.host() && c.weight > 0.0;
     const std::span<const float> sent(sync_->pseudo_gradient_of(layout_.fragments[fragment]), rounds ? elements : 0);
     c.arrived = [this, fragment, sent, weight = static_cast<float>(c.weight)](const Average &average) {
         if (average.outcome && !average.nothing && average.world > 1 && !average.outliers.own)
-            erased_.find(sync_->averages()[fragment], sent, weight);
+            erased_.find(layout_.fragments[fragment], sync_->averages()[fragment], sent, weight);
         has_arrived_ = true;
     };
     has_arrived_ = false;
@@ -132,6 +142,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
     if (average.outcome) average_s_ = average.seconds;
     sent_bytes_ = average.tx_bytes;
     Own own = Own::left_out;
+    bool has_erased = false;
     bool overflows = average.overflow != kAllFinite;
     if (applied_ && !average.nothing) {
         const std::uint64_t model_steps = std::max(progress() + 1, verdict_.plan.step);
@@ -141,7 +152,8 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
         if (!overflows) {
             state_.counters.run.model_steps = model_steps;
             if (!average.own_left_out) own = Own::counted;
-            erased_.keep(sync_->averages()[collected.fragment], state_.base + layout_.fragments[collected.fragment].first);
+            has_erased =
+                erased_.keep(sync_->averages()[collected.fragment], state_.base + layout_.fragments[collected.fragment].first);
             note_opposition(average.measures);
         }
     }
@@ -149,7 +161,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
         verdict_.samples[sample_words::place_of(seat, sample_words::kWhole)] = 0;
     // The samples of a clipped contribution are done, because another attempt would have the same size.
     const bool is_spoiled = health_.was_outlier() && (!epochs_ || average.outliers.own_scale == 0.0F);
-    answer = adaptive::Applied{verdict_, is_spoiled ? Own::outlier : own, average_s_};
+    answer = adaptive::Applied{verdict_, is_spoiled ? Own::outlier : own, average_s_, has_erased};
     average_s_ -= verdict_.extra_s;
     return {};
 }
@@ -235,7 +247,8 @@ Status AdaptiveTrainer::carry_out(const adaptive::Admit &effect, Answer &answer)
     const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     shared_plan_ = schedule_.plan();
     const bool is_alone = membership_->world() == 1;
-    if (is_alone ? has_held_steps() : shared_plan_.has_had_long_gaps())
+    // A program with epochs needs the whole model only at their ends.
+    if (is_alone ? has_held_steps(epochs_ != nullptr) : shared_plan_.has_had_long_gaps())
         shared_plan_.whole_from = shared_plan_.syncs + kSyncsPerRound;
     if (is_alone && sync_->source() && collectives_->news().has_ready) membership_->drop_question();
     Admission::Outcome result;
@@ -260,7 +273,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::AgreeOnVerdict &effect, Answer
     PCCL_TRY(consensus_.largest(IslandConsensus::Topic::continuation, request));
     if (request != 0 && !effect.is_within_full_sync) PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::step, after_request));
     adaptive::VerdictAgreed agreed{run_step, static_cast<adaptive::Request>(request), after_request - 1};
-    if (epochs_) PCCL_TRY(follow_samples(verdict_.samples, verdict_.plan, agreed));
+    if (epochs_) PCCL_TRY(follow_samples(verdict_, agreed));
     answer = agreed;
     return {};
 }
@@ -298,11 +311,16 @@ Status AdaptiveTrainer::carry_out(const adaptive::ReportPlan &, Answer &) {
     status_.round_steps = round;
     status_.overlap_steps = static_cast<std::uint32_t>(plan.overlap());
     status_.bits = plan.bits_for(layout_.fragments.front().count, plan.members);
-    const std::string choice = plan.choice_text(), reason = plan.reason_text();
+    const RateScale scale = rate_scale();
+    const std::string rate =
+        scale.is_active() ? ", with " + short_number(scale.factor()) + " times the program's learning rate" : "";
+    const std::string choice = plan.choice_text() + rate, reason = plan.reason_text();
     meter_.set_plan(plan.members > 1 ? "R" + choice.substr(1) : "", "The reason: " + reason + ".");
-    if (plan.differs_much(logged_plan_)) {
+    const bool has_new_rate = std::max(scale.factor(), logged_factor_) >= 1.5 * std::min(scale.factor(), logged_factor_);
+    if (plan.differs_much(logged_plan_) || (has_logged_plan_ && has_new_rate)) {
         const std::string words = "AutoDiLoCo plans " + choice + ", because " + reason;
         logged_plan_ = plan;
+        logged_factor_ = scale.factor();
         if (std::exchange(has_logged_plan_, true))
             PCCL_LOG_INFO("%s", words.c_str());
         else

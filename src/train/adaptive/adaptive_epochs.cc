@@ -5,6 +5,7 @@
 #include <pccl/extend.h>
 #include <xxhash.h>
 
+#include "base/float_mode.h"
 #include "train/adaptive/adaptive_trainer.h"
 #include "train/adaptive/sample_words.h"
 
@@ -70,11 +71,15 @@ Status AdaptiveTrainer::seat_members() {
         return Error{pcclInvalidUsage, "the parts of this island's model do not belong together: they have trained on different "
                                        "samples. End the run, and give all processes the parts of one checkpoint"};
     }
-    std::vector<std::uint64_t> words;
-    PCCL_TRY(report_samples(std::nullopt, words));
-    PCCL_TRY(membership_->highest(words));
+    SyncVerdict reports;
+    PCCL_TRY(report_samples(std::nullopt, reports.samples));
+    PCCL_TRY(membership_->highest(reports.samples));
+    if (scales_rate_ && reports.samples[sample_words::kKeepsRate] != 0) {
+        warn("scale_lr", 0,
+             "the run does not scale the learning rate, because a member does not ask for that. Give all peers scale_lr=True");
+    }
     adaptive::VerdictAgreed unused{.run_step = epochs_->account().clock};
-    return follow_samples(words, Plan{}, unused);
+    return follow_samples(reports, unused);
 }
 
 // ---- Reports
@@ -88,6 +93,8 @@ Status AdaptiveTrainer::report_samples(std::optional<std::uint64_t> whole_step, 
     if (!whole_step) own.lost = own.whole = 0;
     words.assign(sample_words::place_of(epochs_->account().seats()), 0);
     words[sample_words::kLength] = run_steps_;
+    words[sample_words::kKeepsRate] = scales_rate_ ? 0 : 1;
+    words[sample_words::kLossRises] = has_rising_loss_ && whole_step && !is_absent() ? 1 : 0;
     if (const auto seat = epochs_->seat()) sample_words::put(words, *seat, own);
     return {};
 }
@@ -104,13 +111,22 @@ Status AdaptiveTrainer::add_samples(const adaptive::Launch &launch, SyncReport &
 }
 
 /// The end of an epoch is a full sync, because the model has all steps then.
-Status AdaptiveTrainer::follow_samples(std::vector<std::uint64_t> words, const Plan &plan, adaptive::VerdictAgreed &verdict) {
+Status AdaptiveTrainer::follow_samples(const SyncVerdict &own, adaptive::VerdictAgreed &verdict) {
     using namespace sample_words;
+    std::vector<std::uint64_t> words = own.samples;
     words[kAttacher] = 0;
-    words.push_back(2 * plan.most_steps_ahead());  // each group has its own plan
+    // Each group has its own plan and evidence. The latter nearly always differs, so it must not make all words be compared.
+    words.push_back(2 * own.plan.most_steps_ahead());
+    std::uint64_t rate_change = std::exchange(words[kLossRises], 0) != 0 ? RateScale::kHalving : own.rate_change;
     PCCL_TRY(agree_in_island(consensus_, words, [](std::size_t i) { return i >= kHead && (i - kHead) % kPerSeat == kLost; }));
-    const SampleAccount::Deal deal =
-        epochs_->follow({reports_in(words), words[kLength], words[kPosition], verdict.run_step, words.back()});
+    const bool scales_rate = words[kKeepsRate] == 0;
+    if (scales_rate)
+        PCCL_TRY(consensus_.smallest(kSampleTopic, rate_change));
+    else
+        rate_change = RateScale::kNoEvidence;
+    const FloatMode mode;
+    const SampleAccount::Deal deal = epochs_->follow(
+        {reports_in(words), words[kLength], words[kPosition], verdict.run_step, words.back(), scales_rate, rate_change});
     if (!epochs_->seat()) return Error{pcclMasterConnectionFailed, "the members have continued without this peer"};
     state_.counters.run.model_steps = std::max(state_.counters.run.model_steps, epochs_->account().done());
     if (deal.given_up != 0) {

@@ -52,14 +52,16 @@ std::uint64_t AdaptiveTrainer::holds_until() const {
     if (sync_->source()->has_followers()) until = plan.step + kLongestHold;
     if (until <= clock()) return 0;
     const RunNews news = collectives_->news();
-    return news.has_ready || needs_sync(news.order, meter_.report(), consensus_) || collectives_->leave_requested() ? 0 : until;
+    // Machines that begin epochs together are admitted together. The first averages would change the state that the rest have.
+    const bool admits = news.has_ready && (!epochs_ || clock() >= kFewHeld || !sync_->source()->has_unready_follower());
+    return admits || needs_sync(news.order, meter_.report(), consensus_) || collectives_->leave_requested() ? 0 : until;
 }
 
-bool AdaptiveTrainer::has_held_steps() const {
+bool AdaptiveTrainer::has_held_steps(bool ignores_few) const {
     const Plan &plan = schedule_.plan();
     const std::uint64_t unsent = std::ranges::max(schedule_.steps_to_resume(), {}, &adaptive::Steps::count).count;
     return sync_->source() && (membership_->world() == 1 || plan.syncs < plan.whole_from) &&
-           unsent > (plan.syncs != 0 ? kFewHeld : 0) + kSyncsPerRound * plan.interval;
+           unsent > (plan.syncs != 0 || ignores_few ? kFewHeld : 0) + kSyncsPerRound * plan.interval;
 }
 
 Status AdaptiveTrainer::send_held_steps() {

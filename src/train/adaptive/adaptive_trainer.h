@@ -76,7 +76,8 @@ private:
     // In adaptive_joining.cc.
     Status enter() override;
     std::uint64_t holds_until() const;
-    bool has_held_steps() const;
+    /// `ignores_few`: including before the first sync.
+    bool has_held_steps(bool ignores_few = false) const;
     Status send_held_steps() override;
     void keep_held_steps() override;
     Status await_held_steps();
@@ -95,7 +96,7 @@ private:
     Status seat_members();
     Status report_samples(std::optional<std::uint64_t> whole_step, std::vector<std::uint64_t> &words);
     Status add_samples(const adaptive::Launch &launch, SyncReport &report);
-    Status follow_samples(std::vector<std::uint64_t> words, const Plan &plan, adaptive::VerdictAgreed &verdict);
+    Status follow_samples(const SyncVerdict &own, adaptive::VerdictAgreed &verdict);
     bool has_all_samples() const;
     void move_position();
     void await_call(double most_s);
@@ -122,6 +123,7 @@ private:
     Status carry_out(adaptive::Warning effect, Answer &answer);
     adaptive::Steps in_common_unit(adaptive::Steps steps) const;
     double weight_of(const adaptive::Steps &steps) const;
+    StepFactors choose_step(std::size_t fragment, const Counters &counters, const RateScale &scale, AverageMeasures measures);
     void note_opposition(const AverageMeasures &measures);
     void announce_sync(std::uint64_t sync);
     void reset(const Fragment &fragment);
@@ -131,6 +133,7 @@ private:
     mutable Pace pace_;  ///< a call that only reads can wait for an outer step too
     Plan shared_plan_;   ///< the tensor of a synchronization
     Plan logged_plan_;
+    double logged_factor_ = 1.0;
     Clock::Time announced_at_;
     std::string attachment_;  ///< of the model that the program has taken
     bool has_logged_plan_ = false;

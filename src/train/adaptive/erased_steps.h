@@ -1,7 +1,8 @@
 // Keeps the small steps that quantization erases beside large ones, without a buffer for rounding errors.
 //
 // An element whose average is zero has not moved the model, so each peer can take its own step back among the unsent ones. Those
-// add up until they survive the rounding. This concerns only blocks that are mostly zero; in others, the errors cancel.
+// add up until they survive the rounding. This concerns only blocks that are mostly zero, and such a part of a block
+// that belongs to one tensor, because tensors can have different learning rates. Elsewhere the errors cancel.
 #pragma once
 
 #include <algorithm>
@@ -10,7 +11,9 @@
 #include <span>
 #include <vector>
 
+#include "op/span.h"
 #include "train/average/stored_average.h"
+#include "train/state/layout.h"
 
 namespace pccl::train {
 
@@ -19,41 +22,62 @@ constexpr std::uint32_t kAdaptiveBlock = 128;  // elements for each scale, which
 class ErasedSteps {
 public:
     /// On the averager's thread. `sent` is the contribution times `weight`, in host memory, and must last until keep().
-    void find(const StoredAverage &average, std::span<const float> sent, float weight) {
+    void find(const Fragment &fragment, const StoredAverage &average, std::span<const float> sent, float weight) {
         sent_ = sent;
         weight_ = weight;
         std::array<float, std::size_t{16} * kAdaptiveBlock> scratch{};
         for (std::size_t first = 0; first < sent.size(); first += scratch.size()) {
             const std::size_t count = std::min(scratch.size(), sent.size() - first);
             const float *const values = average.read(first, count, scratch.data());
-            for (std::size_t at = 0; at + kAdaptiveBlock <= count; at += kAdaptiveBlock) {
-                const auto zeros = std::count(values + at, values + at + kAdaptiveBlock, 0.0F);
-                if (zeros >= kFewestZeros && zeros != kAdaptiveBlock) blocks_.push_back(first + at);
+            const auto zeros_in = [&](op::Span part) {
+                return static_cast<std::size_t>(std::ranges::count(std::span(values + (part.begin - first), part.count), 0.0F));
+            };
+            for (std::size_t at = first; at < first + count; at += kAdaptiveBlock) {
+                const op::Span block = block_of(at);
+                const std::size_t zeros = zeros_in(block);
+                if (zeros == 0 || zeros == block.count || add_if_erased(block, zeros)) continue;
+                for_each_segment(fragment, fragment.first + at, block.count, [&](const Segment &segment) {
+                    const op::Span part{segment.flat - fragment.first, segment.count};
+                    if (part.count != 0 && part.count != block.count) add_if_erased(part, zeros_in(part));
+                });
             }
         }
     }
 
-    /// `base` is the fragment's. A large step stays sent: other peers' steps have cancelled it.
-    void keep(const StoredAverage &average, float *base) const {
+    /// `base` is the fragment's. A large step stays sent: other peers' steps have cancelled it. Returns whether it kept any.
+    bool keep(const StoredAverage &average, float *base) const {
         std::array<float, kAdaptiveBlock> scratch{};
-        for (const std::size_t first : blocks_) {
-            const float *const values = average.read(first, kAdaptiveBlock, scratch.data());
-            const std::span<const float> own = sent_.subspan(first, kAdaptiveBlock);
+        bool has_kept = false;
+        for (const op::Span part : parts_) {
+            const auto [first, count] = block_of(part.begin);
+            const float *const values = average.read(first, count, scratch.data());
+            const std::span<const float> own = sent_.subspan(first, count);
             float limit = 0.0F;
-            for (std::size_t i = 0; i < kAdaptiveBlock; ++i)
+            for (std::size_t i = 0; i < count; ++i)
                 limit = std::max(limit, 0.5F * std::max(std::abs(own[i]), weight_ * std::abs(values[i])));
-            for (std::size_t i = 0; i < kAdaptiveBlock; ++i) {
-                if (values[i] == 0.0F && std::abs(own[i]) < limit) base[first + i] += own[i] / weight_;
+            for (std::size_t i = part.begin - first; i < part.begin - first + part.count; ++i) {
+                if (values[i] != 0.0F || own[i] == 0.0F || !(std::abs(own[i]) < limit)) continue;
+                base[first + i] += own[i] / weight_;
+                has_kept = true;
             }
         }
+        return has_kept;
     }
 
 private:
-    static constexpr std::ptrdiff_t kFewestZeros = 3 * kAdaptiveBlock / 4;
+    op::Span block_of(std::size_t element) const {
+        const std::size_t first = element - element % kAdaptiveBlock;
+        return {first, std::min<std::size_t>(kAdaptiveBlock, sent_.size() - first)};
+    }
+    bool add_if_erased(op::Span part, std::size_t zeros) {
+        const bool is_erased = 4 * zeros >= 3 * part.count;
+        if (is_erased) parts_.push_back(part);
+        return is_erased;
+    }
 
     std::span<const float> sent_;
     float weight_ = 1.0F;
-    std::vector<std::size_t> blocks_;  ///< by first element
+    std::vector<op::Span> parts_;  ///< each within one block
 };
 
 }  // namespace pccl::train

@@ -5,8 +5,9 @@
 
 namespace pccl::train::sample_words {
 
-/// kAttacher is a member whose buffers accompany the model at the end of the epoch. The others are as in EpochShare::Round.
-enum Head : std::size_t { kLength, kPosition, kAttacher, kHead };
+/// kAttacher is a member whose buffers accompany the model at the end of the epoch. kKeepsRate is 1 if any does not
+/// scale its learning rate, and kLossRises is 1 if any has a rising loss. The others are as in EpochShare::Round.
+enum Head : std::size_t { kLength, kPosition, kAttacher, kKeepsRate, kLossRises, kHead };
 enum OfSeat : std::size_t { kStepSamples, kStepUs, kLost, kWhole, kUsed, kKept, kPerSeat };
 
 constexpr std::size_t place_of(std::size_t seat, std::size_t word = 0) { return kHead + seat * kPerSeat + word; }

@@ -99,8 +99,7 @@ Status SyncReport::decide(Collectives &collectives, const Average &average, Sync
             whole += one.whole;
             used += one.used;
         }
-        out.closes_epoch = used == samples.open;
-        if (out.closes_epoch && out.request == adaptive::Request::none) out.plan.blocking_syncs += 1.0;
+        if (used == samples.open && out.request == adaptive::Request::none) out.plan.blocking_syncs += 1.0;
         if (whole == samples.open && out.samples[sample_words::kAttacher] != 0) {
             attacher = out.samples[sample_words::kAttacher];
             out.attachment = samples.attachment;

@@ -9,6 +9,7 @@
 
 #include "train/adaptive/link_probe.h"
 #include "train/average/averager.h"
+#include "train/epochs/rate_scale.h"
 #include "train/schedule/adaptive_events.h"
 
 namespace pccl::train {
@@ -17,7 +18,7 @@ struct SyncVerdict : adaptive::Verdict {
     std::optional<LinkProbe> rest;       ///< the slow members must rest
     double extra_s = 0.0;                ///< this member's time for the probe or the attachment
     std::vector<std::uint64_t> samples;  ///< as in sample_words.h
-    bool closes_epoch = false;           ///< the members have trained on all samples of the epoch
+    std::uint64_t rate_change = RateScale::kNoEvidence;
 };
 
 struct SyncReport {

@@ -222,6 +222,7 @@ Average Averager::carry_out(Contribution c) {
     if (out.outcome && c.plan && !out.nothing && !out.factors) {
         out.measures.average_square = c.result->squares(arithmetic_);
         if (out.measures.peers > 1.0) out.measures.cosine = c.result->cosine(arithmetic_, c.momentum, c.round);
+        if (c.parameters) out.measures.parameter_square = arithmetic_.squares(c.parameters, c.count);
         out.factors = c.plan(out.measures);
     }
     if (!c.late) streak_ = c.not_finite == kAllFinite ? 0 : streak_ + 1;

@@ -72,14 +72,16 @@ struct Contribution {
 
     /// pcclOuterAuto: chooses the step for the average, on the worker. If it is set, outliers are clipped (outliers.h).
     std::function<StepFactors(const AverageMeasures &)> plan;
-    const float *momentum = nullptr;  ///< with `plan`: the fragment's, unless the step is sharded
-    std::uint64_t round = 0;          ///< chooses the sample that is compared with the momentum
-    std::uint64_t run_steps = 0;      ///< the program's last inner step; 0: not known
-    std::uint64_t steps = 1;          ///< inner steps in the pseudo-gradient
+    const float *parameters = nullptr;  ///< the outer ones, if `plan` needs their norm
+    const float *momentum = nullptr;    ///< with `plan`: the fragment's, unless the step is sharded
+    std::uint64_t round = 0;            ///< chooses the sample that is compared with the momentum
+    std::uint64_t run_steps = 0;        ///< the program's last inner step; 0: not known
+    std::uint64_t steps = 1;            ///< inner steps in the pseudo-gradient
     /// Contributions can be from different times, and so have other learning rates. An outlier must then exceed all earlier
     /// rounds too.
     bool is_uneven = false;
-    Movement other_norm{};  ///< the largest usual norm of the other fragments in their last round
+    bool summary_by_tree = false;  ///< it has more hops, and fewer bytes at any one member
+    Movement other_norm{};         ///< the largest usual norm of the other fragments in their last round
     std::uint64_t inner_memory = 0;
     double reserved_weight = 0.0;     ///< in an uneven average: counts in the divisor, for steps that a later one will have
     double tolerance = 0.0;           ///< usual norms that an outlier must exceed too; equal at all members

@@ -18,7 +18,7 @@ std::uint64_t microseconds(double seconds) { return static_cast<std::uint64_t>(s
 
 ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t self, std::vector<std::uint64_t> extra)
     : verify_(c.verify), own_left_out_(c.not_finite != kAllFinite), own_stale_(c.stale), measures_(c.plan != nullptr),
-      weighted_(c.weighted), is_uneven_(c.is_uneven), may_jump_(c.may_jump), tolerance_(c.tolerance),
+      weighted_(c.weighted), is_uneven_(c.is_uneven), may_jump_(c.may_jump), by_tree_(c.summary_by_tree), tolerance_(c.tolerance),
       clipped_before_(c.norms.clipped), vote_tag_(c.tag + trainer_tags::kSizes), first_extra_(measures_ ? kWords : kLargest),
       words_(first_extra_), given_{} {
     words_[kDigest] = c.digest;
@@ -64,12 +64,15 @@ void ContributionSummary::set_movement(Movement movement) {
 }
 
 void ContributionSummary::add_to(OperationBatch &ops, std::uint64_t tag) {
-    ops.add({given_.data(), sums_.data(),
-             describe_reduce(is_uneven_  ? kSums
-                             : measures_ ? kWeightedSteps
-                                         : kSquares,
-                             pcclSum, tag, pcclDouble)});
-    ops.add({words_.data(), highest_.data(), describe_reduce(words_.size(), pcclMax, tag + 1, pcclUint64)});
+    const auto add = [&](const void *send, void *recv, const pcclReduceDescriptor_t &what) {
+        ops.add({.send = send, .recv = recv, .descriptor = what, .by_tree = by_tree_});
+    };
+    add(given_.data(), sums_.data(),
+        describe_reduce(is_uneven_  ? kSums
+                        : measures_ ? kWeightedSteps
+                                    : kSquares,
+                        pcclSum, tag, pcclDouble));
+    add(words_.data(), highest_.data(), describe_reduce(words_.size(), pcclMax, tag + 1, pcclUint64));
 }
 
 Result<std::uint32_t> ContributionSummary::run(OperationBatch &ops, Average &out) {
@@ -150,6 +153,7 @@ void ContributionSummary::count(std::uint32_t members, Average &out) const {
     out.outliers.count = static_cast<std::uint32_t>(sums_[kOutliers]);
     out.outliers.dropped = static_cast<std::uint32_t>(sums_[kDropped]);
     out.outliers.peer = measures_ ? highest_[kOutlier] : 0;
+    const Movement last(measures_ ? highest_[kLastNorm] : 0);
     out.measures = {.peers = weighted_ ? sums_[kWeight] * sums_[kWeight] / sums_[kWeightSquares] : sums_[kCounts],
                     .peer_square = sums_[kSquares] / sums_[weighted_ ? kWeight : kCounts],
                     .run_steps = measures_ ? highest_[kRunSteps] : 0,
@@ -157,6 +161,7 @@ void ContributionSummary::count(std::uint32_t members, Average &out) const {
                     .steps = measures_ ? highest_[kSteps] : 0,
                     .mean_steps = sums_[kWeight] > 0.0 ? sums_[kWeightedSteps] / sums_[kWeight] : 0.0,
                     .largest_norm = measures_ ? Movement(highest_[kLargest]).norm() : 0.0,
+                    .last_norm = last ? last.norm_beside({1.0, highest_[kSteps]}) : 0.0,
                     .noise_square = sums_[kWeight] > 0.0 ? sums_[kNoiseSquares] / (sums_[kWeight] * sums_[kWeight]) : 0.0,
                     .inner_memory = measures_ ? highest_[kInnerMemory] : 0};
     out.words.assign(highest_.begin() + static_cast<std::ptrdiff_t>(first_extra_), highest_.end());

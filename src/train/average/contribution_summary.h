@@ -107,7 +107,7 @@ private:
         kSums
     };
 
-    bool verify_, own_left_out_, own_stale_, measures_, weighted_, is_uneven_, may_jump_;
+    bool verify_, own_left_out_, own_stale_, measures_, weighted_, is_uneven_, may_jump_, by_tree_;
     double tolerance_;
     Movement movement_;  ///< none if it is clipped: it then takes no part in a vote
     std::uint64_t clipped_before_;

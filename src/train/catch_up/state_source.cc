@@ -135,6 +135,12 @@ bool StateSource::are_followers_ready() {
     return std::ranges::all_of(followers_, is_current) && std::ranges::any_of(followers_, is_new);
 }
 
+bool StateSource::has_unready_follower() {
+    const std::lock_guard lock(mutex_);
+    forget_absent();
+    return std::ranges::any_of(followers_, [](const auto &entry) { return entry.second.last.phase == CatchUpAsk::fetching; });
+}
+
 bool StateSource::awaits_follower() {
     const std::lock_guard lock(mutex_);
     forget_absent();

@@ -71,6 +71,7 @@ public:
     void set_filled(bool is_filled) { is_filled_ = is_filled; }
     /// True if all are current, and one of them for the first time.
     bool are_followers_ready();
+    bool has_unready_follower();
     /// True if a newcomer that could be admitted is not current.
     bool awaits_follower();
 

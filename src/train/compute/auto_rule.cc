@@ -47,8 +47,41 @@ double cosine_of_noise(double noise, double round, double memory, double inner) 
 double credit_of_long_run(double step, double trust) { return 0.1 * (1.0 - trust) * within_one((step - 1000.0) / 500.0); }
 
 /// An inner optimizer with momentum answers a push late, and an overlap adds to that lag.
-double stable_push(double round, double overlap, double inner) {
-    return std::min(0.9, 2.1 * round / (round + 3.5 * inner + 2.8 * overlap));
+double stable_push(double round, double overlap, double inner, double boldness = 2.1) {
+    return std::min(0.9, boldness * round / (round + 3.5 * inner + 2.8 * overlap));
+}
+
+double noise_of(const AverageMeasures &measures) {
+    return (ratio(measures.peer_square, measures.average_square, measures.peers) - 1.0) / (measures.peers - 1.0);
+}
+
+/// More peers average more noise away.
+double strength_of(double others) { return std::min({1.0, others, std::sqrt(std::sqrt(others / 3.0))}); }
+
+/// The momentum fades with this size, which must therefore follow the learning rate and not the length of a round. A norm grows
+/// with the steps or with their root; changes within that doubt are ignored.
+double size_of(const AverageMeasures &measures, const RoundTimes &times, double last) {
+    constexpr double kSteps = 4096.0;  // more than a round has, so the plain size in a checkpoint of 2.4.0 shrinks no momentum
+    constexpr double kDoubt = 1.25;
+    const double size = std::sqrt(measures.peer_square);
+    if (!std::isfinite(size)) return 0.0;
+    if (!times.has_epochs) return size;
+    const double root = std::sqrt(kSteps / std::max(1.0, measures.mean_steps)), even = size * root * std::sqrt(root);
+    return last > 0.0 ? std::clamp(last, even / kDoubt, even * kDoubt) : even;
+}
+
+/// The share of a round that the average has.
+double part_of(const AverageMeasures &measures, const RoundTimes &times) {
+    return times.has_epochs ? ratio(static_cast<double>(measures.steps), times.round, 1.0) : 1.0;
+}
+
+/// The share of the momentum that lasts beyond this average.
+double lasting_of(double memory, const AverageMeasures &measures, const RoundTimes &times) {
+    return std::max(0.1, memory / (memory + part_of(measures, times) * times.round));
+}
+
+double growth_of(double size, std::size_t fragment, const AutoHistory &history) {
+    return fragment == 0 ? ratio(size, history.size, kMostGrowth) : history.growth;
 }
 
 }  // namespace
@@ -88,21 +121,20 @@ RoundTimes AutoRule::times_of(const Counters &counters, const AverageMeasures &m
 
 StepFactors AutoRule::factors(const Counters &counters, std::size_t fragment, const AverageMeasures &measures,
                               const RoundTimes &times) const {
-    const double size = std::sqrt(measures.peer_square);
-    StepFactors out{.rate = 1.0F, .size = std::isfinite(size) ? size : 0.0};
+    const AutoHistory history = counters.history.automatic();
+    StepFactors out{.rate = 1.0F, .size = size_of(measures, times, history.size)};
     if (out.size == 0.0 || are_alike(measures)) return out;
 
-    const AutoHistory history = counters.history.automatic();
-    const auto [step, end, round, overlap, others_return, has_short_rounds] = times;
+    const auto [step, end, round, overlap, others_return, has_short_rounds, has_epochs] = times;
     const bool knows_end = end > 0.0 && step < end + round;
     const double youth = std::min(method_.is_sparse() ? kSparseYouth : kYouth, knows_end ? 0.7 * end : kYouth);
     const double memory = memory_of(step, round, youth), others = measures.peers - 1.0;
-    const double lasting = std::max(0.1, memory / (memory + round));
+    const double lasting = lasting_of(memory, measures, times);
     if (!(others > 0.0)) {
         if (others_return) out.momentum = coarse(lasting);
         return out;
     }
-    double noise = (ratio(measures.peer_square, measures.average_square, measures.peers) - 1.0) / others;
+    double noise = noise_of(measures);
     if (method_.is_gossip()) noise = kUsualNoise;
     if (method_.is_sparse()) noise = 0.0;  // successive averages have other elements
     const double inner = std::max(10.0, static_cast<double>(measures.inner_memory));
@@ -112,15 +144,61 @@ StepFactors AutoRule::factors(const Counters &counters, std::size_t fragment, co
     const double change = std::min({0.25, round / (0.6 * youth), kTrustPerStep * std::min(round, 50.0) * cosine});
     out.trust_change = static_cast<float>(change / fragments_of(config_));
     double speed = within_one(within_one(history.trust + change) * (1.0 + cosine));
-    speed *= std::min({1.0, others, std::sqrt(std::sqrt(others / 3.0))});
+    speed *= strength_of(others);
     if (knows_end) speed *= within_one((end - step) / (kLastPart * end));
     if (measures.ends_run) speed = 0.0;
 
-    const double growth = fragment == 0 ? ratio(out.size, history.size, kMostGrowth) : history.growth;
+    const double growth = growth_of(out.size, fragment, history);
     out.momentum = coarse(std::min(1.0, lasting * growth));
-    out.push = coarse(speed * std::min({lasting, kMostSpeed * (1.0 - lasting), stable_push(round, overlap, inner)}) *
-                      std::min(1.0, growth));
+    out.push = coarse(
+        speed * std::min({lasting, kMostSpeed * (1.0 - lasting), part_of(measures, times) * stable_push(round, overlap, inner)}) *
+        std::min(1.0, growth));
     if (method_.is_sparse()) out.rate = coarse(sparse_rate(measures));
+    return out;
+}
+
+/// The short inner momentum answers a push soon, so the push begins early. The cosine sees the noise of a push before its use,
+/// so the push has credit for the power that the learning rate does not use. A large factor shows that the model bears more.
+StepFactors AutoRule::scaled_factors(const Counters &counters, std::size_t fragment, const AverageMeasures &measures,
+                                     const RoundTimes &times, const RateScale &scale, std::uint64_t &rate_change) const {
+    const AutoHistory history = counters.history.automatic();
+    StepFactors out{.rate = 1.0F, .size = size_of(measures, times, history.size)};
+    if (out.size == 0.0) return out;
+    const double round = times.round, part = part_of(measures, times), others = measures.peers - 1.0;
+    const double memory =
+        std::max(std::min(std::max(times.step / 8.0, memory_of(times.step, round, kYouth)), std::max(kMemory, 9.0 * round)),
+                 std::min(times.step / 3.0, std::min(scale.factor() - 1.0, 3.0) * round));
+    const double lasting = lasting_of(memory, measures, times);
+    const double growth = growth_of(out.size, fragment, history);
+    out.momentum = coarse(std::min(1.0, lasting * growth));
+    if (!(others > 0.0)) return out;
+
+    const double usual = scale.momentum_exponent() > 1 ? 5.0 : 10.0, noise = coarse(within_one(noise_of(measures)));
+    const double inner = measures.inner_memory != 0 ? std::max(3.0, static_cast<double>(measures.inner_memory)) : usual;
+    const double cosine = coarse(measures.cosine - cosine_of_noise(noise, round, memory, inner));
+    const double reach = coarse(ratio(measures.peer_square, measures.parameter_square, 1.0));
+    // While the momentum has only zeros, the agreement of the members stands in for that of the rounds.
+    const bool has_momentum = measures.cosine != 0.0;
+    if (part > 0.5 || times.step < round) {
+        rate_change = scale.change_for({.cosine = has_momentum ? cosine : within_one(1.0 - 6.0 * noise),
+                                        .noise = noise,
+                                        .reach = reach,
+                                        .growth = ratio(std::sqrt(measures.peer_square), measures.last_norm, HUGE_VAL),
+                                        .round = round,
+                                        .step = times.step,
+                                        .end = times.end});
+    }
+    if (!has_momentum) return out;
+    // A program whose own rate rewrites much of the weights in a round has no room for more speed.
+    const double credit = 0.25 * scale.unused_power() * (1.0 - history.trust) - 6.0 * reach / (scale.factor() * scale.factor());
+    const double change = part * std::min(0.05 * std::min(others, 3.0) * scale.factor(), 0.5 * (cosine + credit));
+    out.trust_change = static_cast<float>(change / fragments_of(config_));
+    if (measures.ends_run || are_alike(measures)) return out;
+    const double speed = within_one(within_one(history.trust + change) * (1.0 + cosine)) * strength_of(others) *
+                         within_one((times.end - times.step) / (kLastPart * times.end)) * std::min(1.0, growth);
+    const double most_speed = std::min(kMostSpeed, std::max(2.0 * others, times.step / 80.0));
+    out.push =
+        coarse(speed * std::min({lasting, most_speed * (1.0 - lasting), part * stable_push(round, times.overlap, inner, 3.0)}));
     return out;
 }
 

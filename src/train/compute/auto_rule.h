@@ -10,6 +10,7 @@
 #include <pccl/train.h>
 
 #include "train/compute/step_factors.h"
+#include "train/epochs/rate_scale.h"
 #include "train/method.h"
 #include "train/state/outer_state.h"
 
@@ -21,6 +22,7 @@ struct RoundTimes {
     double round = 0.0, overlap = 0.0;
     bool others_return = false;     ///< a single contribution keeps the momentum for the members that are late
     bool has_short_rounds = false;  ///< the rounds are as short as the links allow
+    bool has_epochs = false;        ///< the end of each epoch cuts some rounds short
 };
 
 class AutoRule {
@@ -36,6 +38,9 @@ public:
     }
     StepFactors factors(const Counters &counters, std::size_t fragment, const AverageMeasures &measures,
                         const RoundTimes &times) const;
+    /// As factors(), for a run whose programs follow this scale. `rate_change` is for RateScale::follow().
+    StepFactors scaled_factors(const Counters &counters, std::size_t fragment, const AverageMeasures &measures,
+                               const RoundTimes &times, const RateScale &scale, std::uint64_t &rate_change) const;
     /// The rate for an average that should be `stretch` times as long. It never gets longer than the longest contribution.
     static float stretched(double stretch, const AverageMeasures &measures);
     /// Records a step in the counters.

@@ -24,8 +24,10 @@ struct AverageMeasures {
     std::uint64_t steps = 0;         ///< the most inner steps in a contribution; 0: not known
     double mean_steps = 0.0;         ///< by weight, in an uneven average
     double largest_norm = 0.0;       ///< of a contribution that is not clipped
+    double last_norm = 0.0;          ///< the usual one of the round before, for at least as many steps; 0: not known
     double noise_square = 0.0;       ///< of an uneven average, if its contributions were independent
     std::uint64_t inner_memory = 0;  ///< the longest of the members: see Trainer::set_inner_memory
+    double parameter_square = 0.0;   ///< the squared norm of the outer parameters, if it was requested
 };
 
 }  // namespace pccl::train

@@ -130,6 +130,14 @@ SampleAccount::Deal EpochShare::follow(const Round &round) {
     return deal;
 }
 
+/// An average is about as long as the way of the member with the most samples, so the power counts in such members.
+void EpochShare::scale_rate(const Round &round, double power) {
+    rate_scale_ = {account_.rate_gain, round.scales_rate ? power : 1.0,
+                   static_cast<double>(fleet_used_) / static_cast<double>(std::max<std::uint64_t>(round.length, 1))};
+    rate_scale_.follow(round.rate_change);
+    account_.rate_gain = rate_scale_.gain;
+}
+
 void EpochShare::measure(const Round &round, const SampleReport &own, const SampleAccount::Deal &deal) {
     const auto fastest_us = static_cast<double>(fastest_step_us(round.reports));
     const auto per_step = [&](const SampleReport &one) {
@@ -137,8 +145,10 @@ void EpochShare::measure(const Round &round, const SampleReport &own, const Samp
     };
     fleet_per_step_ = 0.0;
     others_step_samples_ = 0;
+    double most_per_step = 0.0;
     for (const SampleReport &one : round.reports) {
         fleet_per_step_ += per_step(one);
+        most_per_step = std::max(most_per_step, per_step(one));
         others_step_samples_ += one.step_samples;
     }
     others_step_samples_ -= own.step_samples;
@@ -147,6 +157,7 @@ void EpochShare::measure(const Round &round, const SampleReport &own, const Samp
     fleet_gain_ = less_or_zero(used, std::exchange(fleet_used_, used));
     trained_at_round_ = trained_at_report_;
     least_position_ = std::max(least_position_, round.position);
+    scale_rate(round, fleet_per_step_ / most_per_step);
 }
 
 std::uint64_t EpochShare::strikes() const {

@@ -4,6 +4,7 @@
 // before it has passed the end of the last. The processes of an island make the same calls, and get the same samples.
 #pragma once
 
+#include "train/epochs/rate_scale.h"
 #include "train/epochs/sample_account.h"
 
 namespace pccl::train {
@@ -50,8 +51,11 @@ public:
         std::uint64_t length = 0;    ///< the largest of the members
         std::uint64_t position = 0;  ///< the largest of the programs that evaluate, so that the others evaluate too
         std::uint64_t clock = 0, steps_ahead = 0;
+        bool scales_rate = false;  ///< all members ask for that
+        std::uint64_t rate_change = RateScale::kNoEvidence;
     };
     SampleAccount::Deal follow(const Round &round);
+    RateScale rate_scale() const { return seat_ ? rate_scale_ : RateScale{}; }
     /// Whether other members have samples left to train on.
     bool others_work() const { return others_unused_ != 0; }
     /// Whether they have at most a step each, in which they can hang too.
@@ -72,10 +76,12 @@ private:
 
     std::uint64_t end_of(std::uint64_t step) const;
     void measure(const Round &round, const SampleReport &own, const SampleAccount::Deal &deal);
+    void scale_rate(const Round &round, double power);
 
     SampleAccount account_;
     std::optional<std::size_t> seat_;
     Queue queue_;
+    RateScale rate_scale_;
     std::uint64_t step_samples_, last_step_samples_ = 0, since_step_ = 0;
     std::uint64_t passed_ = 0;  ///< the first place of the program's epoch
     bool has_begun_epoch_ = false;

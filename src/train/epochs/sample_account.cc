@@ -2,7 +2,7 @@
 //
 // The packed words are: samples, length, seed, begin, end, clock, seats, ranges. Each range follows as two words: its first
 // place, and its count in 40 bits below its strikes in 4 bits and its seat, counted from 1. A free range has seat 0.
-// From 2.5.0 on, the highest byte of the word `seats` has Data::shuffle.
+// From 2.5.0 on, the highest byte of the word `seats` has Data::shuffle, and the four bytes below it have `rate_gain`.
 #include "train/epochs/sample_account.h"
 
 #include <algorithm>
@@ -16,7 +16,7 @@ namespace {
 using Ranges = SampleAccount::Ranges;
 
 constexpr std::size_t kAccountHead = 8;
-constexpr unsigned kStrikesShift = 40, kSeatShift = 44, kShuffleShift = 56;
+constexpr unsigned kStrikesShift = 40, kSeatShift = 44, kGainShift = 24, kShuffleShift = 56;
 constexpr std::uint64_t kMostSeats = 1U << 16U;
 
 void append_range(Ranges &to, const SampleRange &range) {
@@ -215,18 +215,19 @@ std::vector<std::uint64_t> SampleAccount::pack() const {
     }
     if (words.size() > kMostWords)
         words = {data_.samples, data_.length, data_.seed, begin_, end_, clock, 0, 0, first_open, end_ - first_open};
-    words[6] |= data_.shuffle << kShuffleShift;
+    words[6] |= data_.shuffle << kShuffleShift | rate_gain << kGainShift;
     words[kAccountHead - 1] = (words.size() - kAccountHead) / 2;
     return words;
 }
 
 std::optional<SampleAccount> SampleAccount::unpack(std::span<const std::uint64_t> words) {
     if (words.size() < kAccountHead || words[7] > (words.size() - kAccountHead) / 2) return std::nullopt;
-    const std::uint64_t seats = words[6] % (std::uint64_t{1} << kShuffleShift);
+    const std::uint64_t seats = words[6] % (std::uint64_t{1} << kGainShift);
     if (seats > kMostSeats) return std::nullopt;
     SampleAccount account({words[0], words[1], words[2], words[6] >> kShuffleShift}, words[3]);
     account.end_ = words[4];
     account.clock = words[5];
+    account.rate_gain = words[6] >> kGainShift & UINT32_MAX;
     account.seats_.resize(seats);
     for (std::size_t at = kAccountHead; at < kAccountHead + 2 * words[7]; at += 2) {
         const std::uint64_t word = words[at + 1], seat = word >> kSeatShift;

@@ -90,6 +90,7 @@ public:
 
     /// The step of the fastest member at the last average. The plan and the outer rule count time in these.
     std::uint64_t clock = 0;
+    std::uint64_t rate_gain = 0;  ///< RateScale::gain
 
 private:
     struct Seat {

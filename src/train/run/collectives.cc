@@ -82,7 +82,11 @@ public:
         own.residual = r.residual;
         own.next_residual = r.next_residual;
         if (r.quantization_block != 0) own.quantization_block = r.quantization_block;
-        const auto *options = r.with_options ? &own : nullptr;
+        if (r.by_tree) {
+            pcclReduceOptionsInit(&own);
+            own.algorithm = pcclAlgorithmTree;
+        }
+        const auto *options = r.with_options || r.by_tree ? &own : nullptr;
         pcclAsyncReduceOp_t handle;  // holds the communicator and the tag only
         switch (r.kind) {
         case CollectiveOp::Kind::reduce_scatter:

@@ -42,6 +42,7 @@ struct CollectiveOp {
     bool expendable = false;               ///< `send` is `recv`, and the trainer does not need the input after a failure
     std::uint32_t quantization_block = 0;  ///< unless it is 0, it replaces that of the options
     bool makes_links = false;              ///< as for api::launch_average
+    bool by_tree = false;                  ///< for a small all-reduce without options
 };
 
 struct ReduceReport {

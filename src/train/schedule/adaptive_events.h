@@ -119,6 +119,7 @@ struct Applied {
     Verdict verdict;
     Own own = Own::counted;
     double average_s = 0.0;
+    bool has_erased = false;  ///< rounding has erased small steps, which are unsent again
 };
 struct VerdictAgreed {
     std::uint64_t run_step = 0;

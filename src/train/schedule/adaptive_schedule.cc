@@ -106,6 +106,7 @@ void AdaptiveSchedule::take_steps() {
         emit(Announce{plan_.syncs});
     sync_.fragment = plan_.syncs % facts_.fragments;
     if (call_ == Call::background_sync) return launch();
+    if (erased_[sync_.fragment] && unsent_.at(sync_.fragment).count == 0) return launch();  // they would get the weight 0
     PCCL_ASSERT(!is_behind());
     ask(TakeSteps{sync_.fragment}, Awaited::take_steps);
 }
@@ -161,6 +162,7 @@ void AdaptiveSchedule::on(const Applied &in) {
     arrived_at_ = sync_.launched_at + duration_of(in.average_s);
     average_s_ = in.average_s;
     behind_.set(sync_.fragment);
+    if (sync_.sent.count != 0) erased_[sync_.fragment] = in.has_erased;
     if (in.own == Applied::Own::outlier) spoiled_.set(sync_.fragment);
     if (in.own != Applied::Own::counted) report_loss(sync_.sent.count, sync_.last_sent, ReportLoss::Cause::left_out);
     call_ == Call::apply_only ? end_call() : complete_sync();
@@ -326,6 +328,7 @@ void AdaptiveSchedule::on(const Thawed &) {
     unsent_.fill(std::ranges::max(unsent_, {}, &Steps::count));
     if (behind_.any()) behind_ = all_fragments();
     if (spoiled_.any()) spoiled_ = all_fragments();
+    if (erased_.any()) erased_ = all_fragments();
 }
 
 /// A checkpoint does not wait for the average in flight. Unless the parameters are behind, they differ from the outer ones by the
@@ -382,6 +385,7 @@ void AdaptiveSchedule::drop_unsent(Fragments fragments, ReportLoss::Cause cause)
     }
     behind_ &= ~fragments;
     spoiled_ &= ~fragments;
+    erased_ &= ~fragments;
     report_loss(most, last_step_, cause);
 }
 
@@ -393,7 +397,7 @@ void AdaptiveSchedule::report_loss(std::uint64_t count, std::uint64_t last, Repo
 Fragments AdaptiveSchedule::with_unsent_steps() const {
     Fragments out;
     for (std::size_t i = 0; i < out.size(); ++i)
-        out[i] = unsent_.at(i).count != 0;
+        out[i] = unsent_.at(i).count != 0 || (erased_[i] && full_.request != Request::end);
     return out;
 }
 

@@ -150,6 +150,7 @@ private:
     std::uint64_t last_step_ = 0;  ///< the number of the program's last step in the run
     StepsByFragment unsent_{};     ///< its last steps, which no contribution contains
     Fragments behind_;             ///< its parameters lack outer steps
+    Fragments erased_;             ///< it has unsent values of steps that count as sent
     Fragments spoiled_;            ///< its parameters must be reset
     std::uint64_t uncounted_steps_ = 0;
     std::optional<Shown> shown_;

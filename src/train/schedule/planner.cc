@@ -243,6 +243,11 @@ bool Plan::makes_links(std::uint64_t peers) const {
     return peers > kMostInCoarseRing && peers <= kMostLinked && syncs >= ring_until;
 }
 
+/// With 4 bits, a member sends about a byte for each element. On a path whose delay decides, further hops would cost more.
+bool Plan::has_costly_summary(std::size_t bytes) const {
+    return members > kMostInCoarseRing && 4 * members * bytes > elements && 2.0 * delay_s <= average_s;
+}
+
 std::uint64_t Plan::most_steps_ahead() const { return std::max<std::uint64_t>(100, kSyncsPerRound * interval); }
 
 /// The gap grows, because many newcomers can share the members' links, and because a device's averages are fetched as float32.

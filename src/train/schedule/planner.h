@@ -92,6 +92,8 @@ struct Plan {
     std::uint32_t bits_for(std::size_t count, std::uint64_t peers) const;
     /// Whether an average requests links between all members, so that it rounds only twice.
     bool makes_links(std::uint64_t peers) const;
+    /// Whether it delays an average if a member sends a summary of this size to each other one.
+    bool has_costly_summary(std::size_t bytes) const;
     /// A program waits for an average after this many steps, because a fault would lose them all.
     std::uint64_t most_steps_ahead() const;
     /// The time between an average of this duration and the next one, in which newcomers fetch.

@@ -27,6 +27,8 @@ class Callback:
         if "epochs" in settings:
             raise TypeError("invalid argument: a callback takes the number of epochs from its framework. Pass share_epochs=True")
         self._shares_epochs = flag(settings.pop("share_epochs", False), "share_epochs")
+        if settings.get("scale_lr") is not None and flag(settings["scale_lr"], "scale_lr") and not self._shares_epochs:
+            raise ValueError("invalid argument: scale_lr needs shared epochs. Pass share_epochs=True, or leave scale_lr out")
         self._method, self.settings = check_method(method, self._shares_epochs or bool(settings.get("different_data"))), settings
         self.participant: Participant | None = None
         """The part in the present run, or in the last one."""

@@ -41,6 +41,13 @@ def has_step_hooks(optimizer: Any) -> bool:
     return hasattr(optimizer, "_optimizer_step_post_hooks")
 
 
+def call_first_after_step(optimizer: Any, hook: Any) -> Any:
+    """As `register_step_post_hook`, before the program's hooks."""
+    handle = optimizer.register_step_post_hook(hook)
+    optimizer._optimizer_step_post_hooks.move_to_end(handle.id, last=False)
+    return handle
+
+
 def forget_workers(loader: Any) -> None:
     """The next iteration starts new workers. Persistent ones have a copy of the data set."""
     loader._iterator = None

@@ -109,6 +109,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     Args:
         method: The class of a training method, best `AutoDiLoCo`. Default: DiLoCo with `outer_optimizer="auto"`.
         share_epochs: The peers divide the samples of `max_epochs`. The default method is then AutoDiLoCo.
+        scale_lr: With `share_epochs`, the run raises the learning rate to make up for each peer's fewer steps.
         settings: Those of `Participant` and of the method, such as `master` and `sync_every`. The common ones have names, so
             that LightningCLI accepts them under `init_args`; None stands for the default.
 
@@ -123,6 +124,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         method: Any = None,
         *,
         share_epochs: bool | None = None,
+        scale_lr: bool | None = None,
         master: str | None = None,
         sync_every: int | None = None,
         min_peers: int | None = None,

@@ -39,6 +39,7 @@ _SNAPSHOT_ATTEMPTS = 8
 _TOLD_TO_ALL = (
     "set_run_steps",
     "share_epochs",
+    "scale_rate",
     "set_driver",
     "start_at",
     "stop_for",

@@ -23,10 +23,11 @@ from .._base import _versions
 from .._island import Island
 from .._methods import AutoDiLoCo, DiLoCo, Local
 from .._model import Additions, reshard
-from .._state import _schedule, _trained
+from .._state import _trained
 from .._state._program_state import Scope
 from .._state._schedule_pace import Pacer
 from .._state._schedule_part import Schedules
+from .._state._step_rates import StepRates, can_scale
 from .._trainer import Trainer, TrainerStatus, call_with_additions
 from .._training import _entry
 from .._training._record import Driver, StopCause, WeightUnit
@@ -39,7 +40,7 @@ from ._epoch_loop import EpochLoop
 from ._loop_state import Framework, LoopState
 from ._mean_loss import MeanLoss
 from ._peer_state import PeerState
-from ._shared_epochs import SharedEpochs, check_epochs
+from ._shared_epochs import SharedEpochs, check_epochs, check_scaling
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -86,6 +87,8 @@ class Participant:
         scheduler: A scheduler of learning rates, or a list. It keeps the pace at which the program steps it.
         loader: A DataLoader, or a list of them. Without `epochs`, each peer reads all of it, from a place of its own.
         epochs: The peers share this many epochs, and together train on each sample once in each.
+        scale_lr: With `epochs`, True makes up for each peer's fewer steps: the run multiplies the learning rate by up to the
+            number of machines, and shortens the momentum. False only drops the line in the log that suggests it.
         total_steps: Instead of `epochs`: the step of the fastest peer at which the run ends. None: it has no end.
         checkpoint_dir: A path, or a URL of fsspec. The peer saves there, resumes from there, and writes `model.safetensors`.
         master: The master's address or join string. Default: PCCL_MASTER, or the master on this machine.
@@ -114,6 +117,7 @@ class Participant:
         scheduler: Any = None,
         loader: Any = None,
         epochs: float | None = None,
+        scale_lr: bool | None = None,
         total_steps: int | None = None,
         checkpoint_dir: str | os.PathLike[str] | None = None,
         master: str | None = None,
@@ -137,6 +141,8 @@ class Participant:
             raise ValueError("invalid argument: sites with different_data cannot share epochs. Give the run a number of steps")
         if epochs is not None:
             check_epochs(epochs, total_steps, _listed(loader))
+        if scale_lr is not None and flag(scale_lr, "scale_lr"):
+            check_scaling(epochs, _listed(optimizer))
         if (directory := optional_path(checkpoint_dir, "checkpoint_dir")) == "":
             raise ValueError("invalid argument: checkpoint_dir is empty. Pass a path or a URL, or None to save nothing")
         if directory and _framework is not None:
@@ -168,13 +174,17 @@ class Participant:
         self.stream = 0
         """A number that differs between the peers, and that a checkpoint keeps. It decides the order of the data."""
         self.in_run = False
-        self._warm_up = _schedule.WarmUp([], 0)
+        self._rates = StepRates([], 0)
         self._saved: dict[str, Any] = {}
         """The parts of a checkpoint that `join` applies."""
         self._published_at = -_PUBLISH_EVERY_S
         self._mean_loss = MeanLoss()
         self._state = PeerState(weakref.proxy(self))
         self._epochs = None if epochs is None else self._share(_listed(loader)[0], epochs)
+        self._scale_lr = scale_lr if self._epochs else False
+        """None until the log has suggested it."""
+        if scale_lr and sum(map(can_scale, self._optimizers)):
+            self._role.scale_rate()
         schedules = Schedules(self._optimizers, self._schedulers.copy, self.total_steps)
         self._loop = LoopState(self._role, data, schedules, Pacer(self._optimizers, self._schedulers))
         if self._epochs:
@@ -257,7 +267,7 @@ class Participant:
         for name, save in {
             "steps": lambda: me.steps,
             "stream": lambda: me.stream,
-            "warm_up": lambda: (me._warm_up.steps, me._warm_up.done),
+            "warm_up": lambda: (me._rates.steps, me._rates.done),
             "first_schedule": lambda: json.dumps(me._loop.schedules.first),
         }.items():
             program.add(name, Scope.PEER, save, functools.partial(self._saved.__setitem__, name))
@@ -342,13 +352,14 @@ class Participant:
                 self.steps = run_step
             # The first steps of the run are as large as a newcomer's, and would be outliers beside smaller ones.
             young = max(0, self._warmup_steps - self.steps) if role.traits.applies_on_arrival else 0
-            self._warm_up = _schedule.WarmUp(self._optimizers, *saved.get("warm_up", (self._warmup_steps * is_fresh, young)))
+            self._rates = StepRates(self._optimizers, *saved.get("warm_up", (self._warmup_steps * is_fresh, young)))
             saved.clear()
             self._loop.pacer.begin(None if self._epochs or not role.traits.skips_in_epochs else self.total_steps)
             if autosave:
                 autosave.begin()
             if self._epochs:
                 self._epochs.await_first_batch()
+            self._follow_rate(self.status)
             self._loop.reported_step, self._span = self.steps, (self.steps, self.steps)
         except BaseException:
             self.leave()
@@ -374,6 +385,15 @@ class Participant:
         self.steps = step
         if self._epochs:
             self._loop.pacer.remember()
+
+    def _follow_rate(self, status: TrainerStatus) -> None:
+        self._rates.follow(self._role.lr_factor, self._role.momentum_exponent)
+        if self._scale_lr is None and status.world_size > 1 and self._role.data_rank()[0] == 0:
+            self._scale_lr = False
+            _tell(
+                "each peer makes only a part of one machine's steps, so the model can end worse. Pass scale_lr=True, or "
+                "scale_lr=False if the program has raised its learning rate for that itself"
+            )
 
     def _last_scheduled(self, step: int) -> int:
         """A schedule can end with the run."""
@@ -436,13 +456,15 @@ class Participant:
                 self._role.step_weight = (float(samples), WeightUnit.SAMPLES) if samples else (weight, unit)
         if epochs:
             epochs.shared.note_rates(loop.pacer.groups())
+            self._role.has_rate_jumped = self._rates.has_jumped
         status = self.method.step()
         step = status.inner_steps
         if epochs:
             status = epochs.wait(status)
             step, self.total_steps = epochs.shared.step_after(self.steps), epochs.shared.total_steps
         self.steps += 1
-        self._warm_up.done += 1
+        self._rates.count_step()
+        self._follow_rate(status)
         loop.data.note_step(skipped=step - self.steps)
         self._follow_run(step)
         self._span, self._due = (self._span[1], step), set()
@@ -467,6 +489,7 @@ class Participant:
         if self._autosave:
             self._autosave.begin_update()
         status = call()
+        self._follow_rate(status)
         if not self._epochs:
             self._follow_run(status.inner_steps)
         if self._autosave:
@@ -492,12 +515,13 @@ class Participant:
     def metrics(self) -> dict[str, float]:
         """The numbers for a program's log."""
         status = self.status
+        names = ("epoch", "samples_per_s", "time_left_s", *["lr_factor"] * bool(self._scale_lr))
         return {
             "pccl/world_size": status.world_size,
             "pccl/outer_step": status.outer_steps,
             "pccl/blocked_s": status.blocked_s,
             "pccl/bytes_sent": status.tx_bytes,
-        } | {f"pccl/{name}": getattr(status, name) for name in ("epoch", "samples_per_s", "time_left_s") if self._epochs}
+        } | {f"pccl/{name}": getattr(status, name) for name in names if self._epochs}
 
     def epochs(self) -> Iterator[int]:
         """The numbers of the shared epochs, from the run's present one. Within each, `batches` gives this peer's part of it, and
@@ -542,6 +566,7 @@ class Participant:
         Before `total_steps`, the run can continue later. `early_stop` finishes it instead."""
         if not self.in_run:
             return
+        self._rates.restore()
         if self._autosave:
             self._autosave.begin_update()
         try:
@@ -567,6 +592,7 @@ class Participant:
 
     def leave(self) -> None:
         """Leaves the run at once, so that no peer waits for this one. Does nothing outside a run."""
+        self._rates.restore()  # an error can have ended the optimizer's step
         if self.in_run and self._autosave:
             self._autosave.leave()
         elif self.in_run:
@@ -574,7 +600,7 @@ class Participant:
 
     def _close(self, failure: type[BaseException] | None) -> None:
         self.in_run = False
-        self._warm_up.close()
+        self._rates.close()
         self._loop.pacer.updates.close()
         self._loop.data.close()
         if self._epochs:

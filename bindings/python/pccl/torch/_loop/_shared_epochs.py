@@ -30,6 +30,13 @@ def check_epochs(epochs: Any, total_steps: int | None, loaders: list[Any]) -> No
         )
 
 
+def check_scaling(epochs: float | None, optimizers: list[Any]) -> None:
+    if epochs is None:
+        raise ValueError("invalid argument: scale_lr needs shared epochs. Pass epochs= and loader=, or leave scale_lr out")
+    if not optimizers:
+        raise TypeError("invalid argument: scale_lr needs the program's optimizer. Pass optimizer=")
+
+
 class SharedEpochs:
     def __init__(self, role: Role, loader: Any, epochs: float) -> None:
         self._role, self._loader, self._epochs = role, loader, epochs

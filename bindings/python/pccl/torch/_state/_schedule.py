@@ -50,14 +50,18 @@ def has_length(scheduler: Any, steps: int) -> bool:
     return (falls and 4 * factors[8] > max(factors) > 100 * factors[16]) or len(set(factors)) == 1
 
 
+def hooked_layer(optimizer: Any) -> Any:
+    """The innermost of an optimizer and its wrappers that takes hooks, or None."""
+    return next((layer for layer in reversed([*layers_of(optimizer)]) if has_step_hooks(layer)), None)
+
+
 class Updates:
     """Notices that a GradScaler has left a step of the optimizers out."""
 
     def __init__(self, optimizers: Iterable[Any]) -> None:
         self._overflows: dict[int, Any] = {}
         """Of each optimizer that was called. A fused one gets a tensor, and leaves the step out itself."""
-        hooked = [[layer for layer in layers_of(one) if has_step_hooks(layer)] for one in optimizers]
-        self._hooks = [layers[-1].register_step_post_hook(self._note) for layers in hooked if layers]
+        self._hooks = [layer.register_step_post_hook(self._note) for layer in filter(None, map(hooked_layer, optimizers))]
 
     def _note(self, optimizer: Any, *_: Any) -> None:
         self._overflows[id(optimizer)] = getattr(optimizer, "found_inf", None)
@@ -102,41 +106,3 @@ def advance(scheduler: Any, steps: int, step: Callable[[], object] | None = None
         warnings.filterwarnings("ignore", r".*lr_scheduler\.step\(\)")  # PyTorch expects a step of the optimizer first
         for _ in range(steps):
             (step or scheduler.step)()
-
-
-def _is_captured() -> bool:
-    """A CUDA graph would keep the lowered rate for ever."""
-    try:
-        return bool(torch.cuda.is_current_stream_capturing())
-    except RuntimeError:  # this PyTorch has no CUDA
-        return False
-
-
-class WarmUp:
-    """Raises the learning rate in `steps` equal parts to that of the schedule. The first steps of Adam are large, because it has
-    no estimate of the gradients' size yet. The rate differs only during the optimizer's step, so schedulers do not notice it."""
-
-    def __init__(self, optimizers: Iterable[Any], steps: int, done: int = 0) -> None:
-        self.steps, self.done = steps, done
-        self._rates: list[tuple[dict[str, Any], Any]] = []
-        self._hooks = []
-        for optimizer in optimizers:
-            hooked = [layer for layer in layers_of(optimizer) if has_step_hooks(layer)]
-            for layer in hooked[-1:]:
-                self._hooks += [layer.register_step_pre_hook(self._lower), layer.register_step_post_hook(self._restore)]
-
-    def _lower(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
-        if self.done < self.steps and not self._rates and not _is_captured():
-            self._rates = [(group, group["lr"]) for group in optimizer.param_groups if group.get("lr") is not None]
-            for group, rate in self._rates:
-                group["lr"] = rate * (self.done + 1) / self.steps
-
-    def _restore(self, *_: Any) -> None:
-        for group, rate in self._rates:
-            group["lr"] = rate
-        self._rates = []
-
-    def close(self) -> None:
-        self._restore()
-        for hook in self._hooks:
-            hook.remove()

@@ -12,23 +12,28 @@ import torch
 
 from ..._serving import _tell
 from .._masters import layers_of
+from .._state._optimizer_kinds import chooses_own_rate, shorter_momentum
+from .._state._schedule import hooked_layer
 
 PLAIN = 10**9
 """With this inner memory, the outer step is the plain average."""
 _USUAL_MEMORY, _WINDOW, _RISES, _FIRST_PAUSE = 25, 32, 3, 16
 
 
-def inner_memory(optimizers: list[Any]) -> int:
-    """The steps for which the optimizers repeat a gradient. 0: as usual. SparseAdam forgets only when a row is touched."""
+def inner_memory(optimizers: list[Any], exponent: float = 1) -> int:
+    """The steps for which the optimizers repeat a gradient. 0: as usual. SparseAdam forgets only when a row is touched.
+    `exponent` is that of `scale_lr`."""
     most = 0
-    for layer in (layer for optimizer in optimizers for layer in layers_of(optimizer)):
-        for group in getattr(layer, "param_groups", ()):
+    layers = (layer for optimizer in optimizers for layer in layers_of(optimizer))
+    for layer in layers if exponent == 1 else (hooked_layer(optimizer) or optimizer for optimizer in optimizers):
+        for own in getattr(layer, "param_groups", ()):
+            group = own if exponent == 1 or chooses_own_rate(layer, own) else own | shorter_momentum(layer, own, exponent)
             decay = group["betas"][0] if isinstance(group.get("betas"), tuple | list) else group.get("momentum")
             if torch.is_tensor(decay) and decay.device.type == "cpu":  # a device would stop each step
                 decay = decay.item()
             if isinstance(decay, float) and 0 < decay < 1:
                 most = max(most, PLAIN if isinstance(layer, torch.optim.SparseAdam) else round(1 / (1 - decay)))
-    return most if most > _USUAL_MEMORY else 0
+    return most if most > _USUAL_MEMORY or exponent != 1 else 0
 
 
 @dataclasses.dataclass

@@ -281,6 +281,7 @@ class FollowingReplica(_Replica):
             return outcome
         self._status, self._phase, names, self._record, self._written = self._island.share_object(None)
         if outcome == _Outcome.CHANGED:
+            self.lr_factor, self.momentum_exponent = self._status.lr_factor, self._status.momentum_exponent
             self._fetch()
             self.iterates.remember()
             with self.rearranged(names) if names != self.model.names() else contextlib.nullcontext():

@@ -108,7 +108,10 @@ class Role:
         self._asked: set[str] = set()
         self._is_in_call = False  # a signal handler can save during one
         self._driver = Driver.PROGRAM
-        self.loss_watch, self._inner_memory, self._data_weight = LossWatch(), 0, 0.0
+        self.loss_watch, self._caution, self._data_weight = LossWatch(), (0, False), 0.0
+        self._scales_rate = self.has_rate_jumped = False
+        self.lr_factor = self.momentum_exponent = 1.0
+        """As of the last call that all replicas have followed. A sync in the background changes only the first one's status."""
         self._copies = Copies(model, self._hooks)
         self._written: list[tuple[str, int, int]] | None = None
         """The ranges that the last call has changed. None: it can have changed any."""
@@ -134,6 +137,8 @@ class Role:
     def _configured(self, library: Any) -> Any:
         if self._epochs:
             library.share_epochs(self._epochs)
+        if self._scales_rate:
+            library.scale_rate()
         library.set_run_steps(self._total_steps)
         library.set_driver(self._driver)
         library.set_data_weight(self._data_weight)
@@ -218,6 +223,12 @@ class Role:
         """The fields of Trainer::Epochs in src/train/trainer.h."""
         self.library.share_epochs(list(fields))
         self._epochs = list(fields)
+
+    def scale_rate(self) -> None:
+        """After `share_epochs`. Only a process with the account asks the run."""
+        if self._epochs:
+            self.library.scale_rate()
+            self._scales_rate = True
 
     def take_samples(self, epoch: int, most: int, ahead: int) -> Taken:
         return self.library.take_samples(epoch, most, ahead)
@@ -317,10 +328,11 @@ class Role:
             weight, unit = self.step_weight
             self.library.add_weight(weight * self.data_rank()[1], unit)
         if self._setup.is_auto:
-            memory = PLAIN if self.loss_watch.plain_windows else inner_memory(self._masters.optimizers)
-            if memory != self._inner_memory:
-                self.library.set_inner_memory(memory)
-                self._inner_memory = memory
+            watch = self.loss_watch
+            memory = PLAIN if watch.plain_windows else inner_memory(self._masters.optimizers, self.momentum_exponent)
+            if (caution := (memory, bool(watch.rises or watch.plain_windows or self.has_rate_jumped))) != self._caution:
+                self.library.set_inner_memory(*caution)
+                self._caution = caution
         due = ends_round or self.library.is_due(limit)
         self._steps += 1
         if self._steps % _WATCHED_STEPS == 0:
@@ -465,7 +477,9 @@ class Role:
             written = self.library.take_written() if self.traits.moves_ranges or self.recut else None
             is_partial = self.traits.moves_ranges and not (has_thawed or received or access is Access.SEARCH)
             self._written = written if is_partial else None
-            return self.status if has_thawed else status
+            status = self.status if has_thawed else status
+            self.lr_factor, self.momentum_exponent = status.lr_factor, status.momentum_exponent
+            return status
         except BaseException as error:
             self._give_up(error)
             raise

@@ -8,7 +8,7 @@ from typing import Any
 from ... import _pccl
 
 _AFTER_FLAGS = ["lineage", "outlier_rounds", "outlier_peer", "round_steps", "overlap_steps", "bits", "cannot_help"]
-_AFTER_FLAGS += ["epoch", "samples_per_s", "time_left_s", "seed"]
+_AFTER_FLAGS += ["epoch", "samples_per_s", "time_left_s", "seed", "lr_factor", "momentum_exponent"]
 
 
 @dataclass(frozen=True)
@@ -105,6 +105,10 @@ class TrainerStatus:
     """Until the run ends at that speed."""
     seed: int = 0
     """The seed from which all members draw the order of shared epochs."""
+    lr_factor: float = 1.0
+    """With `scale_lr`, the next step has this many times the program's learning rate."""
+    momentum_exponent: float = 1.0
+    """With `scale_lr`, the next step raises Adam's beta1 to this power."""
 
     @classmethod
     def _of(cls, events: int, *fields: Any) -> TrainerStatus:

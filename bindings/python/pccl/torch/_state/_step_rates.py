@@ -1,0 +1,156 @@
+"""The learning rate and the momentum of an optimizer's step: a newcomer's warm-up, and the factor of `scale_lr`.
+
+Guarantee: the groups have other values only while the optimizer computes. Schedulers, closures and checkpoints see the program's.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import torch
+
+from ..._serving import _tell
+from .._base._torch_private import call_first_after_step
+from ._optimizer_kinds import chooses_own_rate, shorter_momentum, takes_tensor_rate
+from ._schedule import hooked_layer
+
+_JUMP, _HARMLESS = 2, 1.25
+"""A warm-up begins with such jumps, and with at most such a factor."""
+_UNSEEN_STEPS = 50
+"""A GradScaler leaves fewer out in a row."""
+
+
+def _is_captured() -> bool:
+    """A CUDA graph would keep the changed values for ever."""
+    try:
+        return bool(torch.cuda.is_current_stream_capturing())
+    except RuntimeError:  # this PyTorch has no CUDA
+        return False
+
+
+def can_scale(optimizer: Any) -> bool:
+    """Whether `scale_lr` changes any of its groups. The log names an optimizer with others."""
+    layer = hooked_layer(optimizer)
+    own = [True] if layer is None else [chooses_own_rate(layer, group) for group in layer.param_groups]
+    if any(own):
+        reason = "is no optimizer of PyTorch" if layer is None else "chooses its own learning rate"
+        _tell(f"scale_lr leaves {type(layer or optimizer).__name__} alone, because it {reason}")
+    return not all(own)
+
+
+class StepRates:
+    """The warm-up raises the rate in `steps` equal parts to that of the schedule. The first steps of Adam are large, because it
+    has no estimate of the gradients' size yet."""
+
+    def __init__(self, optimizers: Iterable[Any], steps: int, done: int = 0) -> None:
+        self.steps, self.done = steps, done
+        self._factor = self._exponent = 1.0
+        self._is_idle = done >= steps
+        """torch.compile reads only this while nothing changes, so it needs no break in its graph."""
+        self.has_jumped = False
+        """The program's rate has jumped, as at a restart of its schedule. No factor applies until the run's is back at 1."""
+        self._last_rates: dict[int, float] = {}
+        self._unseen_steps = 0
+        self._replaced: list[tuple[dict[str, Any], str, Any, Any]] = []
+        """A group, a key, the program's value, and that of the step."""
+        self._tensors: dict[int, torch.Tensor] = {}
+        self._writers: set[int] = set()
+        self._hooks = []
+        for layer in filter(None, map(hooked_layer, optimizers)):
+            self._hooks += [layer.register_step_pre_hook(self._before), call_first_after_step(layer, self._after)]
+            with contextlib.suppress(AttributeError):  # a wrapper can have only the hooks of the step
+                self._hooks.append(layer.register_state_dict_pre_hook(self.restore))  # for an error within the step
+        if self._hooks:
+            self._begin_untraced, self._end_untraced = map(torch.compiler.disable, (self._begin, self._end))
+
+    def follow(self, factor: float, exponent: float) -> None:
+        """Sets the values of the next steps."""
+        self._factor, self._exponent = factor, exponent
+        self.has_jumped &= factor > 1
+        self._is_idle = self.done >= self.steps and not self._scales
+
+    @property
+    def _scales(self) -> bool:
+        return self._factor != 1 or self._exponent != 1
+
+    def count_step(self) -> None:
+        self.restore()
+        self.done += 1
+        self._unseen_steps += self._scales
+        if self._scales and self._unseen_steps == _UNSEEN_STEPS:
+            _tell(
+                f"scale_lr has no effect at this peer: the optimizer's step was not called in {_UNSEEN_STEPS} steps. "
+                "Pass the optimizer that trains the model, and keep its step out of a CUDA graph"
+            )
+
+    def _before(self, optimizer: Any, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        return None if self._is_idle else self._begin_untraced(optimizer, arguments, named, torch.compiler.is_compiling())
+
+    def _after(self, optimizer: Any, *_: Any) -> None:
+        if not self._is_idle:
+            self._end_untraced(optimizer)
+
+    def _begin(self, optimizer: Any, arguments: tuple[Any, ...], named: dict[str, Any], is_compiled: bool) -> Any:
+        if _is_captured():
+            return None
+        self._unseen_steps = 0
+        (replace := functools.partial(self._replace, optimizer, is_compiled))()
+        if callable(named.get("closure")):
+            named = named | {"closure": functools.partial(self._call_closure, named["closure"], replace)}
+        elif len(arguments) > 1 and callable(arguments[1]):
+            arguments = (arguments[0], functools.partial(self._call_closure, arguments[1], replace), *arguments[2:])
+        return arguments, named
+
+    def _call_closure(self, closure: Callable[..., Any], replace: Callable[[], None], /, *arguments: Any, **named: Any) -> Any:
+        """Lightning runs the whole `training_step` in it."""
+        self.restore()
+        result = closure(*arguments, **named)
+        replace()
+        return result
+
+    def _replace(self, optimizer: Any, is_compiled: bool) -> None:
+        self.restore()  # the last step can have raised an error, and a step can call that of its base class
+        for group in optimizer.param_groups:
+            entries, rate = {}, group.get("lr")
+            if rate is not None and self.done < self.steps:
+                entries["lr"] = rate = rate * (self.done + 1) / self.steps
+            if self._scales and id(optimizer) not in self._writers and not chooses_own_rate(optimizer, group):
+                entries = {"lr": rate * self._factor_for(group)} | shorter_momentum(optimizer, group, self._exponent)
+                if torch.is_tensor(rate) or (is_compiled and takes_tensor_rate(optimizer, group)):
+                    entries["lr"] = self._in_tensor(group, entries["lr"])
+            self._replaced += [(group, key, group[key], used) for key, used in entries.items()]
+            group.update(entries)
+
+    def _factor_for(self, group: dict[str, Any]) -> float:
+        """The run's evidence would come a round too late. A rate on a device is not read, because that would stop each step."""
+        if getattr(group["lr"], "is_cpu", True):
+            last, self._last_rates[id(group)] = self._last_rates.get(id(group), math.inf), float(group["lr"])
+            self.has_jumped |= self._factor > _HARMLESS and float(group["lr"]) > _JUMP * last
+        return 1.0 if self.has_jumped else self._factor
+
+    def _in_tensor(self, group: dict[str, Any], rate: Any) -> torch.Tensor:
+        """torch.compile would compile the step again for each new number, and for each new tensor."""
+        new = torch.as_tensor(rate, device=getattr(rate, "device", "cpu")).detach()
+        return self._tensors.setdefault(id(group), new).copy_(new)
+
+    def _end(self, optimizer: Any) -> None:
+        """A value that the step has computed from a scaled one would be scaled again and again."""
+        has_written = any(group[key] is not used for group, key, _, used in self._replaced)
+        if has_written and self._scales and id(optimizer) not in self._writers:
+            self._writers.add(id(optimizer))
+            _tell(f"scale_lr leaves {type(optimizer).__name__} alone, because its step sets its own learning rate or momentum")
+        self.restore()
+
+    def restore(self, *_: Any) -> None:
+        for group, key, own, _used in self._replaced:
+            group[key] = own
+        self._replaced = []
+
+    def close(self) -> None:
+        self.restore()
+        for hook in self._hooks:
+            hook.remove()

@@ -1,0 +1,222 @@
+// A fleet that shares epochs. A step marks each of its samples in all four fragments, so the model shows which samples it has.
+#pragma once
+
+#include <numeric>
+
+#include <pccl/extend.h>
+
+#include "sim/trainers/fixture.h"
+#include "sim/trainers/meeting.h"
+#include "sim/trainers/progress.h"
+#include "train/trainer.h"
+
+namespace pccl::sim::epochs {
+
+using Process = TrainerSimulation::Process;
+using std::chrono::milliseconds;
+using std::chrono::seconds;
+
+struct Machine {
+    Duration at{}, step = milliseconds(40);  ///< `step` is the time of one batch
+    std::uint64_t batch = 2, accumulates = 1;
+    std::size_t pauses_at = 0;  ///< one of its batches
+    Duration pause{}, evaluation{};
+    std::size_t fails_from = SIZE_MAX, fails_for = 1;  ///< these batches give `fault`
+    float fault = NAN;
+    Duration gap{};  ///< between any two calls
+};
+
+struct Script {
+    std::vector<Machine> machines;
+    std::uint64_t seed = 1, samples = 200, epochs = 2, invalid_place = UINT64_MAX, slow_place = UINT64_MAX, evaluates_every = 0;
+    float second_rate = 1.0F;  ///< the size of a step after the first epoch
+    std::uint32_t min_peers = 2, processes = 1;
+    Duration delay = milliseconds(4);
+    std::string load{}, save{};
+    bool marks_all_fragments = true;  ///< or only the first one in the first epoch
+    bool has_steady_rate = false;     ///< and the programs state that
+    bool scales_rate = false;
+    /// If set, it replaces the marks. The model then has tensors of these sizes.
+    std::function<float(std::size_t element, float value)> move{};
+    std::vector<std::size_t> tensors{};
+
+    std::uint64_t total() const { return samples * epochs; }
+};
+
+struct Program {
+    void live() {
+        pcclTrainerConfig_t config{};
+        train::set_defaults(config, pcclMethodAutoDiLoCo);
+        config.min_peers = script.min_peers;
+        config.agree_context = this;
+        if (script.processes > 1) config.island_consensus = agree;
+        if (script.move) w.assign(std::reduce(script.tensors.begin(), script.tensors.end()), 1.0F);
+        std::vector<train::Parameter> tensors;
+        for (std::size_t at = 0; at < w.size(); at += tensors.back().count) {
+            const std::size_t count = script.move ? script.tensors[tensors.size()] : w.size();
+            tensors.push_back({"w" + std::string(tensors.size(), '\''), &w[at], count, pcclFloat});
+        }
+        ASSERT_TRUE(train::Trainer::make(config, process->collectives(), tensors, trainer));
+        call([&] { return trainer->share_epochs({script.samples, script.total(), machine.batch, own_seed}); });
+        if (script.scales_rate) call([&] { return trainer->scale_rate(); });
+        trainer->set_steady_rate(script.has_steady_rate);
+        if (!script.load.empty()) call([&] { return trainer->load(script.load); });
+        call([&] { return trainer->join(); });
+        for (std::uint64_t epoch = status.inner_steps / script.samples; trains() && epoch < script.epochs; ++epoch) {
+            while (train_batch(epoch)) {
+            }
+            if (trains()) models[epoch] = w;
+            work(machine.evaluation);
+        }
+        call([&] { return trainer->finish(true); });
+        if (!script.save.empty()) call([&] { return trainer->save(script.save); });
+        island.ended = true;
+        trainer.reset();
+        process->leave();
+    }
+    bool train_batch(std::uint64_t epoch) {
+        train::Trainer::Places places;
+        // The Python package first asks without a wait.
+        if (machine.gap != Duration{} && trains()) call([&] { return trainer->take_samples(epoch, machine.batch, places); });
+        if (places.empty()) call([&] { return trainer->next_samples(epoch, machine.batch, places); });
+        if (!trains() || places.empty()) return false;
+        work(machine.step + (++batches == machine.pauses_at && part == 0 ? machine.pause : Duration{}));
+        const bool fails = part == 0 && batches >= machine.fails_from && batches - machine.fails_from < machine.fails_for;
+        for (const auto &[first, count] : places) {
+            for (std::uint64_t place = first; place < first + count; ++place) {
+                read.push_back(place);
+                if (place == script.slow_place) work(seconds(13));
+                if (script.move) continue;
+                for (std::size_t at = place; at < (epoch != 0 || script.marks_all_fragments ? w.size() : script.total());
+                     at += script.total())
+                    w[at] += fails || place == script.invalid_place ? machine.fault : epoch == 0 ? 1.0F : script.second_rate;
+            }
+        }
+        factors.push_back(status.lr_factor);
+        for (std::size_t at = 0; script.move && at < w.size(); ++at)
+            w[at] += static_cast<float>(status.lr_factor) * script.move(at, w[at]);
+        const std::uint64_t before = status.inner_steps, every = script.evaluates_every;
+        if (batches % 3 == 0) call([&] { return trainer->next_step_is_due(), Status{}; });
+        if (batches % machine.accumulates == 0) call([&] { return trainer->step(false); });
+        if (trains() && every != 0 && status.inner_steps / every > before / every) call([&] { return trainer->synchronize(""); });
+        return true;
+    }
+    bool trains() const { return outcome && !process->dead() && (events & PCCL_TRAINER_LEFT) == 0; }
+    void work(Duration time) const {
+        on_work(time);
+        process->spend(time);
+    }
+    void call(const std::function<Status()> &function) {
+        if (machine.gap != Duration{} && trainer->life().trains()) process->spend(machine.gap);
+        const train::Trainer::Use use(*trainer);
+        if (outcome) outcome = function();
+        status = trainer->status();
+        events |= status.events;
+    }
+    static pcclResult_t agree(void *context, std::uint32_t question, std::uint64_t *value) {
+        Program &self = *static_cast<Program *>(context);
+        return self.island.attend(*self.process, self.script.processes, question, *value) ? pcclSuccess
+                                                                                          : pcclMasterConnectionFailed;
+    }
+
+    const Script &script;
+    const Machine &machine;
+    const std::uint32_t part;
+    Meeting &island;
+    const std::uint64_t own_seed;
+    std::vector<float> w = std::vector<float>(4 * script.total());
+    std::map<std::uint64_t, std::vector<float>> models{};  ///< at the end of each epoch
+    std::vector<std::uint64_t> read{};
+    std::vector<double> factors{};  ///< of each batch
+    std::size_t batches = 0;
+    Process *process = nullptr;
+    std::function<void(Duration)> on_work{};
+    std::unique_ptr<train::Trainer> trainer{};
+    Status outcome{};
+    pcclTrainerStatus_t status{};
+    std::uint32_t events = 0;
+    bool is_killed = false;
+};
+
+struct Fleet {
+    explicit Fleet(Script given)
+        : script(std::move(given)), simulation(script.seed, {.delay_max = script.delay}, milliseconds(1)) {
+        simulation.large_bytes = 4096;
+        for (const Machine &machine : script.machines) {
+            Meeting &island = islands.emplace_back();
+            for (std::uint32_t part = 0; part < script.processes; ++part) {
+                Program &program = programs.emplace_back(Program{script, machine, part, island, programs.size()});
+                program.on_work = [this](Duration time) { progress.works_until(simulation.now() + time); };
+                program.process = &simulation.add(
+                    machine.at, [&](Process &) { program.live(); }, GroupId{part},
+                    script.processes > 1 ? Island{islands.size(), script.processes} : Island{});
+            }
+        }
+        pcclSetLogReceiver([](int, const char *text, void *to) { static_cast<Fleet *>(to)->log.append(text).append("\n"); },
+                           this);
+    }
+    ~Fleet() { pcclSetLogReceiver(nullptr, nullptr); }
+
+    Program &of(std::size_t machine, std::size_t part = 0) { return programs[machine * script.processes + part]; }
+    void kill(std::size_t machine) {
+        for (std::size_t part = 0; part < script.processes; ++part)
+            of(machine, part).is_killed = true;
+        if (!of(machine).process->dead()) simulation.kill(*of(machine).process);
+    }
+    /// The other process of a killed island can wait for it after the run's end.
+    bool has_survivors_at_work() const {
+        return std::ranges::any_of(programs, [](const Program &one) { return !one.is_killed && !one.island.ended; });
+    }
+    /// `fault` happens once, as soon as `is_time` holds. Returns the seconds of the run.
+    double run(const std::function<bool()> &is_time = {}, std::function<void()> fault = {}) {
+        const Time start = simulation.now();
+        progress.works_until(start);
+        EXPECT_TRUE(simulation.run(std::chrono::minutes(5),
+                                   [&] {
+                                       if (fault && is_time()) std::exchange(fault, {})();
+                                       if (has_survivors_at_work()) progress.check(simulation.now());
+                                   }))
+            << "a trainer has not ended\n"
+            << log;
+        return std::chrono::duration<double>(simulation.now() - start).count();
+    }
+    /// Each end of an epoch gives one model with all samples so far. Only samples of the machine `faulty` are read again.
+    void check(std::size_t faulty = SIZE_MAX) {
+        SCOPED_TRACE(log);
+        std::vector<int> reads(script.total());
+        std::map<std::pair<std::uint32_t, std::uint64_t>, const Program *> witnesses;
+        for (std::size_t i = 0; i < programs.size(); ++i) {
+            const Program &one = programs[i];
+            if (one.is_killed) continue;
+            EXPECT_TRUE(one.outcome) << one.outcome.what();
+            EXPECT_EQ(one.events & PCCL_TRAINER_DIVERGED, 0U);
+            EXPECT_EQ(one.read, programs[i - one.part].read) << "the processes of an island have different samples";
+            if (i / script.processes == faulty) continue;
+            EXPECT_EQ(one.status.inner_steps, script.total());
+            for (const std::uint64_t place : one.read)
+                reads.at(place) += one.part == 0 ? 1 : 0;
+            for (const auto &[epoch, model] : one.models) {
+                const Program &witness = *witnesses.try_emplace({one.part, epoch}, &one).first->second;
+                EXPECT_TRUE(model == witness.models.at(epoch)) << "the models differ after epoch " << epoch;
+                EXPECT_EQ(one.status.seed, witnesses.begin()->second->status.seed);
+                for (std::size_t at = 0; !script.move && at < model.size(); ++at)
+                    ASSERT_EQ(model[at] > 1e-4F, at % script.total() / script.samples <= epoch)
+                        << "element " << at << " after epoch " << epoch;
+            }
+        }
+        EXPECT_TRUE(witnesses.contains({0, script.epochs - 1}));
+        EXPECT_EQ(std::ranges::max(reads), 1) << "sound peers have repeated a sample";
+    }
+
+    const Script script;
+    std::deque<Meeting> islands;
+    std::deque<Program> programs;
+    std::string log;
+    ProgressChecker progress;
+    TrainerSimulation simulation;
+};
+
+/// A newcomer on the large path needs seconds to catch up, and the run must last until then.
+inline milliseconds usual_step() { return milliseconds(is_large_path() ? 300 : 40); }
+
+}  // namespace pccl::sim::epochs
