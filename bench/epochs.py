@@ -60,14 +60,15 @@ class Script:
     def end_step(self, *_: Any, **__: Any) -> None:
         time.sleep(max(0, self.step_ends_at - time.monotonic()))
 
-    def step(self, batch: torch.Tensor) -> None:
+    def step(self, batch: torch.Tensor) -> torch.Tensor:
         self.begin_step()
         self.optimizer.zero_grad()
-        torch.autograd.backward(self.task.loss(self.model, batch))
+        torch.autograd.backward(loss := self.task.loss(self.model, batch))
         torch.nn.utils.clip_grad_norm_(self.trained, 1.0)
         self.optimizer.step()
         self.scheduler.step()
         self.end_step()
+        return loss
 
     def loss(self) -> float:
         with torch.no_grad():
@@ -83,8 +84,7 @@ class Script:
         parts: dict[str, Any] = {"optimizer": self.optimizer, "scheduler": self.scheduler, "loader": self.loader}
         with pccl.torch.Participant(self.model, epochs=self.epochs, **parts, **run) as peer:
             for batch in peer.batches():
-                self.step(batch)
-                peer.step()
+                peer.step(self.step(batch))
 
     def in_transformers(self, **run: Any) -> None:
         transformers = importlib.import_module("transformers")
@@ -104,7 +104,7 @@ class Script:
 
 def measure(name: str, seed: int, options: argparse.Namespace) -> str:
     task, machines, pace_s = task_of(name), FLEETS[options.fleet], options.pace_s
-    steps = options.steps or 4 * task.steps
+    steps, task.batch, task.rate = options.steps or 4 * task.steps, options.batch or task.batch, options.rate or task.rate
     chosen = torch.randperm(len(task.train), generator=torch.Generator().manual_seed(seed))
     script = Script(task, task.train[chosen[: steps * task.batch // options.epochs]], options.epochs, seed)
 
@@ -112,7 +112,7 @@ def measure(name: str, seed: int, options: argparse.Namespace) -> str:
         own = dataclasses.replace(script, pace_s=pace_s * machines[rank].slowness, rate_factor=options.rate_factor)
         time.sleep(rank * options.apart_s)
         train = own.in_transformers if name == "finetune" else own.as_participant
-        train(master=master(), min_peers=1 if options.apart_s else len(machines))
+        train(master=master(), min_peers=len(machines) if options.together else 1, scale_lr=not options.unscaled)
         return own.began_at, time.monotonic(), own.loss() if rank == 0 else 0.0
 
     bits = 32 * sum(one.numel() for one in script.trained)
@@ -134,7 +134,11 @@ def main() -> None:
     parser.add_argument("--steps", type=int, help="of one machine, in all epochs")
     parser.add_argument("--seeds", type=int, nargs="+", default=[0])
     parser.add_argument("--pace-s", type=float, default=0.05, help="the cores must make a step of each machine in this time")
-    parser.add_argument("--apart-s", type=float, default=0, help="between the starts of the machines, without min_peers")
+    parser.add_argument("--apart-s", type=float, default=0, help="between the starts of the machines")
+    parser.add_argument("--together", action="store_true", help="with min_peers")
+    parser.add_argument("--unscaled", action="store_true", help="without scale_lr")
+    parser.add_argument("--batch", type=int, help="instead of the task's")
+    parser.add_argument("--rate", type=float, help="instead of the task's learning rate")
     parser.add_argument("--rate-factor", type=float, default=1, help="for the learning rate of the fleet")
     parser.add_argument("--only-fleet", action="store_true", help="without the losses of one machine and of DDP")
     options = parser.parse_args()

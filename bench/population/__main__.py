@@ -40,8 +40,7 @@ def main() -> None:
             losses = row.setdefault(name, [])
             seeds = int(run in confirmed) if name == "real" else 3 if run.is_kept_out else 1
             losses += [round(train(run, row["rate"], seed), 6) for seed in range(len(losses), seeds)]
-        lines = ",\n".join(f"{json.dumps(key, ensure_ascii=False)}: {json.dumps(value)}" for key, value in stored.items())
-        file.write_text(f"{{\n{lines}\n}}\n", encoding="utf-8")
+        report.store(stored, file)
         print(report.Result(run, row), flush=True)
     report.write([report.Result(run, stored[str(run)]) for run in drawn], docs)
 

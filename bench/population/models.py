@@ -163,28 +163,27 @@ TASKS = {
 }
 
 
-def adamw(w: Array, g: Array, mean: Array, square: Array, step: Array, decay: float = 0.9) -> tuple[Array, Array, Array]:
+def adamw(w: Array, g: Array, mean: Array, square: Array, step: Array, decay: float) -> tuple[Array, Array, Array]:
     mean, square = decay * mean + (1 - decay) * g, 0.99 * square + 0.01 * g * g
     return mean / (1 - decay**step) / (jnp.sqrt(square / (1 - 0.99**step)) + 1e-8) + 0.01 * w, mean, square
 
 
-def sparse_adam(w: Array, g: Array, mean: Array, square: Array, step: Array) -> tuple[Array, ...]:
+def sparse_adam(w: Array, g: Array, mean: Array, square: Array, step: Array, decay: float) -> tuple[Array, ...]:
     """Changes only the elements that have a gradient."""
-    return tuple(
-        jnp.where(g != 0, new, old) for new, old in zip(adamw(0 * w, g, mean, square, step), (0, mean, square), strict=True)
-    )
+    dense = adamw(0 * w, g, mean, square, step, decay)
+    return tuple(jnp.where(g != 0, new, old) for new, old in zip(dense, (0, mean, square), strict=True))
 
 
-def sgd(_w: Array, g: Array, mean: Array, square: Array, _step: Array) -> tuple[Array, Array, Array]:
-    mean = 0.9 * mean + g
+def sgd(_w: Array, g: Array, mean: Array, square: Array, _step: Array, decay: float) -> tuple[Array, Array, Array]:
+    mean = decay * mean + (1 - decay) / (1 - 0.9) * g
     return mean, mean, square
 
 
-def muon(w: Array, g: Array, mean: Array, square: Array, step: Array) -> tuple[Array, Array, Array]:
+def muon(w: Array, g: Array, mean: Array, square: Array, step: Array, decay: float) -> tuple[Array, Array, Array]:
     """Jordan et al. 2024, scaled to the size of AdamW's steps."""
     if w.ndim == 1:
-        return adamw(w, g, mean, square, step)
-    mean = 0.9 * mean + g
+        return adamw(w, g, mean, square, step, decay)
+    mean = decay * mean + g
     is_tall = w.shape[0] > w.shape[1]
     x = (mean.T if is_tall else mean) / (jnp.linalg.norm(mean) + 1e-7)
     for _ in range(5):
@@ -193,12 +192,13 @@ def muon(w: Array, g: Array, mean: Array, square: Array, step: Array) -> tuple[A
     return 0.2 * max(w.shape) ** 0.5 * (x.T if is_tall else x) + 0.01 * w, mean, square
 
 
-OPTIMIZERS: dict[str, Any] = {
-    "AdamW": adamw,
-    "SGD": sgd,
-    "Muon": muon,
-    "SparseAdam": sparse_adam,
-    "AdamW 0.99": functools.partial(adamw, decay=0.99),
+# Each with the decay of its momentum.
+OPTIMIZERS: dict[str, tuple[Any, float]] = {
+    "AdamW": (adamw, 0.9),
+    "SGD": (sgd, 0.9),
+    "Muon": (muon, 0.9),
+    "SparseAdam": (sparse_adam, 0.9),
+    "AdamW 0.99": (adamw, 0.99),
 }
 
 
@@ -208,9 +208,9 @@ def draws() -> Array:
 
 
 @functools.cache
-def inner_steps(name: str, optimizer: str, batch: int) -> Callable[..., tuple[Array, Array]]:
+def inner_steps(name: str, optimizer: str, batch: int, exponent: int) -> Callable[..., tuple[Array, Array]]:
     """Returns a function from a model and the optimizer's state to those after some steps."""
-    task = TASKS[name]
+    task, (rule, decay) = TASKS[name], OPTIMIZERS[optimizer]
 
     def train(rows: Array, drawn: Array, flat: Array, state: Array, rates: Array, numbers: Array) -> tuple[Array, Array]:
         made, count, stream, batches = numbers
@@ -223,7 +223,7 @@ def inner_steps(name: str, optimizer: str, batch: int) -> Callable[..., tuple[Ar
 
             total = jax.lax.fori_loop(0, batches, add, jax.tree.map(jnp.zeros_like, carried[0]))
             clip = 1 / jnp.maximum(batches, jnp.sqrt(sum(jnp.vdot(g, g) for g in total)) / 5)
-            new = [OPTIMIZERS[optimizer](w, g * clip, m, s, made + i + 1.0) for g, w, m, s in zip(total, *carried, strict=True)]
+            new = [rule(w, g * clip, m, s, made + i + 1.0, decay**exponent) for g, w, m, s in zip(total, *carried, strict=True)]
             moves, means, squares = map(list, zip(*new, strict=True))
             return [[w - rates[i] * move for w, move in zip(carried[0], moves, strict=True)], means, squares]
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
+import json
 import pathlib
 import statistics
 import sys
+from typing import Any
 
 import numpy as np
 
@@ -51,8 +53,21 @@ def table(groups: dict[str, list[Result]]) -> str:
             "runs more than 0.05 below the plain average": str(sum(each.gain(over="plain") < -0.05 for each in group)),
         }
 
-    columns = [column(group) for group in groups.values()]
-    return measured.table(['"auto" (plain average)', *groups], [[name, *(c[name] for c in columns)] for name in columns[0]])
+    return by_columns('"auto" (plain average)', {name: column(group) for name, group in groups.items()})
+
+
+def by_columns(corner: str, columns: dict[str, dict[str, str]]) -> str:
+    first = next(iter(columns.values()))
+    return measured.table([corner, *columns], [[name, *(column[name] for column in columns.values())] for name in first])
+
+
+def store(rows: dict[str, Any], file: pathlib.Path) -> None:
+    lines = ",\n".join(f"{json.dumps(key, ensure_ascii=False)}: {json.dumps(value)}" for key, value in rows.items())
+    file.write_text(f"{{\n{lines}\n}}\n", encoding="utf-8")
+
+
+def write_shared(corner: str, columns: dict[str, dict[str, str]], docs: pathlib.Path) -> None:
+    measured.fill(docs / "results.md", {"shared": by_columns(corner, columns)})
 
 
 def chart(groups: dict[str, list[Result]], path: pathlib.Path) -> None:
