@@ -19,6 +19,7 @@ peer = pccl.torch.Participant(  # 1
     scheduler=scheduler,
     loader=loader,
     epochs=epochs,
+    scale_lr=True,
     checkpoint_dir=directory,  # 2
 )
 
