@@ -145,3 +145,11 @@ def test_compiled_foreach_step_gets_a_number():
     scaled(optimizer := made(optim.AdamW, foreach=True))
     step = torch.compile(lambda: optimizer.step(), backend="eager")
     torch.testing.assert_close(trained(optimizer, step), trained(made(optim.AdamW, 3, **BETAS)))
+
+
+def test_hooks_see_a_warm_up_without_a_factor():
+    optimizer, seen = made(optim.SGD), []
+    optimizer.register_step_post_hook(lambda *_: seen.append(optimizer.param_groups[0]["lr"]))
+    StepRates([optimizer], 10)
+    optimizer.step()
+    assert seen == [0.001] and optimizer.param_groups[0]["lr"] == 0.01

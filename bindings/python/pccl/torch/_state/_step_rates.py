@@ -1,6 +1,6 @@
 """The learning rate and the momentum of an optimizer's step: a newcomer's warm-up, and the factor of `scale_lr`.
 
-Guarantee: the groups have other values only while the optimizer computes. Schedulers, closures and checkpoints see the program's.
+Guarantee: schedulers and checkpoints see the program's values. Closures and hooks can see a warm-up, but never a factor.
 """
 
 from __future__ import annotations
@@ -49,8 +49,8 @@ class StepRates:
     def __init__(self, optimizers: Iterable[Any], steps: int, done: int = 0) -> None:
         self.steps, self.done = steps, done
         self._factor = self._exponent = 1.0
-        self._is_idle = done >= steps
-        """torch.compile reads only this while nothing changes, so it needs no break in its graph."""
+        self._is_idle, self._scales = done >= steps, False
+        """torch.compile reads only these while nothing changes, so it needs no break in its graph."""
         self.has_jumped = False
         """The program's rate has jumped, as at a restart of its schedule. No factor applies until the run's is back at 1."""
         self._last_rates: dict[int, float] = {}
@@ -61,7 +61,8 @@ class StepRates:
         self._writers: set[int] = set()
         self._hooks = []
         for layer in filter(None, map(hooked_layer, optimizers)):
-            self._hooks += [layer.register_step_pre_hook(self._before), call_first_after_step(layer, self._after)]
+            self._hooks += [layer.register_step_pre_hook(self._before), call_first_after_step(layer, self._after_scaling)]
+            self._hooks.append(layer.register_step_post_hook(self._after))
             with contextlib.suppress(AttributeError):  # a wrapper can have only the hooks of the step
                 self._hooks.append(layer.register_state_dict_pre_hook(self.restore))  # for an error within the step
         if self._hooks:
@@ -69,13 +70,9 @@ class StepRates:
 
     def follow(self, factor: float, exponent: float) -> None:
         """Sets the values of the next steps."""
-        self._factor, self._exponent = factor, exponent
+        self._factor, self._exponent, self._scales = factor, exponent, factor != 1 or exponent != 1
         self.has_jumped &= factor > 1
         self._is_idle = self.done >= self.steps and not self._scales
-
-    @property
-    def _scales(self) -> bool:
-        return self._factor != 1 or self._exponent != 1
 
     def count_step(self) -> None:
         self.restore()
@@ -90,6 +87,10 @@ class StepRates:
     def _before(self, optimizer: Any, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
         return None if self._is_idle else self._begin_untraced(optimizer, arguments, named, torch.compiler.is_compiling())
 
+    def _after_scaling(self, optimizer: Any, *_: Any) -> None:
+        if self._scales:
+            self._end_untraced(optimizer)
+
     def _after(self, optimizer: Any, *_: Any) -> None:
         if not self._is_idle:
             self._end_untraced(optimizer)
@@ -99,6 +100,8 @@ class StepRates:
             return None
         self._unseen_steps = 0
         (replace := functools.partial(self._replace, optimizer, is_compiled))()
+        if not self._scales:
+            return None
         if callable(named.get("closure")):
             named = named | {"closure": functools.partial(self._call_closure, named["closure"], replace)}
         elif len(arguments) > 1 and callable(arguments[1]):
