@@ -34,6 +34,11 @@ inline std::string lineage_text(std::uint32_t id) {
     return text;
 }
 
+/// "step 300", or "sample 9600" in shared epochs
+inline std::string position_text(std::uint64_t count, bool counts_samples) {
+    return (counts_samples ? "sample " : "step ") + std::to_string(count);
+}
+
 enum class Standing : std::uint8_t {
     none = 0,  ///< the offer is not a trainer's
     fresh,     ///< a joining peer without an outer step
@@ -117,6 +122,7 @@ struct RunNews {
     bool has_ready = false;          ///< this peer is its group's only member, and can admit a newcomer now
     bool is_abandoned = false;       ///< with `runs`: no trainer is left, and the program of the last one has chosen to end
     PeerId kept_out{};               ///< this peer is removed next, and cannot join until an operator lets that one in; or 0
+    std::string cut{};               ///< this peer is refused next, and can join with this cut of the model; or ""
     bool operator==(const RunNews &) const = default;
 };
 
@@ -140,6 +146,7 @@ struct StateClaim {
     RunRecord record{};                  ///< that its state carries
     /// The last tensors of the offer, which its program may be changing. The member neither sends nor receives them.
     std::uint32_t withheld = 0;
+    bool counts_samples = false;  ///< as its inner steps
 
     RunStep step() const { return {outer_steps, inner_steps}; }
 };

@@ -82,8 +82,8 @@ bool Master::refuse_other_cut(ConnId conn, const wire::Hello &hello) {
     if (hello.cut.empty()) return false;
     const auto first = std::ranges::find_if(peers_, [](const auto &entry) { return !entry.second.cut.empty(); });
     if (first == peers_.end() || first->second.cut == hello.cut) return false;
-    refuse(conn, pcclInvalidUsage,
-           "the run divides the model in another way. Start again, to join with its cut <" + first->second.cut + ">",
+    effects_->push_back(SendToPeer{conn, wire::News{{.cut = first->second.cut}}});
+    refuse(conn, pcclInvalidUsage, "the run divides the model in another way. Start again, to join with its cut",
            LogLevel::debug);
     return true;
 }
@@ -136,9 +136,10 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
     if (founds && is_open && state.outer_steps < last->record.furthest.outer) {
         const bool continues = last->record.lineage == lineage;
         log(continues || last->finishers != 0 ? LogLevel::info : LogLevel::warn,
-            "group " + std::to_string(id.value) + " begins at step " + std::to_string(state.inner_steps) +
-                ", and its last run (" + lineage_text(last->record.lineage) + ") has ended unfinished at step " +
-                std::to_string(last->record.furthest.inner) + ". A peer that brings a further state of that run will win",
+            "group " + std::to_string(id.value) + " begins at " + position_text(state.inner_steps, state.counts_samples) +
+                ", and its last run (" + lineage_text(last->record.lineage) + ") has ended unfinished at " +
+                position_text(last->record.furthest.inner, state.counts_samples) +
+                ". A peer that brings a further state of that run will win",
             Event::state);
     }
     memory_.synchronized(id, state, founds);

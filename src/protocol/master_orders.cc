@@ -63,14 +63,13 @@ void Master::log_progress(PeerId id, const wire::PeerReport &report) {
     const auto note = [&](const std::string &what) {
         log(LogLevel::info, to_string(id) + " (" + report.name + ") " + what, Event::state, id);
     };
-    const std::string unit = next.epoch_samples != 0 ? "sample " : "step ";
     if (next.phase == TrainingReport::Phase::training && last.phase != next.phase)
-        note("trains from " + unit + std::to_string(next.inner_steps));
+        note("trains from " + position_text(next.inner_steps, next.epoch_samples != 0));
     if (next.phase == TrainingReport::Phase::training && next.cannot_help && !last.cannot_help) note("is too slow to help");
     const bool has_saved = next.checkpoint == TrainingReport::Checkpoint::saved && next.checkpoint_at_us != last.checkpoint_at_us;
     if (!has_saved || !reports_.has(id) || now_ < next_save_event_) return;
     next_save_event_ = now_ + std::chrono::minutes(1);
-    note("has saved a checkpoint of " + unit + std::to_string(next.checkpoint_step));
+    note("has saved a checkpoint of " + position_text(next.checkpoint_step, next.epoch_samples != 0));
 }
 
 void Master::on_report(const Peer &peer, const wire::PeerReport &report) {

@@ -28,6 +28,7 @@ const char *name_of(OrderAccount::Outcome outcome) {
 }
 
 void OrderAccount::add(PeerId id, const wire::PeerReport &report, State state) {
+    counts_samples_ |= report.training.epoch_samples != 0;
     if (parts_.size() < 2 * wire::kMaxPeers)
         parts_.try_emplace(id, Part{report.name, state, report.training.inner_steps, "", report.training.has_directory});
 }
@@ -125,12 +126,13 @@ std::string OrderAccount::text() const {
     if (result == Outcome::failed) return command + " has failed at " + names + ": " + count;
     // A run can finish before a pause reaches it. Only its record says that it is paused.
     static constexpr const char *kDone[] = {"", "the run was saved", "all trainers have ended", "the run was finished"};
-    return kDone[static_cast<std::size_t>(order_.kind)] + (" at step " + std::to_string(step().value_or(0))) + ": " + count;
+    return kDone[static_cast<std::size_t>(order_.kind)] + (" at " + position_text(step().value_or(0), counts_samples_)) + ": " +
+           count;
 }
 
 std::string OrderAccount::text_of(PeerId id) const {
     const Part &part = parts_.at(id);
-    const std::string who = label_of(id), step = "step " + std::to_string(part.step);
+    const std::string who = label_of(id), step = position_text(part.step, counts_samples_);
     switch (part.state) {
     case State::asked:
         return who + " has not answered since " + step + (order_.ends_training() ? ". It will end after its round" : "");

@@ -66,6 +66,7 @@ private:
 
     RunOrder order_;
     Time given_at_;
+    bool counts_samples_ = false;
     std::map<PeerId, Part> parts_;
 };
 

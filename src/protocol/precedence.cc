@@ -41,7 +41,7 @@ const StateClaim &furthest(const Claimants &some) {
 
 /// A state of sync_training has no inner steps.
 std::string step_text(const StateClaim &claim) {
-    return "step " + std::to_string(claim.inner_steps != 0 ? claim.inner_steps : claim.outer_steps);
+    return position_text(claim.inner_steps != 0 ? claim.inner_steps : claim.outer_steps, claim.counts_samples);
 }
 
 std::string state_text(const StateClaim &claim) { return lineage_text(claim.lineage.id) + " at " + step_text(claim); }

@@ -262,9 +262,9 @@ Status Trainer::join_guarded(SyncResult &result, bool usable) {
     if (outcome && !is_kept && is_foreign && life_.has_joined()) checkpoints_.keep_superseded(own.lineage.id, own.outer_steps);
     if (outcome && checkpoints_.is_loaded() && (is_further || (is_foreign && own.standing == Standing::loaded))) {
         pcclLogWarning(
-            ("the run's state (" + lineage_text(membership_->lineage().id) + ", step " + std::to_string(inner_progress()) +
+            ("the run's state (" + lineage_text(membership_->lineage().id) + ", " + text_of(inner_progress()) +
              ") has replaced the loaded checkpoint, which is " + (is_foreign ? "of another run (" : "further (") +
-             lineage_text(own.lineage.id) + ", step " + std::to_string(own.inner_steps) + "). " +
+             lineage_text(own.lineage.id) + ", " + text_of(own.inner_steps) + "). " +
              (is_kept ? "To keep it, copy its folder out of `checkpoint_dir`" : checkpoints_.keep_displaced(own.outer_steps)))
                 .c_str());
     }
@@ -490,7 +490,7 @@ void Trainer::interrupt() {
 pcclTrainerStatus_t Trainer::status() const {
     pcclTrainerStatus_t out = status_;
     out.outer_steps = state_.counters.run.scheduled_outer_steps();
-    out.inner_steps = state_.counters.inner_steps;
+    out.inner_steps = final_step_.value_or(state_.counters.inner_steps);
     out.lineage = membership_->lineage().id;
     out.lr_factor = out.momentum_exponent = 1.0;
     if (epochs_) add_epoch_status(out);

@@ -81,6 +81,17 @@ enum class WeightUnit : std::uint8_t {
     batches  ///< of an unknown size. Beside members that count samples, a step counts as one of theirs
 };
 
+/// What the end of training means for a program's checkpoints. The Python package uses these numbers.
+struct Outcome {
+    enum class Model : std::uint8_t {
+        open,   ///< the run can continue from it
+        final,  ///< the run has finished with it
+        behind  ///< the run has continued or ended without this peer
+    };
+    Model model = Model::open;
+    bool owes_save = false;  ///< an operator waits for note_saved()
+};
+
 class EpochShare;
 struct RateScale;
 
@@ -144,6 +155,11 @@ public:
     /// Before join(). A callback sets Driver::directory after it, because its program chooses the checkpoint.
     void set_driver(Driver driver);
     RunRecord record() const { return membership_->record(); }
+    Outcome outcome() const;
+    /// After a join() that has found no run to train: the program has loaded the final model, of this inner step.
+    void take_final_model(std::uint64_t step);
+    /// After a failed join(): the cut of the model for which the run has refused this peer's; or "".
+    std::string cut_of_run() const { return collectives_->last_news().cut; }
     /// After load(): the state has this name, length and RunState.
     void set_record(const RunRecord &record) { membership_->set_record(record); }
     /// A save of this step has ended, for the status and for a waiting operator. `failure` is "" after success.
@@ -228,6 +244,7 @@ protected:
     std::uint64_t progress() const override { return state_.counters.run.outer_steps; }
     std::uint64_t inner_progress() const override { return agreed_step_.value_or(state_.counters.inner_steps); }
     std::uint64_t length() const override { return run_steps_; }
+    bool counts_samples() const override { return epochs_ != nullptr; }
     /// The only member admits the newcomers that are ready, in the middle of its round.
     virtual Status serve_newcomers() { return {}; }
     /// Before a departure: averages the steps that a lone member has kept out of the outer state.
@@ -355,7 +372,16 @@ protected:
     double weight_ = 0.0;                 ///< sum of the caller's weights since the last contribution
     bool weight_given_ = false;
     WeightUnit weight_unit_ = WeightUnit::batches;
-    enum class Ending : std::uint8_t { open, stops_run, is_stopped, halts_run, is_halted, is_signalled, is_unconfirmed };
+    enum class Ending : std::uint8_t {
+        open,
+        stops_run,
+        is_stopped,
+        halts_run,
+        is_halted,
+        is_signalled,
+        is_unconfirmed,
+        is_left_behind
+    };
     std::uint64_t steps_made_ = 0;               ///< by this program, including those outside the run
     std::uint64_t run_steps_ = 0;                ///< 0: not known
     std::uint64_t steps_at_entry_ = 0;           ///< `steps_made_` when it last entered the run
@@ -448,6 +474,7 @@ private:
     Status depart(bool within_round);
     Status depart_at_deadline(bool may_write);
     Status depart_alone(bool may_write, const std::string &why);
+    void note_left_behind();
     Status depart_if_over(Status outcome, bool may_write);
 
     // In trainer_ending.cc.
@@ -481,6 +508,7 @@ private:
     Introduction introduction_;
     std::optional<std::uint64_t> stream_;  ///< from the first join on, if the program has a record
     std::uint64_t step_before_join_ = 0;
+    std::optional<std::uint64_t> final_step_;  ///< from take_final_model()
     FinalValues final_values_{*collectives_, interrupted_};
     Life life_;
     Driver driver_ = Driver::program;

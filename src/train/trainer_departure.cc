@@ -95,7 +95,14 @@ Status Trainer::depart_if_over(Status outcome, bool may_write) {
     return deadline_.has_passed() ? depart_at_deadline(may_write) : outcome;
 }
 
+/// A peer that leaves on purpose can have the run's last state.
+void Trainer::note_left_behind() {
+    if (ending_ != Ending::is_signalled && !deadline_.has_passed() && !collectives_->leave_requested())
+        ending_ = Ending::is_left_behind;
+}
+
 Status Trainer::depart_alone(bool may_write, const std::string &why) {
+    note_left_behind();
     deadline_.stop();
     PCCL_TRY(collectives_->disconnect());
     if (may_write) snapshot_before_departure();

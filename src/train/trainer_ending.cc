@@ -63,6 +63,7 @@ Status Trainer::finish_training(bool last_round) {
     const bool has_missed_order = ending_ == Ending::is_unconfirmed && common_order().ends_training();
     if (has_missed_order || (ending_ == Ending::is_signalled && state != RunState::finished)) {
         if (!method_.is_local()) membership_->report_progress(true);
+        note_left_behind();
         life_.depart();
         status_.events |= PCCL_TRAINER_LEFT;
         show_phase(TrainingReport::Phase::none);
@@ -91,6 +92,22 @@ RunState Trainer::state_after_loop() const {
                                                                                                   : RunState::running;
 }
 
+Outcome Trainer::outcome() const {
+    using Model = Outcome::Model;
+    const RunState state = method_.is_local() ? state_after_loop() : record().state;
+    const bool is_final = final_step_ || (state == RunState::finished && life_.reached() == Phase::finished);
+    const bool is_ordered = (status_.events & (PCCL_TRAINER_RUN_FINISHED | PCCL_TRAINER_SAVE_REQUESTED)) != 0;
+    return {is_final                            ? Model::final
+            : ending_ == Ending::is_left_behind ? Model::behind
+                                                : Model::open,
+            is_ordered || state == RunState::paused};
+}
+
+void Trainer::take_final_model(std::uint64_t step) {
+    final_step_ = step;
+    status_.events = PCCL_TRAINER_RUN_FINISHED;
+}
+
 void Trainer::note_finished() {
     const LoopEnd how = common_order().ends_training() ? LoopEnd::ordered : steps_made_ == 0 ? LoopEnd::visit : LoopEnd::own;
     if (!method_.is_local()) membership_->note_finished(how, state_after_loop());
@@ -105,6 +122,7 @@ Status Trainer::end_without_joining(const Error &why) {
     life_.enter();
     life_.finish();
     if (!has_final_model) life_.depart();
+    if (!has_final_model) ending_ = Ending::is_left_behind;
     status_.events = has_final_model ? PCCL_TRAINER_RUN_FINISHED : PCCL_TRAINER_LEFT;
     show_phase(TrainingReport::Phase::none);
     pcclLogWarning(

@@ -52,7 +52,9 @@ TEST_F(IslandTest, FirstCutHoldsWhileAPeerHasIt) {
         return conn;
     };
     const ConnId first = with("4", 7, 3);
-    EXPECT_THAT(removal(with("2", 8, 0)), HasSubstr("to join with its cut <4>"));
+    const ConnId other = with("2", 8, 0);
+    EXPECT_THAT(removal(other), HasSubstr("to join with its cut"));
+    EXPECT_EQ(received<wire::News>(other).back().run.cut, "4");
     EXPECT_EQ(removal(with("", 9, 0)), "");
     send(first, wire::Leave{});
     EXPECT_EQ(removal(with("2", 8, 0)), "");

@@ -562,6 +562,31 @@ nb::tuple Trainer::run_record() {
     return nb::make_tuple(run.lineage, run.name, run.length, run.furthest.outer, run.furthest.inner, static_cast<int>(run.state));
 }
 
+nb::tuple Trainer::outcome() {
+    pccl::train::Outcome out;
+    with_library("pcclTrainerFinish", Access::reads, [&](const pccl::train::Trainer &t) {
+        out = t.outcome();
+        return pccl::Status{};
+    });
+    return nb::make_tuple(static_cast<int>(out.model), out.owes_save);
+}
+
+void Trainer::take_final_model(std::uint64_t step) {
+    with_library("pcclTrainerLoad", Access::changes, [&](pccl::train::Trainer &t) {
+        t.take_final_model(step);
+        return pccl::Status{};
+    });
+}
+
+std::string Trainer::cut_of_run() {
+    std::string cut;
+    with_library("pcclTrainerJoin", Access::trains, [&](const pccl::train::Trainer &t) {
+        cut = t.cut_of_run();
+        return pccl::Status{};
+    });
+    return cut;
+}
+
 void Trainer::set_run_record(std::uint64_t name, std::uint64_t length, int state) {
     with_library("pcclTrainerLoad", Access::changes, [&](pccl::train::Trainer &t) {
         t.set_record({0, name, length, {}, static_cast<pccl::RunState>(state)});
@@ -734,6 +759,13 @@ void bind_trainer(nb::module_ &module) {
         .def("stop_for", &Trainer::stop_for)
         .def("set_driver", &Trainer::set_driver)
         .def("run_record", &Trainer::run_record)
+        .def("outcome", &Trainer::outcome)
+        .def("take_final_model", &Trainer::take_final_model)
+        .def("cut_of_run", &Trainer::cut_of_run)
+        .def_static("model_step_of",
+                    [](const nb::bytes &counters) {
+                        return pccl::train::model_step_of(std::as_bytes(std::span(counters.c_str(), counters.size())));
+                    })
         .def("set_run_record", &Trainer::set_run_record)
         .def("note_saved", &Trainer::note_saved)
         .def("is_run_stopped", &Trainer::is_run_stopped)

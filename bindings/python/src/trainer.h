@@ -59,6 +59,9 @@ public:
     void stop_for(int cause);
     void set_driver(int driver);
     nb::tuple run_record();
+    nb::tuple outcome();
+    void take_final_model(std::uint64_t step);
+    std::string cut_of_run();
     void set_run_record(std::uint64_t name, std::uint64_t length, int state);
     void note_saved(std::uint64_t step, const std::string &failure);
     bool is_run_stopped();

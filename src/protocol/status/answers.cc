@@ -50,7 +50,7 @@ Answer when_does_it_end(const TrainingStatus &training) {
     out.detail +=
         training.total_steps != 0 ? " of " + std::to_string(training.total_steps) + "." : ". The programs state no total.";
     if (training.furthest_step > training.step + (training.step / std::max<std::uint64_t>(1, training.round)))
-        out.detail += " The run has been at step " + std::to_string(training.furthest_step) + " before.";
+        out.detail += " The run has been at " + position_text(training.furthest_step, training.epoch_samples != 0) + " before.";
     return out;
 }
 

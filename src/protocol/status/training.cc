@@ -290,17 +290,17 @@ Training training_of(const RunSnapshot &run) {
 }
 
 std::string training_text(const TrainingStatus &training) {
-    const std::string step = std::to_string(training.step), age = span_text(std::round(in_seconds(training.round_age)));
+    const std::string step = position_text(training.step, training.epoch_samples != 0);
+    const std::string age = span_text(std::round(in_seconds(training.round_age)));
     if (training.trainers == 0) {
         const std::string failure = training.last_failure.empty() ? "" : ". " + training.last_failure;
         if (training.state == RunState::paused)
-            return "the run is paused at step " + step + ". It continues when its trainers are started again" + failure;
-        return (training.finished() ? "the training has finished at step " : "no trainer is left. The last was at step ") + step +
-               failure;
+            return "the run is paused at " + step + ". It continues when its trainers are started again" + failure;
+        return (training.finished() ? "the training has finished at " : "no trainer is left. The last was at ") + step + failure;
     }
     const std::string who =
         std::to_string(training.contributors) + (training.contributors == 1 ? " contributor" : " contributors");
-    std::string text = training.round == 0 ? "the first round is at step " + step
+    std::string text = training.round == 0 ? "the first round is at " + step
                                            : "round " + std::to_string(training.round) + " ended " + age + " ago";
     text += ", with " + who + (training.loss ? " and a median loss of " + with_digits(*training.loss, 4) : "");
     if (training.waiting >= 0.5)

@@ -16,25 +16,26 @@ public:
 
     /// A device can be behind its program, so only a step that uses the parameters `ends_sample`.
     void step_begins(Clock::Time now, bool ends_sample) {
-        steps_s_ += seconds_of(now - left_at_);
+        steps_s_ += seconds_of(now - left_at_) - std::exchange(cost_since_call_s_, 0.0);
         ++steps_;
         if (ends_sample) step_s_ = smoothed(step_s_, std::exchange(steps_s_, 0.0) / std::exchange(steps_, 0.0));
     }
     void call_ends(Clock::Time now, double cost_s) {
         left_at_ = now;
+        cost_since_call_s_ = 0.0;
         cost_s_ += cost_s;
     }
-    /// The syncs have taken this time between two steps.
+    /// The syncs have taken this time since the last call ended.
     void add_cost(double seconds) {
         cost_s_ += seconds;
-        steps_s_ -= seconds;
+        cost_since_call_s_ += seconds;
     }
     /// The cost since the last call, in own steps.
     double take_cost() { return std::exchange(cost_s_, 0.0) * (step_s_ > 0.0 ? 1.0 / step_s_ : 0.0); }
 
 private:
     Clock::Time left_at_;
-    double step_s_ = 0.0, steps_s_ = 0.0, steps_ = 0.0, cost_s_ = 0.0;
+    double step_s_ = 0.0, steps_s_ = 0.0, steps_ = 0.0, cost_s_ = 0.0, cost_since_call_s_ = 0.0;
 };
 
 }  // namespace pccl::train

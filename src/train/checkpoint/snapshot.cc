@@ -110,6 +110,13 @@ void adapt_to_shards(OwnState &own, const std::string &settings) {
 
 }  // namespace
 
+std::uint64_t model_step_of(std::span<const std::byte> counters) {
+    PackedCounters words{};
+    std::memcpy(words.data(), counters.data(), std::min(counters.size(), sizeof words));
+    const RunProgress run = unpack(words).run;
+    return std::max(run.outer_steps, run.model_steps);
+}
+
 Status Checkpoints::copy_to(const SnapshotRoom &room, const OuterState &whole, const Origin &origin, OwnState own) const {
     const DenseOrder order(layout_, parameters_);
     Counters counters = whole.counters;

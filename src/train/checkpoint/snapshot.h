@@ -5,6 +5,7 @@
 #pragma once
 
 #include <cstddef>
+#include <cstdint>
 #include <functional>
 #include <map>
 #include <memory>
@@ -21,5 +22,8 @@ struct Snapshot {
     bool is_resharded = false;    ///< the opaque parts come from a process with other shards
     std::shared_ptr<void> owner;  ///< of the memory; the trainer keeps it until it has joined
 };
+
+/// The progress of the outer model, as a join counts it. `counters` is the part of that name.
+std::uint64_t model_step_of(std::span<const std::byte> counters);
 
 }  // namespace pccl::train

@@ -288,6 +288,7 @@ Status RunMembership::offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &
         sync.claim = {Standing::member,       lineage_, hooks_.progress(), former_, false, options_.founder_leads,
                       hooks_.inner_progress()};
     sync.claim.mixed = newcomer_ && safeguard_.is_mixed();
+    sync.claim.counts_samples = hooks_.counts_samples();
     sync.claim.withheld = hooks_.withheld_tensors();
     auto tensors = state_();
     pcclSharedState_t state{revision_, tensors.size(), tensors.data()};

@@ -81,6 +81,9 @@ public:
     virtual std::uint64_t inner_progress() const = 0;
     /// The inner step at which the program ends; 0: not known.
     virtual std::uint64_t length() const = 0;
+    /// The inner progress and the length count the samples of shared epochs.
+    virtual bool counts_samples() const { return false; }
+    std::string text_of(std::uint64_t inner) const { return position_text(inner, counts_samples()); }
     /// As StateClaim::withheld.
     virtual std::uint32_t withheld_tensors() const { return 0; }
     /// An attempt to synchronize has ended, and may have written the tensors of the shared state.

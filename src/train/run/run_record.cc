@@ -18,10 +18,10 @@ std::atomic<std::uint64_t> trainings_of_process{0};
 Error run_has_ended(const std::string &what) { return {pcclInvalidUsage, what, ErrorReason::run_finished}; }
 
 /// "the run has finished at step 300 (lineage 3fa91c0)"
-std::string end_text(const RunRecord &run) {
+std::string end_text(const RunRecord &run, const JoinHooks &trainer) {
     if (run.state == RunState::running) return "the run that has replaced this peer's has ended";
-    return std::string(run.state == RunState::paused ? "the run was paused" : "the run has finished") + " at step " +
-           std::to_string(run.furthest.inner) + " (" + lineage_text(run.lineage) + ")";
+    return std::string(run.state == RunState::paused ? "the run was paused" : "the run has finished") + " at " +
+           trainer.text_of(run.furthest.inner) + " (" + lineage_text(run.lineage) + ")";
 }
 
 StateClaim members_claim(const RunEntry &run) {
@@ -109,9 +109,8 @@ Status RunMembership::why_not_to_train() {
                                   (intent_ == Intent::starts && !is_restarted_after_loop(collectives_.leave_file(), claim.name)));
     if (!has_missed_stop && decide_join(claim, {news.runs, news.has_trainers ? &members : nullptr}) != JoinDecision::ends)
         return {};
-    const std::string end = has_missed_stop
-                                ? "the run's programs have ended their loops at step " + std::to_string(news.final_step)
-                                : end_text(entry_for(news.runs, claim).record);
+    const std::string end = has_missed_stop ? "the run's programs have ended their loops at " + hooks_.text_of(news.final_step)
+                                            : end_text(entry_for(news.runs, claim).record, hooks_);
     if (intent_ != Intent::starts) return run_has_ended(end);
     note_run_finished(collectives_.leave_file());
     return run_has_ended(end + ", so this restarted peer has nothing to train. If this is another training, give it a `name`");
@@ -150,7 +149,7 @@ RunNews RunMembership::consult_master(const std::function<void()> &on_contact) {
 /// This peer needs no master. One without a journal learns the end here, for the peers that have missed it.
 Status RunMembership::report_final_state() {
     consult_master([this] { collectives_.finished(LoopEnd::visit, joining_claim_.record); });
-    return run_has_ended(end_text(joining_claim_.record));
+    return run_has_ended(end_text(joining_claim_.record, hooks_));
 }
 
 /// Members that remain are making the last average without this peer.
@@ -182,8 +181,8 @@ void RunMembership::note_synchronized(const StateClaim &own, Lineage agreed, boo
         const RunEntry run = entry_for(news.runs, own);
         if (run.rollback == Rollback::allowed || !is_finished_for(own, run.record)) return;
         if (hooks_.inner_progress() >= (own.length != 0 ? own.length : run.record.furthest.inner)) return;
-        pcclLogWarning((end_text(run.record) + ", and this program trains it again from step " +
-                        std::to_string(hooks_.inner_progress()) +
+        pcclLogWarning((end_text(run.record, hooks_) + ", and this program trains it again from " +
+                        hooks_.text_of(hooks_.inner_progress()) +
                         ". It will end with another model. To keep the final one, end this program before it saves")
                            .c_str());
     } else if (has_ended_within(news, collectives_.clock().now() - joins_since_) && !has_waited_ && options_.min_peers == 1) {
@@ -191,8 +190,9 @@ void RunMembership::note_synchronized(const StateClaim &own, Lineage agreed, boo
                        "`min_peers` to make peers begin together");
     } else if (intent_ == Intent::resumes && news.over_ms != 0 && !news.runs.empty() && hooks_.inner_progress() == 0 &&
                is_finished_for(own, news.runs.back().record)) {
-        pcclLogWarning((end_text(news.runs.back().record) + ", and this peer begins another one, because its `checkpoint_dir` is "
-                                                            "empty. If that is intended, give each run a `name`")
+        pcclLogWarning((end_text(news.runs.back().record, hooks_) +
+                        ", and this peer begins another one, because its `checkpoint_dir` is "
+                        "empty. If that is intended, give each run a `name`")
                            .c_str());
     }
     for (const RunEntry &run : news.runs) {
@@ -217,10 +217,9 @@ void RunMembership::note_finished(LoopEnd how, RunState state) {
     collectives_.finished(how, record());
     if (!std::exchange(has_finished_, true)) ++trainings_of_process;
     if (const std::uint64_t step = std::exchange(absent_step_, 0); step != 0 && hooks_.inner_progress() == 0) {
-        pcclLogWarning(
-            ("this peer ends with an untrained model: no member had the state of the last run, which has reached step " +
-             std::to_string(step) + ". Read that run's checkpoint, or join while it has members")
-                .c_str());
+        pcclLogWarning(("this peer ends with an untrained model: no member had the state of the last run, which has reached " +
+                        hooks_.text_of(step) + ". Read that run's checkpoint, or join while it has members")
+                           .c_str());
     }
 }
 

@@ -319,9 +319,7 @@ std::string Plan::reason_text() const {
     std::string text;
     switch (reason) {
     case Reason::start: text = "the run has just begun"; break;
-    case Reason::length:
-        text = run_steps != 0 ? "they suit a run of " + std::to_string(run_steps) + " steps" : "they suit a long run";
-        break;
+    case Reason::length: text = run_steps != 0 ? "they suit the run's length" : "they suit a long run"; break;
     case Reason::arithmetic: text = "shorter rounds would block the programs"; break;
     case Reason::links: text = "the links allow no shorter rounds"; break;
     case Reason::newcomer: text = "a newcomer fetches the model between the averages"; break;

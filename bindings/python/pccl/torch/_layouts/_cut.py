@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import itertools
 import json
-import re
 import zlib
 from dataclasses import dataclass
 from typing import Any
@@ -63,11 +62,9 @@ class Cut:
         return cut if None not in splits and len(cut.text) <= _MOST_TEXT else None
 
     @classmethod
-    def in_refusal(cls, message: str) -> Cut | None:
-        """See Master::refuse_other_cut."""
-        if not (found := re.search(r"to join with its cut <([1-9]\d{0,3}) ?([\w+/=]*)>", message)):
-            return None
-        return cls(int(found[1]), json.loads(zlib.decompress(base64.b64decode(found[2]))) if found[2] else None, found[2])
+    def parse(cls, text: str) -> Cut:
+        parts, _, packed = text.partition(" ")
+        return cls(int(parts), json.loads(zlib.decompress(base64.b64decode(packed))) if packed else None, packed)
 
     @property
     def text(self) -> str:

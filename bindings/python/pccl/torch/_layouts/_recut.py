@@ -6,7 +6,6 @@ The other holders serve none: during each call they copy the regions that the fi
 
 from __future__ import annotations
 
-import dataclasses
 import functools
 import operator
 import secrets
@@ -37,18 +36,12 @@ _EVENTS, _SENT, _RECEIVED = 0, 5, 6
 """Places in the library's status."""
 _SNAPSHOT_ATTEMPTS = 8
 _TOLD_TO_ALL = (
-    "set_run_steps",
-    "share_epochs",
-    "scale_rate",
-    "set_driver",
-    "start_at",
-    "stop_for",
-    "note_saved",
-    "note_finished",
-    "set_inner_memory",
-    "set_data_weight",
-    "set_steady_rate",
+    *("set_run_steps", "share_epochs", "scale_rate", "set_driver", "start_at", "stop_for", "note_saved", "note_finished"),
+    *("set_inner_memory", "set_data_weight", "set_steady_rate"),
 )
+_ASKED_AFTER_CALLS = "phase", "run_record", "take_attachment", "is_run_stopped", "outcome"
+"""Each holder has the first part's answers until the next call."""
+_Facts = dict[str, Any]
 
 
 class _Part:
@@ -60,19 +53,6 @@ class _Part:
             self.hooks,
             lambda pieces, writes: holders.copy([(one.name, box.moved(one.box), host) for one, box, host in pieces], writes),
         )
-
-
-@dataclasses.dataclass
-class _Outcome:
-    """The state of the parts after the last call."""
-
-    status: tuple[Any, ...]
-    phase: int
-    record: tuple[Any, ...]
-    thawed: list[str]
-    attachment: bytes
-    is_run_stopped: bool
-    has_departure: bool
 
 
 class Recut:
@@ -119,7 +99,7 @@ class Recut:
         """Returns the result of the first part."""
         deferred, self._deferred = self._deferred, []
 
-        def of_part(part: _Part) -> tuple[Any, _Outcome]:
+        def of_part(part: _Part) -> tuple[Any, _Facts]:
             library = part.library
             for function, values in deferred:
                 getattr(library, function)(*values)
@@ -130,39 +110,45 @@ class Recut:
             if uses_tensors:
                 part.model.put(bool(status[_EVENTS] & _pccl.trainer_events["state_received"]))
             part.copies.tend_frozen()
-            facts = library.phase(), library.run_record(), thawed, library.take_attachment(), library.is_run_stopped()
-            return result, _Outcome(status, *facts, "whole" in part.departure.opaque)
+            facts = {"status": status, "thawed": thawed, "has_departure": "whole" in part.departure.opaque}
+            return result, facts | {name: getattr(library, name)() for name in _ASKED_AFTER_CALLS}
 
-        def work() -> tuple[Any, _Outcome]:
+        def work() -> tuple[Any, _Facts]:
             if uses_tensors:  # before any part writes, because several can have the same region
                 self._each(lambda part: part.copies.fetch(part.library))
-            results, outcomes = zip(*self._each(of_part), strict=True)
-            return results[0], self._merged(list(outcomes))
+            results, of_parts = zip(*self._each(of_part), strict=True)
+            return results[0], self._merged(list(of_parts))
 
         try:
-            result, outcome = self._holders.together(name, work)
+            result, facts = self._holders.together(name, work)
         except PCCLError:
             if name != "join":
-                self._outcome.phase = max(self._outcome.phase, 2)  # failed
+                self._facts["phase"] = max(self._facts["phase"], 2)  # failed
             raise
-        self._outcome: _Outcome = outcome
-        if outcome.has_departure and self._departure_room:
+        self._facts: _Facts = facts
+        if facts["has_departure"] and self._departure_room:
             room, self._departure_room = self._departure_room, None
             self._scatter(room, lambda: [part.departure for part in self._parts])
         return result
 
-    def _merged(self, outcomes: list[_Outcome]) -> _Outcome:
-        first, status = outcomes[0], list(outcomes[0].status)
-        status[_EVENTS] = functools.reduce(operator.or_, (one.status[_EVENTS] for one in outcomes))
+    def _merged(self, of_parts: list[_Facts]) -> _Facts:
+        first, status = of_parts[0], list(of_parts[0]["status"])
+        status[_EVENTS] = functools.reduce(operator.or_, (one["status"][_EVENTS] for one in of_parts))
         for place in (_SENT, _RECEIVED):
-            status[place] = sum(one.status[place] for one in outcomes)
-        first.status, first.has_departure = tuple(status), all(one.has_departure for one in outcomes)
-        if any(one.thawed for one in outcomes):
-            first.thawed = list({name for part in self._parts for name in part.model.names()})
+            status[place] = sum(one["status"][place] for one in of_parts)
+        first["status"], first["has_departure"] = tuple(status), all(one["has_departure"] for one in of_parts)
+        if any(one["thawed"] for one in of_parts):
+            first["thawed"] = list({name for part in self._parts for name in part.model.names()})
         return first
 
     def join(self, limit: float | None) -> None:
         self._introduction: tuple[bytes, int] = self._call("join", lambda library: library.join(limit) or library.introduction())
+
+    def cut_of_run(self) -> str:
+        return str(self._holders.together("join", lambda: max(part.library.cut_of_run() for part in self._parts)))
+
+    def take_final_model(self, count: int) -> None:
+        self._call("join", lambda library: library.take_final_model(count), uses_tensors=False)
 
     def is_due(self, limit: float | None = None) -> bool:
         self._is_due = self._holders.together("step", lambda: any(self._each(lambda part: part.library.is_due(limit))))
@@ -170,15 +156,15 @@ class Recut:
 
     def step(self, limit: float | None) -> tuple[Any, ...]:
         self._call("step", lambda library: library.step(limit), self._is_due)
-        return self.status()
+        return tuple(self.status())
 
     def end_round(self, limit: float | None) -> tuple[Any, ...]:
         self._call("end_round", lambda library: library.end_round(limit))
-        return self.status()
+        return tuple(self.status())
 
     def finish(self, limit: float | None, last_round: bool) -> tuple[Any, ...]:
         self._call("finish", lambda library: library.finish(limit, last_round))
-        return self.status()
+        return tuple(self.status())
 
     def synchronize(self, attachment: bytes, limit: float | None) -> None:
         self._call("synchronize", lambda library: library.synchronize(attachment, limit))
@@ -274,7 +260,9 @@ class Recut:
 
     # ---- Calls that concern one process
 
-    def __getattr__(self, name: str) -> Callable[..., object]:
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        if name in ("status", *_ASKED_AFTER_CALLS):
+            return lambda: self._facts[name]
         if name not in _TOLD_TO_ALL:
             raise AttributeError(name)
         return lambda *arguments: self._each(lambda part: getattr(part.library, name)(*arguments))
@@ -301,7 +289,7 @@ class Recut:
         self._each(lambda part: part.library.thaw([i for i, one in enumerate(part.model.catalogue) if one.name in names]))
 
     def take_thawed(self) -> list[str]:
-        names, self._outcome.thawed = set(self._outcome.thawed), []
+        names, self._facts["thawed"] = set(self._facts["thawed"]), []
         return ([one.name for one in self._model.catalogue if one.name in names] or ["nothing"]) if names else []
 
     def take_written(self) -> list[tuple[str, int, int]]:
@@ -309,23 +297,8 @@ class Recut:
         trained = set(self._model.names())
         return sorted(one for one in written if one[0] in trained)
 
-    def take_attachment(self) -> bytes:
-        return self._outcome.attachment
-
     def introduction(self) -> tuple[bytes, int]:
         return self._introduction
-
-    def status(self) -> tuple[Any, ...]:
-        return self._outcome.status
-
-    def phase(self) -> int:
-        return self._outcome.phase
-
-    def run_record(self) -> tuple[Any, ...]:
-        return self._outcome.record
-
-    def is_run_stopped(self) -> bool:
-        return self._outcome.is_run_stopped
 
     @property
     def closed(self) -> bool:

@@ -26,22 +26,22 @@ def for_library(room: Room) -> Callable[[str, int, bool], _pccl.View | None]:
 
 
 class State:
-    def __init__(self, wants: Callable[[str], bool] = lambda _: True) -> None:
-        self._wants = wants
+    def __init__(self, wants: Callable[[str], bool] = lambda _: True, allocate: Callable[[str, int], Any] | None = None) -> None:
+        self.wants, self._allocate = wants, allocate or (lambda _, size: torch.zeros(size, dtype=torch.uint8, device="cpu"))
         self.dense: dict[str, Any] = {}
         """None for a part that was not wanted."""
         self.opaque: dict[str, torch.Tensor] = {}
 
     def room(self, name: str, size: int, is_dense: bool) -> torch.Tensor | None:
-        memory = torch.zeros(size, dtype=torch.uint8, device="cpu") if self._wants(name) or not is_dense else None
+        memory = self._allocate(f"outer.{name}", size) if self.wants(name) or not is_dense else None
         (self.dense if is_dense else self.opaque)[name] = memory  # type: ignore[assignment]
         return memory
 
-    def load_into(self, library: _pccl.Trainer) -> None:
+    def load_into(self, library: _pccl.Trainer, is_resharded: bool = True) -> None:
         dense, opaque = (
             {name: view(one, name, writable=False) for name, one in kind.items()} for kind in (self.dense, self.opaque)
         )
-        library.load_snapshot(dense, opaque, True)
+        library.load_snapshot(dense, opaque, is_resharded)
 
 
 def dense_bytes(model: Model) -> int:

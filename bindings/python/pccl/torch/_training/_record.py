@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import NamedTuple
 
 
 class RunState(enum.IntEnum):
@@ -41,3 +42,22 @@ class RunRecord:
     outer_step: int
     step: int
     state: RunState
+
+
+@dataclass(frozen=True, order=True)
+class Position:
+    """A further one is greater. Outer steps cannot decide that: AutoDiLoCo makes them by the clock."""
+
+    model: int
+    """The count that the outer model contains. It stays while a peer makes steps outside the run."""
+    count: int
+    """As the library counts: samples in shared epochs, and otherwise steps."""
+    step: int = field(default=0, compare=False)
+    epoch: int = field(default=0, compare=False)
+
+
+class Outcome(NamedTuple):
+    """As in src/train/trainer.h. `model` is "open", "final" or "behind"."""
+
+    model: str
+    owes_save: bool

@@ -23,7 +23,7 @@ from .._masters import Masters
 from .._model import Model, _overlaps
 from .._state._copies import open_library
 from .._state._program_state import Record
-from ._record import RunRecord
+from ._record import Outcome, RunRecord
 from ._role import Access, Phase, Role, Setup, Taken
 from ._status import TrainerStatus
 
@@ -156,7 +156,7 @@ class FirstReplica(_Replica):
             outcome = _Outcome.CHANGED if not rests else _Outcome.STATUS_ONLY if has_news else _Outcome.IDLE
             self._share_outcome(outcome)
             if outcome != _Outcome.IDLE:
-                self._island.share_object((status, self.phase, self.model.names(), self.record, self._written))
+                self._island.share_object((status, self.phase, self.model.names(), self.record, self.outcome, self._written))
             if outcome == _Outcome.CHANGED:
                 self._share_tensors(status)
         return status
@@ -199,7 +199,7 @@ class FollowingReplica(_Replica):
 
     def __init__(self, model: Model, masters: Masters, setup: Setup, island: Any) -> None:
         super().__init__(model, masters, setup, island)
-        self._status, self._phase, self._record = super().status, Phase.MADE, super().record
+        self._status, self._phase, self._record, self._outcome = super().status, Phase.MADE, super().record, super().outcome
         is_auto = setup.settings.get("outer_optimizer") == OuterOptimizer.AUTO
         self._keeps_own_steps = self.traits.keeps_own_steps or (is_auto and self.traits.keeps_own_steps_with_auto)
 
@@ -217,6 +217,14 @@ class FollowingReplica(_Replica):
     @property
     def record(self) -> RunRecord:
         return self._record
+
+    @property
+    def outcome(self) -> Outcome:
+        return self._outcome
+
+    def take_final_model(self, count: int) -> None:
+        super().take_final_model(count)
+        self._status, self._outcome = replace(self._status, left=False, run_finished=True, inner_steps=count), super().outcome
 
     def _check_not_joined(self, action: str) -> None:
         if self._phase is not Phase.MADE:
@@ -279,7 +287,7 @@ class FollowingReplica(_Replica):
             nothing: dict[str, Any] = dict.fromkeys(_pccl.trainer_events, False)
             self._status = replace(self._status, inner_steps=self._status.inner_steps + 1, **nothing)
             return outcome
-        self._status, self._phase, names, self._record, self._written = self._island.share_object(None)
+        self._status, self._phase, names, self._record, self._outcome, self._written = self._island.share_object(None)
         if outcome == _Outcome.CHANGED:
             self.lr_factor, self.momentum_exponent = self._status.lr_factor, self._status.momentum_exponent
             self._fetch()

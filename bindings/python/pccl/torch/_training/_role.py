@@ -35,7 +35,7 @@ from .._state._places import Places
 from .._state._program_state import Hooks, ProgramState, Record, Scope
 from .._state._trained import Iterates
 from ._caution import PLAIN, LossWatch, inner_memory
-from ._record import Driver, RunRecord, RunState, WeightUnit
+from ._record import Driver, Outcome, RunRecord, RunState, WeightUnit
 from ._status import TrainerStatus
 from ._traits import TRAITS
 
@@ -200,6 +200,15 @@ class Role:
         fields = self.library.run_record()
         return RunRecord(*fields[:5], RunState(fields[5]))
 
+    @property
+    def outcome(self) -> Outcome:
+        model, owes_save = self.library.outcome()
+        return Outcome(("open", "final", "behind")[model], owes_save)
+
+    def take_final_model(self, count: int) -> None:
+        self.restored = frozenset(self.model.names())
+        self.library.take_final_model(count)
+
     def set_record(self, record: RunRecord) -> None:
         """After `load`: the state has the name, the length and the run's state of `record`."""
         self.library.set_run_record(record.name, record.length, record.state)
@@ -253,9 +262,9 @@ class Role:
             try:
                 return self._enter(limit)
             except PCCLError as error:
-                if (cut := Cut.in_refusal(error.message)) is None:
+                if error.result != Result.INVALID_USAGE or self.library.closed or not (cut := self.library.cut_of_run()):
                     raise
-            self._adopt_cut(cut, holders)
+            self._adopt_cut(Cut.parse(cut), holders)
 
     def _propose_cut(self, holders: Holders) -> None:
         """A program that connects, or that chooses groups, has given each process its place."""
@@ -384,9 +393,10 @@ class Role:
 
         def untimed() -> tuple[Any, ...]:
             nonlocal start
-            start -= time.perf_counter()
+            if due:  # or it would be taken off the time of the next step
+                self.library.add_cost(time.perf_counter() - start)
             fields = call()
-            start += time.perf_counter()
+            start = time.perf_counter()
             return fields
 
         access = Access.NONE if not due else Access.IN_PLACE if self._places.are_ready() else Access.COPIES
