@@ -37,6 +37,9 @@ TORCH_PARTS = [
     {"_frameworks": ["_callbacks"]},
     {"__init__": ["_old_names"]},
 ]
+OF_PEER = re.compile(r"(^|\.)_?(peer|participant|loop|keeper)$")
+# The second has the private names of Lightning's own loops.
+WITH_PRIVATE_USES = ("_participant.py", "_lightning_private.py")
 PURE = {"op", "wire", "topology", "collective", "protocol"}
 PUBLIC_EVERYWHERE = {"pccl/address.h", "pccl/status.h", "pccl/ports.h"}
 FOR_TRAINERS = ("api/trainer_calls.h", "wire/fetch_calls.h")
@@ -173,6 +176,17 @@ def imports_of(text: str, package: list[str]) -> list[tuple[int, list[str]]]:
     return found
 
 
+def private_uses(text: str) -> list[tuple[int, str]]:
+    """A module reaches a participant and its loop only through public members, and gives them their types."""
+    found = []
+    for node in ast.walk(ast.parse(text)):
+        if isinstance(node, ast.Attribute) and re.match(r"_[a-z]", node.attr) and OF_PEER.search(ast.unparse(node.value)):
+            found.append((node.lineno, f"{ast.unparse(node)} is private"))
+        if isinstance(node, ast.arg) and OF_PEER.search(node.arg) and node.annotation and ast.unparse(node.annotation) == "Any":
+            found.append((node.lineno, f"the type Any of {node.arg} hides a dependency"))
+    return found
+
+
 def check_torch(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
     ranks = {part: rank for rank, parts in enumerate(TORCH_PARTS) for part in parts}
     part_of = {name: part for parts in TORCH_PARTS for part, modules in parts.items() for name in (part, *modules)}
@@ -182,6 +196,8 @@ def check_torch(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
         if (own := part_of.get(names[0])) is None:
             found.append((path, 0, f"is in no folder of pccl.torch: {', '.join(list(ranks)[:-1])}"))
             continue
+        if path.name not in WITH_PRIVATE_USES:
+            found += [(path, *use) for use in private_uses(path.read_text())]
         for number, imported in imports_of(path.read_text(), ["pccl", "torch", *names[:-1]]):
             other = part_of.get("".join(imported[2:3]), "__init__")
             if imported[:2] == ["pccl", "torch"] and other != own and ranks[other] >= ranks[own]:
@@ -216,6 +232,8 @@ def self_test():
         f"{TORCH}/_state/b.py": "def f():\n    from .. import _trainer\n",
         f"{TORCH}/_state/c.py": "import pccl.torch\n",
         f"{TORCH}/_loop/a.py": "from pccl.torch._data_parallel import _reduction\n",
+        f"{TORCH}/_loop/b.py": "self._peer._role.close()\n",
+        f"{TORCH}/_loop/c.py": "def f(peer: Any): ...\n",
         f"{TORCH}/_model.py": "from ._training import _role\n",
         "src/base/a.h": '#include "wire/codec.h"\n',
         "src/wire/b.cc": "#include <uv.h>\n",

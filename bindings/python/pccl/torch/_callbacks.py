@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from .._arguments import flag
-from ._frameworks._saves import Duty, Saves
-from ._loop._loop_state import Framework, LoopState
-from ._loop._participant import Participant, check_method
+from ._frameworks._saves import Saves
+from ._loop._epoch_loop import EpochLoop
+from ._loop._loop_state import Framework, Loop
+from ._loop._participant import Participant, check_method, loop_of
 from ._trainer import Trainer, TrainerStatus
 
 
@@ -44,13 +45,21 @@ class Callback:
         self.participant.load_state_dict(state)
 
     @property
-    def _duty(self) -> Duty:
-        return self._saves.duty if self._saves else Duty.NONE
+    def _owes_save(self) -> bool:
+        return self._saves is not None and self._saves.is_owed
 
     @property
-    def _loop(self) -> LoopState:
+    def _is_behind(self) -> bool:
+        return self._saves is not None and self._saves.is_behind
+
+    @property
+    def _loop(self) -> Loop:
         assert self.participant is not None
-        return self.participant._loop
+        return loop_of(self.participant, self._framework)
+
+    @property
+    def _epoch_loop(self) -> EpochLoop | None:
+        return loop if self.participant and isinstance(loop := self._loop, EpochLoop) else None
 
     @property
     def method(self) -> Trainer | None:

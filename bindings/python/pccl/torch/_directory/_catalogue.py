@@ -78,11 +78,11 @@ class Catalogue:
         behind = [one for one in whole if one.progress <= new.progress and one.head["name"] == new.head["name"]]
         self.own = self.own & self._found.keys() | {new.folder}
         counted = [one for one in behind if one.folder in self.own and one.head["record"]["lineage"] == lineage]
-        steps = list(dict.fromkeys(one.progress.step for one in counted))[:_KEPT_STEPS]
-        self.remove_leftovers(new.progress.step)
+        steps = list(dict.fromkeys(one.position.count for one in counted))[:_KEPT_STEPS]
+        self.remove_leftovers(new.position.count)
         if len(steps) < _KEPT_STEPS:
             return
-        old = [one for one in behind if one.progress.step < min(steps) and one not in furthest.values()]
+        old = [one for one in behind if one.position.count < min(steps) and one not in furthest.values()]
         unused: set[str] = set()
         with contextlib.suppress(Damaged):  # another peer is removing them
             used = {file for one in whole if one not in old for file in one.frozen_files()}

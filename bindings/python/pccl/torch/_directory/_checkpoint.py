@@ -9,10 +9,11 @@ import json
 import math
 import re
 import zlib
-from typing import Any, NamedTuple
+from typing import Any
 
 import torch
 
+from .._training._record import Position
 from ._shards import Shard, overlaps
 from ._store import Store
 from ._tensor_file import TYPE_NAMES, TYPES, Damaged, checksum, read_header, read_tensor
@@ -26,15 +27,6 @@ class Stage(enum.IntEnum):
     """When a peer has saved: in its loop, after it, or after a loop that has finished the run. Manifests store these numbers."""
 
     TRAINING, ENDED, FINISHED = range(3)
-
-
-class Progress(NamedTuple):
-    """A further checkpoint is greater. Outer steps cannot decide that: AutoDiLoCo makes them by the clock."""
-
-    model_step: int
-    """The step of the outer model. It stays while a peer makes steps outside the run."""
-    step: int
-    stage: int
 
 
 def stem(folder: str, rank: int, processes: int) -> str:
@@ -70,9 +62,14 @@ class Checkpoint:
         self._size = functools.cache(store.size)
         self.manifest = functools.cache(lambda rank: _read_manifest(store, f"{stem(folder, rank, processes)}.json"))
         self.head = self.manifest(0)
-        self.progress, self.parts = Progress(*self.head["progress"]), int(self.head["parts"])
+        self.progress, self.parts = tuple(self.head["progress"]), int(self.head["parts"])
+        self.position, self.stage = Position(*self.progress[:2]), Stage(self.progress[2])
         self.in_memory: dict[str, Shard] = {}
         """The tensors of rank 0, which its writer need not read."""
+
+    def is_final(self, length: int | None) -> bool:
+        """For a program of this length."""
+        return self.stage is Stage.FINISHED and (length or 0) <= (self.head["record"]["length"] or self.position.count)
 
     def entries(self, name: str, rank: int = 0) -> list[tuple[int, dict[str, Any]]]:
         """The different shards of a tensor, with their ranks. Among copies, that of `rank` is preferred."""

@@ -15,6 +15,7 @@ import torch
 from .._masters import layers_of
 from .._model import _tensors_of, _unwrapped
 from .._state._encoding import _type_of, decode, encode, items_of, unsent
+from .._state._program_state import ProgramState, Scope
 from .._state._schedule import set_entry, steps_by_itself, unwrapped
 from .._state._schedule_part import _SCHEDULED
 from .._state._trained import held_by
@@ -124,10 +125,9 @@ class _NamedOptimizer:
 
 
 class Objects:
-    def __init__(self, module: torch.nn.Module, optimizers: list[Any], schedulers: list[Any]) -> None:
-        self._module, self._held = module, optimizers
+    def __init__(self, module: torch.nn.Module, optimizers: list[Any], schedulers: list[Any], program: ProgramState) -> None:
+        self._module, self._held, self.program = module, optimizers, program
         self._optimizers = {f"optimizer{n}": _NamedOptimizer(one, schedulers) for n, one in enumerate(optimizers)}
-        self.others: dict[str, Any] = {}
         self.changing: set[str] = set()
         """Frozen parameters that the program writes, such as those of a teacher."""
 
@@ -157,8 +157,8 @@ class Objects:
         snapshot, aside = Snapshot(), _Aside()
         inside, outside = self._parameters()
         names = {id(one): name for name, one in inside.items()}
-        states = {"loop": loop} | {name: one.state_dict() for name, one in self.others.items()}
-        for name in self.others:
+        states = {"loop": loop} | self.program.save(Scope.OBJECT)
+        for name in self.program.parts(Scope.OBJECT):
             _refuse_modules(states[name], name)
         tensors: dict[str, torch.Tensor] = {}
         if with_model:
@@ -201,7 +201,7 @@ class Loading:
         named = {f"model.{name}": self._state[key] for name, key in self._keys.items()}
         self._model = {name: one for name, one in named.items() if torch.is_tensor(one)} | self._outside
         self._patterns = dict(self._model)
-        self._others = {name: one.state_dict() for name, one in objects.others.items()}
+        self._others = objects.program.save(Scope.OBJECT)
         for name, state in self._others.items():
             encode(state, self._patterns, (name,))
         self._trees: dict[str, Any] = {}
@@ -279,8 +279,9 @@ class Loading:
             )
 
     def load_others(self) -> None:
-        for name, thing in (self._objects._optimizers | self._objects.others).items():
+        loads = {name: self._objects.program.loads[name] for name in self._others}
+        for name, load in ({name: one.load_state_dict for name, one in self._objects._optimizers.items()} | loads).items():
             if name in self._trees:
-                thing.load_state_dict(self.decoded(name, self._others.get(name)))
+                load(self.decoded(name, self._others.get(name)))
             else:
                 warnings.warn(f"the checkpoint has no state of {name}, which keeps its present one", stacklevel=2)

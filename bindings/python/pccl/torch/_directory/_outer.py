@@ -8,61 +8,32 @@ from collections.abc import Callable
 import torch
 
 from ..._enums import Method
-from ..._tensors import view
-from .._model import Mirror, Model, local_part
+from .._layouts._part import by_name
+from .._layouts._transfer import State
+from .._model import Mirror, local_part
 from .._training._record import RunState
 from .._training._role import Role
 from ._checkpoint import Checkpoint
 from ._shards import Shard
-from ._snapshot import Snapshot, Staging
+from ._snapshot import Snapshot
 
 _STARTS = {"own": "model", "parameters": "model", "left": "parameters", "start": "parameters"}
 """The values of a dense part where a checkpoint has none. All other parts are zero there."""
 
 
 def _shards(mirrors: list[Mirror], dense: torch.Tensor) -> dict[str, Shard]:
-    parts = torch.split(dense.view(torch.float32), [one.local.numel() for one in mirrors])
-    return {one.name: Shard.of(one.tensor, part) for one, part in zip(mirrors, parts, strict=True)}
+    values = by_name(mirrors, dense)
+    return {one.name: Shard.of(one.tensor, values[one.name]) for one in mirrors}
 
 
-class OuterCopy:
-    """Receives one snapshot of the library."""
-
-    def __init__(self, model: Model, staging: Staging, with_own: bool) -> None:
-        """`with_own`: the module will not have the parameters that belong to this state."""
-        self._mirrors, self._staging, self._with_own = list(model.trained), staging, with_own
-        self._dense: dict[str, dict[str, Shard]] = {}
-        self._opaque: dict[str, torch.Tensor] = {}
-
-    def room(self, name: str, size: int, is_dense: bool) -> torch.Tensor | None:
-        if name == "own" and not self._with_own:
-            self._dense[name] = {}
-            return None
-        memory = self._staging.room(f"outer.{name}", size)
-        if is_dense:
-            self._dense[name] = _shards(self._mirrors, memory)
-        else:
-            self._opaque[name] = memory
-        return memory
-
-    def take(self, role: Role) -> OuterCopy:
-        role.snapshot(self.room, lambda name: self._with_own or name != "own")
-        return self
-
-    def add_to(self, snapshot: Snapshot) -> None:
-        trained = [one.name for one in self._mirrors]
-        snapshot.manifest["outer"] = {"trained": trained, "dense": list(self._dense), "opaque": list(self._opaque)}
-        snapshot.tensors |= {f"method.{name}": Shard.of(memory) for name, memory in self._opaque.items()}
-        for part, shards in self._dense.items():
-            named = {f"outer.{part}.{name}": shard for name, shard in shards.items()}
-            snapshot.tensors |= named
-            snapshot.finite += named if part in ("own", "parameters", "momentum") else ()
-
-
-def model_step_in(snapshot: Snapshot) -> int:
-    """The last step that AutoDiLoCo's outer model contains, as a join counts it. src/train/state/counters.cc has the words."""
-    words = snapshot.tensors["method.counters"].values.view(torch.int64)
-    return max(int(words[0]), int(words[5]))
+def add_outer(snapshot: Snapshot, mirrors: list[Mirror], state: State) -> None:
+    opaque = [name for name in state.opaque if name != "whole"]
+    snapshot.manifest["outer"] = {"trained": [one.name for one in mirrors], "dense": list(state.dense), "opaque": opaque}
+    snapshot.tensors |= {f"method.{name}": Shard.of(state.opaque[name]) for name in opaque}
+    for part in filter(state.wants, state.dense):
+        named = {f"outer.{part}.{name}": shard for name, shard in _shards(mirrors, state.dense[part]).items()}
+        snapshot.tensors |= named
+        snapshot.finite += named if part in ("own", "parameters", "momentum") else ()
 
 
 def outer_sizes(role: Role) -> dict[str, int]:
@@ -92,17 +63,16 @@ def read_outer(role: Role, checkpoint: Checkpoint, part: int | None, loaded: dic
             "Freeze the same parameters as before, or leave share_frozen at True"
         )
     values = {"model": {one.name: local_part(loaded.get(id(one.tensor), one.tensor)) for one in mirrors}}
-    dense, opaque = {}, {}
+    state = State()
     for name in ("parameters", *(parts - {"parameters"})):
-        memory = torch.zeros(4 * sum(one.local.numel() for one in mirrors), dtype=torch.uint8, device="cpu")
-        dense[name], values[name] = view(memory, name, writable=False), {}
-        for tensor, shard in _shards(mirrors, memory).items():
+        state.room(name, 4 * sum(one.local.numel() for one in mirrors), True)
+        values[name] = {}
+        for tensor, shard in _shards(mirrors, state.dense[name]).items():
             values[name][tensor] = shard.values.copy_(values[_STARTS[name]][tensor]) if name in _STARTS else shard.values
             checkpoint.fill(f"outer.{name}.{tensor}", shard, source)
     for name in manifest["outer"]["opaque"]:
-        memory = torch.empty(manifest["tensors"][f"method.{name}"]["shape"], dtype=torch.uint8, device="cpu")
-        checkpoint.fill(f"method.{name}", Shard.of(memory), source)
-        opaque[name] = view(memory, name, writable=False)
+        state.room(name, manifest["tensors"][f"method.{name}"]["shape"][0], False)
+        checkpoint.fill(f"method.{name}", Shard.of(state.opaque[name]), source)
 
     entries = [(manifest["tensors"].get(f"outer.parameters.{one.name}"), list(one.local.shape)) for one in mirrors]
     is_resharded = part is None or "recut" in manifest["outer"] or any(entry and entry["shape"] != own for entry, own in entries)
@@ -110,7 +80,7 @@ def read_outer(role: Role, checkpoint: Checkpoint, part: int | None, loaded: dic
     def load() -> None:
         role._fetch()
         with role.rearranged(names) if differing else contextlib.nullcontext():
-            role.library.load_snapshot(dense, opaque, is_resharded)
+            state.load_into(role.library, is_resharded)
         model.put(given_too=False)
         if (record := manifest["record"])["state"] != RunState.UNKNOWN:
             role.library.set_run_record(record["name"], record["length"], record["state"])

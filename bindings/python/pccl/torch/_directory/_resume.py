@@ -8,14 +8,13 @@ import secrets
 import socket
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
 
 from ..._serving import _tell
 from .._training._replicas import FollowingReplica
 from .._training._role import Role
 from ._catalogue import Catalogue, folder_name
-from ._checkpoint import MODEL_FILE, Checkpoint, Stage
+from ._checkpoint import MODEL_FILE, Checkpoint
 from ._export import export, exported
 from ._job import Job
 from ._objects import Loading, Objects
@@ -24,19 +23,8 @@ from ._team import Team
 from ._tensor_file import Damaged
 
 _PROBE_S = 5.0
-
-
-@dataclass
-class Resumed:
-    checkpoint: Checkpoint
-    loop: dict[str, Any]
-    has_same_layout: bool
-
-
-def is_final(checkpoint: Checkpoint, total_steps: int | None) -> bool:
-    """As is_finished_for() in src/base/join_rule.h."""
-    length = checkpoint.head["record"]["length"] or checkpoint.progress.step
-    return checkpoint.progress.stage == Stage.FINISHED and (total_steps or 0) <= length
+Resumed = tuple[Checkpoint, dict[str, Any]]
+"""With the loop's parts."""
 
 
 class Resumer:
@@ -60,7 +48,7 @@ class Resumer:
         self._check_is_shared()
         while folder := self._team.first(lambda: self._job(self._choose)):
             if resumed := self._load(folder, with_outer=True):
-                self._team.first(functools.partial(self._report, resumed))
+                self._team.first(functools.partial(self._report, *resumed))
                 return resumed
         return None
 
@@ -69,7 +57,7 @@ class Resumer:
 
         def choose() -> str | None:
             with contextlib.suppress(OSError):
-                return next((one.folder for one in self._job(self._catalogue.scan)[:1] if is_final(one, total_steps)), None)
+                return next((one.folder for one in self._job(self._catalogue.scan)[:1] if one.is_final(total_steps)), None)
             return None
 
         folder = self._team.first(choose)
@@ -129,9 +117,9 @@ class Resumer:
             is_same = (checkpoint.parts, checkpoint.processes) == (team.parts, team.size)
             part = team.rank % team.parts if checkpoint.parts == team.parts else None
             values = loading.read(checkpoint, team.rank if is_same else part or 0)
-            resumed = Resumed(checkpoint, loading.decoded("loop"), is_same)
+            resumed = checkpoint, loading.decoded("loop")
             if isinstance(role, FollowingReplica) or not with_outer:
-                steps = checkpoint.head["record"]["outer_step"], checkpoint.progress.step
+                steps = checkpoint.head["record"]["outer_step"], checkpoint.position.count
                 found.append((resumed, lambda: role.load_steps(*steps)))
             else:
                 found.append((resumed, read_outer(role, checkpoint, part, values)))
@@ -152,7 +140,7 @@ class Resumer:
         def load() -> None:
             loading.load_model()
             if with_outer:
-                role.is_dormant = set(resumed.loop["dormant"]).__contains__
+                role.is_dormant = set(resumed[1]["dormant"]).__contains__
                 load_outer()
             role._masters.tell()
             loading.load_others()
@@ -160,13 +148,13 @@ class Resumer:
         team.each(load)
         return resumed
 
-    def _report(self, resumed: Resumed) -> None:
+    def _report(self, checkpoint: Checkpoint, loop: dict[str, Any]) -> None:
         """Also completes a save that was killed before its export."""
-        checkpoint, unit = resumed.checkpoint, "sample" if "epochs" in resumed.loop else "step"
-        _tell(f"this peer has loaded the checkpoint of {unit} {checkpoint.progress.step} from {self._url}")
+        unit = "sample" if "epochs" in loop else "step"
+        _tell(f"this peer has loaded the checkpoint of {unit} {checkpoint.position.count} from {self._url}")
         try:
             Job(lambda: export(self._store, checkpoint)).result()
-            if (step := Job(lambda: exported(self._store)).result()[0]) > checkpoint.progress.step:
+            if (step := Job(lambda: exported(self._store)).result()[0]) > checkpoint.position.count:
                 _tell(f"{MODEL_FILE} has {unit} {step}, and stays until the run has passed that")
         except Exception as error:
             _tell(f"{MODEL_FILE} in {self._url} cannot be updated: {error}. The next save tries again")

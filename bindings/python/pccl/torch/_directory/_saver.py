@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import enum
 import secrets
 import time
 import weakref
@@ -16,18 +15,21 @@ from typing import Any
 
 import torch
 
+from ... import _pccl
 from ..._communicator import Communicator
 from ..._enums import Method
 from ..._errors import PCCLError
 from ..._serving import _tell
 from .._base._groups import waiting_for
+from .._layouts._transfer import State
+from .._model import Mirror
 from .._training._role import Role
 from .._training._status import TrainerStatus
 from ._catalogue import Catalogue, folder_name
-from ._checkpoint import Progress, Stage
+from ._checkpoint import Checkpoint, Stage
 from ._job import Job
 from ._objects import Objects
-from ._outer import OuterCopy, model_step_in, outer_sizes
+from ._outer import add_outer, outer_sizes
 from ._resume import Resumer
 from ._snapshot import Snapshot, Staging
 from ._store import open_store
@@ -42,12 +44,6 @@ _LAST_PAUSES_S = (0.0, 0.5, 2.0)
 def interval_s(age_s: float, blocked_s: float, writing_s: float) -> float:
     """The time between two saves. They block at most 2 % of the time, and use the store for at most a quarter of it."""
     return max(5.0, min(age_s / 4, 300.0), min(max(50 * blocked_s, 3 * writing_s), 3600.0))
-
-
-class _Departure(enum.Enum):
-    """The snapshot that the library makes before it discards a round's steps."""
-
-    NONE, BEGUN, WHOLE, FAILED = range(4)
 
 
 class Saver:
@@ -65,7 +61,7 @@ class Saver:
         self._job: Job | None = None
         self._job_step: int | None = None
         """None: the job prepares the first save."""
-        self._departure, self._departure_copy = _Departure.NONE, OuterCopy(role.model, self._staging, with_own=True)
+        self._departure: tuple[list[Mirror], State | None] | None = None
         self._step = self._model_step = self._outer_steps = self._length = self._local_lineage = 0
         self.steps_made = self._vote_in = self._voted_after = 0
         self._began_at = self._due_at = self._overdue_at = self._voted_at = self._blocked_s = 0.0
@@ -75,13 +71,13 @@ class Saver:
         """Raises if an object cannot be stored."""
         return self._objects.describe(self._loop(), self.team.is_first_replica)
 
-    def begin(self, status: TrainerStatus, total_steps: int | None, loaded: dict[str, Any] | None) -> None:
-        """The peer has joined. `loaded` is the first manifest of its checkpoint."""
+    def begin(self, status: TrainerStatus, total_steps: int | None, loaded: Checkpoint | None) -> None:
+        """The peer has joined."""
         self._step = self._model_step = status.inner_steps
         self._outer_steps, self._length = status.outer_steps, total_steps or 0
-        if loaded and (progress := Progress(*loaded["progress"])).step == self._step:
-            self._local_lineage = loaded["record"]["lineage"]
-            self._model_step = progress.model_step if status.world_size <= 1 else self._step
+        if loaded and loaded.position.count == self._step:
+            self._local_lineage = loaded.head["record"]["lineage"]
+            self._model_step = loaded.position.model if status.world_size <= 1 else self._step
         self._began_at = self._voted_at = time.monotonic()
         self._plan(0.0)
         me = weakref.proxy(self)
@@ -163,17 +159,16 @@ class Saver:
         return self._staging
 
     def _room_at_departure(self, name: str, size: int, is_dense: bool) -> torch.Tensor | None:
-        if self._departure is _Departure.NONE:
-            self._departure_copy = OuterCopy(self._role.model, self._free_staging(), with_own=True)
-        elif self._departure is not _Departure.BEGUN:
-            return None
-        self._departure = _Departure.FAILED  # unless there is room
+        """For the snapshot that the library makes before it discards a round's steps. Its last part is "whole"."""
+        _, state = self._departure = self._departure or (
+            list(self._role.model.trained),
+            State(allocate=self._free_staging().room),
+        )
         try:
-            room = None if name == "whole" else self._departure_copy.room(name, size, is_dense)
+            return None if state is None or "whole" in state.opaque else state.room(name, size, is_dense)
         except (MemoryError, RuntimeError):  # PyTorch has no memory; the last save then has only the outer state
+            self._departure = [], None
             return None
-        self._departure = _Departure.WHOLE if name == "whole" else _Departure.BEGUN
-        return room
 
     def _take(self, stage: Stage) -> Callable[[], None] | None:
         """Copies the state, and returns the function that writes it."""
@@ -181,14 +176,16 @@ class Saver:
         role, staging, folder = self._role, self._free_staging(), folder_name(self._step, self._token)
         try:
             # The library comes first: during a long copy, it can begin a round without the program.
-            record, outer = role.record, self._departure_copy
-            if self._departure is not _Departure.WHOLE and self.team.is_first_replica:
-                outer = OuterCopy(role.model, staging, with_own=False).take(role)
+            record, (mirrors, outer) = role.record, self._departure or ([], None)
+            if outer is None or "whole" not in outer.opaque:
+                mirrors, outer = role.model.trained, State("own".__ne__, staging.room)  # the module has that part
+                if self.team.is_first_replica:
+                    role.snapshot(outer.room, outer.wants)
             with torch.no_grad():
                 snapshot = self.describe()
                 snapshot.copy_to(staging)
             if self.team.is_first_replica:
-                outer.add_to(snapshot)
+                add_outer(snapshot, mirrors, outer)
                 snapshot.manifest["outer"] |= {"recut": True} if role.recut else {}
         except Exception as error:
             self._report(self._step, error)
@@ -197,9 +194,9 @@ class Saver:
             record = dataclasses.replace(record, lineage=self._local_lineage, length=self._length, step=self._step)
         if role.traits.applies_on_arrival and self.team.is_first_replica:
             # The model lags behind its last change, and a departure applies one more average after its snapshot.
-            record = dataclasses.replace(record, outer_step=model_step_in(snapshot))
+            record = dataclasses.replace(record, outer_step=_pccl.Trainer.model_step_of(bytes(outer.opaque["counters"].tolist())))
             self._model_step = min(self._step, record.outer_step)
-        head = {"name": self._name, "progress": Progress(self._model_step, self._step, stage), "parts": self.team.parts}
+        head = {"name": self._name, "progress": (self._model_step, self._step, stage), "parts": self.team.parts}
         snapshot.manifest = head | {"record": dataclasses.asdict(record)} | snapshot.manifest
         return lambda: self._writer.write(folder, snapshot)
 
@@ -254,8 +251,7 @@ class Saver:
                 if job.error is None or is_slow or isinstance(job.error, FloatingPointError | TimeoutError):
                     break
             self._report(self._step, job.error)
-        self._job, self._staging = None, Staging()
-        self._departure, self._departure_copy = _Departure.NONE, OuterCopy(self._role.model, self._staging, with_own=True)
+        self._job, self._staging, self._departure = None, Staging(), None
 
     def await_team(self) -> None:
         """After `end`, in all processes. One that returned earlier would wait in the program's next collective, whose timeout

@@ -15,7 +15,7 @@ import torch
 from ..._serving import _tell
 from . import _job
 from ._catalogue import Catalogue
-from ._checkpoint import MODEL_FILE, Checkpoint, Progress, Stage, pack_manifest, stem
+from ._checkpoint import MODEL_FILE, Checkpoint, Stage, pack_manifest, stem
 from ._export import export
 from ._shards import Shard
 from ._snapshot import Snapshot
@@ -111,7 +111,7 @@ class Writer:
         """The name of the file follows from its content, so all checkpoints and peers share it."""
         file, entries = _file_of(snapshot.frozen)
         name = f"frozen-{hashlib.sha256(json.dumps(entries).encode()).hexdigest()[:32]}.safetensors"
-        program_waits = Progress(*snapshot.manifest["progress"]).stage != Stage.TRAINING
+        program_waits = snapshot.manifest["progress"][-1] != Stage.TRAINING
 
         def compare() -> None:
             changed = [name for name, entry in entries.items() if entry["crc32"] != self._frozen.get(name)]

@@ -29,7 +29,7 @@ from ._lightning_position import Epochs, Iterators, Join, Position, position_aft
 from ._lightning_replay import SharedAverages, replay
 from ._replace import unwrap, wrap
 from ._replay import words_of
-from ._saves import Duty, Saves, warn_of_kept
+from ._saves import Saves, warn_of_kept
 
 # Imported by name, because a type checker needs minutes to read Lightning.
 # A Trainer before 2.6 refuses the callbacks of the other package, so the class derives from those that the program has imported.
@@ -225,22 +225,22 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _save_checkpoint(self, trainer: Any, save: Callable[..., None], *arguments: Any, **named: Any) -> None:
         assert self._saves is not None
-        if self._duty is Duty.REFRAIN:
+        if self._is_behind:
             return _save_unless_present(save, *arguments, **named)
         if any(arguments[1:2]) or named.get("weights_only"):
             return save(*arguments, **named)
         with self._saves.writing():
             save(*arguments, **named)
-            if self._duty is Duty.SAVE:
+            if self._owes_save:
                 private.await_writes(trainer)
 
     def _save_on_order(self, trainer: Any) -> None:
-        if self._saves is not None and self._duty is Duty.SAVE:
+        if self._saves is not None and self._owes_save:
             with self._saves.optional():
                 _tell(f"the checkpoint for the operator is {private.save_last(trainer)}. To resume, pass it as ckpt_path")
 
     def _save_unless_behind(self, save: Callable[..., None], *arguments: Any, **named: Any) -> None:
-        if self._duty is not Duty.REFRAIN:
+        if not self._is_behind:
             save(*arguments, **named)
 
     def _on_new_loaders(self, trainer: Any) -> None:
@@ -264,7 +264,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._early_orders.pop().close()
         while self._wrapped:
             unwrap(*self._wrapped.pop())
-        if self._duty is Duty.REFRAIN:
+        if self._is_behind:
             wrap(trainer, "save_checkpoint", _save_unless_present)
         if self._saves is not None:
             self._saves.close()
@@ -300,27 +300,24 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._global_step = trainer.global_step
         assert self.participant is not None
         has_jumped = join.run_step != join.own_step or self._has_skipped
-        was_finished = self._finished_epochs or self.participant._state.was_finished_by_order
+        was_finished = self._finished_epochs or self._loop.was_finished_by_order
         if (self._is_over(trainer) and has_jumped) or (was_finished and self.participant.done):
             self._stop(trainer)  # the run has ended, and the loop has not
 
     def _enter_shared_epoch(self, trainer: Any, join: Join, feed: Feed) -> None:
-        peer = self.participant
-        assert peer is not None and peer._epochs is not None
         private.drop_iterators(trainer)
         if join.run_step or join.own_step:
-            epoch = peer._epochs.shared.epoch
+            epoch = self._loop.position.epoch
             self._move_steps(trainer, replace(join, own_step=trainer.global_step // _optimizer_steps(trainer)), epoch)
             private.move_to(trainer, epoch, feed.batch, epoch * trainer.num_training_batches + feed.batch)
             warnings.filterwarnings("ignore", _MID_EPOCH)
         self._global_step = trainer.global_step
-        if peer.done:
+        if self._loop.done:
             self._stop(trainer)
 
     def _end_empty_epoch(self, trainer: Any) -> None:
-        assert self.participant is not None
-        skipped = self._loop.take_skipped(self.participant.steps)
-        self._follow_run(trainer, replace(skipped, own_step=skipped.own_step - 1), self.participant.done)
+        skipped = self._loop.take_skipped(self._loop.steps)
+        self._follow_run(trainer, replace(skipped, own_step=skipped.own_step - 1), self._loop.done)
         self._global_step = trainer.global_step
         self._finish_if_over(trainer)
 
@@ -346,17 +343,16 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         length = {"epochs": epochs_of(trainer, total)} if self._shares_epochs else {"total_steps": total}
         self.participant = peer = self.make_participant(pl_module, optimizer=trainer.optimizers, loader=loaders, **length)
         self._loop.pacer = self._pacer(trainer)
-        if peer._epochs:
-            peer._epochs.shared.state_accumulation(trainer.accumulate_grad_batches)
-            self._feed = Feed(trainer, peer)
-        peer._prepare_for(self._framework)
+        if self._epoch_loop:
+            self._epoch_loop.shared.state_accumulation(trainer.accumulate_grad_batches)
+            self._feed = Feed(trainer, self._epoch_loop)
         self._loop.share(lambda: [config.scheduler for config in trainer.lr_scheduler_configs], lambda: self._counters(trainer))
         loaded, self._loaded = self._loaded, []
         if loaded:
             self._load_state(loaded[trainer.global_rank % len(loaded)])
         step = loaded[0]["steps"] if loaded else trainer.global_step // per_step
         peer.join(step, batches_per_step=trainer.accumulate_grad_batches)
-        self._saves, self._averages = Saves(peer), SharedAverages(trainer, peer, missed=peer.steps - step)
+        self._saves, self._averages = Saves(self._loop), SharedAverages(trainer, self._loop, missed=peer.steps - step)
         self._wrap_methods(trainer)
         if self._early_orders:
             self._loop.data.need_orders()
@@ -391,8 +387,6 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
         own_step = trainer.global_step
         peer.step(None if loss is None else loss * trainer.accumulate_grad_batches)
-        assert self._saves is not None
-        self._saves.after_step()
         self._follow_run(trainer, skipped := self._loop.take_skipped(peer.steps), peer.done)
         self._global_step = trainer.global_step
         if self._loop.traits.skips_in_epochs and skipped.steps > 0:
@@ -539,8 +533,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _skip_steps(self, trainer: Any, first: int, last: int, counted_at: int | None = None) -> None:
         """Moves the schedulers from step `first` to `last`, and the counters from `counted_at`, which is `first` by default."""
-        assert self.participant is not None
-        total, configs = self.participant.total_steps, trainer.lr_scheduler_configs
+        total, configs = self._loop.total_steps, trainer.lr_scheduler_configs
         end = last if total is None else min(last, max(total, first))  # a schedule can end there
         if trainer.lightning_module.automatic_optimization and not self._feed:
             for config in configs:

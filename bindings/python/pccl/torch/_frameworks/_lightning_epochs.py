@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._loop._data_order import length_of
-from .._loop._participant import Participant
+from .._loop._epoch_loop import EpochLoop
 from . import _lightning_private as private
 
 
@@ -36,9 +36,8 @@ def epochs_of(trainer: Any, total_steps: int | None) -> float:
 class Feed:
     """Stands in for the loop's data fetcher."""
 
-    def __init__(self, trainer: Any, peer: Participant) -> None:
-        assert peer._epochs is not None
-        self._trainer, self._peer, self._epochs, self._shared = trainer, peer, peer._epochs, peer._epochs.shared
+    def __init__(self, trainer: Any, epochs: EpochLoop) -> None:
+        self._trainer, self._epochs, self._shared = trainer, epochs, epochs.shared
         self.fetched, self.done = 0, False
         self._closed_epoch = self._index = -1
         self._had_last = False
@@ -62,25 +61,25 @@ class Feed:
     @property
     def batch(self) -> int:
         """The number of batches that one machine would have had in this epoch."""
-        steps = self._peer.steps - self._shared.epoch * self._shared.epoch_steps
+        steps = self._epochs.steps - self._shared.epoch * self._shared.epoch_steps
         return max(0, min(steps * self._shared.per_step, int(self._trainer.num_training_batches)))
 
     def run_epoch(self, on_empty: Callable[[], None], run: Callable[[Any], None], fetcher: Any) -> None:
-        if not self._peer.in_run:  # StochasticWeightAveraging adds an epoch
+        if not self._epochs.in_run:  # StochasticWeightAveraging adds an epoch
             return run(fetcher)
         if self._closed_epoch == self._shared.epoch:
             self._epochs.next_epoch()
         self._index, self._had_last = self.batch - 1, False
-        self._peer._loop.pacer.between_epochs()
+        self._epochs.pacer.between_epochs()
         run(self)
-        if self._closed_epoch != self._shared.epoch and (self._shared.has_epoch_ended or not self._peer.in_run):
+        if self._closed_epoch != self._shared.epoch and (self._shared.has_epoch_ended or not self._epochs.in_run):
             self._epochs.end_batches()
             on_empty()
             private.end_empty_epoch(self._trainer, self)
 
     def with_own_index(self, build: Callable[..., Any], named: Any, batch: Any, index: int) -> Any:
         """`training_step` counts this peer's batches, because modules alternate or accumulate by that number."""
-        return build(named, batch, self._index if self._peer.in_run else index)
+        return build(named, batch, self._index if self._epochs.in_run else index)
 
     def update_schedulers(self, update: Callable[..., None], interval: str, **named: Any) -> None:
         """The loop cannot know the last batch of an epoch before its step."""

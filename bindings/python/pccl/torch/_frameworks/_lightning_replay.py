@@ -6,8 +6,7 @@ from typing import Any
 
 import torch
 
-from .._loop._loop_state import Skipped
-from .._loop._participant import Participant
+from .._loop._loop_state import Loop, Skipped
 from .._model import local_part
 from .._state._changed_buffers import pack, unpack
 from . import _lightning_private as private
@@ -46,9 +45,9 @@ def replay(trainer: Any, own: Any, skipped: Skipped, per_step: int, *arguments: 
 class SharedAverages:
     """The models of WeightAveraging accompany the run's model. A peer offers its own once it has seen half of the run."""
 
-    def __init__(self, trainer: Any, peer: Participant, missed: int) -> None:
+    def __init__(self, trainer: Any, loop: Loop, missed: int) -> None:
         self._models = [private.average_of(one) for one in trainer.callbacks if "WeightAveraging" in _kinds_of(one)]
-        self._peer, self._offers_from, self._buffers = peer, 2 * missed, peer._role.buffers
+        self._loop, self._offers_from, self._buffers = loop, 2 * missed, loop.role.buffers
         if self._buffers is None or not all(self._models) or sum(one.numel() for one in self._tensors()) > _MOST_SHARED:
             self._models = []
         elif self._models:
@@ -61,7 +60,7 @@ class SharedAverages:
         return [one for model in self._models for one in model.state_dict().values() if torch.is_tensor(one)]
 
     def _offer(self) -> bytes:
-        offers = self._peer.steps >= self._offers_from and self._peer.status.world_size > 1
+        offers = self._loop.steps >= self._offers_from and self._loop.method.status.world_size > 1
         return pack(list(map(local_part, self._tensors()))) if offers else b""
 
     def take(self) -> None:

@@ -3,60 +3,41 @@
 from __future__ import annotations
 
 import contextlib
-import enum
-import os
 import warnings
 import weakref
 from collections.abc import Callable, Iterator
 
-from .._loop._participant import Participant
+from .._loop._loop_state import Keeper, Loop
 from .._training import _entry
-from .._training._record import Driver, RunState, StopCause
+from .._training._record import Driver
+from .._training._status import TrainerStatus
 
 
-class Duty(enum.Enum):
-    NONE = enum.auto()
-    SAVE = enum.auto()
-    """An operator waits for a checkpoint. After a pause or a finish, the peer stays connected until it has reported that."""
-    REFRAIN = enum.auto()
-    """The run has ended without this peer. Its files could replace better ones."""
-
-
-class Saves:
-    def __init__(self, peer: Participant) -> None:
+class Saves(Keeper):
+    def __init__(self, loop: Loop) -> None:
         """After the join, which follows the rules for a program that has chosen its checkpoint itself."""
-        self._peer: Participant = weakref.proxy(peer)
-        self.duty = Duty.NONE
+        self._loop: Loop = weakref.proxy(loop)
+        self.is_owed = False
+        """An operator waits for a checkpoint. After a pause or a finish, the peer stays connected until it has reported that."""
+        self.is_behind = False
+        """The run has ended without this peer. Its files could replace better ones."""
         self._disconnect: Callable[[], None] | None = None
-        peer._loop.end_connection = self._after_training
-        if peer.in_run:
-            peer._role.set_driver(Driver.DIRECTORY)
+        loop.keeper = self
+        if loop.in_run:
+            loop.role.set_driver(Driver.DIRECTORY)
 
-    def after_step(self) -> None:
-        if self._peer.in_run and self._peer.status.save_requested:
-            self.duty = Duty.SAVE
+    def after_step(self, status: TrainerStatus) -> None:
+        self.is_owed |= self._loop.method.status.save_requested
 
-    def _after_training(self, disconnect: Callable[[], None]) -> None:
-        self._disconnect, peer = disconnect, self._peer
-        if peer._role.record.state is RunState.PAUSED or peer.status.run_finished or peer.status.save_requested:
-            self.duty = Duty.SAVE
-        elif peer.status.left and self._has_missed_end():
-            self.duty = Duty.REFRAIN
-        if self.duty is not Duty.SAVE:
+    def end(self, loop: Loop, is_orderly: bool) -> None:
+        if not is_orderly:
+            return loop.close(is_orderly)
+        loop.stop()
+        self._disconnect, outcome, island = loop.close, loop.role.outcome, loop.method._island
+        self.is_behind = outcome.model == "behind" and not outcome.owes_save and not (island and island.parts > 1)
+        self.is_owed = (self.is_owed or outcome.owes_save) and not self.is_behind
+        if not self.is_owed:
             self.close()
-
-    def _has_missed_end(self) -> bool:
-        """An island of several parts raises instead."""
-        island, has_missed = self._peer.method._island, not self._has_left_on_purpose()
-        if island is None:
-            return has_missed
-        return island.parts == 1 and bool(island.share_object(has_missed) if island.replicas > 1 else has_missed)
-
-    def _has_left_on_purpose(self) -> bool:
-        peer, communicator = self._peer, self._peer.method.communicator
-        if peer._loop.stop_cause is StopCause.SIGNAL:
-            return True
-        return communicator is None or communicator.leave_requested or os.path.exists(os.environ.get("PCCL_LEAVE_FILE", ""))
 
     @contextlib.contextmanager
     def writing(self, flaw: str = "") -> Iterator[None]:
@@ -66,7 +47,7 @@ class Saves:
         except Exception as error:
             self.report(f"{type(error).__name__}: {error}")
             raise
-        if not flaw or self.duty is Duty.SAVE:
+        if not flaw or self.is_owed:
             self.report(flaw)
 
     @contextlib.contextmanager
@@ -75,19 +56,16 @@ class Saves:
         try:
             yield
         except Exception as error:
-            if not self._peer.in_run or _entry.processes() > 1:
+            if not self._loop.in_run or _entry.processes() > 1:
                 raise
             clean_up()
             self.report(f"{type(error).__name__}: {error}")
             warnings.warn(f"the checkpoint that an operator has asked for was not written: {error}", RuntimeWarning, stacklevel=3)
 
     def report(self, failure: str = "") -> None:
-        if self._peer.in_run or self._disconnect is not None:
-            self._peer._role.library.note_saved(
-                self._peer.status.inner_steps if self._peer._epochs else self._peer.steps, failure
-            )
-        if self.duty is Duty.SAVE:
-            self.duty = Duty.NONE
+        if self._loop.in_run or self._disconnect is not None:
+            self._loop.role.library.note_saved(self._loop.method.status.inner_steps, failure)
+        self.is_owed = False
         self.close()
 
     def close(self) -> None:

@@ -32,7 +32,7 @@ from .._training._record import StopCause
 from . import _transformers_private as private
 from ._replace import replaced, unwrap, wrap
 from ._replay import counts_steps, missed_steps
-from ._saves import Duty, Saves, warn_of_kept
+from ._saves import Saves, warn_of_kept
 from ._transformers_epochs import Feed
 
 # Imported by name, because a type checker needs minutes to read Transformers.
@@ -82,29 +82,25 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             loader=parts.get("train_dataloader"),
             **length,
         )
-        self._loop.pacer = Pacer(peer._optimizers, peer._schedulers, [Fraction(1)] * len(peer._schedulers))
-        if peer._epochs:
-            peer._epochs.shared.state_accumulation(args.gradient_accumulation_steps)
+        self._loop.pacer = Pacer(self._loop.optimizers, self._loop.schedulers, [Fraction(1)] * len(self._loop.schedulers))
+        if self._epoch_loop:
+            self._epoch_loop.shared.state_accumulation(args.gradient_accumulation_steps)
             flows = (args.eval_strategy, state.eval_steps), (args.save_strategy, state.save_steps)
-            peer._epochs.shared.stops = [int(steps) for strategy, steps in flows if strategy == "steps" and steps]
+            self._epoch_loop.shared.stops = [int(steps) for strategy, steps in flows if strategy == "steps" and steps]
         if checkpoint:
             self._load(checkpoint, args)
         peer.join(state.global_step, batches_per_step=args.gradient_accumulation_steps)
         self._check_epochs_left(peer, state)
         self._training = training = contextlib.ExitStack()
-        self._saves = Saves(peer)
+        self._saves = Saves(self._loop)
         training.callback(self._saves.close)
         training.callback(peer.leave)
         if frame is not None:
             training.enter_context(private.when_gone(id(frame), lambda: self._end(training)))
             self._wrap_methods()
-        if peer._epochs:
-            run_epoch = functools.partial(Feed(self._trainer, peer._epochs).run_epoch, getattr(self._trainer, private.RUN_EPOCH))
-            training.enter_context(replaced(self._trainer, private.RUN_EPOCH, run_epoch))
-            handler = self._trainer.callback_handler
-            training.enter_context(
-                replaced(handler, "on_step_end", functools.partial(self._end_shared_step, handler.on_step_end))
-            )
+        if loop := self._epoch_loop:
+            self._replace(self._trainer, private.RUN_EPOCH, Feed(self._trainer, loop).run_epoch)
+            self._replace(self._trainer.callback_handler, "on_step_end", self._end_shared_step)
         peer.run_ahead((peer.steps - state.global_step) * args.gradient_accumulation_steps)
         self._take_step(state)
         if peer.done:
@@ -114,13 +110,13 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def _check_epochs_left(self, peer: Participant, state: Any) -> None:
         """The Trainer has computed its first epoch from the checkpoint's step, and makes only the epochs after that."""
-        if not peer._epochs or peer.done:
+        if not self._epoch_loop or peer.done:
             return
-        if (first := state.global_step // self._epoch_steps) > max(peer._epochs.shared.epoch, math.floor(state.epoch or 0)):
+        if (first := state.global_step // self._epoch_steps) > max(self._loop.position.epoch, math.floor(state.epoch or 0)):
             peer.leave()
             raise ValueError(
                 f"the checkpoint cannot be resumed: its steps had fewer samples, so Transformers would begin in epoch {first} "
-                f"instead of {peer._epochs.shared.epoch}, and end early. Use its batch size and its number of processes"
+                f"instead of {self._loop.position.epoch}, and end early. Use its batch size and its number of processes"
             )
 
     def _wrap_methods(self) -> None:
@@ -128,18 +124,21 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         wrappers = {"log": self._log, "save_model": self._save_model, "evaluate": self._evaluate}
         for name, own in (wrappers | {private.LOAD_BEST: self._load_best, private.SAVE: self._save_checkpoint}).items():
             if hasattr(self._trainer, name):
-                self._training.enter_context(replaced(self._trainer, name, own(getattr(self._trainer, name))))
+                self._replace(self._trainer, name, own)
         for manager in private.signal_managers(self._trainer):
             wrap(manager, private.ON_SIGNAL, self._on_signal)
             self._training.callback(unwrap, manager, private.ON_SIGNAL)
+
+    def _replace(self, thing: Any, name: str, wrapper: Callable[..., Any]) -> None:
+        self._training.enter_context(replaced(thing, name, functools.partial(wrapper, getattr(thing, name))))
 
     def _on_signal(self, save: Callable[[], None]) -> None:
         self._loop.stop_cause = StopCause.SIGNAL
         save()
 
     def on_epoch_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        if (peer := self.participant) is not None and peer.in_run and peer._epochs and peer._epochs.shared.has_epoch_ended:
-            peer._epochs.next_epoch()
+        if (loop := self._epoch_loop) and loop.in_run and loop.shared.has_epoch_ended:
+            loop.next_epoch()
         # Older releases of Accelerate do not tell a batch sampler the epoch.
         if self.participant is not None and (epoch := private.present_epoch()) is not None:
             self._loop.data.note_epoch(epoch)
@@ -153,21 +152,20 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def _step(self, state: Any) -> Skipped:
         peer = self.participant
-        assert peer is not None and self._saves is not None
+        assert peer is not None
         if peer.in_run:
             peer.step(private.loss_of(self._trainer))
-            self._saves.after_step()
         self._take_step(state)
         self._steps_in_epoch += 1
         return self._loop.take_skipped(peer.steps)
 
     def _end_shared_step(self, end_step: Callable[..., Any], args: Any, state: Any, control: Any, **named: Any) -> Any:
         """Makes the step before any callback sees the Trainer's own count, which can be ahead of the run."""
-        assert self.participant is not None and self.participant._epochs is not None
+        assert self.participant is not None and self._epoch_loop is not None
         skipped, handler = self._step(state), self._trainer.callback_handler
         others = [one for one in handler.callbacks if one is not self]
         self._replay([self, *others], skipped, args, state, control)
-        control.should_epoch_stop |= self.participant._epochs.shared.has_epoch_ended
+        control.should_epoch_stop |= self._epoch_loop.shared.has_epoch_ended
         for bar in (one.training_bar for one in others if hasattr(getattr(one, "training_bar", None), "set_postfix_str")):
             bar.set_postfix_str(f"epoch {state.epoch:.2f}, {self.participant.status.samples_per_s:.0f} samples/s", refresh=False)
         if skipped.steps >= 0:
@@ -188,7 +186,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         assert self.participant is not None
-        if not self.participant._epochs:
+        if not self._epoch_loop:
             skipped = self._step(state)
             if self._loop.traits.skips_in_epochs:
                 self._follow_flow(args, state, control, skipped)
@@ -206,7 +204,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def on_epoch_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         peer, self._steps_in_epoch = self.participant, 0
-        if peer is not None and peer._epochs and not control.should_training_stop:  # the epoch can have ended without a step
+        if peer is not None and self._epoch_loop and not control.should_training_stop:  # the epoch can have ended without a step
             self._take_step(state)
             self._loop.reported_step = peer.steps
             self._finish_if_done(args, control)
@@ -214,17 +212,17 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def _follow_duty(self, control: Any) -> None:
         self._is_save_due = control.should_save
-        if self._duty is not Duty.NONE:
-            control.should_save = self._duty is Duty.SAVE
+        if self._owes_save or self._is_behind:
+            control.should_save = self._owes_save
 
     def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        if self._saves is not None and self._duty is Duty.SAVE:  # the loop has saved by a method that is not wrapped
+        if self._saves is not None and self._owes_save:  # the loop has saved by a method that is not wrapped
             self._saves.report()
 
     def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._finish(control)
         self._end(self._training)
-        if self._duty is Duty.REFRAIN and self._trainer is not None:
+        if self._is_behind and self._trainer is not None:
             wrap(self._trainer, "save_model", self._save_unless_present)
 
     def _finish(self, control: Any) -> None:
@@ -243,12 +241,11 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def _take_step(self, state: Any) -> None:
         """Sets the Trainer's step to the run's."""
-        assert self.participant is not None
-        missed = self.participant.steps - state.global_step
+        missed = self._loop.steps - state.global_step
         state.global_step += missed
         self._missed += missed
         private.skip_steps(self._trainer, missed)
-        if self.participant._epochs:
+        if self._epoch_loop:
             state.epoch = state.global_step / self._epoch_steps
 
     def _follow_flow(self, args: Any, state: Any, control: Any, skipped: Skipped) -> None:
@@ -262,57 +259,45 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
                 control.should_epoch_stop = True
                 self._loop.data.cut_epoch(max(0, self._epoch_steps - self._steps_in_epoch) * args.gradient_accumulation_steps)
 
-    def _evaluate(self, evaluate: Callable[..., Any]) -> Callable[..., Any]:
-        def with_run_model(*arguments: Any, **named: Any) -> Any:
-            assert self.participant is not None
-            self.participant.synchronize()
-            was_stopped = self._trainer.control.should_training_stop
-            metrics = evaluate(*arguments, **named)
-            if self._trainer.control.should_training_stop and not was_stopped:
-                self._loop.stop_cause = StopCause.EARLY_STOP
-            return metrics
+    def _evaluate(self, evaluate: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
+        assert self.participant is not None
+        self.participant.synchronize()
+        was_stopped = self._trainer.control.should_training_stop
+        metrics = evaluate(*arguments, **named)
+        if self._trainer.control.should_training_stop and not was_stopped:
+            self._loop.stop_cause = StopCause.EARLY_STOP
+        return metrics
 
-        return with_run_model
+    def _load_best(self, load: Callable[..., None], /, *arguments: Any, **named: Any) -> None:
+        if self._trainer.control.should_training_stop or self._trainer.state.epoch >= self._trainer.state.num_train_epochs:
+            self._finish(self._trainer.control)
+        if not self._is_behind:
+            load(*arguments, **named)
 
-    def _load_best(self, load: Callable[..., None]) -> Callable[..., None]:
-        def after_last_round(*arguments: Any, **named: Any) -> None:
-            if self._trainer.control.should_training_stop or self._trainer.state.epoch >= self._trainer.state.num_train_epochs:
-                self._finish(self._trainer.control)
-            if self._duty is not Duty.REFRAIN:
-                load(*arguments, **named)
+    def _log(self, log: Callable[..., None], /, logs: dict[str, float], *arguments: Any, **named: Any) -> None:
+        assert self.participant is not None
+        if "train_runtime" in logs:  # training has ended
+            self._finish(self._trainer.control)
+        if "train_loss" in logs and private.divides_by_all_steps(self._trainer):
+            step = self._trainer.state.global_step
+            logs["train_loss"] *= step / max(1, step - self._missed)
+        if "loss" in logs:
+            self.participant.publish("loss", logs["loss"])
+        if "loss" in logs or "train_runtime" in logs:
+            logs.update(self.participant.metrics())
+        log(logs, *arguments, **named)
 
-        return after_last_round
-
-    def _log(self, log: Callable[..., None]) -> Callable[..., None]:
-        def with_metrics(logs: dict[str, float], *arguments: Any, **named: Any) -> None:
-            assert self.participant is not None
-            if "train_runtime" in logs:  # training has ended
-                self._finish(self._trainer.control)
-            if "train_loss" in logs and private.divides_by_all_steps(self._trainer):
-                step = self._trainer.state.global_step
-                logs["train_loss"] *= step / max(1, step - self._missed)
-            if "loss" in logs:
-                self.participant.publish("loss", logs["loss"])
-            if "loss" in logs or "train_runtime" in logs:
-                logs.update(self.participant.metrics())
-            log(logs, *arguments, **named)
-
-        return with_metrics
-
-    def _save_checkpoint(self, save: Callable[..., None]) -> Callable[..., None]:
-        def with_report(*arguments: Any, **named: Any) -> None:
-            assert self._saves is not None
-            if self._duty is Duty.REFRAIN:
-                return
-            args, is_extra = self._trainer.args, self._duty is Duty.SAVE and not self._is_save_due
-            folder = os.path.join(args.output_dir, f"checkpoint-{self._trainer.state.global_step}")
-            is_new = not os.path.exists(folder)
-            optional = self._saves.optional(lambda: _remove_incomplete(folder) if is_new else None)
-            flaw = "with save_only_model, a checkpoint lacks the state of the training" if args.save_only_model else ""
-            with optional if is_extra else contextlib.nullcontext(), self._saves.writing(flaw):
-                save(*arguments, **named)
-
-        return with_report
+    def _save_checkpoint(self, save: Callable[..., None], /, *arguments: Any, **named: Any) -> None:
+        assert self._saves is not None
+        if self._is_behind:
+            return
+        args, is_extra = self._trainer.args, self._owes_save and not self._is_save_due
+        folder = os.path.join(args.output_dir, f"checkpoint-{self._trainer.state.global_step}")
+        is_new = not os.path.exists(folder)
+        optional = self._saves.optional(lambda: _remove_incomplete(folder) if is_new else None)
+        flaw = "with save_only_model, a checkpoint lacks the state of the training" if args.save_only_model else ""
+        with optional if is_extra else contextlib.nullcontext(), self._saves.writing(flaw):
+            save(*arguments, **named)
 
     def _save_unless_present(
         self, save: Callable[..., None], output_dir: str | None = None, _internal_call: bool = False
@@ -322,20 +307,19 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             return warn_of_kept(f"the model in {folder}")
         save(output_dir, _internal_call=_internal_call)
 
-    def _save_model(self, save_model: Callable[..., None]) -> Callable[..., None]:
-        def with_state(output_dir: str | None = None, _internal_call: bool = False) -> None:
-            if self._duty is Duty.REFRAIN:
-                return self._save_unless_present(save_model, output_dir, _internal_call)
-            # First, so that a checkpoint that the Trainer has completed always has the state.
-            if _internal_call and output_dir and not self._trainer.args.save_only_model:
-                assert self.participant is not None
-                os.makedirs(output_dir, exist_ok=True)
-                file = _file_in(output_dir, self._trainer.args)
-                torch.save(self.participant.state_dict(), unfinished := f"{file}.{os.getpid()}")
-                os.replace(unfinished, file)
-            save_model(output_dir, _internal_call=_internal_call)
-
-        return with_state
+    def _save_model(
+        self, save_model: Callable[..., None], /, output_dir: str | None = None, _internal_call: bool = False
+    ) -> None:
+        if self._is_behind:
+            return self._save_unless_present(save_model, output_dir, _internal_call)
+        # First, so that a checkpoint that the Trainer has completed always has the state.
+        if _internal_call and output_dir and not self._trainer.args.save_only_model:
+            assert self.participant is not None
+            os.makedirs(output_dir, exist_ok=True)
+            file = _file_in(output_dir, self._trainer.args)
+            torch.save(self.participant.state_dict(), unfinished := f"{file}.{os.getpid()}")
+            os.replace(unfinished, file)
+        save_model(output_dir, _internal_call=_internal_call)
 
     def _load(self, checkpoint: str, args: Any) -> None:
         if os.path.exists(file := _file_in(checkpoint, args)):

@@ -6,7 +6,6 @@ program cannot reach itself. That order is the program's own.
 
 from __future__ import annotations
 
-import functools
 import itertools
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
@@ -24,13 +23,13 @@ _Result = TypeVar("_Result")
 
 class DataPlace:
     def __init__(self, loaders: list[Any], varies: bool) -> None:
-        self._loaders, self.varies = loaders, varies
+        self.loaders, self.varies = loaders, varies
         self.orders: list[DataOrder] = []
         self.saved: dict[str, Any] = {}
         """The parts of a checkpoint, until its epoch begins."""
-        self._stream, self._per_step = 0, 1
+        self._stream, self.per_step = 0, 1
         self._batches: int | None = None
-        self._position = (0, 0)
+        self.position = (0, 0)
         self._epoch_random: dict[str, Any] | None = None
         self._was_loaded = False
         self._unchecked: list[DataOrder] = []
@@ -41,32 +40,32 @@ class DataPlace:
         """Batches of this peer's steps, of those that it has skipped, and by which a framework has cut its epochs."""
 
     def add_parts(self, program: ProgramState) -> None:
-        def keep(name: str, value: Any) -> None:
-            self.saved[name] = value
-
-        program.add("position", Scope.PEER, lambda: self._position, lambda place: setattr(self, "_position", tuple(place)))
+        program.add("position", Scope.PEER, lambda: self.position, lambda place: setattr(self, "position", tuple(place)))
         program.add("batches", Scope.PEER, lambda: tuple(self._counts.items()), self._counts.update)
-        program.add("orders", Scope.PEER, lambda: [one.state_dict() for one in self.orders], functools.partial(keep, "orders"))
-        program.add("random", Scope.PEER, _random.state, functools.partial(keep, "random"))
-        program.add("epoch_random", Scope.PEER, lambda: self._epoch_random, functools.partial(keep, "epoch_random"))
+        program.add("orders", Scope.PEER, lambda: [one.state_dict() for one in self.orders])
+        program.add("random", Scope.PEER, _random.state)
+        program.add("epoch_random", Scope.PEER, lambda: self._epoch_random)
 
-    def begin(self, stream: int, batches: int | None, per_step: int, resumes: bool) -> None:
+    def load(self, parts: dict[str, Any]) -> None:
+        self.saved = {name: parts[name] for name in ("orders", "random", "epoch_random") if name in parts}
+
+    def begin(self, stream: int, steps: int | None, resumes: bool) -> None:
         """The peer has joined. `resumes`: with the stream of its checkpoint."""
-        self._stream, self._batches, self._per_step = stream if self.varies else 0, batches, per_step
+        self._stream, self._batches = stream if self.varies else 0, steps and steps * self.per_step
         self._was_loaded = bool(self.saved)
         if not resumes:
             self.saved = {}
             if self._stream:
                 _random.vary(stream)
-        self.arrange(self._loaders)
+        self.arrange(self.loaders)
         self._unchecked = self.orders
 
     def arrange(self, loaders: list[Any], step: int = 0, needs_orders: bool = False) -> None:
         """Also for a program that has made its loaders again."""
         self.close()
-        self._loaders, states = loaders, self.saved.get("orders", [])
+        self.loaders, states = loaders, self.saved.get("orders", [])
         if self.varies or needs_orders or self.orders or states:
-            self.orders = [DataOrder(loader, self._stream, self._batches, self._per_step, step) for loader in loaders]
+            self.orders = [DataOrder(loader, self._stream, self._batches, self.per_step, step) for loader in loaders]
         for order, state in zip(self.orders, states, strict=False):
             order.load_state_dict(state)
         self._batch_samples = None
@@ -82,18 +81,18 @@ class DataPlace:
 
     def step_weight(self) -> tuple[float, WeightUnit]:
         if self._batch_samples is None:
-            self._batch_samples = sum(map(batch_samples, self._loaders))
-        batches = self._given or self._per_step
+            self._batch_samples = sum(map(batch_samples, self.loaders))
+        batches = self._given or self.per_step
         return (batches * self._batch_samples, WeightUnit.SAMPLES) if self._batch_samples else (batches, WeightUnit.BATCHES)
 
     def note_step(self, skipped: int) -> None:
-        batches, self._given = self._given or self._per_step, 0
+        batches, self._given = self._given or self.per_step, 0
         self._counts["read"] += batches
         self._counts["skipped"] += skipped * batches
 
     def report_unread(self) -> None:
         """At the run's end. Other peers have not read the data of one that keeps its own order."""
-        length = 0 if self.varies or len(self._loaders) != 1 else length_of(self._loaders[0]) or 0
+        length = 0 if self.varies or len(self.loaders) != 1 else length_of(self.loaders[0]) or 0
         unread = length - self._counts["read"]
         if length and min(unread, self._counts["skipped"]) > length / 50:
             _tell(
@@ -103,12 +102,12 @@ class DataPlace:
 
     def need_orders(self) -> None:
         if not self.orders:
-            self.arrange(self._loaders, needs_orders=True)
+            self.arrange(self.loaders, needs_orders=True)
 
     def follow_run(self, step: int) -> None:
         """Without a place of its own, a newcomer would repeat the batches of its machine's earlier steps."""
-        if not self.varies and len(self._loaders) == 1 and (length := length_of(self._loaders[0])):
-            self._position = divmod(step * self._per_step, length)
+        if not self.varies and len(self.loaders) == 1 and (length := length_of(self.loaders[0])):
+            self.position = divmod(step * self.per_step, length)
 
     def run_ahead(self, batches: int) -> None:
         if batches > 0:
@@ -131,24 +130,24 @@ class DataPlace:
             order.close()
 
     def batches(self, is_done: Callable[[], bool]) -> Iterator[Any]:
-        if len(self._loaders) != 1:
-            raise TypeError(f"batches needs one loader, and {len(self._loaders)} were given. Pass loader=")
-        [loader] = self._loaders
+        if len(self.loaders) != 1:
+            raise TypeError(f"batches needs one loader, and {len(self.loaders)} were given. Pass loader=")
+        [loader] = self.loaders
         while not is_done():
-            epoch, first = self._position
+            epoch, first = self.position
             if hasattr(loader, "set_epoch"):
                 loader.set_epoch(epoch)
             for count, batch in enumerate(self._epoch_of(loader, epoch, first), first + 1):
                 if batch is None and first and count == first + 1:  # Accelerate 1.1 yields this if nothing of the epoch is left
                     break
-                self._position = epoch, count
+                self.position = epoch, count
                 self._given += 1
                 yield batch
                 if is_done():
                     return
-            if self._position[1] == 0:
+            if self.position[1] == 0:
                 raise ValueError("invalid argument: loader has no batches. Pass one with at least one batch")
-            self._position = epoch + 1, 0
+            self.position = epoch + 1, 0
 
     def _epoch_of(self, loader: Iterable[Any], epoch: int, first: int) -> Iterator[Any]:
         if first and not self.saved and is_plain(loader):  # the members would wait for a newcomer that reads what it skips
@@ -176,10 +175,10 @@ class DataPlace:
         return batches
 
     def begin_epoch(self, epoch: int, batch: int, begin: Callable[[], _Result]) -> _Result:
-        if batch and not all(map(restores_place, self._loaders)):
+        if batch and not all(map(restores_place, self.loaders)):
             self.need_orders()
         saved, self.saved = self.saved, {}
-        for loader, order in zip(self._loaders, self.orders, strict=False):
+        for loader, order in zip(self.loaders, self.orders, strict=False):
             order.move_to(epoch, 0 if saved and restores_place(loader) else batch)
         if not saved:
             return begin()

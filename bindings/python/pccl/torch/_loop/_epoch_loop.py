@@ -1,90 +1,135 @@
-"""Connects a `Participant` to its shared epochs: the join, the waits for batches, and the loops of the program."""
+"""A loop with shared epochs: the join, the waits for batches, and the loops of the program."""
 
 from __future__ import annotations
 
-import enum
 import json
 import warnings
-from collections.abc import Iterator
-from typing import Any
+import weakref
+from collections.abc import Callable, Iterator
+from typing import Any, Literal
 
 import torch
 
 from .._model import local_part
 from .._state._program_state import Scope
+from .._trainer import Trainer, TrainerStatus
+from .._training._record import Position, WeightUnit
+from .._training._role import Phase
+from ._data_place import DataPlace
+from ._loop_state import Loop
+from ._restore import Plan
 from ._shared_epochs import SharedEpochs
 
 
-class _Owner(enum.Enum):
-    """Who moves to the next epoch."""
+class EpochLoop(Loop):
+    unit, kind = "sample", "shared epochs"
 
-    BATCHES = enum.auto()
-    EPOCHS = enum.auto()
-
-
-class EpochLoop:
-    def __init__(self, peer: Any, shared: SharedEpochs) -> None:
-        self._peer, self.shared = peer, shared
-        self._owner = _Owner.BATCHES
-        self._saved: dict[str, Any] | None = None
-        self._has_run_through = False
+    def __init__(
+        self, method: Trainer, optimizers: list[Any], schedulers: list[Any], data: DataPlace, shared: SharedEpochs
+    ) -> None:
+        self.shared, me = shared, weakref.proxy(self)
+        method._role.program.add("run's epochs", Scope.RUN, lambda: me._describe(me.scheduled_at))
+        method._role.program.add("epochs", Scope.PEER, lambda: json.dumps(me._describe(me.steps)))
+        super().__init__(method, optimizers, schedulers, data, shared.total_steps)
+        self.pacer.remember()
+        self._owner: Literal["batches", "epochs"] = "batches"
+        """The function that moves to the next epoch."""
+        self._saved: dict[str, Any] = {}
+        self._has_run_through = self._is_flushed = False
         self._other_parameters: list[torch.Tensor] = []
-        """After the batches of an epoch with accumulation: the run's, and after a `flush` the program's."""
-        self._is_flushed = False
-        peer.total_steps = shared.total_steps
-        peer._role.program.add("run's epochs", Scope.RUN, lambda: peer._epochs._describe(peer._loop.scheduled_at))
-        peer._role.program.add("epochs", Scope.PEER, lambda: json.dumps(peer._epochs._describe(peer.steps)))
+        """After the batches of an epoch with accumulation: the run's, and after a last step the program's."""
 
     def _describe(self, step: int) -> dict[str, Any]:
-        loop = self._peer._loop
-        rates = {"counts": loop.pacer.counts_for_newcomer(), "has_other_rate": loop.schedules.has_other_rate()}
+        rates = {"counts": self.pacer.counts_for_newcomer(), "has_other_rate": self.schedules.has_other_rate()}
         return self.shared.describe() | rates | {"step": step}
 
-    def load(self, state: dict[str, Any]) -> bool:
-        """Takes the parts of a checkpoint. Returns whether the schedulers can take its progress."""
-        self._saved = saved = json.loads(state["epochs"]) | {"schedule": json.loads(state.get("schedule", "null"))}
+    @property
+    def length(self) -> int:
+        return self.shared.length
+
+    @property
+    def position(self) -> Position:
+        return Position(self.shared.position, self.shared.position, self.steps, self.shared.epoch)
+
+    def count_of(self, parts: dict[str, Any]) -> int:
+        super().count_of(parts)
+        return int(json.loads(parts["epochs"])["position"])
+
+    def accumulate(self, batches: int) -> None:
+        super().accumulate(batches)
+        if batches > 1:
+            self.shared.state_accumulation(batches)
+
+    def _start_at(self, step: int) -> None:
+        self.method.start_at(self.shared.start_at(step))
+
+    def _end_here(self) -> None:
+        super()._end_here()
+        self.shared.end_at(self.method.status.inner_steps)
+
+    def show(self, count: int) -> None:
+        self.shared.position = count
+        self.shared.epoch = self.shared.run_epoch
+        self.steps = self.shared.step_after(self.shared.total_steps)
+
+    def load(self, parts: dict[str, Any]) -> None:
+        self._saved = saved = json.loads(parts["epochs"]) | {"schedule": json.loads(parts.get("schedule", "null"))}
         self.shared.assume(saved)
-        self.shared.position = saved["position"]
-        self._peer.total_steps = self.shared.total_steps
-        return self.shared.fits_schedule(saved)
+        self.shared.position, self.total_steps = saved["position"], self.shared.total_steps
+        super().load(parts)
 
-    def begin(self) -> None:
-        """After the join."""
-        peer, shared, run = self._peer, self.shared, self._peer._loop.received.parts
-        source, status = self._saved, peer.status
-        peer._loop.pacer.recount(source["counts"] if source and shared.fits_schedule(source) else None)
-        if "run's epochs" in run and status.inner_steps != shared.position:
+    def _resume_schedule(self, parts: dict[str, Any]) -> None:
+        if self.shared.fits_schedule(self._saved):
+            self.schedules.resume(self._saved["schedule"], parts["steps"])
+
+    def seek(self, count: int, plan: Plan) -> None:
+        shared, run, source = self.shared, self.received.parts, self._saved
+        self.pacer.recount(source["counts"] if source and shared.fits_schedule(source) else None)
+        if "run's epochs" in run and plan.source == "member":
             shared.assume(source := run["run's epochs"] | {"schedule": run.get("schedule")})
-            if source["has_other_rate"] and not peer._loop.schedules.has_other_rate():
-                peer._loop.pacer.expect_other_rate()
-            if "schedule" in run and shared.fits_schedule(source) and peer._loop.schedules.load(run["schedule"], source["step"]):
-                peer._loop.pacer.recount(source["counts"])
-        shared.position, shared.seed = status.inner_steps, status.seed
-        self._enter_run_epoch(source or self._describe(peer.steps))
-        peer._loop.data.begin_epoch(0, 0, lambda: None)  # it restores the random numbers of a checkpoint
+            if source["has_other_rate"] and not self.schedules.has_other_rate():
+                self.pacer.expect_other_rate()
+            if "schedule" in run and shared.fits_schedule(source) and self.schedules.load(run["schedule"], source["step"]):
+                self.pacer.recount(source["counts"])
+        shared.position, shared.seed = count, self.method.status.seed
+        self._enter_run_epoch(source or self._describe(self.steps))
+        self.data.begin_epoch(0, 0, lambda: None)  # it restores the random numbers of a checkpoint
+        self.pacer.begin(None)
 
-    def await_first_batch(self) -> None:
+    def await_work(self) -> None:
         """An epoch that ends without a batch for a newcomer is not one of its program."""
-        while self.shared.position and not self.has_batch() and self._peer.in_run and not self.shared.is_over:
-            self._enter_run_epoch(self._describe(self._peer.steps))
+        while self.shared.position and not self.has_batch() and self.in_run and not self.shared.is_over:
+            self._enter_run_epoch(self._describe(self.steps))
+        super().await_work()
 
     def _enter_run_epoch(self, source: dict[str, Any]) -> None:
-        peer, shared = self._peer, self.shared
+        shared = self.shared
         shared.begin_epoch(shared.run_epoch)
-        peer.total_steps = shared.total_steps
-        peer.steps = peer._loop.scheduled_at = shared.step_after(shared.total_steps)
-        peer._loop.pacer.align(source["counts"], (source["epoch"], source["step"]), (shared.epoch, peer.steps))
+        self.total_steps = shared.total_steps
+        self.steps = self.scheduled_at = shared.step_after(shared.total_steps)
+        self.pacer.align(source["counts"], (source["epoch"], source["step"]), (shared.epoch, self.steps))
         if source.get("schedule") and source["epoch"] == shared.epoch and not shared.fits_schedule(source):
-            peer._loop.schedules.load_reductions(source["schedule"])
-        peer._loop.pacer.between_epochs()
+            self.schedules.load_reductions(source["schedule"])
+        self.pacer.between_epochs()
 
-    def take_position(self, position: int) -> None:
-        """For a peer that does not train."""
-        self.shared.position = position
-        self.shared.epoch = self.shared.run_epoch
-        self._peer.steps = self.shared.step_after(self.shared.total_steps)
+    def follow(self, step: int) -> None:
+        super().follow(step)
+        self.pacer.remember()
 
-    def wait(self, status: Any) -> Any:
+    def _weigh_step(self) -> tuple[float, WeightUnit]:
+        self.shared.note_rates(self.pacer.groups())
+        self.role.has_rate_jumped = self.rates.has_jumped
+        return self.shared.note_step(), WeightUnit.SAMPLES
+
+    def _after_step(self, status: TrainerStatus) -> tuple[TrainerStatus, int]:
+        self.total_steps = self.shared.total_steps
+        return self.wait(status), self.shared.step_after(self.steps)
+
+    def stop(self) -> None:
+        super().stop()
+        self.shared.close()
+
+    def wait(self, status: TrainerStatus) -> TrainerStatus:
         """Until the program has a batch, the epoch has ended, or the peer must end. Returns the last status."""
         shared = self.shared
         while True:
@@ -97,78 +142,85 @@ class EpochLoop:
             status = shared.wait()
 
     def has_batch(self) -> bool:
-        peer, shared = self._peer, self.shared
-        if peer.in_run and not shared.take() and not shared.has_epoch_ended:
-            peer._between_steps(lambda: self.wait(peer.status))
-        return bool(peer.in_run and shared.take())
+        shared = self.shared
+        if self.in_run and not shared.take() and not shared.has_epoch_ended:
+            self.between_steps(lambda: self.wait(self.method.status))
+        return bool(self.in_run and shared.take())
 
     def end_batches(self) -> None:
         """The epoch can have ended without a step. The program can still make one with its last gradients."""
-        peer = self._peer
-        peer._loop.pacer.end_batches()
-        if peer.in_run and not self.shared.has_open_step:
-            peer._follow_run(self.shared.step_after(peer.steps))
+        self.pacer.end_batches()
+        if self.in_run and not self.shared.has_open_step:
+            self.follow(self.shared.step_after(self.steps))
 
     def _parameters(self) -> list[torch.Tensor]:
-        self._peer._role.model.reshard()
-        return [local_part(one.tensor).detach() for one in self._peer._role.model.trained]
+        self.role.model.reshard()
+        return [local_part(one.tensor).detach() for one in self.role.model.trained]
 
     def _swap_parameters(self) -> None:
         for number, own in enumerate(self._parameters()):
             other, self._other_parameters[number] = self._other_parameters[number], own.to("cpu", copy=True)
             own.copy_(other)
 
-    def flush(self) -> bool:
-        """Takes a step that the program has made with its last gradients, after the epoch's last average. The program gets
-        the run's model back for its evaluation, and that step joins the next epoch. False: it is an ordinary step."""
+    def step(self, samples: float | None) -> TrainerStatus:
+        """The program can make a step with its last gradients, after the epoch's last average. It gets the run's model back for
+        its evaluation, and that step joins the next epoch."""
         if not self._other_parameters or self._is_flushed:
-            return False
+            return super().step(samples)
         self._swap_parameters()
         self._is_flushed = True
         self.shared.note_step()
-        self._peer.total_steps = self.shared.total_steps
-        self._peer.steps += 1
-        self._peer._loop.pacer.between_epochs()
-        self._peer._follow_run(self.shared.step_after(self._peer.steps))
-        return True
+        self.total_steps = self.shared.total_steps
+        self.steps += 1
+        self.pacer.between_epochs()
+        self.follow(self.shared.step_after(self.steps))
+        self.span = self.span[1], self.steps
+        return self.method.status
 
     def next_epoch(self) -> None:
-        peer = self._peer
-        if self._is_flushed and not peer.done:
+        if self._is_flushed and not self.done:
             self._swap_parameters()
         self._other_parameters, self._is_flushed = [], False
         if self.shared.has_open_step and not self.shared.has_stepped:
             warnings.warn("this peer has made no step in an epoch. Call peer.step, or accumulate fewer batches", stacklevel=3)
-        peer._loop.pacer.between_epochs()
-        peer._follow_run(self.shared.step_after(peer.steps))
+        self.pacer.between_epochs()
+        self.follow(self.shared.step_after(self.steps))
         self.shared.begin_epoch(self.shared.epoch + 1)
 
-    def batches(self) -> Iterator[Any]:
-        peer = self._peer
+    def _check_joined(self) -> None:
+        if self.role.phase is Phase.MADE:
+            raise RuntimeError("this participant has no batches yet: it has not joined. Use it in a `with` block")
+
+    def batches(self, is_done: Callable[[], bool]) -> Iterator[Any]:
+        self._check_joined()
         if self._has_run_through:
             warnings.warn(
                 "the first call of batches has made all epochs. Iterate over peer.epochs() instead of a range", stacklevel=3
             )
-        while peer.in_run and not self.shared.is_over:
-            peer._loop.pacer.between_epochs(is_top=True)
+        while self.in_run and not self.shared.is_over:
+            self.pacer.between_epochs(is_top=True)
             while self.has_batch():
                 yield self.shared.load()
             self.end_batches()
-            if not peer.in_run:
+            if not self.in_run:
                 return
-            if self._owner is _Owner.EPOCHS:
-                if self.shared.per_step > 1 and (peer.status.world_size > 1 or peer.done):
+            if self._owner == "epochs":
+                if self.shared.per_step > 1 and (self.method.status.world_size > 1 or self.done):
                     self._other_parameters = [one.to("cpu", copy=True) for one in self._parameters()]
                 return
             self.next_epoch()
             self._has_run_through = self.shared.is_over
 
     def epochs(self) -> Iterator[int]:
-        self._owner = _Owner.EPOCHS
+        self._check_joined()
+        return self._epochs()
+
+    def _epochs(self) -> Iterator[int]:
+        self._owner = "epochs"
         try:
-            while self._peer.in_run and not self.shared.is_over:
+            while self.in_run and not self.shared.is_over:
                 yield self.shared.epoch
-                if not self._peer.in_run:
+                if not self.in_run:
                     return
                 if not self.shared.has_epoch_ended:
                     raise RuntimeError(
@@ -177,4 +229,4 @@ class EpochLoop:
                     )
                 self.next_epoch()
         finally:
-            self._owner = _Owner.BATCHES
+            self._owner = "batches"

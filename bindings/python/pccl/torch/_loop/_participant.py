@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import json
 import os
 import time
 import warnings
@@ -25,19 +24,16 @@ from .._methods import AutoDiLoCo, DiLoCo, Local
 from .._model import Additions, reshard
 from .._state import _trained
 from .._state._program_state import Scope
-from .._state._schedule_pace import Pacer
-from .._state._schedule_part import Schedules
-from .._state._step_rates import StepRates, can_scale
+from .._state._step_rates import can_scale
 from .._trainer import Trainer, TrainerStatus, call_with_additions
 from .._training import _entry
-from .._training._record import Driver, StopCause, WeightUnit
+from .._training._record import StopCause
 from .._training._role import Phase
-from . import _dormant
 from ._autosave import Autosave
 from ._data_order import length_of
 from ._data_place import DataPlace
 from ._epoch_loop import EpochLoop
-from ._loop_state import Framework, LoopState
+from ._loop_state import Framework, Loop
 from ._mean_loss import MeanLoss
 from ._peer_state import PeerState
 from ._shared_epochs import SharedEpochs, check_epochs, check_scaling
@@ -76,6 +72,15 @@ def check_method(method: Any, counts_samples: bool = False) -> type[Trainer]:
     return method  # type: ignore[no-any-return]
 
 
+def _of_loop(name: str) -> Any:
+    """A subclass can set such an attribute before it calls the constructor."""
+
+    def holder(peer: object) -> dict[str, Any]:
+        return vars(vars(peer).get("_loop", peer))
+
+    return property(lambda peer: holder(peer).get(name), lambda peer, value: holder(peer).update({name: value}))
+
+
 class Participant:
     """A program's part in one run: it has the run's step, learning rate and final model, and batches of its own.
 
@@ -107,6 +112,14 @@ class Participant:
                     peer.step(train(model, batch))
                 evaluate(model)
     """
+
+    steps: int = _of_loop("steps")
+    """The run's step: the number of inner steps that it has made. With `epochs`, the steps that this program alone would need for
+    the work that is done."""
+    stream: int = _of_loop("stream")
+    """A number that differs between the peers, and that a checkpoint keeps. It decides the order of the data."""
+    total_steps: int | None = _of_loop("total_steps")
+    in_run: bool = _of_loop("in_run")
 
     def __init__(
         self,
@@ -147,52 +160,35 @@ class Participant:
             raise ValueError("invalid argument: checkpoint_dir is empty. Pass a path or a URL, or None to save nothing")
         if directory and _framework is not None:
             raise TypeError("invalid argument: a callback has no checkpoint_dir. Use the checkpoints of its framework")
-        self._optimizers, self._schedulers = _listed(optimizer), _listed(scheduler)
-        self.total_steps = None if total_steps is None else integer(total_steps, "total_steps")
+        optimizers, total = _listed(optimizer), None if total_steps is None else integer(total_steps, "total_steps")
         data = DataPlace(_listed(loader) if epochs is None else [], flag(vary_data, "vary_data"))
         self._warmup_steps = integer(warmup_steps, "warmup_steps")
         reshard(model)
         self._framework = framework = _framework or Framework()
-        self._outside = _trained.outside(model, self._optimizers) if flag(average_outside, "average_outside") else []
+        self._outside = _trained.outside(model, optimizers) if flag(average_outside, "average_outside") else []
         self._expects_unfreezing = "share_frozen" not in settings
         self._entry = None if make is Local else _entry.way_in(model, master, communicator, island)
-        self._owns_island = isinstance(self._entry, Island) and self._entry is not island
         way: dict[str, Any] = {"island" if isinstance(self._entry, Island) else "communicator": self._entry}
-        self.method: Trainer = _make_trainer(make, model, self._additions(model), way | settings)
+        self.method: Trainer = _make_trainer(make, model, self._additions(model, optimizers), way | settings)
         """The method's trainer."""
-        self.method._masters.optimizers += self._optimizers
+        self.method._masters.optimizers += optimizers
         self._role = self.method._role
         self._role.completes = True
         if different_data:
             self._count_by_data(_listed(loader))
-        self.steps = 0
-        """The run's step: the number of inner steps that it has made. With `epochs`, the steps that this program alone would
-        need for the work that is done."""
-        self._span = (0, 0)
-        """`steps` at the end of the last two steps."""
-        self._due: set[int] = set()
-        self.stream = 0
-        """A number that differs between the peers, and that a checkpoint keeps. It decides the order of the data."""
-        self.in_run = False
-        self._rates = StepRates([], 0)
-        self._saved: dict[str, Any] = {}
-        """The parts of a checkpoint that `join` applies."""
-        self._published_at = -_PUBLISH_EVERY_S
-        self._mean_loss = MeanLoss()
-        self._state = PeerState(weakref.proxy(self))
-        self._epochs = None if epochs is None else self._share(_listed(loader)[0], epochs)
-        self._scale_lr = scale_lr if self._epochs else False
+        self._published_at, self._mean_loss = -_PUBLISH_EVERY_S, MeanLoss()
+        program, me = (self.method, optimizers, _listed(scheduler), data), weakref.proxy(self)
+        self._loop = loop = Loop(*program, total) if epochs is None else EpochLoop(*program, self._share(loader, epochs))
+        self._state = PeerState(loop)
+        self._scale_lr = False if epochs is None else scale_lr
         """None until the log has suggested it."""
-        if scale_lr and sum(map(can_scale, self._optimizers)):
+        if scale_lr and sum(map(can_scale, optimizers)):
             self._role.scale_rate()
-        schedules = Schedules(self._optimizers, self._schedulers.copy, self.total_steps)
-        self._loop = LoopState(self._role, data, schedules, Pacer(self._optimizers, self._schedulers))
-        if self._epochs:
-            self._loop.pacer.remember()
         self._stops_with_others = framework.shares_early_stop and not isinstance(self._entry, Island)
-        self._loop.stop_cause = StopCause.HALT if self._stops_with_others else None
-        self._add_parts()
-        self._autosave = Autosave(weakref.proxy(self), directory) if directory else None
+        loop.stop_cause = StopCause.HALT if self._stops_with_others else None
+        loop.owns_island, loop.finish = self._entry is not island, lambda: me.finish()
+        if directory:
+            loop.keeper = Autosave(loop, self._entry, directory)
 
     def _count_by_data(self, loaders: list[Any]) -> None:
         if not self._role.traits.counts_samples:
@@ -200,33 +196,13 @@ class Participant:
         sizes = [length_of(getattr(loader, "dataset", loader)) or 0 for loader in loaders]
         self._role.count_by_data(sum(sizes) if all(sizes) else 0)
 
-    def _share(self, loader: Any, epochs: float) -> EpochLoop:
+    def _share(self, loader: Any, epochs: float) -> SharedEpochs:
         if not self._role.traits.counts_samples:
             raise ValueError(
                 f"invalid argument: {type(self.method).__name__} cannot share epochs. Use AutoDiLoCo, which also trains alone, "
                 "or give the run a number of steps (total_steps, max_steps)"
             )
-        return EpochLoop(weakref.proxy(self), SharedEpochs(self._role, loader, epochs))
-
-    @property
-    def _length(self) -> int | None:
-        """The run's length as the library counts it."""
-        return self._epochs.shared.length if self._epochs else self.total_steps
-
-    @property
-    def _position(self) -> int:
-        """`steps` as the library counts them."""
-        return self._epochs.shared.position if self._epochs else self.steps
-
-    def _load_epochs(self, state: dict[str, Any]) -> bool:
-        """Returns whether the schedulers can take the progress of this checkpoint."""
-        if ("epochs" in state) != bool(self._epochs):
-            saved, own = ("a number of steps", "shared epochs")[:: 1 if self._epochs else -1]
-            raise ValueError(
-                f"the checkpoint cannot be resumed: its run has {saved}, and this program asks for {own}. "
-                "Continue that run as it began, or load only its model"
-            )
-        return self._epochs.load(state) if self._epochs else True
+        return SharedEpochs(self._role, _listed(loader)[0], epochs)
 
     def register(self, **objects: Any) -> None:
         """Before `join`: `checkpoint_dir` also saves and resumes these objects, such as `scaler=scaler, ema=ema`. Each needs
@@ -236,131 +212,36 @@ class Participant:
         for name, thing in objects.items():
             if not (hasattr(thing, "state_dict") and hasattr(thing, "load_state_dict")):
                 raise TypeError(f"invalid argument: {name} is {shown(thing)}. Pass an object with state_dict and load_state_dict")
-            if self._autosave:
-                self._autosave.objects.others[f"registered.{name}"] = thing
+            self._role.program.add(f"registered.{name}", Scope.OBJECT, thing.state_dict, thing.load_state_dict)
 
     @property
     def save_failure(self) -> str | None:
         """Why the last save to `checkpoint_dir` has failed. None if it has not."""
-        return self._autosave.saver.failure if self._autosave else None
+        return keeper.saver.failure if isinstance(keeper := self._loop.keeper, Autosave) else None
 
-    def _additions(self, model: torch.nn.Module) -> Additions:
-        expected = _trained.expected(model, self._optimizers, self._framework.unfreezes) if self._expects_unfreezing else []
+    def _additions(self, model: torch.nn.Module, optimizers: list[Any]) -> Additions:
+        expected = _trained.expected(model, optimizers, self._framework.unfreezes) if self._expects_unfreezing else []
         return Additions(self._outside, expected)
-
-    def _prepare_for(self, framework: Framework) -> None:
-        """A callback's subclass can have made this participant without the argument `_framework`."""
-        if framework.unfreezes and not self._framework.unfreezes and (model := self._role.model.root) is not None:
-            self._framework = framework
-            self._role.include(self._additions(model))
-
-    def _add_parts(self) -> None:
-        """The names of the peer's parts are those of format 1."""
-        program, model = self._role.program, self._role.model
-        me = weakref.proxy(self)  # a cycle of references would keep the outer state after the last use
-        program.add("step", Scope.RUN, lambda: me._loop.scheduled_at)
-        program.add("length", Scope.RUN, lambda: me._length, lambda total: me._compare_length(total))
-        program.add("schedule", Scope.RUN, lambda: me._loop.schedules.save(), lambda run: me._take_schedule(run))
-        program.add("finished", Scope.RUN, lambda: bool(me._loop.final_model), lambda finished: me._compare_end(finished))
-        program.add("dormant values", Scope.RUN, lambda: _dormant.save(me._role))
-        program.add("buffers", Scope.END, model.persistent_buffers)
-        for name, save in {
-            "steps": lambda: me.steps,
-            "stream": lambda: me.stream,
-            "warm_up": lambda: (me._rates.steps, me._rates.done),
-            "first_schedule": lambda: json.dumps(me._loop.schedules.first),
-        }.items():
-            program.add(name, Scope.PEER, save, functools.partial(self._saved.__setitem__, name))
-        program.add("loss_watch", Scope.PEER, self._role.loss_watch.save, self._role.loss_watch.load)
-        program.add("covers_optimizers", Scope.PEER, lambda: not me._own_outside())
-        program.add("dormant", Scope.PEER, lambda: [mirror.name for mirror in model.trained if mirror.dormant])
-        self._loop.data.add_parts(program)
-
-    def _own_outside(self) -> list[Any]:
-        """The parameters outside the module that the run does not average."""
-        model = self._role.model
-        return [mirror for mirror in model.outside if mirror.local.numel() and mirror not in model.trained]
-
-    def _compare_length(self, total: int | None) -> None:
-        if None not in (total, self._length) and total != self._length:
-            unit = "samples" if self._epochs else "steps"
-            number_of = "epochs" if self._epochs else "steps (total_steps, max_steps); epochs depend on the data"
-            warnings.warn(
-                f"this peer ends after {self._length} {unit}, and a member after {total} {unit}, so their final models will "
-                f"differ. For one model, give all peers one number of {number_of}",
-                stacklevel=5,
-            )
-
-    def _compare_end(self, is_finished: bool) -> None:
-        has_no_steps = self._length is not None and self._length <= self.status.inner_steps
-        is_follower = isinstance(self._entry, Island) and self._entry.replica > 0  # it gets the model at the end
-        if is_finished and has_no_steps and not is_follower and not self._loop.final_model.is_whole:
-            warnings.warn(
-                "this peer can end without the final model: the run has finished already, and this peer has not loaded its last "
-                "checkpoint. Export the model of a peer that has loaded it",
-                stacklevel=5,
-            )
-
-    def _take_schedule(self, run: dict[str, Any]) -> None:
-        if self.status.inner_steps != self.steps and not self._epochs:
-            self._loop.load_schedule(run)
 
     def join(self, step: int = 0, *, batches_per_step: int = 1) -> None:
         """Joins the run, and moves the schedulers to its step. `step` is the one that the program's optimizer and schedulers
         have; a run that this peer begins starts there. A checkpoint replaces it."""
-        saved, role, autosave = self._saved, self._role, self._autosave
-        if self._epochs and batches_per_step > 1:
-            self._epochs.shared.state_accumulation(batches_per_step)
-        if autosave and role.phase is Phase.MADE:
-            autosave.resume()
-        self.steps = self._loop.scheduled_at = saved.get("steps", step)
-        if self.steps and not saved:
-            self.method.start_at(self._epochs.shared.start_at(self.steps) if self._epochs else self.steps)
-        if "first_schedule" in saved:
-            self._loop.schedules.first = json.loads(saved["first_schedule"])
-        elif self.steps:
-            self._loop.schedules.first["rates"] = []  # a schedule may have changed them
-        self._state.before_join()
-        for copy, kept in zip(role.iterates.copies(), saved.get("iterates", []), strict=False):
-            copy.copy_(kept)
-        role.program.stream = saved.get("stream")
-        role.set_total_steps(self._length or 0)
-        role.set_driver(Driver.DIRECTORY if autosave else Driver.PARTICIPANT)
+        loop = self._loop
+        loop.accumulate(batches_per_step)
+        if self._role.phase is Phase.MADE:
+            loop.keeper.resume()
+        loop.offer(step)
         try:
             self.method.__enter__()
-            if role.phase is not Phase.TRAINING or self.status.run_finished:  # the run has ended
-                self._close(None)
-                return autosave.look_for_final_model() if autosave else None
-            self.in_run = True
+            loop.keeper.look_for_end()
+            if self._role.phase is not Phase.TRAINING or self.status.run_finished:  # the run has ended
+                loop.show(self.status.inner_steps)
+                return loop.close()
+            loop.in_run = True
             self._report_outside()
-            run_step = self.status.inner_steps
-            self._loop.received, self.stream = role.introduction()
-            if run_step != self._position:
-                self._loop.final_model.forget()
-                _dormant.load(role, self._loop.received.parts.get("dormant values", {}))
-            batches = None if self.total_steps is None else self.total_steps * batches_per_step
-            self._loop.data.begin(self.stream, batches, batches_per_step, resumes=self.stream == saved.get("stream"))
-            if run_step != self.steps:
-                self._loop.data.follow_run(run_step)
-            is_fresh = run_step > 0 and self.steps == 0
-            role.program.adopt(self._loop.received)
-            self.steps = self._loop.scheduled_at
-            if self._epochs:
-                self._epochs.begin()
-            else:
-                self._loop.pacer.jump(self.steps, self._last_scheduled(run_step))
-                self.steps = run_step
-            # The first steps of the run are as large as a newcomer's, and would be outliers beside smaller ones.
-            young = max(0, self._warmup_steps - self.steps) if role.traits.applies_on_arrival else 0
-            self._rates = StepRates(self._optimizers, *saved.get("warm_up", (self._warmup_steps * is_fresh, young)))
-            saved.clear()
-            self._loop.pacer.begin(None if self._epochs or not role.traits.skips_in_epochs else self.total_steps)
-            if autosave:
-                autosave.begin()
-            if self._epochs:
-                self._epochs.await_first_batch()
-            self._follow_rate(self.status)
-            self._loop.reported_step, self._span = self.steps, (self.steps, self.steps)
+            loop.restore(self._warmup_steps)
+            loop.keeper.begin()
+            loop.await_work()
         except BaseException:
             self.leave()
             raise
@@ -368,36 +249,24 @@ class Participant:
     def _report_outside(self) -> None:
         """A run that has begun without the parameters outside the module never averages them."""
         model = self._role.model
-        if self._own_outside() and not self._saved:
+        if self._loop.has_own_outside() and not self._loop.loaded:
             warnings.warn(
                 "the run does not average the optimizer's parameters outside the module, so they stay this peer's own",
                 stacklevel=3,
             )
-        elif model.outside and not self._own_outside() and self._entry is not None:
+        elif model.outside and not self._loop.has_own_outside() and self._entry is not None:
             _tell(
                 f"the optimizer has {len(model.outside)} parameters outside the module, which are averaged too. "
                 "average_outside=False keeps them this peer's own"
             )
 
-    def _follow_run(self, step: int) -> None:
-        """With AutoDiLoCo, `quorum`, `round_s` or after a lost connection, the run's step can grow by more than one."""
-        self._loop.pacer.skip(self.steps, self._last_scheduled(step))
-        self.steps = step
-        if self._epochs:
-            self._loop.pacer.remember()
-
-    def _follow_rate(self, status: TrainerStatus) -> None:
-        self._rates.follow(self._role.lr_factor, self._role.momentum_exponent)
+    def _suggest_scaling(self, status: TrainerStatus) -> None:
         if self._scale_lr is None and status.world_size > 1 and self._role.data_rank()[0] == 0:
             self._scale_lr = False
             _tell(
                 "each peer makes only a part of one machine's steps, so the model can end worse. Pass scale_lr=True, or "
                 "scale_lr=False if the program has raised its learning rate for that itself"
             )
-
-    def _last_scheduled(self, step: int) -> int:
-        """A schedule can end with the run."""
-        return step if self.total_steps is None else min(step, max(self.total_steps, self.steps))
 
     def step(self, loss: Any = None, *, samples: float | None = None) -> TrainerStatus:
         """Call this after each step of the optimizer and its schedulers. The status page shows the mean `loss`. It can be a
@@ -407,19 +276,15 @@ class Participant:
         With `epochs`, the call also waits until this peer has its next batch or the epoch has ended."""
         if samples is not None and not 0 < number(samples, "samples") < float("inf"):
             raise ValueError(f"invalid argument: samples is {samples}. Pass a positive number")
-        if not self.in_run and self._autosave and (self.status.run_finished or self.status.left):
+        if not self.in_run and isinstance(self._loop.keeper, Autosave) and (self.status.run_finished or self.status.left):
             raise RuntimeError("this participant cannot step: its run has ended. Test `done` before each step, or use `batches`")
         if not self.in_run:
             raise RuntimeError("this participant cannot step: it is not in a run. Call join first, or make a new participant")
-        if self._autosave:
-            self._autosave.begin_update()
-        self._loop.scheduled_at = self.steps + 1
-        self._loop.data.check_use()
-        self._loop.final_model.forget()
-        status = self._make_step(samples)
-        self._watch(None if callable(loss) else loss, status)
-        if self._autosave:
-            self._autosave.after_step(status)
+        with self._loop.updating(self.steps + 1):
+            status = self._loop.step(samples)
+            self._watch(None if callable(loss) else loss, status)
+        self._suggest_scaling(status)
+        self._loop.keeper.after_step(status)
         ends_round = status.outer_step and not self._role.traits.applies_on_arrival
         is_stopped = self._stops_with_others and status.outer_step and self._role.library.is_run_stopped()
         if status.left or status.run_finished or is_stopped:
@@ -433,69 +298,24 @@ class Participant:
         return status
 
     def _watch(self, loss: Any, status: TrainerStatus) -> None:
-        setup = self._role._setup
-        if (
-            loss is not None
-            and setup.is_auto
-            and setup.communicator
-            and status.world_size > 1
-            and self._role.traits.has_common_model
-        ):
-            rates = (group.get("lr") for one in self._optimizers for group in getattr(one, "param_groups", ()))
+        setup, is_common = self._role._setup, status.world_size > 1 and self._role.traits.has_common_model
+        if loss is not None and setup.is_auto and setup.communicator and is_common:
+            rates = (group.get("lr") for one in self._loop.optimizers for group in getattr(one, "param_groups", ()))
             self._role.loss_watch.add(loss, next((rate for rate in rates if rate is not None), 0), status.world_size)
-
-    def _make_step(self, samples: float | None) -> TrainerStatus:
-        loop, epochs = self._loop, self._epochs
-        if epochs and epochs.flush():
-            self._span = self._span[1], self.steps
-            return self.status
-        loop.pacer.note_step(self._span, self._due)
-        if self._role.traits.counts_samples:
-            weight, unit = (epochs.shared.note_step(), WeightUnit.SAMPLES) if epochs else loop.data.step_weight()
-            if samples or weight:
-                self._role.step_weight = (float(samples), WeightUnit.SAMPLES) if samples else (weight, unit)
-        if epochs:
-            epochs.shared.note_rates(loop.pacer.groups())
-            self._role.has_rate_jumped = self._rates.has_jumped
-        status = self.method.step()
-        step = status.inner_steps
-        if epochs:
-            status = epochs.wait(status)
-            step, self.total_steps = epochs.shared.step_after(self.steps), epochs.shared.total_steps
-        self.steps += 1
-        self._rates.count_step()
-        self._follow_rate(status)
-        loop.data.note_step(skipped=step - self.steps)
-        self._follow_run(step)
-        self._span, self._due = (self._span[1], step), set()
-        return status
 
     def every(self, steps: int) -> bool:
         """Whether the last `step` has reached or passed a multiple of `steps`. Use it for `peer.steps % steps == 0`, which a peer
         that skips steps can miss."""
         interval = integer(steps, "steps", 1)
-        if is_due := self._span[1] // interval > self._span[0] // interval:
-            self._due.add(interval)
+        if is_due := self._loop.span[1] // interval > self._loop.span[0] // interval:
+            self._loop.due.add(interval)
         return is_due
 
     def synchronize(self) -> None:
         """Call this before an evaluation. With AutoDiLoCo, all peers that call it after one step then have the run's model, and
         none skips that step. It does nothing with other methods, and outside a run."""
         if self.in_run and self._role.traits.has_full_sync:
-            self._between_steps(lambda: self._role.synchronize(None))
-
-    def _between_steps(self, call: Callable[[], TrainerStatus]) -> None:
-        self._loop.scheduled_at = self.steps
-        if self._autosave:
-            self._autosave.begin_update()
-        status = call()
-        self._follow_rate(status)
-        if not self._epochs:
-            self._follow_run(status.inner_steps)
-        if self._autosave:
-            self._autosave.end_update()
-        if status.left or status.run_finished:
-            self.finish()
+            self._loop.between_steps(lambda: self._role.synchronize(None))
 
     def publish(self, name: str, value: Any) -> None:
         """Shows a number on the status page. Does nothing outside a run."""
@@ -505,12 +325,12 @@ class Participant:
 
     @property
     def status(self) -> TrainerStatus:
-        return self._autosave and self._autosave.final_status or self.method.status
+        return self.method.status
 
     @property
     def done(self) -> bool:
         """The run has reached its length, or this peer has left it, for example at an operator's request."""
-        return not self.in_run or self._length is not None and self._position >= self._length
+        return self._loop.done
 
     def metrics(self) -> dict[str, float]:
         """The numbers for a program's log."""
@@ -521,26 +341,17 @@ class Participant:
             "pccl/outer_step": status.outer_steps,
             "pccl/blocked_s": status.blocked_s,
             "pccl/bytes_sent": status.tx_bytes,
-        } | {f"pccl/{name}": getattr(status, name) for name in names if self._epochs}
+        } | {f"pccl/{name}": getattr(status, name) for name in names if isinstance(self._loop, EpochLoop)}
 
     def epochs(self) -> Iterator[int]:
         """The numbers of the shared epochs, from the run's present one. Within each, `batches` gives this peer's part of it, and
         the model is then the run's."""
-        if not self._epochs:
-            raise TypeError("this participant has no epochs. Pass epochs= and loader= to Participant")
-        self._check_joined()
-        return self._epochs.epochs()
-
-    def _check_joined(self) -> None:
-        if self._role.phase is Phase.MADE:
-            raise RuntimeError("this participant has no batches yet: it has not joined. Use it in a `with` block")
+        return self._loop.epochs()
 
     def batches(self) -> Iterator[Any]:
         """The loader's batches, epoch after epoch, until `done`. After `load_state_dict` they continue where they were.
         Within a loop over `epochs`, they end with the epoch."""
-        if self._epochs:
-            self._check_joined()
-        yield from self._epochs.batches() if self._epochs else self._loop.data.batches(lambda: self.done)
+        yield from self._loop.batches(lambda: self.done)
 
     def begin_epoch(self, epoch: int, batch: int, begin: Callable[[], _Result]) -> _Result:
         """Calls `begin`, which makes an iterator of the loaders, so that it continues `epoch` after `batch` batches."""
@@ -566,14 +377,13 @@ class Participant:
         Before `total_steps`, the run can continue later. `early_stop` finishes it instead."""
         if not self.in_run:
             return
-        self._rates.restore()
-        if self._autosave:
-            self._autosave.begin_update()
+        self._loop.rates.restore()
+        self._loop.moment = "updating"
         try:
             if not self.status.left:
-                self._state.before_finish(keep_state)
-                length = max(self._length or 0, self._loop.received.parts.get("length") or 0)
-                if self.status.run_finished or (self._length is not None and self._position >= length):
+                self._state.before_finish(keep_state, self.state_dict)
+                length = max(self._loop.length or 0, self._loop.received.parts.get("length") or 0)
+                if self.status.run_finished or (self._loop.length is not None and self._loop.position.count >= length):
                     self._loop.data.report_unread()
                     self._role.program.patience_s = _WAIT_AT_END_S
                 if (cause := StopCause.EARLY_STOP if early_stop else self._loop.stop_cause) is not None and not self.done:
@@ -584,44 +394,28 @@ class Participant:
         except BaseException:
             self.leave()
             raise
-        if self._autosave:
-            self._autosave.finish(early_stop)
-        else:
-            self._close(None)
+        self._loop.keeper.end(self._loop, is_orderly=True)
         self._state.after_finish()
 
     def leave(self) -> None:
         """Leaves the run at once, so that no peer waits for this one. Does nothing outside a run."""
-        self._rates.restore()  # an error can have ended the optimizer's step
-        if self.in_run and self._autosave:
-            self._autosave.leave()
-        elif self.in_run:
-            self._close(RuntimeError)
-
-    def _close(self, failure: type[BaseException] | None) -> None:
-        self.in_run = False
-        self._rates.close()
-        self._loop.pacer.updates.close()
-        self._loop.data.close()
-        if self._epochs:
-            self._epochs.shared.close()
-        if failure is None:
-            self._loop.end_connection(functools.partial(self._disconnect, None))
-        else:
-            self._disconnect(failure)
-
-    def _disconnect(self, failure: type[BaseException] | None) -> None:
-        try:
-            self.method.__exit__(failure, None, None)
-        finally:
-            if isinstance(self._entry, Island) and (self._owns_island or self.method._has_left):
-                self._entry.close()
+        self._loop.rates.restore()  # an error can have ended the optimizer's step
+        if self.in_run:
+            self._loop.keeper.end(self._loop, is_orderly=False)
 
     def __enter__(self) -> Self:
         self.join()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
-        if self._autosave and isinstance(error, Exception) and self._autosave.saver.team.size > 1:
-            self._autosave.begin_update()  # the other processes will not save their parts
+        if isinstance(keeper := self._loop.keeper, Autosave) and isinstance(error, Exception) and keeper.saver.team.size > 1:
+            self._loop.moment = "updating"  # the other processes will not save their parts
         self.finish() if kind is None else self.leave()
+
+
+def loop_of(peer: Participant, framework: Framework) -> Loop:
+    """For a callback. Its subclass can have made the participant without the argument `_framework`."""
+    if framework.unfreezes and not peer._framework.unfreezes and (model := peer._role.model.root) is not None:
+        peer._framework = framework
+        peer._role.include(peer._additions(model, peer._loop.optimizers))
+    return peer._loop

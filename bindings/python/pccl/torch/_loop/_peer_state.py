@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import dataclasses
 import warnings
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from .._state import _dcp
 from .._state._program_state import Scope
-from .._training._record import RunRecord, RunState
+from .._training._record import Driver, RunRecord, RunState
 from .._training._role import Phase
+from ._loop_state import Loop
 
 _FORMAT = 1
 _NOT_BY_PROCESS = ("method", "run", "final_values", "by_process")
@@ -21,20 +22,18 @@ _NOT_BY_PROCESS = ("method", "run", "final_values", "by_process")
 
 
 class PeerState:
-    def __init__(self, peer: Any) -> None:
-        self._peer = peer
+    def __init__(self, loop: Loop) -> None:
+        self._loop = loop
         self._kept: dict[str, Any] | None = None
         """The state before the last average."""
         self._loaded_run: dict[str, Any] = {}
-        self.was_finished_by_order = False
-        """An operator has finished the loaded run, and the program asks for no greater length."""
 
     def save(self) -> dict[str, Any]:
         state = dict(self._kept or self._present())
         state["by_process"] = {}
         if process := _dcp.process_name():  # DCP stores a tuple as one value
             state["by_process"][process] = ({key: state[key] for key in state if key not in _NOT_BY_PROCESS},)
-        if self._peer._role.phase is not Phase.MADE:
+        if self._loop.role.phase is not Phase.MADE:
             return state
         # DCP replaces the outermost dictionary by its own, which can be this state.
         state["run"] = _dcp.Template.of(state["run"], lambda stored: stored)
@@ -43,19 +42,19 @@ class PeerState:
         return _dcp.Template.of(state, lambda stored: stored or None)
 
     def _present(self) -> dict[str, Any]:
-        peer = self._peer
-        state = {"format": _FORMAT, "method": peer.method.state_dict(exact=True), **peer._role.program.save(Scope.PEER)}
+        loop = self._loop
+        state = {"format": _FORMAT, "method": loop.method.state_dict(exact=True), **loop.role.program.save(Scope.PEER)}
         return state | {"orders": tuple(state["orders"]), "run": self._run()}
 
     def _run(self) -> dict[str, Any]:
-        record = self._peer._role.record
+        record = self._loop.role.record
         return {"record": {name: int(value) for name, value in dataclasses.asdict(record).items()}} if record.lineage else {}
 
     def _own_values(self, stored: set[str]) -> Iterable[str]:
-        return stored if len(stored) == 1 else stored & {self._peer.method._owner}
+        return stored if len(stored) == 1 else stored & {self._loop.method._owner}
 
     def load(self, state: dict[str, Any]) -> None:
-        peer, state = self._peer, _of_this_process(state)
+        loop, state = self._loop, _of_this_process(state)
         if state.get("format") != _FORMAT:
             raise ValueError(
                 f"the state cannot be loaded: it has format {state.get('format')}, and this release reads format {_FORMAT}. "
@@ -63,33 +62,30 @@ class PeerState:
             )
         if "method" not in state:
             raise ValueError("the state cannot be loaded: it lacks the key 'method'. Pass the whole result of state_dict")
-        peer._load_epochs(state)
+        position = loop.count_of(state)
         # Release 2.2.0 gave frozen tensors an outer state, with the values that they had at first.
-        dormant = set(state.get("dormant", peer._role.model.expected if state.get("covers_optimizers") else ()))
-        peer._role.is_dormant = dormant.__contains__
+        dormant = set(state.get("dormant", loop.role.model.expected if state.get("covers_optimizers") else ()))
+        loop.role.is_dormant = dormant.__contains__
         self._loaded_run = run = dict(state.get("run", {}))
-        self.was_finished_by_order = (peer._length or 0) <= run.get("finished_for", -1)
-        self._keep_final_model(state)
-        peer.method.load_state_dict(state["method"])
+        self._loop.was_finished_by_order = (loop.length or 0) <= run.get("finished_for", -1)
+        self._keep_final_model(state, position)
+        loop.method.load_state_dict(state["method"])
         if record := run.get("record"):
             fields = {field.name: record[field.name] for field in dataclasses.fields(RunRecord)}
-            peer._role.set_record(RunRecord(**fields | {"state": RunState(record["state"])}))
-        if peer._own_outside():
+            loop.role.set_record(RunRecord(**fields | {"state": RunState(record["state"])}))
+        if loop.has_own_outside():
             warnings.warn(
                 "the checkpoint has an outer state only for the trained parameters of the module, so the optimizer's other "
                 "parameters are not averaged. To average them, load the model without the state of PCCL",
                 stacklevel=3,
             )
-        peer._saved.clear()
-        peer._saved["iterates"] = state.get("iterates", [])
-        peer._loop.data.saved.clear()
-        peer._role.program.load(Scope.PEER, state)
+        known = *loop.role.program.parts(Scope.PEER), "iterates"
+        loop.load({"iterates": []} | {name: state[name] for name in known if name in state})
 
-    def _keep_final_model(self, state: dict[str, Any]) -> None:
-        final, total = self._peer._loop.final_model, self._peer._length
-        position = self._peer._position if self._peer._epochs else state.get("steps", 0)
+    def _keep_final_model(self, state: dict[str, Any], position: int) -> None:
+        final, total = self._loop.final_model, self._loop.length
         final.forget()
-        if not self.was_finished_by_order and (total is None or position < total):
+        if not self._loop.was_finished_by_order and (total is None or position < total):
             return
         values = state.get("final_values", {})
         for owner in self._own_values(set(values)):
@@ -97,33 +93,26 @@ class PeerState:
         if "iterates" in state and not self._loaded_run.get("has_ended"):  # only `finish` adds either key
             final.guess(state.get("final", "{}"))
 
-    def before_join(self) -> None:
-        if self.was_finished_by_order:
-            self._peer.total_steps = self._peer.steps
-            if self._peer._epochs:
-                self._peer._epochs.shared.end_at(self._peer.status.inner_steps)
-        self._peer._loop.final_model.recognize()
-
-    def before_finish(self, keeps: bool) -> None:
-        peer = self._peer
-        if (island := peer.method._island) is not None and island.replicas > 1:
-            peer._loop.final_model.share(island)
-        if keeps or peer._loop.final_model or (peer.status.run_finished and not peer._autosave):
+    def before_finish(self, keeps: bool, save: Callable[[], dict[str, Any]]) -> None:
+        loop = self._loop
+        if (island := loop.method._island) is not None and island.replicas > 1:
+            loop.final_model.share(island)
+        if keeps or loop.final_model or (loop.method.status.run_finished and loop.keeper.driver is not Driver.DIRECTORY):
             # The optimizer's own checkpoint will have its copies as they are after the average.
-            self._kept = peer.state_dict() | {"iterates": [one.clone() for one in peer._role.iterates.copies()]}
+            self._kept = save() | {"iterates": [one.clone() for one in loop.role.iterates.copies()]}
 
     def after_finish(self) -> None:
-        peer = self._peer
-        final, island = peer._loop.final_model, peer.method._island
+        loop = self._loop
+        final, island = loop.final_model, loop.method._island
         earlier = self._loaded_run if final else {}
         final.restore()
         if not self._kept:
             return
         run = self._run() | earlier | {"has_ended": True}
-        if peer.status.run_finished:
-            run["finished_for"] = peer._length or peer.steps
-        if not peer.status.left and (island is None or island.replica == 0):
-            owner = peer.method._owner or "all"
+        if loop.method.status.run_finished:
+            run["finished_for"] = loop.length or loop.steps
+        if not loop.method.status.left and (island is None or island.replica == 0):
+            owner = loop.method._owner or "all"
             run["final_tensors"], self._kept["final_values"] = {owner: final.describe()}, {owner: final.save()}
         self._kept["run"] = run
 

@@ -11,7 +11,6 @@ import json
 import warnings
 import zlib
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
 
 import torch
@@ -27,17 +26,12 @@ class Scope(enum.Enum):
     """A newcomer gets a member's part. The saver returns what JSON can hold, such as the trees of `_encoding`."""
     PEER = enum.auto()
     """A checkpoint has the part under its name. The saver returns what `torch.load(weights_only=True)` reads."""
+    OBJECT = enum.auto()
+    """As PEER, for an object of the program. A checkpoint stores its tensors as it does the model's."""
     END = enum.auto()
     """Peers that finish together get the part of one of them. The saver returns tensors, which are written in place."""
     MEAN = enum.auto()
     """As END, with the mean of their parts."""
-
-
-@dataclass(frozen=True)
-class Part:
-    scope: Scope
-    save: Callable[[], Any]
-    load: Callable[[Any], object]
 
 
 class Record:
@@ -52,7 +46,8 @@ class Record:
 
 class ProgramState:
     def __init__(self) -> None:
-        self._parts: dict[str, Part] = {}
+        self._saves: dict[Scope, dict[str, Callable[[], Any]]] = {scope: {} for scope in Scope}
+        self.loads: dict[str, Callable[[Any], object]] = {}
         self.stream: int | None = None
         """That of a loaded checkpoint, which the peer asks for when it joins."""
         self.patience_s = 5.0
@@ -60,26 +55,25 @@ class ProgramState:
 
     def add(self, name: str, scope: Scope, save: Callable[[], Any], load: Callable[[Any], object] = lambda _: None) -> None:
         """Parts are loaded in the order in which they were added."""
-        self._parts[name] = Part(scope, save, load)
+        self._saves[scope][name], self.loads[name] = save, load
 
-    def parts(self, scope: Scope) -> dict[str, Part]:
-        return {name: part for name, part in self._parts.items() if part.scope is scope}
+    def parts(self, scope: Scope) -> dict[str, Callable[[], Any]]:
+        return self._saves[scope]
 
     def save(self, scope: Scope) -> dict[str, Any]:
-        return {name: part.save() for name, part in self.parts(scope).items()}
+        return {name: save() for name, save in self.parts(scope).items()}
 
     def load(self, scope: Scope, saved: dict[str, Any]) -> None:
         """A part that `saved` lacks stays as it is."""
-        for name, part in self.parts(scope).items():
-            if name in saved:
-                part.load(saved[name])
+        for name in filter(saved.__contains__, self.parts(scope)):
+            self.loads[name](saved[name])
 
     def record(self) -> bytes:
         """Empty if a receiver would refuse its size."""
         parts, failures = {}, {}
-        for name, part in self.parts(Scope.RUN).items():
+        for name, save in self.parts(Scope.RUN).items():
             try:
-                parts[name] = json.loads(json.dumps(part.save()))
+                parts[name] = json.loads(json.dumps(save()))
             except Exception as error:  # a member must not fail because of a newcomer
                 failures[name] = f"{type(error).__name__}: {error}"
         text = json.dumps({"parts": parts, "failures": failures}).encode()
