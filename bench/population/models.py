@@ -208,11 +208,11 @@ def draws() -> Array:
 
 
 @functools.cache
-def inner_steps(name: str, optimizer: str, batch: int, exponent: int) -> Callable[..., tuple[Array, Array]]:
+def inner_steps(name: str, optimizer: str, batch: int) -> Callable[..., tuple[Array, Array]]:
     """Returns a function from a model and the optimizer's state to those after some steps."""
     task, (rule, decay) = TASKS[name], OPTIMIZERS[optimizer]
 
-    def train(rows: Array, drawn: Array, flat: Array, state: Array, rates: Array, numbers: Array) -> tuple[Array, Array]:
+    def train(rows: Array, drawn: Array, flat: Array, state: Array, rates: Array, numbers: Array, exponent: Array) -> Any:
         made, count, stream, batches = numbers
 
         def step(i: Array, carried: Any) -> Any:

@@ -85,9 +85,9 @@ def draw(number: int) -> Run:
 class Peer:
     """An inner optimizer and its data. With several `batches` it is data-parallel training."""
 
-    def __init__(self, run: Run, rate: float, seed: int, rank: int, batches: int = 1, exponent: int = 1) -> None:
+    def __init__(self, run: Run, rate: float, seed: int, rank: int, batches: int = 1) -> None:
         self.speed = run.speeds[rank]
-        self._train, self._data = inner_steps(run.task, run.optimizer, run.batch, exponent), (16 * seed + rank, batches)
+        self._train, self._data = inner_steps(run.task, run.optimizer, run.batch), (16 * seed + rank, batches)
         self._state, self._made = (0 * TASKS[run.task].initial(0),) * 2, 0
         done = np.arange(run.steps) / run.steps
         shapes: dict[str, Array] = {"falling": 1 - done, "constant": 1, "restarting": 0.5 + np.cos(np.pi * (3 * done % 1)) / 2}
@@ -97,12 +97,17 @@ class Peer:
         rates = self._rates[max(0, first - 1) : end]
         return bool((rates[1:] > 2 * rates[:-1]).any())
 
-    def train(self, model: Array, first: int, count: int, own: int = 0, factor: float = 1) -> Array:
+    def fall_at(self, step: int) -> float:
+        """The highest rate so far over the present one, in halves."""
+        return math.floor(2 * self._rates[: step + 1].max() / max(self._rates[: step + 1][-1], 1e-30)) / 2
+
+    def train(self, model: Array, first: int, count: int, own: int = 0, factor: float = 1, exponent: float = 1) -> Array:
         """Returns the model after this peer's share of `count` steps of the run, which `own` can give."""
         own = own or math.ceil(self.speed * count)
         rates = np.zeros(LONGEST_ROUND, np.float32)
         rates[:own] = factor * self._rates[first + np.arange(own) * count // own]
-        model, self._state = self._train(model, self._state, rates, np.array([self._made, own, *self._data], np.int32))
+        numbers = np.array([self._made, own, *self._data], np.int32)
+        model, self._state = self._train(model, self._state, rates, numbers, np.float32(exponent))
         self._made += own
         return np.asarray(model)
 

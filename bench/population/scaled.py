@@ -78,7 +78,8 @@ class Scaled(Unscaled):
         credit -= 6 * sync.reach / self.factor**2
         change = min(0.05 * min(others, 3) * self.factor, 0.5 * (evidence + credit)) if sync.cosine else 0
         self.follow(sync, evidence if sync.cosine else within_one(1 - 6 * sync.noise))
-        return self.outer_step(sync, memory, evidence, change, (min(11, max(2 * others, step / 80)), 3))
+        limits = min(11, max(2 * others, step / 80)), 3 if self.inner_memory <= 7 else 1.5
+        return self.outer_step(sync, memory, evidence, change, limits)
 
     def follow(self, sync: Sync, evidence: float) -> None:
         done = sync.step / self.steps

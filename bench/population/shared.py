@@ -33,10 +33,8 @@ def on_one_machine(run: runs.Run) -> runs.Run:
 def simulated(run: runs.Run, rate: float, seed: int, scales: bool) -> float:
     """The fragments take turns, and an average arrives when the next one begins. Nothing is rounded."""
     power, interval = sum(run.speeds), max(1, round(run.steps / 250), min(run.sync_every // FRAGMENTS, run.steps // 80))
-    exponent = round(min(power, 2 if run.optimizer == "SGD" else 4)) if scales else 1
-    inner_memory = max(3, round(1 / (1 - (1 - 1 / run.inner_memory) ** exponent)))
-    rule = (Scaled if scales else Unscaled)(power, run.steps, FRAGMENTS * interval, interval + 1, inner_memory)
-    peers = [runs.Peer(run, rate, seed, rank, exponent=exponent) for rank in range(len(run.speeds))]
+    rule = (Scaled if scales else Unscaled)(power, run.steps, FRAGMENTS * interval, interval + 1, run.inner_memory)
+    peers = [runs.Peer(run, rate, seed, rank) for rank in range(len(run.speeds))]
     outer = TASKS[run.task].initial(seed)
     models, momentum, unsent = np.stack([outer] * len(peers)), 0 * outer, np.zeros((FRAGMENTS, len(peers)), np.float32)
     bases, part, factor = models.copy(), slice(0), 1.0
@@ -44,9 +42,13 @@ def simulated(run: runs.Run, rate: float, seed: int, scales: bool) -> float:
         first, step, fragment = min(number * interval, run.steps), min((number + 1) * interval, run.steps), number % FRAGMENTS
         if isinstance(rule, Scaled) and factor > 1.25 and peers[0].rate_jumps(first, step):
             factor = rule.factor = rule.allowed = 1.0
+        exponent = (
+            min(round(power), min(2, *map(peers[0].fall_at, (first, step - 1))) if run.optimizer == "SGD" else 4) if scales else 1
+        )
+        rule.inner_memory = max(3, round(1 / (1 - (1 - 1 / run.inner_memory) ** exponent)))
         for rank, peer in enumerate(peers):
             if own := round(step * peer.speed) - round(first * peer.speed):
-                models[rank] = peer.train(models[rank], first, step - first, own, factor)
+                models[rank] = peer.train(models[rank], first, step - first, own, factor, exponent)
                 unsent[:, rank] += own
         models[:, part] += outer[part] - bases[:, part]
         bases[:, part], factor = outer[part], rule.factor

@@ -43,7 +43,7 @@ PCCL_EXPORT pcclResult_t pcclTrainerShareEpochs(pcclTrainer_t *trainer, uint64_t
 /** Makes the run choose a factor for the learning rate, because each member makes only a part of one machine's steps.
  *
  * In each step, the program must multiply its rate by `lr_factor` of the last status, and raise Adam's beta1 to the power
- * `momentum_exponent`. SGD raises its momentum m to at most the power 2, and multiplies the gradient by (1 - m^2) / (1 - m) then.
+ * `momentum_exponent`. SGD must keep its momentum, without which a high rate can be unstable.
  * Both numbers are 1 while the peer is alone, or while a member has not made this call. Does not communicate.
  *
  * @retval pcclInvalidUsage  The call is not between pcclTrainerShareEpochs and pcclTrainerJoin. */

@@ -15,7 +15,7 @@ KINDS = {
     "RAdam": (optim.RAdam, BETAS),
     "Adamax": (optim.Adamax, BETAS),
     "plain SGD": (optim.SGD, {}),
-    "fused SGD": (functools.partial(optim.SGD, momentum=0.9, fused=True), {"momentum": 0.81, "dampening": -0.9}),
+    "fused SGD": (functools.partial(optim.SGD, momentum=0.9, fused=True), {}),
     "RMSprop": (functools.partial(optim.RMSprop, momentum=0.9), {}),
 } | ({"Muon": (optim.Muon, {"momentum": 0.95**4})} if hasattr(optim, "Muon") else {})
 
@@ -55,9 +55,21 @@ def test_sgd_keeps_its_speed_with_a_shorter_momentum(entries):
         for _ in range(200):
             weight.zero_()
             optimizer.step()
+            optimizer.param_groups[0]["lr"] = 0.5
         return weight.item()
 
     assert speed(4) == pytest.approx(speed(1))
+
+
+@pytest.mark.parametrize("rates", [[1.0], [1.0, 0.6], [1.0, 0.5], [1.0, 0.1, 1.0]])
+def test_sgd_near_its_limit_stays_stable(rates):
+    weight = torch.ones(1, dtype=torch.float64)
+    scaled(optimizer := optim.SGD([weight], 1, 0.9), 1, 4)
+    for optimizer.param_groups[0]["lr"] in rates:
+        for _ in range(200):
+            weight.grad = 3.7 * weight  # the limit is 2 (1 + 0.9)
+            optimizer.step()
+        assert weight.abs() < 0.01
 
 
 @pytest.mark.parametrize("rate", [0.01, torch.tensor(0.01)], ids=["number", "tensor"])

@@ -197,8 +197,9 @@ StepFactors AutoRule::scaled_factors(const Counters &counters, std::size_t fragm
     const double speed = within_one(within_one(history.trust + change) * (1.0 + cosine)) * strength_of(others) *
                          within_one((times.end - times.step) / (kLastPart * times.end)) * std::min(1.0, growth);
     const double most_speed = std::min(kMostSpeed, std::max(2.0 * others, times.step / 80.0));
-    out.push =
-        coarse(speed * std::min({lasting, most_speed * (1.0 - lasting), part * stable_push(round, times.overlap, inner, 3.0)}));
+    const double boldness = inner <= 7.0 ? 3.0 : 1.5;  // a long inner momentum and the factor leave less room
+    out.push = coarse(
+        speed * std::min({lasting, most_speed * (1.0 - lasting), part * stable_push(round, times.overlap, inner, boldness)}));
     return out;
 }
 

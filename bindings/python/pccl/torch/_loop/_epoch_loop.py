@@ -118,7 +118,7 @@ class EpochLoop(Loop):
 
     def _weigh_step(self) -> tuple[float, WeightUnit]:
         self.shared.note_rates(self.pacer.groups())
-        self.role.has_rate_jumped = self.rates.has_jumped
+        self.role.has_rate_jumped, self.role.for_sgd = self.rates.has_jumped, self.rates.for_sgd
         return self.shared.note_step(), WeightUnit.SAMPLES
 
     def _after_step(self, status: TrainerStatus) -> tuple[TrainerStatus, int]:

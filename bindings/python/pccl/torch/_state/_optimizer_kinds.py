@@ -14,8 +14,6 @@ import torch
 _OWN_RATE = re.compile(r"lbfgs|rprop|adadelta|prodigy|dadapt|mechanic|^l?dow?g$")
 _AVERAGING = re.compile(r"adam|adabelief|ademamix|lamb|soap|muon")
 """Their steps keep their size with another momentum."""
-_MOST_FOR_SGD = 2
-"""Nothing limits the steps of SGD, and its momentum keeps them stable."""
 
 
 @functools.cache
@@ -38,13 +36,17 @@ def takes_tensor_rate(optimizer: Any, group: dict[str, Any]) -> bool:
     return type(optimizer).__module__.startswith("torch.") and (not group.get("foreach") or bool(group.get("capturable")))
 
 
-def shorter_momentum(optimizer: Any, group: dict[str, Any], exponent: float) -> dict[str, Any]:
-    """The entries with which the optimizer forgets `exponent` times sooner. A steady gradient keeps its step."""
+def shorter_momentum(optimizer: Any, group: dict[str, Any], exponent: float, for_sgd: float) -> dict[str, Any]:
+    """The entries with which the optimizer forgets `exponent` times sooner. A steady gradient keeps its step.
+
+    Only its momentum keeps the steps of SGD stable, so `for_sgd` limits its exponent."""
     kind = _kind_of(optimizer)
     if exponent == 1 or "train_mode" in group:  # a schedule-free optimizer uses its beta outside its step too
         return {}
     if kind is torch.optim.SGD and 0 < group["momentum"] < 1:  # a subclass can ignore `dampening`
-        momentum = group["momentum"] ** min(exponent, _MOST_FOR_SGD)
+        if for_sgd == 1:
+            return {}
+        momentum = group["momentum"] ** min(exponent, for_sgd)
         # Nesterov's step adds the gradient once more.
         taken = group["momentum"] / momentum if group["nesterov"] else 1 - group["dampening"]
         return {"momentum": momentum, "dampening": 1 - taken * (1 - momentum) / (1 - group["momentum"])}

@@ -54,6 +54,9 @@ class StepRates:
         self.has_jumped = False
         """The program's rate has jumped, as at a restart of its schedule. No factor applies until the run's is back at 1."""
         self._last_rates: dict[int, float] = {}
+        self._peak_rates: dict[int, float] = {}
+        self.for_sgd = 1.0
+        """The most for the exponent of the last group. Half of the peak rate is as stable with half of the memory."""
         self._unseen_steps = 0
         self._replaced: list[tuple[dict[str, Any], str, Any, Any]] = []
         """A group, a key, the program's value, and that of the step."""
@@ -122,7 +125,9 @@ class StepRates:
             if rate is not None and self.done < self.steps:
                 entries["lr"] = rate = rate * (self.done + 1) / self.steps
             if self._scales and id(optimizer) not in self._writers and not chooses_own_rate(optimizer, group):
-                entries = {"lr": rate * self._factor_for(group)} | shorter_momentum(optimizer, group, self._exponent)
+                entries = {"lr": rate * self._factor_for(group)} | shorter_momentum(
+                    optimizer, group, self._exponent, self.for_sgd
+                )
                 if torch.is_tensor(rate) or (is_compiled and takes_tensor_rate(optimizer, group)):
                     entries["lr"] = self._in_tensor(group, entries["lr"])
             self._replaced += [(group, key, group[key], used) for key, used in entries.items()]
@@ -130,9 +135,12 @@ class StepRates:
 
     def _factor_for(self, group: dict[str, Any]) -> float:
         """The run's evidence would come a round too late. A rate on a device is not read, because that would stop each step."""
+        self.for_sgd = 1.0
         if getattr(group["lr"], "is_cpu", True):
             last, self._last_rates[id(group)] = self._last_rates.get(id(group), math.inf), float(group["lr"])
             self.has_jumped |= self._factor > _HARMLESS and float(group["lr"]) > _JUMP * last
+            peak = self._peak_rates[id(group)] = max(self._peak_rates.get(id(group), 0.0), rate := float(group["lr"]))
+            self.for_sgd = 2.0 if peak >= 2 * rate else 1.5 if peak >= 1.5 * rate else 1.0  # few values, for torch.compile
         return 1.0 if self.has_jumped else self._factor
 
     def _in_tensor(self, group: dict[str, Any], rate: Any) -> torch.Tensor:

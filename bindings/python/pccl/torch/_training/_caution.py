@@ -20,14 +20,16 @@ PLAIN = 10**9
 _USUAL_MEMORY, _WINDOW, _RISES, _FIRST_PAUSE = 25, 32, 3, 16
 
 
-def inner_memory(optimizers: list[Any], exponent: float = 1) -> int:
+def inner_memory(optimizers: list[Any], exponent: float = 1, for_sgd: float = 1) -> int:
     """The steps for which the optimizers repeat a gradient. 0: as usual. SparseAdam forgets only when a row is touched.
-    `exponent` is that of `scale_lr`."""
+    The exponents are those of `scale_lr`."""
     most = 0
     layers = (layer for optimizer in optimizers for layer in layers_of(optimizer))
     for layer in layers if exponent == 1 else (hooked_layer(optimizer) or optimizer for optimizer in optimizers):
         for own in getattr(layer, "param_groups", ()):
-            group = own if exponent == 1 or chooses_own_rate(layer, own) else own | shorter_momentum(layer, own, exponent)
+            group = (
+                own if exponent == 1 or chooses_own_rate(layer, own) else own | shorter_momentum(layer, own, exponent, for_sgd)
+            )
             decay = group["betas"][0] if isinstance(group.get("betas"), tuple | list) else group.get("momentum")
             if torch.is_tensor(decay) and decay.device.type == "cpu":  # a device would stop each step
                 decay = decay.item()

@@ -110,7 +110,7 @@ class Role:
         self._driver = Driver.PROGRAM
         self.loss_watch, self._caution, self._data_weight = LossWatch(), (0, False), 0.0
         self._scales_rate = self.has_rate_jumped = False
-        self.lr_factor = self.momentum_exponent = 1.0
+        self.lr_factor = self.momentum_exponent = self.for_sgd = 1.0
         """As of the last call that all replicas have followed. A sync in the background changes only the first one's status."""
         self._copies = Copies(model, self._hooks)
         self._written: list[tuple[str, int, int]] | None = None
@@ -338,7 +338,9 @@ class Role:
             self.library.add_weight(weight * self.data_rank()[1], unit)
         if self._setup.is_auto:
             watch = self.loss_watch
-            memory = PLAIN if watch.plain_windows else inner_memory(self._masters.optimizers, self.momentum_exponent)
+            memory = (
+                PLAIN if watch.plain_windows else inner_memory(self._masters.optimizers, self.momentum_exponent, self.for_sgd)
+            )
             if (caution := (memory, bool(watch.rises or watch.plain_windows or self.has_rate_jumped))) != self._caution:
                 self.library.set_inner_memory(*caution)
                 self._caution = caution
