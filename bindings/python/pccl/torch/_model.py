@@ -394,7 +394,19 @@ class Model:
         self._alone, self._named = alone, [] if self.root is not None else named_tensors(parameters)
         self._all: dict[str, Mirror] = {}
         self.trained: list[Mirror] = []
+        self.carried: dict[str, Mirror] = {}
+        """Tensors of the program's shared objects. They travel as frozen parameters do."""
+        self._carriers: list[Callable[[], dict[str, torch.Tensor]]] = []
         self.collect(additions or Additions())
+
+    def carry(self, find: Callable[[], dict[str, torch.Tensor]]) -> list[Mirror]:
+        """Before the first join. Returns those that newcomers will receive."""
+        new = {} if self._alone else {name: Mirror(name, "frozen", tensor.detach()) for name, tensor in find().items()}
+        self._carriers.append(find)
+        self.carried |= new
+        self._all |= new
+        self.arrange(self.names())
+        return [mirror for mirror in self.given if mirror.name in new]
 
     def collect(self, additions: Additions) -> None:
         """Finds the tensors. It can be repeated before the first join, and keeps the mirrors that exist."""
@@ -416,7 +428,7 @@ class Model:
         """The name of each tensor with the parts that wrappers add."""
         if not any(mirror.kind == "trained" for mirror in mirrors) and not self.expected:
             raise ValueError("invalid argument: parameters has nothing to train, because no tensor requires a gradient. Set requires_grad for those to train")
-        self._all = {mirror.name: mirror for mirror in mirrors}
+        self._all = {mirror.name: mirror for mirror in mirrors} | self.carried
         known = {id(mirror.tensor) for mirror in mirrors}
         self.outside = [Mirror(name, "trained", tensor) for name, tensor in additions.outside if id(tensor) not in known]
         self._contents = {m.name: f", content {m.content()}" for m in mirrors if m.kind == "frozen" and share_frozen == "compare"}
@@ -437,7 +449,7 @@ class Model:
         self._prepare_glances()
 
     def _can_thaw(self, mirror: Mirror) -> bool:
-        return self._shares_frozen and mirror.kind != "buffer" and mirror.dtype in _AVERAGED and not _overlaps(mirror.local)
+        return self._shares_frozen and mirror.name not in self.carried and mirror.kind != "buffer" and mirror.dtype in _AVERAGED and not _overlaps(mirror.local)
 
     def names(self) -> list[str]:
         return [mirror.name for mirror in self.trained]
@@ -462,7 +474,7 @@ class Model:
         self.catalogue += [self._nothing] if "nothing" in wanted and "nothing" not in self._all else []
         self.catalogue += extra
         self.trained[:] = [mirror for mirror in self.catalogue if mirror.kind == "trained"]
-        self.given = [m for m in full if m.kind == "buffer" or (m.kind == "frozen" and self._shares_frozen)]
+        self.given = [m for m in full if m.kind == "buffer" or m.name in self.carried or (m.kind == "frozen" and self._shares_frozen)]
         self.thawing = {name: mirror for name, mirror in self.thawing.items() if name not in wanted}
         self._first_values = {name: self._first_values[name] for name in self.thawing}
 
@@ -517,6 +529,11 @@ class Model:
 
     def refresh(self) -> None:
         """Looks up all tensors by name. Raises RuntimeError if the model has changed in a way that is not possible during a run."""
+        carried = {name: tensor for find in self._carriers for name, tensor in find().items()}
+        for name, mirror in self.carried.items():
+            mirror.detached = name not in carried or mirror.is_outgrown_by(carried[name])  # a member's record has it then
+            if not mirror.detached:
+                mirror.follow(carried[name].detach())
         if self.root is None:
             for mirror in self._all.values():
                 mirror.follow(mirror.tensor)
@@ -525,6 +542,8 @@ class Model:
             mirror.follow(mirror.tensor)
         found = {item.name: item for item in _tensors_of(self.root)}
         for name, mirror in self._all.items():
+            if name in self.carried:
+                continue
             item = found.pop(name, None)
             if mirror.kind == "buffer" and (item is None or (item.kind == "buffer" and mirror.is_outgrown_by(item.tensor))):
                 mirror.detached = True
@@ -574,7 +593,7 @@ class Model:
 
     def frozen_samples(self) -> dict[str, torch.Tensor]:
         """The bytes of the first elements of each frozen parameter that newcomers receive. Call `fetch` first."""
-        first = {m.name: next(boxes_of_range(m.values.shape, 0, min(128, m.values.numel()))).of(m.values) for m in self.given if m.kind == "frozen"}
+        first = {m.name: next(boxes_of_range(m.values.shape, 0, min(128, m.values.numel()))).of(m.values) for m in self.given if m.kind == "frozen" and m.name not in self.carried}
         return {name: torch.empty(one.shape, dtype=one.dtype, device="cpu").copy_(one).reshape(-1).view(torch.uint8) for name, one in first.items()}
 
     def _warn_frozen(self, name: str) -> None:

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import json
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import torch
 
 from .._masters import layers_of
 from .._model import _tensors_of, _unwrapped
-from .._state._encoding import _type_of, decode, encode, items_of, unsent
+from .._state._encoding import _type_of, decode, drop_unsaved, encode, items_of, refuse_unsent
 from .._state._program_state import ProgramState, Scope
 from .._state._schedule import set_entry, steps_by_itself, unwrapped
 from .._state._schedule_part import _SCHEDULED
@@ -29,19 +29,12 @@ FROZEN_BYTES = 16 << 20
 _REPLICATORS = torch.nn.parallel.DistributedDataParallel, torch.nn.DataParallel
 
 
-def _cannot_store(what: str) -> TypeError:
-    return TypeError(
-        f"checkpoint_dir cannot store {what}. "
-        "Let `state_dict` return only dense tensors, arrays, numbers, texts, lists, tuples, sets and dictionaries"
-    )
-
-
 class _Aside(dict[str, torch.Tensor]):
     def __setitem__(self, name: str, tensor: torch.Tensor) -> None:
         if name in self:
             raise ValueError(f"checkpoint_dir cannot store two tensors with the name {name}. Give one of them another key")
         if tensor.dtype not in TYPE_NAMES:
-            raise _cannot_store(f"{name}, because safetensors lacks the type {tensor.dtype}")
+            raise TypeError(f"checkpoint_dir cannot store {name}, because safetensors lacks the type {tensor.dtype}. Cast it")
         super().__setitem__(name, tensor)
 
 
@@ -51,29 +44,6 @@ def _stored(tree: Any) -> Iterator[dict[str, Any]]:
         yield tree
     for one in items_of(tree).values():
         yield from _stored(one)
-
-
-def _entries(value: Any) -> Iterable[tuple[Any, Any]]:
-    return value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list | tuple) else ()
-
-
-def _refuse_modules(state: Any, path: str) -> None:
-    """`encode` would take a module for a function, which each program has itself."""
-    if isinstance(state, torch.nn.Module):
-        raise _cannot_store(f"the module {path} without pickle")
-    for key, one in _entries(state):
-        _refuse_modules(one, f"{path}.{key}")
-
-
-def _drop_unsaved(state: Any, tree: Any) -> Any:
-    """`decode` keeps the keys that only the present state has."""
-    trees = {decode(json.loads(key)): one for key, one in items_of(tree).items()}
-    for key, one in list(_entries(state)):
-        if key in trees:
-            _drop_unsaved(one, trees[key])
-        elif isinstance(state, dict):
-            del state[key]
-    return state
 
 
 def _settings_of(group: dict[str, Any]) -> dict[str, Any]:
@@ -158,8 +128,6 @@ class Objects:
         inside, outside = self._parameters()
         names = {id(one): name for name, one in inside.items()}
         states = {"loop": loop} | self.program.save(Scope.OBJECT)
-        for name in self.program.parts(Scope.OBJECT):
-            _refuse_modules(states[name], name)
         tensors: dict[str, torch.Tensor] = {}
         if with_model:
             state, keys = self._module_state()
@@ -169,8 +137,8 @@ class Objects:
             states["extra"] = {name: state[key] for name, key in keys.items() if name not in tensors}
             states |= {name: one.state_dict() for name, one in self._optimizers.items()}
         trees = {name: encode(state, aside, (name,)) for name, state in states.items()}
-        if refused := [what for name, tree in trees.items() for what in unsent(tree, name)]:
-            raise _cannot_store(f"{refused[0]} without pickle")
+        for name, tree in trees.items():
+            refuse_unsent(name in self.program.parts(Scope.OBJECT) and states[name], tree, name, "checkpoint_dir cannot store")
         snapshot.manifest = {
             "export": {name: names.get(id(one), "") for name, one in tensors.items()},
             "optimizers": [one.kind for one in self._optimizers.values()],
@@ -249,7 +217,7 @@ class Loading:
             tensor = self._tensors[path]
             return tensor.to(self._patterns[path].device) if name in self._others and path in self._patterns else tensor
 
-        return _drop_unsaved(decode(self._trees[name], own, make), self._trees[name])
+        return drop_unsaved(decode(self._trees[name], own, make), self._trees[name])
 
     def load_model(self) -> None:
         extra = self.decoded("extra")

@@ -37,6 +37,7 @@ from ._team import Team
 from ._writer import FrozenChanged, NotExported, Writer
 
 _VOTE_EVERY_S, _MOST_STEPS_PER_VOTE = 0.25, 16
+_CHEAP_S = 0.05
 _LAST_PAUSES_S = (0.0, 0.5, 2.0)
 """Before each attempt of a peer's last save."""
 
@@ -65,6 +66,10 @@ class Saver:
         self._step = self._model_step = self._outer_steps = self._length = self._local_lineage = 0
         self.steps_made = self._vote_in = self._voted_after = 0
         self._began_at = self._due_at = self._overdue_at = self._voted_at = self._blocked_s = 0.0
+        self._held: tuple[int, Callable[[], None] | None] = 0, None
+        """A snapshot in the staging memory that only the end of the peer would write, and its step."""
+        self._taken, self._taken_at = (0, 0), 0.0
+        self.unit = "step"
         self.failure: str | None = None
 
     def describe(self) -> Snapshot:
@@ -116,6 +121,20 @@ class Saver:
                 self._plan(0.0)
             self._blocked_s = time.monotonic() - began
 
+    def hold(self, status: TrainerStatus) -> None:
+        """Before a validation. Copies of a large state take at most 2 % of the time, so an earlier one can stand in."""
+        self._follow(status)
+        self._collect()
+        began, is_new = time.monotonic(), self.steps_made > 0 and self._taken != (self._step, self.steps_made)
+        is_affordable = self._blocked_s < _CHEAP_S or (self._job is None and began > self._taken_at + 50 * self._blocked_s)
+        if self.team.least(is_new and is_affordable)[0]:
+            self._held = self._step, self._take(Stage.TRAINING)
+            self._blocked_s = time.monotonic() - began
+
+    def take_held(self) -> Callable[[], None] | None:
+        self._step, write = self._held
+        return write
+
     def _prepare(self) -> None:
         """The optimizers have their states now."""
         snapshot, staging, writer = self.describe(), self._staging, self._writer
@@ -154,6 +173,7 @@ class Saver:
         return bool(self.team.least(not self.team.is_first_replica or self._role.library.is_due())[0])
 
     def _free_staging(self) -> Staging:
+        self._held = 0, None
         if self._job is not None and not self._job.is_over():
             return Staging()
         return self._staging
@@ -172,7 +192,7 @@ class Saver:
 
     def _take(self, stage: Stage) -> Callable[[], None] | None:
         """Copies the state, and returns the function that writes it."""
-        self._token += 1
+        self._token, self._taken, self._taken_at = self._token + 1, (self._step, self.steps_made), time.monotonic()
         role, staging, folder = self._role, self._free_staging(), folder_name(self._step, self._token)
         try:
             # The library comes first: during a long copy, it can begin a round without the program.
@@ -214,11 +234,13 @@ class Saver:
 
     def _report(self, step: int, error: Exception | None) -> None:
         if isinstance(error, NotExported):
-            _tell(f"step {step} is saved in {self._url}, but {error}")
+            _tell(f"{self.unit} {step} is saved in {self._url}, but {error}")
         elif error is not None:
-            _tell(f"step {step} is not saved in {self._url}: {type(error).__name__}: {error}. The earlier checkpoints stay")
+            _tell(
+                f"{self.unit} {step} is not saved in {self._url}: {type(error).__name__}: {error}. The earlier checkpoints stay"
+            )
         elif self.failure:
-            _tell(f"step {step} is saved in {self._url}, which works again")
+            _tell(f"{self.unit} {step} is saved in {self._url}, which works again")
         self.failure = None if error is None else str(error) or type(error).__name__
         if self._role._setup.communicator is not None and not self._role.library.closed:
             with contextlib.suppress(PCCLError):
@@ -251,7 +273,7 @@ class Saver:
                 if job.error is None or is_slow or isinstance(job.error, FloatingPointError | TimeoutError):
                     break
             self._report(self._step, job.error)
-        self._job, self._staging, self._departure = None, Staging(), None
+        self._job, self._staging, self._departure, self._held = None, Staging(), None, (0, None)
 
     def await_team(self) -> None:
         """After `end`, in all processes. One that returned earlier would wait in the program's next collective, whose timeout

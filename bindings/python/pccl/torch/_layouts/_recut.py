@@ -142,7 +142,7 @@ class Recut:
         return first
 
     def join(self, limit: float | None) -> None:
-        self._introduction: tuple[bytes, int] = self._call("join", lambda library: library.join(limit) or library.introduction())
+        self._call("join", lambda library: library.join(limit))
 
     def cut_of_run(self) -> str:
         return str(self._holders.together("join", lambda: max(part.library.cut_of_run() for part in self._parts)))
@@ -297,8 +297,8 @@ class Recut:
         trained = set(self._model.names())
         return sorted(one for one in written if one[0] in trained)
 
-    def introduction(self) -> tuple[bytes, int]:
-        return self._introduction
+    def introduction(self) -> Any:
+        return self._holders.together("join", lambda: self._parts[0].library.introduction())
 
     @property
     def closed(self) -> bool:

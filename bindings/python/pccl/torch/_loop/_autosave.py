@@ -7,6 +7,8 @@ import warnings
 import weakref
 from typing import Any
 
+import torch
+
 from ..._enums import Method
 from ..._serving import _tell
 from .._base._torch_private import has_step_hooks
@@ -14,6 +16,7 @@ from .._directory._checkpoint import Checkpoint, Stage
 from .._directory._objects import Objects
 from .._directory._saver import Saver
 from .._masters import layers_of
+from .._model import local_part
 from .._state._program_state import Scope
 from .._training._record import Driver
 from .._training._status import TrainerStatus
@@ -34,7 +37,9 @@ class Autosave(Keeper):
             if restores_place(loader):
                 role.program.add(f"loader{number}", Scope.OBJECT, loader.state_dict, loader.load_state_dict)
         self.saver = Saver(url, role, entry, Objects(module, loop.optimizers, loop.schedulers, role.program), lambda: me._parts())
+        self.saver.unit = loop.unit
         self._hooks: list[Any] = []
+        self._weights: list[torch.Tensor] = []
         self._position = (0, 0)
         """In the data, after the last step."""
         self._loaded: Checkpoint | None = None
@@ -94,11 +99,36 @@ class Autosave(Keeper):
             )
         is_last = loop.done or status.left or status.run_finished
         self.saver.after_step(status if loop.unit == "step" else loop.method.status, is_last)
+        if loop.body == "ended" and not (status.left or status.run_finished):
+            self.before_validation()
+
+    def _some_weights(self) -> list[torch.Tensor]:
+        """Waits for no device."""
+        trained = self._loop.role.model.trained
+        tensors = (torch.atleast_1d(local_part(trained[at].tensor)) for at in {0, len(trained) // 2, len(trained) - 1})
+        return [one[(0,) * (one.ndim - 1)][:256].clone() for one in tensors]
+
+    def note_weights(self) -> None:
+        self._weights = self._some_weights()
+
+    def before_validation(self) -> None:
+        if self._loop.body != "tail":
+            self.saver.hold(self._loop.method.status)
+
+    def _why_unsound(self) -> str:
+        if self._loop.body != "batches":
+            return "before the body of its epoch has returned"
+        if self._loop.moment != "sound":
+            return "within a step"
+        pairs = zip(self._weights, self._some_weights(), strict=False)
+        return (
+            "" if all(torch.equal(then, now.to(then)) for then, now in pairs) else "with other weights than after its last step"
+        )
 
     def end(self, loop: Loop, is_orderly: bool) -> None:
         for hook in self._hooks:
             hook.remove()
-        self._finish() if is_orderly else self._leave(loop.moment == "sound")
+        self._finish() if is_orderly else self._leave()
 
     def _finish(self) -> None:
         """After the last average or the departure. The peer stays connected during the save only for an operator."""
@@ -115,13 +145,16 @@ class Autosave(Keeper):
             if loop.in_run:
                 loop.close()
 
-    def _leave(self, is_sound: bool) -> None:
+    def _leave(self) -> None:
         """The snapshot comes first, because closing aborts the averages in flight."""
         saver = self.saver
         try:
-            write = saver.take_last(self._loop.method.status, Stage.ENDED, waits=False) if is_sound and saver.steps_made else None
-            if saver.steps_made and not is_sound:
-                _tell("this peer ends within a step, and cannot save that state. Its earlier checkpoints stay")
+            write = None
+            if saver.steps_made and (why := self._why_unsound()):
+                write = saver.take_held()
+                _tell(f"this peer ends {why}, and cannot save that state. It will resume from an earlier one")
+            elif saver.steps_made:
+                write = saver.take_last(self._loop.method.status, Stage.ENDED, waits=False)
         finally:
             self._loop.close(is_orderly=False)
         saver.end(write)

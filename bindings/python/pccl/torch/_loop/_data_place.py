@@ -55,8 +55,10 @@ class DataPlace:
         self._was_loaded = bool(self.saved)
         if not resumes:
             self.saved = {}
-            if self._stream:
+            if self._stream or (self._was_loaded and not self.loaders):
                 _random.vary(stream)
+        elif "random" in self.saved:
+            _random.restore(self.saved["random"])
         self.arrange(self.loaders)
         self._unchecked = self.orders
 

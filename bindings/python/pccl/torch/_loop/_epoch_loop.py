@@ -15,8 +15,10 @@ from .._state._program_state import Scope
 from .._trainer import Trainer, TrainerStatus
 from .._training._record import Position, WeightUnit
 from .._training._role import Phase
+from ._data_check import describe_data, difference
 from ._data_place import DataPlace
 from ._loop_state import Loop
+from ._repetition import Repetition
 from ._restore import Plan
 from ._shared_epochs import SharedEpochs
 
@@ -35,13 +37,23 @@ class EpochLoop(Loop):
         self._owner: Literal["batches", "epochs"] = "batches"
         """The function that moves to the next epoch."""
         self._saved: dict[str, Any] = {}
+        self.data_seen: dict[str, Any] = {}
+        self.role.program.add("data", Scope.RUN, lambda: me.data_seen, lambda other: me._compare_data(other))
+        self._repeated_epoch: int | None = None
+        self._repetition: Repetition | None = None
+        self._objects_of_epoch: int | None = None
+        """A peer that has returned takes a member's objects when its loop has reached that member's epoch."""
         self._has_run_through = self._is_flushed = False
         self._other_parameters: list[torch.Tensor] = []
         """After the batches of an epoch with accumulation: the run's, and after a last step the program's."""
 
     def _describe(self, step: int) -> dict[str, Any]:
         rates = {"counts": self.pacer.counts_for_newcomer(), "has_other_rate": self.schedules.has_other_rate()}
-        return self.shared.describe() | rates | {"step": step}
+        return self.shared.describe() | rates | {"step": step, "is_open": self.position.is_open}
+
+    def _compare_data(self, other: dict[str, Any]) -> None:
+        if other and (cause := difference(self.data_seen, other)):
+            warnings.warn(f"this peer's data set differs from a member's: {cause}", stacklevel=6)
 
     @property
     def length(self) -> int:
@@ -49,7 +61,19 @@ class EpochLoop(Loop):
 
     @property
     def position(self) -> Position:
-        return Position(self.shared.position, self.shared.position, self.steps, self.shared.epoch)
+        is_open = self.body == "ended" or (self._owner, self.body) == ("epochs", "batches")
+        return Position(self.shared.position, self.shared.position, self.steps, self.shared.epoch, is_open)
+
+    def _positions_in_run(self, count: int) -> tuple[Position, Position | None]:
+        """A newcomer must run a member's coming validation only for the sake of the shared objects."""
+        run = Position(count, count, epoch=self.shared.epoch_at(count))
+        if (sent := self.received.parts.get("run's epochs")) is None:
+            return run, None
+        return run, Position(count, count, sent["step"], sent["epoch"], sent["is_open"] and bool(self.registered.shared))
+
+    def offer(self, step: int) -> None:
+        self.data_seen = self.data_seen or describe_data(getattr(self.shared.loader, "base_dataloader", self.shared.loader))
+        super().offer(step)
 
     def count_of(self, parts: dict[str, Any]) -> int:
         super().count_of(parts)
@@ -68,6 +92,9 @@ class EpochLoop(Loop):
         self.shared.end_at(self.method.status.inner_steps)
 
     def show(self, count: int) -> None:
+        if self.position.is_open and self.shared.position >= self.length:
+            self._repeated_epoch = self.shared.epoch
+            return self.pacer.recount()
         self.shared.position = count
         self.shared.epoch = self.shared.run_epoch
         self.steps = self.shared.step_after(self.shared.total_steps)
@@ -76,6 +103,7 @@ class EpochLoop(Loop):
         self._saved = saved = json.loads(parts["epochs"]) | {"schedule": json.loads(parts.get("schedule", "null"))}
         self.shared.assume(saved)
         self.shared.position, self.total_steps = saved["position"], self.shared.total_steps
+        self.shared.epoch, self.body = saved["epoch"], "ended" if saved.get("is_open") else "batches"
         super().load(parts)
 
     def _resume_schedule(self, parts: dict[str, Any]) -> None:
@@ -92,19 +120,20 @@ class EpochLoop(Loop):
             if "schedule" in run and shared.fits_schedule(source) and self.schedules.load(run["schedule"], source["step"]):
                 self.pacer.recount(source["counts"])
         shared.position, shared.seed = count, self.method.status.seed
-        self._enter_run_epoch(source or self._describe(self.steps))
-        self.data.begin_epoch(0, 0, lambda: None)  # it restores the random numbers of a checkpoint
+        self._enter(plan.epoch, source or self._describe(self.steps))
         self.pacer.begin(None)
 
     def await_work(self) -> None:
-        """An epoch that ends without a batch for a newcomer is not one of its program."""
-        while self.shared.position and not self.has_batch() and self.in_run and not self.shared.is_over:
-            self._enter_run_epoch(self._describe(self.steps))
+        """An epoch that ends without a batch for a newcomer is not one of its program, unless that shares objects."""
+        shared = self.shared
+        while shared.position and self.body == "batches" and not self.has_batch() and self.in_run and not shared.is_over:
+            self._enter(shared.epoch if self.registered.shared else shared.run_epoch, self._describe(self.steps))
         super().await_work()
 
-    def _enter_run_epoch(self, source: dict[str, Any]) -> None:
+    def _enter(self, epoch: int, source: dict[str, Any]) -> None:
         shared = self.shared
-        shared.begin_epoch(shared.run_epoch)
+        shared.begin_epoch(epoch)
+        self._repeated_epoch, self.body = (epoch, "ended") if epoch < shared.run_epoch else (None, "batches")
         self.total_steps = shared.total_steps
         self.steps = self.scheduled_at = shared.step_after(shared.total_steps)
         self.pacer.align(source["counts"], (source["epoch"], source["step"]), (shared.epoch, self.steps))
@@ -116,6 +145,12 @@ class EpochLoop(Loop):
         super().follow(step)
         self.pacer.remember()
 
+    def _take_objects(self) -> None:
+        self._objects_of_epoch = self.received.parts.get("run's epochs", {}).get("epoch")
+        if self._objects_of_epoch is not None and self._objects_of_epoch <= self.shared.epoch:
+            self._objects_of_epoch = None
+            super()._take_objects()
+
     def _weigh_step(self) -> tuple[float, WeightUnit]:
         self.shared.note_rates(self.pacer.groups())
         self.role.has_rate_jumped, self.role.for_sgd = self.rates.has_jumped, self.rates.for_sgd
@@ -123,7 +158,13 @@ class EpochLoop(Loop):
 
     def _after_step(self, status: TrainerStatus) -> tuple[TrainerStatus, int]:
         self.total_steps = self.shared.total_steps
-        return self.wait(status), self.shared.step_after(self.steps)
+        status = self.wait(status)
+        self._note_end()
+        return status, self.shared.step_after(self.steps)
+
+    def _note_end(self) -> None:
+        if (self._owner, self.body) == ("epochs", "batches") and self.shared.has_epoch_ended:
+            self.body = "ended"
 
     def stop(self) -> None:
         super().stop()
@@ -155,7 +196,7 @@ class EpochLoop(Loop):
 
     def _parameters(self) -> list[torch.Tensor]:
         self.role.model.reshard()
-        return [local_part(one.tensor).detach() for one in self.role.model.trained]
+        return [local_part(one.tensor).detach() for one in self.role.model.trained] + self.role.model.persistent_buffers()
 
     def _swap_parameters(self) -> None:
         for number, own in enumerate(self._parameters()):
@@ -181,11 +222,14 @@ class EpochLoop(Loop):
         if self._is_flushed and not self.done:
             self._swap_parameters()
         self._other_parameters, self._is_flushed = [], False
+        self._repeated_epoch = self._repetition = self.undo_step = None
         if self.shared.has_open_step and not self.shared.has_stepped:
             warnings.warn("this peer has made no step in an epoch. Call peer.step, or accumulate fewer batches", stacklevel=3)
         self.pacer.between_epochs()
         self.follow(self.shared.step_after(self.steps))
         self.shared.begin_epoch(self.shared.epoch + 1)
+        self.body = "batches"
+        self.keeper.note_weights()
 
     def _check_joined(self) -> None:
         if self.role.phase is Phase.MADE:
@@ -197,15 +241,25 @@ class EpochLoop(Loop):
             warnings.warn(
                 "the first call of batches has made all epochs. Iterate over peer.epochs() instead of a range", stacklevel=3
             )
+        try:
+            yield from self._repetition.around(self.shared.spare_batches()) if self._repetition else self._batches()
+        finally:
+            self.body = "tail" if self.body == "ended" else self.body
+
+    def _batches(self) -> Iterator[Any]:
         while self.in_run and not self.shared.is_over:
             self.pacer.between_epochs(is_top=True)
+            if self._objects_of_epoch is not None:
+                self._take_objects()
             while self.has_batch():
                 yield self.shared.load()
             self.end_batches()
             if not self.in_run:
                 return
             if self._owner == "epochs":
-                if self.shared.per_step > 1 and (self.method.status.world_size > 1 or self.done):
+                self._note_end()
+                self.keeper.before_validation()
+                if self.shared.can_step_late and (self.method.status.world_size > 1 or self.done):
                     self._other_parameters = [one.to("cpu", copy=True) for one in self._parameters()]
                 return
             self.next_epoch()
@@ -218,9 +272,13 @@ class EpochLoop(Loop):
     def _epochs(self) -> Iterator[int]:
         self._owner = "epochs"
         try:
-            while self.in_run and not self.shared.is_over:
+            while (self.in_run and not self.shared.is_over) or self._repeated_epoch is not None:
+                if self._repeated_epoch is not None:
+                    self._repetition = Repetition(self)
+                    self.undo_step = self._repetition.undo
                 yield self.shared.epoch
                 if not self.in_run:
+                    self._repeated_epoch = self._repetition = self.undo_step = None
                     return
                 if not self.shared.has_epoch_ended:
                     raise RuntimeError(

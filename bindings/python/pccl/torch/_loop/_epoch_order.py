@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import torch
-from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset, RandomSampler, SequentialSampler
+from torch.utils.data import BatchSampler, DistributedSampler, IterableDataset, RandomSampler, SequentialSampler
 
 from . import _random
 from ._data_order import length_of
@@ -100,7 +100,7 @@ def _copied(value: Any) -> Any:
 
 
 @contextlib.contextmanager
-def _process_seeded(number: int) -> Iterator[None]:
+def process_seeded(number: int) -> Iterator[None]:
     with _OF_PROCESS:
         before = _random.state()
         torch.default_generator.manual_seed(number)
@@ -117,11 +117,13 @@ class EpochOrder:
     def __init__(self, loader: Any, rank: int, ranks: int) -> None:
         """This process reads part `rank` of `ranks` of its island's batches, unless the sampler says otherwise."""
         base = getattr(loader, "base_dataloader", loader)  # Accelerate's wrapper
-        if not isinstance(base, DataLoader):
-            raise _refuse(f"the loader is a {type(loader).__name__}", "Pass a DataLoader, or give the run a number of steps")
         if isinstance(base.dataset, IterableDataset) or length_of(loader) is None:
             raise _refuse("a stream has no indices or no length", "Use total_steps instead, or max_steps without share_epochs")
         source: Any = base.sampler if base.batch_sampler is None else base.batch_sampler
+        if length_of(source) is None:
+            raise _refuse(
+                f"the sampler of the {type(base).__name__} has no end", "Pass a DataLoader with persistent_workers=True"
+            )
         parts, own, is_split = 1, 0, getattr(source, "split_batches", False)
         if hasattr(source, "num_processes"):  # Accelerate deals batches to processes
             parts, own, source = source.num_processes, source.process_index, source.batch_sampler
@@ -141,7 +143,7 @@ class EpochOrder:
             raise ValueError("invalid argument: loader has no batches. Pass one with at least one batch")
         self._cursors: list[dict[str, int]] = [{}]
         """By epoch: the integers that the sampler has changed in itself while it drew the earlier ones."""
-        with _process_seeded(0):
+        with process_seeded(0):
             self.places = len(_seeded(self._source, 0, 0))
         generator = getattr(self._source, "generator", None)
         self.own_seed = generator.initial_seed() if isinstance(generator, torch.Generator) else torch.initial_seed()
@@ -158,6 +160,9 @@ class EpochOrder:
             self.shuffle = self._used_shuffle = known.get(self.fingerprint, 0)
             self.fingerprint = next(iter(known)) if self.shuffle else self.fingerprint
 
+    def forget(self) -> None:
+        self._drawn = {}
+
     def use_shuffle(self, number: int) -> None:
         """That of the run."""
         if self.shuffle and number not in (0, self._used_shuffle):
@@ -172,7 +177,7 @@ class EpochOrder:
         while not is_of_torch and len(self._cursors) <= epoch and (len(self._cursors) == 1 or self._cursors[-1]):
             self._draw(seed, len(self._cursors) - 1)
         cursor = self._cursors[min(epoch, len(self._cursors) - 1)]
-        with contextlib.nullcontext() if is_of_torch else _process_seeded(_hash((seed, epoch), 4)):
+        with contextlib.nullcontext() if is_of_torch else process_seeded(_hash((seed, epoch), 4)):
             before = _integers_of(sampler := _seeded(self._source, seed, epoch, cursor))
             items = map(_plain, itertools.islice(sampler, most))
             head = list(itertools.islice(items, 1))

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from .._island import Island
+from .._state._changed_frozen import ChangedFrozen
 from .._state._program_state import Record, Scope
 from .._state._schedule import advance
 from .._state._schedule_pace import Pacer
@@ -21,6 +22,7 @@ from .._training._record import Driver, Position, StopCause, WeightUnit
 from . import _dormant
 from ._data_place import DataPlace
 from ._final_model import FinalModel
+from ._registered import Registered
 from ._restore import Plan, plan_restore
 
 
@@ -61,8 +63,14 @@ class Keeper:
     def begin(self) -> None:
         """After the restore."""
 
+    def note_weights(self) -> None:
+        """The model has the trained weights."""
+
     def after_step(self, status: TrainerStatus) -> None:
-        """The state is sound."""
+        """All parts are at one step."""
+
+    def before_validation(self) -> None:
+        """The program can now change its parts in ways that no checkpoint must have."""
 
     def end(self, loop: Loop, is_orderly: bool) -> None:
         loop.close(is_orderly)
@@ -78,6 +86,11 @@ class Loop:
         self.optimizers, self.schedulers, self.total_steps = optimizers, schedulers, total
         self.schedules, self.pacer = Schedules(optimizers, schedulers.copy, total), Pacer(optimizers, schedulers)
         self.rates, self.final_model, self.keeper = StepRates([], 0), FinalModel(self.role), Keeper()
+        self.registered, self.frozen = Registered(self.role), ChangedFrozen(self.role.model)
+        self.body: Literal["batches", "ended", "tail"] = "batches"
+        """The place in the body of a loop over `epochs`. The epoch has "ended" before `batches` returns."""
+        self.undo_step: Callable[[], None] | None = None
+        """Takes the place of a step in a repeated epoch."""
         self.steps, self.stream, self.in_run, self.owns_island = 0, 0, False, False
         self.moment: Literal["sound", "updating"] = "updating"
         """While it updates, the model, the optimizers, the schedulers and the library can be at different steps."""
@@ -106,6 +119,9 @@ class Loop:
         program.add("finished", Scope.RUN, lambda: bool(me.final_model), lambda finished: me._compare_end(finished))
         program.add("dormant values", Scope.RUN, lambda: _dormant.save(me.role))
         program.add("buffers", Scope.END, model.persistent_buffers)
+        program.add("frozen", Scope.MEAN, self.frozen.tensors)
+        program.add("changed", Scope.RUN, self.frozen.names, self.frozen.known.update)
+        program.add("changed", Scope.PEER, lambda: tuple(me.frozen.names()), self.frozen.known.update)
         program.add("steps", Scope.PEER, lambda: me.steps)
         program.add("stream", Scope.PEER, lambda: me.stream)
         program.add("warm_up", Scope.PEER, lambda: (me.rates.steps, me.rates.done))
@@ -147,6 +163,10 @@ class Loop:
     @property
     def position(self) -> Position:
         return Position(self.steps, self.steps, self.steps)
+
+    def _positions_in_run(self, count: int) -> tuple[Position, Position | None]:
+        """The run's, and that of the parts that a member has sent."""
+        return Position(count, count), None
 
     @property
     def done(self) -> bool:
@@ -245,13 +265,17 @@ class Loop:
     def restore(self, warmup_steps: int) -> None:
         """After the join."""
         count, (self.received, self.stream) = self.method.status.inner_steps, self.role.introduction()
-        plan = plan_restore(self.position, self.loaded, Position(count, count), self.stream)
+        plan = plan_restore(self.position, self.loaded, *self._positions_in_run(count), self.stream)
         if plan.source == "member":
             self.final_model.forget()
             _dormant.load(self.role, self.received.parts.get("dormant values", {}))
         self.data.begin(self.stream, self.total_steps, resumes=plan.draws == "continue")
         self.role.program.adopt(self.received)
+        if plan.objects == "member":
+            self.registered.take(self.received.parts.get("objects", {}), count > 0 and self.method.status.world_size > 1)
+        self.frozen.begin()
         self.seek(count, plan)
+        self.warn_of_missing()
         # The first steps of the run are as large as a newcomer's, and would be outliers beside smaller ones.
         young = max(0, warmup_steps - self.steps) if self.traits.applies_on_arrival else 0
         self.rates = StepRates(self.optimizers, *self.loaded.get("warm_up", (warmup_steps * plan.warms_up, young)))
@@ -265,12 +289,24 @@ class Loop:
         self.moment, self.scheduled_at = "updating", scheduled_at
         yield
         self.rates.follow(self.role.lr_factor, self.role.momentum_exponent)
+        if self.registered.shared and self.method.status.rejoined:
+            before, (self.received, _) = self.received, self.role.introduction()
+            if self.received.parts != before.parts:
+                self._take_objects()
+        self.keeper.note_weights()
         self.moment = "sound"
+
+    def _take_objects(self) -> None:
+        self.registered.take(self.received.parts.get("objects", {}), is_needed=False)
+
+    def warn_of_missing(self) -> None:
+        self.pacer.warn_of_missing([*self.schedules._wrapped(), *self.registered.things.values()])
 
     def step(self, samples: float | None) -> TrainerStatus:
         self.data.check_use()
         self.final_model.forget()
         self.pacer.note_step(self.span, self.due)
+        self.warn_of_missing()
         if self.traits.counts_samples and ((weight := self._weigh_step())[0] or samples):
             self.role.step_weight = (float(samples), WeightUnit.SAMPLES) if samples else weight
         status, step = self._after_step(self.method.step())

@@ -23,7 +23,6 @@ from .._island import Island
 from .._methods import AutoDiLoCo, DiLoCo, Local
 from .._model import Additions, reshard
 from .._state import _trained
-from .._state._program_state import Scope
 from .._state._step_rates import can_scale
 from .._trainer import Trainer, TrainerStatus, call_with_additions
 from .._training import _entry
@@ -91,6 +90,7 @@ class Participant:
         optimizer: The inner optimizer, or a list of them. Their parameters are averaged, including those outside `model`.
         scheduler: A scheduler of learning rates, or a list. It keeps the pace at which the program steps it.
         loader: A DataLoader, or a list of them. Without `epochs`, each peer reads all of it, from a place of its own.
+            With `epochs`, it can be wrapped, or be `range(steps)` for a program that draws its own batches.
         epochs: The peers share this many epochs, and together train on each sample once in each.
         scale_lr: With `epochs`, True makes up for each peer's fewer steps: the run multiplies the learning rate by up to the
             number of machines, and shortens the momentum. False only drops the line in the log that suggests it.
@@ -181,7 +181,7 @@ class Participant:
         self._loop = loop = Loop(*program, total) if epochs is None else EpochLoop(*program, self._share(loader, epochs))
         self._state = PeerState(loop)
         self._scale_lr = False if epochs is None else scale_lr
-        """None until the log has suggested it."""
+        self._owes_advice = self._role.data_rank()[0] == 0
         if scale_lr and sum(map(can_scale, optimizers)):
             self._role.scale_rate()
         self._stops_with_others = framework.shares_early_stop and not isinstance(self._entry, Island)
@@ -205,14 +205,15 @@ class Participant:
         return SharedEpochs(self._role, _listed(loader)[0], epochs)
 
     def register(self, **objects: Any) -> None:
-        """Before `join`: `checkpoint_dir` also saves and resumes these objects, such as `scaler=scaler, ema=ema`. Each needs
+        """Before `join`: checkpoints also have these objects of this peer, such as `scaler=scaler`. Each is a dictionary, or has
         `state_dict` and `load_state_dict`."""
-        if self._role.phase is not Phase.MADE:
-            raise RuntimeError("this participant cannot register objects: it has joined already. Register them before the block")
         for name, thing in objects.items():
-            if not (hasattr(thing, "state_dict") and hasattr(thing, "load_state_dict")):
-                raise TypeError(f"invalid argument: {name} is {shown(thing)}. Pass an object with state_dict and load_state_dict")
-            self._role.program.add(f"registered.{name}", Scope.OBJECT, thing.state_dict, thing.load_state_dict)
+            self._loop.registered.add(name, thing, is_shared=False)
+
+    def share(self, **objects: Any) -> None:
+        """As `register`, for objects of the run, such as `ema=ema, best={"loss": math.inf}`. A newcomer receives a member's."""
+        for name, thing in objects.items():
+            self._loop.registered.add(name, thing, is_shared=True)
 
     @property
     def save_failure(self) -> str | None:
@@ -260,9 +261,10 @@ class Participant:
                 "average_outside=False keeps them this peer's own"
             )
 
-    def _suggest_scaling(self, status: TrainerStatus) -> None:
-        if self._scale_lr is None and status.world_size > 1 and self._role.data_rank()[0] == 0:
-            self._scale_lr = False
+    def _advise(self) -> None:
+        """When the run first has several members."""
+        self._loop.registered.warn_of_risks(isinstance(self._loop, EpochLoop))
+        if self._scale_lr is None:
             _tell(
                 "each peer makes only a part of one machine's steps, so the model can end worse. Pass scale_lr=True, or "
                 "scale_lr=False if the program has raised its learning rate for that itself"
@@ -276,6 +278,9 @@ class Participant:
         With `epochs`, the call also waits until this peer has its next batch or the epoch has ended."""
         if samples is not None and not 0 < number(samples, "samples") < float("inf"):
             raise ValueError(f"invalid argument: samples is {samples}. Pass a positive number")
+        if self._loop.undo_step:
+            self._loop.undo_step()
+            return self.status
         if not self.in_run and isinstance(self._loop.keeper, Autosave) and (self.status.run_finished or self.status.left):
             raise RuntimeError("this participant cannot step: its run has ended. Test `done` before each step, or use `batches`")
         if not self.in_run:
@@ -283,7 +288,9 @@ class Participant:
         with self._loop.updating(self.steps + 1):
             status = self._loop.step(samples)
             self._watch(None if callable(loss) else loss, status)
-        self._suggest_scaling(status)
+        if status.world_size > 1 and self._owes_advice:
+            self._owes_advice = False
+            self._advise()
         self._loop.keeper.after_step(status)
         ends_round = status.outer_step and not self._role.traits.applies_on_arrival
         is_stopped = self._stops_with_others and status.outer_step and self._role.library.is_run_stopped()
@@ -316,6 +323,8 @@ class Participant:
         none skips that step. It does nothing with other methods, and outside a run."""
         if self.in_run and self._role.traits.has_full_sync:
             self._loop.between_steps(lambda: self._role.synchronize(None))
+        if self.in_run and self._role.traits.has_full_sync:
+            self._loop.keeper.before_validation()
 
     def publish(self, name: str, value: Any) -> None:
         """Shows a number on the status page. Does nothing outside a run."""

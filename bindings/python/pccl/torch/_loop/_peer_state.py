@@ -44,7 +44,7 @@ class PeerState:
     def _present(self) -> dict[str, Any]:
         loop = self._loop
         state = {"format": _FORMAT, "method": loop.method.state_dict(exact=True), **loop.role.program.save(Scope.PEER)}
-        return state | {"orders": tuple(state["orders"]), "run": self._run()}
+        return state | {"orders": tuple(state["orders"]), "run": self._run(), "objects": (loop.registered.save(),)}
 
     def _run(self) -> dict[str, Any]:
         record = self._loop.role.record
@@ -79,6 +79,7 @@ class PeerState:
                 "parameters are not averaged. To average them, load the model without the state of PCCL",
                 stacklevel=3,
             )
+        loop.registered.load(*state.get("objects", ({},)))
         known = *loop.role.program.parts(Scope.PEER), "iterates"
         loop.load({"iterates": []} | {name: state[name] for name in known if name in state})
 

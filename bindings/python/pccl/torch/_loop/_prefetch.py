@@ -66,13 +66,11 @@ class Prefetcher:
                 self._batches, requests.refusals = self._batches if requests.sent else None, refusals
             if self._batches is None:
                 self._batches = self._begin()
-            try:
-                batch = next(self._batches)
-            except StopIteration:
+            if (batch := next(self._batches, requests)) is requests or not requests.sent:
                 raise ValueError(
                     f"invalid argument: epochs cannot be shared, because a {type(self._base).__name__} does not give one batch "
                     "for each of its sampler. Use a DataLoader that does, or total_steps"
-                ) from None
+                )
             if requests.sent.popleft() == plan[0]:
                 return self._on_device(batch)
 

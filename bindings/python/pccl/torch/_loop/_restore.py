@@ -1,10 +1,20 @@
 """What a peer does when it starts or restarts. Pure.
 
-1. It loads the *parts* of a checkpoint (`Loop.load`): from `checkpoint_dir`, or from `load_state_dict`. Both have the same parts.
+1. It loads the *parts* of a checkpoint, if it has one (`Loop.load`). `checkpoint_dir` has all parts. `state_dict` has all except
+   the model, the optimizers and the schedulers, which the program loads itself.
 2. It joins. The furthest state becomes the run's model (docs/reference/lineage.md), and a member sends its parts.
 3. `plan_restore` chooses the source of each part, and `Loop.seek` moves the schedulers and the data to the run's position.
 
-A peer that skips steps, or that returns within its loop, keeps its data and its random numbers: `Loop.follow` moves it.
+    part                             the run is at the peer's position     the run is elsewhere
+    model                            the checkpoint's                      the run's
+    optimizers, registered objects   the checkpoint's                      the checkpoint's, or fresh
+    schedulers, shared objects       the checkpoint's                      a member's
+    data order, random numbers       continue at one peer, new at others   new
+    an interrupted validation        is repeated                           is left out
+
+If the run has finished, the peer makes no step. It still repeats an interrupted validation of the last epoch.
+A peer that skips steps keeps its parts, and `Loop.follow` moves its schedulers. One that returns to the run within its loop
+also takes a member's shared objects.
 """
 
 from __future__ import annotations
@@ -14,20 +24,30 @@ from typing import Any, Literal, NamedTuple
 
 from .._training._record import Position
 
+Source = Literal["own", "member"]
+
 
 class Plan(NamedTuple):
-    source: Literal["own", "member"]
+    source: Source
     """Whose schedule counts. With a member's, a final model that the peer has loaded is void."""
+    objects: Source
+    """Whose shared objects count."""
     draws: Literal["continue", "begin"]
     """The order of the data and the random numbers continue from the checkpoint, or begin for the peer's new stream."""
     warms_up: bool
     """The optimizer is fresh, and the model is not."""
+    epoch: int
+    """If the run has ended this one, the loop repeats its body with the batches of one step, which is undone."""
 
 
-def plan_restore(own: Position, loaded: Mapping[str, Any], run: Position, stream: int) -> Plan:
+def plan_restore(own: Position, loaded: Mapping[str, Any], run: Position, member: Position | None, stream: int) -> Plan:
     """The run gives a checkpoint's stream to one peer only, and only at that checkpoint's position."""
+    has_moved = run.count != own.count
+    of_parts = member if member and has_moved else own
     return Plan(
-        source="own" if run.count == own.count else "member",
+        source="member" if has_moved else "own",
+        objects="member" if has_moved or not loaded else "own",
         draws="continue" if stream == loaded.get("stream") else "begin",
         warms_up=run.count > 0 and own.step == 0,
+        epoch=of_parts.epoch if of_parts.is_open and of_parts.epoch + 1 == run.epoch else run.epoch,
     )

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import collections
 import math
+from collections.abc import Iterator
 from numbers import Real
 from typing import Any
 
@@ -15,6 +16,7 @@ from .._training._role import Role
 from .._training._status import TrainerStatus
 from ._epoch_order import EpochOrder
 from ._prefetch import Prefetcher
+from ._wrapped_loader import WrappedLoader
 
 
 def check_epochs(epochs: Any, total_steps: int | None, loaders: list[Any]) -> None:
@@ -39,7 +41,8 @@ def check_scaling(epochs: float | None, optimizers: list[Any]) -> None:
 
 class SharedEpochs:
     def __init__(self, role: Role, loader: Any, epochs: float) -> None:
-        self._role, self._loader, self._epochs = role, loader, epochs
+        self._role, self._wrapper, self._epochs = role, WrappedLoader(loader), epochs
+        self.loader = loader = self._wrapper.inner
         self._order = order = EpochOrder(loader, *role.data_rank())
         self._prefetcher = Prefetcher(loader)
         self.length = max(1, round(epochs * order.places))
@@ -50,6 +53,9 @@ class SharedEpochs:
         """`epoch` is the program's, which is behind the position until the program has ended it."""
         self._taken: collections.deque[Any] = collections.deque()
         self._upcoming: list[Any] = []
+        self._ranges: tuple[list[tuple[int, int]], ...] = [], []
+        """The places of these two."""
+        self._has_loaded = False
         self.per_step, self._has_short_step, self._is_step_known = 1, False, False
         self._sizes: collections.Counter[int] = collections.Counter()
         self._batches = self._samples = 0
@@ -71,7 +77,10 @@ class SharedEpochs:
 
     @property
     def run_epoch(self) -> int:
-        return math.ceil(self._epochs) if self.position >= self.length else self.position // self._order.places
+        return self.epoch_at(self.position)
+
+    def epoch_at(self, position: int) -> int:
+        return math.ceil(self._epochs) if position >= self.length else position // self._order.places
 
     @property
     def has_epoch_ended(self) -> bool:
@@ -84,6 +93,11 @@ class SharedEpochs:
     @property
     def has_open_step(self) -> bool:
         return self._batches > 0
+
+    @property
+    def can_step_late(self) -> bool:
+        """Whether the program accumulates or reads ahead, so that a step can follow the end of its batches."""
+        return max(self.per_step, *self._sizes, 0) > 1 or self.has_open_step
 
     @property
     def has_stepped(self) -> bool:
@@ -153,7 +167,8 @@ class SharedEpochs:
         self.epoch = epoch
         self._taken.clear()
         self._prefetcher.end_epoch()
-        if hasattr(dataset := self._loader.dataset, "set_epoch"):
+        self._wrapper.begin_epoch()
+        if hasattr(dataset := self.loader.dataset, "set_epoch"):
             dataset.set_epoch(epoch)
 
     def take(self) -> bool:
@@ -176,6 +191,7 @@ class SharedEpochs:
         self._order.use_shuffle(shuffle)
         self.position = position
         if taken:
+            self._ranges = taken, upcoming
             self._taken += self._order.indices(self.seed, taken)
             self._upcoming = self._order.indices(self.seed, upcoming)
         return bool(taken)
@@ -187,11 +203,25 @@ class SharedEpochs:
 
     def load(self) -> Any:
         """After `take`."""
+        if not self._has_loaded:
+            self._draw_again()
         batch = self._prefetcher.load([*self._taken, *self._upcoming])
         indices = self._taken.popleft()
         self._batches += 1
         self._samples += len(indices) if isinstance(indices, list | tuple) else 1
-        return batch
+        return self._wrapper.wrap(batch)
+
+    def _draw_again(self) -> None:
+        """Before the first batch. The program can have changed its sampler since the join."""
+        self._order.forget()
+        taken, self._upcoming = (self._order.indices(self.seed, one) for one in self._ranges)
+        self._taken, self._has_loaded = collections.deque(taken or self._taken), True
+
+    def spare_batches(self) -> Iterator[Any]:
+        """Those of one step of this epoch. The run does not count them."""
+        order = self._order
+        plan = order.indices(self.seed, [(self.epoch * order.places, min(order.places, order.per_take * (self.per_step + 1)))])
+        return (self._wrapper.wrap(self._prefetcher.load([one])) for one in plan[: self.per_step])
 
     def close(self) -> None:
         self._prefetcher.close()

@@ -11,7 +11,7 @@ import importlib
 import json
 import math
 import numbers
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import torch
@@ -129,3 +129,34 @@ def _decode_items(kind: str, items: dict[str, Any], own: Any, make: Any) -> Any:
     if own_kind == kind:
         own.load_state_dict(merged)
     return own
+
+
+def _entries(value: Any) -> Iterable[tuple[Any, Any]]:
+    return value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list | tuple) else ()
+
+
+def _modules_in(state: Any, path: str) -> Iterator[str]:
+    """`encode` takes a module for a function, which each program has itself."""
+    if isinstance(state, torch.nn.Module):
+        yield f"the module {path}"
+    for key, one in _entries(state):
+        yield from _modules_in(one, f"{path}.{key}")
+
+
+def refuse_unsent(state: Any, tree: Any, name: str, failure: str) -> None:
+    for what in (*_modules_in(state, name), *unsent(tree, name)):
+        raise TypeError(
+            f"{failure} {what} without pickle. "
+            "Let `state_dict` return only dense tensors, arrays, numbers, texts, lists, tuples, sets and dictionaries"
+        )
+
+
+def drop_unsaved(state: Any, tree: Any) -> Any:
+    """`decode` keeps the keys that only the present state has."""
+    trees = {decode(json.loads(key)): one for key, one in items_of(tree).items()}
+    for key, one in list(_entries(state)):
+        if key in trees:
+            drop_unsaved(one, trees[key])
+        elif isinstance(state, dict):
+            del state[key]
+    return state

@@ -5,13 +5,13 @@ from __future__ import annotations
 import inspect
 import itertools
 import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import torch
 
 from .._base._torch_private import has_step_hooks
-from .._masters import layers_of
+from .._masters import all_objects, layers_of
 
 
 def steps_per_step(scheduler: Any) -> int:
@@ -48,6 +48,25 @@ def has_length(scheduler: Any, steps: int) -> bool:
         return False
     falls = all(one > later >= 0 for one, later in itertools.pairwise(factors[8:]))
     return (falls and 4 * factors[8] > max(factors) > 100 * factors[16]) or len(set(factors)) == 1
+
+
+def _with_inner(scheduler: Any, depth: int = 4) -> Iterator[Any]:
+    yield scheduler
+    for value in getattr(scheduler, "__dict__", {}).values() if depth else ():
+        for one in value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else [value]:
+            if hasattr(type(one), "step") and not isinstance(one, torch.optim.Optimizer):
+                yield from _with_inner(one, depth - 1)
+
+
+def other_schedulers(optimizers: list[Any], known: list[Any]) -> list[Any]:
+    """PyTorch's schedulers of these optimizers that are not within a known object. An optimizer does not list them."""
+    kinds = {torch.optim.lr_scheduler.LRScheduler, torch.optim.lr_scheduler.ReduceLROnPlateau}
+    while derived := {one for kind in kinds for one in kind.__subclasses__()} - kinds:
+        kinds |= derived
+    layers = {id(layer) for optimizer in optimizers for layer in layers_of(optimizer)}
+    passed, ids = {id(one) for thing in known for one in _with_inner(thing)}, set(map(id, kinds))
+    found = all_objects(lambda kind: id(kind) in ids) if layers else []
+    return [one for one in found if id(getattr(one, "optimizer", None)) in layers and id(one) not in passed]
 
 
 def hooked_layer(optimizer: Any) -> Any:

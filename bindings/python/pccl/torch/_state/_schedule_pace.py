@@ -12,12 +12,12 @@ import functools
 import math
 import statistics
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from fractions import Fraction
 from typing import Any
 
-from ._schedule import Updates, advance, has_length, set_entry, steps_by_itself, steps_per_step, unwrapped
+from ._schedule import Updates, advance, has_length, other_schedulers, set_entry, steps_by_itself, steps_per_step, unwrapped
 
 _MOST_RESTS = 3
 """Updates in a row that a scheduler can leave out without a loss of the skipped steps."""
@@ -153,7 +153,7 @@ class Pacer:
             if steps_by_itself(unwrapped(one))
         ]
         self._snapshots: list[_Snapshot] = []
-        self._rates: list[Any] = []
+        self._marked = -1
         self._skipped = 0
         self._stale_rate: float | None = None
         self._has_warned = False
@@ -191,8 +191,6 @@ class Pacer:
         for one in self._followed:
             one.look() if self._is_stated else one.note_step(span, due, self.updates)
         self.updates.forget()
-        if self._watches_rates and self._skipped:
-            self._look_for_scheduler()
         stale, self._stale_rate = self._stale_rate, None
         if stale is not None and stale == self.groups()[0]["lr"]:
             self.warn(
@@ -209,17 +207,28 @@ class Pacer:
             self._has_warned = True
             warnings.warn(f"this peer's learning rate can differ from the run's: {cause}. {remedy}", stacklevel=6)
 
-    def _look_for_scheduler(self) -> None:
-        """PyTorch's schedulers leave "initial_lr" in the groups. A rate that is a tensor would cost a wait for its device."""
-        rates = [group["lr"] for group in self.groups() if "initial_lr" in group and isinstance(group["lr"], float)]
-        before, self._rates = self._rates, rates
-        if before and rates != before:
-            self.warn_of_missing()
+    def warn_of_missing(self, known: list[Any]) -> None:
+        """Looks for schedulers at the first call, and when a new scheduler has left "initial_lr" in a group."""
+        marked = sum("initial_lr" in group for group in self.groups())
+        if self._is_stated or marked == self._marked:
+            return
+        self._marked, names = marked, [type(one).__name__ for one in other_schedulers(self._optimizers, known)]
+        if names or (marked and self._watches_rates and not any(hasattr(one, "optimizer") for one in known)):
+            self.warn(f"Participant does not have the scheduler {' and '.join(names)}".rstrip(), "Pass it as scheduler=")
 
-    def warn_of_missing(self) -> None:
-        if self._watches_rates and any("initial_lr" in group for group in self.groups()):
-            self._watches_rates = False
-            self.warn("it skips steps, and Participant does not have the scheduler", "Pass it as scheduler=")
+    @contextlib.contextmanager
+    def without_effect(self, epoch: int) -> Iterator[None]:
+        """Undoes the steps of the block. A schedule of steps goes back first, because it can refuse a step beyond its end."""
+        self.between_epochs()
+        counts = self.counts()
+        self._move(lambda one: -(one.count > epoch + 1))
+        try:
+            yield
+        finally:
+            for one in self._followed:
+                one.look()
+            self._restore(counts)
+            self._move(lambda one: counts.pop(0) - one.count)
 
     def end_batches(self) -> None:
         for one in self._followed:
@@ -231,7 +240,6 @@ class Pacer:
         """Steps outside the loop over the batches say nothing about a pace."""
         for one in self._followed:
             one.at_top = one.look() * is_top
-        self._rates = []
         self.remember()
 
     def skip(self, first: int, last: int) -> None:
@@ -271,8 +279,6 @@ class Pacer:
             self._move(lambda one: next(targets) - one.count)
             for one, count in zip(self._followed, counts, strict=True):
                 one.intervals = set() if count >= max(step - 1, epoch + 2) else None
-        if own_step:
-            self.warn_of_missing()
 
     def remember(self) -> None:
         """Most schedulers cannot step back. They return to the first or the last state that is kept here, and step again."""

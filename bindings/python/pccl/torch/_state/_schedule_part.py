@@ -100,13 +100,13 @@ class Schedules:
         counts = [[name, int(getattr(one, name, 0)), _count(one, name)] for one, name in zip(schedulers, counters, strict=True)]
         return {"kinds": self._kinds(), "state": state, "progress": progress, "counts": counts, "base_rates": self._base_rates()}
 
-    def load(self, run: dict[str, Any], step: int) -> bool:
+    def load(self, run: dict[str, Any], step: int, is_of_member: bool = True) -> bool:
         """Moves the schedulers to a member's, which are at `step`. False: the caller must repeat their steps."""
         if run["kinds"] != self._kinds() or not run["kinds"]:
             return False
         schedulers, missing = self._schedulers(), list(unsent(run["state"], "scheduler"))
         pairs = list(zip(self._base_rates(), run["base_rates"], strict=False))
-        if different := [pair for pair in pairs if all(pair) and pair[0] != pair[1]]:
+        if (different := [pair for pair in pairs if all(pair) and pair[0] != pair[1]]) and is_of_member:
             _tell(
                 f"this peer follows the run's schedule with its own learning rate {different[0][0]}. "
                 f"Start it with {different[0][1]} to give it a member's rates"
@@ -129,7 +129,7 @@ class Schedules:
         does so. The rate at the end of the shorter schedule can be 0."""
         repeats = [steps_by_itself(one) for one in self._schedulers()]
         if len(set(repeats)) < 2 or run["kinds"] != self._kinds() or _has_settings(self._state(), run["state"], run["progress"]):
-            return self.load(run, step)
+            return self.load(run, step, is_of_member=False)
         for scheduler, counts in itertools.compress(zip(self._wrapped(), run["counts"], strict=True), repeats):
             self._repeat(scheduler, step, *counts) if counts[0] else advance(scheduler, step)
         progress = items_of(run["progress"])

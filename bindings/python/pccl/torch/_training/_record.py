@@ -54,6 +54,8 @@ class Position:
     """As the library counts: samples in shared epochs, and otherwise steps."""
     step: int = field(default=0, compare=False)
     epoch: int = field(default=0, compare=False)
+    is_open: bool = field(default=False, compare=False)
+    """The program's parts lack the effects of its code after the batches of that epoch."""
 
 
 class Outcome(NamedTuple):

@@ -352,6 +352,9 @@ class LightFollower(FollowingReplica):
             self.model.refresh()
             self._fetch_without_copies()
 
+    def carry(self, find: Callable[[], dict[str, torch.Tensor]]) -> None:
+        self.model.carry(find)
+
     def _copy_of_outer(self) -> dict[str, torch.Tensor]:
         self._fetch()
         return {mirror.name: mirror.values for mirror in self.model.trained}

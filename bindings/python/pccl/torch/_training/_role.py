@@ -157,6 +157,11 @@ class Role:
             if status.inner_steps:
                 self.start_at(status.inner_steps)
 
+    def carry(self, find: Callable[[], dict[str, torch.Tensor]]) -> None:
+        self.library.share([(mirror.key, mirror.library_view(), False) for mirror in self.model.carry(find)])
+        self.library.describe(self.model.definition())
+        self.library.set_optional(*self.model.optional())
+
     @contextlib.contextmanager
     def rearranged(self, names: list[str]) -> Iterator[None]:
         """Before the first join: replaces the library's trainer by one for these tensors, unless the block raises."""

@@ -1,0 +1,45 @@
+"""Runs the body of an epoch whose samples are all done, for its validation. A script needs a batch there, and trains on it.
+
+Guarantee: the model, the registered objects and the schedulers are as before that step. The optimizer keeps its gradient.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+
+from .._model import local_part
+from ._loop_state import Loop
+
+
+class Repetition:
+    def __init__(self, loop: Loop) -> None:
+        """Before the top of the body, which can reset sums in the registered objects."""
+        self._loop: Loop = weakref.proxy(loop)
+        self._frozen = set(loop.frozen.names()) | loop.role.model.thawing.keys()
+        self._values = [one.to("cpu", copy=True) for one in self._tensors()]
+        self._objects = loop.registered.save()
+
+    def _tensors(self) -> list[torch.Tensor]:
+        (model := self._loop.role.model).reshard()
+        model.refresh()
+        parameters = model.trained + [one for one in model.given if one.name in self._frozen]
+        return [local_part(one.tensor) for one in parameters] + model.persistent_buffers() + self._loop.role.iterates.copies()
+
+    def undo(self) -> None:
+        loop = self._loop
+        for tensor, values in zip(self._tensors(), self._values, strict=False):
+            tensor.copy_(values)
+        for mirror in loop.role.model.trained:
+            mirror.tensor.grad = None
+        loop.role._masters.tell()
+        loop.registered.load(self._objects)
+        self._objects, loop.span = {}, (loop.steps - 1, loop.steps)
+
+    def around(self, batches: Iterator[Any]) -> Iterator[Any]:
+        with self._loop.pacer.without_effect(self._loop.position.epoch):
+            yield from batches
+            self.undo()

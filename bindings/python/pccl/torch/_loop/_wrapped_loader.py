@@ -1,0 +1,81 @@
+"""Passes chosen batches through an object that wraps a DataLoader, as those of timm and Lightning Fabric do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from torch.utils.data import DataLoader
+
+from ._data_order import length_of
+
+_MOST_LAYERS = 3
+
+
+def _is_loader(thing: Any) -> bool:
+    return isinstance(getattr(thing, "base_dataloader", thing), DataLoader)  # Accelerate's wrapper
+
+
+def _holders(wrapper: Any, layers: int) -> Iterator[tuple[Any, str]]:
+    for name, value in getattr(wrapper, "__dict__", {}).items():
+        if isinstance(value, DataLoader):
+            yield wrapper, name
+        elif layers > 1 and hasattr(type(value), "__iter__"):
+            yield from _holders(value, layers - 1)
+
+
+class _StandIn:
+    """Its iteration ends when it has no batch, so a wrapper that reads ahead gives up the one that it holds."""
+
+    def __init__(self, loader: Any, waiting: list[Any]) -> None:
+        self._loader, self._waiting = loader, waiting
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def __len__(self) -> int:
+        return len(self._loader)
+
+    def __iter__(self) -> Iterator[Any]:
+        while self._waiting:
+            yield self._waiting.pop()
+
+
+class WrappedLoader:
+    def __init__(self, given: Any) -> None:
+        self._given = self.inner = DataLoader(given, None) if isinstance(given, range) else given  # type: ignore[arg-type]
+        self._waiting: list[Any] = []
+        self._batches: Iterator[Any] = iter(())
+        self._places = [] if _is_loader(self.inner) else list(_holders(given, _MOST_LAYERS))
+        if not _is_loader(self.inner):
+            if len({id(getattr(*place)) for place in self._places}) != 1:
+                raise self._refusal("is no DataLoader, and does not hold exactly one")
+            self.inner = getattr(*self._places[0])
+            if length_of(given) not in (None, length_of(self.inner)):
+                raise self._refusal("has another length than its DataLoader")
+
+    def _refusal(self, why: str) -> ValueError:
+        return ValueError(
+            f"invalid argument: epochs cannot be shared, because the loader, a {type(self._given).__name__}, {why}. "
+            "Pass a DataLoader and change its batches in the loop, or pass loader=range(steps), epochs=1 and draw them yourself"
+        )
+
+    def wrap(self, batch: Any) -> Any:
+        if not self._places:
+            return batch
+        self._waiting[:], nothing = [batch], object()
+        try:
+            for place in self._places:
+                setattr(*place, _StandIn(self.inner, self._waiting))
+            if (wrapped := next(self._batches, nothing)) is nothing and self._waiting:
+                self._batches = iter(self._given)
+                wrapped = next(self._batches, nothing)
+        finally:
+            for place in self._places:
+                setattr(*place, self.inner)
+        if wrapped is nothing or self._waiting:
+            raise self._refusal("does not give one batch for each of its DataLoader")
+        return wrapped
+
+    def begin_epoch(self) -> None:
+        self._batches = iter(())

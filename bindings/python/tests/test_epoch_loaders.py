@@ -1,0 +1,76 @@
+"""Wrapped loaders share epochs, and peers compare their data."""
+
+import itertools
+import random
+
+import pytest
+import torch
+from pccl.torch import Participant
+from pccl.torch._loop._data_check import describe_data, difference
+from test_epochs import EACH, Script, samples, together
+from torch.utils import data
+
+
+class Wrapper:
+    def __init__(self, change):
+        self.loader, self.change = data.DataLoader([-one for one in EACH], 4, shuffle=True), change
+
+    def __len__(self):
+        return len(self.loader)
+
+    def __iter__(self):
+        yield from self.change(self.loader)
+
+
+def ahead(batches):
+    return (one for one, _ in itertools.pairwise(itertools.chain(batches, [None])))
+
+
+@pytest.mark.parametrize("read", [iter, ahead])
+def test_batches_pass_the_wrapper(master, read):
+    scripts = together(master, *(Script(Wrapper(lambda inner: (-one for one in read(inner))), epochs=2) for _ in range(2)))
+    assert samples(scripts, 0) == samples(scripts, 1) == EACH and scripts[0].models == scripts[1].models
+
+
+@pytest.mark.parametrize("change", [lambda inner: itertools.islice(inner, 1, None), lambda inner: 2 * list(inner)])
+def test_wrapper_with_other_batches_is_refused(master, change):
+    with pytest.raises(ValueError, match="a Wrapper, does not give one batch .* Pass a DataLoader"):
+        Script(Wrapper(change)).train(master)
+
+
+def test_endless_sampler_is_refused(master):
+    loader = type("Lasting", (data.DataLoader,), {"__len__": lambda _: 5})(EACH, batch_sampler=itertools.repeat([0]))
+    with pytest.raises(ValueError, match="sampler of the Lasting has no end"):
+        Script(loader).train(master)
+
+
+def test_loop_that_reads_ahead_validates_one_model(master, monkeypatch):
+    batches = Participant.batches
+    monkeypatch.setattr(Participant, "batches", lambda peer: ahead(batches(peer)))
+    scripts = together(master, Script(), Script(pause_s=0.01))
+    assert samples(scripts, 1) == EACH and scripts[0].models == scripts[1].models
+
+
+class Pictures(list):
+    def __getitem__(self, index):
+        label = super().__getitem__(index)
+        return {"picture": torch.ones(3) * random.SystemRandom().random(), "label": label, "file": f"/{id(self)}/{label}.png"}
+
+
+@pytest.mark.parametrize(
+    ("make", "words"),
+    [
+        (lambda: Pictures(EACH), ""),
+        (lambda: dict.fromkeys("keys"), ""),
+        (lambda: Pictures(random.sample(EACH, 203)), "Sort the list of files"),
+        (lambda: data.random_split(EACH, [0.8, 0.2])[0], "validation data"),
+    ],
+)
+def test_difference_names_its_likely_cause(make, words):
+    found = difference(*(describe_data(data.DataLoader(make())) for _ in range(2)))
+    assert words in found and bool(words) == bool(found)
+
+
+def test_other_data_give_one_warning(master, recwarn):
+    scripts = together(master, Script(data.DataLoader(EACH, 8), epochs=1), Script(data.DataLoader(EACH[::-1], 8), epochs=1))
+    assert sum("data set differs" in str(one.message) for one in recwarn) == 1 and scripts[0].models == scripts[1].models
