@@ -40,8 +40,8 @@ wire::FetchCalls &fetch_calls_of(const pcclComm_t *comm) { return mutable_of(com
 
 std::unique_ptr<wire::FetchServer> &offer_of(const pcclComm_t *comm) { return mutable_of(comm)->offer; }
 
-void finish_training(const pcclComm_t *comm, LoopEnd how, const RunRecord &record) {
-    if (!comm->runtime.forked()) mutable_of(comm)->runtime.finish_training({how, record});
+void finish_training(const pcclComm_t *comm, LoopEnd how, const RunRecord &record, bool is_unsaved) {
+    if (!comm->runtime.forked()) mutable_of(comm)->runtime.finish_training({how, record, is_unsaved});
 }
 
 void reach_step(const pcclComm_t *comm, RunStep step, std::uint64_t length) {

@@ -40,7 +40,7 @@ struct TrainerSync {
 pcclResult_t synchronize_known(const pcclComm_t *comm, pcclSharedState_t *state, pcclSharedStateSyncStrategy_t strategy,
                                pcclSharedStateSyncInfo_t *info, const KnownChecksums &known, TrainerSync &trainer);
 /// Tells the master that the trainer has ended its loop. Does not block.
-void finish_training(const pcclComm_t *comm, LoopEnd how, const RunRecord &record);
+void finish_training(const pcclComm_t *comm, LoopEnd how, const RunRecord &record, bool is_unsaved);
 /// Tells the master how far the run is. Does not block.
 void reach_step(const pcclComm_t *comm, RunStep step, std::uint64_t length);
 RunNews news_of(const pcclComm_t *comm);

@@ -63,6 +63,7 @@ JoinDecision decide_join(const StateClaim &joiner, const GroupFacts &group) {
         return group.awaited == 0 || group.awaited == joiner.lineage.id ? JoinDecision::leads : JoinDecision::waits;
     const StateClaim &holder = *group.holder;
     const RunEntry run = entry_for(group.runs, joiner);
+    if (are_other_trainings(joiner, holder)) return JoinDecision::is_refused;
     if (wins_over(joiner, holder, group.runs)) return JoinDecision::leads;
     if (joiner.lineage.id == holder.lineage.id || run.displaced_by != 0) return JoinDecision::receives;
     if (wins_over(holder, joiner, group.runs)) return JoinDecision::receives;
@@ -76,8 +77,9 @@ RunEntry entry_for(std::span<const RunEntry> runs, const RunRecord &carried) {
     if (found == runs.end()) return {carried};
     RunEntry run = *found;
     const RunRecord &known = found->record;
-    const bool is_later =
-        carried.name == known.name && carried.length >= known.length && carried.furthest.inner > known.furthest.inner;
+    const bool is_later = carried.name == known.name && carried.length >= known.length &&
+                          (carried.furthest.inner > known.furthest.inner ||
+                           (known.state == RunState::running && carried.furthest == known.furthest));
     if (carried.state == RunState::finished && is_later && run.rollback == Rollback::none) run.record = carried;
     return run;
 }
@@ -96,6 +98,10 @@ bool is_before_end(const StateClaim &claim, const RunRecord &run) {
     if (claim.record.state == RunState::finished && claim.outer_steps >= run.furthest.outer) return false;
     if (claim.inner_steps < std::min(run.furthest.inner, run.length != 0 ? run.length : UINT64_MAX)) return true;
     return claim.record.state != RunState::finished && claim.outer_steps < run.furthest.outer;
+}
+
+bool are_other_trainings(const StateClaim &a, const StateClaim &b) {
+    return a.lineage.id != b.lineage.id && a.saved_data != 0 && b.saved_data != 0 && a.saved_data != b.saved_data;
 }
 
 bool has_more_steps(const StateClaim &claim, const StateClaim &other) {

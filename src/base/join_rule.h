@@ -37,6 +37,8 @@ RunEntry entry_for(std::span<const RunEntry> runs, const StateClaim &claim);
 bool is_finished_for(const StateClaim &claim, const RunRecord &run);
 /// The state is not that with which the finished run has ended.
 bool is_before_end(const StateClaim &claim, const RunRecord &run);
+/// Both runs have saved, and their data differ.
+bool are_other_trainings(const StateClaim &a, const StateClaim &b);
 /// Compares states of different lineages. Inner steps come first, because the rounds of two runs differ in length.
 bool has_more_steps(const StateClaim &claim, const StateClaim &other);
 

@@ -21,6 +21,7 @@ enum class ErrorReason : std::uint8_t {
     frozen_differs,          ///< the run has refused this peer because of a frozen parameter
     buffer_differs,          ///< the run has refused this peer because of a buffer
     too_slow,                ///< a joining peer cannot catch up, and its link is far slower than the members'
+    behind_directory,        ///< a joining peer would lead the run, and its checkpoint directory has a further state
 };
 
 /// A status code with a text for people. `code` is never pcclSuccess inside a failed Result.

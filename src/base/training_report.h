@@ -42,6 +42,7 @@ struct TrainingReport {
     std::string save_failure{};         ///< why its last save has failed; "": it has not
     bool cannot_help = false;           ///< it is far slower than the fastest member
     std::string plan{}, plan_reason{};  ///< of AutoDiLoCo, for people
+    std::uint64_t uploaded = 0;         ///< bytes of its checkpoints, to a store in the network
 
     std::uint64_t round() const { return fragments > 1 ? outer_steps / fragments : outer_steps; }
     friend bool operator==(const TrainingReport &, const TrainingReport &) = default;

@@ -156,14 +156,18 @@ void Master::on(Peer &peer, const wire::Finished &finished) {
     const GroupId group = peer.group;
     if (const std::optional<Heir> heir = std::exchange(peer.heir, {})) {
         const bool is_paused = finished.record.state == RunState::paused;
+        const KnownRun *const last = memory_.latest(group);
+        const bool is_over = last && last->record.state == RunState::finished;
         if (!peer.departure && finished.how != LoopEnd::visit)
             peer.departure = is_paused ? Departure::Reason::paused : Departure::Reason::finished;
-        note_end_of_trainer(group, finished.how != LoopEnd::visit);
-        memory_.finish(*heir, finished.how, finished.record, now_);
+        note_end_of_trainer(group, finished.how != LoopEnd::visit && (!finished.is_unsaved || is_over));
+        memory_.finish(*heir, finished.how, finished.record, now_, finished.is_unsaved);
         const auto trains = [&](const auto &entry) { return entry.second.group == group && entry.second.heir; };
         if (finished.how == LoopEnd::visit && std::ranges::none_of(peers_, trains)) memory_.end_visit(*heir);
         return;
     }
+    if (finished.how == LoopEnd::visit && memory_.confirm_end(group, finished.record, now_))
+        return note_end_of_trainer(group, true);
     if (finished.how != LoopEnd::visit || !memory_.learn(group, finished.record)) return;
     for (const PeerId id : members_of(group)) {  // they train it again from an earlier state, and learn that when they return
         const Peer *const other = member(id);

@@ -22,6 +22,7 @@ void add_growth(PeerReports::Totals &totals, const wire::PeerReport &last, const
     };
     add(totals.operations, last.operations, report.operations);
     add(totals.sent, last.sent, report.sent);
+    add(totals.sent, last.training.uploaded, report.training.uploaded);
     add(totals.received, last.received, report.received);
     add(totals.duration_us, last.duration_us, report.duration_us);
     add(totals.communicating_us, last.communicating_us, report.communicating_us);

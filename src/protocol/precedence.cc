@@ -81,17 +81,21 @@ std::vector<Violation> ended_peers(const Claimants &all, const GroupFacts &group
 std::vector<Violation> refusals(const Claimants &all, const GroupFacts &group) {
     std::vector<Violation> out;
     for (const Ballot *ballot : with_decision(all, group, JoinDecision::is_refused)) {
+        const char *const remedy =
+            are_other_trainings(claim_of(ballot), *group.holder)
+                ? ". Both have checkpoints, and their data differ. Give each training its own master"
+                : ". They were trained apart, so the peer keeps its state. Save it, and start a new trainer to join this run";
         out.push_back({ballot->peer, to_string(ballot->peer) + " cannot join: its state has " + state_text(claim_of(ballot)) +
-                                         ", and the run has " + state_text(*group.holder) +
-                                         ". They were trained apart, so the peer keeps its state. Save it, and start "
-                                         "a new trainer to join this run"});
+                                         ", and the run has " + state_text(*group.holder) + remedy});
     }
     return out;
 }
 
 /// The members cannot take a further state in the middle of their round, so they leave, and join the group that its peer founds.
 Precedence among_members(const Claimants &all, const Claimants &members, GroupFacts group) {
-    const StateClaim &run = furthest(members);
+    StateClaim run = furthest(members);
+    for (const Ballot *member : members)  // one member can save for all
+        run.saved_data = std::max(run.saved_data, claim_of(member).saved_data);
     group.holder = &run;
     Precedence out{Precedence::Kind::continues, peers_of(members), peers_of(members), ended_peers(all, group)};
     if (!out.violations.empty()) return out;

@@ -74,6 +74,7 @@ bool RunMemory::reached(const Heir &heir, RunStep step, std::uint64_t length) {
     const RunRecord before = record;
     if (step.inner > run->reached.inner) run->before_visit.reset();
     if (step > run->reached) run->finished_at.reset();
+    if (step > run->reached) run->unsaved_end.reset();
     if (record.state == RunState::finished && step > record.furthest) record.state = RunState::running;
     if (record.state != RunState::finished) record.length = std::max(record.length, length);
     run->reached = std::max(run->reached, step);
@@ -87,7 +88,7 @@ void RunMemory::end_visit(const Heir &heir) {
     if (const std::optional<RunEntry> end = std::exchange(run->before_visit, {})) static_cast<RunEntry &>(*run) = *end;
 }
 
-void RunMemory::finish(const Heir &heir, LoopEnd how, const RunRecord &own, Time now) {
+void RunMemory::finish(const Heir &heir, LoopEnd how, const RunRecord &own, Time now, bool is_unsaved) {
     KnownRun *const run = find(heir.group, heir.lineage);
     if (how != LoopEnd::visit || own.state == RunState::finished)
         absentees.drop([&](const Heir &lost) { return lost.group == heir.group; });
@@ -97,14 +98,28 @@ void RunMemory::finish(const Heir &heir, LoopEnd how, const RunRecord &own, Time
     RunRecord &record = run->record;
     if (own.state == RunState::paused && record.state == RunState::running) record.state = RunState::paused;
     const bool is_early = own.furthest.outer < run->reached.outer || (own.length == 0 && own.furthest.inner < record.length);
-    if (how == LoopEnd::own && !is_early) run->finished_at = now;
+    if (how == LoopEnd::own && !is_early && !is_unsaved) run->finished_at = now;
     if (own.state != RunState::finished || (is_early && how != LoopEnd::ordered)) return;
     // Any peer with a greater length than that of the finishers can continue the run, unless an operator has finished it.
+    RunRecord end = run->unsaved_end.value_or(record);
     if (own.length != 0 && how != LoopEnd::ordered)
-        record.length = record.state == RunState::finished ? std::max(record.length, own.length) : own.length;
-    record.furthest = run->reached = std::max(run->reached, own.furthest);
-    record.state = RunState::finished;
+        end.length = end.state == RunState::finished ? std::max(end.length, own.length) : own.length;
+    end.furthest = run->reached = std::max(run->reached, own.furthest);
+    end.state = RunState::finished;
+    run->unsaved_end = end;
+    if (!is_unsaved || record.state == RunState::finished) confirm_end(heir.group, own, now);
+}
+
+bool RunMemory::confirm_end(GroupId group, const RunRecord &carried, Time now) {
+    KnownRun *const run = find(group, carried.lineage);
+    if (!run || !run->unsaved_end || carried.state != RunState::finished) return false;
+    const RunRecord end = *run->unsaved_end;
+    const bool is_earlier_end = carried.furthest.inner < run->final_step && carried.furthest.outer < end.furthest.outer;
+    if (is_earlier_end) return false;
+    run->record = end;
+    run->unsaved_end.reset();
     run->finished_at = now;
+    return true;
 }
 
 bool RunMemory::learn(GroupId group, const RunRecord &carried) {

@@ -19,6 +19,7 @@ struct KnownRun : RunEntry {
     std::uint64_t final_step = 0;       ///< the inner step of its last finisher; not in the journal
     std::optional<RunEntry>
         before_visit{};  ///< its end, while those who have founded it again have made no step; not in the journal
+    std::optional<RunRecord> unsaved_end{};  ///< its record once a finisher has saved; not in the journal
 };
 
 class RunMemory {
@@ -31,7 +32,9 @@ public:
     /// has changed.
     bool reached(const Heir &heir, RunStep step, std::uint64_t length);
     /// The peer has ended its loop with this record.
-    void finish(const Heir &heir, LoopEnd how, const RunRecord &own, Time now);
+    void finish(const Heir &heir, LoopEnd how, const RunRecord &own, Time now, bool is_unsaved = false);
+    /// A peer has the last checkpoint of the run. True if its end has waited for that.
+    bool confirm_end(GroupId group, const RunRecord &carried, Time now);
     /// The last member of the run has left. If all were visitors of a finished run, it is finished again.
     void end_visit(const Heir &heir);
     /// A peer has the last checkpoint of a finished run. True if the run's present members do not know of that end.

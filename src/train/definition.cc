@@ -34,6 +34,12 @@ std::string epochs_in(const std::string &line) {
     return at == std::string::npos ? "" : line.substr(at);
 }
 
+/// Up to its first comma.
+std::string name_in(const std::string &line) {
+    constexpr std::string_view kNamed = "pccl.trainer: name ";
+    return line.starts_with(kNamed) ? "\"" + line.substr(kNamed.size(), line.find(", ") - kNamed.size()) + "\"" : "none";
+}
+
 /// The line of a tensor of pccl.torch ends with its kind, which a hash of its content can follow.
 bool has_kind(std::string_view line, std::string_view kind) { return line.substr(0, line.rfind(", content ")).ends_with(kind); }
 
@@ -95,6 +101,10 @@ Error explain_refusal(const Error &refusal, const std::vector<pcclTensorInfo_t> 
         const std::size_t name = why.find(", '", at);
         if (name == std::string::npos || (run = quoted(why, name + 3, type)).empty()) return refusal;
     }
+    if (name_in(here) != name_in(run))
+        return {refusal.code, "this peer was refused since its `name` differs from the run's: here " + name_in(here) +
+                                  ", in the run " + name_in(run) +
+                                  ". Give each training its own master, or wait for the end of that one"};
     if (!epochs_in(here).empty() && !epochs_in(run).empty() && epochs_in(here) != epochs_in(run))
         return {refusal.code, "this peer was refused since its data differ from the run's: here " + epochs_in(here) +
                                   ", in the run " + epochs_in(run) + ". Give every peer the same data and sampler"};

@@ -156,6 +156,12 @@ public:
     void set_driver(Driver driver);
     RunRecord record() const { return membership_->record(); }
     Outcome outcome() const;
+    void set_directory(const DirectoryFacts &facts);
+    /// After finish(), with ProgramHooks::has_further_state: the final model is saved, which finishes the run.
+    void confirm_end();
+    /// The master's last news, and the founding of this peer's group.
+    RunNews news() const { return collectives_->news(); }
+    std::uint64_t founding() const { return membership_->lineage().founding; }
     /// After a join() that has found no run to train: the program has loaded the final model, of this inner step.
     void take_final_model(std::uint64_t step);
     /// After a failed join(): the cut of the model for which the run has refused this peer's; or "".
@@ -395,6 +401,7 @@ protected:
     std::atomic<std::uint64_t> common_word_ = 0;
     /// While members that are at different inner steps regroup: the step that they all offer.
     std::optional<std::uint64_t> agreed_step_;
+    DirectoryFacts directory_;
     std::uint64_t inner_memory_ = 0;
     double data_weight_ = 0.0;
     bool has_steady_rate_ = false, scales_rate_ = false, has_rising_loss_ = false;
@@ -431,6 +438,8 @@ private:
 
     // In trainer_program.cc.
     Needs needs() const override;
+    std::optional<bool> is_behind_directory(bool would_lead) override;
+    std::uint64_t saved_data() const override { return directory_.lineage == membership_->lineage().id ? directory_.data : 0; }
     void take_shared_state() override;
     void prepare_tensors() const;
     Status introduce_peers(bool newcomer);

@@ -103,6 +103,10 @@ Outcome Trainer::outcome() const {
             is_ordered || state == RunState::paused};
 }
 
+void Trainer::confirm_end() {
+    if (!method_.is_local() && !life_.is_closed()) collectives_->finished(LoopEnd::visit, record(), false);
+}
+
 void Trainer::take_final_model(std::uint64_t step) {
     final_step_ = step;
     status_.events = PCCL_TRAINER_RUN_FINISHED;
@@ -110,7 +114,7 @@ void Trainer::take_final_model(std::uint64_t step) {
 
 void Trainer::note_finished() {
     const LoopEnd how = common_order().ends_training() ? LoopEnd::ordered : steps_made_ == 0 ? LoopEnd::visit : LoopEnd::own;
-    if (!method_.is_local()) membership_->note_finished(how, state_after_loop());
+    if (!method_.is_local()) membership_->note_finished(how, state_after_loop(), static_cast<bool>(program_.has_further_state));
     last_phase_ = TrainingReport::Phase::finished;  // another thread can be making a round, and use the meter
 }
 

@@ -172,6 +172,16 @@ Status Trainer::set_program(ProgramHooks program) {
 
 JoinHooks::Needs Trainer::needs() const { return {static_cast<bool>(program_.record), !frozen_.empty() || optional_.count != 0}; }
 
+std::optional<bool> Trainer::is_behind_directory(bool would_lead) {
+    if (!program_.has_further_state) return std::nullopt;
+    return would_lead && program_.has_further_state(record());
+}
+
+void Trainer::set_directory(const DirectoryFacts &facts) {
+    directory_ = facts;
+    meter_.set_uploaded(facts.uploaded);
+}
+
 void Trainer::prepare_tensors() const {
     if (program_.prepare_tensors && !stands_in()) program_.prepare_tensors();
 }

@@ -57,7 +57,7 @@ template <class V> void visit(V &v, RunOrder &m) { v(m.kind, m.number, m.step); 
 template <class V> void visit(V &v, Lineage &m) { v(m.id, m.founding); }
 template <class V> void visit(V &v, StateClaim &m) {
     v(m.standing, m.lineage, m.outer_steps, m.former, m.mixed, m.apart, m.inner_steps, m.intent, m.name, m.length, m.record,
-      m.withheld, m.counts_samples);
+      m.withheld, m.counts_samples, m.saved_data);
 }
 
 // ------------------------------------------------------------------------------------------------------------ peer to master --
@@ -237,8 +237,9 @@ template <class V> void visit(V &, Leave &) {}
 struct Finished {
     LoopEnd how = LoopEnd::own;
     RunRecord record{};
+    bool is_unsaved = false;  ///< the run is finished only when a peer has reported its last checkpoint
 };
-template <class V> void visit(V &v, Finished &m) { v(m.how, m.record); }
+template <class V> void visit(V &v, Finished &m) { v(m.how, m.record, m.is_unsaved); }
 
 /// The sender's trainer has come this far.
 struct Reached {
@@ -423,7 +424,7 @@ template <class V> void visit(V &v, TrainingReport &m) {
       m.rounds_left_out, m.void_averages, m.longest_pause_us, m.now_us, m.step_at_us, m.outer_step_at_us, m.flaw_at_us,
       m.checkpoint_at_us, m.window.time_us, m.window.waited_us, m.window.own_steps, m.window.inner_steps, m.window.outer_steps,
       m.has_directory, m.order_seen, m.order_saved, m.epoch_samples, bounded(m.save_failure, kMaxText), m.window.sent_bytes,
-      m.cannot_help, bounded(m.plan, kMaxText), bounded(m.plan_reason, kMaxText));
+      m.cannot_help, bounded(m.plan, kMaxText), bounded(m.plan_reason, kMaxText), m.uploaded);
 }
 
 /// The sender as the run's status shows it. Sent after Welcome, and at most once a second when a field has changed. Counters

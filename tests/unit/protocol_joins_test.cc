@@ -224,6 +224,46 @@ TEST(Joins, NoOrderLosesAStateOrTrainsAFinishedRun) {
     EXPECT_EQ(count, 254'360U);
 }
 
+TEST(Joins, RunIsFinishedOnlyWhenAFinisherHasSaved) {
+    const RunRecord end{kRun, 0, kLength, {kLength, kLength}, RunState::finished};
+    const StateClaim restarted = holding(Standing::loaded, {kRun}, kLastSaved, Intent::resumes);
+    // A peer finishes at its first letter, and has saved at its second. The master restarts at "m". A kill cuts the order short.
+    std::string order = "aabbccm";
+    do {
+        RunMemory memory = after_restart(RunState::running, 300);
+        bool is_saved = false;
+        for (std::size_t i = 0; i < order.size(); ++i) {
+            if (order[i] == 'm') {
+                Record record;
+                record.runs = memory.runs();
+                memory.restore(decode_record(encode(record))->runs);
+            } else if (order.find(order[i]) == i) {
+                memory.reached(heir_of(kRun), end.furthest, kLength);
+                memory.finish(heir_of(kRun), LoopEnd::own, end, {}, true);
+            } else {
+                is_saved = true;
+                if (!memory.confirm_end({}, end, {})) memory.learn({}, end);
+            }
+            ASSERT_EQ(decide_join(restarted, {memory.entries_of({})}), is_saved ? JoinDecision::ends : JoinDecision::leads)
+                << order.substr(0, i + 1);
+        }
+    } while (std::ranges::next_permutation(order).found);
+}
+
+TEST(Joins, SavedRunsWithOtherDataNeverMerge) {
+    for (const Standing standing : {Standing::loaded, Standing::member}) {
+        for (unsigned variant = 0; variant < 18; ++variant) {
+            StateClaim joiner = holding(Standing::loaded, {kRun}, variant < 9 ? 100 : 900, Intent::resumes);
+            StateClaim holder = holding(standing, {kOtherRun}, 500, Intent::resumes);
+            joiner.saved_data = variant % 3;
+            holder.saved_data = variant / 3 % 3;
+            const JoinDecision by_steps = variant < 9 ? JoinDecision::receives : JoinDecision::leads;
+            EXPECT_EQ(decide_join(joiner, {{}, &holder}),
+                      joiner.saved_data * holder.saved_data == 2 ? JoinDecision::is_refused : by_steps);
+        }
+    }
+}
+
 TEST(Joins, CheckpointOfTheLastStepDisplacesNoOtherRun) {
     const StateClaim members = holding(Standing::member, {kOtherRun, 1}, 600, Intent::starts);
     StateClaim last = holding(Standing::loaded, {kRun}, kLength, Intent::starts);

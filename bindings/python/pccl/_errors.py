@@ -13,7 +13,7 @@ __all__ = ["MissingModuleError", "PCCLError", "PCCLTensorError", "PCCLTensorType
 class Reason(enum.IntEnum):
     """As ErrorReason in src/base/result.h. The package acts on these codes, and never on the text of an error."""
 
-    NONE, REMOVED, RUN_FINISHED, CHECKPOINT_NOT_WRITTEN, FROZEN_DIFFERS, BUFFER_DIFFERS, TOO_SLOW = range(7)
+    NONE, REMOVED, RUN_FINISHED, CHECKPOINT_NOT_WRITTEN, FROZEN_DIFFERS, BUFFER_DIFFERS, TOO_SLOW, BEHIND_DIRECTORY = range(8)
 
 
 class PCCLError(Exception):

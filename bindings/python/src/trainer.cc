@@ -1,11 +1,14 @@
 #include "trainer.h"
 
+#include <cstdio>
+#include <cstdlib>
 #include <pccl/extend.h>
 
 #include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>
 
+#include "base/resources.h"
 #include "program.h"
 #include "train/python_calls.h"
 
@@ -80,6 +83,14 @@ bool are_named(const std::vector<pccl::train::Parameter> &parameters, const std:
 }
 
 /// As bytes, because a damaged file can have any.
+/// Replaces the exit status, after Python has run all handlers and closed its files.
+void fail_at_exit() {
+    Py_AtExit([] {
+        static_cast<void>(std::fflush(nullptr));
+        std::_Exit(1);
+    });
+}
+
 nb::list names_in_checkpoint(const std::string &path) {
     nb::list names;
     for (const std::string &name : pccl::train::names_in_checkpoint(path))
@@ -318,6 +329,7 @@ void Trainer::released() {
     island_consensus_.reset();
     prepare_tensors_.reset();
     record_.reset();
+    has_further_state_.reset();
     departure_room_.reset();
 }
 
@@ -353,12 +365,22 @@ void Trainer::relocate(const std::string &name, const nb::object &view) {
     kept_[name] = view;
 }
 
-void Trainer::set_program(const nb::object &prepare_tensors, const nb::object &record, std::optional<std::uint64_t> stream) {
+void Trainer::set_program(const nb::object &prepare_tensors, const nb::object &record, std::optional<std::uint64_t> stream,
+                          const nb::object &has_further_state) {
     pccl::train::ProgramHooks hooks{[this] { (void)call_program([&] { prepare_tensors_(); }); }, {}, stream};
     if (!record.is_none()) hooks.record = [this] { return record_of(record_); };
+    if (!has_further_state.is_none()) {
+        hooks.has_further_state = [this](const pccl::RunRecord &own) {
+            bool answer = false;
+            (void)call_program(
+                [&] { answer = nb::cast<bool>(has_further_state_(own.lineage, own.furthest.outer, own.furthest.inner)); });
+            return answer;
+        };
+    }
     with_library("pcclTrainerJoin", Access::trains, [&](pccl::train::Trainer &t) { return t.set_program(hooks); });
     prepare_tensors_ = prepare_tensors;
     record_ = record;
+    has_further_state_ = has_further_state;
 }
 
 /// A copy can be repeated. That keeps the trainer usable when a signal handler raises within one.
@@ -571,6 +593,34 @@ nb::tuple Trainer::outcome() {
     return nb::make_tuple(static_cast<int>(out.model), out.owes_save);
 }
 
+void Trainer::set_directory(std::uint32_t lineage, std::uint64_t data, std::uint64_t uploaded, double bytes_per_s) {
+    with_library("pcclTrainerSave", Access::reads, [&](pccl::train::Trainer &t) {
+        t.set_directory({lineage, data, uploaded, bytes_per_s});
+        return pccl::Status{};
+    });
+}
+
+void Trainer::confirm_end() {
+    with_library("pcclTrainerFinish", Access::reads, [&](pccl::train::Trainer &t) {
+        t.confirm_end();
+        return pccl::Status{};
+    });
+}
+
+nb::tuple Trainer::news() {
+    pccl::RunNews news;
+    std::uint64_t founding = 0;
+    std::uint32_t lineage = 0;
+    with_library("pcclTrainerSave", Access::reads, [&](const pccl::train::Trainer &t) {
+        if (!t.life().is_closed()) news = t.news();
+        founding = t.founding();
+        lineage = t.record().lineage;
+        return pccl::Status{};
+    });
+    const pccl::RunRecord run = pccl::entry_for(news.runs, pccl::RunRecord{.lineage = lineage}).record;
+    return nb::make_tuple(founding, news.runs.empty() || news.has_trainers, run.state == pccl::RunState::finished);
+}
+
 void Trainer::take_final_model(std::uint64_t step) {
     with_library("pcclTrainerLoad", Access::changes, [&](pccl::train::Trainer &t) {
         t.take_final_model(step);
@@ -728,7 +778,8 @@ void bind_trainer(nb::module_ &module) {
         .def("share", &Trainer::share)
         .def("describe", &Trainer::describe)
         .def("relocate", &Trainer::relocate)
-        .def("set_program", &Trainer::set_program, nb::arg("prepare_tensors"), nb::arg("record").none(), nb::arg("stream").none())
+        .def("set_program", &Trainer::set_program, nb::arg("prepare_tensors"), nb::arg("record").none(), nb::arg("stream").none(),
+             nb::arg("has_further_state").none())
         .def("introduction", &Trainer::introduction)
         .def("make_equal", &Trainer::make_equal, nb::arg("values"), nb::arg("averaged"), nb::arg("patience_s"),
              nb::arg("timeout").none())
@@ -761,6 +812,9 @@ void bind_trainer(nb::module_ &module) {
         .def("run_record", &Trainer::run_record)
         .def("outcome", &Trainer::outcome)
         .def("take_final_model", &Trainer::take_final_model)
+        .def("set_directory", &Trainer::set_directory)
+        .def("confirm_end", &Trainer::confirm_end)
+        .def("news", &Trainer::news)
         .def("cut_of_run", &Trainer::cut_of_run)
         .def_static("model_step_of",
                     [](const nb::bytes &counters) {
@@ -782,6 +836,8 @@ void bind_trainer(nb::module_ &module) {
         .def("close", &Trainer::close)
         .def("explain_closing", &Trainer::explain_closing)
         .def_prop_ro("closed", &Trainer::closed);
+    module.def("available_memory", [] { return pccl::available_memory(); });
+    module.def("fail_at_exit", &fail_at_exit);
     module.def("names_in_checkpoint", &names_in_checkpoint, nb::arg("path"));
     module.def("call_and_record", &call_and_record);
     module.def("trainer_defaults", &trainer_defaults, nb::arg("method"));

@@ -33,7 +33,8 @@ public:
     /// The tensor of this name has the memory and the type of this View from now on. Its previous View is dropped.
     void relocate(const std::string &name, const nb::object &view);
     /// The functions of pccl::train::ProgramHooks, which must not raise. `record` can be None.
-    void set_program(const nb::object &prepare_tensors, const nb::object &record, std::optional<std::uint64_t> stream);
+    void set_program(const nb::object &prepare_tensors, const nb::object &record, std::optional<std::uint64_t> stream,
+                     const nb::object &has_further_state);
     void move_by_ranges(const std::vector<std::string> &names, const nb::object &slot, const nb::object &move);
     void set_steady_rate(bool is_steady);
     void scale_rate();
@@ -62,6 +63,10 @@ public:
     nb::tuple outcome();
     void take_final_model(std::uint64_t step);
     std::string cut_of_run();
+    void set_directory(std::uint32_t lineage, std::uint64_t data, std::uint64_t uploaded, double bytes_per_s);
+    void confirm_end();
+    /// (the group's founding, others may still train, the master knows the run as finished)
+    nb::tuple news();
     void set_run_record(std::uint64_t name, std::uint64_t length, int state);
     void note_saved(std::uint64_t step, const std::string &failure);
     bool is_run_stopped();
@@ -119,7 +124,7 @@ private:
     std::vector<std::string> names_;  ///< of the parameters
     nb::object communicator_;         ///< until the trainer is closed
     nb::object island_consensus_;     ///< int agree(question, value); a result below 0 ends the island
-    nb::object prepare_tensors_, record_, departure_room_;
+    nb::object prepare_tensors_, record_, has_further_state_, departure_room_;
     std::unordered_map<std::string, nb::object> kept_;  ///< the Views that the trainer works on, by name
 };
 

@@ -1,11 +1,12 @@
 """`checkpoint_dir` on moto's S3. test_directory_faults.py starts this program in a network that has only a loopback."""
 
+import errno
 import logging
 import socket
 import sys
 from unittest import mock
 
-import fsspec  # noqa: F401, because the end of `patch.dict` would unload it
+import fsspec.asyn
 import pytest
 import safetensors.torch
 import torch
@@ -46,7 +47,7 @@ def outage_ends_no_training(server, fs):
     with mock.patch.object(_saver, "interval_s", lambda *_: 0.0):
         alone(URL, None, step, total=7)
     assert failures == [False] * 4 + [True, False, False], failures
-    assert [name.split("-")[1] for name in fs.glob(f"{URL}/step-*")] == [f"{step:09d}" for step in (5, 6, 7)]
+    assert [name.split("-")[1] for name in fs.glob(f"{URL}/step-*")][-5:] == [f"{step:09d}" for step in (2, 3, 5, 6, 7)]
 
 
 def post_as_s3(response, *arguments, post=S3Response._key_response_post):
@@ -59,11 +60,40 @@ def post_as_s3(response, *arguments, post=S3Response._key_response_post):
 @mock.patch.object(S3Response, "_key_response_post", post_as_s3)
 def slower_writer_loses(fs):
     """The other writer comes after this one's last look, so only the bucket can refuse the upload."""
-    store, commit = _store.open_store(URL), sys.modules["s3fs"].S3File.commit
-    for faster in (b"2", b"3"):
-        with mock.patch("s3fs.S3File.commit", lambda file, faster=faster: (fs.pipe(f"{URL}/race", faster), commit(file))):
-            store.write("race", lambda: [b"1"], 1, "", iter([True, False]).__next__)
+    store = _store.open_store(URL)
+    for faster, size in ((b"2", 2), (b"3", 2), (b"4", 6 << 20)):
+
+        def call(method, faster=faster, call=store._fs.call_s3, **named):
+            if method in ("put_object", "complete_multipart_upload"):
+                fs.pipe(f"{URL}/race", faster)
+            return call(method, **named)
+
+        with mock.patch.object(store._fs, "call_s3", call):
+            assert not store.write("race", lambda size=size: [bytes(size)], size, "", iter([True, False]).__next__)
         assert fs.cat(f"{URL}/race") == faster
+
+
+def other_stores_serve(fs):
+    """One refuses conditions, and one needs equal parts. Many small tensors take few requests."""
+    parts, reads, call = {}, [], type(fs)._call_s3
+
+    async def strict(self, method, *arguments, **named):
+        if named.keys() & {"IfMatch", "IfNoneMatch"}:
+            raise OSError(errno.ENOSYS, "NotImplemented")
+        if method == "upload_part":
+            parts.setdefault(named["UploadId"], {})[named["PartNumber"]] = len(named["Body"])
+        reads.append(method == "get_object" and "-of-" in named["Key"])
+        return await call(self, method, *arguments, **named)
+
+    def make():
+        (model := with_table()).register_buffer("more", torch.rand(1_500_000))
+        return model
+
+    with mock.patch.multiple(type(fs), _call_s3=strict, call_s3=fsspec.asyn.sync_wrapper(strict)):
+        alone(f"{URL}3", 6, make=make)
+        reads.clear()
+        assert alone(f"{URL}3", 6, make=make).first == 6 and 0 < sum(reads) < 10
+    assert len(parts) == 2 and all(one[1] == one[2] > one[3] for one in parts.values()) and fs.exists(f"{URL}3/model.safetensors")
 
 
 def main():
@@ -81,6 +111,7 @@ def main():
     final = alone(f"{URL}2", make=with_table, seed=1).values()
     assert final == alone(None, make=with_table).values() == listed(safetensors.torch.load(fs.cat(f"{URL}2/model.safetensors")))
     slower_writer_loses(fs)
+    other_stores_serve(fs)
     assert not fs.list_multipart_uploads("bucket")
 
 

@@ -11,14 +11,16 @@ import threading
 
 import pytest
 import safetensors.torch
-from pccl.torch._directory import _checkpoint, _job, _saver, _store
+from pccl.torch._directory import _catalogue, _checkpoint, _job, _saver, _store
 from saving import Program, alone, exported, folders, manifest_of, steps_in
 
 
 @pytest.fixture(autouse=True)
 def every_step(monkeypatch):
     monkeypatch.setattr(_saver, "interval_s", lambda *_: 0.0)
+    monkeypatch.setattr(_catalogue, "OLDER_STEPS", 0)
     monkeypatch.setattr(_saver, "_LAST_PAUSES_S", (0.0,))
+    monkeypatch.setattr(_saver, "_PATIENCE_S", 0.0)
 
 
 def flip(file):

@@ -176,7 +176,7 @@ def test_checkpoint_continues_the_epoch(master, tmp_path, schedule, step, batch)
 
     first, second = run(kill_at(step)), run(batch=batch)
     read = samples([first, second], 1)
-    assert set(read) == set(EACH) and len(read) <= SAMPLES + 4 * (step - 51) and list(second.models) == [1, 2]
+    assert set(read) == set(EACH) and len(read) <= SAMPLES + 4 * (step - 51) and list(second.models) == [0, 1, 2][step > 51 :]
     second.check_rates()
     again = run(batch=batch)
     assert not again.read and again.peer.status.run_finished and again.peer.steps == second.peer.steps

@@ -288,7 +288,7 @@ def test_outer_step_leaves_a_frozen_teacher_alone(master):
             for _ in range(4):
                 model["teacher"].data += 1 + rank
                 peer.step()
-        return model["teacher"].item()
+            return model["teacher"].item()
 
     assert both(train) == [4, 8]
 

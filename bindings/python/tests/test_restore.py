@@ -151,7 +151,11 @@ def validating(folder, stops_in=None, accumulates=1):
     """It swaps its average into the model for each validation. Returns what each of them has seen."""
     torch.manual_seed(0)
     model, seen, sampler = nn.Sequential(nn.Linear(1, 2), nn.BatchNorm1d(2)), {}, data.SubsetRandomSampler(range(24))
-    optimizers, average, kept = [torch.optim.SGD(one.parameters(), 0.1) for one in model], copy.deepcopy(model), {"epochs": 0}
+    optimizers, average, kept = (
+        [torch.optim.SGD(one.parameters(), 0.1, 0.5) for one in model],
+        copy.deepcopy(model),
+        {"epochs": 0},
+    )
     steps = lr_scheduler.OneCycleLR(optimizers[0], 0.1, 18 // accumulates, cycle_momentum=False)
     epochs = lr_scheduler.ExponentialLR(optimizers[1], 0.5)
     parts = {"optimizer": optimizers, "scheduler": [steps, epochs], "loader": data.DataLoader(range(72), 4, sampler=sampler)}
@@ -209,6 +213,24 @@ def test_swapped_weights_within_an_epoch_are_not_saved(master, tmp_path):
         raise KeyboardInterrupt
     with second.peer:
         assert listed(second.model) == trained
+
+
+def test_clipped_weights_and_aliased_values_resume(master, tmp_path):
+    def life(end):
+        script, sums, history = Script(master, "steps", checkpoint_dir=tmp_path), torch.zeros(2), []
+        script.peer.register(kept={"sums": sums, "nested": {"history": history}})
+        with contextlib.suppress(KeyboardInterrupt), script.peer as peer:
+            while peer.steps < end:
+                script.optimizer.step()
+                history.append(sums.add_(1)[0].item())
+                peer.step()
+                script.model[0].weight.data *= 0.9
+            first = history[0], sums.tolist()
+            history[0] = end
+            raise KeyboardInterrupt
+        return first
+
+    assert [life(3), life(5)] == [(1, [3, 3]), (3, [5, 5])]
 
 
 @pytest.mark.parametrize("settings", [{}, {"share_frozen": False}])

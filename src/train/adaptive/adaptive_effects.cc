@@ -80,6 +80,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     const adaptive::Steps steps = in_common_unit(effect.steps);
     c.weight = weight_of(steps);
     // Otherwise the fast sites would have the syncs to themselves that fall within a slow site's step.
+    const double budget = std::min(config_.max_gb_per_hour, 1e9) * 1e9 / 3600.0;
     const bool is_stepping = seconds_of(start - pace_.next_step_at()) < kJitterS + pace_.step_s();
     if (data_weight_ != 0.0 && effect.steps.count == 0 && is_stepping) c.reserved_weight = weight_of({1, 1.0});
     c.average_s = average_s_;
@@ -98,7 +99,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
                       .steps = steps,
                       .counts_samples = weight_unit_ == WeightUnit::samples,
                       .sent_bytes = sent_bytes_,
-                      .most_bytes_per_s = std::min(config_.max_gb_per_hour, 1e9) * 1e9 / 3600.0,
+                      .most_bytes_per_s = std::max(budget / 2.0, budget - directory_.bytes_per_s),
                       .may_rest = sync_->source() != nullptr};
     if (epochs_) {
         PCCL_TRY(add_samples(effect, report));

@@ -6,6 +6,8 @@
 #include <optional>
 #include <string>
 
+#include "base/lineage.h"
+
 namespace pccl::train {
 
 /// The functions run only within the program's own calls of the trainer, and must not call the trainer. Each can be empty.
@@ -16,6 +18,16 @@ struct ProgramHooks {
     std::function<std::string()> record;
     /// The *stream* of a loaded checkpoint: the number that decides the order of this peer's data.
     std::optional<std::uint64_t> stream;
+    /// Whether the checkpoint directory has a further state than this one. A program with it reports its last save.
+    std::function<bool(const RunRecord &)> has_further_state{};
+};
+
+/// The facts of a checkpoint directory.
+struct DirectoryFacts {
+    std::uint32_t lineage = 0;   ///< of its checkpoints
+    std::uint64_t data = 0;      ///< as StateClaim::saved_data
+    std::uint64_t uploaded = 0;  ///< bytes
+    double bytes_per_s = 0.0;    ///< that its uploads take from the budget
 };
 
 /// The result of joining, for a program that has a record.

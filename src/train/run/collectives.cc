@@ -124,8 +124,8 @@ public:
         return pcclIsLeaveRequested(comm_, &requested) == pcclSuccess && requested;
     }
     std::string leave_file() override { return leave_file_; }
-    void finished(LoopEnd how, const RunRecord &record) override {
-        if (comm_) api::finish_training(comm_, how, record);
+    void finished(LoopEnd how, const RunRecord &record, bool is_unsaved) override {
+        if (comm_) api::finish_training(comm_, how, record, is_unsaved);
     }
     void reached(RunStep step, std::uint64_t length) override {
         if (comm_) api::reach_step(comm_, step, length);

@@ -78,7 +78,7 @@ public:
     /// The file that can name a deadline for that (base/leave_file.h); "": there is none.
     virtual std::string leave_file() { return {}; }
     /// Tells the master that this peer has ended its loop.
-    virtual void finished(LoopEnd /*how*/, const RunRecord & /*record*/) {}
+    virtual void finished(LoopEnd /*how*/, const RunRecord & /*record*/, bool /*is_unsaved*/) {}
     /// Tells the master how far the run is.
     virtual void reached(RunStep /*step*/, std::uint64_t /*length*/) {}
     virtual RunNews news() { return {}; }

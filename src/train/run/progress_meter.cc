@@ -24,6 +24,7 @@ void ProgressMeter::joined(Clock::Time now, const pcclTrainerStatus_t &status, s
         report_.void_averages = report_.flaw_at_us = 0;
     }
     report_.has_directory = last.has_directory;
+    report_.uploaded = last.uploaded;
     report_.epoch_samples = last.epoch_samples;
     report_.order_seen = report_.order_saved = 0;  // another master has other numbers
     report_.phase = TrainingReport::Phase::training;
@@ -79,7 +80,7 @@ void ProgressMeter::update(Clock::Time now, const pcclTrainerStatus_t &status, s
     report_.cannot_help = status.cannot_help;
     if (steps_ != 0)
         move_window({moment_us(now), static_cast<std::uint64_t>(status.blocked_s * 1e6), steps_, status.inner_steps,
-                     status.outer_steps, status.tx_bytes});
+                     status.outer_steps, status.tx_bytes + report_.uploaded});
 }
 
 /// The first window begins after the first step, which can include the compilation of the model.

@@ -29,6 +29,7 @@ public:
         report_.order_seen = number;
         order_step_ = inner_steps;
     }
+    void set_uploaded(std::uint64_t bytes) { report_.uploaded = bytes; }
     void set_epoch_samples(std::uint64_t samples) { report_.epoch_samples = samples; }
     void set_plan(const std::string &plan, const std::string &reason) {
         report_.plan = plan;

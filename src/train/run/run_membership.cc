@@ -104,6 +104,7 @@ Status RunMembership::join(SyncResult &result, bool usable) {
     for (;;) {
         if (!collectives_.connected()) PCCL_TRY(connect(collectives_.clock().now() + limit));
         PCCL_TRY(check_run_is_open());
+        PCCL_TRY(check_directory());
         if (options_.founder_leads && collectives_.world() == 1) revision_ = std::max<std::uint64_t>(revision_, 1);
         newcomer_ = unsynchronized_ = true;
         usable_ = usable;
@@ -289,6 +290,7 @@ Status RunMembership::offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &
                       hooks_.inner_progress()};
     sync.claim.mixed = newcomer_ && safeguard_.is_mixed();
     sync.claim.counts_samples = hooks_.counts_samples();
+    sync.claim.saved_data = hooks_.saved_data();
     sync.claim.withheld = hooks_.withheld_tensors();
     auto tensors = state_();
     pcclSharedState_t state{revision_, tensors.size(), tensors.data()};

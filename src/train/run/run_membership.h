@@ -84,6 +84,9 @@ public:
     /// The inner progress and the length count the samples of shared epochs.
     virtual bool counts_samples() const { return false; }
     std::string text_of(std::uint64_t inner) const { return position_text(inner, counts_samples()); }
+    /// As ProgramHooks::has_further_state. Nullopt: the program has no directory.
+    virtual std::optional<bool> is_behind_directory(bool /*would_lead*/) { return std::nullopt; }
+    virtual std::uint64_t saved_data() const { return 0; }
     /// As StateClaim::withheld.
     virtual std::uint32_t withheld_tensors() const { return 0; }
     /// An attempt to synchronize has ended, and may have written the tensors of the shared state.
@@ -184,7 +187,7 @@ public:
     /// Tells the master this peer's step: at once, or unless it has just done so.
     void report_progress(bool at_once);
     /// This peer has ended its loop, which leaves the run in this state.
-    void note_finished(LoopEnd how, RunState state);
+    void note_finished(LoopEnd how, RunState state, bool is_unsaved);
     /// For a peer that is out of the run and will not join again: whether the master knows of a later model than its own.
     /// Nullopt: no master with a record answers.
     std::optional<bool> has_missed_end();
@@ -199,6 +202,7 @@ private:
     Status check_run_is_open();
     Status why_not_to_train();
     Status report_final_state();
+    Status check_directory();
     RunNews consult_master(const std::function<void()> &on_contact);
     void note_synchronized(const StateClaim &own, Lineage agreed, bool founded);
     static std::uint64_t finished_trainings();

@@ -80,6 +80,17 @@ Status RunMembership::check_run_is_open() {
     return own && ends ? run_has_ended("the run has ended") : own;
 }
 
+Status RunMembership::check_directory() {
+    std::optional<bool> is_behind = hooks_.is_behind_directory(!collectives_.news().has_trainers);
+    if (!is_behind) return {};
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::founding, *is_behind));
+    if (!*is_behind) return {};
+    if (consensus_.is_single_process()) PCCL_TRY(collectives_.disconnect());
+    return Error{pcclInvalidUsage,
+                 "this peer cannot lead the run: `checkpoint_dir` has a further state than its own. Start the program again",
+                 ErrorReason::behind_directory};
+}
+
 Status RunMembership::why_not_to_train() {
     const RunNews &news = news_at_join_ = collectives_.news();
     if (news.runs.empty()) return {};
@@ -148,7 +159,7 @@ RunNews RunMembership::consult_master(const std::function<void()> &on_contact) {
 
 /// This peer needs no master. One without a journal learns the end here, for the peers that have missed it.
 Status RunMembership::report_final_state() {
-    consult_master([this] { collectives_.finished(LoopEnd::visit, joining_claim_.record); });
+    consult_master([this] { collectives_.finished(LoopEnd::visit, joining_claim_.record, false); });
     return run_has_ended(end_text(joining_claim_.record, hooks_));
 }
 
@@ -209,12 +220,12 @@ void RunMembership::report_progress(bool at_once) {
     collectives_.reached({hooks_.progress(), hooks_.inner_progress()}, hooks_.length());
 }
 
-void RunMembership::note_finished(LoopEnd how, RunState state) {
+void RunMembership::note_finished(LoopEnd how, RunState state, bool is_unsaved) {
     report_progress(true);
 
     record_.state = state;
     note_end_of_loop(collectives_.leave_file(), options_.name);
-    collectives_.finished(how, record());
+    collectives_.finished(how, record(), is_unsaved && state == RunState::finished);
     if (!std::exchange(has_finished_, true)) ++trainings_of_process;
     if (const std::uint64_t step = std::exchange(absent_step_, 0); step != 0 && hooks_.inner_progress() == 0) {
         pcclLogWarning(("this peer ends with an untrained model: no member had the state of the last run, which has reached " +

@@ -196,8 +196,8 @@ std::size_t SimulatedCollectives::large_state_bytes() const {
     return process_.fetch ? process_.fetch->large_bytes : Collectives::large_state_bytes();
 }
 
-void SimulatedCollectives::finished(LoopEnd how, const RunRecord &record) {
-    if (!process_.dead()) simulation_.cluster_.step(process_.node_, protocol::FinishTraining{{how, record}});
+void SimulatedCollectives::finished(LoopEnd how, const RunRecord &record, bool is_unsaved) {
+    if (!process_.dead()) simulation_.cluster_.step(process_.node_, protocol::FinishTraining{{how, record, is_unsaved}});
 }
 
 void SimulatedCollectives::reached(RunStep step, std::uint64_t length) {

@@ -48,7 +48,7 @@ public:
     Status launch(const train::CollectiveOp &reduce) override;
     Status await(std::uint64_t tag, train::ReduceReport &report) override;
     void abort() override;
-    void finished(LoopEnd how, const RunRecord &record) override;
+    void finished(LoopEnd how, const RunRecord &record, bool is_unsaved) override;
     void reached(RunStep step, std::uint64_t length) override;
     RunNews news() override { return connected() ? process_.node_.peer->news() : RunNews{}; }
     RunNews last_news() override { return process_.dead() ? RunNews{} : process_.node_.peer->news(); }

@@ -511,7 +511,7 @@ class Model:
 
     def definition(self) -> list[str]:
         """The lines that peers compare."""
-        lines = [mirror.line() + self._contents.get(mirror.name, "") for mirror in self._described]
+        lines = [mirror.line("of peer.share" if mirror.name in self.carried else None) + self._contents.get(mirror.name, "") for mirror in self._described]
         return lines if self.root is None else [*lines, self._wanted.line(), *self.options]
 
     def glance(self) -> None:

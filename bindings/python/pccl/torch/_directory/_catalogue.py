@@ -7,12 +7,14 @@ import re
 
 from ..._serving import _tell
 from ._checkpoint import Checkpoint
+from ._claim import Claim
+from ._job import in_parallel
 from ._store import Store
 from ._tensor_file import Damaged
 
-_KEPT_STEPS = 3
+_KEPT_STEPS, OLDER_STEPS = 3, 6
 _FOLDER = re.compile(r"step-(\d{9,})-[0-9a-f]{16}")
-_MANIFEST = re.compile(r"\d+-of-(\d+)\.json")
+MANIFEST = re.compile(r"\d+-of-(\d+)\.json")
 _OURS = re.compile(r"\d+-of-\d+\.(json|safetensors)|[0-9a-f]{16}\.partial|probe")
 
 
@@ -24,9 +26,20 @@ def _step_of(folder: str) -> int:
     return int(folder.split("-")[1])
 
 
+def thinned(steps: list[int], oldest_recent: int, newest: int, most: int) -> list[int]:
+    """Chooses older steps whose distances from the newest grow by about equal factors. Pure."""
+    chain = [-1, *sorted(steps), oldest_recent]
+    while len(chain) - 2 > most:
+        gaps = [(newest - before) / max(1, newest - after) for before, after in zip(chain, chain[2:], strict=False)]
+        del chain[1 + gaps.index(min(gaps))]
+    return chain[1:-1]
+
+
 class Catalogue:
-    def __init__(self, store: Store) -> None:
-        self.store = store
+    def __init__(self, store: Store, claim: Claim) -> None:
+        self.store, self.claim = store, claim
+        self.set_aside: list[Checkpoint] = []
+        """After `scan`: those that an operator has rolled back. No save removes them."""
         self._found: dict[str, Checkpoint | None] = {}
         self.damaged: dict[str, str] = {}
         """The reasons, by folder."""
@@ -42,26 +55,31 @@ class Catalogue:
 
     def open(self, folder: str) -> Checkpoint | None:
         """None: a process has not written its manifest, which it does last."""
-        counts = [int(found[1]) for found in map(_MANIFEST.fullmatch, self.store.names(folder)) if found]
+        counts = [int(found[1]) for found in map(MANIFEST.fullmatch, self.store.names(folder)) if found]
         return Checkpoint(self.store, folder, counts[0]) if counts and len(counts) == counts[0] else None
 
     def scan(self) -> list[Checkpoint]:
         """The whole checkpoints, the furthest first."""
         found: dict[str, Checkpoint | None] = dict.fromkeys(sorted(filter(_FOLDER.fullmatch, self.store.names())))
-        for folder in found.keys() - self.damaged.keys():
+
+        def look_at(folder: str) -> None:
             try:
                 found[folder] = self._found.get(folder) or self.open(folder)
             except Damaged as error:
                 if folder in self.store.names():  # or another peer has removed it
                     self.note_damage(folder, str(error))
-        self._found = found
-        return sorted(filter(None, found.values()), key=lambda one: one.progress, reverse=True)
+
+        in_parallel(look_at, found.keys() - self.damaged.keys(), self.store.lanes)
+        self._found, claim = found, self.claim
+        whole = sorted(filter(None, found.values()), key=lambda one: one.progress, reverse=True)
+        self.set_aside = [one for one in whole if one.head.get("rollbacks", 0) < claim.rollbacks and one.folder not in claim.kept]
+        return [one for one in whole if one not in self.set_aside]
 
     def incomplete(self) -> set[str]:
         return {folder for folder, found in self._found.items() if found is None and folder not in self.damaged}
 
     def remove(self, folder: str) -> None:
-        for name in sorted(filter(_OURS.fullmatch, self.store.names(folder)), key=lambda name: not _MANIFEST.fullmatch(name)):
+        for name in sorted(filter(_OURS.fullmatch, self.store.names(folder)), key=lambda name: not MANIFEST.fullmatch(name)):
             self.store.remove(f"{folder}/{name}")
         self.store.remove_if_empty(folder)
 
@@ -71,24 +89,48 @@ class Catalogue:
             if _step_of(folder) <= until_step:
                 self.remove(folder)
 
-    def prune(self, new: Checkpoint) -> None:
-        """Removes only what is behind `new`, and keeps the furthest checkpoint of every lineage."""
-        whole, lineage = self.scan(), new.head["record"]["lineage"]
-        furthest = {one.head["record"]["lineage"]: one for one in reversed(whole)}
-        behind = [one for one in whole if one.progress <= new.progress and one.head["name"] == new.head["name"]]
+    def _older(self, whole: list[Checkpoint], step: int) -> list[Checkpoint]:
+        """Those before this step that a save can remove: not the furthest of a lineage, nor the aim of a roll-back."""
+        furthest = {one.lineage: one for one in reversed(whole)}.values()
+        earlier = [one for one in whole if one.position.count < step and one.head["name"] == self.claim.name]
+        return [one for one in earlier if one not in furthest and one.folder not in self.claim.kept[:1]]
+
+    def prune(self, new: Checkpoint) -> list[Checkpoint]:
+        """Removes only what is behind `new`. Returns the checkpoints that it has found."""
+        whole = self.scan()
         self.own = self.own & self._found.keys() | {new.folder}
-        counted = [one for one in behind if one.folder in self.own and one.head["record"]["lineage"] == lineage]
+        counted = [one for one in whole if one.progress <= new.progress and one.folder in self.own and one.lineage == new.lineage]
         steps = list(dict.fromkeys(one.position.count for one in counted))[:_KEPT_STEPS]
         self.remove_leftovers(new.position.count)
-        if len(steps) < _KEPT_STEPS:
-            return
-        old = [one for one in behind if one.position.count < min(steps) and one not in furthest.values()]
+        if len(steps) == _KEPT_STEPS:
+            old = [
+                one for one in self._older(whole, min(steps)) if one.progress <= new.progress and not one.head.get("is_ordered")
+            ]
+            by_step = {one.position.count: one for one in reversed(old) if one.lineage == new.lineage}
+            kept = [by_step[step] for step in thinned(list(by_step), min(steps), new.position.count, OLDER_STEPS)]
+            self._remove_whole([one for one in old if one not in kept], whole)
+            for folder in [folder for folder, found in self._found.items() if found is None and _step_of(folder) < min(steps)]:
+                self.remove(folder)
+        return whole
+
+    def give_way(self, with_ordered: bool) -> bool:
+        """For a full disk: removes the oldest checkpoint before the last three, an ordered one last. False: there is none."""
+        whole = self.scan()
+        steps = list(dict.fromkeys(one.position.count for one in whole))[:_KEPT_STEPS]
+        older = [one for one in self._older(whole, min(steps, default=0)) if with_ordered or not one.head.get("is_ordered")]
+        for one in sorted(older, key=lambda one: (bool(one.head.get("is_ordered")), one.progress))[:1]:
+            if with_ordered:
+                _tell(f"{self.store.url} is full, so the older checkpoint {one.folder} gives way to a new one")
+            self._remove_whole([one], whole)
+        return bool(older)
+
+    def _remove_whole(self, old: list[Checkpoint], whole: list[Checkpoint]) -> None:
         unused: set[str] = set()
         with contextlib.suppress(Damaged):  # another peer is removing them
-            used = {file for one in whole if one not in old for file in one.frozen_files()}
+            used = {file for one in whole + self.set_aside if one not in old for file in one.frozen_files()}
             unused = {file for one in old for file in one.frozen_files()} - used
-        for folder, found in self._found.items():
-            if found in old or (found is None and _step_of(folder) < min(steps)):
-                self.remove(folder)
+        for one in old:
+            self.remove(one.folder)
+            self._found.pop(one.folder, None)  # its folder stays if it has files of the user
         for file in unused:
             self.store.remove(file)

@@ -9,11 +9,13 @@ import json
 import math
 import re
 import zlib
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
 
 from .._training._record import Position
+from ._read_ahead import ReadAhead
 from ._shards import Shard, overlaps
 from ._store import Store
 from ._tensor_file import TYPE_NAMES, TYPES, Damaged, checksum, read_header, read_tensor
@@ -64,8 +66,19 @@ class Checkpoint:
         self.head = self.manifest(0)
         self.progress, self.parts = tuple(self.head["progress"]), int(self.head["parts"])
         self.position, self.stage = Position(*self.progress[:2]), Stage(self.progress[2])
+        self.lineage: int = self.head["record"]["lineage"]
+        self._read_range: Callable[[str, int, int], bytes] = store.read
         self.in_memory: dict[str, Shard] = {}
         """The tensors of rank 0, which its writer need not read."""
+
+    @contextlib.contextmanager
+    def reading(self) -> Iterator[None]:
+        """Around the reading of many tensors."""
+        self._read_range = ReadAhead(self._store, self._size).read if self._store.is_remote else self._store.read
+        try:
+            yield
+        finally:
+            self._read_range = self._store.read
 
     def is_final(self, length: int | None) -> bool:
         """For a program of this length."""
@@ -117,6 +130,6 @@ class Checkpoint:
         try:
             if entry["begin"] + math.prod(entry["shape"]) * TYPES[entry["dtype"]].itemsize > self._size(file):
                 raise Damaged(f"{file} ends too early")
-            return read_tensor(self._store, file, entry)
+            return read_tensor(self._read_range, file, entry)
         except FileNotFoundError:
             raise Damaged(f"{file} is missing") from None

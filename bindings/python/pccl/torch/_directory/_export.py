@@ -2,42 +2,58 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable, Iterator
+from typing import Literal
+
 import torch
 
+from ..._serving import _tell
 from ._checkpoint import MODEL_FILE, Checkpoint, Stage
 from ._shards import Shard
-from ._store import Store
+from ._store import PIECE_BYTES, Store
 from ._tensor_file import TYPES, Damaged, TensorFile, read_header
 
+_ADVICE = "Give each run its own checkpoint_dir"
 
-def exported(store: Store) -> tuple[int, int] | None:
-    """The step and the stage of the file, if it exists."""
+
+def _exported(store: Store) -> dict[str, str]:
+    """The metadata of the file, if it exists."""
     try:
         try:
             metadata, _ = read_header(store, MODEL_FILE)
         except Damaged:  # another peer can have replaced it between two reads
             metadata, _ = read_header(store, MODEL_FILE)
     except FileNotFoundError:
-        return None
+        return {}
     except Damaged:
         if not store.size(MODEL_FILE) or b'"pccl.' in store.read(MODEL_FILE, 0, 256):
             raise
         metadata = {}
     if not metadata.get("pccl.step", "").isdecimal():
         raise FileExistsError(f"PCCL has not written the {MODEL_FILE} that is there, and will not replace it. Move it away")
+    return metadata
+
+
+def _order_of(metadata: dict[str, str]) -> tuple[int, Stage]:
     return int(metadata["pccl.step"]), Stage.__members__.get(metadata.get("pccl.stage", "").upper(), Stage.TRAINING)
 
 
-def export(store: Store, checkpoint: Checkpoint) -> None:
-    """Does nothing unless the checkpoint has a later model. It has one tensor in memory at a time."""
-    outer_names, (step, _, stage) = checkpoint.head["export"], checkpoint.progress
-    entries = {name: checkpoint.head["tensors"][f"model.{name}"] for name in outer_names}
+def _metadata_of(checkpoint: Checkpoint) -> dict[str, str]:
+    facts = {"step": checkpoint.position.model, "stage": checkpoint.stage.name.lower(), "lineage": f"{checkpoint.lineage:07x}"}
+    facts |= {"checkpoint": checkpoint.folder, "founding": checkpoint.head.get("founding", 0)}
+    return {f"pccl.{name}": str(value) for name, value in facts.items()}
 
-    def is_later() -> bool:
-        try:
-            return (exported(store) or (-1, 0)) < (step, stage)
-        except Damaged:
-            return True
+
+def _own_name(metadata: dict[str, str]) -> str:
+    """A group has one such file, which its later models replace."""
+    return re.sub(r"[^\w.-]", "", f"model-{metadata.get('pccl.lineage')}-{metadata.get('pccl.founding', '0')[-6:]}.safetensors")
+
+
+def model_file(checkpoint: Checkpoint) -> TensorFile:
+    """It has one tensor in memory at a time."""
+    outer_names = checkpoint.head["export"]
+    entries = {name: checkpoint.head["tensors"][f"model.{name}"] for name in outer_names}
 
     def get(name: str) -> torch.Tensor:
         whole = Shard.of(torch.empty(entries[name]["whole"], dtype=TYPES[entries[name]["dtype"]], device="cpu"))
@@ -45,7 +61,69 @@ def export(store: Store, checkpoint: Checkpoint) -> None:
             raise Damaged(f"{checkpoint.folder} lacks a part of '{name}'")
         return whole.values
 
-    lineage = checkpoint.head["record"]["lineage"]
-    metadata = {"pccl.step": str(step), "pccl.stage": Stage(stage).name.lower(), "pccl.lineage": f"{lineage:07x}"}
-    file = TensorFile({name: (entry["dtype"], entry["whole"]) for name, entry in entries.items()}, get, metadata)
-    store.write(MODEL_FILE, file.content, file.size, checkpoint.folder, is_later)
+    return TensorFile({name: (entry["dtype"], entry["whole"]) for name, entry in entries.items()}, get, _metadata_of(checkpoint))
+
+
+def keep_model(store: Store, metadata: dict[str, str], scratch: str, suffix: str = "") -> str:
+    """Copies the model's file, if it still has this metadata. Returns the copy's name."""
+    name, size = _own_name(metadata).replace(".", f"{suffix}."), store.size(MODEL_FILE)
+
+    def content() -> Iterator[bytes]:
+        return (store.read(MODEL_FILE, at, min(size, at + PIECE_BYTES)) for at in range(0, size, PIECE_BYTES))
+
+    store.write(name, content, size, scratch, lambda: present_model(store) == metadata)
+    return name
+
+
+def present_model(store: Store) -> dict[str, str]:
+    """Empty for a damaged file too, which any model replaces."""
+    try:
+        return _exported(store)
+    except Damaged:
+        return {}
+
+
+def verdict(
+    present: dict[str, str], new: dict[str, str], is_orphan: bool
+) -> Literal["replaces", "displaces", "yields", "stands apart"]:
+    """What a new model does to the file. A displaced one gets a name of its own, as does one that stands apart. Pure.
+
+    `is_orphan`: an operator has removed the file's checkpoint."""
+    if not present:
+        return "replaces"
+    is_foreign, (_, stage) = present.get("pccl.lineage") != new["pccl.lineage"], _order_of(new)
+    if _order_of(present) < _order_of(new):
+        return "displaces" if is_foreign else "replaces"
+    if stage is Stage.FINISHED and is_orphan:
+        return "displaces"
+    is_second_end = stage is Stage.FINISHED and present.get("pccl.founding", "0") != new["pccl.founding"]
+    return "stands apart" if is_second_end or (is_foreign and stage is not Stage.TRAINING) else "yields"
+
+
+def export(store: Store, checkpoint: Checkpoint, scan: Callable[[], list[Checkpoint]]) -> dict[str, str]:
+    """Returns the metadata that the file has afterwards."""
+    new, file, folder = _metadata_of(checkpoint), model_file(checkpoint), checkpoint.folder
+
+    def is_source(one: Checkpoint) -> bool:
+        if "pccl.checkpoint" in present:
+            return one.folder == present["pccl.checkpoint"]
+        return "founding" not in one.head and (one.position.model, one.stage) >= _order_of(present)
+
+    def is_unopposed() -> bool:
+        return (now := present_model(store)) == present or verdict(now, new, is_orphan=False) == "replaces"
+
+    while (present := present_model(store)) != new:
+        is_orphan = bool(present) and checkpoint.stage is Stage.FINISHED and not any(map(is_source, scan()))
+        if (action := verdict(present, new, is_orphan)) == "yields":
+            break
+        if action == "displaces":
+            kept = keep_model(store, present, folder)
+            _tell(f"{MODEL_FILE} in {store.url} was of another run, or of removed checkpoints. It stays as {kept}")
+        with checkpoint.reading():
+            if action == "stands apart":
+                store.write(_own_name(new), file.content, file.size, folder)
+                _tell(f"{MODEL_FILE} in {store.url} is of another run or master, so this one's is {_own_name(new)}. {_ADVICE}")
+                break
+            if store.write(MODEL_FILE, file.content, file.size, folder, is_unopposed):
+                return new
+    return present

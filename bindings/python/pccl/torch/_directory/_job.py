@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 STALL_S = 60.0
@@ -12,9 +13,10 @@ STALL_S = 60.0
 
 
 class Job(threading.Thread):
-    def __init__(self, work: Callable[[], Any]) -> None:
+    def __init__(self, work: Callable[[], Any], beside: int = 1) -> None:
+        """`beside`: the number of jobs that share the link."""
         super().__init__(name="pccl-checkpoint", daemon=True)
-        self._work = work
+        self._work, self._limit_s = work, STALL_S * beside
         self._value: Any = None
         self._ended = threading.Event()  # an interrupted `join` can mark a running thread as ended
         self.error: Exception | None = None
@@ -31,12 +33,14 @@ class Job(threading.Thread):
             self._ended.set()
 
     def is_over(self) -> bool:
-        if not self._ended.is_set() and self.error is None and time.monotonic() - self.active_at > STALL_S:
-            self.error = TimeoutError(f"the store has not answered for {STALL_S:g} s")
+        if not self._ended.is_set() and self.error is None and time.monotonic() - self.active_at > self._limit_s:
+            self.error = TimeoutError(f"the store has not answered for {self._limit_s:g} s")
         return self._ended.is_set() or self.error is not None
 
-    def wait(self) -> None:
-        while not self.is_over():
+    def wait(self, limit_s: float = float("inf")) -> None:
+        until = time.monotonic() + limit_s
+        while not self.is_over() and time.monotonic() < until:
+            note_progress()
             self._ended.wait(0.1)
 
     def result(self) -> Any:
@@ -52,3 +56,15 @@ def note_progress() -> None:
         if job.error is not None:
             raise job.error
         job.active_at = time.monotonic()
+
+
+def in_parallel(work: Callable[[Any], Any], items: Iterable[Any], lanes: int) -> list[Any]:
+    """As `map`. It takes an item only when a lane is about to be free."""
+    if lanes == 1:
+        return list(map(work, items))
+    jobs: list[Job] = []
+    for item in items:
+        if len(jobs) >= lanes:
+            jobs[-lanes].result()
+        jobs.append(Job(functools.partial(work, item), lanes))
+    return [job.result() for job in jobs]

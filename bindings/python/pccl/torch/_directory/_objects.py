@@ -14,7 +14,7 @@ import torch
 
 from .._masters import layers_of
 from .._model import _tensors_of, _unwrapped
-from .._state._encoding import _type_of, decode, drop_unsaved, encode, items_of, refuse_unsent
+from .._state._encoding import Aside, _type_of, decode, drop_unsaved, encode, items_of, refuse_unsent
 from .._state._program_state import ProgramState, Scope
 from .._state._schedule import set_entry, steps_by_itself, unwrapped
 from .._state._schedule_part import _SCHEDULED
@@ -27,15 +27,6 @@ from ._tensor_file import TYPE_NAMES, Damaged, checksum
 FROZEN_BYTES = 16 << 20
 """Fewer frozen parameters are saved like the others."""
 _REPLICATORS = torch.nn.parallel.DistributedDataParallel, torch.nn.DataParallel
-
-
-class _Aside(dict[str, torch.Tensor]):
-    def __setitem__(self, name: str, tensor: torch.Tensor) -> None:
-        if name in self:
-            raise ValueError(f"checkpoint_dir cannot store two tensors with the name {name}. Give one of them another key")
-        if tensor.dtype not in TYPE_NAMES:
-            raise TypeError(f"checkpoint_dir cannot store {name}, because safetensors lacks the type {tensor.dtype}. Cast it")
-        super().__setitem__(name, tensor)
 
 
 def _stored(tree: Any) -> Iterator[dict[str, Any]]:
@@ -124,7 +115,7 @@ class Objects:
 
     def describe(self, loop: dict[str, Any], with_model: bool) -> Snapshot:
         """Copies no tensor. Replicas have the same module and optimizers, so only the first one saves `with_model`."""
-        snapshot, aside = Snapshot(), _Aside()
+        snapshot, aside = Snapshot(), Aside()
         inside, outside = self._parameters()
         names = {id(one): name for name, one in inside.items()}
         states = {"loop": loop} | self.program.save(Scope.OBJECT)
@@ -148,6 +139,8 @@ class Objects:
         frozen = frozen if sum(frozen.values()) >= FROZEN_BYTES else {}
         first: dict[int, str] = {}
         for name, tensor in aside.items():
+            if tensor.dtype not in TYPE_NAMES:
+                raise TypeError(f"checkpoint_dir cannot store {name}, because safetensors lacks the type {tensor.dtype}. Cast it")
             if first.setdefault(id(tensor), name) != name:
                 snapshot.aliases[name] = first[id(tensor)]
             elif id(tensor) in frozen and name not in self.changing:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import functools
 import secrets
 import socket
@@ -13,9 +14,11 @@ from typing import Any
 from ..._serving import _tell
 from .._training._replicas import FollowingReplica
 from .._training._role import Role
-from ._catalogue import Catalogue, folder_name
-from ._checkpoint import MODEL_FILE, Checkpoint
-from ._export import export, exported
+from ._catalogue import MANIFEST, Catalogue, folder_name
+from ._checkpoint import MODEL_FILE, Checkpoint, Stage
+from ._claim import Claim
+from ._exit import note_unsaved
+from ._export import export, present_model
 from ._job import Job
 from ._objects import Loading, Objects
 from ._outer import read_outer
@@ -23,13 +26,15 @@ from ._team import Team
 from ._tensor_file import Damaged
 
 _PROBE_S = 5.0
+_LASTING = errno.EROFS, errno.ENOSYS, errno.ENOTSUP, errno.ENOTDIR, errno.EINVAL, errno.EXDEV
 Resumed = tuple[Checkpoint, dict[str, Any]]
 """With the loop's parts."""
 
 
 class Resumer:
-    def __init__(self, url: str, name: str, catalogue: Catalogue, team: Team, role: Role, objects: Objects) -> None:
-        self._url, self._name, self._catalogue, self._store = url, name, catalogue, catalogue.store
+    def __init__(self, catalogue: Catalogue, team: Team, role: Role, objects: Objects, exports: bool) -> None:
+        self._url, self._catalogue, self._store, self._exports = catalogue.store.url, catalogue, catalogue.store, exports
+        self._tried: set[str] = set()
         self._team, self._role, self._objects = team, role, objects
 
     def _job(self, work: Callable[[], Any]) -> Any:
@@ -46,11 +51,37 @@ class Resumer:
         """None: the directory has no run yet."""
         self._team.first(lambda: self._job(self._store.check))
         self._check_is_shared()
+        if claim := self._team.first(lambda: self._job(lambda: Claim.read(self._store))):
+            self._catalogue.claim.check_name(claim.name, self._store)
+            self._catalogue.claim = claim
         while folder := self._team.first(lambda: self._job(self._choose)):
             if resumed := self._load(folder, with_outer=True):
                 self._team.first(functools.partial(self._report, *resumed))
                 return resumed
         return None
+
+    def try_writing(self) -> tuple[str, bool]:
+        """Why the store takes no file, and whether that will last."""
+        try:
+            Job(self._store.try_writing).result()
+        except Exception as error:
+            is_lasting = isinstance(error, PermissionError | FileNotFoundError | NotImplementedError)
+            return f"{type(error).__name__}: {error}", is_lasting or getattr(error, "errno", 0) in _LASTING
+        return "", False
+
+    def claim(self) -> None:
+        with contextlib.suppress(OSError):  # each save tries again
+            self._job(lambda: self._catalogue.claim.check(self._store))
+
+    def has_further(self, lineage: int, outer_step: int, _step: int) -> bool:
+        """For a peer that would lead the run with this state."""
+        try:
+            whole = self._job(self._catalogue.scan)
+        except OSError as error:
+            _tell(f"this peer leads the run, and can be behind its checkpoints: {error}")
+            return False
+        untried = (one.head["record"] for one in whole[:1] if one.folder not in self._tried)
+        return any(not lineage or (one["lineage"] == lineage and one["outer_step"] > outer_step) for one in untried)
 
     def load_final_model(self, total_steps: int | None) -> Resumed | None:
         """For a peer whose run has finished while it joined."""
@@ -92,28 +123,40 @@ class Resumer:
                 )
 
     def _choose(self) -> str | None:
-        has_model = MODEL_FILE in self._store.names()  # first, because another peer writes it after its checkpoint
+        has_model = MODEL_FILE in (names := self._store.names())  # first, because another peer writes it after its checkpoint
         whole, damaged = self._catalogue.scan(), self._catalogue.damaged
         self._catalogue.leftovers = self._catalogue.incomplete()
         self._catalogue.own = {one.folder for one in whole}
-        if whole and (name := whole[0].head["name"]) != self._name:
-            raise ValueError(
-                f"checkpoint_dir {self._url} belongs to another training: its name is {name!r}, not {self._name!r}. "
-                "Give each training its own directory"
-            )
+        for one in whole[:1]:
+            self._catalogue.claim.check_name(one.head["name"], self._store)
         if not whole and (damaged or has_model):
             why = f"all its checkpoints are damaged ({min(damaged.values())})" if damaged else f"it has only a {MODEL_FILE}"
             raise ValueError(f"checkpoint_dir {self._url} cannot be resumed: {why}. Restore a checkpoint, or change the path")
-        return whole[0].folder if whole else None
+        if not whole and any(map(MANIFEST.fullmatch, names)):
+            raise ValueError(
+                f"checkpoint_dir {self._url} is one checkpoint. Pass the folder above it. To continue from this checkpoint, run "
+                "`pccl-checkpoints roll-back` first"
+            )
+        equals = [one.folder for one in whole if one.progress == whole[0].progress]
+        self._tried.update(equals)
+        with contextlib.suppress(FileExistsError):  # two fleets can have two final models
+            if len(equals) > 1 and (exported := present_model(self._store).get("pccl.checkpoint")) in equals:
+                return exported
+        return equals[0] if equals else None
 
     def _load(self, folder: str, with_outer: bool) -> Resumed | None:
         """None: a process has found damage, and nothing has changed."""
         team, role, loading = self._team, self._role, Loading(self._objects)
+        self._tried.add(folder)
         found: list[tuple[Resumed, Callable[[], None]]] = []
 
         def read() -> None:
             if (checkpoint := self._catalogue.open(folder)) is None:
                 raise Damaged(f"{folder} lacks the files of a process")
+            with checkpoint.reading():
+                read_from(checkpoint)
+
+        def read_from(checkpoint: Checkpoint) -> None:
             is_same = (checkpoint.parts, checkpoint.processes) == (team.parts, team.size)
             part = team.rank % team.parts if checkpoint.parts == team.parts else None
             values = loading.read(checkpoint, team.rank if is_same else part or 0)
@@ -152,9 +195,13 @@ class Resumer:
         """Also completes a save that was killed before its export."""
         unit = "sample" if "epochs" in loop else "step"
         _tell(f"this peer has loaded the checkpoint of {unit} {checkpoint.position.count} from {self._url}")
+        if not self._exports and checkpoint.stage is not Stage.FINISHED:
+            return
         try:
-            Job(lambda: export(self._store, checkpoint)).result()
-            if (step := Job(lambda: exported(self._store)).result()[0]) > checkpoint.position.count:
-                _tell(f"{MODEL_FILE} has {unit} {step}, and stays until the run has passed that")
+            step = int(Job(lambda: export(self._store, checkpoint, self._catalogue.scan)).result()["pccl.step"])
+            if step > checkpoint.position.count:
+                _tell(f"{MODEL_FILE} has {unit} {step}, and stays until the run has passed that or has finished")
         except Exception as error:
             _tell(f"{MODEL_FILE} in {self._url} cannot be updated: {error}. The next save tries again")
+            if checkpoint.stage is Stage.FINISHED and not isinstance(error, FileExistsError):
+                note_unsaved(self._url, str(error))

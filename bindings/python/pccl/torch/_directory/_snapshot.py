@@ -13,29 +13,43 @@ from typing import Any
 
 import torch
 
+from .._state._state_bytes import saved_by
 from ._job import Job, note_progress
 from ._shards import Shard
 
-_HUGE_PAGE_BYTES = 2 << 20
+_HUGE_PAGE_BYTES, _FILE_BYTES = 2 << 20, 256 << 20
 _PIECE_BYTES, _MOST_THREADS = 16 << 20, 8
 
 
 class Staging:
     """Buffers that each save reuses. The first write to new memory takes several times as long as a copy."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_in_file: bool = False) -> None:
+        """The system can take back the memory of a file."""
+        self.is_in_file = is_in_file
         self._buffers: dict[str, torch.Tensor] = {}
+        self._rest = torch.empty(0, dtype=torch.uint8, device="cpu")
 
     def room(self, name: str, size: int) -> torch.Tensor:
         if name not in self._buffers or len(self._buffers[name]) != size:
             with torch.inference_mode(False), torch.device("cpu"):
-                self._buffers[name] = _allocate(size)
+                self._buffers[name] = self._from_file(size) if self.is_in_file else _allocate(size)
         return self._buffers[name]
+
+    def _from_file(self, size: int) -> torch.Tensor:
+        def reserve(path: str) -> None:
+            with open(path, "wb") as file:
+                os.posix_fallocate(file.fileno(), 0, max(size, _FILE_BYTES))
+
+        if len(self._rest) < size:
+            self._rest = saved_by(reserve)
+        room, self._rest = self._rest[:size], self._rest[size + -size % 64 :]
+        return room
 
     def prepare(self, sizes: dict[str, int]) -> None:
         for name, size in sizes.items():
             note_progress()
-            ctypes.memset(self.room(name, size).data_ptr(), 0, size)
+            ctypes.memset(self.room(name, size).data_ptr(), 0, 0 if self.is_in_file else size)
 
 
 def _allocate(size: int) -> torch.Tensor:

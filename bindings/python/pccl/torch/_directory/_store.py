@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import functools
 import os
 import posixpath
+import re
 import secrets
-from collections.abc import Callable, Iterable
+import shutil
+import warnings
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from ._job import note_progress
+from ._job import in_parallel, note_progress
 
 PIECE_BYTES = 5 << 20
 """The smallest part of an upload to S3."""
-_MOST_UPLOAD_PARTS = 9000
+_MOST_UPLOAD_PARTS, _LANES = 9000, 8
 _UNSYNCED_BYTES = 256 << 20
 """More could make one fsync look like a store that hangs."""
 
@@ -24,10 +29,28 @@ Condition = Callable[[], bool]
 class Store:
     """Any file system of fsspec. It has no lock, so another writer can come between a condition and the move of a file."""
 
-    def __init__(self, fs: Any, root: str) -> None:
-        self._fs, self._root = fs, root
+    is_remote = True
+
+    def __init__(self, connect: Callable[[], Any], fs: Any, root: str, url: str) -> None:
+        self._connect, self._fs, self._root, self.url = connect, fs, root, url
+        self.lanes = _LANES if fs.async_impl else 1
+        """The requests that it can make at a time."""
+        self.written = 0
         self.damaged: set[str] = set()
         """Shared files that a reader has found damaged, and that the next save writes again."""
+
+    def reconnect(self) -> None:
+        """After a failure. A client with one connection, as for SFTP, does not do that itself."""
+        if self.lanes == 1:
+            self._fs = self._connect()
+
+    def try_writing(self) -> None:
+        self.write(name := f".pccl-trial-{secrets.token_hex(8)}", lambda: [b"\n"], 1, "", lambda: True)
+        with contextlib.suppress(OSError):  # saves work without the right to remove
+            self.remove(name)
+
+    def has_room(self, size: int) -> bool:
+        return True
 
     def _path(self, name: str) -> str:
         note_progress()
@@ -57,17 +80,19 @@ class Store:
             if not self.names(folder):
                 self._fs.rmdir(self._path(folder))
 
-    def write(self, name: str, content: Content, size: int, scratch: str, only_if: Condition | None = None) -> None:
-        """`only_if` looks at the file that would be replaced. A kill leaves a partial file in the folder `scratch`."""
+    def write(self, name: str, content: Content, size: int, scratch: str, only_if: Condition | None = None) -> bool:
+        """`only_if` looks at the old file. False: it has refused. A kill leaves a partial file in `scratch`."""
         if only_if is not None and not only_if():
-            return
-        partial = self._path(f"{scratch}/{secrets.token_hex(8)}.partial")
+            return False
+        partial = self._path(posixpath.join(scratch, f"{secrets.token_hex(8)}.partial"))
         self._fs.makedirs(self._path(scratch), exist_ok=True)
         try:
             self._fill(partial, content)
+            self.written += size
             with self._lock() if only_if is not None else contextlib.nullcontext():
-                if only_if is None or only_if():
+                if is_written := only_if is None or only_if():
                     self._move(partial, self._path(name))
+            return is_written
         finally:
             with contextlib.suppress(OSError):
                 self._fs.rm_file(partial)
@@ -85,6 +110,11 @@ class Store:
 
 
 class _Disk(Store):
+    is_remote = False
+
+    def has_room(self, size: int) -> bool:
+        return shutil.disk_usage(self._root).free >= size
+
     def check(self) -> None:
         with contextlib.suppress(FileNotFoundError):
             os.listdir(self._root)
@@ -104,8 +134,11 @@ class _Disk(Store):
         import filelock
 
         held = contextlib.ExitStack()
-        with contextlib.suppress(NotImplementedError):  # some network file systems have no locks
+        try:
             held.enter_context(filelock.FileLock(self._path(".pccl.lock"), timeout=30))
+        except (NotImplementedError, OSError) as error:  # some network file systems have no locks
+            if isinstance(error, TimeoutError):
+                raise
         return held
 
     def _move(self, source: str, target: str) -> None:
@@ -119,6 +152,8 @@ class _Disk(Store):
 class _Bucket(Store):
     """S3 shows an upload when it is complete, and can refuse it if the file has changed meanwhile."""
 
+    _has_conditions = True
+
     def check(self) -> None:
         bucket, prefix, _ = self._fs.split_path(self._root)
         self._fs.call_s3("list_objects_v2", Bucket=bucket, Prefix=f"{prefix}/", MaxKeys=1)
@@ -127,48 +162,91 @@ class _Bucket(Store):
         """A bucket has no folders."""
 
     def _unchanged(self, name: str) -> dict[str, str]:
+        bucket, key, _ = self._fs.split_path(self._path(name))
         try:
-            return {"IfMatch": self._fs.info(self._path(name))["ETag"]}
+            return {"IfMatch": self._fs.call_s3("head_object", Bucket=bucket, Key=key)["ETag"]}
         except FileNotFoundError:
             return {"IfNoneMatch": "*"}
 
-    def write(self, name: str, content: Content, size: int, scratch: str, only_if: Condition | None = None) -> None:
+    def write(self, name: str, content: Content, size: int, scratch: str, only_if: Condition | None = None) -> bool:
         if only_if is None:
-            return self._upload(name, content, size, {})
+            self._upload(name, content, size, {})
+            return True
         while (condition := self._unchanged(name)) and only_if():
             try:
-                return self._upload(name, content, size, condition)
-            except OSError:
-                if self._unchanged(name) == condition:
+                self._upload(name, content, size, condition)
+                return True
+            except OSError as error:
+                if error.errno == errno.ENOSYS and self._has_conditions:
+                    self._has_conditions = False
+                elif self._unchanged(name) == condition:
                     raise
+        return False
 
     def _upload(self, name: str, content: Content, size: int, condition: dict[str, str]) -> None:
-        block_size = max(PIECE_BYTES, size // _MOST_UPLOAD_PARTS)
-        file = self._fs.open(self._path(name), "wb", block_size=block_size, autocommit=False, **condition)
-        try:
-            for piece in content():
-                file.write(piece)
-            file.close()
-            if condition and self._unchanged(name) != condition:  # other stores with this protocol can ignore the condition
+        """The parts have one size, as Cloudflare's R2 requires."""
+        bucket, key, _ = self._fs.split_path(self._path(name))
+        call = functools.partial(self._fs.call_s3, Bucket=bucket, Key=key)
+        parts, sent = _in_parts(content, max(PIECE_BYTES, size // _MOST_UPLOAD_PARTS)), condition if self._has_conditions else {}
+
+        def commit(method: str, **named: Any) -> None:
+            if condition and size > 1 and self._unchanged(name) != condition:  # a store can ignore the condition
                 raise FileExistsError(name)
             note_progress()
-            file.commit()
-        except Exception:
-            file.closed = True
-            with contextlib.suppress(Exception):
-                file.discard()
-            raise
+            call(method, **named, **sent)
+
+        def send(part: tuple[int, bytes]) -> dict[str, Any]:
+            answer = call("upload_part", UploadId=upload, PartNumber=part[0], Body=part[1])
+            return {"PartNumber": part[0]} | {field: answer[field] for field in ("ETag", "ChecksumSHA256") if field in answer}
+
+        if size <= PIECE_BYTES:
+            commit("put_object", Body=b"".join(parts))
+        else:
+            upload = call("create_multipart_upload")["UploadId"]
+            try:
+                done = in_parallel(send, enumerate(parts, 1), self.lanes)
+                commit("complete_multipart_upload", UploadId=upload, MultipartUpload={"Parts": done})
+            except Exception:
+                with contextlib.suppress(Exception):
+                    call("abort_multipart_upload", UploadId=upload)
+                raise
+        self.written += size
 
 
-def open_store(url: str) -> Store:
+def _in_parts(content: Content, size: int) -> Iterator[bytes]:
+    waiting = bytearray()
+    for piece in content():
+        waiting += piece
+        while len(waiting) >= size:
+            yield bytes(waiting[:size])
+            del waiting[:size]
+    if waiting:
+        yield bytes(waiting)
+
+
+def open_store(given: str) -> Store:
+    url = re.sub(r"(//[^/:@]*):[^/]*@", r"\1@", given)  # messages must not show a password
+
+    def connect() -> Any:
+        fs, root = fsspec.core.url_to_fs(given, skip_instance_cache=True)
+        fs.dircache.use_listings_cache = False  # as an argument, it would reach the client of SFTP
+        return fs, root
+
+    if (slip := re.match(r"(\w{2,}):/(?!/)", url)) and slip[1] not in ("file", "local"):
+        words = (
+            f"checkpoint_dir {url} is a local folder, because a Path has lost a slash of {slip[1]}://. Pass the URL as a string"
+        )
+        if not os.path.exists(url):
+            raise ValueError(f"invalid argument: {words}")
+        warnings.warn(words, stacklevel=5)
     try:
         import fsspec  # type: ignore[import-untyped]
 
-        fs, root = fsspec.core.url_to_fs(url, use_listings_cache=False)
+        fs, root = connect()
     except ImportError as error:
         package = "s3fs" if url.startswith("s3") else "the package that it names"
         raise ImportError(f"checkpoint_dir {url} cannot be opened: {error}. Install {package} with pip") from error
     except ValueError as error:
         raise ValueError(f"checkpoint_dir {url} cannot be opened: {error}. Pass a path, or a URL of fsspec") from error
     protocols = (fs.protocol,) if isinstance(fs.protocol, str) else fs.protocol
-    return (_Disk if "file" in protocols else _Bucket if "s3" in protocols else Store)(fs, root)
+    return (_Disk if "file" in protocols else _Bucket if "s3" in protocols else Store)(lambda: connect()[0], fs, root, url)

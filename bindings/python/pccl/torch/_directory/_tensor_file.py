@@ -70,11 +70,11 @@ class TensorFile:
             yield from _pieces(self._get(name))
 
 
-def read_tensor(store: Store, file: str, entry: dict[str, Any]) -> torch.Tensor:
+def read_tensor(read: Callable[[str, int, int], bytes], file: str, entry: dict[str, Any]) -> torch.Tensor:
     """The caller has checked that the file has room for the entry."""
     tensor, at = torch.empty(entry["shape"], dtype=TYPES[entry["dtype"]], device="cpu"), entry["begin"]
     for piece in _pieces(tensor):
-        if len(content := store.read(file, at, at + len(piece))) != len(piece):
+        if len(content := read(file, at, at + len(piece))) != len(piece):
             raise Damaged(f"{file} ends too early")
         piece[:] = content
         at += len(piece)
@@ -87,9 +87,10 @@ def read_header(store: Store, file: str) -> tuple[dict[str, str], dict[str, Any]
     """The metadata, and the entries for `read_tensor`."""
     size = store.size(file)
     try:
-        length = int.from_bytes(store.read(file, 0, 8), "little") if size > 8 else 0
+        head = store.read(file, 0, min(size, 1 << 16)) if size > 8 else b""
+        length = int.from_bytes(head[:8], "little")
         if 0 < length <= min(size - 8, _LONGEST_HEADER):
-            header = json.loads(store.read(file, 8, 8 + length))
+            header = json.loads(head[8 : 8 + length] if 8 + length <= len(head) else store.read(file, 8, 8 + length))
             metadata = dict(header.pop("__metadata__", {}))
             if 8 + length + max((one["data_offsets"][1] for one in header.values()), default=0) == size:
                 return metadata, {name: one | {"begin": 8 + length + one["data_offsets"][0]} for name, one in header.items()}

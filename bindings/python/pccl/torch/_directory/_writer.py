@@ -8,6 +8,7 @@ import hashlib
 import json
 import math
 import time
+from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -16,7 +17,7 @@ from ..._serving import _tell
 from . import _job
 from ._catalogue import Catalogue
 from ._checkpoint import MODEL_FILE, Checkpoint, Stage, pack_manifest, stem
-from ._export import export
+from ._export import export, present_model
 from ._shards import Shard
 from ._snapshot import Snapshot
 from ._tensor_file import TYPE_NAMES, Damaged, TensorFile, checksum
@@ -55,14 +56,21 @@ class Writer:
         self._catalogue, self._store, self._rank, self._processes = catalogue, catalogue.store, rank, processes
         self._failed = ""
         """The folder of the last save, unless that has succeeded."""
+        self.written = ""
+        """The last folder that has this process's files."""
+        self._others: tuple[int | None, set[str]] = None, set()
+        self._sightings = 0
         self._frozen: dict[str, int] = {}
         """Checksums from before the snapshot. If they still hold after it, it has the values of its own moment."""
 
     def note_frozen(self, snapshot: Snapshot) -> None:
         self._frozen = {name: checksum(shard.values) for name, shard in snapshot.frozen.items()}
 
-    def write(self, folder: str, snapshot: Snapshot) -> None:
+    def write(self, folder: str, snapshot: Snapshot, exports: bool) -> None:
+        """The first save `exports` in any case."""
         catalogue = self._catalogue
+        if self._failed:
+            self._store.reconnect()
         if self._rank == 0 and self._failed not in ("", folder):  # no process writes there any more
             with contextlib.suppress(OSError, Damaged):
                 if catalogue.open(self._failed) is None:
@@ -70,33 +78,60 @@ class Writer:
         self._failed, began = folder, time.monotonic()
         try:
             _check_finite(snapshot)
-            self._write_own(folder, snapshot)
+            self._with_room(lambda: catalogue.claim.check(self._store))
+            if folder != self.written:
+                self._with_room(lambda: self._write_own(folder, snapshot))
+            self.written = folder
             if self._rank == 0:
-                self._complete(self._await_others(folder, _job.STALL_S / 2 + 2 * (time.monotonic() - began)), snapshot)
+                whole = self._await_others(folder, _job.STALL_S / 2 + 2 * (time.monotonic() - began))
+                self._complete(whole, snapshot, exports)
             self._failed = ""
         except (FileNotFoundError, Damaged):  # a peer with a further checkpoint can have removed the folder
+            self.written = ""
             if not any(one.folder != folder and one.progress >= snapshot.manifest["progress"] for one in catalogue.scan()):
                 raise
-        except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                catalogue.scan()
-                catalogue.remove_leftovers(math.inf)
-            raise
 
-    def _complete(self, checkpoint: Checkpoint, snapshot: Snapshot) -> None:
+    def _with_room(self, work: Callable[[], object]) -> None:
+        while True:
+            try:
+                work()
+                return
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+                self._catalogue.scan()
+                self._catalogue.remove_leftovers(math.inf)
+                if not self._catalogue.give_way(with_ordered=True):
+                    raise
+
+    def _complete(self, checkpoint: Checkpoint, snapshot: Snapshot, exports: bool) -> None:
         """The removal comes first, because it makes room for the export."""
+        catalogue, size = self._catalogue, self._processes * sum(one.values.nbytes for one in snapshot.tensors.values())
         checkpoint.in_memory = snapshot.tensors | snapshot.frozen
         checkpoint.in_memory |= {name: checkpoint.in_memory[first] for name, first in snapshot.aliases.items()}
         try:
-            self._catalogue.prune(checkpoint)
+            self._look_for_other_fleet(checkpoint, catalogue.prune(checkpoint))
+            while not self._store.has_room(3 * size) and catalogue.give_way(with_ordered=False):  # the program writes files too
+                pass
         except OSError as error:
             _tell(f"old checkpoints cannot be removed: {error}. The next save tries again")
         try:
-            export(self._store, checkpoint)
+            if exports or not present_model(self._store):
+                self._with_room(lambda: export(self._store, checkpoint, catalogue.scan))
         except (FileNotFoundError, Damaged):
             raise
         except Exception as error:
             raise NotExported(f"{MODEL_FILE} is not updated: {error}") from error
+
+    def _look_for_other_fleet(self, new: Checkpoint, whole: list[Checkpoint]) -> None:
+        """One late save can be that of a peer that has slept."""
+        own = new.head["founding"]
+        others = {one.folder for one in whole if one.head.get("founding", own) != own}
+        (before, known), self._others = self._others, (own, others)
+        if before == own and others - known:
+            self._sightings += 1
+            if self._sightings == 2:
+                _tell(f"peers of another master save in {self._store.url} too. End one fleet, or give each its own directory")
 
     def _write_own(self, folder: str, snapshot: Snapshot) -> None:
         entries = self._write_frozen(folder, snapshot) if snapshot.frozen else {}

@@ -37,7 +37,7 @@ _EVENTS, _SENT, _RECEIVED = 0, 5, 6
 _SNAPSHOT_ATTEMPTS = 8
 _TOLD_TO_ALL = (
     *("set_run_steps", "share_epochs", "scale_rate", "set_driver", "start_at", "stop_for", "note_saved", "note_finished"),
-    *("set_inner_memory", "set_data_weight", "set_steady_rate"),
+    *("set_inner_memory", "set_data_weight", "set_steady_rate", "set_directory", "confirm_end"),
 )
 _ASKED_AFTER_CALLS = "phase", "run_record", "take_attachment", "is_run_stopped", "outcome"
 """Each holder has the first part's answers until the next call."""
@@ -143,6 +143,9 @@ class Recut:
 
     def join(self, limit: float | None) -> None:
         self._call("join", lambda library: library.join(limit))
+
+    def news(self) -> tuple[int, bool, bool]:
+        return self._parts[0].library.news() if self._parts else (0, True, False)
 
     def cut_of_run(self) -> str:
         return str(self._holders.together("join", lambda: max(part.library.cut_of_run() for part in self._parts)))
@@ -276,9 +279,9 @@ class Recut:
     def add_cost(self, seconds: float) -> None:
         self._deferred.append(("add_cost", (seconds,)))
 
-    def set_program(self, _: object, record: Any, stream: int | None) -> None:
+    def set_program(self, _: object, record: Any, stream: int | None, has_further: Any) -> None:
         for part in self._parts:
-            part.library.set_program(part.hooks.of(part.model.update_frozen), record, stream)
+            part.library.set_program(part.hooks.of(part.model.update_frozen), record, stream, has_further)
 
     def set_departure_room(self, room: Room) -> None:
         self._departure_room = room

@@ -13,6 +13,7 @@ from ..._enums import Method
 from ..._serving import _tell
 from .._base._torch_private import has_step_hooks
 from .._directory._checkpoint import Checkpoint, Stage
+from .._directory._exit import excuse, note_unsaved
 from .._directory._objects import Objects
 from .._directory._saver import Saver
 from .._masters import layers_of
@@ -24,11 +25,13 @@ from . import _random
 from ._data_order import length_of, restores_place
 from ._loop_state import Keeper, Loop
 
+_HOLD_UP_S = 2.0
+
 
 class Autosave(Keeper):
     driver = Driver.DIRECTORY
 
-    def __init__(self, loop: Loop, entry: object, url: str) -> None:
+    def __init__(self, loop: Loop, entry: object, url: str, exports: bool | None) -> None:
         self._loop: Loop = weakref.proxy(loop)
         role, me = loop.role, weakref.proxy(self)
         if (module := role.model.root) is None:
@@ -36,13 +39,28 @@ class Autosave(Keeper):
         for number, loader in enumerate(loop.data.loaders):
             if restores_place(loader):
                 role.program.add(f"loader{number}", Scope.OBJECT, loader.state_dict, loader.load_state_dict)
-        self.saver = Saver(url, role, entry, Objects(module, loop.optimizers, loop.schedulers, role.program), lambda: me._parts())
+        self.saver = Saver(
+            url, role, entry, Objects(module, loop.optimizers, loop.schedulers, role.program), lambda: me._parts(), exports
+        )
+        self._unwritable, self._has_state = ("", False), False
+        role.program.add("can save", Scope.RUN, lambda: not me._unwritable[1])
+        role.directory = lambda *own: me.saver.resumer.has_further(*own), lambda: me._load_further()
         self.saver.unit = loop.unit
         self._hooks: list[Any] = []
         self._weights: list[torch.Tensor] = []
+        self._edited: list[torch.Tensor] = []
+        """Whether the program has trained on weights that it had changed after a step, as by clipping. That is no swap."""
         self._position = (0, 0)
         """In the data, after the last step."""
         self._loaded: Checkpoint | None = None
+
+    def take_failure(self) -> str | None:
+        """A program that asks deals with it."""
+        excuse(self.saver.url)
+        return self.saver.failure
+
+    def note_loss(self, loss: float) -> None:
+        self.saver.loss = loss
 
     def _parts(self) -> dict[str, Any]:
         state = self._loop.role.program.save(Scope.PEER)
@@ -62,15 +80,45 @@ class Autosave(Keeper):
         position = epoch, batch * now // before if before and now else batch
         return state | {"position": position, "random": _random.state(), "epoch_random": None, "orders": []}
 
-    def resume(self) -> None:
-        if self._loaded:  # the first join has failed
+    def resume(self, again: bool = False) -> None:
+        if self._loaded and not again:  # the first join has failed
             return
-        (team := self.saver.team).each(lambda: bool(self.saver.describe()))
-        if resumed := self.saver.resumer.resume():
+        loop, saver = self._loop, self.saver
+        (team := saver.team).each(lambda: bool(saver.describe()))
+        saver.data = loop.hash_data()
+        if resumed := saver.resumer.resume():
             self._loaded, parts = resumed
-            self._loop.count_of(parts)
+            loop.count_of(parts)
             is_same = (self._loaded.parts, self._loaded.processes) == (team.parts, team.size)
-            self._loop.load(parts if is_same else self._for_other_layout(parts))
+            loop.load(parts if is_same else self._for_other_layout(parts))
+            saver.show(self._loaded.lineage)
+            is_rolled_back = self._loaded.folder in saver.catalogue.claim.kept and not self._loaded.is_final(loop.length)
+            self.driver = Driver.PARTICIPANT if is_rolled_back else Driver.DIRECTORY  # the first can train a finished run again
+        self._unwritable = max(team.each(saver.resumer.try_writing))
+        self._has_state = bool(loop.loaded)
+
+    def _load_further(self) -> None:
+        """Within the loop, into a new trainer of the library. The schedulers and the data follow as after any return."""
+        self.saver.is_done_within(float("inf"))
+        if (resumed := self.saver.resumer.resume()) is None:
+            raise OSError(f"checkpoint_dir {self.saver.url} has lost its checkpoints while this peer read them. Restore them")
+        self._loaded, parts = resumed
+        self.saver.show(self._loaded.lineage)
+        self.saver.begin(self._loop.method.status, self._loop.length, self._loaded)
+        self._loop.note_loaded_objects(parts)
+
+    def _check_store(self) -> None:
+        loop, saver, (why, is_lasting) = self._loop, self.saver, self._unwritable
+        has_helper = loop.method.status.world_size > 1 and loop.received.parts.get("can save", True)
+        if saver.team.first(lambda: is_lasting and not self._has_state and not has_helper and not loop.method.status.outer_steps):
+            raise OSError(
+                f"checkpoint_dir {saver.url} cannot be written, so this new run would lose its model: {why}. "
+                "Use a directory in which this user can write and rename files, or the URL of a bucket"
+            )
+        if why:
+            _tell(f"checkpoint_dir {saver.url} cannot be written: {why}. This peer trains, and tries again at each save")
+        else:
+            saver.team.first(saver.resumer.claim)
 
     def look_for_end(self) -> None:
         loop, saver, final = self._loop, self.saver, self._loaded if self._loop.role._setup.method == Method.LOCAL else None
@@ -81,12 +129,17 @@ class Autosave(Keeper):
 
     def begin(self) -> None:
         loop, me = self._loop, weakref.ref(self)
+        loop.role.set_driver(Driver.DIRECTORY)
+        self._check_store()
         self.saver.begin(loop.method.status, loop.length, self._loaded)
         layers = [layer for optimizer in loop.optimizers for layer in layers_of(optimizer) if has_step_hooks(layer)]
         self._hooks = [layer.register_step_pre_hook(lambda *_: (one := me()) and one._begin_update()) for layer in layers]
         self._position = loop.data.position
 
     def _begin_update(self) -> None:
+        if not torch.compiler.is_compiling() and self._loop.moment == "sound" and self.saver.steps_made % 8 == 1:
+            changes = self._changes()
+            self._edited = [now | then.to(now) for now, then in zip(changes, self._edited + changes, strict=False)]
         self._loop.moment = "updating"
 
     def after_step(self, status: TrainerStatus) -> None:
@@ -120,10 +173,12 @@ class Autosave(Keeper):
             return "before the body of its epoch has returned"
         if self._loop.moment != "sound":
             return "within a step"
+        is_swapped = any(self._changes()) and not any(self._edited)
+        return "with other weights than after its last step" if is_swapped else ""
+
+    def _changes(self) -> list[torch.Tensor]:
         pairs = zip(self._weights, self._some_weights(), strict=False)
-        return (
-            "" if all(torch.equal(then, now.to(then)) for then, now in pairs) else "with other weights than after its last step"
-        )
+        return [(then != now.to(then)).any() for then, now in pairs if then.shape == now.shape]
 
     def end(self, loop: Loop, is_orderly: bool) -> None:
         for hook in self._hooks:
@@ -131,16 +186,33 @@ class Autosave(Keeper):
         self._finish() if is_orderly else self._leave()
 
     def _finish(self) -> None:
-        """After the last average or the departure. The peer stays connected during the save only for an operator."""
+        """After the last average or the departure. A finisher stays connected during its save, so newcomers wait."""
         loop, saver, status, outcome = self._loop, self.saver, self._loop.method.status, self._loop.role.outcome
         stage = Stage.FINISHED if outcome.model == "final" else Stage.ENDED
         length = self._loaded.head["record"]["length"] if self._loaded else 0
-        is_visitor = not saver.steps_made and not (loop.position.count >= max(length, 1) and stage is Stage.FINISHED)
+        has_worked = saver.steps_made or loop.undo_step  # it can stop early in a repeated validation
+        is_visitor = not has_worked and not (loop.position.count >= max(length, 1) and stage is Stage.FINISHED)
+
+        def make_way(only_if_saved: bool) -> None:
+            """For members that train on."""
+            if loop.in_run and not outcome.owes_save:
+                is_done = all(saver.team.each(lambda: saver.is_done_within(_HOLD_UP_S, only_if_saved)))
+                if not is_done and saver.team.first(lambda: loop.role.news()[1]):
+                    loop.close()
+
         try:
-            if not outcome.owes_save:
+            if not outcome.owes_save and stage is Stage.ENDED:
                 loop.close()
-            saver.end(None if is_visitor else saver.take_last(status, stage, waits=True))
-            saver.await_team()
+            make_way(only_if_saved=False)
+            saver.begin_last(write := None if is_visitor else saver.take_last(status, stage, True, outcome.owes_save))
+            make_way(only_if_saved=True)
+            saver.end(write, is_needed=lambda: outcome.model != "behind" and not loop.role.news()[2])
+            is_whole = saver.await_team()
+            is_harmless = status.left or isinstance(saver.error and saver.error.__cause__, FileExistsError) or loop.role.news()[2]
+            if saver.failure and saver.team.rank == 0 and not is_harmless:
+                note_unsaved(saver.url, saver.failure)
+            if loop.in_run and stage is Stage.FINISHED and is_whole:
+                loop.role.library.confirm_end()
         finally:
             if loop.in_run:
                 loop.close()
@@ -152,9 +224,10 @@ class Autosave(Keeper):
             write = None
             if saver.steps_made and (why := self._why_unsound()):
                 write = saver.take_held()
-                _tell(f"this peer ends {why}, and cannot save that state. It will resume from an earlier one")
+                _tell(f"this peer ends {why}. It will resume from before {'its last validation' if write else 'that'}")
             elif saver.steps_made:
-                write = saver.take_last(self._loop.method.status, Stage.ENDED, waits=False)
+                write = saver.take_last(self._loop.method.status, Stage.ENDED, is_orderly=False)
         finally:
             self._loop.close(is_orderly=False)
+        saver.begin_last(write)
         saver.end(write)

@@ -42,11 +42,14 @@ def _fields_of(sample: Any) -> list[float]:
 def _samples_of(loader: Any) -> list[list[float]]:
     """By field; empty where two readings differ. A worker reads them if the loader has any, because a data set can open files
     that later workers must not inherit."""
-    indices = [(2 * number + 1) * len(loader.dataset) // (2 * _SAMPLES) for number in range(_SAMPLES)]
+    dataset = loader.dataset
+    while type(dataset) is Subset and not loader.worker_init_fn:  # its indices are compared already
+        dataset = dataset.dataset
+    indices = [(2 * number + 1) * len(dataset) // (2 * _SAMPLES) for number in range(_SAMPLES)]
     workers = {"num_workers": 1, "timeout": _LIMIT_S, "multiprocessing_context": loader.multiprocessing_context}
     settings = {"collate_fn": _fields_of, "worker_init_fn": loader.worker_init_fn} | (workers if loader.num_workers else {})
     with process_seeded(0), torch.device("cpu"):
-        read = list(DataLoader(loader.dataset, None, sampler=2 * indices, **settings))
+        read = list(DataLoader(dataset, None, sampler=2 * indices, **settings))
     return [list(one[:_SAMPLES]) if one[:_SAMPLES] == one[_SAMPLES:] else [] for one in zip(*read, strict=False)]
 
 
@@ -56,6 +59,11 @@ def describe_data(loader: Any) -> dict[str, Any]:
         described["subsets"] = _subsets_of(loader.dataset)
         described["samples"] = _samples_of(loader)
     return described
+
+
+def hash_of(described: dict[str, Any]) -> int:
+    """0: no field is reproducible. It leaves the subsets out, which differ at each start of a script without a seed."""
+    return zlib.crc32(" ".join(f"{value:.2g}" for field in described["samples"] for value in field).encode())
 
 
 def difference(own: dict[str, Any], other: dict[str, Any]) -> str:

@@ -15,7 +15,7 @@ from .._state._program_state import Scope
 from .._trainer import Trainer, TrainerStatus
 from .._training._record import Position, WeightUnit
 from .._training._role import Phase
-from ._data_check import describe_data, difference
+from ._data_check import describe_data, difference, hash_of
 from ._data_place import DataPlace
 from ._loop_state import Loop
 from ._repetition import Repetition
@@ -71,8 +71,12 @@ class EpochLoop(Loop):
             return run, None
         return run, Position(count, count, sent["step"], sent["epoch"], sent["is_open"] and bool(self.registered.shared))
 
-    def offer(self, step: int) -> None:
+    def hash_data(self) -> int:
         self.data_seen = self.data_seen or describe_data(getattr(self.shared.loader, "base_dataloader", self.shared.loader))
+        return hash_of(self.data_seen)
+
+    def offer(self, step: int) -> None:
+        self.hash_data()
         super().offer(step)
 
     def count_of(self, parts: dict[str, Any]) -> int:

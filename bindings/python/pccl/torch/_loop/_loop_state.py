@@ -54,8 +54,14 @@ class Keeper:
 
     driver = Driver.PARTICIPANT
 
-    def resume(self) -> None:
+    def resume(self, again: bool = False) -> None:
         """Before the join."""
+
+    def note_loss(self, loss: float) -> None:
+        """The mean of the last steps."""
+
+    def take_failure(self) -> str | None:
+        return None
 
     def look_for_end(self) -> None:
         """After the join: takes the final model of a run that has finished."""
@@ -295,6 +301,16 @@ class Loop:
                 self._take_objects()
         self.keeper.note_weights()
         self.moment = "sound"
+
+    def note_loaded_objects(self, parts: dict[str, Any]) -> None:
+        """A checkpoint has replaced the shared objects within the loop."""
+        self.role.program.stream = self.stream
+        self.received.parts |= {"objects": self.registered.offer(), "run's epochs": json.loads(parts.get("epochs", "{}"))}
+        self._take_objects()
+
+    def hash_data(self) -> int:
+        """0: the data of the peers can differ."""
+        return 0
 
     def _take_objects(self) -> None:
         self.registered.take(self.received.parts.get("objects", {}), is_needed=False)

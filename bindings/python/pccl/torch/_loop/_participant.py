@@ -96,6 +96,7 @@ class Participant:
             number of machines, and shortens the momentum. False only drops the line in the log that suggests it.
         total_steps: Instead of `epochs`: the step of the fastest peer at which the run ends. None: it has no end.
         checkpoint_dir: A path, or a URL of fsspec. The peer saves there, resumes from there, and writes `model.safetensors`.
+        export_each_save: False writes `model.safetensors` only at the first save and at the end, for a large frozen base.
         master: The master's address or join string. Default: PCCL_MASTER, or the master on this machine.
         communicator: Instead of `master`, for other options. If it is closed, a new one with its arguments is used.
         island: Instead of `master`, for an island that the program has made.
@@ -133,6 +134,7 @@ class Participant:
         scale_lr: bool | None = None,
         total_steps: int | None = None,
         checkpoint_dir: str | os.PathLike[str] | None = None,
+        export_each_save: bool | None = None,
         master: str | None = None,
         communicator: Communicator | None = None,
         island: Island | None = None,
@@ -162,6 +164,7 @@ class Participant:
             raise TypeError("invalid argument: a callback has no checkpoint_dir. Use the checkpoints of its framework")
         optimizers, total = _listed(optimizer), None if total_steps is None else integer(total_steps, "total_steps")
         data = DataPlace(_listed(loader) if epochs is None else [], flag(vary_data, "vary_data"))
+        exports = None if export_each_save is None else flag(export_each_save, "export_each_save")
         self._warmup_steps = integer(warmup_steps, "warmup_steps")
         reshard(model)
         self._framework = framework = _framework or Framework()
@@ -188,7 +191,7 @@ class Participant:
         loop.stop_cause = StopCause.HALT if self._stops_with_others else None
         loop.owns_island, loop.finish = self._entry is not island, lambda: me.finish()
         if directory:
-            loop.keeper = Autosave(loop, self._entry, directory)
+            loop.keeper = Autosave(loop, self._entry, directory, exports)
 
     def _count_by_data(self, loaders: list[Any]) -> None:
         if not self._role.traits.counts_samples:
@@ -217,8 +220,10 @@ class Participant:
 
     @property
     def save_failure(self) -> str | None:
-        """Why the last save to `checkpoint_dir` has failed. None if it has not."""
-        return keeper.saver.failure if isinstance(keeper := self._loop.keeper, Autosave) else None
+        """Why the last save to `checkpoint_dir` has failed. None if it has not.
+
+        If no peer has saved the model, and the program does not read this after its block, the process ends with status 1."""
+        return self._loop.keeper.take_failure()
 
     def _additions(self, model: torch.nn.Module, optimizers: list[Any]) -> Additions:
         expected = _trained.expected(model, optimizers, self._framework.unfreezes) if self._expects_unfreezing else []
@@ -233,7 +238,7 @@ class Participant:
             loop.keeper.resume()
         loop.offer(step)
         try:
-            self.method.__enter__()
+            self._enter(step)
             loop.keeper.look_for_end()
             if self._role.phase is not Phase.TRAINING or self.status.run_finished:  # the run has ended
                 loop.show(self.status.inner_steps)
@@ -246,6 +251,17 @@ class Participant:
         except BaseException:
             self.leave()
             raise
+
+    def _enter(self, step: int) -> None:
+        while True:
+            try:
+                self.method.__enter__()
+                return
+            except PCCLError as error:
+                if not self._role.can_read_directory(error):
+                    raise
+            self._loop.keeper.resume(again=True)
+            self._loop.offer(step)
 
     def _report_outside(self) -> None:
         """A run that has begun without the parameters outside the module never averages them."""
@@ -301,6 +317,8 @@ class Participant:
             if ends_round or time.monotonic() - self._published_at >= _PUBLISH_EVERY_S:
                 self._published_at = time.monotonic()
                 self.publish("loss", mean := self._mean_loss.take(self._entry is not None))
+                if self._entry is not None:
+                    self._loop.keeper.note_loss(mean)
                 self._watch(mean if callable(loss) else None, status)
         return status
 
@@ -389,7 +407,7 @@ class Participant:
         self._loop.rates.restore()
         self._loop.moment = "updating"
         try:
-            if not self.status.left:
+            if not self.status.left and not (self._role.phase is Phase.FINISHED and self.status.run_finished):
                 self._state.before_finish(keep_state, self.state_dict)
                 length = max(self._loop.length or 0, self._loop.received.parts.get("length") or 0)
                 if self.status.run_finished or (self._loop.length is not None and self._loop.position.count >= length):

@@ -17,13 +17,14 @@ import torch
 
 from ..._arguments import shown
 from ..._serving import _tell
-from .._model import local_part
-from .._state._encoding import decode, drop_unsaved, encode, refuse_unsent
+from .._model import Model, local_part
+from .._state._encoding import Aside, decode, drop_unsaved, encode, refuse_unsent
 from .._state._program_state import Scope
 from .._training._role import Phase, Role
 
 _MOST_IN_RECORD = 1 << 18
 """Elements of an object."""
+_RECORD_BYTES = 24 << 20
 Packed = tuple[str, dict[str, torch.Tensor]]
 """A tree as JSON, and this process's part of its tensors. DCP stores a tuple as one value."""
 
@@ -32,17 +33,37 @@ def _state_of(thing: Any) -> Any:
     return thing.state_dict() if hasattr(thing, "state_dict") else dict(thing)
 
 
-def _load_into(thing: Any, state: Any) -> None:
+def _updated(own: Any, new: Any, taken: set[int]) -> Any:
+    """In place, because the program can have other references to the values. Nothing is written to memory that is `taken`."""
+    if (place := local_part(own).data_ptr() if torch.is_tensor(own) else id(own)) in taken:
+        return new
+    taken.add(place)
+    if isinstance(own, dict) and isinstance(new, dict):
+        values = {key: _updated(own.get(key), one, taken) for key, one in new.items()}
+        own.clear()
+        own.update(values)
+    elif isinstance(own, list) and isinstance(new, list):
+        own[:] = [_updated(*pair, taken) for pair in zip(own + [None] * len(new), new, strict=False)]
+    elif not (type(own) is type(new) or isinstance(own, torch.nn.Parameter)) or not hasattr(new, "shape"):
+        return new
+    elif (own.shape, own.dtype) != (new.shape, new.dtype) or (torch.is_tensor(own) and 0 in own.stride()):
+        return new
+    else:
+        with torch.inference_mode(torch.is_tensor(own) and own.is_inference()), torch.no_grad():
+            own.copy_(new) if torch.is_tensor(own) else own.__setitem__(..., new)
+    return own
+
+
+def _load_into(model: Model, thing: Any, state: Any) -> None:
     if hasattr(thing, "load_state_dict"):
         thing.load_state_dict(state)
     else:
-        thing.clear()
-        thing.update(state)
+        of_model = (one for one in model.trained + model.given if one.name not in model.carried)
+        _updated(thing, state, {local_part(one.tensor).data_ptr() for one in of_model})
 
 
 def _split(name: str, thing: Any) -> tuple[Any, dict[str, torch.Tensor]]:
-    tensors: dict[str, torch.Tensor] = {}
-    return encode(_state_of(thing), tensors, (f"shared {name}",)), tensors
+    return encode(_state_of(thing), tensors := Aside(), (f"shared {name}",)), dict(tensors)
 
 
 class Registered:
@@ -52,7 +73,7 @@ class Registered:
         self.shared: set[str] = set()
         self._waiting: dict[str, Packed] = {}
         """States that the program has loaded before it has registered their objects."""
-        role.program.add("objects", Scope.RUN, lambda: {name: me._offer(name) for name in me.shared})
+        role.program.add("objects", Scope.RUN, lambda: me.offer())
 
     def add(self, name: str, thing: Any, is_shared: bool) -> None:
         if self._role.phase is not Phase.MADE:
@@ -71,9 +92,8 @@ class Registered:
                 self._role.carry(lambda: _split(name, thing)[1])
             self.shared.add(name)
         self.things[name] = thing
-        self._role.program.add(
-            f"registered.{name}", Scope.OBJECT, *(functools.partial(one, thing) for one in (_state_of, _load_into))
-        )
+        save, load = functools.partial(_state_of, thing), functools.partial(_load_into, self._role.model, thing)
+        self._role.program.add(f"registered.{name}", Scope.OBJECT, save, load)
         self.load(self._waiting)
 
     def _decode(self, name: str, tree: Any, values_of: Callable[[str], torch.Tensor]) -> None:
@@ -87,14 +107,19 @@ class Registered:
                 return whole
             return values if own is None else values.to(own.device)
 
-        _load_into(thing, drop_unsaved(decode(tree, _state_of(thing), make), tree))
+        _load_into(self._role.model, thing, drop_unsaved(decode(tree, _state_of(thing), make), tree))
 
     # ---- In `state_dict`
 
     def save(self) -> dict[str, Packed]:
         saved = {}
         for name, thing in self.things.items():
-            tree, tensors = _split(name, thing)
+            try:
+                tree, tensors = _split(name, thing)
+                refuse_unsent(_state_of(thing), tree, name, "it cannot store")
+            except (TypeError, ValueError) as error:
+                warnings.warn(f"state_dict lacks the registered {name}: {error}", stacklevel=5)
+                continue
             saved[name] = json.dumps(tree), {path: local_part(one).to("cpu", copy=True) for path, one in tensors.items()}
         return saved
 
@@ -106,10 +131,15 @@ class Registered:
 
     # ---- For newcomers
 
+    def offer(self) -> dict[str, Any]:
+        return {name: offer for name in self.shared if (offer := self._offer(name))}
+
     def _offer(self, name: str) -> list[Any]:
         tree, tensors = _split(name, self.things[name])
         carried = {path for path, one in self._role.model.carried.items() if path in tensors and one.shape == tensors[path].shape}
-        return [tree, {path: encode(local_part(one)) for path, one in tensors.items() if path not in carried}]
+        small = {path: local_part(one) for path, one in tensors.items() if path not in carried}
+        fits = sum(one.nbytes for one in small.values()) * len(self.shared) <= _RECORD_BYTES
+        return [tree, {path: encode(one) for path, one in small.items()}] if fits else []
 
     def take(self, offered: dict[str, Any], is_needed: bool) -> None:
         for name in sorted(self.shared & offered.keys()):
@@ -117,7 +147,11 @@ class Registered:
             carried = {path: local_part(one.tensor) for path, one in self._role.model.carried.items()}
             self._decode(name, tree, (carried | {path: decode(one) for path, one in small.items()}).__getitem__)
         if is_needed and (missing := self.shared - offered.keys()):
-            warnings.warn(f"this peer keeps its own {min(missing)}: no member has sent it. Share it at all peers", stacklevel=5)
+            warnings.warn(
+                f"this peer keeps its own {min(missing)}: no member has sent it. Share it at all peers, and "
+                "create its large tensors before that call",
+                stacklevel=5,
+            )
 
     def warn_of_risks(self, shares_epochs: bool) -> None:
         """Once the run has several members. A GradScaler finds its scale again."""

@@ -1,10 +1,11 @@
 """Runs the body of an epoch whose samples are all done, for its validation. A script needs a batch there, and trains on it.
 
-Guarantee: the model, the registered objects and the schedulers are as before that step. The optimizer keeps its gradient.
+Guarantee: the model, the registered objects and the schedulers are as before that step. PyTorch's optimizers get no gradient.
 """
 
 from __future__ import annotations
 
+import contextlib
 import weakref
 from collections.abc import Iterator
 from typing import Any
@@ -12,6 +13,7 @@ from typing import Any
 import torch
 
 from .._model import local_part
+from .._state._schedule import hooked_layer
 from ._loop_state import Loop
 
 
@@ -40,6 +42,9 @@ class Repetition:
         self._objects, loop.span = {}, (loop.steps - 1, loop.steps)
 
     def around(self, batches: Iterator[Any]) -> Iterator[Any]:
-        with self._loop.pacer.without_effect(self._loop.position.epoch):
+        with self._loop.pacer.without_effect(self._loop.position.epoch), contextlib.ExitStack() as hooks:
+            for layer in filter(None, map(hooked_layer, self._loop.optimizers)):
+                if type(layer).__module__.startswith("torch."):  # another one can need gradients
+                    hooks.enter_context(layer.register_step_pre_hook(lambda optimizer, *_: optimizer.zero_grad()))
             yield from batches
             self.undo()

@@ -12,6 +12,7 @@
     data order, random numbers       continue at one peer, new at others   new
     an interrupted validation        is repeated                           is left out
 
+A peer without a checkpoint always takes a member's shared objects. If that member has yet to validate, the peer does so too.
 If the run has finished, the peer makes no step. It still repeats an interrupted validation of the last epoch.
 A peer that skips steps keeps its parts, and `Loop.follow` moves its schedulers. One that returns to the run within its loop
 also takes a member's shared objects.

@@ -24,7 +24,8 @@ class ChangedFrozen:
         """Checkpoints and members pass these on, because all peers must choose the same tensors."""
 
     def _frozen(self) -> dict[str, torch.Tensor]:
-        given = (one for one in self._model.given if one.kind == "frozen" and one.name not in self._model.thawing)
+        others = self._model.thawing | self._model.carried
+        given = (one for one in self._model.given if one.kind == "frozen" and one.name not in others)
         return {
             one.name: local_part(one.tensor) for one in given if one.tensor.dtype in _AVERAGED and 0 not in one.local.stride()
         }

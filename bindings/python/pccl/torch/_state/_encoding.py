@@ -22,6 +22,13 @@ _MOST_DEPTH = 16
 _SEQUENCES: dict[str, type[Any]] = {"list": list, "tuple": tuple, "set": set}
 
 
+class Aside(dict[str, torch.Tensor]):
+    def __setitem__(self, name: str, tensor: torch.Tensor) -> None:
+        if name in self:
+            raise ValueError(f"a state cannot have two tensors with the name {name}. Give one of them another key")
+        super().__setitem__(name, tensor)
+
+
 def bytes_of(tensor: torch.Tensor) -> torch.Tensor:
     """A copy in host memory."""
     return torch.empty(tensor.shape, dtype=tensor.dtype, device="cpu").copy_(tensor.detach()).reshape(-1).view(torch.uint8)

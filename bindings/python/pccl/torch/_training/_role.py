@@ -8,7 +8,7 @@ import time
 import warnings
 import weakref
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
 import torch
@@ -99,6 +99,8 @@ class Role:
         """Tensors to which `FinalModel` has given the final values after the end. The library has other values for them."""
         self.is_dormant: Callable[[str], bool] = lambda name: False
         """Whether a frozen tensor that a checkpoint contains stays apart from the averages."""
+        self.directory: tuple[Callable[[int, int, int], bool], Callable[[], None]] | None = None
+        """Whether `checkpoint_dir` has a further state than a lineage at an outer and an inner step, and how to load that."""
         self._hooks = Hooks()
         self._total_steps = 0
         self._epochs: list[int] = []
@@ -312,7 +314,8 @@ class Role:
         # Python's collector cannot see the references that the library's trainer holds.
         model, program = weakref.proxy(self.model), weakref.proxy(self.program)
         record = self._hooks.of(lambda: program.record()) if program.parts(Scope.RUN) else None
-        self.library.set_program(self._hooks.of(lambda: model.update_frozen()), record, program.stream)
+        has_further = self._hooks.of(self.directory[0]) if self.directory else None
+        self.library.set_program(self._hooks.of(lambda: model.update_frozen()), record, program.stream, has_further)
         frozen = model.frozen_samples()
         try:
             self.library.join(limit)
@@ -329,6 +332,28 @@ class Role:
                 "share_frozen=False keeps a peer's own"
             )
         return self.library.status()
+
+    def can_read_directory(self, error: PCCLError) -> bool:
+        """Several parts must start again to do that, as after any other loss of their run."""
+        return error._reason == Reason.BEHIND_DIRECTORY and not self._island and not self.recut
+
+    def _return_from_directory(self, error: PCCLError) -> TrainerStatus:
+        """Raises any other error. Only a new trainer of the library can load a state."""
+        while self.directory and self.can_read_directory(error):
+            self.library.close()
+            self.library, self._asked, self._caution = self._open(), set(), (0, False)
+            self.directory[1]()
+            try:
+                self.join(None)
+                self._masters.watch.forget()
+                return replace(self.status, rejoined=True, state_received=True)
+            except PCCLError as again:
+                error = again
+        raise error
+
+    def news(self) -> tuple[int, bool, bool]:
+        """The group's founding, whether others may still train, and whether the master knows the run as finished."""
+        return (0, True, False) if self.library.closed else self.library.news()
 
     def introduction(self) -> tuple[Record, int]:
         """After `join`: the run's record, and this peer's stream. All processes of an island call it."""
@@ -354,7 +379,10 @@ class Role:
         if self._steps % _WATCHED_STEPS == 0:
             self._changes = 0
         is_watched = not self.traits.measures_cost or self._changes < _WATCHED_CHANGES
-        status = (self._watched_step if is_watched else self._timed_step)(lambda: call(limit), due)
+        try:
+            status = (self._watched_step if is_watched else self._timed_step)(lambda: call(limit), due)
+        except PCCLError as error:
+            return self._return_from_directory(error)
         self._changes = 0 if status.world_grew else self._changes + status.outer_step
         return self._with_buffers(status)
 
@@ -365,7 +393,7 @@ class Role:
         """As `take_samples`, and makes syncs until it has some, the epoch has ended, or this peer must end."""
         taken: list[Taken] = []
         self._without_step(lambda buffers: taken.append(self.library.take_samples(epoch, most, ahead, buffers)))
-        return self._of_first_replica(taken)[0]
+        return (self._of_first_replica(taken) or [([], [], self.status.inner_steps, 0)])[0]
 
     def _of_first_replica(self, own: _Value) -> _Value:
         return self._island.share_object(own) if self._island and self._island.replicas > 1 else own
@@ -376,7 +404,10 @@ class Role:
             return self.library.status()
 
         self.model.reshard()
-        status = self._call(call, Access.SEARCH)
+        try:
+            status = self._call(call, Access.SEARCH)
+        except PCCLError as error:
+            return self._return_from_directory(error)
         self._masters.watch.forget()
         self._tell_masters()
         return self._with_buffers(status)

@@ -1,0 +1,48 @@
+"""The file that gives a directory to one training, and that records an operator's roll-backs."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+
+from ._store import Store
+
+CLAIM_FILE = "pccl-run.json"
+
+
+@dataclasses.dataclass
+class Claim:
+    name: str
+    rollbacks: int = 0
+    kept: list[str] = dataclasses.field(default_factory=list)
+    """The checkpoints from before the last roll-back that still count. It has returned to the first of them."""
+
+    @classmethod
+    def read(cls, store: Store) -> Claim | None:
+        try:
+            content = json.loads(store.read(CLAIM_FILE))
+            return cls(content["name"], int(content["rollbacks"]), list(content["kept"]))
+        except FileNotFoundError:
+            return None
+        except (ValueError, LookupError, TypeError) as error:
+            raise ValueError(f"{CLAIM_FILE} in {store.url} is damaged: {error!r}. Remove it, and repeat any roll-back") from None
+
+    def write(self, store: Store, replaces: bool) -> None:
+        text = json.dumps(dataclasses.asdict(self), indent=1).encode()
+        store.write(CLAIM_FILE, lambda: [text], len(text), "", None if replaces else lambda: Claim.read(store) is None)
+
+    def check_name(self, other: str, store: Store) -> None:
+        if other != self.name:
+            raise ValueError(
+                f"checkpoint_dir {store.url} belongs to another training: its name is {other!r}, not {self.name!r}. "
+                "Give each training its own directory, or empty this one"
+            )
+
+    def check(self, store: Store) -> None:
+        """Takes a directory that has no claim."""
+        if (found := Claim.read(store)) is None:
+            self.write(store, replaces=False)
+            found = Claim.read(store) or self
+        self.check_name(found.name, store)
+        if found.rollbacks > self.rollbacks:
+            raise ValueError(f"an operator has rolled {store.url} back while this peer ran. End all peers, and start them again")

@@ -1,0 +1,45 @@
+"""Gives a process whose model is not saved a failing exit status. With status 0, a scheduler would delete the machine."""
+
+from __future__ import annotations
+
+import atexit
+import multiprocessing
+import multiprocessing.util
+import os
+import sys
+
+from ... import _pccl
+from ..._serving import _tell
+
+_failures: dict[tuple[int, str], str] = {}
+"""By process and directory."""
+
+
+def _report() -> bool:
+    own = [(url, why) for (process, url), why in _failures.items() if process == os.getpid()]
+    for url, why in own:
+        _tell(
+            f"this process ends with a failure, because its model is not saved in {url}: {why}. Correct that, and start it again"
+        )
+    return bool(own)
+
+
+def _end_child() -> None:
+    """A child of multiprocessing can end without the handlers of `atexit`."""
+    if _report():
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(1)
+
+
+def note_unsaved(url: str, why: str) -> None:
+    _failures[os.getpid(), url] = why
+    if multiprocessing.parent_process():
+        multiprocessing.util.Finalize(None, _end_child, exitpriority=-1000)
+
+
+def excuse(url: str) -> None:
+    _failures.pop((os.getpid(), url), None)
+
+
+atexit.register(lambda: _pccl.fail_at_exit() if _report() else None)

@@ -1,0 +1,52 @@
+"""Lets one of the peers that share a store in the network make the regular saves. A race only costs a further upload."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import time
+from typing import Any
+
+from ._store import Store
+
+_FILE = ".pccl-turn"
+_SETTLE_S, _LEAST_VALID_S = 0.5, 60.0
+
+
+class Turn:
+    """Compares no clocks of different machines."""
+
+    def __init__(self, store: Store, token: int) -> None:
+        self._store, self._token, self._asked_at = store, token, time.monotonic()
+        self._seen: tuple[dict[str, Any], float] = {}, 0.0
+        self._doubted: int | None = None
+
+    def _read(self) -> dict[str, Any]:
+        with contextlib.suppress(FileNotFoundError, ValueError):
+            return dict(json.loads(self._store.read(_FILE)))
+        return {}
+
+    def doubt(self) -> None:
+        """A member has gone, which can be the one with the turn."""
+        self._doubted = self._seen[0].get("token")
+
+    def take(self, founding: int) -> bool:
+        """Whether this peer saves now. Only the turn of its own group holds it back."""
+        found, now = self._read(), time.monotonic()
+        valid_s, self._asked_at = max(_LEAST_VALID_S, 3 * (now - self._asked_at)), now
+        doubted, self._doubted = self._doubted, None
+        if found != self._seen[0]:
+            self._seen = found, now
+        is_valid = found.get("founding") == founding and now < self._seen[1] + found["valid_s"]
+        if is_valid and found["token"] not in (self._token, doubted):
+            return False
+        text = json.dumps({"token": self._token, "founding": founding, "valid_s": valid_s, "at": now}).encode()
+        self._store.write(_FILE, lambda: [text], len(text), "")
+        if found.get("token") != self._token:
+            time.sleep(_SETTLE_S)
+            self._seen = self._read(), now
+        return bool(self._seen[0].get("token", self._token) == self._token)
+
+    def give_up(self) -> None:
+        if self._read().get("token") == self._token:
+            self._store.remove(_FILE)

@@ -1,0 +1,252 @@
+"""The four invariants of `checkpoint_dir`, in many orders of events. tests/unit/protocol_joins_test.cc has the master's part."""
+
+import errno
+import itertools
+import math
+import os
+import pathlib
+import shutil
+import signal
+import time
+
+import pccl
+import pytest
+import safetensors.torch
+import torch
+from pccl.torch import AutoDiLoCo, Participant
+from pccl.torch._directory import _catalogue, _claim, _command, _export, _saver, _store
+from saving import Program, alone, exported, folders, listed, steps_in
+from world import all_at_once, script, torch_processes, until
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    monkeypatch.setattr(_saver, "_LAST_PAUSES_S", (0.01,))
+    monkeypatch.setattr(_saver, "_PATIENCE_S", 0.0)
+
+
+def failing(code, when=lambda store: True, fill=_store._Disk._fill):
+    def maybe(store, *arguments):
+        if when(store):
+            raise OSError(code, os.strerror(code))
+        fill(store, *arguments)
+
+    return maybe
+
+
+def models_in(folder):
+    return [listed(safetensors.torch.load_file(one)) for one in folder.glob("model*")]
+
+
+@pytest.mark.parametrize("writes", range(3))
+def test_restart_completes_a_last_save_that_has_failed(master, tmp_path, monkeypatch, writes):
+    Program(master, tmp_path).train(6)
+    with monkeypatch.context() as patch:
+        count = itertools.count()
+        fails = failing(errno.EIO, lambda _: next(count) >= writes)
+        assert Program(master, tmp_path).train(None, lambda _: patch.setattr(_store._Disk, "_fill", fails)).peer.save_failure
+    again = Program(master, tmp_path).train()
+    assert again.first == (20 if writes == 2 else 6) and exported(tmp_path) == (20, again.values())
+
+
+def test_last_save_keeps_trying(tmp_path, monkeypatch):
+    count = itertools.count()
+    monkeypatch.setattr(_saver, "_PATIENCE_S", 60.0)
+    monkeypatch.setattr(_store._Disk, "_fill", failing(errno.ENOSPC, lambda _: next(count) < 20))
+    assert alone(tmp_path).values() == exported(tmp_path)[1]
+
+
+@pytest.mark.parametrize(("then", "status"), [("pass", 1), ("peer.save_failure", 0)])
+def test_unsaved_model_fails_the_process(tmp_path, then, status):
+    source = f"""
+        import sys, torch, pccl.torch
+        pccl.torch._directory._saver._PATIENCE_S, pccl.torch._directory._saver._LAST_PAUSES_S = 0, [0]
+        with pccl.torch.Participant(pccl.torch.Local, torch.nn.Linear(1, 1), total_steps=1, checkpoint_dir=sys.argv[1]) as peer:
+            pccl.torch._directory._store._Disk._fill = None
+            peer.step()
+        unclosed = open(sys.argv[1] + "/notes", "w")
+        unclosed.write("kept")
+        {then}
+    """
+    _, errors = (process := script(source, tmp_path)).communicate(timeout=100)
+    assert process.returncode == status == errors.count("ends with a failure") and (tmp_path / "notes").read_text() == "kept"
+
+
+def test_only_a_founder_fails_where_it_cannot_write(master, tmp_path, monkeypatch):
+    alone(tmp_path / "old", 6)
+    monkeypatch.setattr(_store._Disk, "_fill", failing(errno.EROFS, lambda store: not store.url.endswith("good")))
+    with pytest.raises(OSError, match="new run would lose its model.*Read-only"):
+        alone(tmp_path / "new")
+    assert alone(tmp_path / "old", 8).first == 6
+    member, guest = (Program(master, tmp_path / name, 10_000) for name in ("good", "new"))
+    all_at_once(
+        lambda: member.train(None, lambda _: member.peer.leave() if guest.seen else time.sleep(0.01)),
+        lambda: (until(lambda: member.seen), guest.train(None, lambda _: guest.peer.leave())),
+    )
+    assert guest.seen and "Read-only" in guest.peer.save_failure
+
+
+def count_steps(master, folder, length, until_step, pipe=None):
+    model, state, seen = torch.nn.ParameterList([torch.zeros(1)]), {"of the other": False}, []
+    peer = Participant(
+        AutoDiLoCo, model, loader=torch.utils.data.DataLoader(range(100)), master=master, checkpoint_dir=folder, **length
+    )
+    peer.share(state=state)
+    with peer:
+        for _ in peer.batches():
+            model[0].data += 1
+            state["of the other"] |= not pipe
+            time.sleep(0.02 if pipe else 0)
+            peer.step()
+            seen.append(peer.steps)
+            if pipe and len(seen) == 10:
+                os.kill(os.getpid(), signal.SIGSTOP)
+            if peer.steps >= until_step:
+                break
+    return pipe and pipe.send((len(seen), model[0].item(), state))
+
+
+@pytest.mark.parametrize("length", [{"epochs": 5}, {"total_steps": 500}], ids=["epochs", "steps"])
+def test_sleeper_continues_from_its_directory(tmp_path, length):
+    context = torch_processes("pytest")
+    with pccl.MasterNode("127.0.0.1:0", heartbeat_timeout=2.0) as node:
+        node.run()
+        master, (results, pipe) = f"127.0.0.1:{node.port}", context.Pipe()
+        count_steps(master, tmp_path, length, 5, type("Unread", (), {"send": print}))
+        (sleeper := context.Process(target=count_steps, args=(master, tmp_path, length, 410, pipe))).start()
+        try:
+            until(lambda: ") T " in pathlib.Path(f"/proc/{sleeper.pid}/stat").read_text(), 60)
+            count_steps(master, tmp_path, length, 400)
+            os.kill(sleeper.pid, signal.SIGCONT)
+            assert results.poll(60)
+            steps, weight, state = results.recv()
+        finally:
+            sleeper.kill()
+    assert steps < 60 and weight >= 400 and state["of the other"]
+
+
+def test_another_name_is_refused_before_any_save(tmp_path):
+    def second(program):
+        with pytest.raises(ValueError, match="its name is 'cats', not 'dogs'"):
+            alone(tmp_path, name="dogs")
+        _claim.Claim("dogs").write(_store.open_store(str(tmp_path)), replaces=True)
+
+    alone(tmp_path, 0, name="birds")
+    assert "belongs to another training" in alone(tmp_path, None, second, total=1, name="cats").peer.save_failure
+    assert not folders(tmp_path)
+
+
+def test_no_order_of_exports_loses_the_last_model_of_a_run(tmp_path):
+    runs = [(f"{seed}", alone(tmp_path / f"{seed}", 5, total=total, seed=seed), total) for seed, total in enumerate((8, 8, 12))]
+    finals = [alone(tmp_path / name, total=total).values() for name, _, total in runs]
+    for name, *_ in runs:
+        shutil.copytree(tmp_path / name, tmp_path / "all", dirs_exist_ok=True)
+    whole = _catalogue.Catalogue(_store.open_store(str(tmp_path / "all")), _claim.Claim("")).scan()
+    for order in set(itertools.permutations(one.lineage for one in whole)):
+        waiting, store = whole[::-1], _store.open_store(f"memory://{tmp_path}/{order}")
+        for lineage in order:
+            waiting.remove(checkpoint := next(one for one in waiting if one.lineage == lineage))
+            _export.export(store, checkpoint, lambda: whole)
+        kept = {name: listed(safetensors.torch.load(store.read(name))) for name in store.names() if name.startswith("model")}
+        assert kept["model.safetensors"] == finals[2] and all(one in kept.values() for one in finals), order
+
+
+def test_saved_runs_with_other_data_do_not_merge(master, tmp_path):
+    def peer(name, offset):
+        loader = torch.utils.data.DataLoader(range(offset, offset + 10_000))
+        return Participant(torch.nn.Linear(1, 1), loader=loader, epochs=1, master=master, checkpoint_dir=tmp_path / name)
+
+    def train(one, ends):
+        with one:
+            for _ in one.batches():
+                time.sleep(0.01)
+                if one.step() and ends(one):
+                    return
+
+    def return_with_a():
+        try:
+            until(lambda: second.in_run)
+            with pytest.raises(pccl.PCCLError, match="their data differ"):
+                peer("a", 0).join()
+        finally:
+            tried.append(True)
+
+    train(peer("a", 0), lambda one: one.steps >= 60)
+    train(peer("b", 5000), lambda one: one.steps >= 5)
+    second, tried = peer("b", 5000), []
+    all_at_once(lambda: train(second, lambda _: tried), return_with_a)
+
+
+@pytest.mark.parametrize("saves", [100, 5000])
+def test_older_checkpoints_have_growing_distances(saves):
+    kept = []
+    for step in range(4, saves):
+        kept = _catalogue.thinned([*kept, step - 3], step - 2, step, 6)
+        distances = [step - one for one in [0, *kept, step - 2]]
+        assert len(kept) <= 6 and max(far / near for far, near in itertools.pairwise(distances)) <= 2 * math.pow(saves, 1 / 4)
+
+
+def test_ordered_checkpoint_stays_until_the_disk_is_full(tmp_path, monkeypatch):
+    def order(program):
+        program.await_save()
+        if program.peer.steps == 2:
+            node.command("save")
+        time.sleep(0.05 * (program.peer.steps < 9))
+
+    monkeypatch.setattr(_saver, "interval_s", lambda *_: 0.0)
+    with pccl.MasterNode("127.0.0.1:0") as node:
+        node.run()
+        Program(f"127.0.0.1:{node.port}", tmp_path, 40).train(30, order)
+    [ordered] = [one for one in folders(tmp_path) if '"is_ordered": true' in (one / "0-of-1.json").read_text()]
+    assert len(set(steps_in(tmp_path))) == 10
+    monkeypatch.setattr(_store._Disk, "_fill", failing(errno.ENOSPC, lambda _: len(set(steps_in(tmp_path))) > 5))
+    assert alone(tmp_path, None, Program.await_save, total=40).values() == exported(tmp_path)[1] and ordered.exists()
+
+
+@pytest.mark.parametrize("by_hand", [False, True])
+def test_roll_back_trains_the_end_again(master, tmp_path, capsys, by_hand):
+    Program(master, tmp_path).train(6)
+    spoilt = Program(master, tmp_path).train(None, lambda program: program.model.a.bias.data.add_(1)).values()
+    before = folders(tmp_path)
+    shutil.rmtree(before.pop()) if by_hand else _command.main(["roll-back", str(tmp_path), "6"])
+    again = alone(tmp_path) if by_hand else Program(master, tmp_path).train()
+    assert again.first == 6 and again.values() == exported(tmp_path)[1] == Program(master, tmp_path).train().values()
+    assert spoilt in models_in(tmp_path) and set(before) <= set(folders(tmp_path))
+    _command.main(["list", str(tmp_path)])
+    shown = capsys.readouterr().out
+    assert "resumes, final" in shown and ("rolled back, final" in shown) != by_hand
+
+
+def test_slips_in_the_path_are_refused(tmp_path):
+    alone(tmp_path, 2)
+    for path, words in ((folders(tmp_path)[0], "is one checkpoint"), (pathlib.Path("s3://runs/gpt"), "lost a slash")):
+        with pytest.raises(ValueError, match=words):
+            alone(path)
+
+
+def test_one_of_the_peers_uploads(master, tmp_path, monkeypatch):
+    writers, write = [], _saver.Writer.write
+    monkeypatch.setattr(_saver, "interval_s", lambda *_: 0.1)
+    monkeypatch.setattr(_saver.Writer, "write", lambda *given, **named: (writers.append(given[0]), write(*given, **named)))
+    programs = [Program(master, f"memory://{tmp_path}", 100_000, min_peers=4) for _ in range(4)]
+    all_at_once(*(lambda one=one: one.train(None, lambda _: len(writers) >= 10 and one.peer.finish()) for one in programs))
+    assert len(set(writers[4:10])) == 1
+
+
+def test_base_is_exported_only_at_the_first_save_and_the_end(tmp_path, monkeypatch):
+    def look(program):
+        program.await_save()
+        if program.peer.steps == 16:
+            _command.main(["export", str(tmp_path / "run"), str(tmp_path / "model.safetensors")])
+            assert (exported(tmp_path / "run")[0], exported(tmp_path)[0]) == (0, 16)
+
+    monkeypatch.setattr(_saver, "interval_s", lambda *_: 0.0)
+    assert alone(tmp_path / "run", None, look, export_each_save=False).values() == exported(tmp_path / "run")[1]
+
+
+def test_save_without_free_memory_goes_through_a_file(tmp_path, monkeypatch, capfd):
+    monkeypatch.setattr(pccl._pccl, "available_memory", lambda: 10)
+    monkeypatch.setattr("pccl.torch._directory._snapshot._allocate", None)
+    alone(tmp_path, 10)
+    assert alone(tmp_path).values() == alone(None).values() == exported(tmp_path)[1]
+    assert "each save blocks" in capfd.readouterr().err
