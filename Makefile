@@ -195,6 +195,7 @@ chaos: ready ## inject random faults of processes, master and network on emulate
 	$(BUILD)/venv/bin/python tests/stress/chaos/chaos.py --build $(BUILD) --minutes $(MINUTES) --fleets --rest 2
 	$(BUILD)/venv/bin/python tests/stress/chaos/chaos.py --build $(BUILD) --minutes $(MINUTES) --auto-diloco --rest 0.05
 	$(BUILD)/venv/bin/python tests/stress/chaos/chaos.py --build $(BUILD) --minutes $(MINUTES) --directories
+	PYTHONPATH=$(BUILD)/python PCCL_MASTER_BIN=$(BUILD)/bin/pccl-master $(BUILD)/venv/bin/python tests/stress/chaos/endings.py --seconds $$(awk "BEGIN {print 60 * $(MINUTES)}")
 
 asan: ## build and test with the address and undefined-behaviour sanitizers; 50 simulations of each profile, a minute of churn
 	cmake --preset asan

@@ -155,7 +155,8 @@ class Process:
 
     def on_batch(self, places):
         """Returns the factor of the step."""
-        self.note("batch", places=places, share=self.share(), peers=self.participant().status.world_size)
+        peer = self.participant()  # it undoes the step of an epoch that it repeats for the validation
+        self.note("batch", places=places, share=self.share(), peers=peer.status.world_size, is_undone=bool(peer._loop.undo_step))
         time.sleep(STEP_S * (5 if self.is_victim and self.choice.event == "slow" else 1))
         began = time.monotonic()
         while self.share() >= self.gate.value and time.monotonic() - began < CRAWL_S:
@@ -196,7 +197,7 @@ def with_loop(own, accelerator=None):
     peer, average = pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, **parts, **length), Average(own.net)
     own.participant = lambda: peer
     if own.choice.model == "average":
-        peer.register(average=average)
+        peer.share(average=average)
 
     def validate():
         with torch.no_grad():

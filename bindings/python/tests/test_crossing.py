@@ -30,8 +30,8 @@ SAMPLE = (
     "lightning-fsdp2-plain-epochs-own-killed",
     "lightning-single-average-short-own-slow",
 )
-# The first two need no action. Busy cores can make the third true.
-NO_WARNINGS = re.compile("AutoDiLoCo plans|has loaded the checkpoint|cannot help much")
+# The first four need no action. Busy cores can make the last true.
+NO_WARNINGS = re.compile("AutoDiLoCo plans|has loaded the checkpoint|moving average|export_each_save|cannot help much")
 
 
 class Life:
@@ -168,7 +168,9 @@ def check_samples(fleet, end):
         return
     assert [place for place, mark in enumerate(marks) if (mark > 1e-4) != (place < done)] == []
     sound = [life for life in fleet.present.values() if not (life.is_victim and event in ("sleeping", "faulty"))]
-    reads = collections.Counter(place for life in sound for note in life.notes("batch") for place in note["places"])
+    batches = [note for life in sound for note in life.notes("batch") if not note["is_undone"]]
+    assert event in ("lost", "interrupted", "late", "sleeping") or len(batches) == sum(len(one.notes("batch")) for one in sound)
+    reads = collections.Counter(place for note in batches for place in note["places"])
     if not fleet.may_begin_behind():
         assert [place for place, count in reads.items() if count > 1] == []
 
