@@ -82,7 +82,6 @@ bool are_named(const std::vector<pccl::train::Parameter> &parameters, const std:
     return parameters.size() == names.size() && parameters.back().name == names.back();
 }
 
-/// As bytes, because a damaged file can have any.
 /// Replaces the exit status, after Python has run all handlers and closed its files.
 void fail_at_exit() {
     Py_AtExit([] {
@@ -91,6 +90,7 @@ void fail_at_exit() {
     });
 }
 
+/// As bytes, because a damaged file can have any.
 nb::list names_in_checkpoint(const std::string &path) {
     nb::list names;
     for (const std::string &name : pccl::train::names_in_checkpoint(path))

@@ -37,7 +37,7 @@ def thinned(steps: list[int], oldest_recent: int, newest: int, most: int) -> lis
 
 class Catalogue:
     def __init__(self, store: Store, claim: Claim) -> None:
-        self.store, self.claim = store, claim
+        self.store, self.claim, self._has_given_way = store, claim, False
         self.set_aside: list[Checkpoint] = []
         """After `scan`: those that an operator has rolled back. No save removes them."""
         self._found: dict[str, Checkpoint | None] = {}
@@ -119,8 +119,9 @@ class Catalogue:
         steps = list(dict.fromkeys(one.position.count for one in whole))[:_KEPT_STEPS]
         older = [one for one in self._older(whole, min(steps, default=0)) if with_ordered or not one.head.get("is_ordered")]
         for one in sorted(older, key=lambda one: (bool(one.head.get("is_ordered")), one.progress))[:1]:
-            if with_ordered:
-                _tell(f"{self.store.url} is full, so the older checkpoint {one.folder} gives way to a new one")
+            if with_ordered or not self._has_given_way:
+                self._has_given_way = True
+                _tell(f"{self.store.url} is nearly full, so the older checkpoint {one.folder} gives way to a new one")
             self._remove_whole([one], whole)
         return bool(older)
 

@@ -35,7 +35,7 @@ def _exported(store: Store) -> dict[str, str]:
     return metadata
 
 
-def _order_of(metadata: dict[str, str]) -> tuple[int, Stage]:
+def order_of(metadata: dict[str, str]) -> tuple[int, Stage]:
     return int(metadata["pccl.step"]), Stage.__members__.get(metadata.get("pccl.stage", "").upper(), Stage.TRAINING)
 
 
@@ -84,37 +84,38 @@ def present_model(store: Store) -> dict[str, str]:
 
 
 def verdict(
-    present: dict[str, str], new: dict[str, str], is_orphan: bool
+    present: dict[str, str], new: dict[str, str], is_orphan: bool, resumed: int
 ) -> Literal["replaces", "displaces", "yields", "stands apart"]:
     """What a new model does to the file. A displaced one gets a name of its own, as does one that stands apart. Pure.
 
-    `is_orphan`: an operator has removed the file's checkpoint."""
+    `is_orphan`: an operator has removed the file's checkpoint. `resumed`: the founding of the one that this peer loaded."""
     if not present:
         return "replaces"
-    is_foreign, (_, stage) = present.get("pccl.lineage") != new["pccl.lineage"], _order_of(new)
-    if _order_of(present) < _order_of(new):
-        return "displaces" if is_foreign else "replaces"
+    is_foreign, (_, stage) = present.get("pccl.lineage") != new["pccl.lineage"], order_of(new)
+    if order_of(present) < order_of(new):
+        is_rival = present.get("pccl.founding", "0") not in ("0", new["pccl.founding"], str(resumed))
+        return "displaces" if is_foreign or (is_rival and order_of(present)[1] is Stage.FINISHED) else "replaces"
     if stage is Stage.FINISHED and is_orphan:
         return "displaces"
     is_second_end = stage is Stage.FINISHED and present.get("pccl.founding", "0") != new["pccl.founding"]
     return "stands apart" if is_second_end or (is_foreign and stage is not Stage.TRAINING) else "yields"
 
 
-def export(store: Store, checkpoint: Checkpoint, scan: Callable[[], list[Checkpoint]]) -> dict[str, str]:
+def export(store: Store, checkpoint: Checkpoint, scan: Callable[[], list[Checkpoint]], resumed: int = 0) -> dict[str, str]:
     """Returns the metadata that the file has afterwards."""
     new, file, folder = _metadata_of(checkpoint), model_file(checkpoint), checkpoint.folder
 
     def is_source(one: Checkpoint) -> bool:
         if "pccl.checkpoint" in present:
             return one.folder == present["pccl.checkpoint"]
-        return "founding" not in one.head and (one.position.model, one.stage) >= _order_of(present)
+        return "founding" not in one.head and (one.position.model, one.stage) >= order_of(present)
 
     def is_unopposed() -> bool:
-        return (now := present_model(store)) == present or verdict(now, new, is_orphan=False) == "replaces"
+        return (now := present_model(store)) == present or verdict(now, new, False, resumed) == "replaces"
 
     while (present := present_model(store)) != new:
         is_orphan = bool(present) and checkpoint.stage is Stage.FINISHED and not any(map(is_source, scan()))
-        if (action := verdict(present, new, is_orphan)) == "yields":
+        if (action := verdict(present, new, is_orphan, resumed)) == "yields":
             break
         if action == "displaces":
             kept = keep_model(store, present, folder)

@@ -30,7 +30,7 @@ from ._catalogue import Catalogue, folder_name
 from ._checkpoint import MODEL_FILE, Checkpoint, Stage
 from ._claim import CLAIM_FILE, Claim
 from ._exit import excuse
-from ._export import present_model
+from ._export import order_of, present_model
 from ._job import Job
 from ._objects import Objects
 from ._outer import add_outer, outer_sizes
@@ -97,7 +97,7 @@ class Saver:
             self._local_lineage = loaded.head["record"]["lineage"]
             self._model_step = loaded.position.model if status.world_size <= 1 else self._step
         self._began_at = self._voted_at = time.monotonic()
-        self._founding = self._role.news()[0]
+        self._founding, self._writer.resumed = self._role.news()[0], loaded.head.get("founding", 0) if loaded else 0
         self._plan(0.0)
         me = weakref.proxy(self)
         self._role.set_departure_room(lambda *part: me._room_at_departure(*part))
@@ -145,6 +145,7 @@ class Saver:
             if write := self._take(Stage.TRAINING):
                 self._job, self._job_step = Job(write), self._step
             else:
+                Job(self._turn.give_up)
                 self._plan(0.0)
             self._blocked_s = time.monotonic() - began
 
@@ -196,6 +197,7 @@ class Saver:
         step_s = max(now - self._voted_at, 1e-6) / (self.steps_made - self._voted_after)
         self._voted_at, self._voted_after = now, self.steps_made
         shares_store = self._store.is_remote and status.world_size > 1 and self._role.traits.has_common_model
+        shares_store &= not self.error  # a peer whose saves fail must not hold the others back
         if shares_store and self.team.rank == 0 and self._job is None and self._turn_is == "open" and now >= self._due_at > 0:
             turn, founding = self._turn, self._role.news()[0]
             self._job, self._job_step, self._turn_is = Job(lambda: turn.take(founding)), None, "asked"
@@ -270,7 +272,8 @@ class Saver:
     def _write(self, folder: str, snapshot: Snapshot, is_end: bool) -> None:
         try:
             if is_end and self._exports is False and self._members > 1 and self._store.is_remote and self.team.rank == 0:
-                self._writer.write(folder, snapshot, exports=False)
+                if self._saved_lineage:  # or each peer would upload the frozen parameters with it
+                    self._writer.write(folder, snapshot, exports=False)
                 self._await_other_export(snapshot)
             self._writer.write(folder, snapshot, exports=is_end or self._exports is not False)
         except Exception:
@@ -281,8 +284,9 @@ class Saver:
     def _await_other_export(self, snapshot: Snapshot) -> None:
         """The peer with the turn uploads the frozen parameters, at 5 MB/s or more."""
         until = time.monotonic() + 10 + sum(one.values.nbytes for one in snapshot.frozen.values()) / 5e6
+        step, _, stage = snapshot.manifest["progress"]
         if snapshot.frozen and not self._turn.take(self._founding):
-            while time.monotonic() < until and present_model(self._store).get("pccl.stage", "training") == "training":
+            while time.monotonic() < until and not ((file := present_model(self._store)) and order_of(file) >= (step, stage)):
                 time.sleep(0.5)
 
     def _collect(self) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 
 import torch
 
+from ... import _pccl
 from .._state._state_bytes import saved_by
 from ._job import Job, note_progress
 from ._shards import Shard
@@ -42,7 +43,12 @@ class Staging:
                 os.posix_fallocate(file.fileno(), 0, max(size, _FILE_BYTES))
 
         if len(self._rest) < size:
-            self._rest = saved_by(reserve)
+            try:
+                self._rest = saved_by(reserve)
+            except OSError:
+                if (_pccl.available_memory() or 0) < size + _FILE_BYTES:
+                    raise
+                return _allocate(size)
         room, self._rest = self._rest[:size], self._rest[size + -size % 64 :]
         return room
 

@@ -113,7 +113,7 @@ class _Disk(Store):
     is_remote = False
 
     def has_room(self, size: int) -> bool:
-        return shutil.disk_usage(self._root).free >= size
+        return (usage := shutil.disk_usage(self._root)).free >= size or not usage.total  # some mounts report no size
 
     def check(self) -> None:
         with contextlib.suppress(FileNotFoundError):

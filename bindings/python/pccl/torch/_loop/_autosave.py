@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import warnings
 import weakref
 from typing import Any
@@ -192,6 +193,10 @@ class Autosave(Keeper):
         length = self._loaded.head["record"]["length"] if self._loaded else 0
         has_worked = saver.steps_made or loop.undo_step  # it can stop early in a repeated validation
         is_visitor = not has_worked and not (loop.position.count >= max(length, 1) and stage is Stage.FINISHED)
+        is_guest = 0 < (loop.length or 0) < max(loop.role.record.length, loop.received.parts.get("length") or 0)
+
+        def is_needed() -> bool:
+            return outcome.model != "behind" and not is_guest and not loop.role.news()[2]
 
         def make_way(only_if_saved: bool) -> None:
             """For members that train on."""
@@ -206,9 +211,9 @@ class Autosave(Keeper):
             make_way(only_if_saved=False)
             saver.begin_last(write := None if is_visitor else saver.take_last(status, stage, True, outcome.owes_save))
             make_way(only_if_saved=True)
-            saver.end(write, is_needed=lambda: outcome.model != "behind" and not loop.role.news()[2])
+            saver.end(write, is_needed)
             is_whole = saver.await_team()
-            is_harmless = status.left or isinstance(saver.error and saver.error.__cause__, FileExistsError) or loop.role.news()[2]
+            is_harmless = status.left or isinstance(saver.error and saver.error.__cause__, FileExistsError) or not is_needed()
             if saver.failure and saver.team.rank == 0 and not is_harmless:
                 note_unsaved(saver.url, saver.failure)
             if loop.in_run and stage is Stage.FINISHED and is_whole:
@@ -219,7 +224,7 @@ class Autosave(Keeper):
 
     def _leave(self) -> None:
         """The snapshot comes first, because closing aborts the averages in flight."""
-        saver = self.saver
+        saver, is_success = self.saver, isinstance(cause := sys.exc_info()[1], SystemExit) and not cause.code
         try:
             write = None
             if saver.steps_made and (why := self._why_unsound()):
@@ -231,3 +236,5 @@ class Autosave(Keeper):
             self._loop.close(is_orderly=False)
         saver.begin_last(write)
         saver.end(write)
+        if saver.failure and is_success and saver.team.rank == 0 and self._loop.position.count >= (self._loop.length or 0):
+            note_unsaved(saver.url, saver.failure)
