@@ -32,9 +32,11 @@
 #include "common/say.h"
 #include "master_options.h"
 #include "run/descendants.h"
+#include "run/host.h"
 #include "run/kept_out.h"
 #include "run/notice.h"
 #include "run/passed_signals.h"
+#include "run/share.h"
 
 namespace {
 
@@ -58,6 +60,7 @@ Slurm send SIGTERM to all processes at once; a peer takes it for the same reques
 SIGUSR1, SIGUSR2, SIGHUP, SIGQUIT, SIGALRM, SIGXCPU and SIGURG are passed on. A program that one of them ends is not started again.
 
 Examples:
+  pccl-run --share --host trl sft --config sft.yaml
   PCCL_MASTER=pccl://10.0.0.1:48148/K1... pccl-run python train.py --lr 0.1
   pccl-run --token-file join.token --notice aws torchrun --nproc-per-node 8 train.py
 
@@ -74,12 +77,12 @@ constexpr seconds kTimeToEnd{10};
 constexpr std::uint32_t kReportLimit_ms = 3000;
 
 struct Options {
-    std::string master, token_file, notice;
+    std::string master, token_file, notice, host;
     std::string delay = "1s", longest_delay = "1m", grace = "2m", notice_every = "1s";
     std::optional<seconds> given_grace;
     int failures = 10;
-    bool quiet = false;
-    std::vector<std::string> command;
+    bool quiet = false, share = false;
+    std::vector<std::string> command, settings;
 };
 
 milliseconds duration(const std::string &text) {
@@ -138,6 +141,8 @@ public:
         ::unlink((path() + pccl::kKeptOutFile).c_str());
         return peer;
     }
+    bool has_joined() const { return !lineages_.empty() || ::access((path() + pccl::kJoinedFile).c_str(), F_OK) == 0; }
+    const std::string &folder() const { return folder_; }
     bool has_run_finished() const { return ::access((path() + pccl::kFinishedFile).c_str(), F_OK) == 0; }
 
 private:
@@ -149,10 +154,40 @@ private:
 
 class Runner {
 public:
-    explicit Runner(const Options &options)
-        : options_(options), notice_(options.notice, duration(options.notice_every), options.given_grace) {}
+    Runner(const Options &options, std::optional<Host> &host)
+        : options_(options), host_(host), notice_(options.notice, duration(options.notice_every), options.given_grace) {
+        if (options.share) share_.emplace(leave_file_.folder() + "/share", options.settings);
+    }
 
     int run() {
+        int status = supervise();
+        if (share_ && status == 0 && !leaving() && note("attached").empty() && !leave_file_.has_joined()) {
+            say("pccl-run",
+                "nothing has attached, so this machine has shared no work. --share needs a Trainer of Transformers or "
+                "Lightning, in a Python that inherits PYTHONPATH. Another loop needs pccl.torch.Participant");
+            status = kExitFailure;
+        }
+        if (!note("summary").empty() && !options_.quiet) say("pccl-run", note("summary"), "info");
+        if (host_) await_master(*host_);
+        return status;
+    }
+
+private:
+    std::string note(const char *name) const { return share_ ? share_->note(name) : ""; }
+    std::vector<pid_t> of_program() const { return descendants({notice_.pid(), host_ ? host_->keeper() : -1}); }
+
+    /// The end of this process can end a container or a job, and the master with it.
+    void await_master(Host &host) {
+        host.release();
+        for (int looks = 0; looks < 10 && host.serves(); ++looks)
+            std::this_thread::sleep_for(kLook);
+        if (host.serves() && !options_.quiet)
+            say("pccl-run", "the master keeps running until the other machines have ended", "info");
+        while (host.serves() && sleep_for(kLook)) {
+        }
+    }
+
+    int supervise() {
         if (!notice_.can_work()) {
             say("pccl-run", notice_.take_problem());
             return kExitUsage;
@@ -168,6 +203,10 @@ public:
                 return end(last_failure);
             }
             last_failure = status;
+            if (!note("refused").empty()) {
+                say("pccl-run", program() + " cannot share its training: " + note("refused"));
+                return status == 0 ? kExitFailure : end(status);
+            }
             if (status == 0 || leaving() || interrupts > 0) return end(status);
             if (const std::uint64_t peer = leave_file_.take_kept_out()) {
                 leave_file_.note_restart();
@@ -193,7 +232,6 @@ public:
         }
     }
 
-private:
     std::string program() const { return std::filesystem::path(options_.command.front()).filename().string(); }
     bool leaving() const { return leaves_at_.has_value(); }
 
@@ -226,6 +264,7 @@ private:
 
     /// Returns the program's wait status.
     int run_once() {
+        if (share_) share_->forget("left");
         Child child = Child::spawn(options_.command);
         PassedSignals::program_started(child.pid());
         while (!child.wait(kLook)) {
@@ -257,7 +296,7 @@ private:
     int await_peer_of_script(int status) {
         if (!WIFSIGNALED(status) || WTERMSIG(status) != SIGTERM) return status;
         if (ends == 0) std::this_thread::sleep_for(kLook);  // this process can be the last to receive the signal
-        while (!grace_is_over() && leaving() && !descendants(notice_.pid()).empty()) {
+        while (!grace_is_over() && leaving() && !of_program().empty()) {
             std::this_thread::sleep_for(kLookForOrphans);
             status = reap_orphans({notice_.pid()}).value_or(status);
         }
@@ -266,11 +305,10 @@ private:
 
     void end_orphans() {
         const Clock::time_point kill_at = Clock::now() + (grace_is_over() ? seconds(0) : kOrphanGrace);
-        for (const pid_t pid : descendants(notice_.pid()))
+        for (const pid_t pid : of_program())
             ::kill(pid, SIGTERM);
         // A process can wait in a driver for ever, and another user's cannot be killed.
-        for (auto left = descendants(notice_.pid()); !left.empty() && Clock::now() < kill_at + kOrphanGrace;
-             left = descendants(notice_.pid())) {
+        for (auto left = of_program(); !left.empty() && Clock::now() < kill_at + kOrphanGrace; left = of_program()) {
             for (const pid_t pid : Clock::now() >= kill_at ? left : std::vector<pid_t>())
                 ::kill(pid, SIGKILL);
             std::this_thread::sleep_for(kLookForOrphans);
@@ -315,7 +353,9 @@ private:
     }
 
     const Options &options_;
+    std::optional<Host> &host_;
     LeaveFile leave_file_;
+    std::optional<Share> share_;
     std::optional<Clock::time_point> leaves_at_;
     Clock::time_point deadline_ = Clock::time_point::max();  ///< of the program
     Notice notice_;
@@ -338,6 +378,14 @@ int main(int argc, char **argv) {
     app.add_option("--master", options.master, "join string of the run; default: PCCL_MASTER, or a master on this machine")
         ->type_name("MASTER");
     app.add_option("--token-file", options.token_file, "file with the join string")->type_name("FILE")->excludes("--master");
+    app.add_flag("--host", options.host, "start the master on this machine; --host=HOST:PORT names the address that others reach")
+        ->excludes("--master", "--token-file");
+    app.add_flag("--share", options.share, "each Trainer of Transformers or Lightning shares its epochs, saves and resumes");
+    app.add_option("--set", options.settings, "a setting of the callback of --share; can be repeated")
+        ->type_name("NAME=VALUE")
+        ->allow_extra_args(false)
+        ->check(check_setting)
+        ->needs("--share");
     app.add_option("--failures", options.failures,
                    "give up after this number of failures in a row, none a minute after its start")
         ->check(CLI::Range(1, 1'000'000))
@@ -378,11 +426,18 @@ int main(int argc, char **argv) {
         ::unsetenv("PCCL_MASTER");  // it would come first
         ::setenv("PCCL_MASTER_FILE", std::filesystem::absolute(options.token_file).c_str(), 1);
     }
-    handle(SIGTERM, [](int) { ends = ends + 1; });
-    handle(SIGINT, [](int) { interrupts = interrupts + 1; });
     try {
+        std::optional<Host> host;
+        if (app.count("--host") != 0) {
+            std::vector<std::string> words(options.share ? 1 : 0, "--share");
+            for (const std::string &setting : options.settings)
+                words.insert(words.end(), {"--set", setting});
+            host.emplace(options.host == "true" ? "" : options.host).announce(words, options.command);
+        }
+        handle(SIGTERM, [](int) { ends = ends + 1; });
+        handle(SIGINT, [](int) { interrupts = interrupts + 1; });
         if (pcclInit() != pcclSuccess) throw std::runtime_error(pcclGetLastError());
-        return Runner(options).run();
+        return Runner(options, host).run();
     } catch (const std::exception &error) {
         say("pccl-run", error.what());
         return kExitFailure;

@@ -73,7 +73,7 @@ endforeach()
 
 # Paths that fail after they were made, choices among several paths, and proxies.
 foreach(case frozen_relay blocked_relays large_packets lan_beside_vpn lan_beside_slow_network other_address both_families no_private_dials
-             http_proxy socks_proxy tunnel_of_one_among_many public_host_at_a_private_site proxy_behind_accepting_firewall)
+             http_proxy socks_proxy ssh_tunnel tunnel_of_one_among_many public_host_at_a_private_site proxy_behind_accepting_firewall)
   add_test(NAME netlab.paths.${case} COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/paths_test.py ${case})
   set_tests_properties(netlab.paths.${case} PROPERTIES LABELS netlab TIMEOUT 120 SKIP_RETURN_CODE 77
                        ENVIRONMENT "NETLAB_FORWARDER=$<TARGET_FILE:netlab-forwarder>")

@@ -208,11 +208,35 @@ def socks_proxy():
     proxied(command, "socks5h://me:{}@192.168.1.1:3128", "reject")
 
 
+def ssh_tunnel():
+    """The recipe of docs/start/share.md. The hosts accept nothing but SSH."""
+    guide = (pathlib.Path(__file__).parents[2] / "docs/start/share.md").read_text()
+    recipe = next(line for line in guide.splitlines() if line.startswith("    ssh ")).replace("-fN", "-N").split()[:-1]
+    with SwitchedLab(3, ["198.51.100.{}/24"]) as lab, tempfile.TemporaryDirectory() as folder:
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key := f"{folder}/key"], check=True)
+        subprocess.run(["dropbearkey", "-t", "ed25519", "-f", f"{key}.host"], check=True, capture_output=True)
+        home = f"cd {folder} && mount -t tmpfs -o mode=700 none ~root && install -Dm600 key.pub ~root/.ssh/authorized_keys"
+        private = f"{home} && exec /usr/sbin/dropbear -FEs -r key.host -P pid"
+        piped = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        expect("backgrounding" in lab.start(0, ["unshare", "-m", "sh", "-c", private], **piped).stdout.readline(), "no sshd")
+        for host in range(3):
+            drop(lab, host, "input", "iifname lan0 tcp flags == syn tcp dport != 22")
+        with_variables(lab, XDG_STATE_HOME=folder)
+        first = lab.start(0, [program("pccl-run"), "--host=127.0.0.1", "sleep", "100"], **piped)
+        join_string = next(line for line in first.stdout if "--master" in line).split("'")[1]
+        options = "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "PermitLocalCommand=yes", "LocalCommand=echo open"
+        for host in (1, 2):
+            client = [*recipe, "-qF/dev/null", "-i", key, *(f"-o{one}" for one in options), "198.51.100.1"]
+            expect(lab.start(host, client, **piped).stdout.readline() == "open\n", "no tunnel")
+        join_all(peers := [Peer(lab, host, join_string) for host in range(3)], 3)
+        expect(all((one["code"], one["peers"], one["wrong"]) == (0, 3, 0) for one in reduce_all(peers)), "the average has failed")
+
+
 CASES = {
     case.__name__: case
     for case in (
         *(frozen_relay, blocked_relays, large_packets, lan_beside_vpn, lan_beside_slow_network, other_address),
-        *(both_families, no_private_dials, http_proxy, socks_proxy),
+        *(both_families, no_private_dials, http_proxy, socks_proxy, ssh_tunnel),
         *(tunnel_of_one_among_many, public_host_at_a_private_site, proxy_behind_accepting_firewall),
     )
 }

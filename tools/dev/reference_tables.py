@@ -39,6 +39,7 @@ VARIABLES = dict(
     PCCL_LOCAL_LINKS=Variable("`auto`", "`tcp`: peers on one host use no shared memory.", "local_links"),
     PCCL_IO_THREADS=Variable("`auto`", "Worker threads for large calls, at most 64. 1: none.", "io_threads"),
     PCCL_FIXED_ORDER=Variable("0", "1: measured rates never change the order of sums.", "fixed_order"),
+    PCCL_SHARE=Variable("", "The folder with the settings and notes of `pccl-run --share`, which sets the variable."),
     PCCL_LEAVE_FILE=Variable("", "The peer is asked to leave once this file exists. `pccl-run` sets the variable."),
     PCCL_LOG_LEVEL=Variable(
         "`WARN`; master: `INFO`; status tools: `ERROR`", "`DEBUG`, `INFO`, `WARN`, `ERROR`, `FATAL` or `OFF`."
@@ -59,6 +60,8 @@ VARIABLES = dict(
     LOCALAPPDATA=Variable("", "On Windows, its subfolder `pccl` has the master's journal and keys."),
     HOME=Variable("", "The folder `~`."),
     TMPDIR=Variable("/tmp", "The folder for temporary files. Without it, copies of a trainer's state are in /var/tmp."),
+    PYTHONPATH=Variable("", "`pccl-run --share` puts a folder before it."),
+    LOCAL_WORLD_SIZE=Variable("1", "The processes of `torchrun` that share this machine's memory for their saves."),
     NO_COLOR=Variable("", "If set, the tools print no colours."),
     METADATA_URL=Variable("the cloud's", "The metadata service that `pccl-run` asks for preemption notices."),
     PCCL_MASTER_OPTIONS=Variable("", "Options of the master's systemd service."),

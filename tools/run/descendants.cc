@@ -17,7 +17,7 @@ namespace pccl::tools {
 
 void adopt_orphans() { ::prctl(PR_SET_CHILD_SUBREAPER, 1); }
 
-std::vector<pid_t> descendants(pid_t except) {
+std::vector<pid_t> descendants(const std::vector<pid_t> &except) {
     std::multimap<pid_t, pid_t> children;
     std::error_code none;
     for (const auto &entry : std::filesystem::directory_iterator("/proc", none)) {
@@ -26,7 +26,7 @@ std::vector<pid_t> descendants(pid_t except) {
         std::istringstream fields(stat.substr(0, stat.find(' ')) + stat.substr(stat.rfind(')') + 1));
         pid_t pid = 0, parent = 0;
         char state = 0;
-        if (fields >> pid >> state >> parent && pid != except) children.emplace(parent, pid);
+        if (fields >> pid >> state >> parent && std::ranges::count(except, pid) == 0) children.emplace(parent, pid);
     }
     std::vector<pid_t> all{::getpid()};
     for (std::size_t next = 0; next < all.size(); ++next) {

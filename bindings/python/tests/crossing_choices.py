@@ -5,7 +5,7 @@ import itertools
 import random
 
 CHOICES = {
-    "entrance": ("loop", "accelerate", "transformers", "lightning"),
+    "entrance": ("loop", "accelerate", "transformers", "lightning", "launcher"),
     # mixed: one machine of each of the first three kinds
     "machine": ("single", "ddp", "fsdp2", "fsdp1", "mixed"),
     "model": ("plain", "adapters", "bfloat16", "average"),
@@ -21,9 +21,16 @@ class Choice(collections.namedtuple("Choice", CHOICES)):
         return "-".join(self)
 
     @property
+    def program(self):
+        """The launcher has both frameworks."""
+        if self.entrance != "launcher":
+            return self.entrance
+        return "lightning" if self.model in ("average", "bfloat16") else "transformers"
+
+    @property
     def needs_gpu(self):
         """Lightning refuses its FSDPStrategy on a CPU."""
-        return self.machine == "fsdp1" and self.entrance == "lightning"
+        return self.machine == "fsdp1" and self.program == "lightning"
 
     @property
     def refusal(self):

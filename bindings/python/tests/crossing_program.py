@@ -6,10 +6,13 @@ Each sample of each epoch has an element of its own in the model, its *mark*, wh
 import dataclasses
 import faulthandler
 import glob
+import importlib
 import json
 import os
 import pathlib
 import signal
+import subprocess
+import sys
 import time
 import traceback
 import warnings
@@ -25,10 +28,12 @@ import torch.distributed as dist
 import transformers
 from fsspec.implementations.local import LocalFileSystem
 from lightning.pytorch import callbacks, strategies
+from pccl.torch._callbacks import Callback
 from pccl.torch._directory import _objects, _saver
 from saving import listed
 from torch.distributed.fsdp import FullyShardedDataParallel, fully_shard
 from torch.utils import data
+from world import program
 
 BATCH, PLACES, STEPS, EVERY = 4, 768, 60, 20
 EPOCHS = {"epochs": 3, "short": 12, "steps": 1}
@@ -129,12 +134,31 @@ class Process:
             if self.layout != "single":
                 meeting = f"file://{self.notes.parent}/meeting"
                 dist.init_process_group("gloo", meeting, nccl_rules.TIMEOUT, world_size=2, rank=self.rank)
-            file = globals()[f"with_{self.choice.entrance}"](self)
+            file = globals()[f"with_{self.choice.program}"](self)
             model, left = self.values(), self.participant().status.left
             self.note("end", model=model, marks=self.marks or model["marks"][1], file=listed(file), left=left, share=self.share())
         except (Exception, SystemExit) as error:
             traceback.print_exc()
             self.note("error", text=f"{type(error).__name__}: {error}")
+
+    def callbacks(self, kind):
+        """With the launcher, this process takes its folder and not its command, to save the time of the imports."""
+        make = Callback.make_participant
+
+        def remember(callback, *arguments, **named):
+            self.participant = lambda: callback.participant
+            return make(callback, *arguments, **named)
+
+        Callback.make_participant = remember
+        if self.choice.entrance != "launcher":
+            return [kind(pccl.torch.AutoDiLoCo, share_epochs=self.has_epochs, scale_lr=self.scale_lr)]
+        options = "--share", "--set", f"share_epochs={self.has_epochs}", "--set", f"scale_lr={self.scale_lr}"
+        command = program("pccl-run"), *options, "sh", "-c", 'echo "$PCCL_SHARE"; cat'
+        self.launcher = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        sys.path.insert(0, os.environ.setdefault("PCCL_SHARE", self.launcher.stdout.readline().strip()))
+        importlib.import_module("_pccl_share")._attach(transformers.Trainer, "train")
+        nccl_rules.watch_groups()
+        return []
 
     def note(self, kind, **facts):
         with self.notes.open("a") as file:
@@ -271,13 +295,12 @@ def with_transformers(own):
         str(own.store), per_device_train_batch_size=BATCH, save_steps=EVERY // 2, max_grad_norm=0, use_cpu=True, report_to=[],
         disable_tqdm=True, label_names=["labels"], prediction_loss_only=True, remove_unused_columns=False, **length,
     )  # fmt: skip
-    callback = pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, share_epochs=own.has_epochs, scale_lr=own.scale_lr)
-    own.participant = lambda: callback.participant
+    ours = own.callbacks(pccl.torch.TransformersCallback)
     trainer = (ShardedTrainer if "fsdp" in own.layout else transformers.Trainer)(
         own.net, arguments, train_dataset=own.rows, eval_dataset=Rows(BATCH), optimizers=own.optimize(STEPS),
-        callbacks=[Watching(), callback, *[Average(own.net)] * (own.choice.model == "average")],
+        callbacks=[Watching(), *ours, *[Average(own.net)] * (own.choice.model == "average")],
     )  # fmt: skip
-    complete = glob.glob(f"{own.store}/checkpoint-*/trainer_state.json")
+    complete = glob.glob(f"{own.store}/checkpoint-*/trainer_state.json") if ours else []
     trainer.train(max(map(os.path.dirname, complete), key=lambda name: int(name.rpartition("-")[2]), default=None))
     trainer.save_model(final := str(own.notes.parent))
     trainer.accelerator.wait_for_everyone()
@@ -307,17 +330,22 @@ def with_lightning(own):
             return [optimizer], [{"scheduler": scheduler, "interval": "step"}]
 
     (module := Module()).net = own.net
-    callback = pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, share_epochs=own.has_epochs, scale_lr=own.scale_lr)
-    own.participant = lambda: callback.participant
+    ours = own.callbacks(pccl.torch.LightningCallback)
     others = [callbacks.ModelCheckpoint(own.url, every_n_train_steps=EVERY // 2, save_last=True)]
     if own.choice.model == "average" and own.choice.machine in ("single", "ddp"):  # Lightning cannot average shards
         others.append(callbacks.EMAWeightAveraging(decay=0.5))
     sharding = strategies.ModelParallelStrategy(2, 1, save_distributed_checkpoint=False)
     trainer = lightning.Trainer(
         accelerator="cpu", devices=1 if own.layout == "single" else 2, strategy=sharding if own.layout == "fsdp2" else "auto",
-        callbacks=[callback, *others], num_sanity_val_steps=0, logger=False, enable_progress_bar=False, inference_mode=False,
+        default_root_dir=own.url,
+        callbacks=[*ours, *others], num_sanity_val_steps=0, logger=False, enable_progress_bar=False, inference_mode=False,
         **{"max_epochs": own.epochs} if own.has_epochs else {"max_steps": STEPS, "val_check_interval": EVERY},
     )  # fmt: skip
-    trainer.fit(module, data.DataLoader(own.rows, BATCH, shuffle=True), data.DataLoader(Rows(2), BATCH), ckpt_path="last")
+    trainer.fit(
+        module,
+        data.DataLoader(own.rows, BATCH, shuffle=True),
+        data.DataLoader(Rows(2), BATCH),
+        ckpt_path="last" if ours else None,
+    )
     trainer.save_checkpoint(final := own.notes.parent / "final.ckpt")
     return {name.removeprefix("net."): one for name, one in torch.load(final, weights_only=False)["state_dict"].items()}

@@ -36,13 +36,20 @@ class _Guarded:
         return functools.partial(self._call, name) if name.startswith(_CALLS) else getattr(dist, name)
 
 
+_guarded = _Guarded()
+
+
 def enforce():
     """After the program has made its own groups."""
     if not dist.is_initialized() or dist.get_world_size() == 1:
         return
     dist.group.WORLD.bound_device_id = torch.device("cpu", dist.get_rank())
     distributed_c10d._get_split_source = lambda *_: types.SimpleNamespace(perform_nocolor_split=_refuse_split)
-    guarded = _Guarded()
+    watch_groups()
+
+
+def watch_groups():
+    """Before the package makes its first group."""
     for name, module in list(sys.modules.items()):
         if name.startswith("pccl.torch") and vars(module).get("dist") is dist:
-            module.dist = guarded
+            module.dist = _guarded

@@ -29,6 +29,8 @@ SAMPLE = (
     "transformers-single-average-steps-bucket-stopped",
     "lightning-fsdp2-plain-epochs-own-killed",
     "lightning-single-average-short-own-slow",
+    "launcher-ddp-adapters-epochs-own-lost",
+    "launcher-single-average-epochs-bucket-interrupted",
 )
 # The first four need no action. Busy cores can make the last true.
 NO_WARNINGS = re.compile("AutoDiLoCo plans|has loaded the checkpoint|moving average|export_each_save|cannot help much")
@@ -41,7 +43,7 @@ class Life:
         self.is_victim, layout = number == fleet.victim, fleet.layouts[number]
         self.number, self.folder, self.processes = number, fleet.folder / f"life{len(fleet.lives)}-{layout}", []
         self.folder.mkdir()
-        kind = layout * (fleet.choice.entrance in ("transformers", "lightning"))  # their checkpoints have one layout
+        kind = layout * (fleet.choice.program in ("transformers", "lightning"))  # their checkpoints have one layout
         self.store = store = fleet.folder / f"store{number if fleet.choice.store == 'own' else kind}"
         for rank in range(1 if layout == "single" else 2):
             environment = {"PCCL_MASTER": f"127.0.0.1:{fleet.master.port}"}
@@ -131,6 +133,7 @@ class Fleet:
 
     def has_checkpoint(self):
         files = ("model.safetensors", "*/trainer_state.json", "last.ckpt")
+        files = ["_pccl/*/*/whole.json"] if self.choice.entrance == "launcher" else files
         return any(file for name in files for file in self.folder.glob(f"store*/{name}"))
 
     def run(self):

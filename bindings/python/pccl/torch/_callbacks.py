@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Literal
 
 from .._arguments import flag
+from ._base import _launcher
+from ._frameworks._clock_saves import ClockSaves
 from ._frameworks._saves import Saves
+from ._frameworks._shelf import Shelf
+from ._frameworks._tally import Tally
 from ._loop._epoch_loop import EpochLoop
 from ._loop._loop_state import Framework, Loop
 from ._loop._participant import Participant, check_method, loop_of
@@ -18,6 +23,9 @@ class Callback:
     _framework = Framework(shares_early_stop=True)
     _HOW_TO_SAVE = "Use those"
     _saves: Saves | None = None
+    _autosaves = _is_launched = False
+    _shelf: Shelf | None = None
+    _join_stage: Literal["before", "checking", "joining"] = "before"
 
     def __init__(self, method: type[Trainer] | None = None, **settings: Any) -> None:
         if settings.get("checkpoint_dir") is not None:
@@ -28,6 +36,7 @@ class Callback:
         if "epochs" in settings:
             raise TypeError("invalid argument: a callback takes the number of epochs from its framework. Pass share_epochs=True")
         self._shares_epochs = flag(settings.pop("share_epochs", False), "share_epochs")
+        self._autosaves = flag(settings.pop("autosave", False), "autosave")
         if settings.get("scale_lr") is not None and flag(settings["scale_lr"], "scale_lr") and not self._shares_epochs:
             raise ValueError("invalid argument: scale_lr needs shared epochs. Pass share_epochs=True, or leave scale_lr out")
         self._method, self.settings = check_method(method, self._shares_epochs or bool(settings.get("different_data"))), settings
@@ -38,10 +47,29 @@ class Callback:
         """Called whenever training begins. `program` has the arguments of `Participant` that come from the framework."""
         return Participant(self._method, model, _framework=self._framework, **{**program, **self.settings})
 
+    def _join_run(self, step: int, batches_per_step: int, write: Callable[[str], str]) -> Saves:
+        assert self.participant is not None
+        self._join_stage = "joining"
+        saves = ClockSaves(self._loop, self._shelf, write) if self._shelf else None
+        self.participant.join(step, batches_per_step=batches_per_step)
+        self._saves = saves or Saves(self._loop)
+        self._saves.tally = Tally() if self._is_launched else None
+        return self._saves
+
+    def _save_if_due(self, *kinds: str) -> None:
+        if self._saves is not None:
+            self._saves.save_if_due(*kinds)
+
+    def _report_to_launcher(self) -> None:
+        if self._saves is not None and self._saves.tally:
+            _launcher.write("summary", self._saves.tally.summary(self._loop))
+            if self._loop.method.status.left:
+                _launcher.write("left")
+
     def _load_state(self, state: dict[str, Any]) -> None:
         """As `Participant.load_state_dict`, after the framework has loaded the model of the same checkpoint."""
         assert self.participant is not None
-        self._loop.final_model.is_always_loaded = True
+        self._loop.final_model.is_always_loaded, self._join_stage = True, "joining"
         self.participant.load_state_dict(state)
 
     @property

@@ -23,13 +23,14 @@ from .._state import _schedule, _state_bytes
 from .._state._schedule_pace import Pacer
 from .._training import _entry
 from .._training._record import StopCause
+from . import _lightning_autosave as saving
 from . import _lightning_private as private
 from ._lightning_epochs import Feed, epochs_of
 from ._lightning_position import Epochs, Iterators, Join, Position, position_after_join
 from ._lightning_replay import SharedAverages, replay
 from ._replace import unwrap, wrap
 from ._replay import words_of
-from ._saves import Saves, warn_of_kept
+from ._saves import warn_of_kept
 
 # Imported by name, because a type checker needs minutes to read Lightning.
 # A Trainer before 2.6 refuses the callbacks of the other package, so the class derives from those that the program has imported.
@@ -110,6 +111,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         method: The class of a training method, best `AutoDiLoCo`. Default: DiLoCo with `outer_optimizer="auto"`.
         share_epochs: The peers divide the samples of `max_epochs`. The default method is then AutoDiLoCo.
         scale_lr: With `share_epochs`, the run raises the learning rate to make up for each peer's fewer steps.
+        autosave: The callback saves by the clock in `default_root_dir`, and `fit` resumes.
         settings: Those of `Participant` and of the method, such as `master` and `sync_every`. The common ones have names, so
             that LightningCLI accepts them under `init_args`; None stands for the default.
 
@@ -117,7 +119,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         trainer = lightning.Trainer(..., callbacks=[pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo)])
     """
 
-    _HOW_TO_SAVE = 'Add ModelCheckpoint(directory, save_last=True) to the callbacks, and pass ckpt_path="last" to fit'
+    _HOW_TO_SAVE = 'Pass autosave=True, or add ModelCheckpoint(directory, save_last=True) and pass ckpt_path="last" to fit'
 
     def __init__(
         self,
@@ -125,6 +127,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         *,
         share_epochs: bool | None = None,
         scale_lr: bool | None = None,
+        autosave: bool | None = None,
         master: str | None = None,
         sync_every: int | None = None,
         min_peers: int | None = None,
@@ -186,6 +189,20 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             private.call_before(trainer, private.NEW_LOADERS, functools.partial(self._on_new_loaders, trainer))
             # Other callbacks can replace the model at the end.
             private.call_before(trainer, private.END, functools.partial(self._finish, trainer))
+            if self._autosaves:
+                self._shelf = saving.open_shelf(trainer, self.settings.get("name"))
+                self._wrap(trainer._checkpoint_connector, private.RESTORE, functools.partial(saving.restore, self._shelf))
+                self._wrap(trainer.fit_loop, "run", self._run_unless_final)
+
+    def _run_unless_final(self, run: Callable[[], None]) -> None:
+        """The final checkpoint comes after `on_train_end`, so a restart repeats an export that has failed there."""
+        if not (self._shelf and self._shelf.newest and self._shelf.newest.is_final):
+            run()
+            self._save_if_due("final")
+
+    def _wrap(self, thing: Any, name: str, wrapper: Callable[..., Any]) -> None:
+        wrap(thing, name, wrapper)
+        self._wrapped.append((thing, name))
 
     def _wrap_methods(self, trainer: Any) -> None:
         wrappers: list[tuple[Any, str, Callable[..., Any]]] = [
@@ -204,8 +221,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             ]
         for thing, name, wrapper in wrappers:
             if hasattr(thing, name):
-                wrap(thing, name, wrapper)
-                self._wrapped.append((thing, name))
+                self._wrap(thing, name, wrapper)
 
     def _validate(self, trainer: Any, validate: Callable[[], Any]) -> Any:
         self._synchronize(trainer)  # before other callbacks can swap the parameters for their own average
@@ -294,6 +310,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
         join = self._join(trainer, pl_module)
+        if self._is_behind:
+            return self._stop(trainer)
         if self._feed:
             return self._enter_shared_epoch(trainer, join, self._feed)
         self._apply(trainer, join, position_after_join(_epochs(trainer), private.progress_of(trainer), join))
@@ -331,6 +349,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         return Pacer(trainer.optimizers, [one.scheduler for one in configs], paces)
 
     def _join(self, trainer: Any, pl_module: Any) -> Join:
+        self._join_stage = "checking"
         per_step, total = _optimizer_steps(trainer), _total_steps(trainer)
         if self._loaded and 0 < trainer.max_epochs <= self._finished_epochs:
             total = self._loaded[0]["steps"]
@@ -351,8 +370,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if loaded:
             self._load_state(loaded[trainer.global_rank % len(loaded)])
         step = loaded[0]["steps"] if loaded else trainer.global_step // per_step
-        peer.join(step, batches_per_step=trainer.accumulate_grad_batches)
-        self._saves, self._averages = Saves(self._loop), SharedAverages(trainer, self._loop, missed=peer.steps - step)
+        self._join_run(step, trainer.accumulate_grad_batches, functools.partial(saving.write, trainer))
+        self._averages = SharedAverages(trainer, self._loop, missed=peer.steps - step)
         self._wrap_methods(trainer)
         if self._early_orders:
             self._loop.data.need_orders()
@@ -405,6 +424,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
                 private.log_skipped(trainer, skipped.steps)
             private.save_skipped(trainer, own_step)
         self._save_on_order(trainer)
+        self._save_if_due("regular", "last")
 
     def _finish_if_over(self, trainer: Any) -> None:
         """The last validation and the last checkpoint follow, and must have the final model."""
@@ -466,6 +486,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def on_train_end(self, trainer: Any, pl_module: Any) -> None:
         self._finish(trainer)
+        self._report_to_launcher()
 
     def on_exception(self, trainer: Any, pl_module: Any, exception: BaseException) -> None:
         if self.participant is not None:
@@ -492,6 +513,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._least = loop.min_epochs, loop.epoch_loop.min_steps
         loop.min_epochs = loop.epoch_loop.min_steps = None
         trainer.should_stop = True
+        self._save_if_due("last")  # later, Lightning counts the epoch as complete
 
     def _apply(self, trainer: Any, join: Join, position: Position) -> None:
         if position.rewind:

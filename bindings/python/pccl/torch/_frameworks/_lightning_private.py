@@ -18,6 +18,8 @@ END = "on_run_end"
 """This method of its loop calls `on_train_end` of all callbacks."""
 SHOULD_VALIDATE, STEP_ARGUMENTS = "_should_check_val_fx", "_build_kwargs"
 """Of its loop over one epoch."""
+RESTORE = "_restore_modules_and_callbacks"
+"""Of the Trainer's `_checkpoint_connector`."""
 CHECK_STOP = "_run_early_stopping_check"
 """Of EarlyStopping."""
 SAVES = ("_save_topk_checkpoint", "_save_last_checkpoint")

@@ -11,6 +11,7 @@ from .._loop._loop_state import Keeper, Loop
 from .._training import _entry
 from .._training._record import Driver
 from .._training._status import TrainerStatus
+from ._tally import Tally
 
 
 class Saves(Keeper):
@@ -22,12 +23,18 @@ class Saves(Keeper):
         self.is_behind = False
         """The run has ended without this peer. Its files could replace better ones."""
         self._disconnect: Callable[[], None] | None = None
+        self.tally: Tally | None = None
         loop.keeper = self
         if loop.in_run:
             loop.role.set_driver(Driver.DIRECTORY)
 
     def after_step(self, status: TrainerStatus) -> None:
         self.is_owed |= self._loop.method.status.save_requested
+        if self.tally:
+            self.tally.note_step(self._loop)
+
+    def save_if_due(self, *kinds: str) -> None:
+        """The framework can write these kinds of `ClockSaves` now."""
 
     def end(self, loop: Loop, is_orderly: bool) -> None:
         if not is_orderly:

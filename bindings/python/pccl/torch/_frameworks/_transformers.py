@@ -29,10 +29,11 @@ from .._loop._loop_state import Skipped
 from .._loop._participant import Participant
 from .._state._schedule_pace import Pacer
 from .._training._record import StopCause
+from . import _transformers_autosave as autosave
 from . import _transformers_private as private
 from ._replace import replaced, unwrap, wrap
 from ._replay import counts_steps, missed_steps
-from ._saves import Saves, warn_of_kept
+from ._saves import warn_of_kept
 from ._transformers_epochs import Feed
 
 # Imported by name, because a type checker needs minutes to read Transformers.
@@ -45,13 +46,14 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     Args:
         method: The class of a training method, best `AutoDiLoCo`. Default: DiLoCo with `outer_optimizer="auto"`.
         settings: Those of `Participant` and of the method, such as `master` and `min_peers`. With `share_epochs=True`, the
-            peers divide the samples of `num_train_epochs`, and the default method is AutoDiLoCo.
+            peers divide the samples of `num_train_epochs`, and the default method is AutoDiLoCo. With `autosave=True`, the
+            callback saves by the clock in `output_dir`, and `train` resumes.
 
     Example:
         trainer = transformers.Trainer(..., callbacks=[pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo)])
     """
 
-    _HOW_TO_SAVE = "Set output_dir and save_steps in TrainingArguments, and pass resume_from_checkpoint to train"
+    _HOW_TO_SAVE = "Pass autosave=True, or set output_dir and save_steps in TrainingArguments and pass resume_from_checkpoint"
 
     def __init__(self, method: Any = None, **settings: Any) -> None:
         _versions.require("Transformers", _transformers.__version__)
@@ -62,10 +64,14 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._is_save_due = False
         """By the program's own settings."""
         self._lock = threading.Lock()
+        if self._autosaves:
+            autosave.install(_transformers.Trainer)
 
     def on_train_begin(self, args: Any, state: Any, control: Any, model: Any = None, **parts: Any) -> None:
         self._end(self._training)  # auto_find_batch_size begins again at once after a failure
-        frame = private.training_frame()
+        frame, self._join_stage = private.training_frame(), "checking"
+        if self._autosaves and not self._shelf:
+            raise TypeError("invalid argument: autosave needs a trainer that calls Trainer.train. Leave it out")
         private.check(frame, resumes=state.global_step > 0)
         self._trainer, self._missed = frame and frame.f_locals["self"], 0
         checkpoint = frame and private.checkpoint_of(frame)
@@ -89,11 +95,11 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             self._epoch_loop.shared.stops = [int(steps) for strategy, steps in flows if strategy == "steps" and steps]
         if checkpoint:
             self._load(checkpoint, args)
-        peer.join(state.global_step, batches_per_step=args.gradient_accumulation_steps)
+        write = functools.partial(autosave.write, self._trainer)
+        saves = self._join_run(state.global_step, args.gradient_accumulation_steps, write)
         self._check_epochs_left(peer, state)
         self._training = training = contextlib.ExitStack()
-        self._saves = Saves(self._loop)
-        training.callback(self._saves.close)
+        training.callback(saves.close)
         training.callback(peer.leave)
         if frame is not None:
             training.enter_context(private.when_gone(id(frame), lambda: self._end(training)))
@@ -122,6 +128,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     def _wrap_methods(self) -> None:
         unwrap(self._trainer, "save_model")
         wrappers = {"log": self._log, "save_model": self._save_model, "evaluate": self._evaluate}
+        wrappers |= {private.AFTER_STEP: self._save_after} if self._shelf else {}
         for name, own in (wrappers | {private.LOAD_BEST: self._load_best, private.SAVE: self._save_checkpoint}).items():
             if hasattr(self._trainer, name):
                 self._replace(self._trainer, name, own)
@@ -131,6 +138,11 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def _replace(self, thing: Any, name: str, wrapper: Callable[..., Any]) -> None:
         self._training.enter_context(replaced(thing, name, functools.partial(wrapper, getattr(thing, name))))
+
+    def _save_after(self, flow: Callable[..., None], /, *arguments: Any, **named: Any) -> None:
+        self._save_if_due("last")  # a machine that must leave has no time for an evaluation
+        flow(*arguments, **named)
+        self._save_if_due("regular")
 
     def _on_signal(self, save: Callable[[], None]) -> None:
         self._loop.stop_cause = StopCause.SIGNAL
@@ -221,6 +233,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._finish(control)
+        self._report_to_launcher()
         self._end(self._training)
         if self._is_behind and self._trainer is not None:
             wrap(self._trainer, "save_model", self._save_unless_present)
@@ -230,6 +243,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if not control.should_training_stop:  # the epochs have had fewer steps than Transformers has estimated
             self._loop.stop_cause = StopCause.EARLY_STOP
         self.participant.finish()
+        self._save_if_due("last", "final")
         status = self.participant.status
         if (status.left or status.run_finished) and self._trainer is not None and self._trainer.args.save_total_limit == 1:
             # Transformers would now remove all checkpoints except the best one.

@@ -17,7 +17,7 @@ from .._base import _versions
 _transformers: Any = importlib.import_module("transformers")
 _LOOK_EVERY_S = 0.1
 LOAD_BEST, SAVE = "_load_best_model", "_save_checkpoint"
-RUN_EPOCH = "_run_epoch"
+RUN_EPOCH, AFTER_STEP = "_run_epoch", "_maybe_log_save_evaluate"
 ON_SIGNAL = "execute_jit_checkpoint"
 """Of each of `signal_managers`. It is called when SIGTERM stops the training."""
 _CHECKPOINT, _EPOCH = "resume_from_checkpoint", "epoch"

@@ -29,6 +29,8 @@ def _fields_of(sample: Any) -> list[float]:
     """A number for each field. Another folder or another rounding must not change it much."""
     if isinstance(sample, Mapping):
         sample = [sample[key] for key in sorted(sample, key=str)]
+    if isinstance(sample, list) and len(sample) > _SAMPLES and all(type(one) is int for one in sample):  # tokens
+        return [zlib.crc32(repr(sample).encode())]
     if isinstance(sample, list | tuple):
         return [field for one in sample[:_MOST_FIELDS] for field in _fields_of(one)][:_MOST_FIELDS]
     if isinstance(sample, str | os.PathLike):

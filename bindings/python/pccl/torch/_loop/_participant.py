@@ -18,7 +18,7 @@ from ..._arguments import flag, integer, number, optional_path, shown
 from ..._communicator import Communicator
 from ..._errors import PCCLError
 from ..._serving import _tell
-from .._base import _versions
+from .._base import _launcher, _versions
 from .._island import Island
 from .._methods import AutoDiLoCo, DiLoCo, Local
 from .._model import Additions, reshard
@@ -168,6 +168,8 @@ class Participant:
         self._warmup_steps = integer(warmup_steps, "warmup_steps")
         reshard(model)
         self._framework = framework = _framework or Framework()
+        _launcher.has_participant |= _framework is None
+        _launcher.write("attached")
         self._outside = _trained.outside(model, optimizers) if flag(average_outside, "average_outside") else []
         self._expects_unfreezing = "share_frozen" not in settings
         self._entry = None if make is Local else _entry.way_in(model, master, communicator, island)

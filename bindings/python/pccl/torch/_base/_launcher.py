@@ -1,0 +1,25 @@
+"""The notes in the folder of `pccl-run --share`. Without that launcher, there are none."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pathlib
+from typing import Literal
+
+Note = Literal["settings", "attached", "refused", "left", "summary"]
+"""The launcher writes the first, and the program the others."""
+has_participant = False
+"""This process has made one without a callback."""
+
+
+def write(note: Note, text: str = "yes") -> None:
+    with contextlib.suppress(KeyError, OSError):
+        (new := pathlib.Path(os.environ["PCCL_SHARE"], f"{note}.{os.getpid()}")).write_text(text, "utf-8")
+        new.replace(new.with_name(note))
+
+
+def read(note: Note) -> str:
+    with contextlib.suppress(KeyError, FileNotFoundError):
+        return pathlib.Path(os.environ["PCCL_SHARE"], note).read_text("utf-8")
+    return ""

@@ -1,0 +1,76 @@
+"""`pccl-run --share` routes `train` of Transformers and `fit` of Lightning through this module (tools/run/_pccl_share.py)."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from ..._serving import _tell
+from .._base import _launcher
+from .._callbacks import Callback, lightning_callback, transformers_callback
+from .._methods import AutoDiLoCo
+
+_trainings = itertools.count(1)
+
+
+def _settings() -> dict[str, Any]:
+    given: dict[str, Any] = {}
+    for name, _, text in (one.partition("=") for one in json.loads(_launcher.read("settings"))):
+        try:
+            given[name] = text if name in ("name", "state_file") else json.loads(text.lower())
+        except ValueError:
+            given[name] = text
+    if (number := next(_trainings)) > 1:
+        given["name"] = f"{given.get('name', 'training')} {number}"
+    shares = given.get("share_epochs", not given.get("different_data"))
+    return {"share_epochs": shares, "scale_lr": shares, "autosave": True} | given
+
+
+def _has_own(callbacks: list[Any]) -> bool:
+    if has_own := _launcher.has_participant or any(isinstance(one, Callback) for one in callbacks):
+        _launcher.write("attached")
+        if _launcher.read("settings") != "[]":
+            _tell("--set has no effect, because this program has its own callback or Participant")
+    return has_own
+
+
+@contextlib.contextmanager
+def _attached(make: Callable[..., Any], owner: Any, at: int) -> Iterator[Any]:
+    """Before the join, an error in the arguments would come again at each start."""
+    callback, settings = None, _settings()
+    try:
+        callback = make(AutoDiLoCo, **settings)
+        callback._is_launched = True
+        owner.callbacks.insert(at, callback)
+        _launcher.write("attached")
+        yield callback
+    except Exception as error:
+        if not callback or (callback._join_stage == "checking" and type(error) in (TypeError, ValueError, RuntimeError)):
+            advice = ". With --set share_epochs=false, each machine reads all data" if settings["share_epochs"] else ""
+            _launcher.write("refused", f"{error}{advice if callback else ''}")
+        raise
+    finally:
+        owner.callbacks[:] = [one for one in owner.callbacks if one is not callback]
+    if (callback.status and callback.status.left) or _launcher.read("left"):  # Lightning can train in other processes
+        _tell("the program ends before its export, because this machine has left the run and lacks the final model")
+        raise SystemExit(0)
+
+
+def train(original: Callable[..., Any], trainer: Any, /, *arguments: Any, **named: Any) -> Any:
+    if _has_own((handler := trainer.callback_handler).callbacks):
+        return original(trainer, *arguments, **named)
+    with _attached(transformers_callback, handler, len(handler.callbacks)):
+        from ._transformers_autosave import resume
+
+        return resume(original, trainer, *arguments, **named)
+
+
+def fit(original: Callable[..., Any], trainer: Any, /, *arguments: Any, **named: Any) -> Any:
+    is_tuner = any(getattr(one, "_early_exit", False) for one in trainer.callbacks)
+    if is_tuner or _has_own(trainer.callbacks):
+        return original(trainer, *arguments, **named)
+    with _attached(lightning_callback, trainer, 0):
+        return original(trainer, *arguments, **named)

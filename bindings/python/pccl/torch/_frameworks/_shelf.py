@@ -1,0 +1,152 @@
+"""The checkpoints of `autosave=True`: ROOT/_pccl/SETTINGS-COMMAND/COUNT-TOKEN has a framework's files, and then whole.json.
+
+A program resumes those with its settings, if its command or its data are the same too. All processes make each call.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import hashlib
+import importlib
+import json
+import os
+import pathlib
+import re
+import secrets
+import sys
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import torch
+import torch.distributed as dist
+
+from ..._serving import _tell
+from .._base._groups import OTHER_PROCESSES, host_group, waiting_for
+from .._training import _entry
+
+_KEPT, _MARKER, _SMALL_BYTES = 3, "whole.json", 1 << 20
+_DATED = re.compile(r"[^/]*\d\d[-_:]?\d\d[-_:]?\d\d[^/]*")
+
+
+class Entry(NamedTuple):
+    is_final: bool
+    position: int
+    folder: str
+    target: str
+    """The name in the folder that the framework loads."""
+    is_ordered: bool
+    data: str
+    sizes: dict[str, int]
+
+
+def digest(*facts: Any) -> str:
+    return hashlib.sha256(repr(facts).encode()).hexdigest()[:10]
+
+
+def shapes_of(model: torch.nn.Module) -> list[Any]:
+    return sorted((name, list(one.shape)) for name, one in model.named_parameters() if not torch.nn.parameter.is_lazy(one))
+
+
+def _command() -> str:
+    """With the content of each configuration file in place of its name."""
+
+    def content(word: str) -> str | bytes:
+        path = word.rpartition("=")[2]
+        is_configuration = path.endswith((".yaml", ".yml", ".toml")) and os.path.isfile(path)
+        return pathlib.Path(path).read_bytes() if is_configuration and os.path.getsize(path) < _SMALL_BYTES else word
+
+    return digest(os.path.basename(sys.argv[0]), *map(content, sys.argv[1:]))
+
+
+class Shelf:
+    def __init__(self, root: str, settings: str, data: str) -> None:
+        """`data` is empty if it is not known."""
+        self._files, root = importlib.import_module("fsspec.core").url_to_fs(str(root))
+        self._group = host_group() if _entry.processes() > 1 else None
+        self._is_local, self._data = "file" in self._files.protocol, data
+        self._folder, self.newest = self._of_first(lambda: self._find(f"{root}/_pccl", settings))
+        self._own = [self.newest.position] if self.newest else []
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_group": None}
+
+    @property
+    def checkpoint(self) -> str | None:
+        return self._url(f"{self.newest.folder}/{self.newest.target}") if self.newest else None
+
+    def _url(self, path: str) -> str:
+        return path if self._is_local else str(self._files.unstrip_protocol(path))
+
+    def _of_first(self, work: Callable[[], Any]) -> Any:
+        result = [work() if self._group is None or dist.get_rank() == 0 else None]
+        if self._group is not None:
+            with waiting_for(OTHER_PROCESSES):
+                dist.broadcast_object_list(result, 0, group=self._group, device=torch.device("cpu"))
+        return result[0]
+
+    def at_any_process(self, holds: bool) -> bool:
+        if self._group is None:
+            return holds
+        dist.all_reduce(votes := torch.tensor([int(holds)], device="cpu"), group=self._group)
+        return bool(votes)
+
+    def _list(self, folder: str) -> list[str]:
+        self._files.invalidate_cache()
+        return sorted(self._files.ls(folder, detail=False)) if self._files.isdir(folder) else []
+
+    def _sizes(self, folder: str) -> dict[str, int]:
+        return {name.removeprefix(folder): one["size"] for name, one in self._files.find(folder, detail=True).items()}
+
+    def _entry(self, folder: str) -> Entry | None:
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError, ValueError, KeyError):
+            content = json.loads(self._files.cat_file(f"{folder}/{_MARKER}")) | {"folder": folder}
+            if (entry := Entry(*(content[name] for name in Entry._fields))).sizes.items() <= self._sizes(folder).items():
+                return entry
+            _tell(f"the checkpoint {folder} is damaged, so this peer does not use it")
+        return None
+
+    def _find(self, top: str, settings: str) -> tuple[str, Entry | None]:
+        own = f"{top}/{(name := f'{settings}-{_command()}')}"
+        # Some trainers put the date of each start into the name of their directory.
+        pattern = _DATED.sub(lambda found: re.sub(r"\d+", "[0-9]*", found[0]), glob.escape(top))
+        runs = {*self._list(top), *(glob.glob(f"{pattern}/{name}") if self._is_local else ())}
+        found = [(entry, run) for run in runs for entry in map(self._entry, self._list(run)) if entry]
+        similar = [(entry, run) for entry, run in found if os.path.basename(run).startswith(settings)]
+        if fitting := [(entry, run) for entry, run in similar if run.endswith(name) or entry.data == self._data != ""]:
+            entry, run = max(fitting)
+            what = "this training has finished, so it only loads" if entry.is_final else "this peer has loaded the checkpoint"
+            _tell(f"{what} {entry.folder}. To begin again, remove {run} at each machine")
+            return run, entry
+        if found:
+            _tell(f"this training resumes no checkpoint of {top}, because those have other settings or data. They stay there")
+        return own, None
+
+    def add(self, write: Callable[[str], str], position: int, is_final: bool, is_ordered: bool) -> None:
+        """`write` fills a folder, and returns the entry's target."""
+        folder = self._of_first(lambda: f"{self._folder}/{position:012d}-{secrets.token_hex(4)}")
+        try:
+            self._files.makedirs(folder, exist_ok=True)
+            target = write(self._url(folder))
+            self.at_any_process(False)  # all have written
+            self._of_first(lambda: self._seal(Entry(is_final, position, folder, target, is_ordered, self._data, {})))
+        except Exception:
+            self._remove(folder)
+            raise
+
+    def _seal(self, entry: Entry) -> None:
+        sizes = self._sizes(entry.folder)
+        for name in sizes if self._is_local else ():
+            with contextlib.suppress(IsADirectoryError), open(entry.folder + name, "rb") as file:
+                os.fsync(file)
+        self._files.pipe_file(f"{entry.folder}/{_MARKER}", json.dumps(entry._replace(sizes=sizes)._asdict()).encode())
+        self._own = [*self._own, entry.position][-_KEPT:]
+        for folder in self._list(self._folder) if len(self._own) == _KEPT else ():  # other peers can save here too
+            if (found := re.search(r"/(\d{12})-[0-9a-f]{8}$", folder)) and int(found[1]) < min(self._own):
+                if not (old := self._entry(folder)) or not (old.is_ordered or old.is_final):
+                    self._remove(folder)
+
+    def _remove(self, folder: str) -> None:
+        for path in (f"{folder}/{_MARKER}", folder):
+            with contextlib.suppress(OSError):
+                self._files.rm(path, recursive=True)

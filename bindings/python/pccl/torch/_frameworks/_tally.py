@@ -1,0 +1,41 @@
+"""Counts this machine's work, for the last line of `pccl-run --share`."""
+
+from __future__ import annotations
+
+import collections
+import itertools
+import statistics
+import time
+
+from .._loop._loop_state import Loop
+
+
+def _duration(seconds: float) -> str:
+    return f"{seconds:.0f} s" if seconds < 300 else f"{seconds / 60:.0f} min" if seconds < 7200 else f"{seconds / 3600:.1f} h"
+
+
+class Tally:
+    def __init__(self) -> None:
+        self._machines, self._steps, self._samples = 1, 0, 0.0
+        self._first = 0, 0.0
+        """The run's step and the time in PCCL's calls, after the first step."""
+        self._busy_until: collections.deque[float] = collections.deque(maxlen=256)
+
+    def note_step(self, loop: Loop) -> None:
+        status = loop.method.status
+        self._first = self._first if self._steps else (loop.steps, status.blocked_s)
+        self._machines, self._steps = max(self._machines, status.world_size), self._steps + 1
+        self._samples += loop.role.step_weight[0] * loop.role.data_rank()[1]
+        self._busy_until.append(time.monotonic() - status.blocked_s)
+
+    def summary(self, loop: Loop) -> str:
+        """The saved time is that of the others' steps at this machine's usual speed, less its waits."""
+        head = "1 machine has trained" if self._machines == 1 else f"{self._machines} machines have trained together"
+        if loop.unit == "step" or self._steps < 2:
+            return f"{head}. Since its start, this one has made {self._steps} steps"
+        step_s = statistics.median(after - before for before, after in itertools.pairwise(self._busy_until))
+        saved_s = step_s * (loop.steps - self._first[0] - self._steps + 1) - (loop.method.status.blocked_s - self._first[1])
+        return (
+            f"{head}. Since its start, this one has had {min(100, 100 * self._samples / (loop.length or 1)):.0f} % of the run's "
+            f"samples, and has {'saved' if saved_s > -0.5 else 'lost'} about {_duration(abs(saved_s))} against training alone"
+        )

@@ -1,0 +1,135 @@
+"""`pccl-run --share` and `--host` with real launchers. test_crossing.py combines the attached callback with faults."""
+
+import os
+import pathlib
+import re
+import shlex
+import socket
+import subprocess
+import sys
+
+import pccl.torch
+import pytest
+import torch
+from pccl.torch._frameworks._shelf import Shelf
+from world import program, until
+
+TRAINER = pathlib.Path(__file__).with_name("unchanged_trainer.py")
+
+
+class Launch(subprocess.Popen):
+    def text(self):
+        return self.log.read_text()
+
+    def find(self, pattern):
+        until(lambda: self.poll() is not None or re.search(pattern, self.text()), 120, pattern)
+        assert (found := re.search(pattern, self.text())), self.text()
+        return found[found.re.groups]
+
+    def ends(self, status=0):
+        assert self.wait(120) == status, self.text()
+        return self.text()
+
+
+@pytest.fixture
+def launch(tmp_path):
+    started = []
+
+    def start(*words, at="a", **variables):
+        (home := tmp_path / at).mkdir(exist_ok=True)
+        variables = {**os.environ, "XDG_STATE_HOME": home, "SLOW": tmp_path / "slow", "OMP_NUM_THREADS": "1", **variables}
+        with (log := tmp_path / f"{len(started)}.log").open("w") as file:
+            started.append(Launch([program("pccl-run"), *words], stdout=file, stderr=file, cwd=home, env=variables))
+        started[-1].log = log
+        return started[-1]
+
+    yield start
+    for one in started:
+        one.kill()
+        one.wait()
+
+
+@pytest.fixture
+def host():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return f"--host=127.0.0.1:{free.getsockname()[1]}"
+
+
+@pytest.mark.parametrize("kind", ["transformers", pytest.param("lightning", marks=pytest.mark.slow)])
+def test_unchanged_trainer_survives_and_exports_one_model(kind, launch, host, tmp_path):
+    (tmp_path / "slow").touch()
+    first = launch(*(command := ("--share", host, sys.executable, TRAINER, kind, "out")))
+    printed = shlex.split(first.find("\n  pccl-run (.*)\n"))
+    second = launch(*printed, at="b")
+    until(lambda: all(any(tmp_path.glob(f"{at}/**/whole.json")) for at in "ab"), 120, "both have saved")
+    first.kill()
+    second.terminate()
+    assert "\nexport" not in second.ends() and "2 machines have trained" in second.text()
+    again = launch(*command), launch(*printed, at="b")
+    assert shlex.split(again[0].find("\n  pccl-run (.*)\n")) == printed
+    for one in again:
+        one.find("(?s)has loaded the checkpoint.*\nbatch")
+    (tmp_path / "slow").unlink()
+    assert sum(one.ends().count("batch\n") for one in again) < 300
+    assert all(20 < int(one.find(r"(\d+) % of the run's samples")) < 80 for one in again)
+    late = launch(*printed, at="b")  # without a master
+    assert "batch\n" not in late.ends()
+    assert len({one.find("\nexport .*") for one in (*again, late)}) == 1
+
+
+@pytest.mark.parametrize("kind", ["lightning", pytest.param("transformers", marks=pytest.mark.slow)])
+def test_stream_is_refused_once(kind, launch, host):
+    text = launch("--share", host, sys.executable, TRAINER, kind, "out", STREAM="1").ends(1)
+    assert "--set share_epochs=false" in text and "starts again" not in text and "batch\n" not in text
+
+
+def test_other_program_keeps_its_sitecustomize_and_fails(launch, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text("own = 7")
+    source = "import sys, sitecustomize; print(sitecustomize.own, {'pccl', 'torch'} & sys.modules.keys())"
+    text = launch("--share", sys.executable, "-c", source, PYTHONPATH=tmp_path).ends(1)
+    assert text.startswith("7 set()\npccl-run: nothing has attached")
+
+
+def test_settings_are_checked_before_the_start(launch):
+    assert "lacks a value" in launch("--share", "--set", "name", "true").ends(64)
+    names = re.search("These exist: ([a-z_ ]+)", launch("--share", "--set", "min_pers=2", "true").ends(64))[1].split()
+    for name in set(names) - {"autosave", "share_epochs"}:
+        with pytest.raises((TypeError, ValueError, pccl.PCCLError)) as raised:
+            pccl.torch.Participant(pccl.torch.AutoDiLoCo, torch.nn.Linear(1, 1), master="127.0.0.1:1", **{name: object()})
+        assert not re.search("unexpected|unknown|has no setting", str(raised.value)), name
+
+
+def test_master_outlives_the_program_while_others_need_it(launch, host, tmp_path):
+    first = launch(host, "sh", "-c", "until [ -e end ]; do sleep 0.1; done # it's quoted")
+    *_, join, _, _, script = shlex.split(first.find("\n  pccl-run (.*)\n"))
+    assert script.endswith("it's quoted") and first.find("shown at http://") and first.find("cannot reach this address")
+    assert "Address already in use" in launch(host, "true", at="b").ends(1)
+    with pccl.Communicator(join) as peer:
+        peer.connect()
+        (tmp_path / "a/end").touch()
+        first.find("the master keeps running")
+        peer.update_topology()
+        assert first.poll() is None
+    first.ends()
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.1", int(host.rpartition(":")[2])))
+
+
+def test_shelf_gives_the_newest_whole_checkpoint_of_that_run(tmp_path, monkeypatch):
+    def write(folder):
+        pathlib.Path(folder, "state").write_text("values")
+        return "state"
+
+    shelf = Shelf(root := tmp_path / "a [b]", "settings", "data")
+    for position in range(6):
+        shelf.add(write, position, is_final=False, is_ordered=position == 1)
+    with pytest.raises(ZeroDivisionError):
+        shelf.add(lambda folder: write(folder) * (1 // 0), 6, False, False)
+    folders = sorted(root.glob("_pccl/*/*"))
+    assert [int(one.name[:12]) for one in folders] == [1, 3, 4, 5]
+    (folders[-1] / "whole.json").write_text("{")
+    (folders[-2] / "state").write_text("val")
+    assert Shelf(root, "settings", "").checkpoint == str(folders[1] / "state")
+    assert Shelf(root, "other", "data").newest is None
+    monkeypatch.setattr(sys, "argv", ["another", "command"])
+    assert [bool(Shelf(root, "settings", data).newest) for data in ("data", "other", "")] == [True, False, False]

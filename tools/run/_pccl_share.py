@@ -1,0 +1,69 @@
+"""Only the children of `pccl-run --share` have this module. It imports PCCL when a Trainer begins to train."""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import importlib.machinery
+import importlib.util
+import os
+import sys
+from typing import Any
+
+_HERE = os.path.dirname(__file__)
+
+
+@functools.lru_cache(None)
+def _attach(kind: Any, name: str) -> None:
+    original = getattr(kind, name)
+
+    @functools.wraps(original)
+    def shared(self: Any, *arguments: Any, **named: Any) -> Any:
+        try:
+            launched = importlib.import_module("pccl.torch._frameworks._launched")
+        except ImportError as error:
+            with open(os.path.join(_HERE, "refused"), "w", encoding="utf-8") as file:
+                file.write(f"{sys.executable} lacks this release of the package pccl ({error}). Install it there")
+            raise
+        return getattr(launched, name)(original, self, *arguments, **named)
+
+    setattr(kind, name, shared)
+
+
+def lightning_callbacks() -> list[Any]:
+    """Lightning's entry point. Only `fit` can see whether the program has a callback of its own, so that call adds ours."""
+    for package in {"lightning.pytorch", "pytorch_lightning"} & sys.modules.keys():
+        _attach(sys.modules[package].Trainer, "fit")
+    return []
+
+
+class _Finder:
+    is_asking = False
+
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
+        if name != "transformers.trainer" or self.is_asking:
+            return None
+        self.is_asking = True  # the other finders, which can ask this one in turn
+        try:
+            spec: Any = importlib.util.find_spec(name)
+        finally:
+            self.is_asking = False
+
+        def run(module: Any) -> None:
+            execute(module)
+            if module.__name__ == name:
+                _attach(module.Trainer, "train")
+
+        if spec and spec.loader:
+            execute, spec.loader.exec_module = spec.loader.exec_module, run
+        return spec
+
+
+def install() -> None:
+    """Also runs the `sitecustomize` that ours hides."""
+    sys.meta_path.insert(0, _Finder())
+    others = [one for one in sys.path if not os.path.exists(os.path.join(one, "_pccl_share.py"))]
+    spec = importlib.machinery.PathFinder.find_spec("sitecustomize", others)
+    if spec and spec.loader:
+        sys.modules["sitecustomize"] = importlib.util.module_from_spec(spec)
+        spec.loader.exec_module(sys.modules["sitecustomize"])

@@ -1,0 +1,153 @@
+// See host.h.
+#include "run/host.h"
+
+#include <pccl/master.h>
+
+#include <csignal>
+#include <cstring>
+#include <filesystem>
+#include <regex>
+#include <thread>
+
+#include <fcntl.h>
+#include <sys/file.h>
+#include <unistd.h>
+
+#include <nlohmann/json.hpp>
+
+#include "base/read_file.h"
+#include "base/state_folder.h"
+#include "common/child.h"
+#include "common/say.h"
+#include "status/keep_text.h"
+
+namespace pccl::tools {
+namespace {
+
+constexpr std::chrono::milliseconds kHostLook{200};
+/// For machines that restart, if the run is unfinished and they have trained without the launcher.
+constexpr std::chrono::minutes kLinger{2};
+
+/// Not valid: another process has the lock.
+Fd locked(const std::string &path) {
+    Fd file(::open(path.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0600));
+    if (file && ::flock(file.get(), LOCK_EX | LOCK_NB) == 0) return file;
+    if (errno == EWOULDBLOCK) return Fd();
+    throw std::runtime_error("--host cannot lock " + path + ": " + std::strerror(errno) +
+                             ". Set XDG_STATE_HOME to a local folder");
+}
+
+std::string word_at(const std::string &text, const char *start) {
+    const std::size_t at = text.find(start);
+    return at == std::string::npos ? "" : text.substr(at, text.find('\n', at) - at);
+}
+
+std::string for_shell(const std::vector<std::string> &words) {
+    std::string line;
+    for (const std::string &word : words) {
+        const auto is_plain = [](unsigned char c) { return std::isalnum(c) != 0 || std::strchr("_-+=.,/:@%", c); };
+        const bool needs_quotes = word.empty() || !std::ranges::all_of(word, is_plain);
+        line += needs_quotes ? " '" + std::regex_replace(word, std::regex("'"), "'\\''") + "'" : " " + word;
+    }
+    return line;
+}
+
+enum class Demand : std::uint8_t { peers, unfinished_run, none };
+
+Demand demand() {
+    pcclCommConfig_t config;
+    std::string text;
+    if (pcclCommConfigInit(&config) != pcclSuccess || pcclReadStatus(&config, pcclStatusRun, 0, &keep_text, &text) != pcclSuccess)
+        return Demand::unfinished_run;
+    const auto status = nlohmann::json::parse(text);
+    if (!status.at("members").empty()) return Demand::peers;
+    const auto &trainings = status.at("training");
+    return trainings.empty() || trainings.front().at("finished") == true ? Demand::none : Demand::unfinished_run;
+}
+
+}  // namespace
+
+Host::Host(const std::string &address) {
+    std::smatch parts;
+    if (address.size() > 300 || !std::regex_match(address, parts, std::regex(R"((\[.+\]|[\w.-]*)(?::([1-9]\d*))?)")))
+        throw std::runtime_error("--host=" + address + " is no address. Write HOST, HOST:PORT or :PORT, with a fixed port");
+    const std::string host = parts[1], port = parts[2].matched ? parts[2].str() : "48148";
+    std::vector<std::string> command{std::filesystem::path(self_path()).replace_filename("pccl-master"), "--relay", "--listen",
+                                     (host == "127.0.0.1" ? host : "") + ":" + port};
+    if (!host.empty()) command.insert(command.end(), {"--advertise", host});
+    if (state_folder().empty()) throw std::runtime_error("--host needs a folder for the journal. Set HOME or XDG_STATE_HOME");
+    std::error_code shown_by_lock;
+    if (std::filesystem::create_directories(state_folder(), shown_by_lock))
+        std::filesystem::permissions(state_folder(), std::filesystem::perms::owner_all);
+    stem_ = state_folder() + "/host-" + port;
+    ::setenv("PCCL_MASTER", ("127.0.0.1:" + port).c_str(), 1);
+    for (int looks = 0; !(in_use_ = locked(stem_ + ".lock")); std::this_thread::sleep_for(kHostLook / 4)) {
+        if (++looks > 100)
+            throw std::runtime_error("another pccl-run is the host at port " + port +
+                                     ". Leave --host out to join its run, or choose another port with --host=:PORT");
+    }
+    if (const Fd announcement = locked(stem_ + ".out")) {
+        std::filesystem::resize_file(stem_ + ".out", 0);
+        std::filesystem::remove(stem_ + ".log");
+        if (keeper_ = ::fork(); keeper_ == 0) {
+            release();
+            keep(command, announcement);
+            ::_exit(0);
+        }
+    }
+    for (; (output_ = read_file(stem_ + ".out")).empty(); std::this_thread::sleep_for(kHostLook / 4)) {
+        if (!serves())
+            throw std::runtime_error(command.front() + " has not started: " + word_at(read_file(stem_ + ".log"), "") +
+                                     ". --host=:PORT chooses another port");
+    }
+    if (const std::string join = word_at(output_, "pccl://"); !join.empty())  // the program can have another home
+        ::setenv("PCCL_MASTER", ("pccl://127.0.0.1:" + port + join.substr(join.rfind('/'))).c_str(), 1);
+}
+
+bool Host::serves() const { return !locked(stem_ + ".out"); }
+
+void Host::keep(const std::vector<std::string> &command, const Fd &announcement) const {
+    ::setsid();
+    const Fd nothing(::open("/dev/null", O_RDWR | O_CLOEXEC));
+    for (const int stream : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO})
+        ::dup2(nothing.get(), stream);
+    const SpawnOptions options{.capture_stdout = true, .stderr_file = stem_ + ".log"};
+    Child master = Child::spawn(command, options);
+    std::string output(4096, '\0');
+    const ssize_t size = ::read(master.output(), output.data(), output.size());  // the master writes it at once
+    if (size <= 0 || ::write(announcement.get(), output.data(), static_cast<std::size_t>(size)) != size) return;
+    if (pcclInit() != pcclSuccess) return;
+    for (std::chrono::steady_clock::time_point until;;) {
+        if (const auto status = master.wait(kHostLook)) {
+            if (*status == 0) return;  // somebody has asked it to end
+            std::this_thread::sleep_for(std::chrono::seconds(1));
+            master = Child::spawn(command, options);
+        }
+        const Fd unused = locked(stem_ + ".lock");
+        if (!unused) continue;
+        const Demand now = demand();
+        if (now == Demand::peers) until = std::chrono::steady_clock::now() + kLinger;
+        if (now != Demand::none && std::chrono::steady_clock::now() < until) continue;
+        master.signal(SIGTERM);
+        master.wait(std::chrono::seconds(3));
+        ::flock(announcement.get(), LOCK_UN);  // before a launcher can get the other lock
+        return;
+    }
+}
+
+void Host::announce(const std::vector<std::string> &options, const std::vector<std::string> &command) const {
+    const std::string join = word_at(output_, "pccl://");
+    std::printf("pccl-run: start this on each other machine. Whoever has the line can read the weights.\n"
+                "  pccl-run%s --master '%s'%s\npccl-run: the run is shown at %s and the master's log is %s.log\n",
+                for_shell(options).c_str(), join.c_str(), for_shell(command).c_str(), word_at(output_, "http://").c_str(),
+                stem_.c_str());
+    std::fflush(stdout);
+    const std::string advice =
+        ". Pass one that they reach as --host=ADDRESS, or use Tailscale or an SSH tunnel (docs/start/share.md)";
+    if (join.starts_with("pccl://127."))
+        say("pccl-run", "other machines cannot reach this address" + advice, "warn");
+    else if (std::regex_search(join, std::regex(R"(//((10|192\.168|169\.254|172\.(1[6-9]|2\d|3[01]))\.|\[f[c-e]))")))
+        say("pccl-run", "machines in other networks cannot reach this private address" + advice, "warn");
+}
+
+}  // namespace pccl::tools
