@@ -11,7 +11,7 @@ import sys
 import pccl.torch
 import pytest
 import torch
-from pccl.torch._frameworks._shelf import Shelf
+from pccl.torch._frameworks._shelf import Shelf, _finished
 from world import program, until
 
 TRAINER = pathlib.Path(__file__).with_name("unchanged_trainer.py")
@@ -133,3 +133,13 @@ def test_shelf_gives_the_newest_whole_checkpoint_of_that_run(tmp_path, monkeypat
     assert Shelf(root, "other", "data").newest is None
     monkeypatch.setattr(sys, "argv", ["another", "command"])
     assert [bool(Shelf(root, "settings", data).newest) for data in ("data", "other", "")] == [True, False, False]
+
+
+def test_only_the_same_training_counts_as_finished(tmp_path):
+    shelf = Shelf(tmp_path, "settings", "data")
+    for position in (1, 2):
+        shelf.add(lambda _: "", position, is_final=position == 2, is_ordered=False)
+    assert Shelf(tmp_path, "settings", "data").newest is None, "the next fold of this process"
+    _finished.clear()
+    assert Shelf(tmp_path, "settings", "corrected").newest is None
+    assert Shelf(tmp_path, "settings", "data").newest.is_final

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import multiprocessing
 from collections.abc import Callable
 from typing import Any, Literal
 
@@ -61,10 +62,13 @@ class Callback:
             self._saves.save_if_due(*kinds)
 
     def _report_to_launcher(self) -> None:
+        """Before the framework's last hooks, which can export the model."""
         if self._saves is not None and self._saves.tally:
             _launcher.write("summary", self._saves.tally.summary(self._loop))
             if self._loop.method.status.left:
                 _launcher.write("left")
+                if multiprocessing.parent_process() is None:  # Lightning would wait for the result of such a child
+                    _launcher.end_without_export()
 
     def _load_state(self, state: dict[str, Any]) -> None:
         """As `Participant.load_state_dict`, after the framework has loaded the model of the same checkpoint."""

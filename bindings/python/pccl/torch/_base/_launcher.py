@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import os
 import pathlib
-from typing import Literal
+from typing import Literal, NoReturn
+
+from ..._serving import _tell
 
 Note = Literal["settings", "attached", "refused", "left", "summary"]
 """The launcher writes the first, and the program the others."""
@@ -23,3 +25,8 @@ def read(note: Note) -> str:
     with contextlib.suppress(KeyError, FileNotFoundError):
         return pathlib.Path(os.environ["PCCL_SHARE"], note).read_text("utf-8")
     return ""
+
+
+def end_without_export() -> NoReturn:
+    _tell("the program ends before its export, because this machine has left the run and lacks the final model")
+    raise SystemExit(0)

@@ -55,8 +55,7 @@ def _attached(make: Callable[..., Any], owner: Any, at: int) -> Iterator[Any]:
     finally:
         owner.callbacks[:] = [one for one in owner.callbacks if one is not callback]
     if (callback.status and callback.status.left) or _launcher.read("left"):  # Lightning can train in other processes
-        _tell("the program ends before its export, because this machine has left the run and lacks the final model")
-        raise SystemExit(0)
+        _launcher.end_without_export()
 
 
 def train(original: Callable[..., Any], trainer: Any, /, *arguments: Any, **named: Any) -> Any:

@@ -191,7 +191,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             private.call_before(trainer, private.END, functools.partial(self._finish, trainer))
             if self._autosaves:
                 self._shelf = saving.open_shelf(trainer, self.settings.get("name"))
-                self._wrap(trainer._checkpoint_connector, private.RESTORE, functools.partial(saving.restore, self._shelf))
+                self._wrap(
+                    trainer._checkpoint_connector, private.RESTORE, functools.partial(saving.restore, trainer, self._shelf)
+                )
                 self._wrap(trainer.fit_loop, "run", self._run_unless_final)
 
     def _run_unless_final(self, run: Callable[[], None]) -> None:
@@ -297,6 +299,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self.participant.finish()
         self._take_averages()
         self._save_on_order(trainer)
+        self._report_to_launcher()
 
     def _counters(self, trainer: Any) -> dict[str, Any]:
         """`is_uneven`: the member's epochs have had different numbers of steps, so a newcomer cannot compute its place."""
@@ -486,7 +489,6 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def on_train_end(self, trainer: Any, pl_module: Any) -> None:
         self._finish(trainer)
-        self._report_to_launcher()
 
     def on_exception(self, trainer: Any, pl_module: Any, exception: BaseException) -> None:
         if self.participant is not None:

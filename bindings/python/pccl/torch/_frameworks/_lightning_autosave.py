@@ -17,17 +17,22 @@ def open_shelf(trainer: Any, name: str | None) -> Shelf:
     numbers = [(key, one) for key, one in module.hparams.items() if isinstance(one, int | float) and "seed" not in str(key)]
     settings = digest(name, type(module).__name__, sorted(numbers), shapes_of(module), trainer.max_epochs, trainer.max_steps)
     configurations = [one for one in trainer.callbacks if hasattr(one, "config_filename")]
-    shelf = Shelf(root, settings, "" if configurations or root == os.getcwd() else "the script's")
+    shelf = Shelf(root, settings, "" if configurations or root == os.getcwd() else "own")
     for one in configurations:  # LightningCLI would refuse each restart with a fixed directory
         one.overwrite = True
     return shelf
 
 
-def restore(shelf: Shelf, load: Callable[..., None], *arguments: Any, **named: Any) -> None:
+def restore(trainer: Any, shelf: Shelf, load: Callable[..., None], *arguments: Any, **named: Any) -> None:
     """The checkpoint is this program's own, and can have its pickled objects."""
     if not shelf.checkpoint:
         return load(*arguments, **named)
     load(shelf.checkpoint, **{"weights_only": False} if "weights_only" in inspect.signature(load).parameters else {})
+    states = trainer._checkpoint_connector._loaded_checkpoint.get("callbacks", {})
+    for saver in trainer.checkpoint_callbacks:  # in the folder of a logger's next version, it would forget the best model
+        if (before := states.get(saver.state_key, {}).get("dirpath")) and saver.monitor and os.path.isdir(before):
+            saver.dirpath = before
+            saver.load_state_dict(states[saver.state_key])
 
 
 def write(trainer: Any, folder: str) -> str:

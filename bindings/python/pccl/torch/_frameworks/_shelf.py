@@ -1,10 +1,12 @@
-"""The checkpoints of `autosave=True`: ROOT/_pccl/SETTINGS-COMMAND/COUNT-TOKEN has a framework's files, and then whole.json.
+"""The checkpoints of `autosave=True`: ROOT/_pccl/SETTINGS-COMMAND-DATA/COUNT-TOKEN has a framework's files, and then whole.json.
 
-A program resumes those with its settings, if its command or its data are the same too. All processes make each call.
+A program resumes those with its settings, if its command or its data are the same too. A finished run needs both.
+All processes make each call.
 """
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import glob
 import hashlib
@@ -27,6 +29,8 @@ from .._training import _entry
 
 _KEPT, _MARKER, _SMALL_BYTES = 3, "whole.json", 1 << 20
 _DATED = re.compile(r"[^/]*\d\d[-_:]?\d\d[-_:]?\d\d[^/]*")
+_finished: collections.Counter[tuple[str, str]] = collections.Counter()
+"""The trainings of this process, by root and settings. The folds of a cross-validation can differ in nothing else."""
 
 
 class Entry(NamedTuple):
@@ -36,7 +40,8 @@ class Entry(NamedTuple):
     target: str
     """The name in the folder that the framework loads."""
     is_ordered: bool
-    data: str
+    identity: str
+    """SETTINGS-COMMAND-DATA of the program that has written it."""
     sizes: dict[str, int]
 
 
@@ -64,8 +69,10 @@ class Shelf:
         """`data` is empty if it is not known."""
         self._files, root = importlib.import_module("fsspec.core").url_to_fs(str(root))
         self._group = host_group() if _entry.processes() > 1 else None
-        self._is_local, self._data = "file" in self._files.protocol, data
-        self._folder, self.newest = self._of_first(lambda: self._find(f"{root}/_pccl", settings))
+        self._is_local, self._key = "file" in self._files.protocol, (root, settings)
+        self._identity = f"{digest(settings, _finished[self._key])}-{_command()}-{data}"
+        self._folder, self.newest = self._of_first(lambda: self._find(f"{root}/_pccl"))
+        _finished[self._key] += bool(self.newest and self.newest.is_final)
         self._own = [self.newest.position] if self.newest else []
 
     def __getstate__(self) -> dict[str, Any]:
@@ -106,30 +113,34 @@ class Shelf:
             _tell(f"the checkpoint {folder} is damaged, so this peer does not use it")
         return None
 
-    def _find(self, top: str, settings: str) -> tuple[str, Entry | None]:
-        own = f"{top}/{(name := f'{settings}-{_command()}')}"
+    def _fits(self, entry: Entry, run: str) -> bool:
+        (settings, command, data), other = self._identity.split("-"), entry.identity.split("-")
+        is_similar = settings == other[0] and (command == other[1] or data == other[2] != "")
+        return self._identity in (entry.identity, os.path.basename(run)) or (is_similar and not entry.is_final)
+
+    def _find(self, top: str) -> tuple[str, Entry | None]:
         # Some trainers put the date of each start into the name of their directory.
         pattern = _DATED.sub(lambda found: re.sub(r"\d+", "[0-9]*", found[0]), glob.escape(top))
-        runs = {*self._list(top), *(glob.glob(f"{pattern}/{name}") if self._is_local else ())}
-        found = [(entry, run) for run in runs for entry in map(self._entry, self._list(run)) if entry]
-        similar = [(entry, run) for entry, run in found if os.path.basename(run).startswith(settings)]
-        if fitting := [(entry, run) for entry, run in similar if run.endswith(name) or entry.data == self._data != ""]:
+        runs = {*self._list(top), *(glob.glob(f"{pattern}/{self._identity.rpartition('-')[0]}-*") if self._is_local else ())}
+        found = [(entry, run) for run in runs if (entry := max(filter(None, map(self._entry, self._list(run))), default=None))]
+        if fitting := [one for one in found if self._fits(*one)]:
             entry, run = max(fitting)
             what = "this training has finished, so it only loads" if entry.is_final else "this peer has loaded the checkpoint"
             _tell(f"{what} {entry.folder}. To begin again, remove {run} at each machine")
             return run, entry
         if found:
-            _tell(f"this training resumes no checkpoint of {top}, because those have other settings or data. They stay there")
-        return own, None
+            _tell(f"this training resumes no checkpoint of {top}, because those have another command, settings or data")
+        return f"{top}/{self._identity}", None
 
     def add(self, write: Callable[[str], str], position: int, is_final: bool, is_ordered: bool) -> None:
         """`write` fills a folder, and returns the entry's target."""
         folder = self._of_first(lambda: f"{self._folder}/{position:012d}-{secrets.token_hex(4)}")
+        _finished[self._key] += is_final
         try:
             self._files.makedirs(folder, exist_ok=True)
             target = write(self._url(folder))
             self.at_any_process(False)  # all have written
-            self._of_first(lambda: self._seal(Entry(is_final, position, folder, target, is_ordered, self._data, {})))
+            self._of_first(lambda: self._seal(Entry(is_final, position, folder, target, is_ordered, self._identity, {})))
         except Exception:
             self._remove(folder)
             raise

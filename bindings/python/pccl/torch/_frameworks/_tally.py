@@ -30,6 +30,8 @@ class Tally:
 
     def summary(self, loop: Loop) -> str:
         """The saved time is that of the others' steps at this machine's usual speed, less its waits."""
+        if not self._steps:
+            return "this machine has made no step"
         head = "1 machine has trained" if self._machines == 1 else f"{self._machines} machines have trained together"
         if loop.unit == "step" or self._steps < 2:
             return f"{head}. Since its start, this one has made {self._steps} steps"

@@ -61,6 +61,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._trainer: Any = None
         self._missed = self._epoch_steps = self._steps_in_epoch = 0
         self._training = contextlib.ExitStack()
+        self._has_missed_evaluation = False
         self._is_save_due = False
         """By the program's own settings."""
         self._lock = threading.Lock()
@@ -98,6 +99,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         write = functools.partial(autosave.write, self._trainer)
         saves = self._join_run(state.global_step, args.gradient_accumulation_steps, write)
         self._check_epochs_left(peer, state)
+        every = max(1, state.eval_steps if args.eval_strategy == "steps" else self._epoch_steps)
+        self._has_missed_evaluation = peer.steps // every > state.global_step // every
         self._training = training = contextlib.ExitStack()
         training.callback(saves.close)
         training.callback(peer.leave)
@@ -233,7 +236,6 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._finish(control)
-        self._report_to_launcher()
         self._end(self._training)
         if self._is_behind and self._trainer is not None:
             wrap(self._trainer, "save_model", self._save_unless_present)
@@ -244,6 +246,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             self._loop.stop_cause = StopCause.EARLY_STOP
         self.participant.finish()
         self._save_if_due("last", "final")
+        self._report_to_launcher()
         status = self.participant.status
         if (status.left or status.run_finished) and self._trainer is not None and self._trainer.args.save_total_limit == 1:
             # Transformers would now remove all checkpoints except the best one.
@@ -286,6 +289,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if self._trainer.control.should_training_stop or self._trainer.state.epoch >= self._trainer.state.num_train_epochs:
             self._finish(self._trainer.control)
         if not self._is_behind:
+            if self._has_missed_evaluation:
+                warnings.warn("this peer has missed evaluations, so another peer can have a better best model", stacklevel=2)
             load(*arguments, **named)
 
     def _log(self, log: Callable[..., None], /, logs: dict[str, float], *arguments: Any, **named: Any) -> None:
