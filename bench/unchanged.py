@@ -23,7 +23,7 @@ from typing import Any
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "tests/netlab"))
-from switched import SwitchedLab  # noqa: E402
+from switched import SwitchedLab  # type: ignore[import-not-found]  # noqa: E402
 
 MODEL, BIN = "HuggingFaceTB/SmolLM2-135M-Instruct", pathlib.Path(sys.executable).parent
 PACE = """import os, time, torch

@@ -99,7 +99,7 @@ class Peer:
 
     def fall_at(self, step: int) -> float:
         """The highest rate so far over the present one, in halves."""
-        return math.floor(2 * self._rates[: step + 1].max() / max(self._rates[: step + 1][-1], 1e-30)) / 2
+        return math.floor(float(2 * self._rates[: step + 1].max() / max(self._rates[: step + 1][-1], 1e-30))) / 2
 
     def train(self, model: Array, first: int, count: int, own: int = 0, factor: float = 1, exponent: float = 1) -> Array:
         """Returns the model after this peer's share of `count` steps of the run, which `own` can give."""

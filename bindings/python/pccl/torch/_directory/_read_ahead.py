@@ -23,7 +23,7 @@ class ReadAhead:
         size, store = self._size_of(name), self._store
         for at in range(first, size, PIECE_BYTES)[: store.lanes]:
             read = functools.partial(store.read, name, at, min(at + PIECE_BYTES, size))
-            self._blocks[name, at] = self._blocks.pop((name, at), None) or Job(read, store.lanes)
+            self._blocks[name, at] = self._blocks.pop((name, at)) if (name, at) in self._blocks else Job(read, store.lanes)
         for old in list(self._blocks)[:-_MOST_BLOCKS]:
             del self._blocks[old]
         return bytes(self._blocks[name, first].result())

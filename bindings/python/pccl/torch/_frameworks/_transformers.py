@@ -130,7 +130,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def _wrap_methods(self) -> None:
         unwrap(self._trainer, "save_model")
-        wrappers = {"log": self._log, "save_model": self._save_model, "evaluate": self._evaluate}
+        wrappers: dict[str, Any] = {"log": self._log, "save_model": self._save_model, "evaluate": self._evaluate}
         wrappers |= {private.AFTER_STEP: self._save_after} if self._shelf else {}
         for name, own in (wrappers | {private.LOAD_BEST: self._load_best, private.SAVE: self._save_checkpoint}).items():
             if hasattr(self._trainer, name):

@@ -134,7 +134,9 @@ class Autosave(Keeper):
         self._check_store()
         self.saver.begin(loop.method.status, loop.length, self._loaded)
         layers = [layer for optimizer in loop.optimizers for layer in layers_of(optimizer) if has_step_hooks(layer)]
-        self._hooks = [layer.register_step_pre_hook(lambda *_: (one := me()) and one._begin_update()) for layer in layers]
+        self._hooks = [
+            layer.register_step_pre_hook(lambda *_: one._begin_update() if (one := me()) else None) for layer in layers
+        ]
         self._position = loop.data.position
 
     def _begin_update(self) -> None:
@@ -159,7 +161,7 @@ class Autosave(Keeper):
     def _some_weights(self) -> list[torch.Tensor]:
         """Waits for no device."""
         trained = self._loop.role.model.trained
-        tensors = (torch.atleast_1d(local_part(trained[at].tensor)) for at in {0, len(trained) // 2, len(trained) - 1})
+        tensors = (local_part(trained[at].tensor)[None] for at in {0, len(trained) // 2, len(trained) - 1})
         return [one[(0,) * (one.ndim - 1)][:256].clone() for one in tensors]
 
     def note_weights(self) -> None:

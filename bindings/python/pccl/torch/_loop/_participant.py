@@ -74,7 +74,7 @@ def check_method(method: Any, counts_samples: bool = False) -> type[Trainer]:
 def _of_loop(name: str) -> Any:
     """A subclass can set such an attribute before it calls the constructor."""
 
-    def holder(peer: object) -> dict[str, Any]:
+    def holder(peer: object) -> Any:
         return vars(vars(peer).get("_loop", peer))
 
     return property(lambda peer: holder(peer).get(name), lambda peer, value: holder(peer).update({name: value}))

@@ -60,7 +60,7 @@ def _with_inner(scheduler: Any, depth: int = 4) -> Iterator[Any]:
 
 def other_schedulers(optimizers: list[Any], known: list[Any]) -> list[Any]:
     """PyTorch's schedulers of these optimizers that are not within a known object. An optimizer does not list them."""
-    kinds = {torch.optim.lr_scheduler.LRScheduler, torch.optim.lr_scheduler.ReduceLROnPlateau}
+    kinds: set[Any] = {torch.optim.lr_scheduler.LRScheduler, torch.optim.lr_scheduler.ReduceLROnPlateau}
     while derived := {one for kind in kinds for one in kind.__subclasses__()} - kinds:
         kinds |= derived
     layers = {id(layer) for optimizer in optimizers for layer in layers_of(optimizer)}
