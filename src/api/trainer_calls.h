@@ -19,7 +19,7 @@
 namespace pccl::api {
 
 /// As pcclAllReduceAsyncWithOptions. `send` is ignored if `streams` makes the input. Without `streams` and with equal buffers, no
-/// copy of the input is kept on a device: after a failure the buffer holds any values. With `makes_links`, one hop replaces a
+/// copy of the input is kept on a device: after a failure the buffer holds any values. With `makes_links`, a grid replaces a
 /// ring; if two members cannot be linked, all get pcclRankConnectionFailed and stay members.
 pcclResult_t launch_average(const void *send, void *recv, const pcclReduceDescriptor_t &descriptor,
                             const pcclReduceOptions_t *options, op::Streams *streams, const pcclComm_t *comm,

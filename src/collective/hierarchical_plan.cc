@@ -1,7 +1,10 @@
 // See collective/hierarchical_plan.h.
 #include "collective/hierarchical_plan.h"
 
+#include <numeric>
 #include <set>
+
+#include "base/grid.h"
 
 namespace pccl::collective {
 
@@ -50,6 +53,29 @@ HierarchicalPlan::HierarchicalPlan(const Blocks &blocks, std::size_t element_byt
                 add_head(site == sites[owner] ? owner : members_[site][turn[site]++ % members_[site].size()]);
         }
     }
+}
+
+/// In a short row, the members take turns for the last column. Each serves one owner, which so gets no further partners.
+HierarchicalPlan HierarchicalPlan::grid(std::size_t count, const std::vector<PeerId> &ring) {
+    const Grid places(ring.size());
+    std::vector<std::size_t> ranks(ring.size());
+    std::iota(ranks.begin(), ranks.end(), 0);
+    std::ranges::sort(ranks, {}, [&](std::size_t rank) { return ring[rank].value; });
+    std::vector<std::vector<std::size_t>> rows(places.rows());
+    Sites sites(ring.size());
+    for (std::size_t place = 0; place < ranks.size(); ++place) {
+        sites[ranks[place]] = static_cast<Sites::value_type>(places.row_of(place));
+        rows[places.row_of(place)].push_back(ranks[place]);
+    }
+    HierarchicalPlan plan(sites, {}, true, count, sizeof(float));
+    plan.is_grid_ = true;
+    for (std::size_t first = 0; first < count; first += plan.chunk_elements_) {
+        const std::size_t column = plan.chunks() % plan.largest_, turn = plan.chunks() / plan.largest_ % plan.sites();
+        plan.chunks_.push_back({{first, std::min(plan.chunk_elements_, count - first)}, (turn + column) % plan.sites()});
+        for (const auto &row : rows)
+            plan.add_head(row[column < row.size() ? column : row.size() - 1 - turn]);
+    }
+    return plan;
 }
 
 /// Sets the head of the last chunk in the next site, and makes its tree.

@@ -14,6 +14,9 @@
 // heads: two long one-way delays, and 2(S-1)/S of the buffer out of each of S sites instead of S-1 times the buffer. Two sites do
 // the same if a sum takes more bytes than a final chunk. The sites own chunks in turn.
 //
+// In a *grid*, the rows of a large group stand for the sites, so a member has partners only in its row and its column. All its
+// links are slow, so inputs and final chunks are quantized within a row too.
+//
 // The other collectives are halves of this. Their chunks have given owners: the members whose shards contain them, or the root.
 // The owner is the head in its site, and the chunks of the shards are numbered in turn.
 //
@@ -57,6 +60,10 @@ public:
     /// The plan of a collective in which each member owns one of these blocks. It needs a full mesh.
     HierarchicalPlan(const Blocks &blocks, std::size_t element_bytes, const Sites &sites, const Hosts &hosts = {});
 
+    /// The plan of a quantized all-reduce of float32 in a grid. The members have their places in the order of joining.
+    static HierarchicalPlan grid(std::size_t count, const std::vector<PeerId> &ring);
+
+    bool is_grid() const { return is_grid_; }
     std::size_t sites() const { return members_.size(); }
     std::size_t site_of(std::size_t rank) const { return site_[rank]; }
 
@@ -121,7 +128,7 @@ private:
     std::size_t least_window_ =
         1;  ///< contains a chunk of every tree, because a member sends credits only when it releases a chunk
     std::size_t chunk_elements_ = kUnit;
-    bool sums_cross_ = false;
+    bool sums_cross_ = false, is_grid_ = false;
 };
 
 /// `order`: of the shards.

@@ -4,6 +4,7 @@ Exit status 77: a lab is not permitted on this machine.
 """
 
 import multiprocessing
+import os
 import pathlib
 import sys
 import time
@@ -32,15 +33,15 @@ def run(is_newcomer):
                     model[0].data += torch.randn(200_000)
                     if peer.step().inner_steps > 10:
                         begun.set()
-        except pccl.PCCLError as error:
-            return str(error)
+        except SystemExit as end:  # the run has ended while it rested
+            return end.code
         return peer.steps, peer.status.left, peer.status.cannot_help, peer.status.digest
 
     begun = multiprocessing.Event()
     with hosts([20e6, 20e6, 20e6, 0.3e6], 5) as network:
         *others, slow = on_each(network, live)
     assert len(set(others)) == 1 and others[0][:3] == (STEPS, False, False), others
-    assert "cannot help, and has not joined" in slow if is_newcomer else slow[0] < STEPS and slow[1:3] == (True, True), slow
+    assert slow == 0 if is_newcomer else slow[0] < STEPS and slow[1:3] == (True, True), slow
 
 
 def join_over_a_long_path():
@@ -78,9 +79,30 @@ def train(steps, **settings):
 
 def train_with_a_blocked_pair():
     with hosts([20e6] * 9, 5) as network:
-        network.command("block 1 2")
+        for other in range(2, 7):  # one of them is among its four partners in the grid
+            network.command(f"block 1 {other}")
         ends = on_each(network, lambda _: train(60, min_peers=9))
     assert {(one.digest, one.bits, one.contributors) for one in ends} == {(ends[0].digest, 8, 9)}, ends
+
+
+def lose_members_of_a_grid():
+    def live(rank):
+        model = torch.nn.ParameterList([torch.zeros(100_000)])
+        with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, master=master(), total_steps=50, min_peers=25) as peer:
+            while not peer.done:
+                time.sleep(0.3)
+                model[0].data += 1 + torch.randn(100_000)
+                if peer.step().inner_steps > 15 + 6 * rank and rank < 3:
+                    time.sleep(0.04 * rank)  # within the average
+                    os._exit(0)
+        return peer.status.digest, peer.status.contributors, bool(model[0].min() > 10)
+
+    def supervise(rank):
+        return live(rank) if rank >= 3 or os.fork() == 0 else os.wait()
+
+    with hosts([4e6] * 28, 5) as network:
+        ends = on_each(network, supervise)[3:]
+    assert set(ends) == {(ends[0][0], 25, True)}, ends
 
 
 def start_apart():
@@ -93,4 +115,5 @@ def start_apart():
 if __name__ == "__main__":
     need_lab()
     others = {"round_trip": join_over_a_long_path, "blocked": train_with_a_blocked_pair, "apart": start_apart}
+    others["grid"] = lose_members_of_a_grid
     others.get(sys.argv[1], lambda: run(sys.argv[1] == "newcomer"))()

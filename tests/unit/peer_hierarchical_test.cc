@@ -50,14 +50,17 @@ private:
     std::vector<std::shared_ptr<Link>> all_;
 };
 
+/// One site stands for a grid.
 class Group {
 public:
     Group(const op::OperationSpec &spec, const Sites &sites, Links &links, const Sites &hosts = {}, bool full_mesh = true)
         : links_(links), random_(sites.size()) {
-        const HierarchicalPlan plan(spec.count, op::size_of(spec.type), sites, collective::sums_cross(spec), hosts, full_mesh);
         std::vector<PeerId> ring;
         for (std::size_t rank = 0; rank < sites.size(); ++rank)
             ring.push_back(PeerId{rank + 1});
+        const auto plan = std::ranges::max(sites) == 0 ? HierarchicalPlan::grid(spec.count, ring)
+                                                       : HierarchicalPlan(spec.count, op::size_of(spec.type), sites,
+                                                                          collective::sums_cross(spec), hosts, full_mesh);
         inputs.resize(sites.size(), std::vector<float>(spec.count));
         results.resize(sites.size(), std::vector<float>(spec.count, -1));
         requests_.resize(sites.size());
@@ -174,6 +177,27 @@ TEST(Hierarchical, EveryLayoutOfSmallGroupsIsExact) {
             for (const std::size_t count : {1, 511, 4097, 20011})
                 ASSERT_LT(error_of(average(count), sites, links), 1e-6) << count << ' ' << testing::PrintToString(sites);
         }
+    }
+}
+
+TEST(Hierarchical, GridIsRoundedThreeTimes) {
+    for (const std::size_t members : {4, 5, 11, 27}) {
+        Links links(members);
+        for (const std::size_t count : {1, 5003, 70001}) {
+            op::OperationSpec spec = average(count);
+            spec.quantization = {op::Quant::min_max, op::Type::u8, 0, {}};
+            ASSERT_LT(error_of(spec, Sites(members), links), 1.5 * 3 / 255.0) << members << ' ' << count;
+        }
+    }
+}
+
+TEST(Hierarchical, GridHasFewPartners) {
+    for (const auto &[members, most] : {std::pair(25U, 8), {32, 14}, {61, 20}, {64, 14}, {255, 30}, {256, 30}}) {
+        std::vector<PeerId> ring(members);
+        std::ranges::generate(ring, [next = 1000U]() mutable { return PeerId{--next}; });
+        const auto plan = HierarchicalPlan::grid(1U << 24U, ring);
+        for (std::size_t rank = 0; rank < members; ++rank)
+            ASSERT_LE(std::ranges::count(plan.partners(rank), true), most) << members;
     }
 }
 

@@ -64,6 +64,36 @@ std::vector<ProbedLink> links_of(std::initializer_list<std::pair<std::size_t, do
     return links;
 }
 
+TEST(Planner, ChoiceOfMachinesIgnoresTheirOrderAndGainsFromEach) {
+    std::mt19937 random(1);
+    for (int trial = 0; trial < 200; ++trial) {
+        Plan plan = settled(four_with(1.0, 300 + random() % 5000));
+        plan.bits = 4;
+        std::vector<ProbedLink> links(2, {0.1});
+        for (double best = 1.0; links.size() < 12;) {
+            links.push_back({0.1 * std::pow(3.1, random() % 7), 1.0 / static_cast<double>(1 + random() % 10)});
+            plan.average_s = std::ranges::max(links, {}, &ProbedLink::time_s).time_s;
+            const LinkMeasures slow = plan.slow_among(links);
+            std::ranges::shuffle(links, random);
+            ASSERT_EQ(plan.slow_among(links).slow_members, slow.slow_members);
+            if (slow.slow_members != 0) plan.average_s = slow.others_s;
+            LinkMeasures pair{.slow_speed = -2.0, .others_speed = 2.0};
+            for (const ProbedLink &link : links)
+                pair.slow_speed += link.time_s <= plan.average_s ? link.speed : 0.0;
+            const double time = plan.gain_without(pair, 0.1);  // over that of the first two
+            ASSERT_LE(time, 1.05 * best);
+            best = std::min(best, time);
+        }
+    }
+}
+
+TEST(Planner, NewcomersAreJudgedTogether) {
+    const Plan plan = settled(four_with(0.5));
+    const double poor = 0.7 * plan.least_link({});
+    EXPECT_GT(plan.least_link({poor}), poor);
+    EXPECT_LT(plan.least_link(std::vector(8, poor)), poor);
+}
+
 TEST(Planner, OnlyMembersThatSlowTheRunRest) {
     const Plan brief = settled(four_with(30.0), {}, 20), lengthy = settled(four_with(30.0, 1'000'000));
     EXPECT_TRUE(brief.needs_probe());

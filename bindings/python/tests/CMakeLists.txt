@@ -45,7 +45,7 @@ set_tests_properties(python.status_page_as_that_of_the_program PROPERTIES LABELS
 add_test(NAME experts.demo_survives_two_kills COMMAND ${Python_EXECUTABLE} ${PROJECT_SOURCE_DIR}/tests/examples/experts_test.py)
 set_tests_properties(experts.demo_survives_two_kills PROPERTIES LABELS python TIMEOUT 400 PROCESSORS 2 ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
 if(TARGET pccl-master)
-  foreach(case member newcomer round_trip blocked apart)
+  foreach(case member newcomer round_trip blocked apart grid)
     add_test(NAME netlab.planned.slow_${case} COMMAND ${Python_EXECUTABLE} ${PROJECT_SOURCE_DIR}/tests/netlab/planned_test.py ${case})
     set_tests_properties(netlab.planned.slow_${case} PROPERTIES LABELS netlab TIMEOUT 120 PROCESSORS 2 SKIP_RETURN_CODE 77
                          ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")

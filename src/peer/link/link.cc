@@ -76,7 +76,7 @@ std::uint64_t Link::read_bytes() const {
 void Link::add_lanes_for_path() {
     if (lanes_dialled_ >= lanes_for_path_ || lanes_.empty()) return;
     if (read_bytes() + lanes_.front()->written_bytes() < bytes_before_lanes_) return;
-    for (; lanes_dialled_ < lanes_for_path_; ++lanes_dialled_)
+    for (; lanes_dialled_ < std::min(lanes_for_path_, most_lanes_); ++lanes_dialled_)
         dial_lane();
 }
 

@@ -69,6 +69,8 @@ public:
     void start();
     /// Further lanes wait until the link has carried far more bytes than their handshakes need.
     void defer_lanes() { bytes_before_lanes_ = lanes_asked_ > 0 ? 0 : 1U << 20U; }
+    /// For the lanes that it has deferred.
+    void limit_lanes(std::size_t most) { most_lanes_ = lanes_asked_ > 0 ? SIZE_MAX : most; }
     PathFinder *finder() { return finder_.get(); }
     /// True if the master lets the other end dial, and if a connection of that end can be a lane now.
     bool may_be_dialled() const { return !leads_ || how_.search.both; }
@@ -201,7 +203,7 @@ private:
     const Options &options_;
     const Credentials &credentials_;
     WorkerChoice &choice_;
-    std::size_t lanes_dialled_ = 0, lanes_for_path_ = 0;
+    std::size_t lanes_dialled_ = 0, lanes_for_path_ = 0, most_lanes_ = SIZE_MAX;
     std::uint64_t bytes_before_lanes_ = 0;
     std::optional<tls::LinkSecret> secret_;
     Duration dead_after_;

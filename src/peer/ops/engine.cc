@@ -170,6 +170,8 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
         op.samples_partials = op.samples_partials && link.guarded();
         uses_workers = uses_workers && !link.local();
         near_ = near_ && link.round_trip() < kLongPath;
+        constexpr std::size_t kLanesOfAverage = 42;  // to all partners together, which share this peer's uplink
+        if (request.makes_links) link.limit_lanes(kLanesOfAverage / partners.size());
         link.add_producer(&op);
     });
     spins_ = near_ && (op.brief() || !op.spec().exchanges());
@@ -188,13 +190,15 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
 }
 
 bool Engine::requests_links(const Operation &op) const {
-    return op.spec().exchanges() || (!full_mesh_ && op.request().makes_links && op.request().algorithm == op::Algorithm::one_hop);
+    return op.spec().exchanges() ||
+           (!full_mesh_ && op.request().makes_links && op.request().algorithm == op::Algorithm::hierarchical);
 }
 
 void Engine::link_up(Link &link) {
     if (full_mesh_) return;
     for (const auto &[id, op] : ops_) {
         if (!requests_links(*op) || op->reported || !op->is_silent(link.other())) continue;
+        if (op->request().makes_links) link.limit_lanes(1);  // until the next average
         link.add_producer(op.get());
         announce(*op, link);
     }

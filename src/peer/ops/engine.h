@@ -110,7 +110,7 @@ private:
         op::Algorithm algorithm{};
         std::optional<Shard> shard;  ///< this member's, if the caller counts on certain members
         std::optional<collective::OneHopPlan> one_hop;
-        bool makes_links = false;
+        bool makes_links = false, is_grid = false;
     };
     /// Valid until the next call.
     const Prepared &prepared(const ReduceRequest &request);

@@ -1,6 +1,7 @@
 // Makes the operation for a call: its algorithm, its plan and its partners. See engine.h.
 #include <algorithm>
 
+#include "base/grid.h"
 #include "peer/ops/direct_op.h"
 #include "peer/ops/engine.h"
 #include "peer/ops/exchange_op.h"
@@ -40,8 +41,11 @@ const Engine::Prepared &Engine::prepared(const ReduceRequest &request) {
     const auto is_same = [&](const Prepared &one) { return one.spec == spec && one.makes_links == request.makes_links; };
     if (const auto found = std::ranges::find_if(recent_, is_same); found != recent_.end()) return *found;
     Prepared made{spec, collective::choose_algorithm(spec, ring_.size(), full_mesh_, path_, sites_), {}, {}, request.makes_links};
-    if (request.makes_links && made.algorithm == op::Algorithm::ring && spec.algorithm == op::Algorithm::automatic)
-        made.algorithm = collective::choose_algorithm(spec, ring_.size(), true, path_);
+    if (request.makes_links && made.algorithm == op::Algorithm::ring && spec.algorithm == op::Algorithm::automatic) {
+        made.is_grid = !full_mesh_ && spec.quantized() && ring_.size() >= Grid::kLeastMembers;
+        made.algorithm =
+            made.is_grid ? op::Algorithm::hierarchical : collective::choose_algorithm(spec, ring_.size(), full_mesh_, path_);
+    }
     if (spec.membership != 0 || spec.sharded())
         made.shard = shard_of(spec.count, ring_, self_, order_, op::has_equal_shards(spec.membership));
     if (made.algorithm == op::Algorithm::one_hop) {
@@ -92,7 +96,8 @@ std::unique_ptr<Operation> Engine::make_operation(const OpId &id, ReduceRequest 
         return std::make_unique<OneHopOp>(id, request, spec_hash, ring_, rank_, plan, pool_, links_);
     }
     if (algorithm == op::Algorithm::hierarchical) {
-        const auto plan = collective::hierarchical_plan(request.spec, ring_, order_, sites_, hosts_, full_mesh_);
+        const auto plan = ready.is_grid ? collective::HierarchicalPlan::grid(request.spec.count, ring_)
+                                        : collective::hierarchical_plan(request.spec, ring_, order_, sites_, hosts_, full_mesh_);
         const auto partners = plan.partners(rank_);
         for (std::size_t i = 1; i < n; ++i) {
             const std::size_t other = (rank_ + i) % n;

@@ -84,7 +84,7 @@ std::size_t HierarchicalOp::operand_of(std::size_t chunk, std::size_t rank) cons
 /// Returns the bytes of the input or the sum that one member sends to another.
 std::size_t HierarchicalOp::contribution_bytes(std::size_t chunk, std::size_t from, std::size_t to) const {
     const std::size_t count = plan_.chunk(chunk).count;
-    if (plan_.site_of(from) != plan_.site_of(to)) return crossing_bytes(count, false);
+    if (plan_.is_grid() || plan_.site_of(from) != plan_.site_of(to)) return crossing_bytes(count, false);
     return plan_.combines(chunk, from) ? count * op::size_of(accumulator_) : in_bytes(count);
 }
 
@@ -158,12 +158,14 @@ const char *HierarchicalOp::final_reject_reason(const FrameHeader &header) const
     if (header.hop != plan_.source(index, rank_)) return "a final chunk that another member distributes";
     if (!(marks_[index] & kSent)) return "a final chunk that lacks this member's contribution";
     if (marks_[index] & kFinalIn) return "a final chunk that it sent before";
-    return header.bytes == (mine ? crossing_bytes(count, true) : in_bytes(count)) ? nullptr : "a chunk of the wrong length";
+    return header.bytes == (mine || plan_.is_grid() ? crossing_bytes(count, true) : in_bytes(count))
+               ? nullptr
+               : "a chunk of the wrong length";
 }
 
 Intake HierarchicalOp::prepare_receive(const FrameHeader &header) {
     if (header.kind == FrameKind::reduce_credit) return {Intake::Action::take, nullptr, nullptr, nullptr, ""};
-    const bool final = header.kind == FrameKind::gather_chunk, packed = quantized() && heads(header.chunk());
+    const bool final = header.kind == FrameKind::gather_chunk, packed = receives_packed(header.chunk());
     if (device_ && final && !packed) return Intake::take(device_->room(header.bytes));
     if (device_ || !final || packed) return Intake::take(pool_.get(header.bytes));
     save(header.chunk());
@@ -194,25 +196,25 @@ Received HierarchicalOp::receive(const FrameHeader &header, std::byte *payload, 
 
 void HierarchicalOp::take_input(std::size_t index, std::size_t from, const Buffer &input) {
     OpenChunk &chunk = open_.at(index);
-    chunk.inputs[operand_of(index, from)] = input;
+    const std::size_t count = plan_.chunk(index).count;
+    const bool is_packed = plan_.is_grid() && from != rank_;
+    const Buffer &plain = chunk.inputs[operand_of(index, from)] = is_packed ? pool_.get(in_bytes(count)) : input;
+    if (is_packed) kernel::dequantize_output(spec().quantization, spec().type, plain.get(), input.get(), count);
     if (--chunk.inputs_missing == 0) sum_up(index);
 }
 
 void HierarchicalOp::take_final(const FrameHeader &header, std::byte *payload, const Buffer &keep) {
     const std::size_t index = header.chunk();
     const Span span = plan_.chunk(index);
+    if (receives_packed(index)) return finish(index, unpack_final(index, payload), keep);
     Buffer held = keep;
-    if (quantized() && heads(index)) {
-        held.reset();
-        std::byte *const final = room_for_final(index, held);
-        kernel::dequantize_output(spec().quantization, spec().type, final, payload, span.count);
-    } else if (!device_) {
+    if (!device_) {
         save(index);
         if (payload != request_.output(span.begin)) request_.store(span, payload);  // it arrived before the operation was posted
         held.reset();
     }
     // A plain chunk is passed on with the checksum that it came with, so that a change of the receive buffer is noticed.
-    finish(index, held, nullptr, quantized() && heads(index) ? std::nullopt : std::optional(header.checksum));
+    finish(index, held, nullptr, header.checksum);
 }
 
 /// Returns the members whose frames the first chunk that is not final waits for.
@@ -351,14 +353,15 @@ void HierarchicalOp::finish(std::size_t index, const Buffer &held, const Buffer 
 
 void HierarchicalOp::publish(std::size_t index, const Buffer &held, const Buffer &packed, std::optional<std::uint64_t> checksum) {
     const Span span = plan_.chunk(index);
-    const std::size_t bytes = in_bytes(span.count);
-    const Buffer kept = device_ ? device_->parked(held, bytes) : nullptr;
+    const std::size_t bytes = plan_.is_grid() ? crossing_bytes(span.count, true) : in_bytes(span.count);
+    const Buffer kept = plan_.is_grid() ? packed : device_ ? device_->parked(held, bytes) : nullptr;
     const std::byte *const final = kept ? kept.get() : request_.result(span.begin);
     const auto &operands = plan_.operands(index, rank_);
     const bool crosses = !sends_sum(index);
     const bool local = std::ranges::all_of(operands, [&](std::size_t rank) { return rank == rank_ || is_local(rank); });
     if (!checksum) checksum = checksum_of(final, bytes, local && (packed || !crosses));
-    const OutFrame plain = frame_of(FrameKind::gather_chunk, index, final, bytes, kept, op::size_of(spec().type), *checksum);
+    const OutFrame plain =
+        frame_of(FrameKind::gather_chunk, index, final, bytes, kept, plan_.is_grid() ? 1 : op::size_of(spec().type), *checksum);
     const auto queue = [&](std::size_t rank, const OutFrame &frame) {
         if (rank == rank_) return;
         members_[rank].outbox.push_back(frame);
@@ -386,7 +389,12 @@ std::size_t HierarchicalOp::next_input(Member &member) {
 }
 
 OutFrame HierarchicalOp::input_frame(std::size_t index, const std::byte *input, const Buffer &keep) const {
-    const std::size_t bytes = in_bytes(plan_.chunk(index).count);
+    const std::size_t bytes = contribution_bytes(index, rank_, receiver(index));
+    if (plan_.is_grid()) {
+        const Buffer packed = pool_.get(bytes);
+        kernel::quantize_input(spec().quantization, spec().type, packed.get(), input, plan_.chunk(index).count, {});
+        return frame_of(FrameKind::reduce_chunk, index, packed.get(), bytes, packed, 1, kernel::checksum(packed.get(), bytes));
+    }
     return frame_of(FrameKind::reduce_chunk, index, input, bytes, keep, op::size_of(spec().type),
                     checksum_of(input, bytes, is_local(receiver(index))));
 }
@@ -412,13 +420,14 @@ Source HierarchicalOp::source(PeerId to, const FrameHeader &sent) const {
         const bool near = plan_.site_of(other) == site_;
         if (!gathers() || !(marks_[index] & kFinalIn) || plan_.source(index, other) != rank_ || (!near && sends_sum(index)))
             return {};
+        if (plan_.is_grid()) return sent.bytes == crossing_bytes(span.count, true) ? Source{Source::Memory::gone} : Source{};
         if (sent.bytes != (near ? in_bytes(span.count) : crossing_bytes(span.count, true))) return {};
         if (!near && quantized()) return {Source::Memory::gone};
         return {Source::Memory::recvbuff, request_.result(span.begin)};
     }
     if (sent.kind != FrameKind::reduce_chunk || !(marks_[index] & kSent) || other != receiver(index)) return {};
     if (sent.bytes != contribution_bytes(index, rank_, other)) return {};
-    if (plan_.combines(index, rank_) || request_.makes_input()) return {Source::Memory::gone};
+    if (plan_.combines(index, rank_) || request_.makes_input() || plan_.is_grid()) return {Source::Memory::gone};
     // The final chunk shows that the parent has received this member's input.
     return marks_[index] & kFinalIn ? Source{} : Source{Source::Memory::sendbuff, request_.input(span.begin)};
 }
@@ -433,7 +442,7 @@ bool HierarchicalOp::produce(Link &link, OutFrame &frame) {
     if (!ready && !has_sum && (device_ || !has_input_for(member))) return false;
     const std::size_t bytes = ready     ? member.outbox.front().header.bytes
                               : has_sum ? sum->second.header.bytes
-                                        : in_bytes(plan_.chunk(member.inputs.front()).count);
+                                        : contribution_bytes(member.inputs.front(), rank_, rank);
     if (!member.credit.admit(link, bytes)) return false;
     if (ready) {  // final chunks first: other members wait for them
         frame = std::move(member.outbox.front());

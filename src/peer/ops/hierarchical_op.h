@@ -5,7 +5,8 @@
 // A reduce-scatter or a reduce ends when the owner of each chunk has combined the sums.
 //
 // Between two sites, each direction carries the buffer once, where a ring carries it 2(N-1)/N times. With quantization, only the
-// data between sites is quantized: the sum of each site, once, and with more than two sites the result.
+// data between sites is quantized: the sum of each site, once, and with more than two sites the result. In a grid, each
+// input is quantized too, and the result travels on as it has arrived.
 //
 // A member combines the inputs to a chunk when all have arrived, in one fixed order and in pieces that fit the cache. Credits
 // bound the memory that inputs and sums take there. Final chunks are received directly into the receive buffer, except for
@@ -70,6 +71,7 @@ private:
     std::size_t in_bytes(std::size_t elements) const { return request_.in_bytes(elements); }
     std::size_t crossing_bytes(std::size_t elements, bool final) const;
     bool heads(std::size_t chunk) const { return plan_.head(chunk, site_) == rank_; }
+    bool receives_packed(std::size_t chunk) const { return plan_.is_grid() || (quantized() && heads(chunk)); }
     bool gathers() const { return spec().has(op::Phase::gather_from_owner); }
     /// True if the chunk becomes final at this member.
     bool is_due(std::size_t chunk) const { return gathers() || plan_.owner(chunk) == rank_; }
@@ -93,7 +95,8 @@ private:
     void complete(std::size_t chunk);
     void combine_sums(const OpenChunk &of, op::Span span, std::byte *final) const;
     void combine_packed_sums(const OpenChunk &of, op::Span span, std::byte *final) const;
-    Buffer combine_and_pack(const OpenChunk &of, op::Span span, std::byte *final) const;
+    Buffer combine_and_pack(const OpenChunk &of, op::Span span) const;
+    Buffer unpack_final(std::size_t chunk, const std::byte *packed);
     std::byte *room_for_final(std::size_t chunk, Buffer &held);
     void finish(std::size_t chunk, const Buffer &held, const Buffer &packed, std::optional<std::uint64_t> checksum = {});
     void publish(std::size_t chunk, const Buffer &held, const Buffer &packed, std::optional<std::uint64_t> checksum);
@@ -111,7 +114,8 @@ private:
 
     std::size_t rank_, site_;
     collective::HierarchicalPlan plan_;
-    const std::size_t links_on_uplink_ = plan_.links_of(plan_.site_of(rank_));
+    const std::size_t links_on_uplink_ =
+        plan_.is_grid() ? static_cast<std::size_t>(std::ranges::count(plan_.partners(rank_), true)) : plan_.links_of(site_);
     BufferPool &pool_;
     LinkTable &links_;
     op::Type accumulator_;

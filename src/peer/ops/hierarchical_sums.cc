@@ -32,6 +32,17 @@ std::byte *HierarchicalOp::room_for_final(std::size_t index, Buffer &held) {
     return request_.output(span.begin);
 }
 
+/// Returns the plain chunk for a device.
+Buffer HierarchicalOp::unpack_final(std::size_t index, const std::byte *packed) {
+    Buffer held;
+    std::byte *const final = room_for_final(index, held);
+    if (plan_.is_grid() && !device_)
+        store_packed(plan_.chunk(index), packed);
+    else
+        kernel::dequantize_output(spec().quantization, spec().type, final, packed, plan_.chunk(index).count);
+    return held;
+}
+
 /// On a device: reads this member's input to a chunk that it combines, and the error feedback of the chunk.
 void HierarchicalOp::read_own(std::size_t index) {
     const Span span = plan_.chunk(index);
@@ -124,13 +135,13 @@ void HierarchicalOp::complete(std::size_t index) {
     const Span span = plan_.chunk(index);
     const OpenChunk &chunk = open_.at(index);
     Buffer held, packed;
-    std::byte *const final = room_for_final(index, held);
     if (!quantized())
-        combine_sums(chunk, span, final);
+        combine_sums(chunk, span, room_for_final(index, held));
     else if (sends_sum(index))
-        combine_packed_sums(chunk, span, final);
+        combine_packed_sums(chunk, span, room_for_final(index, held));
     else
-        packed = combine_and_pack(chunk, span, final);
+        packed = combine_and_pack(chunk, span);
+    if (packed) held = unpack_final(index, packed.get());
     finish(index, held, packed);
 }
 
@@ -164,7 +175,7 @@ void HierarchicalOp::combine_packed_sums(const OpenChunk &chunk, Span span, std:
 }
 
 /// The owner's sum is not rounded. Its site stores the values that the other sites unpack. Returns the chunk for those.
-Buffer HierarchicalOp::combine_and_pack(const OpenChunk &chunk, Span span, std::byte *final) const {
+Buffer HierarchicalOp::combine_and_pack(const OpenChunk &chunk, Span span) const {
     const auto how = spec().quantization;
     const std::size_t last = site_ + 1 == plan_.sites() ? site_ - 1 : plan_.sites() - 1;  // becomes the final chunk
     const Buffer packed = chunk.sums[last];
@@ -178,7 +189,6 @@ Buffer HierarchicalOp::combine_and_pack(const OpenChunk &chunk, Span span, std::
         }
         kernel::requantize_final(how, wide_, spec().op, packed.get() + at, sum, values, n, request_.world,
                                  feedback(chunk, span, i));
-        kernel::dequantize_output(how, spec().type, final + in_bytes(i), packed.get() + at, n);
     }
     save_residual(chunk, span);
     return packed;

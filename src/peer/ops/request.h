@@ -65,7 +65,7 @@ struct ReduceRequest {
     PeerId self;                ///< of an exchange: this member
     op::Span own_part;          ///< the part that this member owns, if an argument covers only that
     DeviceUse use;              ///< of a device
-    bool makes_links = false;   ///< without a mesh, it requests the links for one hop; equal at all members
+    bool makes_links = false;   ///< without a mesh, it requests the links of a grid; equal at all members
     bool check_finite = false;  ///< the operation fails at all members if an input element is not finite
     std::string refusal;        ///< why the operation must fail; empty if nothing forbids it
     std::shared_ptr<const SparseInput> sparse;         ///< of a sparse all-reduce: what is sent, in place of `send`

@@ -91,11 +91,13 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
                       .cost = pace_.take_cost(),
                       .is_late = is_absent(),
                       .serves = sync_->has_followers(),
+                      .follower_bytes_per_s = sync_->source() ? sync_->source()->slowest_follower() : 0.0,
                       .request = effect.request,
                       .request_step = effect.request_step,
                       .attachment = effect.attachment,
                       .elements = elements,
-                      .is_doubted = schedule_.uncounted_steps() != 0 && effect.steps.count == 0,
+                      .is_doubted =
+                          (schedule_.uncounted_steps() != 0 && effect.steps.count == 0) || (last_weight_ == 0.0 && !epochs_),
                       .steps = steps,
                       .counts_samples = weight_unit_ == WeightUnit::samples,
                       .sent_bytes = sent_bytes_,
@@ -108,6 +110,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
         if (rate_scale().is_active()) c.parameters = state_.parameters + layout_.fragments[fragment].first;
         c.run_steps = epochs_->final_clock(run_steps_);
     }
+    had_followers_ = report.serves;
     c.words = report.words(collectives_->self(), true);
     c.summary_by_tree = epochs_ && schedule_.plan().has_costly_summary(c.words.size() * sizeof(std::uint64_t));
     c.words_if_flawed = report.words(collectives_->self(), false);
@@ -309,7 +312,8 @@ Status AdaptiveTrainer::carry_out(const adaptive::CheckInterrupt &, Answer &) { 
 Status AdaptiveTrainer::carry_out(const adaptive::ReportPlan &, Answer &) {
     const Plan &plan = schedule_.plan();
     const auto round = static_cast<std::uint32_t>(kSyncsPerRound * plan.interval);
-    status_.round_steps = round;
+    status_.round_steps =
+        plan.taken_steps > 1.5 * static_cast<double>(plan.interval) ? static_cast<std::uint32_t>(plan.round()) : round;
     status_.overlap_steps = static_cast<std::uint32_t>(plan.overlap());
     status_.bits = plan.bits_for(layout_.fragments.front().count, plan.members);
     const RateScale scale = rate_scale();

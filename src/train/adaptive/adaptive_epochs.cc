@@ -5,7 +5,11 @@
 #include <pccl/extend.h>
 #include <xxhash.h>
 
+#include <cstring>
+
 #include "base/float_mode.h"
+#include "base/resources.h"
+#include "device/copy.h"
 #include "train/adaptive/adaptive_trainer.h"
 #include "train/adaptive/sample_words.h"
 
@@ -16,8 +20,15 @@ constexpr auto kSampleTopic = IslandConsensus::Topic::samples;
 constexpr std::size_t kDoors = 64;  // newcomers that one reduction can name
 /// By strikes: the end of an epoch waits this long for a program, besides the time of its steps. A sample can be slow itself.
 constexpr std::array<double, SampleAccount::kMostStrikes> kForfeitS{10.0, 60.0, 360.0};
+constexpr std::uint64_t kNeverUs = 1ULL << 36U, kMostKeptBytes = 1ULL << 33U;
 constexpr double kLeastRestS = 0.02;
 constexpr std::chrono::milliseconds kRestLook{2};
+
+Status copy_values(float *to, const float *from, std::size_t bytes, bool is_on_host) {
+    if (!is_on_host) return device::copy_now(to, from, bytes);
+    std::memcpy(to, from, bytes);
+    return {};
+}
 
 Status differs_in_island(IslandConsensus &island, std::span<const std::uint64_t> words, bool &differs) {
     const std::uint64_t own = XXH3_64bits(words.data(), words.size_bytes()) % SampleAccount::kMostPlaces;
@@ -90,6 +101,7 @@ Status AdaptiveTrainer::report_samples(std::optional<std::uint64_t> whole_step, 
     auto step_us = static_cast<std::uint64_t>(1e6 * std::max(steps_made_ > 1 ? pace_.step_s() : 0.0, absent_s));
     PCCL_TRY(consensus_.largest(kSampleTopic, step_us));
     SampleReport own = epochs_->report(whole_step.value_or(0), step_us);
+    if (!epoch_models_.empty()) own.step_us = kNeverUs;
     if (!whole_step) own.lost = own.whole = 0;
     words.assign(sample_words::place_of(epochs_->account().seats()), 0);
     words[sample_words::kLength] = run_steps_;
@@ -146,7 +158,7 @@ bool AdaptiveTrainer::has_all_samples() const { return epochs_->account().begin(
 
 /// A step that only counts has not taken the model of the epoch's end.
 void AdaptiveTrainer::move_position() {
-    if (!epochs_) return;
+    if (!epochs_ || !epoch_models_.empty()) return;
     std::uint64_t &position = state_.counters.inner_steps;
     position = epochs_->position(position, schedule_.stage() != Stage::holding && !participation_.is_late());
 }
@@ -154,6 +166,7 @@ void AdaptiveTrainer::move_position() {
 Status AdaptiveTrainer::sync_for_samples(const std::string &attachment) {
     const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     if (participation_.step(true)) PCCL_TRY(participation_.take_missed_outcome());
+    if (!epoch_models_.empty()) return show_epoch_model();
     epochs_->wait(steps_made_);
     // It can take three syncs until another member has returned samples. Afterwards this one keeps to the plan.
     if (schedule_.stage() == Stage::idle && ++syncs_without_step_ > kSyncsPerRound && epochs_->others_work())
@@ -164,6 +177,42 @@ Status AdaptiveTrainer::sync_for_samples(const std::string &attachment) {
     if (outcome) move_position();
     pace_.call_ends(now(), 0.0);
     return outcome;
+}
+
+/// The program has missed a whole epoch, usually in a long validation. It will validate this one later, with the same bits.
+/// Without the memory, or if parameters are to thaw, the others wait for it instead.
+Status AdaptiveTrainer::keep_epoch_model() {
+    const std::uint64_t bytes = state_.size * sizeof(float), position = epochs_->account().begin();
+    const bool is_new = epoch_models_.empty() ? !epochs_->has_passed() : epoch_models_.back().position != position;
+    const bool is_idle =
+        !epochs_->has_begun_epoch() && schedule_.has_sent_all() && !has_all_samples() && thawing_ == Thawing::never;
+    const std::uint64_t needed = is_new ? (epoch_models_.size() + 1) * (bytes + schedule_.attachment().size()) : 0;
+    bool waits = !is_idle || (!is_new && epoch_models_.empty()) ||
+                 needed > std::min(kMostKeptBytes, available_memory().value_or(kMostKeptBytes) / 8);
+    PCCL_TRY(consensus_.any(IslandConsensus::Topic::lateness, waits));
+    if (waits) return {};
+    if (is_new) {  // otherwise it is an evaluation within an epoch in which the program makes no step
+        epoch_models_.push_back({position, std::vector<float>(state_.size), schedule_.attachment()});
+        PCCL_TRY(arithmetic_->wait());
+        PCCL_TRY(copy_values(epoch_models_.back().values.data(), state_.parameters, bytes, place_.host()));
+    }
+    return run(adaptive::SetAside{});
+}
+
+Status AdaptiveTrainer::show_epoch_model() {
+    EpochModel model = std::move(epoch_models_.front());
+    epoch_models_.pop_front();
+    PCCL_TRY(arithmetic_->wait());
+    PCCL_TRY(copy_values(state_.base, model.values.data(), state_.size * sizeof(float), place_.host()));
+    for (const Fragment &fragment : layout_.fragments) {
+        publish(fragment, state_.base);
+        arithmetic_->load(fragment, state_.base);
+    }
+    attachment_ = std::move(model.attachment);
+    status_.events |= PCCL_TRAINER_RUN_MODEL;
+    state_.counters.inner_steps = epochs_->pass(model.position);
+    pace_.call_ends(now(), 0.0);
+    return run(adaptive::TakenLate{});
 }
 
 /// Waits until another member begins the next sync, or one is lost.

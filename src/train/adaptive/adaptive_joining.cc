@@ -23,13 +23,11 @@ bool needs_sync(const RunOrder &order, const TrainingReport &report, const Islan
 }  // namespace
 
 Status AdaptiveTrainer::enter() {
-    constexpr std::size_t kEchoBytes = std::size_t{1} << 20U;
     for (;;) {
         Status outcome = OuterTrainer::enter();
-        if (!outcome && outcome.error().reason == ErrorReason::too_slow && steps_made_ != 0 && consensus_.is_single_process()) {
-            pcclLogWarning("this machine rests, because its link is too slow to catch up with the members");
-            const std::size_t bytes = std::min(kEchoBytes, state_.size / 16);
-            PCCL_TRY(await_end_of_rest({bytes, 0.25 + 4.0 * static_cast<double>(bytes) / std::max(link_bytes_per_s_, 1e3)}));
+        if (!outcome && outcome.error().reason == ErrorReason::too_slow && consensus_.is_single_process()) {
+            pcclLogWarning((outcome.what() + ". It rests until it can help").c_str());
+            PCCL_TRY(await_end_of_rest({.is_candidate = true}));
             continue;
         }
         PCCL_TRY(outcome);
@@ -118,6 +116,7 @@ bool AdaptiveTrainer::is_urged() const {
     const Plan &plan = schedule_.plan();
     if (plan.members < 2) return false;
     if (plan.served_steps != 0 && sync_->source() && sync_->source()->are_followers_ready()) return true;
+    if (plan.served_steps != 0 && had_followers_ && !sync_->has_followers()) return true;
     if (plan.reason != Plan::Reason::budget) return false;
     if (!has_members(plan.members)) return true;
     const RunNews news = collectives_->news();
@@ -133,7 +132,7 @@ void AdaptiveTrainer::publish_plan(const Plan &plan) {
     if (!sync_->source()) return;
     sync_->source()->publish({.members = static_cast<std::uint32_t>(plan.members),
                               .drops_momentum = plan.momentum == Plan::Momentum::dropped ? 1U : 0U,
-                              .link_bytes_per_s = static_cast<float>(plan.link_bytes_per_s()),
+                              .least_bytes_per_s = static_cast<float>(plan.least_link(sync_->source()->candidates())),
                               .average_s = static_cast<float>(plan.settled_average_s())});
 }
 
@@ -150,7 +149,6 @@ Status AdaptiveTrainer::follow_probe() {
     std::uint64_t resting = verdict_.rest ? verdict_.rest->links.slow_members : 0;
     if (config_.min_peers > 1) PCCL_TRY(consensus_.largest(IslandConsensus::Topic::world, resting));
     membership_->excuse(resting);
-    link_bytes_per_s_ = std::max(link_bytes_per_s_, schedule_.plan().link_bytes_per_s());
     if (!verdict_.rest) return {};
     const LinkProbe &probe = *verdict_.rest;
     const LinkMeasures &links = probe.links;
@@ -183,7 +181,7 @@ Status AdaptiveTrainer::rest_and_return() {
 Status AdaptiveTrainer::await_end_of_rest(RestTerms terms) {
     using End = Rest::End;
     constexpr std::array kCauses{"it has lost its connection", "it has rested for long", "the run needs it",
-                                 "the others gain nothing without it", "its link has recovered"};
+                                 "the others gain nothing without it", "its link has recovered, or suffices now"};
     const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
     const OpenWait wait = collectives_->open_wait("the end of its rest", OpenWaits::Progress::none);
     status_.cannot_help = true;

@@ -12,7 +12,7 @@ namespace pccl::train {
 /// One announcement begins a sync.
 Status AdaptiveTrainer::open() {
     PCCL_TRY(OuterTrainer::open());
-    track_attendance({.quorum = 1, .grace = std::chrono::seconds(1), .tend = [this] { tick(); }});
+    track_attendance({.quorum = 1, .grace = std::chrono::seconds(1), .tend = [this] { tick(); }, .relays = true});
     return {};
 }
 
@@ -76,6 +76,7 @@ Status AdaptiveTrainer::advance(bool end_round) {
     const double samples = epochs_ ? static_cast<double>(std::max<std::uint64_t>(1, epochs_->step(steps_made_))) : 1.0;
     const double blocked_s = status_.blocked_s, weight = weight_given_ ? std::exchange(weight_, 0.0) : samples;
     pace_.step_begins(start, is_due);
+    last_weight_ = weight;
     set_clock(clock() + 1);
     syncs_without_step_ = 0;
     const Status missed = participation_.step(is_due) ? participation_.take_missed_outcome() : Status{};
@@ -128,6 +129,7 @@ Status AdaptiveTrainer::serve_newcomers() {
 }
 
 Status AdaptiveTrainer::conclude_with_last_round() {
+    epoch_models_.clear();
     const bool ends_run = run_steps_ != 0 && clock() >= run_steps_ && !schedule_.has_present_model(facts());
     if (participation_.missed_outcome() && ends_run) PCCL_TRY(await_run(0));
     if (participation_.missed_outcome()) PCCL_TRY(run(adaptive::Finish{}));
@@ -169,6 +171,7 @@ void AdaptiveTrainer::leave_schedule() {
     rest_.reset();
     sent_bytes_ = 0;
     attachment_.clear();
+    epoch_models_.clear();
 }
 
 // ---- The attendance's thread
@@ -177,6 +180,7 @@ void AdaptiveTrainer::leave_schedule() {
 Status AdaptiveTrainer::miss_round() {
     const auto expire = [this] { return run(adaptive::GraceExpired{}); };
     PCCL_TRY(forfeit_if_overdue());
+    if (epochs_ && schedule_.stage() == Stage::holding) PCCL_TRY(keep_epoch_model());
     return schedule_.stage() == Stage::holding ? expire() : sync_in_background(expire);
 }
 
@@ -218,6 +222,7 @@ Status AdaptiveTrainer::restart_schedule(const SyncResult &result, Held /*held*/
 
 Status AdaptiveTrainer::regrow(const std::function<Status(OuterState &, Growth &)> &grow) {
     PCCL_TRY(OuterTrainer::regrow(grow));
+    epoch_models_.clear();
     return run(adaptive::Thawed{});
 }
 

@@ -102,6 +102,8 @@ private:
     void await_call(double most_s);
     double interval_s() const { return static_cast<double>(schedule_.plan().interval) * schedule_.plan().step_s; }
     Status forfeit_if_overdue();
+    Status keep_epoch_model();
+    Status show_epoch_model();
 
     // In adaptive_effects.cc.
     Status carry_out(const adaptive::Admit &effect, Answer &answer);
@@ -140,14 +142,22 @@ private:
     std::optional<RestTerms> rest_;  ///< that begins at the end of a step
     unsigned rests_ = 0;
     std::optional<double> opposition_ = 0.0;  ///< see note_opposition(); none after its warning
-    double link_bytes_per_s_ = 0.0;           ///< the most that this peer has seen as a member
+
+    double last_weight_ = 1.0;  ///< of the program's last step
 
     // With shared epochs.
+    struct EpochModel {
+        std::uint64_t position = 0;
+        std::vector<float> values;
+        std::string attachment;
+    };
+    std::deque<EpochModel> epoch_models_;  ///< of the epochs that have ended while the program was still before them
     std::uint64_t clock_ = 0, syncs_without_step_ = 0;
     std::string waiting_attachment_;  ///< of the program's present call
 
     // The last fragment sync.
     std::atomic<bool> has_arrived_{false};
+    bool had_followers_ = false;
     SyncVerdict verdict_;
     ErasedSteps erased_;
     double average_s_ = 0.0;

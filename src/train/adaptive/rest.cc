@@ -3,7 +3,6 @@
 
 #include <algorithm>
 
-#include "kernel/hash.h"
 #include "train/bytes.h"
 
 namespace pccl::train {
@@ -12,7 +11,6 @@ namespace {
 constexpr std::chrono::milliseconds kRestingLook{50};
 constexpr std::chrono::seconds kRestingPoll{1}, kUnserved{3};
 constexpr double kShortestRestS = 2.0, kLongestRestS = 600.0;
-constexpr std::size_t kLeastEchoNotes = 4, kMostEchoPartners = 4;
 
 }  // namespace
 
@@ -66,30 +64,23 @@ std::optional<Rest::End> Rest::end_by_members(Clock::Time now) const {
     if (rested_s > patience_ * kLongestRestS) return End::tries_again;
     if (unserved_since_ && now - *unserved_since_ > kUnserved) return End::is_needed;
     if (rested_s < patience_ * kShortestRestS) return std::nullopt;
-    if (has_recovered_) return End::has_recovered;
+    const bool is_told = news_.members == 1 || news_.least_bytes_per_s > 0.0F;
+    if (has_recovered_ || (terms_.is_candidate && is_told && bytes_per_s_ >= news_.least_bytes_per_s)) return End::has_recovered;
     if (terms_.gains && news_.average_s > 0.0F && !terms_.gains(news_.average_s)) return End::gains_nothing;
     return std::nullopt;
 }
 
-/// The bytes of an echo are noise, because links can compress.
 void Rest::ask(Clock::Time now) {
-    if (terms_.bytes == 0 || now < next_poll_) return;
+    if ((terms_.bytes == 0 && !terms_.is_candidate) || now < next_poll_) return;
     next_poll_ = now + kRestingPoll;
     std::vector<std::byte> note;
-    append(note, CatchUpAsk{.piece = kEcho});
+    append(note, CatchUpAsk{.piece = kEcho, .bytes_per_s = static_cast<std::uint64_t>(bytes_per_s_)});
+    for (const auto &[id, link] : calls_.linked())
+        calls_.ask(id, note);
     const std::vector<PeerId> members = std::exchange(members_, {});
-    if (now < next_echo_ || members.empty()) {
-        for (const auto &[id, link] : calls_.linked())
-            calls_.ask(id, note);
-        return;
-    }
-    awaited_notes_ = std::max(kLeastEchoNotes, 1 + 2 * terms_.bytes / wire::kMaxFetchAskBytes);
-    for (std::uint64_t word = ++echo_; note.size() <= sizeof(CatchUpAsk) + terms_.bytes / awaited_notes_;
-         word = kernel::checksum(&word, sizeof word))
-        append(note, word);
-    for (std::size_t i = 0; i < awaited_notes_; ++i)
-        calls_.ask(members[i % std::min(members.size(), kMostEchoPartners)], note);
-    echo_at_ = now;
+    if (now < next_echo_ || members.empty() || (terms_.is_candidate && news_.least_bytes_per_s == 0.0F)) return;
+    echo_.send(calls_, members, terms_.is_candidate ? LinkEcho::bytes_for(news_.least_bytes_per_s, round_trip_s_) : terms_.bytes,
+               now);
     next_echo_ = now + std::chrono::minutes(2);
 }
 
@@ -101,10 +92,12 @@ void Rest::take_answer(const wire::FetchNote &note) {
     if (!take(bytes, head) || head.piece != kEcho) return;
     unserved_since_.reset();
     news_ = head.news;
+    if (bytes.empty() && !echo_.is_open()) round_trip_s_ = std::min(round_trip_s_, seconds_of(now + kRestingPoll - next_poll_));
     if (bytes.empty()) return members_.push_back(note.from);
-    if (std::uint64_t echo = 0; !take(bytes, echo) || echo != echo_ || awaited_notes_ == 0 || --awaited_notes_ != 0) return;
-    has_recovered_ = seconds_of(now - echo_at_) < terms_.recovered_s;
-    next_echo_ = now + std::max(4 * (now - echo_at_), (now - since_) / 8);
+    if (!echo_.completes(bytes)) return;
+    bytes_per_s_ = echo_.bytes_per_s(now);
+    has_recovered_ = seconds_of(now - echo_.sent_at()) < terms_.recovered_s;
+    next_echo_ = now + std::max(4 * (now - echo_.sent_at()), (now - since_) / 8);
 }
 
 }  // namespace pccl::train

@@ -7,7 +7,7 @@
 #include <atomic>
 #include <functional>
 
-#include "train/catch_up/catch_up_notes.h"
+#include "train/catch_up/link_echo.h"
 #include "train/run/collectives.h"
 
 namespace pccl::train {
@@ -18,6 +18,7 @@ struct RestTerms {
     double recovered_s = 0.0;
     /// Whether the members gain from this peer's absence, by MembersNews::average_s. Empty: they do.
     std::function<bool(double)> gains{};
+    bool is_candidate = false;  ///< it has no figures of its own, and waits until it has MembersNews::least_bytes_per_s
 };
 
 class Rest {
@@ -50,9 +51,9 @@ private:
     MembersNews news_;
     std::vector<PeerId> members_;  ///< that have answered since the last poll
     std::optional<Clock::Time> unserved_since_;
-    Clock::Time next_poll_, next_echo_, echo_at_;
-    std::uint64_t echo_ = 0;  ///< the number of the last one
-    std::size_t awaited_notes_ = 0;
+    Clock::Time next_poll_, next_echo_;
+    LinkEcho echo_;
+    double bytes_per_s_ = 0.0, round_trip_s_ = 1.0;
     bool has_recovered_ = false;
 };
 

@@ -35,7 +35,7 @@ std::vector<std::uint64_t> SyncReport::words(std::uint64_t self, bool counts) co
     out[kSyncStep] = step;
     out[kStepsPerSecond] = step_s > 0.0 && !is_late && counts && !is_doubted ? std::bit_cast<std::uint64_t>(1.0 / step_s) : 0;
     out[kSyncCost] = counts && !is_doubted ? std::bit_cast<std::uint64_t>(cost) : 0;
-    out[kServes] = serves ? 1 : 0;
+    out[kServes] = !serves ? 0 : follower_bytes_per_s > 0.0 ? ~std::bit_cast<std::uint64_t>(follower_bytes_per_s) : 1;
     out[kRequest] = static_cast<std::uint64_t>(request);
     out[kRequestStep] = ~request_step;
     out[kAttacher] = attachment.empty() ? 0 : self;
@@ -78,6 +78,7 @@ Status SyncReport::decide(Collectives &collectives, const Average &average, Sync
                            .average_s = average.average_s,
                            .cost = std::bit_cast<double>(all[kSyncCost]),
                            .serves = all[kServes] != 0,
+                           .follower_bytes_per_s = all[kServes] > 1 ? std::bit_cast<double>(~all[kServes]) : 0.0,
                            .elements = elements,
                            .sent_bytes = static_cast<double>(all[kSentBytes]),
                            .most_bytes_per_s = all[kBudget] != 0 ? std::bit_cast<double>(~all[kBudget]) : 0.0,

@@ -26,6 +26,7 @@ struct SyncReport {
     std::uint64_t step = 0;
     double step_s = 0.0, cost = 0.0;  ///< as in SyncMeasures, of this member
     bool is_late = false, serves = false;
+    double follower_bytes_per_s = 0.0;
     adaptive::Request request = adaptive::Request::none;
     std::uint64_t request_step = adaptive::kAnyStep;
     std::string attachment{};

@@ -18,14 +18,14 @@
 namespace pccl::train {
 
 constexpr std::uint64_t kNoMark = UINT64_MAX, kNoPiece = UINT64_MAX, kNoFragment = UINT64_MAX;
-/// In place of a piece: the answer has the bytes that follow the request. A resting peer measures its link with them.
+/// In place of a piece: the answer has the bytes that follow the request. See link_echo.h.
 constexpr std::uint64_t kEcho = UINT64_MAX - 1;
 
 /// The facts of AutoDiLoCo's plan that newcomers need. 0: not known.
 struct MembersNews {
     std::uint32_t members = 0;
     std::uint32_t drops_momentum = 0;  ///< 1: the momentum of each piece counts as zero, as it will be at the admission
-    float link_bytes_per_s = 0.0F;     ///< that a member has sent during the last average
+    float least_bytes_per_s = 0.0F;    ///< Plan::least_link()
     float average_s = 0.0F;            ///< Plan::settled_average_s()
 };
 
@@ -33,7 +33,8 @@ struct CatchUpAsk {
     enum Phase : std::uint64_t {
         fetching,  ///< it has never been current
         ready,     ///< the members may admit it whenever it is current
-        stopped    ///< it fetches no more, and the members must not wait for it
+        stopped,   ///< it fetches no more, and the members must not wait for it
+        measuring  ///< it may be too slow to help, and the members make no room for it
     };
     std::uint64_t schema = 0;        ///< a hash of the names and sizes of the state; a member with another one does not serve
     std::uint64_t piece = kNoPiece;  ///< kNoPiece asks for the member's mark only
@@ -41,6 +42,7 @@ struct CatchUpAsk {
     std::uint64_t mark = kNoMark;    ///< of that content, if it is known
     std::uint64_t current_at = kNoMark;
     std::uint64_t phase = fetching;
+    std::uint64_t bytes_per_s = 0;  ///< of its link, by an echo; 0: not known
 };
 
 struct CatchUpAnswer {

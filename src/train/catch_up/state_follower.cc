@@ -39,7 +39,11 @@ Status StateFollower::during(const std::function<Status()> &connect) {
     sources_.clear();
     requested_.clear();
     mark_ = current_at_ = kNoMark;
-    phase_ = CatchUpAsk::fetching;
+    phase_ = owner_.measures_first ? CatchUpAsk::measuring : CatchUpAsk::fetching;
+    link_ = Link::trusted;
+    echo_.cancel();
+    echo_bytes_per_s_ = 0.0;
+    least_bytes_per_s_.reset();
     begin_measurement();
     refusal_ = {};
     choice_ = {};
@@ -75,21 +79,25 @@ std::optional<JoinDecision> StateFollower::decision_on(const CatchUpAnswer &head
 
 void StateFollower::work() {
     for (Clock::Time now = clock_.now(); !stop_ && !is_unserved(now) && !falls_behind(); now = clock_.now()) {
+        measure_link(now);
         look_at_sources(now);
-        request_pieces(now);
+        if (phase_ != CatchUpAsk::measuring) request_pieces(now);
         wire::FetchNote note;
         if (calls_.next_answer(kPollInterval.count() / 2, note)) take_answer(note);
         serve_fellows();
         // A longer turn of this loop was a stop of the process, which says nothing about its link.
-        if (!requested_.empty()) receiving_ += std::min<Clock::Time::duration>(clock_.now() - now, kReportInterval);
+        const auto turn = std::min<Clock::Time::duration>(clock_.now() - now, kReportInterval) * (requested_.empty() ? 0 : 1);
+        receiving_ += turn;
+        all_receiving_ += turn;
         if (falls_behind() && is_far_slower() && (slow_for_ += receiving_) < kSlowBeforeRefusal) begin_measurement();
         report(now);
     }
+    const bool gives_up = falls_behind();
     phase_ = CatchUpAsk::stopped;
     calls_.serve(wire::ServerKind::trainer, false);
     for (const auto &[id, source] : sources_)
         send(id, kNoPiece);
-    if (!stop_ && falls_behind()) return give_up(clock_.now());
+    if (!stop_ && gives_up) return give_up(clock_.now());
     calls_.hold_admission(false, 0, 0);
 }
 
@@ -109,18 +117,49 @@ double StateFollower::bytes_per_s() const {
     return static_cast<double>(calls_.arrived_bytes() - arrived_before_) / std::max(seconds_of(receiving_), 1e-6);
 }
 
-/// The fellows share the members' links. A lone member has no rate, and so refuses nobody.
-bool StateFollower::is_far_slower() const {
-    if (!owner_.abort_join || receiving_ <= kLongStall) return false;
+/// The fellows share the members' links.
+double StateFollower::sharers() const {
     const auto others =
         std::ranges::count_if(sources_, [](const auto &entry) { return entry.second.state < Source::State::busy; });
-    const double sharers = std::max(1.0, static_cast<double>(1 + others) / std::max(members_.news.members, 1U));
-    return 4.0 * sharers *
-           bytes_per_s()<members_.news.link_bytes_per_s &&static_cast<double>(pieces_.total_bytes())> bytes_per_s() *
-           kLongStall.count();
+    return std::max(1.0, static_cast<double>(1 + others) / std::max(members_.news.members, 1U));
+}
+
+/// The needed rate grows with the members, so the test can come in the middle of the fetch.
+void StateFollower::measure_link(Clock::Time now) {
+    if (!owner_.measures_first || phase_ == CatchUpAsk::ready || !least_bytes_per_s_) return;
+    if (echo_.is_open() && now - echo_.sent_at() > kSlowBeforeRefusal) end_echo(now);
+    const double fetched_per_s = static_cast<double>(received_) / std::max(seconds_of(all_receiving_), 0.5);
+    const bool passes = !echo_.is_open() && sharers() * std::max(echo_bytes_per_s_, fetched_per_s) >= *least_bytes_per_s_;
+    if (std::exchange(phase_, passes ? CatchUpAsk::fetching : CatchUpAsk::measuring) != phase_) begin_measurement();
+    if (passes || link_ == Link::too_slow || echo_.is_open() || !requested_.empty()) return;
+    std::vector<PeerId> members;
+    auto round_trip = Clock::Time::duration::max();
+    for (const auto &[id, source] : sources_) {
+        if (source.state < Source::State::busy) continue;
+        members.push_back(id);
+        round_trip = std::min(round_trip, source.round_trip);
+    }
+    if (members.empty()) return;
+    std::rotate(members.begin(), members.begin() + static_cast<std::ptrdiff_t>(members_.asker % members.size()), members.end());
+    echo_.send(calls_, members, LinkEcho::bytes_for(*least_bytes_per_s_ / sharers(), seconds_of(round_trip)), now);
+}
+
+/// One slow echo can be an outage.
+void StateFollower::end_echo(Clock::Time now) {
+    echo_.cancel();
+    echo_bytes_per_s_ = std::max(echo_bytes_per_s_, echo_.bytes_per_s(now));
+    if (sharers() * echo_bytes_per_s_ < least_bytes_per_s_) link_ = link_ == Link::trusted ? Link::doubted : Link::too_slow;
+}
+
+/// A fetch uses the link less well than an echo.
+bool StateFollower::is_far_slower() const {
+    if (!owner_.abort_join || receiving_ <= kLongStall) return false;
+    const bool takes_long = static_cast<double>(pieces_.total_bytes()) > bytes_per_s() * kLongStall.count();
+    return takes_long && 1.5 * sharers() * bytes_per_s() < least_bytes_per_s_;
 }
 
 bool StateFollower::falls_behind() const {
+    if (link_ == Link::too_slow || phase_ == CatchUpAsk::measuring) return link_ == Link::too_slow;
     if (slow_for_.count() != 0 && receiving_ <= kLongStall) return false;  // the members must not wait for a link in doubt
     return pace_->falls_behind() || (is_far_slower() && 2.0 * bytes_per_s() < static_cast<double>(needed_per_s_));
 }
@@ -128,11 +167,11 @@ bool StateFollower::falls_behind() const {
 void StateFollower::give_up(Clock::Time now) {
     const double seconds = std::max(std::chrono::duration<double>(now - behind_since_).count(), 1e-6);
     const double rate = static_cast<double>(calls_.arrived_bytes() - arrived_before_) / seconds;
-    if (is_far_slower()) {
+    if (link_ == Link::too_slow || is_far_slower()) {
         refusal_ = Error{pcclInvalidUsage,
-                         "this machine cannot help, and has not joined: it receives " + rate_text(bytes_per_s()) +
-                             ", and the members " + rate_text(members_.news.link_bytes_per_s) +
-                             ", so it cannot catch up without slowing the run. Use a faster connection",
+                         "this machine cannot help, and has not joined: it receives " +
+                             rate_text(link_ == Link::too_slow ? echo_bytes_per_s_ : bytes_per_s()) + ", and with less than " +
+                             rate_text(least_bytes_per_s_.value_or(0.0)) + " it would slow the run. Use a faster connection",
                          ErrorReason::too_slow};
         for (; !stop_; clock_.pause(kPollInterval))
             owner_.abort_join();
@@ -210,7 +249,11 @@ void StateFollower::withdraw(PeerId id, Source &source) {
 }
 
 void StateFollower::send(PeerId to, std::uint64_t piece) {
-    CatchUpAsk ask{.schema = pieces_.schema(), .piece = piece, .current_at = current_at_, .phase = phase_};
+    CatchUpAsk ask{.schema = pieces_.schema(),
+                   .piece = piece,
+                   .current_at = current_at_,
+                   .phase = phase_,
+                   .bytes_per_s = static_cast<std::uint64_t>(echo_bytes_per_s_)};
     if (piece != kNoPiece) {
         const std::span<const std::byte> content = pieces_.read(pieces_.at(piece), content_);
         ask.checksum = kernel::checksum(content.data(), content.size());
@@ -281,6 +324,8 @@ void StateFollower::take_answer(const wire::FetchNote &note) {
         return;
     }
     servers_.insert(note.from);
+    least_bytes_per_s_ = head.news.least_bytes_per_s;
+    if (head.piece == kEcho && echo_.completes(rest)) end_echo(clock_.now());
     follow_news(head);
     if (head.averages_per_s != 0) needed_per_s_ = head.averages_per_s;
     if (head.piece == kNoPiece && source.polled) {

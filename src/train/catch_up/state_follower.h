@@ -18,6 +18,7 @@
 #include "base/join_rule.h"
 #include "train/catch_up/catch_up_notes.h"
 #include "train/catch_up/catch_up_pace.h"
+#include "train/catch_up/link_echo.h"
 #include "train/catch_up/piece_choice.h"
 #include "train/catch_up/state_pieces.h"
 #include "train/run/clock.h"
@@ -36,8 +37,9 @@ public:
         Safeguard *safeguard = nullptr;
         /// The decision on members with this lineage and mark, if it is known yet. Empty: any state may replace the own.
         std::function<std::optional<JoinDecision>(Lineage, std::uint64_t)> decide{};
-        /// If it is set, a peer whose link is far slower than the members' does not join, because they would wait for it.
+        /// If it is set, a peer whose link is too slow to help does not join.
         std::function<void()> abort_join{};
+        bool measures_first = false;  ///< with `abort_join`: the members make room only after an echo
     };
 
     StateFollower(wire::FetchCalls &calls, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces, const Owner &owner);
@@ -77,6 +79,9 @@ private:
     void begin_measurement();
     void restart_rate();
     double bytes_per_s() const;
+    double sharers() const;
+    void measure_link(Clock::Time now);
+    void end_echo(Clock::Time now);
     bool is_far_slower() const;
     bool falls_behind() const;
     void give_up(Clock::Time now);
@@ -118,6 +123,7 @@ private:
     std::string first_written_;
     std::set<PeerId> servers_;
     std::uint64_t received_ = 0, sent_ = 0;
+    Clock::Time::duration all_receiving_{};  ///< the time with open requests
 
     // The following fields describe one attempt to connect.
     std::map<PeerId, Source> sources_;
@@ -131,11 +137,15 @@ private:
     CatchUpAsk::Phase phase_ = CatchUpAsk::fetching;
     std::optional<CatchUpPace> pace_;
     Status refusal_;
-    Clock::Time::duration slow_for_{};   ///< the sum of the measurements that have found its link far slower
-    Clock::Time::duration receiving_{};  ///< the time with open requests since `behind_since_`
-    Clock::Time behind_since_;           ///< the start of the measurement, or the first mark after it was current
-    std::uint64_t arrived_before_ = 0;   ///< FetchCalls::arrived_bytes() at that time
-    std::uint64_t needed_per_s_ = 0;     ///< the last CatchUpAnswer::averages_per_s
+    enum class Link : std::uint8_t { trusted, doubted, too_slow } link_ = Link::trusted;
+    LinkEcho echo_;
+    double echo_bytes_per_s_ = 0.0;
+    std::optional<double> least_bytes_per_s_;  ///< MembersNews, once a member has answered
+    Clock::Time::duration slow_for_{};         ///< the sum of the measurements that have found its link far slower
+    Clock::Time::duration receiving_{};        ///< the time with open requests since `behind_since_`
+    Clock::Time behind_since_;                 ///< the start of the measurement, or the first mark after it was current
+    std::uint64_t arrived_before_ = 0;         ///< FetchCalls::arrived_bytes() at that time
+    std::uint64_t needed_per_s_ = 0;           ///< the last CatchUpAnswer::averages_per_s
     std::optional<Clock::Time> unanswered_since_;
     Clock::Time next_report_;
     std::uint64_t arrived_at_start_ = 0;

@@ -127,6 +127,22 @@ bool StateSource::has_followers() {
     return !followers_.empty();
 }
 
+std::vector<double> StateSource::candidates() {
+    const std::lock_guard lock(mutex_);
+    std::erase_if(candidates_, [&](const auto &entry) { return clock_.now() - entry.second.second > std::chrono::seconds(2); });
+    std::vector<double> rates(candidates_.size());
+    std::ranges::transform(candidates_, rates.begin(), [](const auto &entry) { return entry.second.first; });
+    return rates;
+}
+
+double StateSource::slowest_follower() {
+    const std::lock_guard lock(mutex_);
+    std::uint64_t below = UINT64_MAX;
+    for (const auto &[id, follower] : followers_)
+        below = std::min(below, follower.last.bytes_per_s - 1);
+    return static_cast<double>(below + 1);
+}
+
 bool StateSource::are_followers_ready() {
     const std::lock_guard lock(mutex_);
     const auto is_current = [&](const auto &entry) { return entry.second.last.current_at == latest_.mark; };
@@ -168,6 +184,9 @@ std::vector<std::byte> StateSource::answer(PeerId from, std::span<const std::byt
     if (!take(note, ask) || (ask.piece != kEcho && ask.schema != pieces_.schema())) return {};
     if (ask.piece < kEcho && ask.piece >= pieces_.count()) return {};
     if (!followers_.contains(from)) forget_absent();
+    if (ask.bytes_per_s != 0) candidates_[from] = {static_cast<double>(ask.bytes_per_s), clock_.now()};
+    if (ask.phase == CatchUpAsk::stopped) candidates_.erase(from);
+    if (ask.phase == CatchUpAsk::measuring && latest_.news.least_bytes_per_s == 0.0F) ask.phase = CatchUpAsk::fetching;
     if (ask.piece == kNoPiece) {  // one of these is in flight at a time, so they keep their order
         Follower &follower = followers_[from];
         follower = {ask, clock_.now(), std::min(follower.ready_at, ask.current_at)};

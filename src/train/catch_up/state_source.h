@@ -67,6 +67,9 @@ public:
     std::uint64_t take_sent_bytes() { return sent_bytes_.exchange(0); }
 
     bool has_followers();
+    /// The measured links of all peers that want to join, and the slowest of those that fetch or 0. Bytes per second.
+    std::vector<double> candidates();
+    double slowest_follower();
     /// While the program's tensors lack their values, all answers are `busy`.
     void set_filled(bool is_filled) { is_filled_ = is_filled; }
     /// True if all are current, and one of them for the first time.
@@ -111,6 +114,7 @@ private:
     std::vector<Step> steps_;
     std::deque<std::pair<Clock::Time, std::uint64_t>> counted_;  ///< the times and sizes of the last averages
     std::map<PeerId, Follower> followers_;
+    std::map<PeerId, std::pair<double, Clock::Time>> candidates_;  ///< the rate, and when it was named last
 
     const std::unique_ptr<Worker> worker_;
 };

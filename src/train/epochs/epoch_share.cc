@@ -80,15 +80,17 @@ std::uint64_t EpochShare::end_of(std::uint64_t step) const {
     return after == queue_.steps.begin() ? 0 : std::prev(after)->second;
 }
 
+std::uint64_t EpochShare::pass(std::uint64_t end) {
+    idle_epochs_ = std::exchange(has_begun_epoch_, false) ? 0 : std::min(idle_epochs_ + 1, kMostIdleEpochs);
+    since_step_ = 0;
+    return passed_ = end;
+}
+
 /// The others' work since the last round is a guess, which twice the gain of that round limits.
 std::uint64_t EpochShare::position(std::uint64_t before, bool passes) {
     const std::uint64_t stepped = trained_ - std::exchange(trained_at_position_, trained_);
     if (!seat_ || !(passes || has_passed())) return before;
-    if (!has_passed()) {
-        idle_epochs_ = std::exchange(has_begun_epoch_, false) ? 0 : std::min(idle_epochs_ + 1, kMostIdleEpochs);
-        since_step_ = 0;
-        return passed_ = account_.begin();
-    }
+    if (!has_passed()) return pass(account_.begin());
     const std::uint64_t own = trained_ - trained_at_round_;
     const double others = std::min(static_cast<double>(own) * others_per_own_, 2.0 * static_cast<double>(fleet_gain_));
     const std::uint64_t guess =

@@ -38,6 +38,8 @@ public:
     /// At the end of a call. Estimates the samples of the run that have been trained on, from the estimate `before`. It reaches
     /// the end of an epoch only if the program `passes` that, which needs the model of that moment.
     std::uint64_t position(std::uint64_t before, bool passes);
+    /// The program has the model of the epoch that ends at this place. Returns the place.
+    std::uint64_t pass(std::uint64_t end);
     bool has_passed() const { return passed_ == account_.begin(); }
     bool has_begun_epoch() const { return has_begun_epoch_; }
 

@@ -7,8 +7,12 @@
 #include <utility>
 #include <vector>
 
+#include "base/grid.h"
+
 namespace pccl::train {
 namespace {
+
+constexpr std::size_t kMostCalledDirectly = 24;  // members, which the master links all
 
 /// Time between two looks at whether the worker must end.
 constexpr std::chrono::milliseconds kLook{25};
@@ -70,16 +74,29 @@ void Attendance::leave(Round round) {
     user_ = User::nobody;
 }
 
-void Attendance::arrive(Round round) {
+void Attendance::arrive(Round round) { send(round, collectives_.self(), posts_); }
+
+/// A lost member can take an arrival with it, so a later repetition passes again.
+void Attendance::send(Round round, std::uint64_t from, std::deque<std::uint64_t> &posts) {
     PointToPoint &mail = *collectives_.point_to_point();
-    std::erase_if(posts_, [&](std::uint64_t post) { return mail.await_post(post, 0).code() != pcclTimeout; });
-    std::vector<pcclPeerId_t> members;
+    std::erase_if(posts, [&](std::uint64_t post) { return mail.await_post(post, 0).code() != pcclTimeout; });
+    std::vector<pcclPeerId_t> members, receivers;
     if (!mail.members(members)) return;  // out of the run: the average will fail
-    for (const pcclPeerId_t &member : members) {
+    if (options_.relays) std::ranges::sort(members, {}, number_of);
+    const auto rank = static_cast<std::size_t>(std::ranges::find(members, collectives_.self(), number_of) - members.begin());
+    if (options_.relays && members.size() > kMostCalledDirectly && rank < members.size()) {
+        const Clock::Time now = collectives_.clock().now();
+        if (spread_.exchange(round) == round && now - spread_at_.load() < std::chrono::seconds(1)) return;
+        spread_at_ = now;
+        for (const std::size_t neighbour : Grid(members.size()).neighbours(rank))
+            receivers.push_back(members[neighbour]);
+    } else if (from == collectives_.self()) {
+        receivers = members;
+    }
+    for (const pcclPeerId_t &member : receivers) {
         std::uint64_t post = 0;
-        if (number_of(member) != collectives_.self() &&
-            mail.post(member, options_.tag, &kMessages[round], sizeof(Round), PCCL_FOREVER, post))
-            posts_.push_back(post);
+        if (number_of(member) != from && mail.post(member, options_.tag, &kMessages[round], sizeof(Round), PCCL_FOREVER, post))
+            posts.push_back(post);
     }
 }
 
@@ -92,6 +109,8 @@ void Attendance::watch() {
         const Status received = collectives_.point_to_point()->receive(options_.tag, &round, sizeof round, kLook.count(), info);
         const pcclResult_t code = received.code();
         if (code == pcclMasterConnectionFailed || code == pcclInvalidUsage) break;
+        if (received && options_.relays && collectives_.world() > kMostCalledDirectly)
+            send(round, number_of(info.from), relayed_);
         if (received)
             record(number_of(info.from), round);
         else if (code == pcclInvalidArgument)

@@ -37,6 +37,7 @@ public:
         std::uint64_t tag = 0;
         bool island = false;
         std::function<void()> tend{};  ///< the worker calls it repeatedly between the program's calls; or empty
+        bool relays = false;  ///< with a quorum of one: in a large group, an arrival spreads along the tree of base/grid.h
     };
     /// The state of a program. That of an island is the smallest of its processes.
     enum class Presence : std::uint64_t {
@@ -82,6 +83,7 @@ public:
 private:
     enum class User { nobody, program, stand_in };
 
+    void send(Round round, std::uint64_t from, std::deque<std::uint64_t> &posts);
     void watch();
     void discard(std::size_t bytes);
     bool quorum_has_come(Round round);
@@ -102,8 +104,11 @@ private:
     std::atomic<int> over_{-1};        ///< this round, if a quorum has come to its end; -1: not yet
     std::atomic<Clock::Time> next_step_{};
     std::atomic<Clock::Time::duration> grace_{options_.grace};
+    std::atomic<int> spread_{-1};  ///< the last round that this peer has sent along the tree
+    std::atomic<Clock::Time> spread_at_{};
 
     // Used by the worker only.
+    std::deque<std::uint64_t> relayed_;    ///< as `posts_`
     std::map<std::uint64_t, Round> came_;  ///< by peer: the round to whose end its program has come last
     std::optional<Clock::Time> since_;     ///< when the present round was over
 

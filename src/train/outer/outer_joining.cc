@@ -43,6 +43,7 @@ void OuterTrainer::make_follower() {
     StateFollower::Owner owner{sync_->rule_for_followers(), &state_, &safeguard_};
     owner.decide = std::bind_front(&RunMembership::decide_fetch, membership_.get(), membership_->joining_claim());
     if (fetch_limits().gives_up) owner.abort_join = [this] { collectives_->abort(); };
+    owner.measures_first = owner.abort_join && consensus_.is_single_process();  // an island could only fail
     follower_ = std::make_unique<StateFollower>(*collectives_->fetch_calls(), collectives_->clock(), collectives_->worker(),
                                                 pieces(), owner);
 }

@@ -103,6 +103,10 @@ struct Thawed {};
 struct Forfeit {};
 /// A lone member has given the outer parameters its unsent steps, without a sync.
 struct Kept {};
+/// The peer has copied the model that it holds, or its program does not need that one.
+struct SetAside {};
+/// The parameters and the base have become such a copy.
+struct TakenLate {};
 /// An effect has failed, which ends the call.
 struct Failed {};
 /// This peer is out of the run, or has ended its training.
@@ -139,8 +143,9 @@ struct Launched {
     Clock::Time at;
 };
 
-using Input = std::variant<InnerStep, Evaluate, Finish, Drain, AverageArrived, GraceExpired, Tick, Synchronized, Thawed, Failed,
-                           Left, Applied, VerdictAgreed, Agreed, Done, Admitted, Launched, Await, Forfeit, Kept>;
+using Input =
+    std::variant<InnerStep, Evaluate, Finish, Drain, AverageArrived, GraceExpired, Tick, Synchronized, Thawed, Failed, Left,
+                 Applied, VerdictAgreed, Agreed, Done, Admitted, Launched, Await, Forfeit, Kept, SetAside, TakenLate>;
 
 // Effects with an answer.
 

@@ -264,6 +264,14 @@ void AdaptiveSchedule::after_model() {
     own_request() == Request::none || has_present_model(facts_) ? end_call() : merge();
 }
 
+void AdaptiveSchedule::on(const SetAside &) { move_to(Stage::idle); }
+
+void AdaptiveSchedule::on(const TakenLate &) {
+    drop_unsent(all_fragments(), ReportLoss::Cause::reset);
+    behind_ = all_fragments();
+    shown_ = {facts_.steps_made, kAnyStep};
+}
+
 bool AdaptiveSchedule::has_present_model(const Facts &facts) const {
     return shown_ && shown_->steps_made == facts.steps_made && shown_->serves_until >= facts.step;
 }

@@ -4,6 +4,8 @@
 // all members make the same outer steps in the same order. It holds no parameter, thread or clock; one thread at a time calls it.
 #pragma once
 
+#include <algorithm>
+
 #include "train/schedule/adaptive_events.h"
 
 namespace pccl::train::adaptive {
@@ -33,6 +35,9 @@ public:
     bool is_behind() const { return (behind_ | spoiled_).any(); }
     /// The steps by which this program was ahead of the run at its last sync, because its contribution did not count.
     std::uint64_t uncounted_steps() const { return uncounted_steps_; }
+    bool has_sent_all() const { return std::ranges::max(unsent_, {}, &Steps::count).count == 0; }
+    /// Of the model that this peer holds.
+    const std::string &attachment() const { return full_.attachment; }
     std::uint64_t run_step() const { return run_step_; }
     /// The steps that a run must still send if it resumes from the present state.
     StepsByFragment steps_to_resume() const;
@@ -82,6 +87,8 @@ private:
     void on(const Await &in);
     void on(const Forfeit &in);
     void on(const Kept &in);
+    void on(const SetAside &in);
+    void on(const TakenLate &in);
     void on(const Finish &in);
     void on(const Drain &in);
     void on(const AverageArrived &in);

@@ -72,7 +72,8 @@ double budget_interval(const Plan &plan) {
 
 /// A link like the members' fetches the state in the time of at most 80 averages.
 bool serves(const Plan &plan) {
-    const double most = std::max({200.0, length_of(plan) / 3.0, 200.0 * steps_in(plan, plan.average_s)});
+    const double most =
+        std::max({200.0, length_of(plan) / 3.0, 200.0 * steps_in(plan, std::max(plan.average_s, plan.follower_average_s))});
     return plan.members > 1 && plan.served_steps != 0 && real(plan.served_steps) <= most;
 }
 
@@ -121,6 +122,15 @@ Plan with_average(Plan plan, double average_s) {
     plan.average_s = average_s;
     return plan;
 }
+
+/// With the better of 4 and 2 bits, if an average with 4 takes this time.
+double best_time_of(const Plan &plan, double average_s, double machines) {
+    const Plan fine = with_average(with_bits(plan, 4), average_s);
+    return std::min(time_of(fine, machines), 1.08 * time_of(with_bits(fine, 2), machines));
+}
+
+/// That a member sends for an average with 4 bits.
+double bytes_with_newcomer(const Plan &plan) { return 4.25 / 4.0 * real(plan.elements * plan.members) / real(plan.members + 1); }
 
 /// A longer overlap costs more than the rounding to 4 bits does. The rounding to 2 bits costs about a tenth.
 /// The thresholds of the two directions are apart, so that noise does not change the bits back and forth.
@@ -171,8 +181,11 @@ void count_costs(Plan &plan, const SyncMeasures &measures, std::uint64_t taken) 
     const double excess = plan.excess_bytes + (plan.members > 1 ? plan.sent_bytes : 0.0) - real(taken) * allowance_of(plan);
     plan.excess_bytes = plan.most_bytes_per_s > 0.0 ? std::max(excess, -plan.sent_bytes) : 0.0;
     if (plan.average_s == 0.0 || measures.serves) return;
-    const bool is_costly = plan.average_s >= kLeastLinkS && time_of(plan) > kTolerated * time_of(with_average(plan, 0.0));
-    plan.costly_steps = is_costly ? plan.costly_steps + taken : 0;
+    const bool blocks_often = plan.blocking_syncs * steps_in(plan, plan.average_s) > 0.25 * std::max(plan.counted_steps, 100.0);
+    const bool is_costly = plan.average_s >= kLeastLinkS / (blocks_often ? 2.0 : 1.0) &&
+                           time_of(plan) > kTolerated * time_of(with_average(plan, 0.0));
+    const auto blocked = static_cast<std::uint64_t>(measures.blocks ? steps_in(plan, plan.average_s) : 0.0);
+    plan.costly_steps = is_costly ? plan.costly_steps + taken + blocked : 0;
 }
 
 std::string budget_text(const Plan &plan) {
@@ -209,6 +222,8 @@ Plan Plan::after(const SyncMeasures &measures) const {
     next.cost = smoothed(cost, measures.cost);
     next.taken_steps = smoothed(taken_steps, real(taken));
     next.served_steps = measures.serves ? served_steps + std::max<std::uint64_t>(taken, 1) : 0;
+    next.follower_average_s =
+        measures.follower_bytes_per_s > 0.0 ? bytes_with_newcomer(next) / measures.follower_bytes_per_s : 0.0;
     next.served_syncs = measures.serves ? served_syncs + 1 : 0;
     if (measures.most_steps == 0.0 && next.members != members) next.whole_from = 0;  // the holder is gone, or pauses
     if (measures.lacks_links) next.ring_until = syncs + kSyncsInRing;
@@ -253,7 +268,8 @@ std::uint64_t Plan::most_steps_ahead() const { return std::max<std::uint64_t>(10
 /// The gap grows, because many newcomers can share the members' links, and because a device's averages are fetched as float32.
 double Plan::gap_after_s(double own_average_s) const {
     if (!serves(*this)) return 0.0;
-    const double gap_s = std::min(3.0 + real(served_syncs) / 3.0, 12.0) * own_average_s + kFetchGapS;
+    const double gap_s =
+        std::min(3.0 + real(served_syncs) / 3.0, 12.0) * std::max(own_average_s, follower_average_s) + kFetchGapS;
     return std::min(gap_s, std::max(8.0, length_of(*this) / 8.0) * step_s);
 }
 
@@ -292,13 +308,35 @@ LinkMeasures Plan::slow_among(std::vector<ProbedLink> links) const {
     return best;
 }
 
+/// A newcomer's speed is not known, so it counts like a member, less the tolerance that its fetch would use up.
+double Plan::least_link(const std::vector<double> &candidates) const {
+    if (members < 2 || average_s == 0.0) return 0.0;
+    const Plan fine = with_bits(*this, 4);
+    const auto longest_kept_s = [&](std::vector<ProbedLink> links) {
+        for (ProbedLink &link : links)
+            link.speed = std::max(0.0, 1.0 - (kTolerated - 1.0) * real(members + links.size()) / real(links.size()));
+        links.insert(links.end(), members, {fine.average_s});
+        const double slowest_s = std::ranges::max(links, {}, &ProbedLink::time_s).time_s;
+        const LinkMeasures slow = with_average(fine, slowest_s).slow_among(links);
+        return slow.slow_members != 0 ? slow.others_s : slowest_s;
+    };
+    const double bytes = bytes_with_newcomer(*this);
+    double alone_s = std::max(kLeastLinkS, fine.average_s);
+    for (const double factor : {256.0, 16.0, 4.0, 2.0, 1.4, 1.2, 1.1})
+        alone_s = std::max(alone_s, longest_kept_s({{factor * alone_s}}));
+    std::vector<ProbedLink> all(candidates.size());
+    std::ranges::transform(candidates, all.begin(), [&](double rate) { return ProbedLink{bytes / rate}; });
+    const double together_s = longest_kept_s(all);
+    return bytes / (together_s > alone_s ? 1.1 * together_s : alone_s);
+}
+
 double Plan::settled_average_s() const {
     return syncs > members_since + kSyncsPerRound && served_steps == 0 ? with_bits(*this, 4).average_s : 0.0;
 }
 
 double Plan::gain_without(const LinkMeasures &links, double others_average_s) const {
-    return time_of(*this, links.others_speed + links.slow_speed) /
-           time_of(with_bits(with_average(with_bits(*this, 4), others_average_s), bits), links.others_speed);
+    return best_time_of(*this, with_bits(*this, 4).average_s, links.others_speed + links.slow_speed) /
+           best_time_of(*this, others_average_s, links.others_speed);
 }
 
 bool Plan::differs_much(const Plan &logged) const {

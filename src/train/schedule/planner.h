@@ -22,15 +22,16 @@ struct SyncMeasures {
     std::uint64_t step = 0;  ///< the largest inner step of a member
     std::uint64_t run_steps = 0;
     std::uint64_t members = 0;
-    double step_s = 0.0;            ///< of the fastest member
-    double average_s = 0.0;         ///< of the sync before, without the wait for other members
-    double cost = 0.0;              ///< the most steps that a program has lost to the arithmetic of a sync
-    bool serves = false;            ///< a newcomer is fetching the state
-    std::uint64_t elements = 0;     ///< of the fragment
-    double sent_bytes = 0.0;        ///< the most that a member has sent for the sync before
-    double most_bytes_per_s = 0.0;  ///< the smallest budget of a member
-    bool blocks = false;            ///< programs wait for this sync
-    bool lacks_links = false;       ///< two members cannot be linked
+    double step_s = 0.0;                ///< of the fastest member
+    double average_s = 0.0;             ///< of the sync before, without the wait for other members
+    double cost = 0.0;                  ///< the most steps that a program has lost to the arithmetic of a sync
+    bool serves = false;                ///< a newcomer is fetching the state
+    double follower_bytes_per_s = 0.0;  ///< the slowest measured link of such a newcomer
+    std::uint64_t elements = 0;         ///< of the fragment
+    double sent_bytes = 0.0;            ///< the most that a member has sent for the sync before
+    double most_bytes_per_s = 0.0;      ///< the smallest budget of a member
+    bool blocks = false;                ///< programs wait for this sync
+    bool lacks_links = false;           ///< two members cannot be linked
     /// The steps in the heaviest contribution, their mean by weight, and the most in any.
     double lead_steps = 0.0, mean_steps = 0.0, most_steps = 0.0;
 };
@@ -75,6 +76,7 @@ struct Plan {
     /// Running means. A sync takes more than `interval` while averages are slower than planned.
     double step_s = 0.0, average_s = 0.0, cost = 0.0, taken_steps = 0.0;
     double last_average_s = 0.0;
+    double follower_average_s = 0.0;                   ///< that the link of the slowest newcomer would need
     double delay_s = 0.0;                              ///< the part of `average_s` that an average without bytes takes too
     double blocking_syncs = 0.0, counted_steps = 0.0;  ///< both fade, so their ratio is a recent one
     double most_bytes_per_s = 0.0, sent_bytes = 0.0;
@@ -90,7 +92,7 @@ struct Plan {
     double overlap() const;
     /// 2, 4 or 8; 32 for a fragment that is too small to gain from quantization.
     std::uint32_t bits_for(std::size_t count, std::uint64_t peers) const;
-    /// Whether an average requests links between all members, so that it rounds only twice.
+    /// Whether an average requests the links of a grid, so that it rounds at most three times.
     bool makes_links(std::uint64_t peers) const;
     /// Whether it delays an average if a member sends a summary of this size to each other one.
     bool has_costly_summary(std::size_t bytes) const;
@@ -98,8 +100,6 @@ struct Plan {
     std::uint64_t most_steps_ahead() const;
     /// The time between an average of this duration and the next one, in which newcomers fetch.
     double gap_after_s(double own_average_s) const;
-    /// The rate of the slowest link, or less; 0: not known.
-    double link_bytes_per_s() const { return members > 1 && average_s > 0.0 ? sent_bytes / average_s : 0.0; }
     /// Whether such gaps have left far more steps unsent than a planned round has.
     bool has_had_long_gaps() const;
     double weight_for(double own_step_s) const;
@@ -108,8 +108,11 @@ struct Plan {
     bool needs_delay() const;
     /// Whether they must look for slow links now.
     bool needs_probe() const;
-    /// The members without which the run seems to reach its model sooner; there can be none.
+    /// The members without which the run seems to reach its model sooner; there can be none. Admissions, gaps and rests all
+    /// follow this one decision.
     LinkMeasures slow_among(std::vector<ProbedLink> links) const;
+    /// The bytes per second from which slow_among() keeps a newcomer, alone or with those of these rates. 0: it keeps any.
+    double least_link(const std::vector<double> &candidates) const;
     /// The time of an average with 4 bits; 0 until these members have measured it undisturbed.
     double settled_average_s() const;
     /// How many times sooner the run reaches its model without the slow members, if an average with 4 bits then takes this time.

@@ -190,11 +190,45 @@ TEST_F(AnyFleet, ShortOutageRefusesNoNewcomer) {
     EXPECT_LT(newcomer.first_step, 320U);
 }
 
-TEST_F(AnyFleet, NewcomerThatStaysFarSlowerIsRefused) {
+TEST_F(AnyFleet, NewcomerThatStaysFarSlowerRests) {
+    length = 800;
     const Machine &newcomer = add_newcomer_whose_sources_stall(1min);
     run();
-    EXPECT_THAT(newcomer.outcome.what(), HasSubstr("cannot help, and has not joined"));
+    EXPECT_THAT(log, HasSubstr("cannot help, and has not joined"));
+    EXPECT_THAT(newcomer.outcome.what(), HasSubstr("the run has ended during the rest"));
     EXPECT_TRUE(machines[0].outcome && machines[0].w == machines[1].w) << log;
+}
+
+TEST_F(AnyFleet, NobodyMakesRoomForAPoorLink) {
+    add_founders(4);
+    const Machine &fifth = add({.at = 2s, .link = kHomeLink / 4});
+    machines[0].before_step = [](Machine &own) { EXPECT_LE(own.status.round_steps, 8U); };
+    run();
+    EXPECT_TRUE(fifth.status.cannot_help) << log;
+    EXPECT_EQ(machines[0].status.world_size, 4U);
+}
+
+TEST_F(AnyFleet, HomeLinksJoinANearPair) {
+    length = 1000;
+    add_founders(2);
+    for (int i = 0; i < 4; ++i)
+        add({.at = 2s, .link = kHomeLink});
+    machines[0].before_step = [&](Machine &own) { length = own.status.world_size == 6 ? 0 : length; };
+    run();
+    EXPECT_LT(machines[0].status.inner_steps, 500U) << log;
+}
+
+TEST_F(AnyFleet, CallsReachThePausingProgramsOfALargeFleet) {
+    length = 40;
+    elements = 64;
+    add_founders(27);
+    config.min_peers = 26;
+    for (const std::size_t i : {6, 7, 13})
+        machines[i].before_step = [](Machine &own) { own.process->spend(own.status.inner_steps == 5 ? 2s : 0s); };
+    at_step(12, [&] { simulation.kill(*machines[12].process); });
+    at_step(38, [&] { EXPECT_GT(machines[0].status.outer_steps, 12U); });
+    run();
+    EXPECT_TRUE(machines[0].w == machines[13].w) << log;
 }
 
 TEST_F(AnyFleet, LoneMemberLeavesWithItsHeldSteps) {

@@ -15,6 +15,21 @@ TEST(Epochs, UnequalMachinesEndTogether) {
     fleet.check();
 }
 
+TEST(Epochs, NobodyWaitsForALongValidation) {
+    for (const std::uint32_t processes : {1U, 2U}) {
+        const Machine slow{.step = milliseconds(400), .evaluation = seconds(9)};
+        Fleet fleet({.machines = {{}, {}, slow, {.at = seconds(7)}},
+                     .epochs = 8,
+                     .evaluates_every = 330,
+                     .min_peers = 3,
+                     .processes = processes});
+        const Time limit = fleet.simulation.now() + seconds(30);
+        fleet.run([&] { return fleet.simulation.now() > limit; }, [&] { EXPECT_EQ(fleet.of(0).models.size(), 8U); });
+        fleet.check();
+        EXPECT_EQ(fleet.of(2).models.size(), 8U);
+    }
+}
+
 TEST(Epochs, HoldWhereverAPeerIsKilled) {
     for (const std::uint32_t processes : {1U, 2U}) {
         const Script script{.machines = {{.step = usual_step()},

@@ -1,0 +1,56 @@
+// Measures the link of a peer that is no member: up to four members send its bytes back. They make no room for that.
+#pragma once
+
+#include <algorithm>
+#include <optional>
+
+#include "kernel/hash.h"
+#include "train/bytes.h"
+#include "train/catch_up/catch_up_notes.h"
+#include "train/run/clock.h"
+#include "wire/fetch_calls.h"
+
+namespace pccl::train {
+
+class LinkEcho {
+public:
+    /// For a test of this rate. It lasts so long that neither a busy processor nor the start of TCP decides.
+    static std::size_t bytes_for(double bytes_per_s, double round_trip_s) {
+        return static_cast<std::size_t>(std::clamp(bytes_per_s * std::clamp(20.0 * round_trip_s, 0.5, 5.0), 1024.0, 32e6));
+    }
+
+    /// The bytes are noise, because links can compress. The answers to an earlier echo no longer count.
+    void send(wire::FetchCalls &calls, std::span<const PeerId> members, std::size_t bytes, Clock::Time now) {
+        constexpr std::size_t kMostPartners = 4;
+        std::vector<std::byte> note;
+        append(note, CatchUpAsk{.piece = kEcho});
+        awaited_ = std::max(std::clamp<std::size_t>(bytes / 1024, 4, 32), 1 + 2 * bytes / wire::kMaxFetchAskBytes);
+        for (std::uint64_t word = ++number_; note.size() <= sizeof(CatchUpAsk) + bytes / awaited_;
+             word = kernel::checksum(&word, sizeof word))
+            append(note, word);
+        for (std::size_t i = 0; i < awaited_; ++i)
+            calls.ask(members[i % std::min(members.size(), kMostPartners)], note);
+        sent_at_ = now;
+        bytes_ = bytes;
+    }
+    /// Takes the bytes after an answer's head. True: the echo is now complete.
+    bool completes(std::span<const std::byte> bytes) {
+        std::uint64_t number = 0;
+        return take(bytes, number) && number == number_ && awaited_ != 0 && --awaited_ == 0;
+    }
+    void cancel() { awaited_ = 0; }
+
+    bool is_open() const { return awaited_ != 0; }
+    Clock::Time sent_at() const { return sent_at_; }
+    /// The two directions overlap only in part.
+    double bytes_per_s(Clock::Time now) const {
+        return 1.2 * static_cast<double>(bytes_) / std::max(seconds_of(now - sent_at_), 1e-6);
+    }
+
+private:
+    Clock::Time sent_at_;
+    std::uint64_t number_ = 0;
+    std::size_t awaited_ = 0, bytes_ = 0;
+};
+
+}  // namespace pccl::train
