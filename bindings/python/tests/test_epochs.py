@@ -304,3 +304,22 @@ def test_programs_in_c_share_epochs(master, tmp_path):
     first, second = all_at_once(*(functools.partial(run, [tmp_path / "peer", master, batch]) for batch in ("3", "8")))
     (*places, model), (*more, other) = first.split(), second.split()
     assert sorted(map(int, places + more)) == list(range(2000)) and model == other
+
+
+def test_peer_that_stops_before_its_late_validations_has_the_last_buffers(master):
+    def live(rank):
+        model = nn.BatchNorm1d(4)
+        with Participant(model, master=master, loader=range(12), epochs=4, min_peers=2, scale_lr=False) as peer:
+            for _ in peer.epochs():
+                for _ in peer.batches():
+                    time.sleep(0.02)
+                    model(torch.randn(8, 4))
+                    peer.step()
+                if rank:
+                    until(lambda: len(means) == 4, 30, "the other peer does not wait")
+                    break
+                means.append(model.running_mean.tolist())
+        return model.running_mean.tolist()
+
+    means = []
+    assert all_at_once(*[functools.partial(live, rank) for rank in (0, 1)]) == 2 * means[-1:]

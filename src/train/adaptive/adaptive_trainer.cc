@@ -107,7 +107,7 @@ Status AdaptiveTrainer::await_run(std::uint64_t most_ahead) {
 }
 
 Status AdaptiveTrainer::show_model(const std::string &attachment) {
-    if (schedule_.has_present_model(facts())) return {};
+    if (schedule_.has_present_model(facts()) || !epoch_models_.empty()) return {};
     if (participation_.step(true)) PCCL_TRY(participation_.take_missed_outcome());
     PCCL_TRY(await_run(0));
     return schedule_.has_present_model(facts()) ? Status{} : evaluate(attachment);
@@ -129,6 +129,9 @@ Status AdaptiveTrainer::serve_newcomers() {
 }
 
 Status AdaptiveTrainer::conclude_with_last_round() {
+    // A program that ends before its late validations gets the newest model, and needs the attachment of that.
+    const bool is_holding = schedule_.stage() == Stage::holding && !schedule_.attachment().empty();
+    const std::string newest = epoch_models_.empty() ? "" : is_holding ? schedule_.attachment() : epoch_models_.back().attachment;
     epoch_models_.clear();
     const bool ends_run = run_steps_ != 0 && clock() >= run_steps_ && !schedule_.has_present_model(facts());
     if (participation_.missed_outcome() && ends_run) PCCL_TRY(await_run(0));
@@ -140,7 +143,9 @@ Status AdaptiveTrainer::conclude_with_last_round() {
     if (!epochs_ && common_order().kind == RunOrder::Kind::pause && consensus_.is_single_process() &&
         (run_steps_ == 0 || step < run_steps_))
         state_.counters.inner_steps = std::max(state_.counters.inner_steps, step);
-    return conclude();
+    PCCL_TRY(conclude());
+    attachment_ = newest;
+    return {};
 }
 
 Status AdaptiveTrainer::conclude() {

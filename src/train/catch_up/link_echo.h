@@ -31,12 +31,15 @@ public:
         for (std::size_t i = 0; i < awaited_; ++i)
             calls.ask(members[i % std::min(members.size(), kMostPartners)], note);
         sent_at_ = now;
-        bytes_ = bytes;
+        note_bytes_ = bytes / awaited_;
+        bytes_ = 0;
     }
     /// Takes the bytes after an answer's head. True: the echo is now complete.
     bool completes(std::span<const std::byte> bytes) {
         std::uint64_t number = 0;
-        return take(bytes, number) && number == number_ && awaited_ != 0 && --awaited_ == 0;
+        if (!take(bytes, number) || number != number_ || awaited_ == 0) return false;
+        bytes_ += note_bytes_;
+        return --awaited_ == 0;
     }
     void cancel() { awaited_ = 0; }
 
@@ -50,7 +53,7 @@ public:
 private:
     Clock::Time sent_at_;
     std::uint64_t number_ = 0;
-    std::size_t awaited_ = 0, bytes_ = 0;
+    std::size_t awaited_ = 0, note_bytes_ = 0, bytes_ = 0;
 };
 
 }  // namespace pccl::train

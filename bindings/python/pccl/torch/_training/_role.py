@@ -484,6 +484,8 @@ class Role:
         self.model.reshard()
         status = self._call(lambda: self.library.finish(limit, last_round), Access.SEARCH)
         if self.phase is Phase.FINISHED:
+            if self.buffers is not None and (newer := self._of_first_replica(self.library.take_attachment())):
+                self.buffers.load(newer)
             self.program.end(lambda values, averaged: self._make_equal(values, averaged, limit))
         self._masters.tell()
         return status
