@@ -66,6 +66,12 @@ def runs_a_trainer(session, command):
     assert "finished" in succeeds(session, f"PCCL_MASTER=$(cat join) {command.replace('s3://', '')}")
 
 
+def finds_nothing_to_share(session, command):
+    """Without the trainer. bindings/python/tests/test_share.py has real ones."""
+    command = command.replace("trl sft", "true").replace("--host", f"--host=127.0.0.1:{free_port()}")
+    assert "nothing has attached" in succeeds(session, command, allowed=(1,))
+
+
 def runs_elsewhere(_session, _command):
     """In tests/examples/machines_test.py, on several machines."""
 
@@ -105,6 +111,7 @@ COMMANDS = {
     "pccl-trace merge": merges,
     "pccl-doctor --machines 3": of_three,
     "pccl-run torchrun": runs_elsewhere,
+    "pccl-run --share": finds_nothing_to_share,
     "pccl-run": runs_a_trainer,
     "pccl-relay": relays,
     "pccl-ctl": changes_the_run,

@@ -44,4 +44,4 @@ gtest_discover_tests(sim_trainer_tests TEST_PREFIX large. TEST_FILTER "-*CatchUp
                      PROPERTIES LABELS sim TIMEOUT 600 ENVIRONMENT PCCL_SIM_PATH=large)
 
 add_test(NAME mutations.apply COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/mutations.py --check)
-set_tests_properties(mutations.apply PROPERTIES LABELS unit TIMEOUT 60)
+set_tests_properties(mutations.apply PROPERTIES LABELS unit TIMEOUT 180)

@@ -65,8 +65,8 @@ std::vector<ProbedLink> links_of(std::initializer_list<std::pair<std::size_t, do
 }
 
 TEST(Planner, ChoiceOfMachinesIgnoresTheirOrderAndGainsFromEach) {
-    std::mt19937 random(1);
-    for (int trial = 0; trial < 200; ++trial) {
+    for (unsigned seed = 0; seed < 200; ++seed) {
+        std::mt19937 random(seed);
         Plan plan = settled(four_with(1.0, 300 + random() % 5000));
         plan.bits = 4;
         std::vector<ProbedLink> links(2, {0.1});
