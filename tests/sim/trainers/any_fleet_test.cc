@@ -218,15 +218,16 @@ TEST_F(AnyFleet, HomeLinksJoinANearPair) {
     EXPECT_LT(machines[0].status.inner_steps, 500U) << log;
 }
 
+/// The killed machine takes a call to machine 13 with it. The repetition comes after a second, long before the pause ends.
 TEST_F(AnyFleet, CallsReachThePausingProgramsOfALargeFleet) {
-    length = 40;
+    length = 60;
     elements = 64;
     add_founders(27);
     config.min_peers = 26;
     for (const std::size_t i : {6, 7, 13})
-        machines[i].before_step = [](Machine &own) { own.process->spend(own.status.inner_steps == 5 ? 2s : 0s); };
+        machines[i].before_step = [](Machine &own) { own.process->spend(own.status.inner_steps == 5 ? 4s : 0s); };
     at_step(12, [&] { simulation.kill(*machines[12].process); });
-    at_step(38, [&] { EXPECT_GT(machines[0].status.outer_steps, 12U); });
+    at_step(58, [&] { EXPECT_GT(machines[0].status.outer_steps, 12U); });
     run();
     EXPECT_TRUE(machines[0].w == machines[13].w) << log;
 }
