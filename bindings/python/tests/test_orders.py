@@ -128,6 +128,8 @@ def test_directory_that_fails_is_named_with_its_cause(fleet):
     assert "(ohio) cannot save" in problem["what"] and "(lyon) has saved" in text
     assert f"(ohio) could not save: {problem['evidence']}" in text
     assert "(ohio) could not save" in fleet.ctl("pause", exit_status=1)
+    (fleet.folder / "ohio").unlink()
+    until((fleet.folder / "ohio/model.safetensors").exists, 30, "the peer tries again")
 
 
 @pytest.mark.parametrize(("action", "state"), [("pause", "paused"), ("finish", "finished")])

@@ -348,10 +348,10 @@ class Saver:
             self._job = Job(write)
 
     def end(self, write: Write | None, is_needed: Callable[[], bool] = lambda: False) -> None:
-        """After `begin_last`. It keeps trying while the save `is_needed`. An operator learns only the last outcome."""
+        """After `begin_last`. It keeps trying while the save `is_needed`. An operator learns of the third failure."""
         if write is not None and (job := self._job) is not None:
             self._await(job)
-            pauses_s, until = list(_LAST_PAUSES_S), time.monotonic() + _PATIENCE_S
+            pauses_s, until, has_reported = list(_LAST_PAUSES_S), time.monotonic() + _PATIENCE_S, False
             while job.error and not isinstance(
                 job.error.__cause__ or job.error, FloatingPointError | FileExistsError | ValueError
             ):
@@ -360,6 +360,9 @@ class Saver:
                     break
                 if len(pauses_s) == 1 and is_needed():
                     _tell(f"the last save to {self.url} fails: {job.error}. This peer keeps trying for {_PATIENCE_S:.0f} s")
+                if (is_slow or not pauses_s) and not has_reported:
+                    has_reported = True
+                    self._report(self._step, job.error)
                 time.sleep(pauses_s.pop(0) if pauses_s else _LAST_PAUSES_S[-1])
                 self._await(job := Job(write))
             self._report(self._step, job.error)
