@@ -27,7 +27,7 @@ def file_with(text, path):
 
 FAULTS = {
     "host name": (file_with("127.0.0.1 localhost", "/etc/hosts"), "has no address|cannot reach"),
-    "port": ("python3 -c 'import socket, time; s = socket.create_server((\"\", 48149)); print(1, flush=True); time.sleep(20)' > /dev/null 2>&1 & sleep 0.5", "48149 is taken"),
+    "port": ("(python3 -c 'import socket, time; s = socket.create_server((\"\", 48149)); print(1, flush=True); time.sleep(20)' 2> /dev/null &) | read -r _", "48149 is taken"),
     "congestion": (file_with("reno cubic", "/proc/sys/net/ipv4/tcp_available_congestion_control"), "modprobe tcp_bbr"),
     "buffers": ("echo '4096 65536 262144' > /proc/sys/net/ipv4/tcp_wmem", "at most 20 Mbit/s over a path of 100 ms"),
     "file limit": ("ulimit -n 1024", r"ulimit -n 4096"),
