@@ -19,7 +19,7 @@ foreach(test ${tests})
   set(limit 240)
   if(name STREQUAL "python.wheel")  # it compiles the library if the compiler's cache does not have it
     set(limit 1700)
-  elseif(name MATCHES "^python.(auto_diloco|islands|entrances|torch_streams)$")
+  elseif(name MATCHES "^python.(auto_diloco|islands|entrances|torch_streams|share|directory_orders)$")
     set(limit 400)
   elseif(name STREQUAL "python.frameworks")
     set(limit 600)

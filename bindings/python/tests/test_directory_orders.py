@@ -252,13 +252,6 @@ def test_save_without_free_memory_goes_through_a_file(tmp_path, monkeypatch, cap
     assert "each save blocks" in capfd.readouterr().err
 
 
-def test_disk_that_another_program_fills_costs_two_checkpoints(tmp_path, monkeypatch):
-    removals = []
-    monkeypatch.setattr(_catalogue.Catalogue, "give_way", lambda *_, **__: not removals.append(1) and len(removals) < 9)
-    monkeypatch.setattr(_store._Disk, "_fill", failing(errno.ENOSPC))
-    assert alone(tmp_path).peer.save_failure and len(removals) == 2
-
-
 @pytest.mark.parametrize(("resumed", "action"), [(1, "displaces"), (2, "replaces")])
 def test_only_its_continuation_replaces_a_final_model(resumed, action):
     final = {"pccl.lineage": "a", "pccl.step": "20", "pccl.stage": "finished", "pccl.founding": "2"}

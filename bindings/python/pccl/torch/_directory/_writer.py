@@ -59,7 +59,7 @@ class Writer:
         self.written = ""
         """The last folder that has this process's files."""
         self._others: tuple[int | None, set[str]] = None, set()
-        self._sightings = self._given_way = self.resumed = 0
+        self._sightings = self.resumed = 0
         """`resumed` is the founding of the checkpoint that this peer has loaded."""
         self._frozen: dict[str, int] = {}
         """Checksums from before the snapshot. If they still hold after it, it has the values of its own moment."""
@@ -86,14 +86,13 @@ class Writer:
             if self._rank == 0:
                 whole = self._await_others(folder, _job.STALL_S / 2 + 2 * (time.monotonic() - began))
                 self._complete(whole, snapshot, exports)
-            self._failed, self._given_way = "", 0
+            self._failed = ""
         except (FileNotFoundError, Damaged):  # a peer with a further checkpoint can have removed the folder
             self.written = ""
             if not any(one.folder != folder and one.progress >= snapshot.manifest["progress"] for one in catalogue.scan()):
                 raise
 
     def _with_room(self, work: Callable[[], object]) -> None:
-        """A save needs the room of at most two checkpoints. If that has not helped, something else fills the disk."""
         while True:
             try:
                 work()
@@ -103,9 +102,8 @@ class Writer:
                     raise
                 self._catalogue.scan()
                 self._catalogue.remove_leftovers(math.inf)
-                if self._given_way >= 2 or not self._catalogue.give_way(with_ordered=True):
+                if not self._catalogue.give_way(with_ordered=True):
                     raise
-                self._given_way += 1
 
     def _complete(self, checkpoint: Checkpoint, snapshot: Snapshot, exports: bool) -> None:
         """The removal comes first, because it makes room for the export."""
