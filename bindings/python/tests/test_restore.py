@@ -191,7 +191,8 @@ def validating(folder, stops_in=None, accumulates=1):
 
 
 @pytest.mark.parametrize(("epoch", "accumulates"), [(0, 1), (1, 2), (2, 1)])
-def test_interrupted_validation_is_repeated(tmp_path, epoch, accumulates):
+def test_interrupted_validation_is_repeated(tmp_path, epoch, accumulates, monkeypatch):
+    monkeypatch.setattr("pccl.torch._directory._saver._CHEAP_S", 60.0)  # after a slow copy, an earlier one stands in
     unbroken = validating(None, None, accumulates)
     for _ in range(2):
         validating(tmp_path, epoch, accumulates)
