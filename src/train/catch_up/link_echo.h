@@ -14,7 +14,7 @@ namespace pccl::train {
 
 class LinkEcho {
 public:
-    /// For a test of this rate. It lasts so long that neither a busy processor nor the start of TCP decides.
+    /// Returns the size of an echo that tests this rate. A busy processor or TCP's slow start would distort a smaller one.
     static std::size_t bytes_for(double bytes_per_s, double round_trip_s) {
         return static_cast<std::size_t>(std::clamp(bytes_per_s * std::clamp(20.0 * round_trip_s, 0.5, 5.0), 1024.0, 32e6));
     }

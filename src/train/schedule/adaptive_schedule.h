@@ -36,7 +36,7 @@ public:
     /// The steps by which this program was ahead of the run at its last sync, because its contribution did not count.
     std::uint64_t uncounted_steps() const { return uncounted_steps_; }
     bool has_sent_all() const { return std::ranges::max(unsent_, {}, &Steps::count).count == 0; }
-    /// Of the model that this peer holds.
+    /// Returns the attachment of the model that this peer holds.
     const std::string &attachment() const { return full_.attachment; }
     std::uint64_t run_step() const { return run_step_; }
     /// The steps that a run must still send if it resumes from the present state.
