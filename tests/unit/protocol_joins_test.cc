@@ -250,6 +250,16 @@ TEST(Joins, RunIsFinishedOnlyWhenAFinisherHasSaved) {
     } while (std::ranges::next_permutation(order).found);
 }
 
+TEST(Joins, OnlyAFinisherLeavesAnEndToConfirm) {
+    for (const RunState state : {RunState::running, RunState::paused, RunState::finished}) {
+        RunMemory memory = after_restart(RunState::running, 300);
+        RunRecord record{kRun, 0, kLength, {kLastSaved, kLastSaved}, state};
+        memory.finish(heir_of(kRun), LoopEnd::own, record, {}, true);
+        record.state = RunState::finished;
+        EXPECT_EQ(memory.confirm_end({}, record, {}), state == RunState::finished);
+    }
+}
+
 TEST(Joins, SavedRunsWithOtherDataNeverMerge) {
     for (const Standing standing : {Standing::loaded, Standing::member}) {
         for (unsigned variant = 0; variant < 18; ++variant) {
