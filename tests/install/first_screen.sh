@@ -27,8 +27,10 @@ typed() {
 }
 cd ~/pccl
 END
+    # The lines with pccl-run need a user's trainer and a second machine.
     # shellcheck disable=SC2016 # the backticks are those of Markdown
-    sed -n '/^## /q; /^```/,/^```/d; s/^    //p' "$machine/root/pccl/README.md" | while read -r command; do printf 'typed %q\n' "$command"; done
+    sed -n '/^## /q; /^```/,/^```/d; /^    pccl-run /d; s/^    //p' "$machine/root/pccl/README.md" |
+        while read -r command; do printf 'typed %q\n' "$command"; done
     # shellcheck disable=SC2016 # the machine expands it
     echo 'typed "python tests/readme/train_with_torch.py $(command -v pccl-master)"'
 } >"$machine/root/commands"
