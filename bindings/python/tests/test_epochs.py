@@ -7,6 +7,7 @@ import itertools
 import pathlib
 import random
 import subprocess
+import threading
 import time
 
 import pccl
@@ -324,3 +325,29 @@ def test_peer_that_stops_before_its_late_validations_has_the_last_buffers(master
 
     means = []
     assert all_at_once(*[functools.partial(live, rank) for rank in (0, 1)]) == 2 * means[-1:]
+
+
+def test_stop_within_an_epoch_keeps_recent_buffers(master):
+    """The late peer is the founder, whose buffers all get. The inputs of an epoch have its number as their mean."""
+    has_joined, has_stopped = threading.Event(), threading.Event()
+
+    def live(is_late):
+        assert is_late or has_joined.wait(30)
+        model = nn.BatchNorm1d(1, momentum=1.0)
+        with Participant(model, master=master, loader=range(40), epochs=6, scale_lr=False) as peer:
+            has_joined.set()
+            for epoch in peer.epochs():
+                for number, _ in enumerate(peer.batches()):
+                    time.sleep(0.05)
+                    model(torch.tensor([[-1.0], [1.0]]) + epoch)
+                    model.bias.data += 0.01
+                    peer.step()
+                    if epoch == 3 and number == 20:
+                        has_stopped.set()
+                        break
+                if has_stopped.wait(60 if is_late else 0):
+                    break
+            peer.finish(early_stop=True)
+        return model.running_mean.item()
+
+    assert all_at_once(functools.partial(live, True), functools.partial(live, False)) in ([2, 2], [3, 3])

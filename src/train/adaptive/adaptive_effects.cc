@@ -218,7 +218,8 @@ Status AdaptiveTrainer::carry_out(const adaptive::ShowModel &effect, Answer &ans
         static_cast<void>(arithmetic_->subtract(fragment, state_.base, own));
         arithmetic_->multiply(own, -1.0F, fragment.count);
     }
-    attachment_ = effect.attachment;
+    // The model of a finish has no attachment. A late program then needs the newest one that it has missed.
+    attachment_ = effect.attachment.empty() ? unseen_attachment_ : effect.attachment;
     unseen_attachment_.clear();
     status_.events |= PCCL_TRAINER_RUN_MODEL;
     answer = done;
