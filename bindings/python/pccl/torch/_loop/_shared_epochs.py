@@ -6,6 +6,7 @@ The library's *position* counts the places of the run. The *step* is the one at 
 from __future__ import annotations
 
 import collections
+import itertools
 import math
 from collections.abc import Iterator
 from numbers import Real
@@ -61,8 +62,8 @@ class SharedEpochs:
         self._sizes: collections.Counter[int] = collections.Counter()
         self._batches = self._samples = 0
         """Those that the program has got since its last step."""
-        self._first_rates: tuple[int, list[float]] = -1, []
-        """The last epoch with a step, and the learning rates at its first one."""
+        self._peak_rates: tuple[int, list[float]] = -1, []
+        """The last epoch with a step, and the highest learning rates in it."""
         self.stops: list[int] = []
         """A skip ends at the last multiple of these that it crosses, unless it ends the epoch. Peers evaluate and save there."""
 
@@ -128,13 +129,17 @@ class SharedEpochs:
         return samples
 
     def note_rates(self, groups: list[dict[str, Any]]) -> None:
-        """At a step. Only a jump of the rate excuses far longer steps at the beginning of an epoch."""
-        epoch, before = self._first_rates
+        """At a step. Only a jump of the rate excuses far longer steps at the beginning of an epoch.
+
+        A peer that has just started has seen no jump. A rate on a device is read once in an epoch, because reading waits for it.
+        """
+        (epoch, peaks), given = self._peak_rates, [group.get("lr", 0) for group in groups]
         if epoch != self.epoch:
-            rates = [float(group.get("lr") or 0) for group in groups]
-            is_steady = len(rates) == len(before) > 0 and all(now <= 2 * then for now, then in zip(rates, before, strict=True))
-            self._first_rates = self.epoch, rates
-            self._role.library.set_steady_rate(is_steady)
+            self._peak_rates = self.epoch, (rates := [float(one or 0) for one in given])
+            has_jumped = any(now > 2 * then for now, then in itertools.zip_longest(rates, peaks, fillvalue=0.0))
+            self._role.library.set_steady_rate(bool(rates) and not (peaks and has_jumped))
+        elif all(getattr(one, "is_cpu", True) for one in given):
+            peaks[:] = [max(float(now or 0), then) for now, then in itertools.zip_longest(given, peaks, fillvalue=0.0)]
 
     def describe(self) -> dict[str, Any]:
         """For newcomers and checkpoints."""
