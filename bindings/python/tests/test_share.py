@@ -195,3 +195,29 @@ def test_trainer_saves_on_a_signal_to_all_processes(kind, launch, join, tmp_path
     first.find("(?s)batch\n.*batch\n")
     terminate_all(first)
     assert "\nexport" not in first.ends() and any(tmp_path.glob("a/**/whole.json"))
+
+
+WITH_LAUNCHER = """
+import os, time, torch, pccl.torch, torch.distributed as dist
+def work(rank):
+    dist.init_process_group("gloo", init_method=f"file://{os.getcwd()}/store{os.getppid()}", rank=rank, world_size=2)
+    model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(1, 1))
+    with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, loader=range(9000), epochs=1, checkpoint_dir="saved") as peer:
+        for _ in peer.batches():
+            print(f"at {peer.steps}\\n", end="", flush=True)
+            model.module.bias.data += 1
+            time.sleep(0.02)
+            peer.step()
+torch.multiprocessing.start_processes(work, nprocs=2, start_method="fork")
+"""
+
+
+def test_workers_of_a_launcher_save_on_a_signal_to_all_processes(launch, join):
+    first = launch(sys.executable, "-c", WITH_LAUNCHER, PCCL_MASTER=join, GLOO_SOCKET_IFNAME="lo")
+    first.find("at 30\n")
+    terminate_all(first)
+    assert "Traceback" not in first.ends()
+    again = launch(sys.executable, "-c", WITH_LAUNCHER, PCCL_MASTER=join, GLOO_SOCKET_IFNAME="lo")
+    assert int(again.find(r"(?m)^at (\d+)\n")) >= 20
+    terminate_all(again)
+    again.ends()

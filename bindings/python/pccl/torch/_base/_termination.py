@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import functools
 import multiprocessing
 import os
 import signal
+import sys
 import threading
 from collections.abc import Callable, Iterator
 
 from ... import _pccl
 from ._torch_private import call_in_forked_workers
+
+_PR_SET_PDEATHSIG = 1
 
 
 def is_under_runner() -> bool:
@@ -33,9 +37,15 @@ def shield_forked_workers() -> None:
 
 
 def shield_process() -> None:
-    """A further process of DDP has no communicator, which would take the signal. The first one needs it until they have left."""
+    """A further process of DDP has no communicator, which would take the signal. The first one needs it until they have left.
+
+    The signal ends the launcher of `torch.multiprocessing`, whose workers have asked Linux for SIGINT then. `pccl-run` ends
+    orphans itself.
+    """
     if is_under_runner():
         _pccl.watch_leave_signal()
+        if sys.platform == "linux" and multiprocessing.parent_process():
+            ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(0))
 
 
 def begin_worker(own: Callable[[int], None] | None, number: int) -> None:
