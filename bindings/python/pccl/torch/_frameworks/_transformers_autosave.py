@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import importlib
+import inspect
 import os
+import pathlib
 from collections.abc import Callable
 from typing import Any
 
 from torch.utils.data import DataLoader
 
+from .._base import _launcher
 from .._callbacks import Callback
 from .._loop._data_check import describe_data
 from .._loop._data_order import length_of
@@ -18,15 +22,46 @@ from ._replace import replaced
 from ._shelf import Shelf, checkpoint_of_command, digest, shapes_of
 
 _SETTINGS = "learning_rate num_train_epochs max_steps lr_scheduler_type warmup_steps weight_decay optim max_grad_norm".split()
-_shown: set[str] = set()
-"""The results of `last_checkpoint`. Only the shelf decides whether one of them fits."""
+_ORIGIN = "origin.txt"
+"""Beside a local checkpoint: the `name_or_path` of the model with which its training began."""
+_shown: dict[str, str] = {}
+"""The results of `last_checkpoint`, with their origins. Only the shelf decides whether one of them fits."""
 
 
 def last_checkpoint(root: str) -> str | None:
     """For `get_last_checkpoint`. Many scripts refuse a directory with files in which that function finds nothing."""
     if found := checkpoint_of_command(root):
-        _shown.add(os.path.realpath(found))
+        origin = pathlib.Path(found).with_name(_ORIGIN)
+        _shown[os.path.realpath(found)] = os.fsdecode(origin.read_bytes()) if origin.exists() else found
     return found
+
+
+def _is_shown(path: Any) -> bool:
+    return isinstance(path, str | os.PathLike) and os.path.realpath(path) in _shown
+
+
+def _origin(model: Any) -> str:
+    """A script can load its model from the last checkpoint."""
+    name = str(getattr(model, "name_or_path", ""))
+    return _shown.get(os.path.realpath(name), name)
+
+
+def _own_checkpoint(root: str, asked: Any) -> Any:
+    """The script's argument without the autosaves. `True` asks for the last checkpoint, and fails if there is none."""
+    if asked is True and any(pathlib.Path(one).is_relative_to(os.path.realpath(root)) for one in _shown):
+        return inspect.unwrap(importlib.import_module("transformers.trainer_utils").get_last_checkpoint)(root)
+    return None if _is_shown(asked) else asked
+
+
+def _refuse_trained_start(model: Any) -> None:
+    """Without a checkpoint that fits, the whole schedule would train those weights again."""
+    if _is_shown(path := getattr(model, "name_or_path", None)):
+        text = (
+            f"this training cannot begin: the program has loaded its model from {path}, a checkpoint with other settings or "
+            "data. Restore those, or choose another output_dir"
+        )
+        _launcher.write("refused", text)
+        raise FileExistsError(text)
 
 
 @functools.cache
@@ -38,20 +73,20 @@ def install(kind: Any) -> None:
 
 def _shelf(trainer: Any, name: str | None) -> Shelf:
     settings = [str(getattr(trainer.args, one, None)) for one in _SETTINGS]
-    model = getattr(trainer.model, "name_or_path", ""), shapes_of(trainer.model)
+    model = _origin(trainer.model), shapes_of(trainer.model)
     rows = DataLoader(trainer.train_dataset, num_workers=min(1, trainer.args.dataloader_num_workers))
     known = digest(data) if any((data := describe_data(rows))["samples"]) else ""
     return Shelf(trainer.args.output_dir, digest(name, settings, model, length_of(rows.dataset)), known)
 
 
 def resume(train: Callable[..., Any], trainer: Any, /, resume_from_checkpoint: Any = None, *rest: Any, **named: Any) -> Any:
-    if isinstance(resume_from_checkpoint, str | os.PathLike) and os.path.realpath(resume_from_checkpoint) in _shown:
-        resume_from_checkpoint = None
+    resume_from_checkpoint = _own_checkpoint(trainer.args.output_dir, resume_from_checkpoint)
     handler = trainer.callback_handler
     with contextlib.ExitStack() as stack:
         for callback in [one for one in handler.callbacks if isinstance(one, Callback) and one._autosaves]:
             callback._shelf = shelf = _shelf(trainer, callback.settings.get("name"))
-            resume_from_checkpoint = shelf.checkpoint or resume_from_checkpoint
+            if not (resume_from_checkpoint := shelf.checkpoint or resume_from_checkpoint):
+                _refuse_trained_start(trainer.model)
             if shelf.newest and shelf.newest.is_final and hasattr(trainer, private.RUN_EPOCH):
                 stack.enter_context(replaced(handler, "callbacks", [one for one in handler.callbacks if one is not callback]))
                 stack.enter_context(replaced(trainer, private.RUN_EPOCH, lambda *_, **__: None))
@@ -68,4 +103,6 @@ def write(trainer: Any, folder: str) -> str:
         for name, value in changes.items():
             stack.enter_context(replaced(args, name, value))
         getattr(trainer, private.SAVE)(trainer.model_wrapped, None)
+    if args.should_save and os.path.isdir(folder):
+        pathlib.Path(folder, _ORIGIN).write_bytes(os.fsencode(_origin(trainer.model)))
     return f"checkpoint-{trainer.state.global_step}"
