@@ -163,7 +163,11 @@ class Registered:
             _, own = _split(name, self.things[name])
             parts = {path: _own_part(decode(one), offset, own.get(path)) for path, (one, offset) in small.items()}
             if any(one is None for one in parts.values()):
-                warnings.warn(f"this peer keeps its own {name}: a member with another layout has sent only a shard", stacklevel=5)
+                warnings.warn(
+                    f"this peer keeps its own {name}: a member has sent only a shard. "
+                    "Shard it as that member does, before the call of share",
+                    stacklevel=5,
+                )
                 continue
             carried = {path: local_part(one.tensor) for path, one in self._role.model.carried.items()}
             self._decode(name, tree, (carried | parts).__getitem__)
