@@ -355,24 +355,25 @@ def test_stop_within_an_epoch_keeps_recent_buffers(master):
 
 @pytest.mark.parametrize("rate", ["warm-up by steps", "jump"])
 def test_only_a_jump_of_the_rate_excuses_an_epochs_first_steps(master, rate, caplog, capfd):
-    """One peer has the first average of the second epoch to itself. Its step is faulty, or the schedule has raised the rate."""
+    """One peer trains while the other validates the first epoch. It makes a faulty step, or the schedule raises the rate."""
     has_begun = threading.Event()
+    schedule, critical = (lambda step: 1e-4 if step < 200 else 1, 2) if rate == "jump" else (lambda step: min(1, step / 5), 1)
 
     def live(rank):
         model = nn.Linear(4, 4)
         optimizer = torch.optim.SGD(model.parameters(), 1e-3)
-        with Participant(model, optimizer=optimizer, master=master, loader=range(160), epochs=2, min_peers=2) as peer:
+        parts = {"optimizer": optimizer, "scheduler": (scheduler := lr_scheduler.LambdaLR(optimizer, schedule))}
+        with Participant(model, master=master, loader=range(100), epochs=critical + 1, min_peers=2, **parts) as peer:
             for epoch in peer.epochs():
                 for number, _ in enumerate(peer.batches()):
                     time.sleep(0.02)
-                    share = 1 if epoch else 1e-4 if rate == "jump" else min(1, number / 5)
-                    optimizer.param_groups[0]["lr"] = 1e-3 * share
-                    is_faulty = rate != "jump" and (rank, epoch, number) == (1, 1, 0)
+                    is_faulty = rate != "jump" and (rank, epoch, number) == (1, critical, 0)
                     for parameter in model.parameters():
                         parameter.grad = torch.full_like(parameter, 1e6 if is_faulty else 1.0)
                     optimizer.step()
+                    scheduler.step()
                     peer.step()
-                    if (epoch, number) == (1, 60):
+                    if (epoch, number) == (critical, 40):
                         has_begun.set()
                 assert rank or epoch or has_begun.wait(60)
         return model.weight.abs().max().item()

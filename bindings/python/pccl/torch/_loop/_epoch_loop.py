@@ -159,7 +159,7 @@ class EpochLoop(Loop):
             super()._take_objects()
 
     def _weigh_step(self) -> tuple[float, WeightUnit]:
-        self.shared.note_rates(self.pacer.groups())
+        self.shared.note_rates(self.pacer.groups(), self.steps)
         self.role.has_rate_jumped, self.role.for_sgd = self.rates.has_jumped, self.rates.for_sgd
         return self.shared.note_step(), WeightUnit.SAMPLES
 

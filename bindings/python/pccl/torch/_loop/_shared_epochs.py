@@ -128,17 +128,18 @@ class SharedEpochs:
         self._has_short_step |= 0 < batches < self.per_step and not self._upcoming
         return samples
 
-    def note_rates(self, groups: list[dict[str, Any]]) -> None:
-        """At a step. Only a jump of the rate excuses far longer steps at the beginning of an epoch.
+    def note_rates(self, groups: list[dict[str, Any]], step: int) -> None:
+        """At the step after `step`. Only a jump of the rate excuses far longer steps at the beginning of an epoch.
 
         A peer that has just started has seen no jump. A rate on a device is read once in an epoch, because reading waits for it.
+        At an epoch's last step, a scheduler has set the next epoch's rate already.
         """
         (epoch, peaks), given = self._peak_rates, [group.get("lr", 0) for group in groups]
         if epoch != self.epoch:
             self._peak_rates = self.epoch, (rates := [float(one or 0) for one in given])
             has_jumped = any(now > 2 * then for now, then in itertools.zip_longest(rates, peaks, fillvalue=0.0))
             self._role.library.set_steady_rate(bool(rates) and not (peaks and has_jumped))
-        elif all(getattr(one, "is_cpu", True) for one in given):
+        elif (step + 1) % self.epoch_steps and all(getattr(one, "is_cpu", True) for one in given):
             peaks[:] = [max(float(now or 0), then) for now, then in itertools.zip_longest(given, peaks, fillvalue=0.0)]
 
     def describe(self) -> dict[str, Any]:
