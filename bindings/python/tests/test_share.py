@@ -239,9 +239,10 @@ if not os.path.isdir("out"):
     Net(transformers.PretrainedConfig()).save_pretrained("base")
 last = transformers.trainer_utils.get_last_checkpoint("out")
 net = Net.from_pretrained(last if last and sys.argv[1] == "weights" else "base")
-arguments = transformers.TrainingArguments("out", max_steps=10, learning_rate=float(os.environ["RATE"]), save_strategy="no")
+out, rate = os.environ["OUT"], float(os.environ["RATE"])
+arguments = transformers.TrainingArguments(out, max_steps=10, learning_rate=rate, save_strategy="no")
 rows = [{"labels": row} for row in torch.randn(80, 4, generator=torch.Generator().manual_seed(0))]
-transformers.Trainer(net, arguments, train_dataset=rows).train(resume_from_checkpoint=last is not None)
+transformers.Trainer(net, arguments, train_dataset=rows).train(resume_from_checkpoint=bool(last) and out == "out")
 print("export", net.linear.weight.tolist())
 """
 
@@ -249,13 +250,14 @@ print("export", net.linear.weight.tolist())
 @pytest.mark.slow
 @pytest.mark.parametrize("takes", ["weights", "flag"])
 def test_script_that_uses_its_last_checkpoint_trains_nothing_twice(takes, launch, join):
-    def start(rate):
-        return launch("--share", "--master", join, sys.executable, "-c", WITH_LAST_CHECKPOINT, takes, RATE=rate)
+    def start(rate, out="out"):
+        return launch("--share", "--master", join, sys.executable, "-c", WITH_LAST_CHECKPOINT, takes, RATE=rate, OUT=out)
 
     assert (first := start("0.01")).ends().count("batch\n") == 10
     if takes == "weights":
         assert "batch\n" not in (again := start("0.01")).ends() and again.find("\nexport .*") == first.find("\nexport .*")
         text = start("0.02").ends(1)
         assert "a checkpoint with other settings or data" in text and "batch\n" not in text and "starts again" not in text
+        assert start("0.02", "next stage").ends().count("batch\n") == 10
     else:
         assert start("0.02").ends().count("batch\n") == 10

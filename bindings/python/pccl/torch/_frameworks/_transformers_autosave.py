@@ -8,7 +8,7 @@ import importlib
 import inspect
 import os
 import pathlib
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 from torch.utils.data import DataLoader
@@ -36,8 +36,12 @@ def last_checkpoint(root: str) -> str | None:
     return found
 
 
-def _is_shown(path: Any) -> bool:
-    return isinstance(path, str | os.PathLike) and os.path.realpath(path) in _shown
+def _is_among(path: Any, checkpoints: Collection[str]) -> bool:
+    return isinstance(path, str | os.PathLike) and os.path.realpath(path) in checkpoints
+
+
+def _shown_in(root: str) -> list[str]:
+    return [one for one in _shown if pathlib.Path(one).is_relative_to(os.path.realpath(root))]
 
 
 def _origin(model: Any) -> str:
@@ -48,14 +52,14 @@ def _origin(model: Any) -> str:
 
 def _own_checkpoint(root: str, asked: Any) -> Any:
     """The script's argument without the autosaves. `True` asks for the last checkpoint, and fails if there is none."""
-    if asked is True and any(pathlib.Path(one).is_relative_to(os.path.realpath(root)) for one in _shown):
+    if asked is True and _shown_in(root):
         return inspect.unwrap(importlib.import_module("transformers.trainer_utils").get_last_checkpoint)(root)
-    return None if _is_shown(asked) else asked
+    return None if _is_among(asked, _shown) else asked
 
 
-def _refuse_trained_start(model: Any) -> None:
-    """Without a checkpoint that fits, the whole schedule would train those weights again."""
-    if _is_shown(path := getattr(model, "name_or_path", None)):
+def _refuse_trained_start(model: Any, root: str) -> None:
+    """Without a checkpoint that fits, the whole schedule would train those weights again. A next stage has another directory."""
+    if _is_among(path := getattr(model, "name_or_path", None), _shown_in(root)):
         text = (
             f"this training cannot begin: the program has loaded its model from {path}, a checkpoint with other settings or "
             "data. Restore those, or choose another output_dir"
@@ -86,7 +90,7 @@ def resume(train: Callable[..., Any], trainer: Any, /, resume_from_checkpoint: A
         for callback in [one for one in handler.callbacks if isinstance(one, Callback) and one._autosaves]:
             callback._shelf = shelf = _shelf(trainer, callback.settings.get("name"))
             if not (resume_from_checkpoint := shelf.checkpoint or resume_from_checkpoint):
-                _refuse_trained_start(trainer.model)
+                _refuse_trained_start(trainer.model, trainer.args.output_dir)
             if shelf.newest and shelf.newest.is_final and hasattr(trainer, private.RUN_EPOCH):
                 stack.enter_context(replaced(handler, "callbacks", [one for one in handler.callbacks if one is not callback]))
                 stack.enter_context(replaced(trainer, private.RUN_EPOCH, lambda *_, **__: None))
