@@ -59,6 +59,7 @@ CHOSEN = (
     "vary_data=no resume=own",
     "entrance=transformers vary_data=no second=newcomer",
     "entrance=lightning loader=ordered vary_data=no second=newcomer",
+    "entrance=transformers optimizer=momentum loader=drawing second=newcomer resume=own",
     "loader=growing",
     "loader=counting",
     "entrance=trainer frozen=held second=newcomer resume=own",

@@ -90,6 +90,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             **length,
         )
         self._loop.pacer = Pacer(self._loop.optimizers, self._loop.schedulers, [Fraction(1)] * len(self._loop.schedulers))
+        self._loop.data.is_redrawn = not self._epoch_loop
         if self._epoch_loop:
             self._epoch_loop.shared.state_accumulation(args.gradient_accumulation_steps)
             flows = (args.eval_strategy, state.eval_steps), (args.save_strategy, state.save_steps)

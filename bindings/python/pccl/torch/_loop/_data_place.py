@@ -24,6 +24,8 @@ _Result = TypeVar("_Result")
 class DataPlace:
     def __init__(self, loaders: list[Any], varies: bool) -> None:
         self.loaders, self.varies = loaders, varies
+        self.is_redrawn = False
+        """To resume, a framework draws the epoch's earlier batches again, and restores the random numbers only then."""
         self.orders: list[DataOrder] = []
         self.saved: dict[str, Any] = {}
         """The parts of a checkpoint, until its epoch begins."""
@@ -57,7 +59,7 @@ class DataPlace:
             self.saved = {}
             if self._stream or (self._was_loaded and not self.loaders):
                 _random.vary(stream)
-        elif "random" in self.saved:
+        elif "random" in self.saved and not self.is_redrawn:
             _random.restore(self.saved["random"])
         self.arrange(self.loaders)
         self._unchecked = self.orders
