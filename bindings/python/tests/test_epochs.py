@@ -338,7 +338,7 @@ def test_stop_within_an_epoch_keeps_recent_buffers(master):
             has_joined.set()
             for epoch in peer.epochs():
                 for number, _ in enumerate(peer.batches()):
-                    time.sleep(0.05)
+                    time.sleep(0.05 if peer.status.world_size > 1 else 0.5)  # the other peer must join in the first epoch
                     model(torch.tensor([[-1.0], [1.0]]) + epoch)
                     model.bias.data += 0.01
                     peer.step()
