@@ -13,7 +13,7 @@ import pccl.torch
 import psutil
 import pytest
 import torch
-from pccl.torch._frameworks._shelf import Shelf, _finished, checkpoint_of_command
+from pccl.torch._frameworks._shelf import Shelf, _finished, entry_of_command
 from world import program, until
 
 TRAINER = pathlib.Path(__file__).with_name("unchanged_trainer.py")
@@ -135,14 +135,14 @@ def test_shelf_gives_the_newest_whole_checkpoint_of_that_run(tmp_path, monkeypat
     assert Shelf(root, "other", "data").newest is None
     monkeypatch.setattr(sys, "argv", ["another", "command"])
     assert [bool(Shelf(root, "settings", data).newest) for data in ("data", "other", "")] == [True, False, False]
-    assert checkpoint_of_command(root) is None
+    assert entry_of_command(root) is None
 
 
 def test_only_the_same_training_counts_as_finished(tmp_path):
-    shelf = Shelf(tmp_path, "settings", "data")
+    shelf = Shelf(tmp_path, "settings", "data", "base")
     for position in (1, 2):
         folder = shelf.add(lambda _: "", position, is_final=position == 2, is_ordered=False)
-        assert checkpoint_of_command(tmp_path) == f"{folder}/"
+        assert ((entry := entry_of_command(tmp_path)).path, entry.origin) == (f"{folder}/", "base")
     assert Shelf(tmp_path, "settings", "data").newest is None, "the next fold of this process"
     _finished.clear()
     assert Shelf(tmp_path, "settings", "corrected").newest is None

@@ -42,7 +42,13 @@ class Entry(NamedTuple):
     is_ordered: bool
     identity: str
     """SETTINGS-COMMAND-DATA of the program that has written it."""
+    origin: str
+    """The name of the model with which the training began. A program that resumes can have loaded its model from an entry."""
     sizes: dict[str, int]
+
+    @property
+    def path(self) -> str:
+        return f"{self.folder}/{self.target}"
 
 
 def digest(*facts: Any) -> str:
@@ -64,14 +70,13 @@ def _command() -> str:
     return digest(os.path.basename(sys.argv[0]), *map(content, sys.argv[1:]))
 
 
-def checkpoint_of_command(root: str) -> str | None:
+def entry_of_command(root: str) -> Entry | None:
     """One of this command in a local directory, before the settings and the data are known."""
     found = []
     for marker in pathlib.Path(root).glob(f"_pccl/*/*/{_MARKER}"):
         with contextlib.suppress(OSError, ValueError, KeyError):
             found.append(_parse(marker.read_bytes(), str(marker.parent)))
-    own = [one for one in found if f"-{_command()}-" in one.identity]
-    return f"{max(own).folder}/{max(own).target}" if own else None
+    return max((one for one in found if f"-{_command()}-" in one.identity), default=None)
 
 
 def _parse(marker: bytes, folder: str) -> Entry:
@@ -80,11 +85,11 @@ def _parse(marker: bytes, folder: str) -> Entry:
 
 
 class Shelf:
-    def __init__(self, root: str, settings: str, data: str) -> None:
+    def __init__(self, root: str, settings: str, data: str, origin: str = "") -> None:
         """`data` is empty if it is not known."""
         self._files, root = importlib.import_module("fsspec.core").url_to_fs(str(root))
         self._group = host_group() if _entry.processes() > 1 else None
-        self._is_local, self._key = "file" in self._files.protocol, (root, settings)
+        self._is_local, self._key, self._origin = "file" in self._files.protocol, (root, settings), origin
         self._identity = f"{digest(settings, _finished[self._key])}-{_command()}-{data}"
         self._folder, self.newest = self._of_first(lambda: self._find(f"{root}/_pccl"))
         _finished[self._key] += bool(self.newest and self.newest.is_final)
@@ -95,7 +100,7 @@ class Shelf:
 
     @property
     def checkpoint(self) -> str | None:
-        return self._url(f"{self.newest.folder}/{self.newest.target}") if self.newest else None
+        return self._url(self.newest.path) if self.newest else None
 
     def _url(self, path: str) -> str:
         return path if self._is_local else str(self._files.unstrip_protocol(path))
@@ -158,7 +163,8 @@ class Shelf:
             self._files.makedirs(folder, exist_ok=True)
             target = write(self._url(folder))
             self.at_any_process(False)  # all have written
-            self._of_first(lambda: self._seal(Entry(is_final, position, folder, target, is_ordered, self._identity, {})))
+            entry = Entry(is_final, position, folder, target, is_ordered, self._identity, self._origin, {})
+            self._of_first(lambda: self._seal(entry))
         except Exception:
             self._remove(folder)
             raise

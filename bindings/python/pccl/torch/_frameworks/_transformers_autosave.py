@@ -7,9 +7,8 @@ import functools
 import importlib
 import inspect
 import os
-import pathlib
 from collections.abc import Callable, Collection
-from typing import Any
+from typing import Any, NoReturn
 
 from torch.utils.data import DataLoader
 
@@ -19,53 +18,36 @@ from .._loop._data_check import describe_data
 from .._loop._data_order import length_of
 from . import _transformers_private as private
 from ._replace import replaced
-from ._shelf import Shelf, checkpoint_of_command, digest, shapes_of
+from ._shelf import Shelf, digest, entry_of_command, shapes_of
 
 _SETTINGS = "learning_rate num_train_epochs max_steps lr_scheduler_type warmup_steps weight_decay optim max_grad_norm".split()
-_ORIGIN = "origin.txt"
-"""Beside a local checkpoint: the `name_or_path` of the model with which its training began."""
-_shown: dict[str, str] = {}
-"""The results of `last_checkpoint`, with their origins. Only the shelf decides whether one of them fits."""
+_shown: dict[str, dict[str, str]] = {}
+"""By directory: the results of `last_checkpoint`, with their origins. Only the shelf decides whether one of them fits."""
 
 
 def last_checkpoint(root: str) -> str | None:
     """For `get_last_checkpoint`. Many scripts refuse a directory with files in which that function finds nothing."""
-    if found := checkpoint_of_command(root):
-        origin = pathlib.Path(found).with_name(_ORIGIN)
-        _shown[os.path.realpath(found)] = os.fsdecode(origin.read_bytes()) if origin.exists() else found
-    return found
+    if not (entry := entry_of_command(root)):
+        return None
+    _shown.setdefault(os.path.realpath(root), {})[os.path.realpath(entry.path)] = entry.origin
+    return entry.path
 
 
-def _is_among(path: Any, checkpoints: Collection[str]) -> bool:
-    return isinstance(path, str | os.PathLike) and os.path.realpath(path) in checkpoints
-
-
-def _shown_in(root: str) -> list[str]:
-    return [one for one in _shown if pathlib.Path(one).is_relative_to(os.path.realpath(root))]
-
-
-def _origin(model: Any) -> str:
-    """A script can load its model from the last checkpoint."""
-    name = str(getattr(model, "name_or_path", ""))
-    return _shown.get(os.path.realpath(name), name)
-
-
-def _own_checkpoint(root: str, asked: Any) -> Any:
+def _own_checkpoint(root: str, asked: Any, shown: Collection[str]) -> Any:
     """The script's argument without the autosaves. `True` asks for the last checkpoint, and fails if there is none."""
-    if asked is True and _shown_in(root):
+    if asked is True and shown:
         return inspect.unwrap(importlib.import_module("transformers.trainer_utils").get_last_checkpoint)(root)
-    return None if _is_among(asked, _shown) else asked
+    return None if isinstance(asked, str | os.PathLike) and os.path.realpath(asked) in shown else asked
 
 
-def _refuse_trained_start(model: Any, root: str) -> None:
-    """Without a checkpoint that fits, the whole schedule would train those weights again. A next stage has another directory."""
-    if _is_among(path := getattr(model, "name_or_path", None), _shown_in(root)):
-        text = (
-            f"this training cannot begin: the program has loaded its model from {path}, a checkpoint with other settings or "
-            "data. Restore those, or choose another output_dir"
-        )
-        _launcher.write("refused", text)
-        raise FileExistsError(text)
+def _refuse_trained_start(path: str) -> NoReturn:
+    """Without a checkpoint that fits, the whole schedule would train those weights again."""
+    text = (
+        f"this training cannot begin: the program has loaded its model from {path}, a checkpoint with other settings or "
+        "data. Restore those, or choose another output_dir"
+    )
+    _launcher.write("refused", text)
+    raise FileExistsError(text)
 
 
 @functools.cache
@@ -75,22 +57,24 @@ def install(kind: Any) -> None:
     kind.train = functools.wraps(train)(lambda self, *arguments, **named: resume(train, self, *arguments, **named))
 
 
-def _shelf(trainer: Any, name: str | None) -> Shelf:
+def _shelf(trainer: Any, name: str | None, origin: str) -> Shelf:
     settings = [str(getattr(trainer.args, one, None)) for one in _SETTINGS]
-    model = _origin(trainer.model), shapes_of(trainer.model)
+    model = origin, shapes_of(trainer.model)
     rows = DataLoader(trainer.train_dataset, num_workers=min(1, trainer.args.dataloader_num_workers))
     known = digest(data) if any((data := describe_data(rows))["samples"]) else ""
-    return Shelf(trainer.args.output_dir, digest(name, settings, model, length_of(rows.dataset)), known)
+    return Shelf(trainer.args.output_dir, digest(name, settings, model, length_of(rows.dataset)), known, origin)
 
 
 def resume(train: Callable[..., Any], trainer: Any, /, resume_from_checkpoint: Any = None, *rest: Any, **named: Any) -> Any:
-    resume_from_checkpoint = _own_checkpoint(trainer.args.output_dir, resume_from_checkpoint)
-    handler = trainer.callback_handler
+    root, handler = str(trainer.args.output_dir), trainer.callback_handler
+    shown, source = _shown.get(os.path.realpath(root), {}), str(getattr(trainer.model, "name_or_path", ""))
+    resume_from_checkpoint = _own_checkpoint(root, resume_from_checkpoint, shown)
     with contextlib.ExitStack() as stack:
         for callback in [one for one in handler.callbacks if isinstance(one, Callback) and one._autosaves]:
-            callback._shelf = shelf = _shelf(trainer, callback.settings.get("name"))
-            if not (resume_from_checkpoint := shelf.checkpoint or resume_from_checkpoint):
-                _refuse_trained_start(trainer.model, trainer.args.output_dir)
+            callback._shelf = shelf = _shelf(trainer, callback.settings.get("name"), shown.get(os.path.realpath(source), source))
+            resume_from_checkpoint = shelf.checkpoint or resume_from_checkpoint
+            if not resume_from_checkpoint and os.path.realpath(source) in shown:
+                _refuse_trained_start(source)
             if shelf.newest and shelf.newest.is_final and hasattr(trainer, private.RUN_EPOCH):
                 stack.enter_context(replaced(handler, "callbacks", [one for one in handler.callbacks if one is not callback]))
                 stack.enter_context(replaced(trainer, private.RUN_EPOCH, lambda *_, **__: None))
@@ -107,6 +91,4 @@ def write(trainer: Any, folder: str) -> str:
         for name, value in changes.items():
             stack.enter_context(replaced(args, name, value))
         getattr(trainer, private.SAVE)(trainer.model_wrapped, None)
-    if args.should_save and os.path.isdir(folder):
-        pathlib.Path(folder, _ORIGIN).write_bytes(os.fsencode(_origin(trainer.model)))
     return f"checkpoint-{trainer.state.global_step}"
