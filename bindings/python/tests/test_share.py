@@ -131,7 +131,7 @@ def test_shelf_gives_the_newest_whole_checkpoint_of_that_run(tmp_path, monkeypat
     assert [int(one.name[:12]) for one in folders] == [1, 3, 4, 5]
     (folders[-1] / "whole.json").write_text("{")
     (folders[-2] / "state").write_text("val")
-    assert Shelf(root, "settings", "").checkpoint == str(folders[1] / "state")
+    assert Shelf(root, "settings", "").checkpoint == str(folders[1] / "state") == entry_of_command(root).path
     assert Shelf(root, "other", "data").newest is None
     monkeypatch.setattr(sys, "argv", ["another", "command"])
     assert [bool(Shelf(root, "settings", data).newest) for data in ("data", "other", "")] == [True, False, False]
@@ -231,7 +231,7 @@ class Net(transformers.PreTrainedModel):
         super().__init__(config)
         self.linear = torch.nn.Linear(4, 4)
         self.post_init()
-    def forward(self, labels):
+    def forward(self, labels, **_):
         print("batch", flush=True)
         return {"loss": (self.linear(labels) - labels).square().mean()}
 if not os.path.isdir("out"):
@@ -239,25 +239,32 @@ if not os.path.isdir("out"):
     Net(transformers.PretrainedConfig()).save_pretrained("base")
 last = transformers.trainer_utils.get_last_checkpoint("out")
 net = Net.from_pretrained(last if last and sys.argv[1] == "weights" else "base")
+if sys.argv[1] == "adapter":
+    import peft
+    fresh = peft.LoraConfig(target_modules=["linear"])
+    net = peft.PeftModel.from_pretrained(net, last, is_trainable=True) if last else peft.get_peft_model(net, fresh)
 out, rate = os.environ["OUT"], float(os.environ["RATE"])
 arguments = transformers.TrainingArguments(out, max_steps=10, learning_rate=rate, save_strategy="no")
 rows = [{"labels": row} for row in torch.randn(80, 4, generator=torch.Generator().manual_seed(0))]
 transformers.Trainer(net, arguments, train_dataset=rows).train(resume_from_checkpoint=bool(last) and out == "out")
-print("export", net.linear.weight.tolist())
+print("export", [one.tolist() for one in net.parameters() if one.requires_grad])
+if sys.argv[1] == "weights" and out == "out":
+    arguments = transformers.TrainingArguments("second", max_steps=3, save_strategy="no")
+    transformers.Trainer(net, arguments, train_dataset=rows).train()
 """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("takes", ["weights", "flag"])
+@pytest.mark.parametrize("takes", ["weights", "adapter", "flag"])
 def test_script_that_uses_its_last_checkpoint_trains_nothing_twice(takes, launch, join):
     def start(rate, out="out"):
         return launch("--share", "--master", join, sys.executable, "-c", WITH_LAST_CHECKPOINT, takes, RATE=rate, OUT=out)
 
-    assert (first := start("0.01")).ends().count("batch\n") == 10
-    if takes == "weights":
-        assert "batch\n" not in (again := start("0.01")).ends() and again.find("\nexport .*") == first.find("\nexport .*")
-        text = start("0.02").ends(1)
-        assert "a checkpoint with other settings or data" in text and "batch\n" not in text and "starts again" not in text
-        assert start("0.02", "next stage").ends().count("batch\n") == 10
-    else:
+    assert (first := start("0.01")).ends().count("batch\n") == (13 if takes == "weights" else 10)
+    if takes == "flag":
         assert start("0.02").ends().count("batch\n") == 10
+        return
+    assert "batch\n" not in (again := start("0.01")).ends() and again.find("\nexport .*") == first.find("\nexport .*")
+    text = start("0.02").ends(1)
+    assert "a checkpoint with other settings or data" in text and "batch\n" not in text and "starts again" not in text
+    assert start("0.02", "next stage").ends().count("batch\n") == 10

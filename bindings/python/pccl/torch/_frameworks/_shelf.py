@@ -75,12 +75,14 @@ def entry_of_command(root: str) -> Entry | None:
     found = []
     for marker in pathlib.Path(root).glob(f"_pccl/*/*/{_MARKER}"):
         with contextlib.suppress(OSError, ValueError, KeyError):
-            found.append(_parse(marker.read_bytes(), str(marker.parent)))
+            entry = _parse(marker.read_bytes(), str(marker.parent))
+            if all(os.path.getsize(entry.folder + name) == size for name, size in entry.sizes.items()):
+                found.append(entry)
     return max((one for one in found if f"-{_command()}-" in one.identity), default=None)
 
 
 def _parse(marker: bytes, folder: str) -> Entry:
-    content = json.loads(marker) | {"folder": folder}
+    content = {"origin": ""} | json.loads(marker) | {"folder": folder}
     return Entry(*(content[name] for name in Entry._fields))
 
 

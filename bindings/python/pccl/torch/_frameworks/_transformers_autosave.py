@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import functools
 import importlib
 import inspect
 import os
 from collections.abc import Callable, Collection
-from typing import Any, NoReturn
+from typing import Any
 
 from torch.utils.data import DataLoader
 
@@ -40,14 +41,22 @@ def _own_checkpoint(root: str, asked: Any, shown: Collection[str]) -> Any:
     return None if isinstance(asked, str | os.PathLike) and os.path.realpath(asked) in shown else asked
 
 
-def _refuse_trained_start(path: str) -> NoReturn:
-    """Without a checkpoint that fits, the whole schedule would train those weights again."""
-    text = (
-        f"this training cannot begin: the program has loaded its model from {path}, a checkpoint with other settings or "
-        "data. Restore those, or choose another output_dir"
-    )
-    _launcher.write("refused", text)
-    raise FileExistsError(text)
+def _origin(model: Any) -> str:
+    """A script can load its model from an autosave, also from one in the directory of an earlier start or stage."""
+    name = str(getattr(model, "name_or_path", ""))
+    return collections.ChainMap(*_shown.values()).get(os.path.realpath(name), name)
+
+
+def _refuse_trained_start(model: Any, shown: Collection[str]) -> None:
+    """Without a checkpoint that fits, the whole schedule would train those weights again. An adapter does not know its source."""
+    for path in shown:
+        if hasattr(model, "peft_config") or os.path.realpath(str(getattr(model, "name_or_path", ""))) == path:
+            text = (
+                f"this training cannot begin: get_last_checkpoint has given the program {path}, a checkpoint with other settings "
+                "or data, and its model can have those weights. Restore the settings and the data, or choose another output_dir"
+            )
+            _launcher.write("refused", text)
+            raise FileExistsError(text)
 
 
 @functools.cache
@@ -57,9 +66,9 @@ def install(kind: Any) -> None:
     kind.train = functools.wraps(train)(lambda self, *arguments, **named: resume(train, self, *arguments, **named))
 
 
-def _shelf(trainer: Any, name: str | None, origin: str) -> Shelf:
+def _shelf(trainer: Any, name: str | None) -> Shelf:
     settings = [str(getattr(trainer.args, one, None)) for one in _SETTINGS]
-    model = origin, shapes_of(trainer.model)
+    model = (origin := _origin(trainer.model)), shapes_of(trainer.model)
     rows = DataLoader(trainer.train_dataset, num_workers=min(1, trainer.args.dataloader_num_workers))
     known = digest(data) if any((data := describe_data(rows))["samples"]) else ""
     return Shelf(trainer.args.output_dir, digest(name, settings, model, length_of(rows.dataset)), known, origin)
@@ -67,14 +76,13 @@ def _shelf(trainer: Any, name: str | None, origin: str) -> Shelf:
 
 def resume(train: Callable[..., Any], trainer: Any, /, resume_from_checkpoint: Any = None, *rest: Any, **named: Any) -> Any:
     root, handler = str(trainer.args.output_dir), trainer.callback_handler
-    shown, source = _shown.get(os.path.realpath(root), {}), str(getattr(trainer.model, "name_or_path", ""))
+    shown = _shown.get(os.path.realpath(root), {})
     resume_from_checkpoint = _own_checkpoint(root, resume_from_checkpoint, shown)
     with contextlib.ExitStack() as stack:
         for callback in [one for one in handler.callbacks if isinstance(one, Callback) and one._autosaves]:
-            callback._shelf = shelf = _shelf(trainer, callback.settings.get("name"), shown.get(os.path.realpath(source), source))
-            resume_from_checkpoint = shelf.checkpoint or resume_from_checkpoint
-            if not resume_from_checkpoint and os.path.realpath(source) in shown:
-                _refuse_trained_start(source)
+            callback._shelf = shelf = _shelf(trainer, callback.settings.get("name"))
+            if not (resume_from_checkpoint := shelf.checkpoint or resume_from_checkpoint):
+                _refuse_trained_start(trainer.model, shown)
             if shelf.newest and shelf.newest.is_final and hasattr(trainer, private.RUN_EPOCH):
                 stack.enter_context(replaced(handler, "callbacks", [one for one in handler.callbacks if one is not callback]))
                 stack.enter_context(replaced(trainer, private.RUN_EPOCH, lambda *_, **__: None))
