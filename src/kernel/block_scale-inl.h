@@ -148,7 +148,7 @@ void decode_unit(const Quantization &how, void *out, const std::uint8_t *scales,
             decode_run<Codes, false>(scale, values, from + i, block);
         else
             for (std::size_t j = 0; j < block; ++j)
-                std::memcpy(values + j, &kNan, sizeof(C));  // at any alignment
+                std::memcpy(static_cast<std::uint8_t *>(out) + (i + j) * sizeof(C), &kNan, sizeof(C));  // at any alignment
     }
 }
 

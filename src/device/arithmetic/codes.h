@@ -367,7 +367,7 @@ private:
         CodeRun codes{};
         PCCL_UNROLL
         for (int k = 0; k < kRun; ++k) {
-            const int code = finite ? limit(round_to_int(values.at[k] * inverse), -128, most) : 0;
+            const int code = finite && k < valid ? limit(round_to_int(values.at[k] * inverse), -128, most) : 0;
             if (k < valid) codes.at[k] = (code + offset) & ((1 << bits_) - 1);
         }
         if (packed != nullptr) {
