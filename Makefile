@@ -197,12 +197,12 @@ chaos: ready ## inject random faults of processes, master and network on emulate
 	$(BUILD)/venv/bin/python tests/stress/chaos/chaos.py --build $(BUILD) --minutes $(MINUTES) --directories
 	PYTHONPATH=$(BUILD)/python PCCL_MASTER_BIN=$(BUILD)/bin/pccl-master $(BUILD)/venv/bin/python tests/stress/chaos/endings.py --seconds $$(awk "BEGIN {print 60 * $(MINUTES)}")
 
-asan: ## build and test with the address and undefined-behaviour sanitizers; 50 simulations of each profile, a minute of churn
+asan: deps python ## build and test with the address and undefined-behaviour sanitizers; 50 simulations of each profile, a minute of churn
 	cmake --preset asan
 	cmake --build --preset asan --parallel $(JOBS)
 	ctest --preset asan --parallel $(JOBS)
 
-tsan: ## build and test with the thread sanitizer; 10 simulations of each profile, a minute of churn
+tsan: deps python ## build and test with the thread sanitizer; 10 simulations of each profile, a minute of churn
 	cmake --preset tsan
 	cmake --build --preset tsan --parallel $(JOBS)
 	ctest --preset tsan --parallel $(JOBS)

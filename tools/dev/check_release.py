@@ -22,8 +22,8 @@ class Part(NamedTuple):
 PARTS = {
     "slow": Part("test-slow", "the tests with every seed and repetition"),
     "bare": Part("test-bare", "the tests as an ordinary user, with loopback only", needs_root=True),
-    "asan": Part("deps asan", "address and undefined-behaviour sanitizers"),
-    "tsan": Part("deps tsan", "thread sanitizer"),
+    "asan": Part("asan", "address and undefined-behaviour sanitizers"),
+    "tsan": Part("tsan", "thread sanitizer"),
     "coverage": Part("coverage", "a report of the lines that the tests run"),
     "analyzer": Part("lint DEEP=1", "clang-tidy on each file alone, with its full analyzer"),
     "mutants": Part("mutations", "the simulator detects every mutant"),
