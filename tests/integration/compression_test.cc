@@ -103,7 +103,8 @@ TEST(Compression, SharedStateArrivesUnchanged) {
         const auto tensors = [](std::uint64_t seed) {
             Json list = Json::array();
             for (const char *type : {"uint8", "bfloat16", "float", "double"})
-                list.push_back({{"name", type}, {"type", type}, {"count", 1000003}, {"seed", seed}, {"pattern", "normal:0,20"}});
+                list.push_back(
+                    {{"name", type}, {"type", type}, {"count", 1000003}, {"seed", seed}, {"pattern", "normal:128,16"}});
             list.push_back({{"name", "noise"}, {"count", 100003}, {"seed", seed}});
             return Json{{"tensors", list}};
         };
