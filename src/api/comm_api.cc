@@ -132,7 +132,7 @@ pcclResult_t check_shared_state(const pcclComm_t *comm, const pcclSharedState_t 
 }
 
 pcclResult_t synchronize_known(const pcclComm_t *communicator, pcclSharedState_t *shared_state,
-                               pcclSharedStateSyncStrategy_t strategy, pcclSharedStateSyncInfo_t *sync_info_out,
+                               const pcclSharedStateSyncStrategy_t &strategy, pcclSharedStateSyncInfo_t *sync_info_out,
                                const KnownChecksums &known, TrainerSync &trainer) {
     if (communicator && shared_state && initialized()) {
         const auto status = check(*shared_state);

@@ -111,7 +111,7 @@ Result<pcclMasterConfig_t> read_config(const pcclMasterConfig_t &config) {
 pcclResult_t pcclCreateMaster(ccoip_socket_address_t listen_address, pcclMasterInstance_t **p_master_handle_out) {
     return guarded([&] {
         if (!p_master_handle_out) return null_argument("pcclCreateMaster", "p_master_handle_out");
-        if (listen_address.inet.protocol != inetIPv4 && listen_address.inet.protocol != inetIPv6)
+        if (const int protocol = number(listen_address.inet.protocol); protocol != inetIPv4 && protocol != inetIPv6)
             return fail(pcclInvalidArgument,
                         "pcclCreateMaster: listen_address.inet.protocol is neither inetIPv4 nor inetIPv6. Set one of them");
         master::ServerOptions options;

@@ -7,6 +7,7 @@
 
 #include <pccl/pccl.h>
 
+#include "base/arguments.h"
 #include "base/assert.h"
 #include "base/variables.h"
 #include "system/descriptors.h"
@@ -62,9 +63,9 @@ pcclResult_t pcclGetVersion(int *version_out) {
 const char *pcclGetErrorString(pcclResult_t result) {
 #define PCCL_STATUS_PHRASE(name, value, phrase)                                                                                  \
     case name: return phrase;
-    switch (result) {
+    switch (pccl::raw_number(result)) {
         PCCL_STATUS_TABLE(PCCL_STATUS_PHRASE)
-    case pcclStatusEnd_: break;
+    default: break;
     }
 #undef PCCL_STATUS_PHRASE
     return "unknown status code";

@@ -37,7 +37,7 @@ struct TrainerSync {
 };
 /// As pcclSynchronizeSharedState, without reading the tensors whose checksums are known. It empties the list of each tensor that
 /// it may have changed.
-pcclResult_t synchronize_known(const pcclComm_t *comm, pcclSharedState_t *state, pcclSharedStateSyncStrategy_t strategy,
+pcclResult_t synchronize_known(const pcclComm_t *comm, pcclSharedState_t *state, const pcclSharedStateSyncStrategy_t &strategy,
                                pcclSharedStateSyncInfo_t *info, const KnownChecksums &known, TrainerSync &trainer);
 /// Tells the master that the trainer has ended its loop. Does not block.
 void finish_training(const pcclComm_t *comm, LoopEnd how, const RunRecord &record, bool is_unsaved);

@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "base/arguments.h"
+#include "op/quantization.h"
 #include "train/stability.h"
 
 namespace pccl::train {
@@ -30,6 +31,9 @@ Status check_enums(const pcclTrainerConfig_t &c) {
     if (!is_within(c.penalty_mode, kPenalties)) return unknown("penalty_mode");
     if (!is_within(c.non_finite, kNonFinite.size())) return unknown("non_finite");
     if (!is_within(c.outer_state_device, 2)) return unknown("outer_state_device");
+    if (!is_within(c.quantization.algorithm, op::kQuants)) return unknown("quantization.algorithm");
+    if (c.quantization.algorithm != pcclQuantNone && !is_within(c.quantization.quantized_datatype, op::kPackedTypes))
+        return unknown("quantization.quantized_datatype");
     return {};
 }
 

@@ -35,7 +35,7 @@ void set_push_sum_defaults(pcclTrainerConfig_t &config) {
 }
 
 Status check_gossip(const pcclTrainerConfig_t &c) {
-    if (c.graph == pcclGraphNone || !has_name(c.graph, kGraphs)) {
+    if (!has_name(c.graph, kGraphs) || c.graph == pcclGraphNone) {
         return invalid("invalid configuration: `graph` is pcclGraphNone or unknown; gossip needs a graph, which gives each peer "
                        "its neighbours");
     }

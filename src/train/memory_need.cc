@@ -1,6 +1,7 @@
 // See train/memory_need.h.
 #include "train/memory_need.h"
 
+#include "base/arguments.h"
 #include "base/units.h"
 #include "op/element.h"
 #include "train/method.h"
@@ -16,7 +17,7 @@ std::uint64_t filled_bytes(const pcclTrainerConfig_t &config, const Layout &layo
     if (method.is_gossip()) return method.exchange == ModelExchange::models ? bytes - 2 * whole : bytes;
     const bool computes = buffers.in_place && (parameters_on_host || !method.is_sparse());
     if (method.is_sparse()) return bytes - (computes ? 2 : 1) * whole;
-    const auto type = static_cast<int>(config.quantization.quantized_datatype);
+    const int type = raw_number(config.quantization.quantized_datatype);
     const bool packs = config.quantization.algorithm != pcclQuantNone && type >= 0 && type < op::kPackedTypes;
     if (!buffers.average || !packs || config.sharded || repairs(config) || (buffers.in_place && !computes)) return bytes;
     const std::uint64_t unused_bits = 32 - std::min<std::uint64_t>(op::bits_of(static_cast<op::Type>(type)), 32);

@@ -269,7 +269,9 @@ TrainerKind trainer_of(const MethodTraits &method) {
     return method.is_gossip() ? TrainerKind::gossip : is_adaptive(method) ? TrainerKind::adaptive : TrainerKind::fixed;
 }
 
-bool repairs(const pcclTrainerConfig_t &config) { return config.reduce && config.reduce->on_peer_loss == pcclLossPolicyRepair; }
+bool repairs(const pcclTrainerConfig_t &config) {
+    return config.reduce && raw_number(config.reduce->on_peer_loss) == pcclLossPolicyRepair;
+}
 
 Buffers buffers_of(const pcclTrainerConfig_t &config) {
     const MethodTraits &method = traits_of(config);

@@ -461,6 +461,9 @@ TEST_F(Connected, BadSharedStatesAreInvalidArgument) {
     EXPECT_EQ(sync({0, 2, nullptr}), pcclInvalidArgument);
     EXPECT_EQ(sync({0, 0, infos}), pcclInvalidArgument);
     EXPECT_EQ(sync({0, 2, infos}, static_cast<pcclSharedStateSyncStrategy_t>(3)), pcclInvalidArgument);
+    pcclSharedState_t valid{0, 2, infos};
+    EXPECT_EQ(pcclSynchronizeSharedState(comm.get(), &valid, static_cast<pcclSharedStateSyncStrategy_t>(256), nullptr),
+              pcclInvalidArgument);
     infos[1].name = nullptr;
     EXPECT_EQ(sync({0, 2, infos}), pcclInvalidArgument);
     infos[1].name = "a";

@@ -153,7 +153,7 @@ TEST_F(Sparse, RefusesInvalidArguments) {
     };
     const pcclSparseInput_t plain{x.data(), nullptr, 0, nullptr};
     EXPECT_THAT(refused(plain, described(0, pcclSparseFloat, pcclSparseSum), recv.data()), HasSubstr("count is 0"));
-    EXPECT_THAT(refused(plain, described(100, pcclSparseValues_t(4), pcclSparseSum), recv.data()), HasSubstr("values is 4"));
+    EXPECT_THAT(refused(plain, {100, 5, 64, pcclSparseValues_t(4), pcclSparseSum}, recv.data()), HasSubstr("values is 4"));
     EXPECT_THAT(refused(plain, described(100, pcclSparseFloat, pcclSparseMerge_t(3)), recv.data()), HasSubstr("merge is 3"));
     EXPECT_THAT(refused(plain, described(100, pcclSparseFloat, pcclSparseSum, 4097), recv.data()), HasSubstr("keep is 4097"));
     EXPECT_THAT(refused(plain, d, nullptr), HasSubstr("recvbuff is NULL"));

@@ -182,6 +182,14 @@ TEST_F(Master, HandlesOfAParentProcessAreRefusedInAFork) {
     EXPECT_EQ(pcclDestroyMaster(master), pcclSuccess);
 }
 
+TEST(Errors, MasterRefusesAnUnknownProtocol) {
+    ccoip_socket_address_t address{};
+    address.inet.protocol = static_cast<ccoip_inet_protocol_t>(256);
+    pcclMasterInstance_t *master = nullptr;
+    EXPECT_EQ(pcclCreateMaster(address, &master), pcclInvalidArgument);
+    EXPECT_NE(std::string(pcclGetLastError()).find("inet.protocol"), std::string::npos);
+}
+
 TEST(Errors, EveryCodeHasAPhraseAndSoDoUnknownCodes) {
     for (int code = 0; code < pcclStatusEnd_; ++code)
         EXPECT_STRNE(pcclGetErrorString(static_cast<pcclResult_t>(code)), "unknown status code") << code;

@@ -87,5 +87,29 @@ TEST(Config, RefusalNamesTheField) {
     EXPECT_THAT(words(pcclMethodDiLoCo, [](C &c) { c.method = static_cast<pcclMethod_t>(99); }), HasSubstr("method"));
 }
 
+TEST(Config, NamesAnEnumerationWithAnUnknownNumber) {
+    pcclTrainerConfig_t c, out;
+    const auto refuses = [&](pcclMethod_t method, void *field, const char *name) {
+        for (const int number : {-1, 99, 256}) {
+            set_defaults(c, method);
+            if (method == pcclMethodDiLoCo) c.quantization = {pcclUint8, pcclQuantMinMax};
+            std::memcpy(field, &number, sizeof number);
+            EXPECT_THAT(read_config(&c, out).what(), HasSubstr(name)) << number;
+        }
+    };
+    refuses(pcclMethodDiLoCo, &c.outer_optimizer, "`outer_optimizer`");
+    refuses(pcclMethodDiLoCo, &c.newcomers, "`newcomers`");
+    refuses(pcclMethodDiLoCo, &c.outer_state_device, "`outer_state_device`");
+    refuses(pcclMethodDiLoCo, &c.quantization.algorithm, "`quantization.algorithm`");
+    refuses(pcclMethodDiLoCo, &c.quantization.quantized_datatype, "`quantization.quantized_datatype`");
+    refuses(pcclMethodStreamingDiLoCo, &c.fragment_pattern, "`fragment_pattern`");
+    refuses(pcclMethodCO2, &c.penalty_mode, "`penalty_mode`");
+    refuses(pcclMethodGossip, &c.graph, "`graph`");
+    refuses(pcclMethodGossip, &c.partners, "`partners`");
+    refuses(pcclMethodGossip, &c.merge, "`merge`");
+    refuses(pcclMethodGossip, &c.variance, "`variance`");
+    refuses(pcclMethodSparse, &c.sparse_mean, "`sparse_mean`");
+}
+
 }  // namespace
 }  // namespace pccl::train

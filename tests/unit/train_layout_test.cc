@@ -107,6 +107,9 @@ TEST(Parameters, RefusalNamesTheReason) {
     auto strange = info("a", x.data(), 5);
     strange.device_type = static_cast<pcclDeviceType_t>(7);
     EXPECT_THAT(words({strange}), HasSubstr("device_type is unknown"));
+    strange = info("a", x.data(), 5);
+    strange.datatype = static_cast<pcclDataType_t>(256 + pcclFloat);
+    EXPECT_THAT(words({strange}), HasSubstr("not of pcclFloat"));
 }
 
 }  // namespace

@@ -5,6 +5,7 @@
 #include <cstring>
 
 #include "api/trainer_calls.h"
+#include "base/arguments.h"
 #include "base/boundary.h"
 #include "system/process.h"
 
@@ -43,7 +44,7 @@ public:
         pcclPeerId_t rank;
         return pcclGetPeerId(comm_, &rank) == pcclSuccess ? number_of(rank) : 0;
     }
-    bool repairs() const override { return options_.on_peer_loss == pcclLossPolicyRepair; }
+    bool repairs() const override { return raw_number(options_.on_peer_loss) == pcclLossPolicyRepair; }
     Status connect() override { return status_of(pcclConnect(comm_), "pcclConnect"); }
     Status are_peers_pending(bool &pending) override {
         return status_of(pcclArePeersPending(comm_, &pending), "pcclArePeersPending");

@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "base/arguments.h"
+#include "op/element.h"
 #include "train/simd/vector.h"
 
 namespace pccl::train {
@@ -104,7 +105,8 @@ Status read_parameters(const pcclTensorInfo_t *infos, std::size_t count, std::ve
         const device::Place place = device::place_of(info.data);
         if (std::string why; (info.device_type == pcclDeviceCuda || !place.host()) && !device::driver(&why))
             return invalid(name + " is on a device, which cannot be used: " + why);
-        if (parameter_bytes(info.datatype) == 0) return invalid(name + " is not of pcclFloat, pcclFloat16 or pcclBFloat16");
+        if (!is_within(info.datatype, op::kTypes) || parameter_bytes(info.datatype) == 0)
+            return invalid(name + " is not of pcclFloat, pcclFloat16 or pcclBFloat16");
         if (info.count > (std::size_t{1} << 60U)) return invalid(name + ": count is larger than any memory");
         out.push_back({info.name, info.data, info.count, info.datatype, place});
     }
