@@ -4,6 +4,7 @@ import os
 import pathlib
 import re
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
@@ -149,6 +150,31 @@ def test_only_the_same_training_counts_as_finished(tmp_path):
     assert Shelf(tmp_path, "settings", "data").newest.is_final
 
 
+def finish_stages(root, *stages):
+    """One start of a program. Returns the stages that it has trained."""
+    _finished.clear()
+    trained = []
+    for settings in stages:
+        if not (shelf := Shelf(root, settings, "data", settings)).newest:
+            shelf.add(lambda _: "", 1, is_final=True, is_ordered=False)
+            trained.append(settings)
+        assert entry_of_command(root).origin == settings
+    return trained
+
+
+def test_stage_after_a_changed_one_is_refused(tmp_path):
+    assert finish_stages(tmp_path, "a", "b", "c") == ["a", "b", "c"]
+    for stages in ("abc", "c", "ac", "bc"):
+        assert finish_stages(tmp_path, *stages) == []
+    for stage in "bc":
+        with pytest.raises(FileExistsError, match="an earlier training") as raised:
+            finish_stages(tmp_path, "changed", "b", "c")
+        folder = pathlib.Path(re.search("when (.*) was saved", str(raised.value))[1])
+        assert f'"origin": "{stage}"' in next(folder.glob("*/whole.json")).read_text()
+        shutil.rmtree(folder)
+    assert finish_stages(tmp_path, "changed", "b", "c") == ["c"]
+
+
 @pytest.fixture
 def join():
     with pccl.MasterNode("127.0.0.1:0") as node:
@@ -251,6 +277,10 @@ print("export", [one.tolist() for one in net.parameters() if one.requires_grad])
 if sys.argv[1] == "weights" and out == "out":
     arguments = transformers.TrainingArguments("second", max_steps=3, save_strategy="no")
     transformers.Trainer(net, arguments, train_dataset=rows).train()
+if sys.argv[1] == "adapter" and out == "out":
+    arguments = transformers.TrainingArguments(out, max_steps=3, save_strategy="no")
+    fold = transformers.Trainer(peft.get_peft_model(Net.from_pretrained("base"), fresh), arguments, train_dataset=rows)
+    fold.train(resume_from_checkpoint=transformers.trainer_utils.get_last_checkpoint(out))
 """
 
 
@@ -260,7 +290,7 @@ def test_script_that_uses_its_last_checkpoint_trains_nothing_twice(takes, launch
     def start(rate, out="out"):
         return launch("--share", "--master", join, sys.executable, "-c", WITH_LAST_CHECKPOINT, takes, RATE=rate, OUT=out)
 
-    assert (first := start("0.01")).ends().count("batch\n") == (13 if takes == "weights" else 10)
+    assert (first := start("0.01")).ends().count("batch\n") == (10 if takes == "flag" else 13)
     if takes == "flag":
         assert start("0.02").ends().count("batch\n") == 10
         return

@@ -18,12 +18,13 @@ import re
 import secrets
 import sys
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
 import torch
 import torch.distributed as dist
 
 from ..._serving import _tell
+from .._base import _launcher
 from .._base._groups import OTHER_PROCESSES, host_group, waiting_for
 from .._training import _entry
 
@@ -31,6 +32,8 @@ _KEPT, _MARKER, _SMALL_BYTES = 3, "whole.json", 1 << 20
 _DATED = re.compile(r"[^/]*\d\d[-_:]?\d\d[-_:]?\d\d[^/]*")
 _finished: collections.Counter[tuple[str, str]] = collections.Counter()
 """The trainings of this process, by root and settings. The folds of a cross-validation can differ in nothing else."""
+_opened: list[str] = []
+"""The folders of the trainings of this process, in their order."""
 
 
 class Entry(NamedTuple):
@@ -44,6 +47,8 @@ class Entry(NamedTuple):
     """SETTINGS-COMMAND-DATA of the program that has written it."""
     origin: str
     """The name of the model with which the training began. A program that resumes can have loaded its model from an entry."""
+    earlier: list[str]
+    """The settings of the trainings that the program had finished before. A later stage continues their model."""
     sizes: dict[str, int]
 
     @property
@@ -70,19 +75,31 @@ def _command() -> str:
     return digest(os.path.basename(sys.argv[0]), *map(content, sys.argv[1:]))
 
 
+def refuse(cause: str) -> NoReturn:
+    _launcher.write("refused", text := f"this training cannot begin: {cause}")
+    raise FileExistsError(text)
+
+
+def stage_of(path: str) -> int:
+    """The number of this process's training that has this local path, counted from 1. It is 0 for any other path."""
+    real = pathlib.Path(path).resolve()
+    return max((number for number, folder in enumerate(_opened, 1) if real.is_relative_to(folder)), default=0)
+
+
 def entry_of_command(root: str) -> Entry | None:
-    """One of this command in a local directory, before the settings and the data are known."""
+    """One of this command in a local directory, before the settings and the data are known. This process's own goes first."""
     found = []
     for marker in pathlib.Path(root).glob(f"_pccl/*/*/{_MARKER}"):
         with contextlib.suppress(OSError, ValueError, KeyError):
             entry = _parse(marker.read_bytes(), str(marker.parent))
             if all(os.path.getsize(entry.folder + name) == size for name, size in entry.sizes.items()):
                 found.append(entry)
-    return max((one for one in found if f"-{_command()}-" in one.identity), default=None)
+    own = [one for one in found if f"-{_command()}-" in one.identity]
+    return max(own, key=lambda one: (stage_of(one.folder), one), default=None)
 
 
 def _parse(marker: bytes, folder: str) -> Entry:
-    content = {"origin": ""} | json.loads(marker) | {"folder": folder}
+    content = {"origin": "", "earlier": []} | json.loads(marker) | {"folder": folder}
     return Entry(*(content[name] for name in Entry._fields))
 
 
@@ -94,8 +111,20 @@ class Shelf:
         self._is_local, self._key, self._origin = "file" in self._files.protocol, (root, settings), origin
         self._identity = f"{digest(settings, _finished[self._key])}-{_command()}-{data}"
         self._folder, self.newest = self._of_first(lambda: self._find(f"{root}/_pccl"))
+        self._earlier = self._earlier_stages()
+        _opened.append(os.path.realpath(self._folder))
         _finished[self._key] += bool(self.newest and self.newest.is_final)
         self._own = [self.newest.position] if self.newest else []
+
+    def _earlier_stages(self) -> list[str]:
+        """A restart can skip a stage. If it has replaced one, the checkpoint would discard that stage's new model."""
+        now, saved = {settings for _, settings in +_finished}, set(self.newest.earlier if self.newest else ())
+        if now - saved and saved - now:
+            refuse(
+                f"an earlier training of this program has other settings than when {self._folder} was saved. "
+                "Restore those settings, or remove that folder at each machine to train this stage again"
+            )
+        return sorted(now | saved)
 
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"_group": None}
@@ -165,7 +194,7 @@ class Shelf:
             self._files.makedirs(folder, exist_ok=True)
             target = write(self._url(folder))
             self.at_any_process(False)  # all have written
-            entry = Entry(is_final, position, folder, target, is_ordered, self._identity, self._origin, {})
+            entry = Entry(is_final, position, folder, target, is_ordered, self._identity, self._origin, self._earlier, {})
             self._of_first(lambda: self._seal(entry))
         except Exception:
             self._remove(folder)

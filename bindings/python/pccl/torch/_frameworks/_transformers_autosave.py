@@ -13,13 +13,12 @@ from typing import Any
 
 from torch.utils.data import DataLoader
 
-from .._base import _launcher
 from .._callbacks import Callback
 from .._loop._data_check import describe_data
 from .._loop._data_order import length_of
 from . import _transformers_private as private
 from ._replace import replaced
-from ._shelf import Shelf, digest, entry_of_command, shapes_of
+from ._shelf import Shelf, digest, entry_of_command, refuse, shapes_of, stage_of
 
 _SETTINGS = "learning_rate num_train_epochs max_steps lr_scheduler_type warmup_steps weight_decay optim max_grad_norm".split()
 _shown: dict[str, dict[str, str]] = {}
@@ -49,14 +48,12 @@ def _origin(model: Any) -> str:
 
 def _refuse_trained_start(model: Any, shown: Collection[str]) -> None:
     """Without a checkpoint that fits, the whole schedule would train those weights again. An adapter does not know its source."""
-    for path in shown:
+    for path in [one for one in shown if not stage_of(one)]:
         if hasattr(model, "peft_config") or os.path.realpath(str(getattr(model, "name_or_path", ""))) == path:
-            text = (
-                f"this training cannot begin: get_last_checkpoint has given the program {path}, a checkpoint with other settings "
+            refuse(
+                f"get_last_checkpoint has given the program {path}, a checkpoint with other settings "
                 "or data, and its model can have those weights. Restore the settings and the data, or choose another output_dir"
             )
-            _launcher.write("refused", text)
-            raise FileExistsError(text)
 
 
 @functools.cache
