@@ -33,10 +33,10 @@ Mirror::Block Mirror::make(Part host) {
     return {host, allocation, static_cast<unsigned char *>(allocation) + offset};
 }
 
-void *Mirror::device_of(const void *host) const {
+void *Mirror::device_of(Part host) const {
     for (const Block &block : blocks_) {
-        if (block.device && contains(block.host, {const_cast<void *>(host), 0}))
-            return block.device + (static_cast<const unsigned char *>(host) - static_cast<unsigned char *>(block.host.address));
+        if (block.device && contains(block.host, host))
+            return block.device + (static_cast<unsigned char *>(host.address) - static_cast<unsigned char *>(block.host.address));
     }
     return nullptr;
 }
@@ -45,8 +45,8 @@ Mirror::Mirror(Part send, Part receive) {
     const bool inside = contains(send, receive), around = contains(receive, send);
     blocks_[0] = make(around ? receive : send);
     if (!inside && !around) blocks_[1] = make(receive);
-    send_ = device_of(send.address);
-    receive_ = device_of(receive.address);
+    send_ = device_of(send);
+    receive_ = device_of(receive);
 }
 
 Mirror::~Mirror() {
@@ -81,7 +81,7 @@ void Mirror::write() {
 }
 
 void Mirror::die_at(const unsigned char *element) const {
-    if (const void *const device = device_of(element)) pccl_sim_kill_at(device);
+    if (const void *const device = device_of({const_cast<unsigned char *>(element), 1})) pccl_sim_kill_at(device);
 }
 
 void Mirror::copy_back() {

@@ -41,7 +41,8 @@ private:
         unsigned char *device = nullptr;
     };
     static Block make(Part host);
-    void *device_of(const void *host) const;
+    /// An address alone would be ambiguous: one block can begin where the other ends.
+    void *device_of(Part host) const;
 
     Block blocks_[2];  ///< the second is empty if the buffers share memory
     void *send_ = nullptr, *receive_ = nullptr;
