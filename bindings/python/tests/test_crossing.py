@@ -226,6 +226,8 @@ def check(fleet):
         for note in (note for life in lives for note in life.notes("validation")):
             assert (validated.setdefault(note["share"], note["model"]) == note["model"]) is True, note["share"]
         lines = [line for life in lives for line in re.findall(r"(?:\[pccl\]|pccl:).*", life.log())]
+        if (choice.event, choice.store) == ("late", "shared"):  # a member can export while the newcomer loads
+            lines = [line for line in lines if "and stays until the run has passed" not in line]
         assert validated and [line for line in lines if not NO_WARNINGS.search(line)] == []
 
 
