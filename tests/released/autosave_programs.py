@@ -35,7 +35,9 @@ class Failure(Exception):
     """Ends a program without a last save."""
 
 
-def with_transformers(net: Net, rows: Any, folder: pathlib.Path, before_step: Callable[[int], None], **settings: Any) -> int:
+def with_transformers(
+    net: Net, rows: Any, folder: pathlib.Path, before_step: Callable[[int], None], accumulation: int = 1, **settings: Any
+) -> int:
     class Watcher(transformers.TrainerCallback):
         def on_step_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
             before_step(state.global_step)
@@ -43,14 +45,16 @@ def with_transformers(net: Net, rows: Any, folder: pathlib.Path, before_step: Ca
     arguments = transformers.TrainingArguments(
         folder, num_train_epochs=EPOCHS, per_device_train_batch_size=BATCH, learning_rate=0.0625, max_steps=-1,
         lr_scheduler_type="linear", warmup_steps=0, weight_decay=0.0, optim="adamw_torch", max_grad_norm=1.0,
-        save_strategy="no", use_cpu=True, report_to=[], disable_tqdm=True,
+        save_strategy="no", use_cpu=True, report_to=[], disable_tqdm=True, gradient_accumulation_steps=accumulation,
     )  # fmt: skip
     callbacks = [pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, **settings), Watcher()]
     trainer = transformers.Trainer(net, arguments, train_dataset=rows, optimizers=net.optimize(), callbacks=callbacks)
     return trainer.train().global_step
 
 
-def with_lightning(net: Net, rows: Any, folder: pathlib.Path, before_step: Callable[[int], None], **settings: Any) -> int:
+def with_lightning(
+    net: Net, rows: Any, folder: pathlib.Path, before_step: Callable[[int], None], accumulation: int = 1, **settings: Any
+) -> int:
     class Module(lightning.LightningModule):
         def training_step(self, batch: Any) -> torch.Tensor:
             before_step(self.global_step)
@@ -64,6 +68,7 @@ def with_lightning(net: Net, rows: Any, folder: pathlib.Path, before_step: Calla
     trainer = lightning.Trainer(
         accelerator="cpu", max_epochs=EPOCHS, callbacks=[pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, **settings)],
         default_root_dir=folder, logger=False, enable_checkpointing=False, enable_progress_bar=False, enable_model_summary=False,
+        accumulate_grad_batches=accumulation,
     )  # fmt: skip
     trainer.fit(module, data.DataLoader(rows, BATCH, shuffle=True))
     return trainer.global_step

@@ -1,4 +1,4 @@
-"""The folders of the callbacks' `autosave=True`, with the programs of autosave_programs.py.
+"""The folders of the callbacks' `autosave=True`, with the programs of autosave_programs.py and fact_programs.py.
 
 Each program must find the release's autosaves by itself, and continue as it did with the release.
 """
@@ -10,45 +10,58 @@ from collections.abc import Iterator
 from typing import Any
 
 import autosave_programs
+import fact_programs
 from directories import EXPECTED, result_of
 from epoch_programs import SAVED_STEP
 from release import Build, is_close
 
 FOLDER = "files/autosaves"
 # directory: the arguments of its program
-WRITERS: dict[str, dict[str, Any]] = {
+WITHOUT_FACTS: dict[str, dict[str, Any]] = {
     f"{framework}-{name}": {"framework": framework, "endings": endings}
     for framework in ("transformers", "lightning")
     for name, endings in (("unfinished", ["paused"]), ("finished", ["finished"]), ("stages", ["finished", "failed"]))
 }
+WITHOUT_FACTS |= {
+    f"{name}-computed": WITHOUT_FACTS[name] | {"computes": True} for name in ("transformers-unfinished", "transformers-finished")
+}
+WRITERS = {f"{name}-facts": arguments | {"program": fact_programs.train} for name, arguments in WITHOUT_FACTS.items()}
 WRITERS |= {
-    f"{name}-computed": WRITERS[name] | {"computes": True} for name in ("transformers-unfinished", "transformers-finished")
+    f"{framework}-divided": {"framework": framework, "program": fact_programs.train_divided}
+    for framework in ("transformers", "lightning")
 }
 # The first word names the directory.
-READERS = WRITERS | {
+READERS = WITHOUT_FACTS | WRITERS
+READERS |= {
     f"{name} with another command": arguments | {"command": ["train.py", "--job=2"]}
-    for name, arguments in WRITERS.items()
+    for name, arguments in READERS.items()
     if "unfinished" in name
 }
 
 
 def result_for(arguments: dict[str, Any], **directories: pathlib.Path) -> dict[str, Any]:
-    return result_of(
-        functools.partial(autosave_programs.train, **arguments), 1, left_out=(), **directories
-    )  # whole.json lists all
+    choices = dict(arguments)
+    program = functools.partial(choices.pop("program", autosave_programs.train), **choices)
+    return result_of(program, 1, left_out=(), **directories)  # whole.json lists all files
 
 
-def repeated_steps(before: dict[str, Any], resumed: dict[str, Any]) -> int:
-    """A save within a round lacks the steps since the last average."""
-    return len(before["batches"]) + len(resumed["batches"]) - sum(resumed["last steps"])
+def continues(before: dict[str, Any], resumed: dict[str, Any]) -> bool:
+    """A save within a round lacks the steps since the last average, so the resumed program can repeat a few."""
+    if "error" in before | resumed:
+        return False
+    if "sizes of steps" in before:
+        was_divided = fact_programs.ACCUMULATION // 2 in before["sizes of steps"]
+        return was_divided and 0 < len(resumed["rates"]) < resumed["last steps"][0] - SAVED_STEP // 2
+    return 0 <= len(before["batches"]) + len(resumed["batches"]) - sum(resumed["last steps"]) < SAVED_STEP
 
 
 def record(_: Build, release: pathlib.Path) -> None:
     written = {name: result_for(arguments, kept=release / FOLDER / name) for name, arguments in WRITERS.items()}
-    expected = {name: result_for(arguments, stored=release / FOLDER / name.split()[0]) for name, arguments in READERS.items()}
+    names = [name for name in READERS if name.split()[0] in written]
+    expected = {name: result_for(READERS[name], stored=release / FOLDER / name.split()[0]) for name in names}
     for name, result in expected.items():
         before = written[name.split()[0]]
-        if "error" in before | result or not 0 <= repeated_steps(before, result) < SAVED_STEP:
+        if not continues(before, result):
             raise RuntimeError(f"the autosaves cannot be recorded: {name} does not continue {before}, and gives {result}")
     (release / FOLDER / EXPECTED).write_text(json.dumps(expected))
 
