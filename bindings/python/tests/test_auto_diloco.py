@@ -60,9 +60,9 @@ def error_of(model):
 
 
 # A broken peer waits only two rounds for a sound one, so busy cores can let it move the run.
-# The final error is usually 0.03, but ten times that in about one run of sixty, and more often on busy cores.
-@pytest.mark.timed
-@pytest.mark.parametrize("kind", ["plain", "bfloat16", "frozen", "thawing", "not finite", "strided"])
+@pytest.mark.parametrize(
+    "kind", ["plain", "bfloat16", "frozen", "thawing", pytest.param("not finite", marks=pytest.mark.timed), "strided"]
+)
 def test_unequal_peers_evaluate_and_end_with_one_model(master, kind):
     def live(model, pause_s):
         def each(peer):

@@ -78,7 +78,10 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     if (state_.counters.run.outer_steps < kYoungSyncs) c.tolerance = kYoungTolerance;
     c.steps = effect.steps.count;
     const adaptive::Steps steps = in_common_unit(effect.steps);
-    c.weight = weight_of(steps);
+    const adaptive::Lag lag = data_weight_ == 0.0 ? effect.lag : adaptive::Lag{};  // a site counts by its data alone
+    c.weight = lag.share() * weight_of(steps);
+    if (lag.averages > 0.0 && c.weight > 0.0) c.least_divisor = c.weight + lag.weight_of_others();
+    c.by_program = effect.by_program;
     // Otherwise the fast sites would have the syncs to themselves that fall within a slow site's step.
     const double budget = std::min(config_.max_gb_per_hour, 1e9) * 1e9 / 3600.0;
     const bool is_stepping = seconds_of(start - pace_.next_step_at()) < kJitterS + pace_.step_s();
@@ -99,6 +102,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
                       .is_doubted =
                           (schedule_.uncounted_steps() != 0 && effect.steps.count == 0) || (last_weight_ == 0.0 && !epochs_),
                       .steps = steps,
+                      .share = lag.share(),
                       .counts_samples = weight_unit_ == WeightUnit::samples,
                       .sent_bytes = sent_bytes_,
                       .most_bytes_per_s = std::max(budget / 2.0, budget - directory_.bytes_per_s),
@@ -149,6 +153,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
     sent_bytes_ = average.tx_bytes;
     Own own = Own::left_out;
     bool has_erased = false;
+    double weight = 0.0;
     bool overflows = average.overflow != kAllFinite;
     if (applied_ && !average.nothing) {
         const std::uint64_t model_steps = std::max(progress() + 1, verdict_.plan.step);
@@ -157,6 +162,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
         overflows = !step || !step->is_made;
         if (!overflows) {
             state_.counters.run.model_steps = model_steps;
+            weight = average.weight;
             if (!average.own_left_out) own = Own::counted;
             has_erased =
                 erased_.keep(sync_->averages()[collected.fragment], state_.base + layout_.fragments[collected.fragment].first);
@@ -168,7 +174,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
     // The samples of a clipped contribution are done, because another attempt would have the same size.
     const bool is_spoiled = health_.was_outlier() && (!epochs_ || average.outliers.own_scale == 0.0F);
     if (epochs_ && !verdict_.attachment.empty()) unseen_attachment_ = verdict_.attachment;
-    answer = adaptive::Applied{verdict_, is_spoiled ? Own::outlier : own, average_s_, has_erased, undone};
+    answer = adaptive::Applied{verdict_, is_spoiled ? Own::outlier : own, average_s_, has_erased, undone, weight};
     average_s_ -= verdict_.extra_s;
     return {};
 }
@@ -327,7 +333,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::ReportPlan &, Answer &) {
     const RateScale scale = rate_scale();
     const Division division = epochs_ ? epochs_->division() : Division{};
     std::string choice = plan.choice_text() + division.choice_text();
-    if (scale.is_active())
+    if (short_number(scale.factor()) != "1")
         choice += (division.divisor() > 1.0 ? " and " : ", with ") + short_number(scale.factor()) +
                   " times the program's learning rate";
     const std::string reason = plan.reason_text() + division.reason_text();

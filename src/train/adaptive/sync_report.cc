@@ -41,7 +41,7 @@ std::vector<std::uint64_t> SyncReport::words(std::uint64_t self, bool counts) co
     out[kAttacher] = attachment.empty() ? 0 : self;
     // A program whose steps do not count waits for the run before it asks for a model. All programs then take that model.
     out[kAfterCountedStep] = (counts && !is_doubted) || request_step != adaptive::kAnyStep ? step + 1 : 0;
-    out[kLead] = counts ? Movement(steps.weight, steps.count).word() : 0;  // in the order of the weights
+    out[kLead] = counts ? Movement(share * steps.weight, steps.count).word() : 0;  // in the order of the weights
     out[kSentBytes] = sent_bytes;
     out[kBudget] = most_bytes_per_s > 0.0 ? ~std::bit_cast<std::uint64_t>(most_bytes_per_s) : 0;
     if (counts && counts_samples && steps.count != 0)

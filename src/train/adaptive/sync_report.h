@@ -33,6 +33,7 @@ struct SyncReport {
     std::size_t elements = 0;      ///< of the fragment
     bool is_doubted = false;       ///< its last steps did not count, and it sends no new ones
     adaptive::Steps steps{};       ///< of its contribution
+    double share = 1.0;            ///< the factor for their weight, if they are old
     bool counts_samples = false;   ///< in the weight of these steps
     std::uint64_t sent_bytes = 0;  ///< for its last average
     double most_bytes_per_s = 0.0;

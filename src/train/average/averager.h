@@ -86,6 +86,8 @@ struct Contribution {
     Movement other_norm{};         ///< the largest usual norm of the other fragments in their last round
     std::uint64_t inner_memory = 0;
     double reserved_weight = 0.0;     ///< in an uneven average: counts in the divisor, for steps that a later one will have
+    double least_divisor = 0.0;       ///< of an uneven average, so that old steps do not count in full
+    bool by_program = false;          ///< `least_divisor` applies only if two programs take part, even without steps
     double tolerance = 0.0;           ///< usual norms that an outlier must exceed too; equal at all members
     bool may_jump = false;            ///< in an uneven average: this peer's learning rate can have jumped since the last round
     Movement movement;                ///< with `plan`; the averager measures it
@@ -132,6 +134,7 @@ struct Average {
     RunOrder order{};        ///< of any contribution
     std::uint64_t tx_bytes = 0;
     std::uint64_t rx_bytes = 0;
+    double weight = 0.0;   ///< the sum over the contributions that count
     double seconds = 0.0;  ///< time from launch to end
     /// The shortest `average_s` and the longest `step_s` of all contributions: waiting for others lengthens both. 0: not known.
     double average_s = 0.0, step_s = 0.0;

@@ -1,6 +1,8 @@
 // See train/average/contribution_summary.h.
 #include "train/average/contribution_summary.h"
 
+#include <algorithm>
+#include <bit>
 #include <cmath>
 
 #include "base/trainer_tags.h"
@@ -37,6 +39,7 @@ ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t se
         words_[kPeakNorm] = c.norms.peak.word();
         words_[kOtherNorm] = c.other_norm.word();
         words_[kInnerMemory] = c.inner_memory;
+        words_[kLeastDivisor] = c.missing() ? 0 : std::bit_cast<std::uint64_t>(c.least_divisor);
     }
     words_.insert(words_.end(), extra.begin(), extra.end());
     highest_.resize(words_.size());
@@ -45,11 +48,18 @@ ContributionSummary::ContributionSummary(const Contribution &c, std::uint64_t se
     given_[kWeightSquares] = given_[kWeight] * given_[kWeight];
     given_[kWeightedSteps] = given_[kWeight] * static_cast<double>(c.steps);
     given_[kReservedWeight] = c.reserved_weight;
+    given_[kPrograms] = c.by_program && !c.missing() ? 1.0 : 0.0;
     given_[kStale] = own_stale_ ? 1.0 : 0.0;
     given_[c.entering ? kEntering : kLate] = c.late ? 1.0 : 0.0;
     given_[kDropped] = c.clipped_by == 0.0F ? 1.0 : 0.0;
     given_[kOutliers] = c.clipped_by ? 1.0 : 0.0;
     if (measures_ && !c.missing()) set_movement(c.movement);
+}
+
+/// A program whose partners all pause trains as it does alone.
+double ContributionSummary::reserved_weights() const {
+    const double least = measures_ && sums_[kPrograms] > 1.0 ? std::bit_cast<double>(highest_[kLeastDivisor]) : 0.0;
+    return std::max(sums_[kReservedWeight], least - sums_[kWeight]);
 }
 
 void ContributionSummary::set_movement(Movement movement) {
@@ -152,6 +162,7 @@ Result<double> ContributionSummary::vote(Collectives &collectives, std::uint32_t
 
 void ContributionSummary::count(std::uint32_t members, Average &out) const {
     out.counted = static_cast<std::uint32_t>(sums_[kCounts]);
+    out.weight = sums_[kWeight];
     out.late = static_cast<std::uint32_t>(sums_[kLate]);
     out.entering = static_cast<std::uint32_t>(sums_[kEntering]);
     out.outliers.count = static_cast<std::uint32_t>(sums_[kOutliers]);

@@ -59,7 +59,8 @@ public:
 
     std::uint64_t extra(std::size_t i) const { return highest_[first_extra_ + i]; }
     double weights() const { return sums_[kWeight]; }
-    double reserved_weights() const { return sums_[kReservedWeight]; }
+    /// The part of the divisor that no contribution has.
+    double reserved_weights() const;
 
 private:
     void count(std::uint32_t members, Average &out) const;
@@ -86,6 +87,7 @@ private:
         kPeakNorm,
         kOtherNorm,
         kInnerMemory,
+        kLeastDivisor,  ///< the bits of a double that is not negative, which have its order
         kWords
     };
     enum Sum {
@@ -104,6 +106,7 @@ private:
         kNoiseSquares,
         kReservedWeight,
         kJumps,
+        kPrograms,
         kSums
     };
 

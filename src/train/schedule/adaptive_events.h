@@ -14,6 +14,7 @@
 #include "train/run/clock.h"
 #include "train/schedule/admission.h"
 #include "train/schedule/planner.h"
+#include "train/schedule/staleness.h"
 
 namespace pccl::train::adaptive {
 
@@ -126,6 +127,7 @@ struct Applied {
     bool has_erased = false;  ///< rounding has erased small steps, which are unsent again
     /// The work that was withdrawn because the program's device was late: earlier merges, or this sync's TakeSteps too.
     enum class Undone : std::uint8_t { nothing, merges, steps } undone = Undone::nothing;
+    double weight = 0.0;  ///< the sum over all contributions; 0 if no outer step was made
 };
 struct VerdictAgreed {
     std::uint64_t run_step = 0;
@@ -171,6 +173,8 @@ struct Launch {
     std::string attachment;
     bool ends = false;             ///< this program has requested the end itself
     std::uint64_t whole_step = 0;  ///< no step up to this one of Facts::steps_made stays unsent in any fragment
+    Lag lag{};                     ///< of `steps`
+    bool by_program = false;       ///< false: the peer makes this sync in place of its late program
 };
 /// Wait for the average, and make its outer step. The program's parameters stay. Answer: Applied.
 struct Apply {};

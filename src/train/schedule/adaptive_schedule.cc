@@ -13,7 +13,7 @@
 //              program skips to the run's step.
 //
 // So a step is whole in the model after four syncs. If the program is late for a sync, the peer makes it in the background and
-// contributes nothing; the steps stay unsent until that fragment's next sync.
+// contributes nothing; the steps stay unsent until that fragment's next sync, and count less there (staleness.h).
 //
 // A program that evaluates or finishes requests a *full sync*: four syncs in a row, after which each peer holds that model until
 // its program has taken it. A step is lost in three ways only, which the last part of this file reports.
@@ -49,6 +49,8 @@ Work AdaptiveSchedule::next_work(const Facts &facts) const {
 void AdaptiveSchedule::on(const InnerStep &in) {
     PCCL_ASSERT(call_ == Call::none);
     last_step_ = facts_.steps_made;
+    for (std::size_t i = 0; i < facts_.fragments; ++i)
+        staleness_.at(i).step(unsent_.at(i).count);
     for (Steps &unsent : std::span(unsent_).first(facts_.fragments))
         unsent = {unsent.count + 1, unsent.weight + in.weight};
     if (in.evaluates) {
@@ -126,7 +128,9 @@ void AdaptiveSchedule::launch() {
                .request_step = own_request() != Request::none ? facts_.step : kAnyStep,
                .attachment = full_.request == Request::none ? attachment_ : "",
                .ends = call_ == Call::finish,
-               .whole_step = last_step_ - std::min(last_step_, unsent)},
+               .whole_step = last_step_ - std::min(last_step_, unsent),
+               .lag = staleness_.at(sync_.fragment).lag(sync_.sent.count),
+               .by_program = call_ != Call::background_sync},
         Awaited::launch);
 }
 
@@ -167,6 +171,8 @@ void AdaptiveSchedule::on(const Applied &in) {
         unsent = {unsent.count + sync_.sent.count, unsent.weight + sync_.sent.weight};
         sync_.sent = {};
     }
+    if (sync_.sent.count == 0 && in.weight > 0.0)
+        staleness_.at(sync_.fragment).overtake(unsent_.at(sync_.fragment).count, in.weight);
     if (sync_.sent.count != 0) erased_[sync_.fragment] = in.has_erased;
     if (in.own == Applied::Own::outlier) spoiled_.set(sync_.fragment);
     if (in.own != Applied::Own::counted) report_loss(sync_.sent.count, sync_.last_sent, ReportLoss::Cause::left_out);
@@ -206,6 +212,7 @@ void AdaptiveSchedule::merge() {
 
 void AdaptiveSchedule::after_merge() {
     behind_.reset();
+    std::ranges::for_each(staleness_, &Staleness::merge);
     if (stage_ == Stage::holding) return ask(Thaw{}, Awaited::thaw);
     if (full_.syncs_left != 0) return take_steps();
     if (call_ == Call::merging_step || call_ == Call::applying_wait) return end_call();
@@ -369,6 +376,7 @@ void AdaptiveSchedule::on(const Forfeit &) { spoiled_ = all_fragments(); }
 
 /// One step stays unsent, because the program can be in the middle of it.
 void AdaptiveSchedule::on(const Kept &) {
+    staleness_ = {};
     for (Steps &unsent : unsent_) {
         if (unsent.count != 0) unsent = {1, unsent.weight / static_cast<double>(unsent.count)};
     }

@@ -159,6 +159,7 @@ private:
     Fragments behind_;             ///< its parameters lack outer steps
     Fragments erased_;             ///< it has unsent values of steps that count as sent
     Fragments spoiled_;            ///< its parameters must be reset
+    std::array<Staleness, kSyncsPerRound> staleness_{};
     std::uint64_t uncounted_steps_ = 0;
     std::optional<Shown> shown_;
     std::string attachment_;    ///< of its present call

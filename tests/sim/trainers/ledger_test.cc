@@ -248,6 +248,21 @@ TEST(Ledger, HoldsWithDrawnSpeedsAndFaults) {
         train_with_drawn_fault(seed, 1);
 }
 
+/// The slow machine makes a sixteenth of the steps. At an evaluation, the fast one has just sent most of its own.
+TEST(Ledger, OldStepsDoNotCountInFull) {
+    for (std::uint64_t seed = 1; seed <= 6; ++seed) {
+        const Duration step = usual_step() + milliseconds(seed);
+        Training training({.machines = {{.step = step}, {.step = 16 * step}}, .seed = seed, .until = 100, .evaluates_every = 20});
+        training.run();
+        const Program &slow = training.programs.back();
+        ASSERT_GE(slow.ledger.steps(), 5U);
+        for (std::size_t fragment = 0; fragment < StepLedger::kFragments; ++fragment) {
+            for (std::size_t number = 2; number <= slow.ledger.steps(); ++number)  // the first average waits for step 1
+                EXPECT_LT(slow.w[slow.ledger.mark(fragment, number)], 0.3F) << "step " << number << ", seed " << seed;
+        }
+    }
+}
+
 TEST(Ledger, HoldsInIslands) {
     for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 56 * seeds() && !HasFailure(); seed += thinning())
         train_with_drawn_fault(seed, 2);

@@ -2,17 +2,21 @@
 //
 // Each step has an element of its own in each fragment, its *mark*, and adds 1 to these. So a contribution and a model show which
 // steps they contain. Different averages are orthogonal, so the outer rule adds no momentum, and a mark in the model equals the
-// share that its contribution had in the average. A block of a quantized format has the marks of one peer only, and is exact.
+// share that its contribution had in the average. A contribution's weight is its number of steps, unless its peer has missed
+// averages since the last one. A block of a quantized format has the marks of one peer only, and is exact.
 #pragma once
 
 #include <array>
 #include <cmath>
+#include <map>
 #include <numeric>
+#include <optional>
 #include <set>
 
 #include <gtest/gtest.h>
 
 #include "sim/trainers/simulation.h"
+#include "train/schedule/adaptive_events.h"
 
 namespace pccl::sim {
 
@@ -27,6 +31,7 @@ public:
     std::size_t elements() const { return kFragments * size_; }
     std::size_t steps() const { return steps_; }
     std::size_t lost_steps() const { return lost_.size(); }
+    std::size_t mark(std::size_t fragment, std::size_t step) const { return fragment * size_ + peer_ * room_ + step - 1; }
 
     /// Makes the program's next step. Another `length` than 1 is a fault, which must not reach the model.
     void step(std::span<float> parameters, float length = 1.0F) {
@@ -42,11 +47,13 @@ public:
     }
 
     /// No average is in flight. The model must be that of the last synchronization, plus each average since then.
-    /// An average can be stretched as a whole, at most to the steps of its longest contribution.
+    /// An average can be stretched as a whole, at most to the steps of its longest contribution. One with old steps can be
+    /// shortened, as if the heaviest earlier average were a part of it.
     void expect_model(std::span<const float> model) {
         end_average();
-        for (const auto &[places, most] : std::exchange(stretched_, {})) {
-            const float stretch = std::clamp(model[places.front()] / expected_[places.front()], 1.0F, most + 1e-3F);
+        for (const auto &[places, least, most] : std::exchange(stretched_, {})) {
+            const std::size_t largest = std::ranges::max(places, {}, [&](std::size_t i) { return expected_[i]; });
+            const float stretch = std::clamp(model[largest] / expected_[largest], least, most + 1e-3F);
             for (const std::size_t i : places)
                 expected_[i] *= stretch;
         }
@@ -67,7 +74,7 @@ public:
         for (std::size_t step = 1; step <= steps_; ++step) {
             bool is_whole = true;
             for (std::size_t fragment = 0; fragment < kFragments; ++fragment) {
-                const bool is_in = model[mark(fragment, step)] > kTolerance;
+                const bool is_in = model[mark(fragment, step)] > kLeastMark;
                 const bool is_excused = lost_.contains(step) || (fate == Fate::killed && step > averaged_[fragment]);
                 ASSERT_TRUE(is_in || is_excused) << who() << " has silently lost step " << step << " in fragment " << fragment;
                 ASSERT_FALSE(is_in && faulty_.contains(step)) << "the model has the faulty step " << step << " of " << who();
@@ -79,12 +86,16 @@ public:
     }
 
 private:
-    static constexpr float kTolerance = 5e-4F;
+    static constexpr float kTolerance = 5e-4F, kLeastShare = 1.0F / 32, kLeastMark = kLeastShare * kTolerance;
+
+    struct Stretched {
+        std::vector<std::size_t> marks;
+        float least, most;  ///< the limits of the factor
+    };
 
     std::string who() const { return "peer " + std::to_string(peer_); }
-    std::size_t mark(std::size_t fragment, std::size_t step) const { return fragment * size_ + peer_ * room_ + step - 1; }
 
-    /// A contribution has new steps of this peer and nothing else, each times their number. The same fragment twice in a row is
+    /// A contribution has new steps of this peer and nothing else, each times its weight. The same fragment twice in a row is
     /// another attempt.
     void on_contribution(std::size_t fragment, std::span<const float> values) override {
         if (fragment != fragment_) end_average();
@@ -97,11 +108,14 @@ private:
             ASSERT_EQ(i / room_, peer_) << who() << " sends a step of another peer";
             sent_.push_back(i % room_ + 1);
         }
+        const auto steps = static_cast<float>(sent_.size());
+        const float least = steps * std::max(kLeastShare, 1.0F / static_cast<float>(1 + missed_[fragment]));
+        std::optional<float> weight;
         for (const std::size_t step : sent_) {
             ASSERT_GT(step, averaged_[fragment]) << who() << " sends a step twice in fragment " << fragment;
             if (faulty_.contains(step)) continue;
-            ASSERT_NEAR(-values[mark(0, step)], static_cast<float>(sent_.size()), 0.01F)
-                << who() << " gives step " << step << " a wrong weight";
+            if (!weight) weight = std::clamp(-values[mark(0, step)], least, steps);
+            ASSERT_NEAR(-values[mark(0, step)], *weight, 0.01F) << who() << " gives step " << step << " a wrong weight";
         }
     }
     void on_sum(std::span<const float> values) override { sum_.assign(values.begin(), values.end()); }
@@ -111,29 +125,44 @@ private:
         for (std::size_t fragment = 0; fragment < kFragments; ++fragment)  // each is padded
             std::ranges::copy(outer.subspan(fragment * outer.size() / kFragments, size_), std::back_inserter(model));
         was_member ? expect_model(model) : end_average();
+        was_absent_ |= !was_member && std::ranges::max(model) > 0.0F;
         expected_ = std::move(model);
         stretched_.clear();
     }
 
-    /// The weights add up to the number of marks in the sum.
+    /// The marks of one peer in the sum have the value of its weight.
     void end_average() {
         if (sum_.empty()) return;
         std::vector<std::size_t> marks;
+        std::map<std::size_t, train::adaptive::Steps> by_peer;
         for (std::size_t i = 0; i < size_; ++i) {
-            if (sum_[i] < -0.5F) marks.push_back(i);
+            if (sum_[i] > -kLeastShare / 2) continue;
+            marks.push_back(i);
+            by_peer[i / room_] = {by_peer[i / room_].count + 1, -sum_[i]};
+        }
+        double weights = 0.0, weighted_steps = 0.0, most_steps = 0.0;
+        bool has_old_steps = false;
+        for (const auto &[peer, steps] : by_peer) {
+            const auto count = static_cast<double>(steps.count);
+            weights += steps.weight;
+            weighted_steps += steps.weight * count;
+            most_steps = std::max(most_steps, count);
+            has_old_steps |= steps.weight < count - 1e-4;
         }
         for (const std::size_t i : marks) {
             float &value = expected_[fragment_ * size_ + i];
-            EXPECT_LT(value, kTolerance) << "two averages have step " << i % room_ + 1 << " of peer " << i / room_;
-            value -= sum_[i] / static_cast<float>(marks.size());
+            EXPECT_LT(value, kLeastMark) << "two averages have step " << i % room_ + 1 << " of peer " << i / room_;
+            value -= sum_[i] / static_cast<float>(weights);
         }
-        float most = 0.0F, mean = 0.0F;
-        for (std::size_t &i : marks) {
-            most = std::max(most, -sum_[i]);
-            mean -= sum_[i] / static_cast<float>(marks.size());
+        for (std::size_t &i : marks)
             i += fragment_ * size_;
+        const double most_missed = has_old_steps ? std::max(heaviest_, static_cast<double>(size_) * was_absent_) : 0.0;
+        if (!marks.empty()) {
+            stretched_.push_back({marks, static_cast<float>(weights / (weights + most_missed)),
+                                  static_cast<float>(most_steps * weights / weighted_steps)});
         }
-        if (!marks.empty()) stretched_.emplace_back(marks, most / mean);
+        heaviest_ = std::max(heaviest_, weights);
+        missed_[fragment_] = sent_.empty() ? missed_[fragment_] + (marks.empty() ? 0 : 1) : 0;
         if (!sent_.empty()) averaged_[fragment_] = sent_.back();
         sum_.clear();
     }
@@ -142,7 +171,10 @@ private:
     std::size_t steps_ = 0;
     std::set<std::size_t> lost_, faulty_;
     std::vector<float> expected_;
-    std::vector<std::pair<std::vector<std::size_t>, float>> stretched_;  ///< the marks of each average, and its largest factor
+    std::vector<Stretched> stretched_;
+    std::array<std::size_t, kFragments> missed_{};    ///< the averages of other peers since this one's last contribution
+    double heaviest_ = 0.0;                           ///< the largest sum of weights in an average
+    bool was_absent_ = false;                         ///< the run has had averages that this peer has not seen
     std::array<std::size_t, kFragments> averaged_{};  ///< the last step of this peer in an average that has ended
 
     // The last attempt.
