@@ -256,8 +256,10 @@ Status Trainer::join_guarded(SyncResult &result, bool usable) {
     if (const std::string torn = safeguard_.torn(); !torn.empty())
         pcclLogWarning(("the join has failed after it had overwritten " + torn + " with values of the run").c_str());
     const bool is_foreign = own.lineage.id != membership_->lineage().id;
+    // With shared epochs, a state with the run's samples is not newer, even if it has counted more averages.
+    const bool has_more_averages = own.outer_steps > progress() && (!epochs_ || own.inner_steps != inner_progress());
     const bool is_further =
-        own.outer_steps > progress() || (own.inner_steps > inner_progress() && (is_foreign || own.outer_steps == progress()));
+        has_more_averages || (own.inner_steps > inner_progress() && (is_foreign || own.outer_steps == progress()));
     const bool is_kept = driver_ == Driver::directory;
     if (outcome && !is_kept && is_foreign && life_.has_joined()) checkpoints_.keep_superseded(own.lineage.id, own.outer_steps);
     if (outcome && !is_foreign && own.lineage.rollbacks < membership_->lineage().rollbacks) {
