@@ -177,7 +177,9 @@ public:
                 "Lightning, in a Python that inherits PYTHONPATH. Another loop needs pccl.torch.Participant");
             status = kExitFailure;
         }
-        if (!note("summary").empty() && !options_.quiet) say("pccl-run", note("summary"), "info");
+        for (const char *name : {"model", "summary"}) {
+            if (!note(name).empty() && !options_.quiet) say("pccl-run", note(name), "info");
+        }
         if (host_) await_master(*host_);
         return status;
     }

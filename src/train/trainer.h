@@ -224,6 +224,11 @@ public:
     Status scale_rate();
     Status divide_accumulation(std::uint64_t batches);
     Status set_update_time(double seconds);
+    /// From its next plan on, the run gives this program's steps at least `fewest_batches`, which must be above 0.
+    /// `is_adaptive`: the optimizer divides each step by the gradient's size, as Adam does.
+    void describe_steps(std::uint64_t fewest_batches, bool is_adaptive);
+    /// The most samples for which a member has asked, as of the last average. 0: not known.
+    std::uint64_t longest_length() const;
     /// That of the run.
     std::uint64_t shuffle() const;
     Status upcoming_samples(std::uint64_t epoch, std::uint64_t most, Places &out) const;

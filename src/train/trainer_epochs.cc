@@ -71,6 +71,12 @@ Status Trainer::set_update_time(double seconds) {
     return {};
 }
 
+void Trainer::describe_steps(std::uint64_t fewest_batches, bool is_adaptive) {
+    if (epochs_) epochs_->step_traits = {fewest_batches, is_adaptive};
+}
+
+std::uint64_t Trainer::longest_length() const { return epochs_ ? epochs_->longest_length() : 0; }
+
 RateScale Trainer::rate_scale() const { return epochs_ ? epochs_->rate_scale() : RateScale{}; }
 
 std::uint64_t Trainer::shuffle() const { return epochs_ ? epochs_->account().data().shuffle : 0; }

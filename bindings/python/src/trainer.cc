@@ -420,6 +420,13 @@ void Trainer::set_update_time(double seconds) {
     with_library("pcclTrainerSetUpdateTime", Access::reads, [=](pccl::train::Trainer &t) { return t.set_update_time(seconds); });
 }
 
+void Trainer::describe_steps(std::uint64_t fewest_batches, bool is_adaptive) {
+    with_library("pcclTrainerDivideAccumulation", Access::reads, [=](pccl::train::Trainer &t) {
+        t.describe_steps(fewest_batches, is_adaptive);
+        return pccl::Status{};
+    });
+}
+
 void Trainer::set_steady_rate(bool is_steady) {
     with_library("pcclTrainerStep", Access::reads, [is_steady](pccl::train::Trainer &t) {
         t.set_steady_rate(is_steady);
@@ -529,13 +536,14 @@ nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::ui
                                 const std::optional<nb::bytes> &attachment) {
     const std::string bytes = attachment ? std::string(attachment->c_str(), attachment->size()) : "";
     pccl::train::Trainer::Places taken, upcoming;
-    std::uint64_t position = 0, shuffle = 0, accumulation = 0;
+    std::uint64_t position = 0, shuffle = 0, accumulation = 0, length = 0;
     with_library("pcclTrainerTakeSamples", Access::trains, [&](pccl::train::Trainer &t) -> pccl::Status {
         PCCL_TRY(attachment ? t.await_samples(epoch, most, bytes, taken) : t.take_samples(epoch, most, taken));
         const pcclTrainerStatus_t status = t.status();
         position = status.inner_steps;
         accumulation = status.accumulation;
         shuffle = t.shuffle();
+        length = t.longest_length();
         return taken.empty() ? pccl::Status{} : t.upcoming_samples(epoch, ahead, upcoming);
     });
     const auto listed = [](const pccl::train::Trainer::Places &places) {
@@ -544,7 +552,7 @@ nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::ui
             ranges.append(nb::make_tuple(first, count));
         return ranges;
     };
-    return nb::make_tuple(listed(taken), listed(upcoming), position, shuffle, accumulation);
+    return nb::make_tuple(listed(taken), listed(upcoming), position, shuffle, accumulation, length);
 }
 
 void Trainer::synchronize(const nb::bytes &attachment, std::optional<double> timeout) {
@@ -822,6 +830,7 @@ void bind_trainer(nb::module_ &module) {
         .def("scale_rate", &Trainer::scale_rate)
         .def("divide_accumulation", &Trainer::divide_accumulation)
         .def("set_update_time", &Trainer::set_update_time)
+        .def("describe_steps", &Trainer::describe_steps)
         .def("set_steady_rate", &Trainer::set_steady_rate)
         .def("set_data_weight", &Trainer::set_data_weight)
         .def("thaw", &Trainer::thaw)

@@ -40,6 +40,7 @@ public:
     void scale_rate();
     void divide_accumulation(std::uint64_t batches);
     void set_update_time(double seconds);
+    void describe_steps(std::uint64_t fewest_batches, bool is_adaptive);
     void set_inner_memory(std::uint64_t steps, bool has_rising_loss);
     void set_data_weight(double weight);
     nb::list take_written();

@@ -179,15 +179,14 @@ slow = functools.partial(pytest.param, marks=pytest.mark.slow)
 PROGRAMS = [loop, with_accelerate, with_transformers, with_tokens, with_sum, with_lightning]
 
 
-@pytest.mark.parametrize(
-    ("program", "machines"), [*((one, 4 if one is with_lightning else 2) for one in PROGRAMS), slow(with_lightning, 2)]
-)
+@pytest.mark.parametrize(("program", "machines"), [*((one, 2) for one in PROGRAMS), (with_lightning, 4)])
 def test_fleet_keeps_the_updates_the_scale_and_the_steps(program, machines, master, tmp_path):
     peers = fleet(program, master, tmp_path, machines)
     assert sorted(row for one in peers for batch in one.read for row in batch) == sorted([*range(len(ROWS))] * EPOCHS)
     for one in peers:
         assert one.model == peers[0].model and max(map(len, one.read)) == BATCH
-        assert statistics.median_low(one.sizes()) == BATCHES // machines and len(one.steps) > 0.7 * STEPS
+        size = max(BATCHES // machines, 2 if program is with_lightning else 1)  # its hooks need a first and a last batch
+        assert statistics.median_low(one.sizes()) == size and len(one.steps) > 0.7 * STEPS * BATCHES / machines / size
         check_scale(one)
         assert [rate for *_, rate in one.steps] == pytest.approx([0.01 * (1 - step / STEPS) for *_, step, _ in one.steps])
         assert one.evaluations == sorted(set(one.evaluations)) and len(one.evaluations) >= 5 * bool(one.evaluations)

@@ -420,9 +420,6 @@ def test_member_follows_a_roll_back_to_an_earlier_epoch(request, tmp_path, capfd
     all_at_once(lambda: member.train(master, each, checkpoint_dir=tmp_path), start_other)
     back = next(at for at in range(1, len(steps)) if steps[at] < steps[at - 1])
     assert steps[back] < 51 and not member.peer.status.left
-    assert "the run is in epoch 0, and this program continues there with the rest of its epoch " in capfd.readouterr().err
+    assert "the run is in epoch 0, so this program's epoch 2 ends here" in capfd.readouterr().err
     later = member.rates[back + 1 :]
-    if schedule == "epoch":  # the program calls the rest of the first epoch by its old number
-        assert list(dict.fromkeys(rate for _, rate in later)) == list(expected.values())
-    else:
-        assert later == [(step, pytest.approx(expected[step])) for step, _ in later]
+    assert later == [(step, pytest.approx(expected[step])) for step, _ in later]

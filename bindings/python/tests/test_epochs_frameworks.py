@@ -4,6 +4,7 @@ import collections
 import csv
 import itertools
 import time
+import warnings
 
 import frameworks
 import lightning
@@ -241,3 +242,20 @@ def test_module_that_accumulates_itself_makes_all_epochs(master):
     first, second = frameworks.in_processes(2, optimize_manually, master)
     assert collections.Counter(first.read + second.read) == dict.fromkeys(range(122), 3)
     assert all(index in (0, before + 1) for (before, _), (index, _) in itertools.pairwise(first.rates))
+
+
+def with_batch_of_its_own(number, master, folder):
+    arguments = transformers.TrainingArguments(
+        folder / str(number), num_train_epochs=1, per_device_train_batch_size=2 + 2 * number, use_cpu=True, report_to=[],
+        eval_strategy="steps", eval_steps=20, save_steps=20, load_best_model_at_end=True,
+    )  # fmt: skip
+    callbacks = [pccl.torch.TransformersCallback(share_epochs=True, master=master, min_peers=2)]
+    with warnings.catch_warnings(record=True) as seen:
+        warnings.simplefilter("always")
+        transformers.Trainer(frameworks.Net(), arguments, train_dataset=ROWS, eval_dataset=ROWS[:2], callbacks=callbacks).train()
+    return [str(one.message) for one in seen if "another best model" in str(one.message)]
+
+
+def test_machines_that_validate_at_different_places_are_warned(master, tmp_path):
+    [text] = itertools.chain(*frameworks.in_processes(2, with_batch_of_its_own, master, tmp_path))
+    assert "0.328" in text and "0.645" in text

@@ -69,6 +69,7 @@ def test_unchanged_trainer_survives_and_exports_one_model(kind, launch, host, tm
     first.kill()
     second.terminate()
     assert "\nexport" not in second.ends() and "2 machines have trained" in second.text()
+    assert "train together" in second.text() and "the final model is in" not in second.text()
     again = launch(*command), launch(*printed, at="b")
     assert shlex.split(again[0].find("\n  pccl-run (.*)\n")) == printed
     for one in again:
@@ -78,6 +79,7 @@ def test_unchanged_trainer_survives_and_exports_one_model(kind, launch, host, tm
     assert all(20 < int(one.find(r"(\d+) % of the run's samples")) < 80 for one in again)
     late = launch(*printed, at="b")  # without a master
     assert "batch\n" not in late.ends()
+    assert all(pathlib.Path(one.find("the final model is in (.*), and")).exists() for one in (*again, late))
     assert len({one.find("\nexport .*") for one in (*again, late)}) == 1
 
 

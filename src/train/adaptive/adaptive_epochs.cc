@@ -101,9 +101,13 @@ Status AdaptiveTrainer::report_samples(std::optional<std::uint64_t> whole_step, 
     auto step_us = static_cast<std::uint64_t>(1e6 * std::max(steps_made_ > 1 ? pace_.step_s() : 0.0, absent_s));
     PCCL_TRY(consensus_.largest(kSampleTopic, step_us));
     auto update_us = static_cast<std::uint64_t>(1e6 * epochs_->update_s);
-    if (epochs_->accumulation()) PCCL_TRY(consensus_.largest(kSampleTopic, update_us));
+    StepTraits traits = epochs_->step_traits;
+    if (epochs_->accumulation()) {
+        PCCL_TRY(consensus_.largest(kSampleTopic, update_us));
+        PCCL_TRY(consensus_.largest(kSampleTopic, traits.fewest_batches));
+    }
     const FloatMode mode;
-    SampleReport own = epochs_->report(whole_step.value_or(0), step_us, update_us);
+    SampleReport own = epochs_->report(whole_step.value_or(0), step_us, update_us, traits);
     if (!epoch_models_.empty()) own.step_us = kNeverUs;
     if (!whole_step) own.lost = own.whole = 0;
     words.assign(sample_words::place_of(epochs_->account().seats()), 0);

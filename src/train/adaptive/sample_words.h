@@ -13,11 +13,14 @@ enum OfSeat : std::size_t { kStepSamples, kStepUs, kLost, kWhole, kUsed, kKept, 
 constexpr std::size_t place_of(std::size_t seat, std::size_t word = 0) { return kHead + seat * kPerSeat + word; }
 
 /// Any word gives a valid accumulation.
-inline std::uint64_t word_of(const Accumulation &a) { return a.stated | a.batches << 16U | a.update_share << 32U; }
+inline std::uint64_t word_of(const Accumulation &a) {
+    return a.stated | a.batches << 16U | a.update_share << 32U | a.fewest << 42U | std::uint64_t{a.is_adaptive} << 58U;
+}
 inline Accumulation accumulation_in(std::uint64_t word) {
     const std::uint64_t stated = std::max<std::uint64_t>(1, word & Accumulation::kMostBatches);
     return {stated, std::clamp<std::uint64_t>(word >> 16U & Accumulation::kMostBatches, 1, stated),
-            std::min(word >> 32U, Accumulation::kWholeStep - 1)};
+            (word >> 32U) % Accumulation::kWholeStep,
+            std::clamp<std::uint64_t>(word >> 42U & Accumulation::kMostBatches, 1, stated), (word >> 58U) != 0};
 }
 
 inline void put(std::span<std::uint64_t> words, std::size_t seat, const SampleReport &r) {

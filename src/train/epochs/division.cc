@@ -24,15 +24,17 @@ struct Member {
     double time_us(double batches) const { return update_us + batches * batch_us; }
     double batches_in(double step_us) const { return (step_us - update_us) / batch_us; }
     /// Below this, further updates cost more time than they save. An update is worth less in a run that has many.
-    double fewest_batches() const {
+    double fewest_that_pay() const {
         const double stated = real(accumulation().stated), steps = real(run_samples) / (stated * real(batch_samples()));
         return std::clamp(std::clamp(steps / kShortRun, 1.0, 4.0) * update_us / batch_us, 1.0, stated);
     }
+    double fewest_batches() const { return std::max(fewest_that_pay(), real(accumulation().fewest)); }
     std::uint64_t settled(double wanted) const {
         const double present = real(accumulation().batches), most = real(accumulation().stated);
         wanted = std::clamp(wanted, fewest_batches(), most);
         const bool stays = wanted * kTolerance > present - 1.0 + kRoundedDown && wanted < (present + kRoundedDown) * kTolerance;
-        return static_cast<std::uint64_t>(stays && wanted < most ? present : std::ceil(wanted - kRoundedDown));
+        const double batches = stays && wanted < most ? present : std::ceil(wanted - kRoundedDown);
+        return std::max(static_cast<std::uint64_t>(batches), accumulation().fewest);
     }
     void plan(std::uint64_t batches) const {
         if (batches == accumulation().batches) return;
@@ -88,7 +90,8 @@ Division divide_accumulation(std::span<SampleReport> reports, std::uint64_t run_
     for (const Member &one : members)
         one.plan(&one == &lead ? batches : one.settled(one.batches_in(lead.time_us(real(batches)))));
     return {lead.accumulation().stated, batches,
-            lead.fewest_batches() > std::max(1.0, std::ceil(share - kRoundedDown)) + kRoundedDown};
+            lead.fewest_that_pay() > std::max(real(lead.accumulation().fewest), std::ceil(share - kRoundedDown)) + kRoundedDown,
+            std::ranges::all_of(members, [](const Member &one) { return one.accumulation().is_adaptive; })};
 }
 
 std::string Division::choice_text() const {

@@ -15,6 +15,7 @@ namespace pccl::train {
 struct Division {
     std::uint64_t stated = 1, batches = 1;  ///< as in Accumulation
     bool is_limited = false;                ///< by the time of the optimizer's step
+    bool is_adaptive = false;               ///< as in Accumulation, of all members
 
     double divisor() const { return static_cast<double>(stated) / static_cast<double>(batches); }
     /// ", with 2 of the program's 8 batches in each step", or nothing.

@@ -124,10 +124,10 @@ std::uint64_t EpochShare::position(std::uint64_t before, bool passes) {
 // ---- The averages
 
 /// A member that was too slow for a whole epoch could never show that it has become faster, so its time halves with each.
-SampleReport EpochShare::report(std::uint64_t whole_step, std::uint64_t step_us, std::uint64_t update_us) {
+SampleReport EpochShare::report(std::uint64_t whole_step, std::uint64_t step_us, std::uint64_t update_us, StepTraits traits) {
     trained_at_report_ = trained_;
     SampleReport own{step_samples_, step_us, queue_.lost, end_of(whole_step), queue_.used, queue_.kept};
-    if (accumulation_) accumulation_->add_to(own, update_us);
+    if (accumulation_) accumulation_->add_to(own, update_us, traits);
     if (!has_begun_epoch_) own.step_us >>= idle_epochs_;
     return own;
 }
@@ -136,6 +136,7 @@ SampleAccount::Deal EpochShare::follow(Round round) {
     division_ = divide_accumulation(round.reports, round.length, round.scales_rate);
     SampleAccount::Deal deal = account_.follow(round.reports, round.length, round.steps_ahead);
     account_.clock = round.clock;
+    longest_length_ = round.length;
     if (!seat_ || !round.reports[*seat_].is_present()) {
         leave();
         return deal;
@@ -163,7 +164,7 @@ SampleAccount::Deal EpochShare::follow(Round round) {
 void EpochShare::scale_rate(const Round &round, double power) {
     rate_scale_ = {account_.rate_gain, round.scales_rate ? power : 1.0,
                    static_cast<double>(fleet_used_) / static_cast<double>(std::max<std::uint64_t>(round.length, 1)),
-                   division_.divisor()};
+                   division_.divisor(), division_.is_adaptive};
     rate_scale_.follow(round.rate_change);
     account_.rate_gain = rate_scale_.gain;
 }

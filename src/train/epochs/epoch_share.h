@@ -34,6 +34,7 @@ public:
     std::uint64_t step_batches() const;
     /// The time of the optimizer's step.
     double update_s = 0.0;
+    StepTraits step_traits;
     /// Up to `most` of the places that take() will give next, unless they are returned first.
     SampleAccount::Ranges upcoming(std::uint64_t epoch, std::uint64_t most) const;
     SampleAccount::Ranges take(std::uint64_t epoch, std::uint64_t most);
@@ -58,7 +59,7 @@ public:
     // The averages.
 
     /// `whole_step` is the last step that the model has whole if this contribution counts.
-    SampleReport report(std::uint64_t whole_step, std::uint64_t step_us, std::uint64_t update_us = 0);
+    SampleReport report(std::uint64_t whole_step, std::uint64_t step_us, std::uint64_t update_us = 0, StepTraits traits = {});
     /// The facts that all members get with an average.
     struct Round {
         std::vector<SampleReport> reports;
@@ -71,6 +72,8 @@ public:
     SampleAccount::Deal follow(Round round);
     RateScale rate_scale() const { return seat_ ? rate_scale_ : RateScale{}; }
     Division division() const { return seat_ ? division_ : Division{}; }
+    /// Round::length of the last round.
+    std::uint64_t longest_length() const { return longest_length_; }
     /// Whether other members have samples left to train on.
     bool others_work() const { return others_unused_ != 0; }
     /// Whether they have at most a step each, in which they can hang too.
@@ -96,6 +99,7 @@ private:
     SampleAccount account_;
     std::optional<std::size_t> seat_;
     Queue queue_;
+    std::uint64_t longest_length_ = 0;
     RateScale rate_scale_;
     Division division_;
     std::optional<OwnAccumulation> accumulation_;

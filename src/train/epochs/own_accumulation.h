@@ -10,6 +10,12 @@
 
 namespace pccl::train {
 
+/// The facts about a program's steps that only it knows. They are explained at Accumulation.
+struct StepTraits {
+    std::uint64_t fewest_batches = 1;
+    bool is_adaptive = false;
+};
+
 class OwnAccumulation {
 public:
     /// `batch` is the number of samples in each of the `stated` batches.
@@ -33,13 +39,14 @@ public:
     bool is_ignored() const { return long_steps_ >= 3; }
 
     /// Makes a report with the usual time of a step describe the planned steps.
-    void add_to(SampleReport &report, std::uint64_t update_us) const {
+    void add_to(SampleReport &report, std::uint64_t update_us, StepTraits traits) const {
         const auto step_us = static_cast<double>(report.step_us);
         const double share = share_of(static_cast<double>(update_us), step_us);
         const double factor = share + (1.0 - share) * static_cast<double>(planned_) / static_cast<double>(timed_);
         report.step_samples = planned_ * batch_;
         report.step_us = static_cast<std::uint64_t>(step_us * factor);
-        report.accumulation = {stated_, planned_, static_cast<std::uint64_t>(Accumulation::kWholeStep * share / factor)};
+        report.accumulation = {stated_, planned_, static_cast<std::uint64_t>(Accumulation::kWholeStep * share / factor),
+                               std::clamp<std::uint64_t>(traits.fewest_batches, 1, stated_), traits.is_adaptive};
     }
     void follow(std::uint64_t batches) { planned_ = std::clamp<std::uint64_t>(batches, 1, stated_); }
 

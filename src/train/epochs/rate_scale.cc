@@ -8,6 +8,7 @@ namespace pccl::train {
 namespace {
 
 constexpr double kFadingPart = 0.2;      // of the run; the last steps then have less noise than one machine's
+constexpr double kYoungPart = 0.6;       // of the run; the noise of a divided step harms a young model most
 constexpr double kLeastPace = 1.0 / 64;  // of a sync
 constexpr double kMostExponent = 4.0;    // a still shorter momentum no longer steadies the inner steps
 constexpr double kMostStretch = 1.9;     // from 2, a step overshoots by as much as it gains
@@ -28,12 +29,18 @@ double bar_for(const RateScale::Evidence &evidence, double done) {
 
 double RateScale::most_factor() const { return std::max(1.0, power / divisor); }
 
-double RateScale::factor() const { return 1.0 + std::min(from_fixed(gain), (most_factor() - 1.0) * unfaded(done)); }
-
 /// The smaller batches have more noise, and an adaptive optimizer answers that with less progress in each step.
+double RateScale::for_noise() const { return is_adaptive ? std::min(std::sqrt(std::sqrt(divisor)), kMostStretch) : 1.0; }
+
+/// At the start, the inner steps are as much shorter as the averages are longer, so the run begins with the plain average's
+/// length.
+double RateScale::factor() const {
+    const double raised = 1.0 + std::min(from_fixed(gain), (most_factor() - 1.0) * unfaded(done));
+    return raised / (1.0 + (for_noise() - 1.0) * std::clamp(1.0 - done / kYoungPart, 0.0, 1.0));
+}
+
 double RateScale::stretch(double for_slow) const {
-    const double for_noise = 1.0 + (std::sqrt(std::sqrt(divisor)) - 1.0) * unfaded(done);
-    return std::max(for_slow, std::min(for_slow * for_noise, kMostStretch));
+    return std::max(for_slow, std::min(for_slow * (1.0 + (for_noise() - 1.0) * unfaded(done)), kMostStretch));
 }
 
 std::uint32_t RateScale::momentum_exponent() const {

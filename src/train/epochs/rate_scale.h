@@ -16,13 +16,15 @@ struct RateScale {
     /// An island follows the smallest change of its groups, so a group without evidence has the largest.
     static constexpr std::uint64_t kNoEvidence = 4 * kOne, kHalving = kOne / 2;
 
-    std::uint64_t gain = 0;  ///< the factor that the evidence allows, less 1. Newcomers and checkpoints have only this
-    double power = 1.0;      ///< the samples of all members for each one of the fastest; 1 if the run does not scale
-    double done = 0.0;       ///< the share of the run
-    double divisor = 1.0;    ///< of the programs' accumulation; that part of the power gives more updates instead of a factor
+    std::uint64_t gain = 0;    ///< the factor that the evidence allows, less 1. Newcomers and checkpoints have only this
+    double power = 1.0;        ///< the samples of all members for each one of the fastest; 1 if the run does not scale
+    double done = 0.0;         ///< the share of the run
+    double divisor = 1.0;      ///< of the programs' accumulation; that part of the power gives more updates instead of a factor
+    bool is_adaptive = false;  ///< all optimizers answer the noise of a divided step with shorter steps, as Adam does
 
     double most_factor() const;
     bool is_active() const { return power > 1.0; }
+    /// It is below 1 only early in a run whose averages stretch() lengthens for noise.
     double factor() const;
     /// The most by which an average is lengthened. `for_slow` is the plan's value for slow members.
     double stretch(double for_slow) const;
@@ -42,6 +44,9 @@ struct RateScale {
     /// The multiplier of the factor.
     std::uint64_t change_for(const Evidence &evidence) const;
     void follow(std::uint64_t change);
+
+private:
+    double for_noise() const;
 };
 
 }  // namespace pccl::train

@@ -30,6 +30,8 @@ struct Accumulation {
     std::uint64_t stated = 1;        ///< by the program, for one machine
     std::uint64_t batches = 1;       ///< by the plan; from 1 to `stated`
     std::uint64_t update_share = 0;  ///< the optimizer's part of the step's time; below kWholeStep
+    std::uint64_t fewest = 1;        ///< the program needs at least this many batches in a step; from 1 to `stated`
+    bool is_adaptive = false;        ///< its optimizer divides each step by the gradient's size, as Adam does
 };
 
 /// The fields from `lost` to `kept` count samples from the head of the member's queue. A member that was lost has only zeros.

@@ -41,6 +41,21 @@ TEST(Division, FleetKeepsTheUpdatesAndTheRate) {
     }
 }
 
+TEST(Division, OnlyAdaptiveOptimizersGetLongerAverages) {
+    for (const bool is_adaptive : {false, true}) {
+        Fleet fleet(accumulating(std::vector<Machine>(4, {.is_adaptive = is_adaptive})));
+        fleet.run();
+        fleet.check();
+        const Program &one = fleet.of(0);
+        EXPECT_NEAR(std::ranges::min(one.factors), is_adaptive ? std::sqrt(0.5) : 1.0, 0.02);
+        EXPECT_NEAR(one.factors.back(), 1.0, 0.02);
+        // A sample's mark is its machine's share of an average, times the factor for that average.
+        const auto first_epoch = std::span(one.w).first(fleet.script.samples);
+        const double mean = std::reduce(first_epoch.begin(), first_epoch.end(), 0.0) / static_cast<double>(first_epoch.size());
+        EXPECT_NEAR(4.0 * mean, is_adaptive ? std::sqrt(2.0) : 1.0, 0.15);
+    }
+}
+
 TEST(Division, LoneMachineKeepsItsAccumulation) {
     Fleet fleet(accumulating({{}}));
     fleet.run();
@@ -87,6 +102,19 @@ TEST(Division, StopsWhereUpdatesCostTooMuch) {
     fleet.check();
     EXPECT_EQ(usual_size(fleet.of(0)), 4U);
     EXPECT_THAT(fleet.log, HasSubstr("The optimizer's step takes too long"));
+}
+
+TEST(Division, StepsHaveTheBatchesThatAProgramNeeds) {
+    for (const std::uint64_t fewest : {2U, 4U}) {
+        Fleet fleet(accumulating(std::vector<Machine>(4, {.accumulates = 4, .fewest_batches = fewest})));
+        fleet.run();
+        fleet.check();
+        for (const Program &one : fleet.programs) {
+            EXPECT_EQ(usual_size(one), fewest);
+            EXPECT_EQ(one.steps.front(), fewest);
+        }
+        EXPECT_THAT(fleet.log, testing::Not(HasSubstr("The optimizer's step takes too long")));
+    }
 }
 
 TEST(Division, ResumesWithTheNewFleet) {

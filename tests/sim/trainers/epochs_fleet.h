@@ -27,6 +27,8 @@ struct Machine {
     Duration update{};  ///< of the optimizer
     /// With `Script::scales_rate`: it states its accumulation, and follows the run's division or ignores it.
     enum class Division : std::uint8_t { none, followed, ignored } division = Division::none;
+    std::uint64_t fewest_batches = 1;
+    bool is_adaptive = false;
 };
 
 struct Script {
@@ -65,6 +67,7 @@ struct Program {
         if (machine.division != Machine::Division::none) {
             call([&] { return trainer->divide_accumulation(machine.accumulates); });
             call([&] { return trainer->set_update_time(std::chrono::duration<double>(machine.update).count()); });
+            trainer->describe_steps(machine.fewest_batches, machine.is_adaptive);
         }
         trainer->set_steady_rate(script.has_steady_rate);
         if (!script.load.empty()) call([&] { return trainer->load(script.load); });

@@ -71,7 +71,7 @@ class Callback:
     def _report_to_launcher(self) -> None:
         """Before the framework's last hooks, which can export the model."""
         if self._saves is not None and self._saves.tally:
-            _launcher.write("summary", self._saves.tally.summary(self._loop.position.step))
+            _launcher.write("summary", self._saves.tally.summary())
             if self._loop_parts.method.status.left:
                 _launcher.write("left")
                 if multiprocessing.parent_process() is None:  # Lightning would wait for the result of such a child

@@ -9,7 +9,7 @@ from typing import Literal, NoReturn, TypeVar
 
 from ..._serving import _tell
 
-Note = Literal["settings", "command", "attached", "refused", "left", "summary"]
+Note = Literal["settings", "command", "attached", "refused", "left", "model", "summary"]
 """The launcher writes the first two, and the program the others."""
 _Error = TypeVar("_Error", bound=Exception)
 has_participant = False

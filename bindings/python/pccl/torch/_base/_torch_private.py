@@ -44,6 +44,21 @@ def has_overlap(tensor: torch.Tensor) -> bool:
     return torch._debug_has_internal_overlap(tensor) == 1
 
 
+def version_of(tensor: torch.Tensor) -> int:
+    """A number that grows with each change in place."""
+    return tensor._version
+
+
+def multiply_each(tensors: list[torch.Tensor], factor: float | torch.Tensor) -> None:
+    """Multiplies dense tensors of one device and type in place, with few launches."""
+    torch._foreach_mul_(tensors, factor)
+
+
+def norm_of_each(tensors: list[torch.Tensor], order: float) -> list[torch.Tensor]:
+    """The tensors must be dense, and have one device and type."""
+    return list(torch._foreach_norm(tensors, order))
+
+
 def call_in_forked_workers(function: Callable[[], None]) -> None:
     """Right after the worker of a DataLoader has set PyTorch's signal handlers."""
     module: Any = torch.utils.data._utils.signal_handling

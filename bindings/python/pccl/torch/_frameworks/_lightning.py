@@ -25,7 +25,8 @@ from . import _lightning_autosave as saving
 from . import _lightning_private as private
 from ._facts import of_optimizers
 from ._lightning_best import Best
-from ._lightning_epochs import Feed, epochs_of
+from ._lightning_epochs import Feed, epochs_of, steps_until_end
+from ._lightning_pace import UpdatePace
 from ._lightning_patches import PATCHES
 from ._lightning_position import Join
 from ._lightning_replay import SharedAverages, replay
@@ -115,6 +116,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         super().__init__(method, **{name: value for name, value in named.items() if value is not None} | settings)
         self._loaded: list[dict[str, Any]] = []
         self._missed_epochs: Fraction | None = None
+        self._saved_pace: Fraction | None = None
+        """How far `global_step` has moved in one step of the loaded checkpoint's run."""
         self._finished_epochs = 0
         """`max_epochs` if that limit or an operator has ended the run before a known number of steps did; otherwise 0."""
         self._least: tuple[Any, Any] | None = None
@@ -137,11 +140,14 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         missed = self._run_follower.missed_epochs if self._run_follower else self._missed_epochs
         skipped = {} if missed is None else {"missed_epochs": str(missed)}
         finished = {"finished_epochs": self._finished_epochs} if self._finished_epochs else {}
-        return {"processes": [own] if _entry.processes() == 1 else _state_bytes.gather(own), **skipped, **finished}
+        pace = self._run_follower.pace.per_step if self._run_follower else self._saved_pace
+        paced = {} if pace is None else {"pace": str(pace)}
+        return {"processes": [own] if _entry.processes() == 1 else _state_bytes.gather(own), **skipped, **finished, **paced}
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         self._loaded = state_dict["processes"]
         self._missed_epochs = Fraction(state_dict["missed_epochs"]) if "missed_epochs" in state_dict else None
+        self._saved_pace = Fraction(state_dict["pace"]) if "pace" in state_dict else None
         self._finished_epochs = state_dict.get("finished_epochs", 0)
 
     def setup(self, trainer: Any, pl_module: Any, stage: str) -> None:
@@ -242,6 +248,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._patches.undo()
         if self._run_follower:
             self._missed_epochs = self._run_follower.missed_epochs
+            self._saved_pace = self._run_follower.pace.per_step
         if self._averages:
             self._averages.close()
         self._run_follower = self._run_best = self._averages = None
@@ -285,6 +292,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     def _join(self, trainer: Any, pl_module: Any) -> Join:
         self._join_stage = "checking"
         per_step, total = optimizer_steps(trainer), _total_steps(trainer)
+        pace = UpdatePace(self._saved_pace if self._loaded and self._saved_pace else Fraction(per_step))
+        if self._shares_epochs and self._loaded and total and 0 <= trainer.max_steps and pace.per_step != per_step:
+            total = steps_until_end(trainer, pace, self._loaded[0]["steps"], trainer.global_step)
         if self._loaded and 0 < trainer.max_epochs <= self._finished_epochs:
             total = self._loaded[0]["steps"]
         else:
@@ -301,7 +311,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._loop_parts,
             None if self.settings.get("different_data") else Best(trainer, self._is_sharded) or None,
         )
-        facts = trainer, peer, self._loop, parts, self._missed_epochs
+        facts = trainer, peer, self._loop, parts, self._missed_epochs, pace
         self._run_follower = Feed(*facts, lambda: self._finish_if_over(trainer)) if parts.shared else Follower(*facts)
         self._loop.use_framework(self._run_follower.stepping(self._run_best))
         self._patches += PATCHES.apply("checkpoints and stops", trainer, self)
@@ -315,6 +325,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self._early_orders:
             self._loop_parts.data.need_orders()
         member = self._loop.joined.received.get("counters", {})
+        pace.per_step = Fraction(member.get("pace", pace.per_step)) if peer.steps != step else pace.per_step
         return Join(
             own_step=step,
             run_step=peer.steps,
@@ -343,9 +354,10 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             return
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
         own_step, skips_in_epochs = trainer.global_step, peer.method._role.traits.skips_in_epochs
-        peer.step(None if loss is None else loss * (trainer.accumulate_grad_batches / follower.divisor))
+        follower.before_step()
+        peer.step(None if loss is None else loss * trainer.accumulate_grad_batches)
         if (skipped := follower.after_step()).steps > 0 and skips_in_epochs:
-            replay(trainer, self, skipped, optimizer_steps(trainer), pl_module, outputs, *batch)
+            replay(trainer, self, skipped, follower.pace.per_step, pl_module, outputs, *batch)
         if self._averages and peer.done:
             self._synchronize(trainer)
         self._finish_if_over(trainer)

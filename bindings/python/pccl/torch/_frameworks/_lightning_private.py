@@ -10,6 +10,7 @@ from typing import Any
 from .._base import _versions
 from .._base._torch_private import tree_unflatten
 from ._lightning_position import Progress
+from ._patches import replaced
 
 _OF_LOOP = (
     "_combined_loader",
@@ -236,6 +237,21 @@ def pass_to_last_batch(trainer: Any) -> int:
     ready = progress.current.ready
     _add_batches(progress, batches := max(0, min(size - ready % size, int(trainer.num_training_batches) - ready) - 1))
     return batches
+
+
+def clips_as_pytorch(plugin: Any) -> bool:
+    """Whether a precision plugin has the `clip_grad_by_norm` of Lightning's base class."""
+    owner = next(kind for kind in type(plugin).__mro__ if "clip_grad_by_norm" in vars(kind))
+    return owner.__name__ == "Precision" and owner.__module__.startswith(("lightning.", "pytorch_lightning."))
+
+
+def announce_epoch(trainer: Any) -> None:
+    """Calls the program's hooks for the start of the present epoch. Lightning's own callbacks expect one start for each end."""
+    call = sys.modules[type(trainer._logger_connector).__module__.partition(".connectors.")[0] + ".call"]
+    own = [one for one in trainer.callbacks if kinds_of(one) <= {"Callback", "LambdaCallback"}]
+    with replaced(trainer, "callbacks", own):
+        call._call_callback_hooks(trainer, "on_train_epoch_start")
+    call._call_lightning_module_hook(trainer, "on_train_epoch_start")
 
 
 def passes_iterator(trainer: Any) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+from fractions import Fraction
 from typing import Any
 
 import torch
@@ -26,13 +28,13 @@ def _is_replayed(callback: Any) -> bool:
     return "WeightAveraging" in kinds
 
 
-def replay(trainer: Any, own: Any, skipped: Skipped, per_step: int, module: Any, outputs: Any, *batch: Any) -> None:
+def replay(trainer: Any, own: Any, skipped: Skipped, per_step: Fraction, module: Any, outputs: Any, *batch: Any) -> None:
     """The trainer has the run's step. One step adds `per_step` to its `global_step`."""
     counting = [one for one in trainer.callbacks if one is own or _is_replayed(one)]
     present = trainer.global_step
 
     def call(callback: Any, hook: str, step: int) -> None:
-        private.set_global_step(trainer, present - (skipped.run_step - step) * per_step)
+        private.set_global_step(trainer, present - math.floor((skipped.run_step - step) * per_step))
         getattr(callback, hook)(trainer, module, *[outputs] * (hook == "on_train_batch_end"), *batch)
 
     try:

@@ -14,6 +14,7 @@ from .._loop._parts import Best, Parts, Stepping
 from .._state import _schedule
 from .._state._schedule_pace import Pacer
 from . import _lightning_private as private
+from ._lightning_pace import UpdatePace
 from ._lightning_position import Epochs, Iterators, Join, position_after_join
 from ._patches import Applied
 from ._replay import Skipped, Skips, words_of
@@ -22,7 +23,7 @@ MID_EPOCH = "You're resuming from a checkpoint that ended before the epoch ended
 
 
 def optimizer_steps(trainer: Any) -> int:
-    """The number that one training step adds to `global_step`."""
+    """The number that one training step adds to `global_step` if it calls each optimizer once. `UpdatePace` measures it."""
     return 1 if trainer.lightning_module.automatic_optimization else max(1, len(trainer.optimizers))
 
 
@@ -49,10 +50,10 @@ def _advance(trainer: Any, interval: str, first: int, last: int) -> None:
 
 
 class Follower:
-    divisor = 1.0
-    """Of the present step's accumulation."""
-
-    def __init__(self, trainer: Any, peer: Participant, loop: Loop, parts: Parts, missed_epochs: Fraction | None) -> None:
+    def __init__(
+        self, trainer: Any, peer: Participant, loop: Loop, parts: Parts, missed_epochs: Fraction | None, pace: UpdatePace
+    ) -> None:
+        self.pace = pace
         self._trainer, self._peer, self._loop, self._parts = trainer, peer, loop, parts
         self._skips, self._global_step, self._has_warned = Skips(0), 0, False
         self.missed_epochs = missed_epochs
@@ -86,7 +87,8 @@ class Follower:
         """`is_uneven`: the member's epochs have had different numbers of steps, so a newcomer cannot compute its place."""
         place = private.progress_of(self._trainer).next_batch
         is_uneven = self.missed_epochs is None and place != epochs_in(self._trainer).after(scheduled_at)
-        return {"global_step": self._trainer.global_step, "place": place, "is_uneven": is_uneven}
+        steps = {"global_step": self._trainer.global_step, "max_steps": self._trainer.max_steps, "pace": str(self.pace.per_step)}
+        return steps | {"place": place, "is_uneven": is_uneven}
 
     # ---- After the join
 
@@ -108,7 +110,7 @@ class Follower:
         if position.move:
             self._move_steps(join, position.epoch)
             if (sent := self._loop.joined.received).get("counters") and join.run_step != join.own_step:
-                since = (join.run_step - sent["step"]) * optimizer_steps(trainer)
+                since = math.floor((join.run_step - sent["step"]) * self.pace.per_step)
                 private.set_global_step(trainer, sent["counters"]["global_step"] + since)
             _advance(trainer, "epoch", position.move.scheduled_epoch, position.epoch)
             private.move_to(trainer, position.epoch, position.batch, position.move.total_batches)
@@ -127,7 +129,8 @@ class Follower:
         if join.run_step > join.own_step:
             self._unfreeze_until(epoch)
         self._skip_schedules(join.scheduled_at, join.run_step)
-        self._skip_counters(join.run_step - join.own_step)
+        steps = join.run_step - join.own_step
+        self._skip_counters(steps, round(steps * self.pace.per_step))
 
     def _unfreeze_until(self, epoch: int) -> None:
         """Unfreezes what the epochs before `epoch` have unfrozen in the run. The new groups of parameters get the run's rates."""
@@ -147,8 +150,8 @@ class Follower:
         total = self._peer.total_steps
         _advance(self._trainer, "step", first, last if total is None else min(last, max(total, first)))
 
-    def _skip_counters(self, steps: int) -> None:
-        private.set_global_step(self._trainer, self._trainer.global_step + steps * optimizer_steps(self._trainer))
+    def _skip_counters(self, steps: int, updates: int) -> None:
+        private.set_global_step(self._trainer, self._trainer.global_step + updates)
         private.skip_logged_steps(self._trainer, steps)
 
     # ---- Steps
@@ -157,6 +160,10 @@ class Follower:
         """After a batch. Gradients can be accumulated."""
         return bool(self._trainer.global_step != self._global_step)
 
+    def before_step(self) -> None:
+        """Call this after a batch for which `has_stepped` is true, before the peer's step."""
+        self.pace.note_step(self._trainer.global_step - self._global_step)
+
     def after_step(self) -> Skipped:
         self._follow(skipped := self._skips.take(self._peer.steps))
         return skipped
@@ -164,7 +171,7 @@ class Follower:
     def _follow(self, skipped: Skipped) -> None:
         if skipped.steps:
             self._skip_schedules(skipped.own_step, skipped.run_step)
-            self._skip_counters(skipped.steps)
+            self._skip_counters(skipped.steps, self.pace.skip(skipped.steps))
             self.missed_epochs = self.missed_epochs or Fraction()
             self._warn_of_last_batch()
         self._follow_epoch(skipped)

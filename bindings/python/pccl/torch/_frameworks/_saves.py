@@ -37,7 +37,7 @@ class Saves(Keeper):
     def after_step(self, status: TrainerStatus) -> None:
         self.is_owed |= self._role.status.save_requested
         if self.tally:
-            self.tally.note_step(self._loop.position.step)
+            self.tally.note_step()
 
     def save_if_due(self, *kinds: str) -> None:
         """The framework can write these kinds of `ClockSaves` now."""

@@ -121,6 +121,8 @@ class Shelf:
         self._identity, self._facts = self.team.first(lambda: (identity, of_program() | facts | {EARLIER: dict(stages.hashes)}))
         self._found: list[Found] = self.team.first(lambda: Job(self._find).result())
         self._chosen: Found | None = None
+        self._last_path: str | None = None
+        """The checkpoint that this training has loaded or saved last."""
         self._reading, self._earlier = contextlib.ExitStack(), list[str]()
         self.catalogue: Catalogue[Entry]
 
@@ -161,6 +163,7 @@ class Shelf:
         self.catalogue = Catalogue(self._top.at(run), Claim(""), Entry)
         self.team.first(lambda: self._open(verdict, matches))
         self._earlier = self._earlier_stages()
+        self._last_path = self.checkpoint
         stages.folders.append(os.path.realpath(run))
         if self._chosen and self.is_final:
             self.note_end(self._chosen.entry.head)
@@ -207,6 +210,8 @@ class Shelf:
 
     def note_end(self, head: dict[str, Any]) -> None:
         """This training has finished. `head` has its lineage, unless release 2.5 has saved it."""
+        if self._last_path:
+            _launcher.write("model", f"the final model is in {self._last_path}, and wherever the program itself has saved it")
         stages.counts[self._key] += 1
         if "lineage" in head:
             stages.hashes[self._identity.settings] = _name_of_run(head)
@@ -242,7 +247,9 @@ class Shelf:
         except Exception:
             Job(lambda: Entry.remove(store, folder)).wait()
             store.reconnect()
+            self._last_path = None
             raise
+        self._last_path = store.address(f"{folder}/{head['target']}")
         return f"{store.url}/{folder}"
 
     def _complete(self, folder: str, head: dict[str, Any]) -> None:

@@ -1,41 +1,113 @@
-"""Counts this machine's work, for the last line of `pccl-run --share`."""
+"""Follows this machine's work under `pccl-run --share`: it announces other machines, and writes the launcher's last line."""
 
 from __future__ import annotations
 
 import collections
+import contextlib
 import itertools
 import statistics
+import sys
 import time
+from typing import NamedTuple
 
+from ..._serving import _tell
 from .._loop._parts import Parts
+
+_SETTLED_STEPS = 3
+"""A division is announced when this many steps in a row have had the same number of batches."""
 
 
 def _duration(seconds: float) -> str:
     return f"{seconds:.0f} s" if seconds < 300 else f"{seconds / 60:.0f} min" if seconds < 7200 else f"{seconds / 3600:.1f} h"
 
 
+def _announce(text: str) -> None:
+    """A progress bar is cleared first, and drawn again below the line."""
+    bars = getattr(sys.modules.get("tqdm"), "tqdm", None)
+    with bars.external_write_mode(sys.stderr) if bars else contextlib.nullcontext():
+        _tell(text)
+
+
+def _change_text(before: int, now: int) -> str:
+    count = abs(now - before)
+    subject = "a machine has" if count == 1 else f"{count} machines have"
+    result = "this one trains alone" if now == 1 else f"{now} machines train together"
+    return f"{subject} {'joined' if now > before else 'left'}, so {result}"
+
+
+class _Mark(NamedTuple):
+    """The counters after one step."""
+
+    busy_s: float
+    """A clock that stands still within PCCL's calls."""
+    blocked_s: float
+    own_samples: int
+    run_samples: int
+
+
 class Tally:
     def __init__(self, parts: Parts) -> None:
-        self._method, self._shared, self._machines, self._steps = parts.method, parts.shared, 1, 0
-        self._first = 0, 0.0
-        """The run's step and the time in PCCL's calls, after the first step."""
-        self._busy_until: collections.deque[float] = collections.deque(maxlen=256)
+        self._method = parts.method
+        self._shared = parts.shared
+        self._steps = 0
+        self._machines = 0
+        self._most_machines = 1
+        self._first: _Mark | None = None
+        self._last: collections.deque[_Mark] = collections.deque(maxlen=256)
+        self._sizes: collections.deque[int] | None = None
+        """The batches of the last steps, while the division for the present machines is not announced."""
 
-    def note_step(self, run_step: int) -> None:
+    def note_step(self) -> None:
         status = self._method.status
-        self._first = self._first if self._steps else (run_step, status.blocked_s)
-        self._machines, self._steps = max(self._machines, status.world_size), self._steps + 1
-        self._busy_until.append(time.monotonic() - status.blocked_s)
+        own, run = (self._shared.places_read, self._shared.position) if self._shared else (0, 0)
+        self._last.append(_Mark(time.monotonic() - status.blocked_s, status.blocked_s, own, run))
+        self._first = self._first or self._last[-1]
+        self._steps += 1
+        self._most_machines = max(self._most_machines, status.world_size)
+        is_ending = status.left or status.run_finished or (self._shared and run >= self._shared.length)
+        if status.world_size and not is_ending and self._method._role.data_rank()[0] == 0:
+            self._announce_machines(status.world_size)
+            self._announce_division()
 
-    def summary(self, run_step: int) -> str:
-        """The saved time is that of the others' steps at this machine's usual speed, less its waits."""
+    def _announce_machines(self, machines: int) -> None:
+        before, self._machines = self._machines, machines
+        if machines == max(before, 1):
+            return
+        _announce(_change_text(before, machines) if before else f"this machine is one of {machines} that train together")
+        self._sizes = collections.deque(maxlen=_SETTLED_STEPS)
+
+    def _announce_division(self) -> None:
+        if self._sizes is None or not self._shared or (accumulation := self._shared.accumulation).divisor == 1:
+            return
+        self._sizes.append(accumulation.size)
+        if self._sizes.count(accumulation.size) == _SETTLED_STEPS:
+            self._sizes = None
+            _announce(
+                f"the machines divide the gradient accumulation: this one computes {accumulation.size} of the "
+                f"{accumulation.stated} batches of each step"
+            )
+
+    def _saved_s(self) -> float:
+        """The time that the other machines' samples would have taken at this machine's usual speed, less its waits."""
+        assert self._first is not None
+        first, last = self._first, self._last[-1]
+        times_s = [
+            (after.busy_s - before.busy_s) / (after.own_samples - before.own_samples)
+            for before, after in itertools.pairwise(self._last)
+            if after.own_samples > before.own_samples
+        ]
+        run_samples = self._shared.position - first.run_samples if self._shared else 0
+        others = run_samples - (last.own_samples - first.own_samples)
+        return others * statistics.median(times_s or [0.0]) - (self._method.status.blocked_s - first.blocked_s)
+
+    def summary(self) -> str:
         if not self._steps:
             return "this machine has made no step"
-        head = "1 machine has trained" if self._machines == 1 else f"{self._machines} machines have trained together"
+        machines = self._most_machines
+        head = "1 machine has trained" if machines == 1 else f"{machines} machines have trained together"
         if not self._shared or self._steps < 2:
             return f"{head}. Since this process started, it has made {self._steps} steps"
-        step_s = statistics.median(after - before for before, after in itertools.pairwise(self._busy_until))
-        saved_s = step_s * (run_step - self._first[0] - self._steps + 1) - (self._method.status.blocked_s - self._first[1])
+        saved_s = self._saved_s()
         share = min(1, self._shared.places_read / self._shared.length)
         return (
             f"{head}. Since this process started, it has had {100 * share:.0f} % of the run's samples in all "

@@ -3,21 +3,30 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import math
+import numbers
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
+
+import torch
 
 from .._loop._accumulation import DEEPSPEED
 from .._loop._life import Event
 from .._loop._loop_state import Loop
 from .._loop._participant import Participant
 from .._loop._parts import Best, Parts, Stepping
+from .._loop._whole_step import multiply_gradients, parameters_in
+from .._state._schedule import hooked_layer
 from . import _transformers_private as private
 from ._patches import Applied, replaced
 from ._replay import Skips, counts_steps, is_paired
 from ._transformers_patches import PATCHES
 from ._transformers_steps import STEP_END, Follower, make_pacer
+
+_TOKENS = "num_items_in_batch"
+_UPDATES_ITSELF = "its training_step calls the optimizer"
 
 
 class _Restart(Exception):
@@ -32,6 +41,8 @@ def _obstacle_in(trainer: Any) -> str | None:
         return f"{type(trainer).__name__} generates the completions of several batches together"
     if trainer.accelerator.gradient_accumulation_steps > 1:
         return "the Trainer's Accelerator has that number too"
+    if getattr(trainer.accelerator, "has_lomo_optimizer", False):
+        return "its optimizer updates the weights during each backward pass"
     return None
 
 
@@ -45,16 +56,30 @@ class Feed(Follower):
         self._waiting: collections.deque[Any] = collections.deque()
         self._size = self._whole = 0
         """The batches of each step since the Trainer's count began, and the program's number during a step."""
-        self._divisor = self._scale = 1.0
-        """That of the present step, and the same during `training_step`."""
-        self._can_scale = True
+        self._divisor = 1.0
+        """How many times more batches the present step would have on one machine."""
+        self._trained = 0
+        """The batches of the present step for which `training_step` has returned."""
+        self._tokens: Any = None
+        """The estimate of `num_items_in_batch` for the whole of the present step."""
+        self._begun_epoch = 0
+        """The epoch whose beginning the callbacks have seen last."""
         self._evaluates_at: int | None = None
         """The step of the join, if the members have yet to evaluate it."""
 
     def stepping(self, args: Any, state: Any, best: Best | None) -> Stepping:
         flows = (args.eval_strategy, state.eval_steps), (args.save_strategy, state.save_steps)
         stops = [int(steps) for strategy, steps in flows if strategy == "steps" and steps]
-        return Stepping(make_pacer, args.gradient_accumulation_steps, _obstacle_in(self._trainer), stops, best=best)
+        chooses_by_steps = args.load_best_model_at_end and args.eval_strategy == "steps"
+        return Stepping(
+            make_pacer,
+            args.gradient_accumulation_steps,
+            _obstacle_in(self._trainer),
+            clipping_remedy="Set max_grad_norm, or call accelerator.clip_grad_norm_",
+            validation_interval=state.eval_steps / self._epoch_steps if chooses_by_steps else 0.0,
+            stops=stops,
+            best=best,
+        )
 
     def patch(self) -> Applied:
         return PATCHES.apply("share_epochs", self._trainer, self)
@@ -79,6 +104,7 @@ class Feed(Follower):
     def begin_epoch(self) -> None:
         if self._peer.in_run and self._shared.has_epoch_ended:
             self._loop.report(Event.NEXT_EPOCH)
+        self._begun_epoch = self._shared.epoch
 
     def after_step(self, args: Any, state: Any, control: Any) -> None:
         """`end_step` has made it."""
@@ -111,13 +137,14 @@ class Feed(Follower):
         shared, args = self._shared, self._trainer.args
         whole = args.gradient_accumulation_steps  # a callback can change it
         if not self._waiting and shared.take():
-            wanted = self._accumulation.planned if self._can_scale and whole == self._accumulation.stated else whole
+            wanted = self._accumulation.planned if whole == self._accumulation.stated else whole
             self._divisor = whole / wanted
             while len(self._waiting) < wanted and shared.take():
                 self._waiting.append(shared.load())
         if not self._waiting or self._size not in (0, len(self._waiting)):
             raise _Restart
         self._whole = whole
+        self._trained = 0
         self._size = args.gradient_accumulation_steps = len(self._waiting)
 
     def _restore_accumulation(self) -> None:
@@ -151,24 +178,55 @@ class Feed(Follower):
         private.end_empty_epoch(self._trainer, named)
 
     def training_step(self, trainer: Any, step: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
-        """A trainer divides its loss by the step's batches, by its tokens, or not at all. So it gets the numbers of a whole step,
-        and each batch then stands for several."""
+        """A trainer divides its losses by the step's batches, by its tokens, or not at all. So it gets the numbers of a whole
+        step, and the accumulated gradient then stands for those of the other machines too."""
         if self._whole in (0, self._size):
             return step(*arguments, **named)
         with replaced(trainer.args, "gradient_accumulation_steps", self._whole):
             if self._divisor == 1:
                 return step(*arguments, **named)
-            tokens = [count if count is None else count * self._divisor for count in arguments[2:3]]
-            self._can_scale, self._scale = False, self._divisor
-            try:
-                with replaced(trainer, "current_gradient_accumulation_steps", self._size * self._divisor):
-                    return step(*arguments[:2], *tokens, *arguments[3:], **named) * self._divisor
-            finally:
-                self._scale = 1.0
+            if self._trained == 0:
+                self._tokens = self._whole_tokens(arguments[2] if len(arguments) > 2 else named.get(_TOKENS))
+                self._multiply_gradients(1 / self._divisor)  # a gradient from before the first batch must keep its weight
+            if len(arguments) > 2:
+                arguments = (*arguments[:2], self._tokens, *arguments[3:])
+            elif _TOKENS in named:
+                named[_TOKENS] = self._tokens
+            with replaced(trainer, "current_gradient_accumulation_steps", self._size * self._divisor), self._without_update():
+                loss = step(*arguments, **named)
+        self._trained += 1
+        if self._trained == self._size:
+            self._multiply_gradients(self._divisor)
+        return loss * self._divisor
 
-    def backward(self, trainer: Any, backward: Callable[..., Any], /, loss: Any, *arguments: Any, **named: Any) -> Any:
-        self._can_scale = True
-        return backward(loss if self._scale == 1 else loss * self._scale, *arguments, **named)
+    def _whole_tokens(self, own: Any) -> Any:
+        if isinstance(own, torch.Tensor | numbers.Real):
+            return self._accumulation.whole.tokens(own, self._size, self._divisor)  # type: ignore[arg-type]
+        if own is not None:
+            self._accumulation.keep(f"its {_TOKENS} is a {type(own).__name__}, for which PCCL has no estimate")
+        return own
+
+    def _multiply_gradients(self, factor: float) -> None:
+        multiply_gradients([*self._trainer.model.parameters(), *parameters_in(self._parts.optimizers)], factor)
+
+    @contextlib.contextmanager
+    def _without_update(self) -> Iterator[None]:
+        """An update within `training_step` comes before the gradient has its scale."""
+        with contextlib.ExitStack() as hooks:
+            for optimizer in filter(None, map(hooked_layer, self._parts.optimizers)):
+                hooks.enter_context(optimizer.register_step_pre_hook(lambda *_: self._accumulation.keep(_UPDATES_ITSELF)))
+            yield
+
+    def clip_norm(self, trainer: Any, clip: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
+        if self._divisor == 1:
+            return clip(*arguments, **named)
+        if self._trained < self._size:
+            self._accumulation.keep("its training_step clips the gradient. Set max_grad_norm instead")
+            return clip(*arguments, **named)
+        return self._accumulation.clipping.clip_norm(clip, *arguments, **named)
+
+    def clip_value(self, trainer: Any, clip: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
+        return self._accumulation.clipping.clip_value(clip, *arguments, **named)
 
     def end_step(self, trainer: Any, end: Callable[..., Any], args: Any, state: Any, control: Any, **named: Any) -> Any:
         """Makes the step before any callback sees the Trainer's own count, which can be ahead of the run."""
@@ -177,6 +235,8 @@ class Feed(Follower):
         others = [one for one in handler.callbacks if one is not own]
         self._replay([own, *others], skipped, args, state, control)
         control.should_epoch_stop |= self._shared.has_epoch_ended
+        if self._begun_epoch != self._shared.epoch and not self._shared.has_epoch_ended:
+            handler.call_event("on_epoch_begin", args, state, control)  # the peer has returned in another epoch
         for bar in (one.training_bar for one in others if hasattr(getattr(one, "training_bar", None), "set_postfix_str")):
             bar.set_postfix_str(f"epoch {state.epoch:.2f}, {self._peer.status.samples_per_s:.0f} samples/s", refresh=False)
         if skipped.steps >= 0:

@@ -282,6 +282,9 @@ class Recut:
     def set_update_time(self, seconds: float) -> None:
         self._deferred.append(("set_update_time", (seconds,)))
 
+    def describe_steps(self, fewest_batches: int, is_adaptive: bool) -> None:
+        self._deferred.append(("describe_steps", (fewest_batches, is_adaptive)))
+
     def add_cost(self, seconds: float) -> None:
         self._deferred.append(("add_cost", (seconds,)))
 

@@ -5,13 +5,21 @@ Guarantee: the number of batches changes only between two steps. The size of a b
 
 from __future__ import annotations
 
+import functools
 import warnings
+import weakref
 from typing import Any
 
+import torch
+
 from ..._arguments import integer, shown
+from ..._serving import _tell
+from .._base._torch_private import is_flat_fsdp
 from .._model import local_part
 from .._training._role import Role
+from ._clipping import Clipping
 from ._update_time import UpdateTime
+from ._whole_step import WholeStep
 
 MOST_BATCHES = 65535
 DEEPSPEED = "DeepSpeed's engine counts the batches of a step itself"
@@ -33,34 +41,87 @@ def obstacle_in(accumulation: Any, model: Any) -> str | None:
 
 
 class Accumulation:
-    def __init__(self, role: Role, wants_division: bool, obstacle: str | None) -> None:
-        self._role, self._wants_division, self._obstacle = role, wants_division, obstacle
+    def __init__(self, role: Role, wants_division: bool, obstacle: str | None, is_adaptive: bool) -> None:
+        self._role = role
+        self._wants_division = wants_division
+        self._obstacle = obstacle
+        self._is_adaptive = is_adaptive
         self.stated = 0
         """The batches of a step on one machine. 0: the program has not stated them."""
         self.planned = 1
         """Those of the step to which the next batch belongs."""
-        self.size, self.given, self.ends_step = 1, 0, True
-        """Those of the step of the last batch, how many of them the program has got, and whether that batch is the last."""
+        self.size = 1
+        """The number of batches in the step of the last batch."""
+        self.given = 0
+        """How many batches of that step the program has received."""
+        self.ends_step = True
+        """Whether the last batch is the last one of its step."""
+        modules = role.model.root.modules() if role.model.root is not None else ()
+        self.whole = WholeStep(any(map(is_flat_fsdp, modules)))
+        self.clipping = Clipping(weakref.proxy(self))
         self.timer: UpdateTime | None = None
         """Set if the run can divide the accumulation."""
         self._accelerator: Any = None
+        self._accelerator_clips: dict[str, Any] = {}
+        """The Accelerator's own functions for clipping, by name, while they are replaced."""
         self._has_unread_size = False
 
-    def state(self, batches: int, obstacle: str | None) -> None:
-        """Before the join. With an `obstacle`, the program keeps its accumulation for that reason."""
+    @property
+    def divisor(self) -> float:
+        """How many times more batches the present step would have on one machine."""
+        return self.stated / self.size if self.timer else 1.0
+
+    def state(self, batches: int, obstacle: str | None, fewest: int = 1) -> None:
+        """Before the join. With an `obstacle`, the program keeps its accumulation for that reason.
+
+        A divided step has at least `fewest` batches."""
         self.stated = self.planned = self.size = batches
         self._obstacle = obstacle or self._obstacle or (f"it is above {MOST_BATCHES}" if batches > MOST_BATCHES else None)
         if self._wants_division and not self._obstacle and batches > 1:
             self._role.divide_accumulation(batches)
+            self._role.describe_steps(fewest, self._is_adaptive)
             self.timer = UpdateTime(local_part(self._role.model.trained[0].tensor).device)
+
+    def keep(self, reason: str) -> None:
+        """The program has done something that a divided step would change. It gets whole steps from the run's next plan on."""
+        if self.timer and not self._obstacle:
+            self._obstacle = reason
+            self._role.describe_steps(self.stated, self._is_adaptive)
+            _tell(self._keeping_text())
+
+    def _keeping_text(self) -> str:
+        return f"this peer keeps its gradient accumulation of {self.stated} batches, because {self._obstacle}"
 
     def attach(self, accumulation: Any, optimizers: list[Any]) -> None:
         """For a program's own loop."""
-        if self.timer:
-            self.timer.watch(optimizers)
         if hasattr(accumulation, "sync_gradients") and self._obstacle != DEEPSPEED:
             self._accelerator = accumulation
         self._has_unread_size = self._accelerator is None
+        if not self.timer:
+            return
+        self.timer.watch(optimizers)
+        self.clipping.watch(optimizers, "Call peer.clip_grad_norm_(parameters, max_norm) instead")
+        for name, stand_in in {"clip_grad_norm_": self.clipping.clip_norm, "clip_grad_value_": self.clipping.clip_value}.items():
+            if self._accelerator is not None and hasattr(self._accelerator, name):
+                self._accelerator_clips[name] = getattr(self._accelerator, name)
+                setattr(self._accelerator, name, functools.partial(stand_in, self._accelerator_clips[name]))
+
+    def clip_norm(self, *arguments: Any, **named: Any) -> Any:
+        """An Accelerator's own function also undoes the scale of mixed precision."""
+        if self._accelerator is not None:
+            return self._accelerator.clip_grad_norm_(*arguments, **named)
+        clip = self._clip_flat_shards if self.whole.has_flat_shards else torch.nn.utils.clip_grad_norm_
+        return self.clipping.clip_norm(clip, *arguments, **named)
+
+    def _clip_flat_shards(self, parameters: list[torch.Tensor], max_norm: float, norm_type: float) -> Any:
+        """Only the model of the older FSDP knows the norm of its gradient."""
+        model: Any = self._role.model.root
+        if not hasattr(model, "clip_grad_norm_") or set(map(id, parameters)) != set(map(id, model.parameters())):
+            raise ValueError(
+                "invalid argument: FullyShardedDataParallel clips only a whole model. Give Participant the wrapped model, and "
+                "pass model.parameters()"
+            )
+        return model.clip_grad_norm_(max_norm, norm_type)
 
     def read_size(self) -> int:
         self._has_unread_size = False
@@ -71,7 +132,7 @@ class Accumulation:
         if not self._wants_division or self.timer or max(self.stated, seen) == 1:
             return None
         if self.stated:
-            return f"this peer keeps its gradient accumulation of {self.stated} batches, because {self._obstacle}"
+            return self._keeping_text()
         return (
             f"each step of this program has {seen} batches. The run reaches the same loss sooner if it can divide them: pass "
             "accumulation= to Participant, and use peer.accumulation and peer.ends_step. "
@@ -90,6 +151,7 @@ class Accumulation:
 
     def note_step(self) -> None:
         self.ends_step = True
+        self.whole.end_step(was_divided=self.divisor > 1)
         if self.timer:
             self._role.set_update_time(self.timer.end())
         if self._has_unread_size and self.size != self.stated:
@@ -103,5 +165,8 @@ class Accumulation:
     def close(self) -> None:
         if self.timer:
             self.timer.close()
+        self.clipping.close()
+        while self._accelerator_clips:
+            setattr(self._accelerator, *self._accelerator_clips.popitem())
         if self._accelerator is not None:
             self._accelerator.gradient_accumulation_steps, self._accelerator.step = self.stated, 0

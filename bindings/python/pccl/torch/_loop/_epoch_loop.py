@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import warnings
 import weakref
 from collections.abc import Callable, Iterator
@@ -89,7 +90,11 @@ class EpochLoop(Loop):
     def use_framework(self, stepping: Stepping) -> None:
         super().use_framework(stepping)
         self._shared.state_accumulation(stepping.accumulation)
-        self._shared.accumulation.state(stepping.accumulation, stepping.obstacle)
+        self._shared.accumulation.state(stepping.accumulation, stepping.obstacle, stepping.fewest_batches)
+        if self._shared.accumulation.timer:
+            self._shared.accumulation.clipping.watch(self._optimizers, stepping.clipping_remedy)
+        self._shared.is_length_estimated = stepping.estimates_length
+        self._role.program.add("validation interval", Scope.RUN, lambda: stepping.validation_interval)
         self._shared.stops = list(stepping.stops)
 
     def _load(self, parts: dict[str, Any]) -> None:
@@ -142,6 +147,7 @@ class EpochLoop(Loop):
 
     def _positions_in_run(self, count: int) -> tuple[Position, Position | None]:
         """A newcomer must run a member's coming validation only for the sake of the shared objects or the best model."""
+        self._shared.lengthen(self._received.parts.get("length") or 0)
         run = Position(count, count, epoch=self._shared.epoch_at(count))
         if (sent := self._received.parts.get("run's epochs")) is None:
             return run, None
@@ -160,6 +166,17 @@ class EpochLoop(Loop):
         self._enter(plan.epoch, source or self._describe(self._steps))
         self.report(Event.OWE if plan.epoch < shared.run_epoch else Event.ENTER)
         self._pacer.begin(None)
+        self._compare_validations()
+
+    def _compare_validations(self) -> None:
+        own = self._stepping.validation_interval if self._stepping else 0.0
+        other = self._received.parts.get("validation interval", own)
+        if own and other and not math.isclose(own, other, rel_tol=0.02):
+            warnings.warn(
+                f"this peer can export another best model than the others: it validates every {own:.3g} epochs, and a member "
+                f"every {other:.3g}. Validate at the end of each epoch, or give all machines the same total batch size",
+                stacklevel=7,
+            )
 
     def _take_schedule(self) -> dict[str, Any]:
         """Loads the schedulers of the received record if they fit. Returns its description."""
@@ -196,20 +213,25 @@ class EpochLoop(Loop):
             self._schedules.load_reductions(source["schedule"])
 
     def _return(self) -> None:
-        """The run is in another epoch, as after an outage or a roll-back. The program's present epoch continues as that one."""
+        """The run is in another epoch, as after an outage or a roll-back. The peer continues there.
+
+        The body of a loop over the epochs can have set its rate by its number. So that body ends first if batches are left."""
         shared, own = self._shared, self._describe(self._scheduled_at)
         if "run's epochs" in (record := self._role.introduction()[0]).parts:  # a peer without members has loaded its parts
             self._received = record
         sent = self._received.parts.get("run's epochs")
         is_present = bool(sent and (shared.has_gone_back or sent["epoch"] > shared.epoch))
-        source = self._take_schedule() if is_present else own
-        validates = not shared.has_gone_back and (not is_present or source["is_open"])
-        self._enter(epoch_after_return(shared.run_epoch, shared.is_between_epochs, self.done, validates), source)
-        self.report(Event.ENTER)
-        if self._life.in_body and shared.epoch != own["epoch"]:
+        validates = not shared.has_gone_back and (not is_present or bool(sent and sent["is_open"]))
+        epoch = epoch_after_return(shared.run_epoch, shared.is_between_epochs, self.done, validates)
+        if self._life.in_body and shared.named_epoch not in (None, epoch):
             _tell(
-                f"the run is in epoch {shared.epoch}, and this program continues there with the rest of its epoch {own['epoch']}"
+                f"the run is in epoch {epoch}, so this program's epoch {shared.named_epoch} ends here with peer.missed_epoch set"
             )
+            if epoch == shared.run_epoch:
+                shared.is_overtaken = True
+                return
+        self._enter(epoch, self._take_schedule() if is_present else own)
+        self.report(Event.ENTER)
         if is_present:
             self._take_objects()
             self._take_best()
@@ -265,8 +287,8 @@ class EpochLoop(Loop):
         return self._shared.note_step(), WeightUnit.SAMPLES
 
     def _after_step(self, status: TrainerStatus) -> tuple[TrainerStatus, int]:
-        self._total_steps = self._shared.total_steps
         epoch, status = self._shared.epoch, self._wait(status)
+        self._total_steps = self._shared.total_steps
         self._steps -= self._shared.epoch != epoch  # the schedulers are at the run's step, and the caller counts one more
         if self._shared.has_epoch_ended:
             self.report(Event.EPOCH_ENDS)
@@ -285,7 +307,7 @@ class EpochLoop(Loop):
                 shared.position = status.inner_steps
                 return status
             has_batch = shared.take()
-            if shared.is_elsewhere:
+            if shared.is_elsewhere and not shared.is_overtaken:
                 self._return()
             elif has_batch or shared.has_epoch_ended:
                 return status
@@ -294,6 +316,8 @@ class EpochLoop(Loop):
 
     def has_batch(self) -> bool:
         shared = self._shared
+        if shared.is_overtaken:
+            return False
         if self._life.in_run and (not (shared.take() or shared.has_epoch_ended) or shared.is_elsewhere):
             self._between_steps(lambda: self._wait(self._method.status))
         return bool(self._life.in_run and shared.take())
@@ -316,7 +340,12 @@ class EpochLoop(Loop):
             warnings.warn("this peer has made no step in an epoch. Call peer.step, or accumulate fewer batches", stacklevel=4)
         self._pacer.between_epochs()
         self._follow(self._shared.step_after(self._steps))
-        self._shared.begin_epoch(self._shared.epoch + 1)
+        self._shared.named_epoch = None
+        if self._shared.is_overtaken:
+            self._scheduled_at = self._steps
+            self._return()
+        else:
+            self._shared.begin_epoch(self._shared.epoch + 1)
         self._keeper.note_weights()
 
     # ---- The program's loops
@@ -377,6 +406,7 @@ class EpochLoop(Loop):
                 if is_owed:
                     self._repetition = Repetition(self._role, self._registered, self._frozen.names())
                     self._keeper.before_repetition()
+                self._shared.named_epoch = self._shared.epoch
                 yield self._shared.epoch
                 if not self._life.in_run:
                     self._repetition = None
@@ -388,4 +418,5 @@ class EpochLoop(Loop):
                     )
                 self.report(Event.NEXT_EPOCH)
         finally:
+            self._shared.named_epoch = None
             self.report(Event.LEAVE_EPOCHS)

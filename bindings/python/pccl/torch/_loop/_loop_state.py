@@ -90,7 +90,8 @@ class Loop:
         self._data.add_parts(program)
 
     def _compare_length(self, total: int | None) -> None:
-        if None not in (total, self.length) and total != self.length:
+        is_estimated = self._stepping and self._stepping.estimates_length
+        if None not in (total, self.length) and total != self.length and not is_estimated:
             number_of = "steps (total_steps, max_steps); epochs depend on the data" if self._UNIT == "step" else "epochs"
             warnings.warn(
                 f"this peer ends after {self.length} {self._UNIT}s, and a member after {total} {self._UNIT}s, so their final "

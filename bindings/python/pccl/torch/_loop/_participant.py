@@ -27,6 +27,7 @@ from .._island import Island
 from .._methods import AutoDiLoCo, DiLoCo, Local
 from .._model import Additions, reshard
 from .._state import _trained
+from .._state._optimizer_kinds import is_adaptive
 from .._state._step_rates import can_scale
 from .._trainer import Trainer, TrainerStatus, call_with_additions
 from .._training import _entry
@@ -87,16 +88,20 @@ def _of_loop(name: str, read: Callable[[Participant], Any]) -> Any:
     return property(lambda peer: read(peer) if "_loop" in vars(peer) else vars(peer).get(name), write)
 
 
-class _OfAccumulation:
+class _Computed:
     """As `property`, and a subclass can still have an attribute of this name."""
 
-    def __init__(self, read: Callable[[Accumulation], Any]) -> None:
+    def __init__(self, read: Callable[[Participant], Any]) -> None:
         self._read = read
 
     def __get__(self, peer: Participant | None, kind: type | None = None) -> Any:
-        if peer is not None and not peer._division.stated:
-            raise AttributeError("this participant has no accumulation. Pass accumulation= and epochs= to Participant")
-        return self if peer is None else self._read(peer._division)
+        return self if peer is None else self._read(peer)
+
+
+def _stated_accumulation(peer: Participant) -> Accumulation:
+    if not peer._division.stated:
+        raise AttributeError("this participant has no accumulation. Pass accumulation= and epochs= to Participant")
+    return peer._division
 
 
 class Participant:
@@ -114,7 +119,8 @@ class Participant:
         scale_lr: With `epochs`, True makes up for each peer's fewer samples: the run divides `accumulation`, and multiplies the
             learning rate by up to the number of machines that remain. False only drops the line in the log that suggests it.
         accumulation: With `epochs`, the batches of one step on one machine, or the `Accelerator` that has this number. With a
-            number, divide each loss by `peer.accumulation`, and make a step if `peer.ends_step`.
+            number, divide each loss by `peer.accumulation`, and make a step if `peer.ends_step`. Clip with
+            `peer.clip_grad_norm_`.
         divide_accumulation: False keeps the program's accumulation, so that `scale_lr` only raises the learning rate.
         total_steps: Instead of `epochs`: the step of the fastest peer at which the run ends. None: it has no end.
         checkpoint_dir: A path, or a URL of fsspec. The peer saves there, resumes from there, and writes `model.safetensors`.
@@ -143,10 +149,13 @@ class Participant:
     """A number that differs between the peers, and that a checkpoint keeps. It decides the order of the data."""
     total_steps: int | None = _of_loop("total_steps", lambda peer: peer._loop.total_steps)
     in_run: bool = _of_loop("in_run", lambda peer: peer._loop.life.in_run)
-    accumulation = _OfAccumulation(Accumulation.read_size)
+    accumulation = _Computed(lambda peer: _stated_accumulation(peer).read_size())
     """The number of batches in the step of the last batch that `batches` has given. Divide that batch's loss by it."""
-    ends_step = _OfAccumulation(lambda accumulation: accumulation.ends_step)
+    ends_step = _Computed(lambda peer: _stated_accumulation(peer).ends_step)
     """Whether the optimizer's step and `step` must follow the last batch that `batches` has given."""
+    missed_epoch = _Computed(lambda peer: bool((shared := peer._loop_parts.shared) and shared.has_missed_epoch))
+    """Whether the run has left the epoch of the loop over `epochs` without this peer, as during an outage. The model is then not
+    that of this epoch's end, so do not save or report it under that number."""
 
     def __init__(
         self,
@@ -223,7 +232,8 @@ class Participant:
             self._count_by_data(_listed(loader))
         self._published_at, self._mean_loss, self._device_losses = -_PUBLISH_EVERY_S, MeanLoss(), DeviceLosses()
         scales = bool(scale_lr) and sum(map(can_scale, optimizers)) > 0
-        self._division = Accumulation(self._role, divides, None if scales else "scale_lr leaves its optimizer alone")
+        obstacle = None if scales else "scale_lr leaves its optimizer alone"
+        self._division = Accumulation(self._role, divides, obstacle, all(map(is_adaptive, optimizers)))
         shared = None if epochs is None else self._share(loader, epochs)
         self._scale_lr = False if epochs is None else scale_lr
         self._owes_advice = self._role.data_rank()[0] == 0
@@ -371,6 +381,14 @@ class Participant:
         if loss is not None and setup.is_auto and setup.communicator and is_common:
             rates = (group.get("lr") for one in self._loop_parts.optimizers for group in getattr(one, "param_groups", ()))
             self._role.loss_watch.add(loss, next((rate for rate in rates if rate is not None), 0), status.world_size)
+
+    def clip_grad_norm_(self, parameters: Any, max_norm: float, norm_type: float = 2.0, **options: Any) -> torch.Tensor:
+        """Call this instead of `torch.nn.utils.clip_grad_norm_`, whose arguments it has, if the run can divide `accumulation`.
+
+        A part of a step has a larger norm than the whole step, so clipping it alone would suppress rare samples. This function
+        clips by an estimate of the whole step's norm, and returns that. In a step that is not divided, it is PyTorch's."""
+        norm: torch.Tensor = self._division.clip_norm(parameters, max_norm, norm_type, **options)
+        return norm
 
     def every(self, steps: int) -> bool:
         """Whether the last `step` has reached or passed a multiple of `steps`. Use it for `peer.steps % steps == 0`, which a peer

@@ -46,6 +46,14 @@ class Stepping:
     accumulation: int
     obstacle: str | None = None
     """Why the run must not divide that number."""
+    fewest_batches: int = 1
+    """A divided step needs at least this many."""
+    clipping_remedy: str = ""
+    """Tells a program that clips by its own code what to do instead."""
+    estimates_length: bool = False
+    """The run's length is a lower bound, which the framework or another member can raise."""
+    validation_interval: float = 0.0
+    """The epochs between two validations that choose a best model, if the program counts steps or batches for them."""
     stops: Sequence[int] = ()
     """The intervals at which it evaluates and saves."""
     redraws: bool = False

@@ -15,7 +15,7 @@
 A peer without a checkpoint always takes a member's shared objects. If that member has yet to validate, the peer does so too.
 If the run has finished, the peer makes no step. It still repeats an interrupted validation of the last epoch.
 A peer that skips steps keeps its parts, and its schedulers make those steps. One that returns to the run within its loop also
-takes a member's shared objects. If the run is in another epoch, it takes the schedulers too, and continues in that epoch.
+takes a member's shared objects. If the run is in another epoch, its present body ends. It then takes the schedulers too.
 """
 
 from __future__ import annotations

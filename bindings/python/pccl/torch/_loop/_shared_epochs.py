@@ -83,6 +83,12 @@ class SharedEpochs:
         """The last epoch with a step, and the highest learning rates in it."""
         self.stops: list[int] = []
         """A skip ends at the last multiple of these that it crosses, unless it ends the epoch. Peers evaluate and save there."""
+        self.is_length_estimated = False
+        """The program cannot know its length in advance, so the longest estimate of any member counts."""
+        self.named_epoch: int | None = None
+        """The number that a loop over the epochs has given the program for its present body."""
+        self.is_overtaken = False
+        """The run trains in another epoch than that body, so the body gets no further batch."""
 
     # --------------------------------------------------------------------------------------------------------------- the step
 
@@ -103,7 +109,11 @@ class SharedEpochs:
 
     @property
     def has_epoch_ended(self) -> bool:
-        return self.run_epoch > self.epoch or self.position >= self.length
+        return self.run_epoch > self.epoch or self.position >= self.length or self.is_overtaken
+
+    @property
+    def has_missed_epoch(self) -> bool:
+        return self.is_overtaken or self.named_epoch not in (None, self.epoch)
 
     @property
     def has_gone_back(self) -> bool:
@@ -219,10 +229,22 @@ class SharedEpochs:
         self.position = self.epoch * self._order.places + within * self.per_step * self._order.per_batch
         return self.position
 
+    def lengthen(self, length: int) -> None:
+        """Gives a run with an estimated length at least this many places."""
+        if self.is_length_estimated and length > self.length:
+            self.length = length
+            self._epochs = length / self._order.places
+            self._role.set_total_steps(length)
+
+    def length_for(self, steps: int) -> int:
+        """The places of a run in which this program alone would make these steps."""
+        return round(steps / self.epoch_steps * self._order.places)
+
     def end_at(self, position: int) -> None:
         """The run is finished there."""
         self.position = self.length = position
         self._epochs = position / self._order.places
+        self.is_length_estimated = False
 
     # ------------------------------------------------------------------------------------------------------------ the batches
 
@@ -230,6 +252,7 @@ class SharedEpochs:
         if not self.has_gone_back:  # or these batches are of the earlier epoch already
             self._taken.clear()
         self.epoch, self._reached_epoch = epoch, self.run_epoch
+        self.is_overtaken = False
         self._prefetcher.end_epoch()
         self._wrapper.begin_epoch()
         if hasattr(dataset := self.loader.dataset, "set_epoch"):
@@ -239,7 +262,7 @@ class SharedEpochs:
         """Whether the program has a next batch. It does not wait for one."""
         while not self._taken and not self.has_epoch_ended and self._receive(*self._role.take_samples(*self._request())):
             pass
-        return bool(self._taken)
+        return bool(self._taken) and not self.is_overtaken
 
     def wait(self) -> TrainerStatus:
         """If `take` has no batch before the end of the epoch."""
@@ -252,8 +275,15 @@ class SharedEpochs:
         return self.epoch, self._order.per_take, (self._prefetcher.depth + 1) * self._order.per_take
 
     def _receive(
-        self, taken: list[tuple[int, int]], upcoming: list[tuple[int, int]], position: int, shuffle: int, batches: int
+        self,
+        taken: list[tuple[int, int]],
+        upcoming: list[tuple[int, int]],
+        position: int,
+        shuffle: int,
+        batches: int,
+        length: int,
     ) -> bool:
+        self.lengthen(length)
         self._order.use_shuffle(shuffle)
         self.position = position
         if taken:

@@ -32,6 +32,12 @@ def chooses_own_rate(optimizer: Any, group: dict[str, Any]) -> bool:
     return has_sign or _is_named(_kind_of(optimizer), _OWN_RATE)
 
 
+def is_adaptive(optimizer: Any) -> bool:
+    """Whether it divides each step by the gradient's size. Such an optimizer has `betas` or `eps`, and SGD has neither."""
+    groups = getattr(optimizer, "param_groups", ())
+    return bool(groups) and all("betas" in group or "eps" in group for group in groups)
+
+
 def takes_tensor_rate(optimizer: Any, group: dict[str, Any]) -> bool:
     return type(optimizer).__module__.startswith("torch.") and (not group.get("foreach") or bool(group.get("capturable")))
 

@@ -48,7 +48,7 @@ _REMEDIES: dict[int, str] = {Reason.FROZEN_DIFFERS: "share_frozen=False", Reason
 """The settings that leave out a tensor for which the run has refused a peer."""
 
 _Value = TypeVar("_Value")
-Taken = tuple[list[tuple[int, int]], list[tuple[int, int]], int, int, int]
+Taken = tuple[list[tuple[int, int]], list[tuple[int, int]], int, int, int, int]
 """The ranges of places that the program has taken, those that will probably follow, the run's position, its shuffle, and the
 status's `accumulation`."""
 
@@ -120,6 +120,7 @@ class Role:
         self.loss_watch, self._caution, self._data_weight = LossWatch(), (0, False), 0.0
         self._scales_rate = self.has_rate_jumped = False
         self._accumulation = 0
+        self._step_traits = 1, False
         self.lr_factor = self.momentum_exponent = self.for_sgd = 1.0
         """As of the last call that all replicas have followed. A sync in the background changes only the first one's status."""
         self._copies = Copies(model, self._hooks)
@@ -151,6 +152,7 @@ class Role:
             library.scale_rate()
         if self._accumulation:
             library.divide_accumulation(self._accumulation)
+            library.describe_steps(*self._step_traits)
         library.set_run_steps(self._total_steps)
         library.set_driver(self._driver)
         library.set_data_weight(self._data_weight)
@@ -316,6 +318,12 @@ class Role:
         if self._accumulation:
             self.library.set_update_time(seconds)
 
+    def describe_steps(self, fewest_batches: int, is_adaptive: bool) -> None:
+        """The arguments are those of Trainer::describe_steps in src/train/trainer.h."""
+        self._step_traits = fewest_batches, is_adaptive
+        if self._accumulation:
+            self.library.describe_steps(*self._step_traits)
+
     def take_samples(self, epoch: int, most: int, ahead: int) -> Taken:
         return self.library.take_samples(epoch, most, ahead)
 
@@ -469,7 +477,7 @@ class Role:
         """As `take_samples`, and makes syncs until it has some, the epoch has ended, or this peer must end."""
         taken: list[Taken] = []
         self._without_step(lambda buffers: taken.append(self.library.take_samples(epoch, most, ahead, buffers)))
-        return (self._of_first_replica(taken) or [([], [], self.status.inner_steps, 0, 0)])[0]
+        return (self._of_first_replica(taken) or [([], [], self.status.inner_steps, 0, 0, 0)])[0]
 
     def _of_first_replica(self, own: _Value) -> _Value:
         return self._island.share_object(own) if self._island and self._island.replicas > 1 else own

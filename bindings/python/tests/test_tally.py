@@ -1,0 +1,28 @@
+"""The lines of `pccl-run --share` about the other machines, and its estimate of the saved time."""
+
+from types import SimpleNamespace
+
+from pccl.torch._frameworks import _tally
+
+
+def test_lines_follow_the_fleet_and_count_samples(monkeypatch, capsys):
+    """A sample takes a second here. Two machines each compute 4 of the 8 batches of a step, so neither skips one."""
+    clock = SimpleNamespace(monotonic=lambda: float(shared.places_read))
+    monkeypatch.setattr(_tally, "time", clock)
+    status = SimpleNamespace(world_size=1, blocked_s=0.0, left=False, run_finished=False)
+    accumulation = SimpleNamespace(stated=8, size=8, divisor=1)
+    shared = SimpleNamespace(places_read=0, position=0, length=200, accumulation=accumulation)
+    method = SimpleNamespace(status=status, _role=SimpleNamespace(data_rank=lambda: (0, 1)))
+    tally = _tally.Tally(SimpleNamespace(method=method, shared=shared))
+    for machines in [1] * 2 + [2] * 20 + [1] * 3:
+        status.world_size = accumulation.divisor = machines
+        accumulation.size = 8 // machines
+        shared.places_read += accumulation.size
+        shared.position += 8
+        tally.note_step()
+    assert capsys.readouterr().err.splitlines() == [
+        "pccl: a machine has joined, so 2 machines train together",
+        "pccl: the machines divide the gradient accumulation: this one computes 4 of the 8 batches of each step",
+        "pccl: a machine has left, so this one trains alone",
+    ]
+    assert "has had 60 % of the run's samples in all epochs, and has saved about 80 s" in tally.summary()
