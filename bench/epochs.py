@@ -53,9 +53,8 @@ class Script:
         torch.manual_seed(self.seed)
         self.model, self.batch = self.task.model().train(), self.task.batch * self.batches // self.divisor
         self.trained = [one for one in self.model.parameters() if one.requires_grad]
-        self.optimizer = torch.optim.AdamW(
-            self.trained, self.task.rate * self.rate_factor, (0.9, 0.95), weight_decay=0.01, fused=True
-        )
+        self.optimizer = self.task.optimizer(self.trained, self.task.rate * self.rate_factor)
+        self.clip: Callable[..., Any] = torch.nn.utils.clip_grad_norm_
         steps, warm_up = self.epochs * len(self.rows) / self.batch, self.task.warm_up * self.divisor
         self.scheduler = torch.optim.lr_scheduler.LambdaLR(
             self.optimizer, lambda step: min((step + 1) / warm_up, 1 - step / steps)
@@ -73,7 +72,7 @@ class Script:
         self.begin_step()
         torch.autograd.backward((loss := self.task.loss(self.model, batch)) / accumulation)
         if ends_step:
-            torch.nn.utils.clip_grad_norm_(self.trained, 1.0)
+            self.clip(self.trained, 1.0)
         if self.accumulation > 1:  # a GPU's update is about as short beside its batches
             self.end_step()
         if ends_step:
@@ -96,6 +95,7 @@ class Script:
     def as_participant(self, **run: Any) -> None:
         parts: dict[str, Any] = {"optimizer": self.optimizer, "scheduler": self.scheduler, "loader": self.loader}
         with pccl.torch.Participant(self.model, epochs=self.epochs, accumulation=self.accumulation, **parts, **run) as peer:
+            self.clip = peer.clip_grad_norm_
             for batch in peer.batches():
                 loss = self.step(batch, peer.accumulation, peer.ends_step)
                 if peer.ends_step:

@@ -37,6 +37,9 @@ class Task(abc.ABC):
     @abc.abstractmethod
     def loss(self, model: nn.Module, rows: Tensor) -> Tensor: ...
 
+    def optimizer(self, parameters: list[nn.Parameter], rate: float) -> torch.optim.Optimizer:
+        return torch.optim.AdamW(parameters, rate, (0.9, 0.95), weight_decay=0.01, fused=True)
+
     def draw(self, count: int, dice: torch.Generator) -> Tensor:
         return self.train[torch.randint(len(self.train), (count,), generator=dice)]
 
@@ -174,6 +177,33 @@ class Images(Task):
         return functional.cross_entropy(model(rows[:, :-1]), rows[:, -1].long())
 
 
+class SgdImages(Images):
+    """SGD with momentum trains three convolutions on the same images."""
+
+    rate = 0.1
+
+    def model(self) -> nn.Module:
+        layers: list[nn.Module] = [nn.Unflatten(1, (1, 14, 14))]
+        for inputs, outputs in ((1, 16), (16, 48), (48, 128)):
+            layers += [nn.Conv2d(inputs, outputs, 3, 2, 1, bias=False), nn.BatchNorm2d(outputs), nn.ReLU()]
+        return nn.Sequential(*layers, nn.Flatten(), nn.Linear(128 * 2 * 2, 10))
+
+    def optimizer(self, parameters: list[nn.Parameter], rate: float) -> torch.optim.Optimizer:
+        return torch.optim.SGD(parameters, rate, 0.9, weight_decay=5e-4, fused=True)
+
+
+class RareClass(Images):
+    """A perceptron finds the shirts in Fashion-MNIST, which are a tenth of its images."""
+
+    SHIRT = 6
+
+    def model(self) -> nn.Module:
+        return nn.Sequential(nn.Linear(196, 256), nn.GELU(), nn.Linear(256, 256), nn.LayerNorm(256), nn.Linear(256, 2))
+
+    def loss(self, model: nn.Module, rows: Tensor) -> Tensor:
+        return functional.cross_entropy(model(rows[:, :-1]), (rows[:, -1] == self.SHIRT).long())
+
+
 class Autoencoder(Task):
     """A perceptron reproduces the images of Fashion-MNIST from 16 numbers."""
 
@@ -204,6 +234,8 @@ TASKS: dict[str, type[Task]] = {
     "texts": Texts,
     "finetune": Finetune,
     "images": Images,
+    "sgd-images": SgdImages,
+    "rare-class": RareClass,
     "autoencoder": Autoencoder,
     "wide-autoencoder": WideAutoencoder,
 }

@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import importlib
 import pathlib
+import statistics
 
 import epochs
 import measured
@@ -20,6 +21,7 @@ from race import FLEETS, origin
 
 DOCS = pathlib.Path(__file__).resolve().parents[1] / "docs/training"
 LARGE = "--epochs 1 --accumulation 8"
+AUTOENCODER = f"autoencoder {LARGE} --steps 200 --batch 256 --rate 0.012 --pace-s 0.8"
 LAST = f"larger-gpt {LARGE} --steps 160 --batch 16 --pace-s 2"
 # The arguments of epochs.py. With accumulation, the learning rate is the best one of one machine, within a factor of two.
 SCRIPTS = {
@@ -32,22 +34,35 @@ SCRIPTS = {
     },
     "with gradient accumulation": {
         "GPT, 0.1 M parameters": f"gpt {LARGE} --steps 300 --batch 32 --rate 0.008 --pace-s 0.8",
-        "autoencoder": f"autoencoder {LARGE} --steps 200 --batch 256 --rate 0.012 --pace-s 0.8",
+        "autoencoder": AUTOENCODER,
+        "image classifier, SGD": f"sgd-images {LARGE} --steps 300 --batch 128 --rate 0.1 --pace-s 0.6",
+        "rare class, clipped": f"rare-class {LARGE} --steps 400 --batch 16 --rate 0.004 --pace-s 0.4",
         "GPT, 3.2 M parameters": LAST,
     },
-    "variants of the last script": {
-        "`divide_accumulation=False`": f"{LAST} --undivided",
-        "local network; one machine is away for a third of the time": f"{LAST} --fleet lan --regain",
+    "variants with accumulation": {
+        "autoencoder; the clock starts when all machines have joined": f"{AUTOENCODER} --together",
+        "larger GPT; `divide_accumulation=False`": f"{LAST} --undivided",
+        "larger GPT; local network; one machine is away for a third of the time": f"{LAST} --fleet lan --regain",
     },
 }
 COLUMNS = {"same loss": 1, "same epochs": 1, "loss": 3, "alone": 3, "DDP": 3}
 """With their decimal places."""
 
 
+def runs_of(arguments: str) -> list[str]:
+    """The arguments for each seed. The chart's scripts with accumulation have three."""
+    further = (1, 2) if arguments in SCRIPTS["with gradient accumulation"].values() else ()
+    return [arguments, *(f"{arguments} --seeds {seed}" for seed in further)]
+
+
+def mean_of(column: str, arguments: str, known: measured.Store) -> float:
+    return statistics.fmean(known.all()[f"row: {run}"][column] for run in runs_of(arguments))
+
+
 def measure(arguments: str, known: measured.Store, with_fleet: bool) -> None:
     options = epochs.parse(arguments.split())
     name, machines = options.tasks[0], len(FLEETS[options.fleet])
-    script = epochs.script_of(name, 0, options)
+    script = epochs.script_of(name, options.seeds[0], options)
     if with_fleet:
         print(arguments, known.once(f"fleet: {arguments}", lambda: epochs.on_fleet(name, script, options) | origin()), flush=True)
     elif fleet := known.all().get(f"fleet: {arguments}"):
@@ -60,8 +75,7 @@ def table(known: measured.Store) -> str:
     for group, scripts in SCRIPTS.items():
         rows.append([f"**{group}**", *[""] * len(COLUMNS)])
         for label, arguments in scripts.items():
-            row = known.all()[f"row: {arguments}"]
-            rows.append([label, *(f"{row[column]:.{places}f}" for column, places in COLUMNS.items())])
+            rows.append([label, *(f"{mean_of(column, arguments, known):.{places}f}" for column, places in COLUMNS.items())])
     return measured.table(head, rows)
 
 
@@ -69,7 +83,7 @@ def chart(known: measured.Store) -> str:
     figure = importlib.import_module("figure")
     drawn, panels = figure.panels("Speed-up to the same loss, 4 machines against 1", columns=2, height_in=2.8)
     for axes, (group, scripts) in zip(panels, SCRIPTS.items(), strict=False):  # without the variants
-        speedups = [known.all()[f"row: {arguments}"]["same loss"] for arguments in scripts.values()]
+        speedups = [mean_of("same loss", arguments, known) for arguments in scripts.values()]
         axes.bar_label(axes.barh(list(scripts), speedups, 0.6, color=figure.GREEN), fmt="%.1f×", padding=3)
         axes.axvline(1, color=figure.GREY, linestyle="--", linewidth=1, zorder=0.9)
         rows = max(map(len, SCRIPTS.values()))
@@ -85,7 +99,8 @@ def main() -> None:
     parser.add_argument("--only", default="", help="the scripts whose arguments contain this text")
     options, known = parser.parse_args(), measured.Store(DOCS / "speedups.json")
     torch.set_num_threads(1)
-    chosen = [arguments for scripts in SCRIPTS.values() for arguments in scripts.values() if options.only in arguments]
+    runs = [run for scripts in SCRIPTS.values() for arguments in scripts.values() for run in runs_of(arguments)]
+    chosen = [run for run in runs if options.only in run]
     for part in ("fleets", "baselines"):
         for arguments in chosen if part in options.parts else ():
             measure(arguments, known, with_fleet=part == "fleets")
