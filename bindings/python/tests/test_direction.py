@@ -62,14 +62,6 @@ def test_fleet_moves_as_the_script_alone(name, trainer, master, pool):
     started = [pool.submit(train, name, trainer, one) for one in [{}, *[run] * MACHINES]]
     (alone, _), *fleet = (one.result() for one in started)
     assert sum(one.batches for one, _ in fleet) == alone.batches
-    print(
-        "ANGLE",
-        name,
-        trainer,
-        round(degrees_between(fleet[0][0].move, alone.move), 1),
-        round(torch.tensor(fleet[0][0].move).norm().item() / torch.tensor(alone.move).norm().item(), 2),
-        [statistics.fmean(one.sizes) for one, _ in fleet],
-    )
     for one, _ in fleet:
         assert degrees_between(one.move, alone.move) < MOST_DEGREES
         assert one.hook_calls == pytest.approx(len(one.sizes) * alone.hook_calls / len(alone.sizes), rel=0.1)

@@ -1,12 +1,14 @@
 """Lightning modules that call their optimizers themselves, and not once in each batch, in runs that share their epochs."""
 
 import time
+from fractions import Fraction
 
 import lightning
 import pccl.torch
 import pytest
 import torch
 from frameworks import in_processes
+from pccl.torch._frameworks._lightning_pace import UpdatePace
 from torch import nn
 from torch.utils import data
 
@@ -85,6 +87,14 @@ def test_resumed_run_keeps_its_length(master, tmp_path):
         fit(master, "accumulates", {"max_steps": UPDATES}, callbacks=[Saver(tmp_path / "state.ckpt")])
     seen, step, _ = fit(master, "accumulates", {"max_steps": UPDATES}, ckpt_path=tmp_path / "state.ckpt")
     assert step == UPDATES and len(seen) == pytest.approx(120, abs=8)
+
+
+def test_first_batches_of_a_newcomer_do_not_outweigh_the_pace_of_the_run():
+    (pace := UpdatePace(Fraction(1))).inherit(60)
+    assert pace.skip(30) == 30
+    for updates in (0, 0, 0, 0, 0, 0, 1):
+        pace.note_step(updates)
+        assert 120 <= pace.steps_for(120) <= 132
 
 
 class Gate(lightning.Callback):

@@ -1,10 +1,11 @@
 """The estimates for a whole step, and the watch for a program's own clipping. test_direction.py has them in fleets."""
 
 import math
+from unittest.mock import Mock
 
 import pytest
 import torch
-from pccl.torch._frameworks._lightning_division import place_in_step
+from pccl.torch._frameworks._lightning_division import DividedStep, place_in_step
 from pccl.torch._loop._clip_watch import ClipWatch
 from pccl.torch._loop._whole_step import WholeStep, multiply_gradients
 from torch import nn
@@ -58,19 +59,48 @@ def test_tokens_are_those_of_the_last_parts_and_never_zero():
     assert estimates == pytest.approx([1, 8, 14, 10, 16, 8])
 
 
-def finding_after(treat, dtype=torch.float32):
+def test_processes_with_their_own_tokens_clip_alike():
+    norms = []
+    for counts in ((3, 9, 1), (8, 2, 5)):
+        whole, parameters = WholeStep(), [nn.Parameter(torch.zeros(4))]
+        for count in counts:
+            whole.tokens(count, 2, PARTS, is_common=False)
+            norms.append(clip_part(whole, parameters, [torch.arange(4.0) + len(norms) % 3]))
+    assert norms[:3] == norms[3:]
+
+
+def test_step_without_a_gradient_stays_on_the_device():
+    whole, parameter = WholeStep(), nn.Parameter(torch.zeros(4, device="meta"))
+    for gradient in (torch.ones_like(parameter), None):
+        parameter.grad = gradient
+        assert whole.clip(nn.utils.clip_grad_norm_, [parameter], 1.0, 2, PARTS).is_meta
+        whole.end_step(was_divided=True)
+
+
+def test_scaled_gradient_of_a_skipped_step_enters_no_estimate():
+    parameter, clipped = nn.Parameter(torch.zeros(4)), []
+    trainer = Mock(accumulate_grad_batches=8, optimizers=[torch.optim.SGD([parameter], 0.1)])
+    division = DividedStep(trainer, accumulation := Mock(stated=8, divisor=PARTS), lambda: True)
+    division.optimizer_step(trainer, lambda _, closure: closure(), 0, lambda: None)
+    division.clip_norm(trainer, lambda *given: clipped.append(given), "optimizer", 1.0)
+    assert clipped == [("optimizer", 1.0)] and not accumulation.mock_calls
+
+
+def finding_after(treat, dtype=torch.float32, known_limit=math.inf):
     torch.manual_seed(0)
     watch, parameters = ClipWatch(), [nn.Parameter(torch.zeros(size, dtype=dtype)) for size in (300, 200)]
     while True:
         for one in parameters:
             one.grad = (torch.randn(one.shape) * (1 + torch.rand(()))).to(dtype)
         treat(parameters)
-        if finding := watch.look(parameters):
+        if finding := watch.look(parameters, known_limit):
             return finding
 
 
 def test_watch_tells_clipping_from_linear_changes():
     assert finding_after(lambda parameters: nn.utils.clip_grad_norm_(parameters, 38.0)) == "norm"
+    assert finding_after(lambda parameters: nn.utils.clip_grad_norm_(parameters, 38.0), known_limit=50.0) == "norm"
+    assert finding_after(lambda parameters: nn.utils.clip_grad_norm_(parameters, 38.0), known_limit=38.0) == "nothing"
     assert finding_after(lambda parameters: nn.utils.clip_grad_value_(parameters, 3.0)) == "value"
     assert finding_after(lambda parameters: nn.utils.clip_grad_norm_(parameters, 1e3)) == "nothing"
     assert finding_after(lambda parameters: multiply_gradients(parameters, 1 / 3)) == "nothing"

@@ -326,6 +326,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._loop_parts.data.need_orders()
         member = self._loop.joined.received.get("counters", {})
         pace.per_step = Fraction(member.get("pace", pace.per_step)) if peer.steps != step else pace.per_step
+        if pl_module.automatic_optimization or trainer.global_step or member.get("global_step"):
+            pace.inherit(max(1, peer.steps))
         return Join(
             own_step=step,
             run_step=peer.steps,

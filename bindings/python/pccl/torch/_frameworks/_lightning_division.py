@@ -49,6 +49,8 @@ class DividedStep:
         self._is_in_run = is_in_run
         self._versions: dict[int, tuple[int, int]] | None = None
         """Identifies the gradients from before the `training_step` of a step's first batch."""
+        self._has_loss_scale = False
+        """The step's last batch had no loss, so Lightning leaves the GradScaler's scale in the gradient, and makes no update."""
 
     @property
     def divisor(self) -> float:
@@ -76,12 +78,15 @@ class DividedStep:
 
     def _with_scale(self, closure: Callable[[], Any]) -> Any:
         loss = closure()
+        self._has_loss_scale = loss is None and getattr(self._trainer.precision_plugin, "scaler", None) is not None
         multiply_gradients(parameters_in(self._trainer.optimizers), self.divisor)
         return loss
 
     def clip_norm(self, trainer: Any, clip: Callable[..., None], /, *arguments: Any, **named: Any) -> None:
         """Lightning's own function takes `optimizer` and `clip_val`."""
         plugin = trainer.precision_plugin
+        if self.divisor > 1 and self._has_loss_scale:
+            return clip(*arguments, **named)
         if self.divisor > 1 and private.clips_as_pytorch(plugin):
             given = dict(zip(("optimizer", "clip_val"), arguments, strict=False)) | named
             parameters = plugin.main_params(given["optimizer"])

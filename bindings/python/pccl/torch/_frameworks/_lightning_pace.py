@@ -15,10 +15,15 @@ class UpdatePace:
         self.per_step = expected
         self._steps = 0
         self._updates = 0
-        """These count the peer's own steps, and the updates in them."""
+        """These count the measured steps, and the updates in them."""
         self._skipped = 0
         self._credited = 0
         """These count the steps of other peers, and the updates that `global_step` has received for them."""
+
+    def inherit(self, steps: int) -> None:
+        """`per_step` was measured over these steps, by a member or before a checkpoint. A few own steps must not outweigh them."""
+        self._steps = steps
+        self._updates = round(steps * self.per_step)
 
     def note_step(self, updates: int) -> None:
         """A measurement ends with an update, so that the batches of an open accumulation do not lower it."""

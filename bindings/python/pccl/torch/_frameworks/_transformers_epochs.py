@@ -201,7 +201,9 @@ class Feed(Follower):
 
     def _whole_tokens(self, own: Any) -> Any:
         if isinstance(own, torch.Tensor | numbers.Real):
-            return self._accumulation.whole.tokens(own, self._size, self._divisor)  # type: ignore[arg-type]
+            args = self._trainer.args
+            is_common = args.world_size == 1 or getattr(args, "average_tokens_across_devices", False)
+            return self._accumulation.whole.tokens(own, self._size, self._divisor, is_common)  # type: ignore[arg-type]
         if own is not None:
             self._accumulation.keep(f"its {_TOKENS} is a {type(own).__name__}, for which PCCL has no estimate")
         return own

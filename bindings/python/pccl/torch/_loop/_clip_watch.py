@@ -36,13 +36,13 @@ def _vary(values: Sequence[float]) -> bool:
     return bool(values) and min(values) < (1 - _DIFFERENT) * max(values)
 
 
-def clipping_in(steps: Sequence[Sizes]) -> Finding | None:
+def clipping_in(steps: Sequence[Sizes], known_limit: float) -> Finding | None:
     steps = [one for one in steps if 0 < one.norm < math.inf]
     if not steps:
         return None
     limit = max(one.norm for one in steps)
     at_limit = [one.largest for one in steps if one.norm >= (1 - _EQUAL) * limit]
-    if len(at_limit) >= _FEWEST_AT_LIMIT and _vary(at_limit):
+    if len(at_limit) >= _FEWEST_AT_LIMIT and _vary(at_limit) and not math.isclose(limit, known_limit, rel_tol=_DIFFERENT):
         return "norm"
     # One tensor alone can reach a natural limit, as the bias of a loss with absolute values does.
     limit = max(one.largest for one in steps)
@@ -66,8 +66,8 @@ class ClipWatch:
         self._read: list[Sizes] = []
         self._unread: list[torch.Tensor] = []
 
-    def look(self, parameters: list[torch.Tensor]) -> Finding | None:
-        """Call this before each step of the optimizer, until it returns a finding."""
+    def look(self, parameters: list[torch.Tensor], known_limit: float = math.inf) -> Finding | None:
+        """Call this before each step of the optimizer, until it returns a finding. PCCL itself clips to `known_limit`."""
         gradients = [one.grad.detach() for one in parameters if one.grad is not None and one.numel()]
         if not all(_can_show_clipping(one) and not one.is_sparse for one in gradients):
             return "unknown"
@@ -76,5 +76,5 @@ class ClipWatch:
         if self._unread and (len(self._unread) == _STEPS_PER_READ or self._unread[0].is_cpu):
             self._read += [Sizes(*one.tolist()) for one in self._unread]
             self._unread = []
-            return clipping_in(self._read) or ("nothing" if len(self._read) >= _STEPS_WATCHED else None)
+            return clipping_in(self._read, known_limit) or ("nothing" if len(self._read) >= _STEPS_WATCHED else None)
         return None

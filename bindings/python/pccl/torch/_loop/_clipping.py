@@ -36,7 +36,9 @@ class Clipping:
         self._remedy = ""
         self._optimizers: list[Any] = []
         self._watch: ClipWatch | None = ClipWatch()
-        """It is None after its finding, and once the program has clipped through this class."""
+        """It is None after its finding."""
+        self._limit = math.inf
+        """The last finite one to which the program has clipped through this class."""
         self._hooks: list[Any] = []
 
     def clip_norm(self, clip: Callable[..., Any], parameters: Any, max_norm: float, *rest: Any, **named: Any) -> Any:
@@ -46,7 +48,7 @@ class Clipping:
         if division.divisor == 1 or not listed:
             return clip(listed, max_norm, *rest, **named)
         if max_norm != math.inf:
-            self._watch = None
+            self._limit = float(max_norm)
         return division.whole.clip(
             lambda clipped, limit: clip(clipped, limit, *rest, **named), listed, float(max_norm), division.given, division.divisor
         )
@@ -79,7 +81,8 @@ class Clipping:
     def _look(self) -> None:
         if self._watch is None:
             return
-        finding = "unknown" if self._division.whole.has_flat_shards else self._watch.look(parameters_in(self._optimizers))
+        parameters = parameters_in(self._optimizers)
+        finding = "unknown" if self._division.whole.has_flat_shards else self._watch.look(parameters, self._limit)
         if finding is None:
             return
         self._watch = None
@@ -87,7 +90,7 @@ class Clipping:
             self._division.keep(f"it clips its gradient by its own code, which would cut rare samples too hard. {self._remedy}")
         elif finding == "value":
             self._division.keep(BY_VALUE)
-        elif finding == "unknown":
+        elif finding == "unknown" and self._limit == math.inf:
             _tell(
                 "if this program clips its gradient by its own code, a divided step cuts rare samples too hard. PCCL cannot "
                 f"check that for gradients that are sharded, sparse or of 16 bits. {self._remedy}"

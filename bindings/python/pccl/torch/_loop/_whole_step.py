@@ -142,11 +142,14 @@ class WholeStep:
             self._tokens = StepSum()
             self._norms.clear()
 
-    def tokens(self, own: float | torch.Tensor, batches: int, divisor: float) -> float | torch.Tensor:
-        """Estimates the tokens of the whole step. The result is not zero, so a part without labels has the loss 0."""
+    def tokens(self, own: float | torch.Tensor, batches: int, divisor: float, is_common: bool = True) -> float | torch.Tensor:
+        """Estimates the tokens of the whole step. The result is not zero, so a part without labels has the loss 0.
+
+        Unless `own` is common to the machine's processes, it stays out of the norm, by which they must all clip alike."""
         whole = self._tokens.estimate(self._step, torch.as_tensor(own, dtype=torch.float32), batches, divisor)
         whole = torch.where(whole == 0, 1.0, whole)
-        self._unit = whole.mean()
+        if is_common:
+            self._unit = whole.mean()
         return whole if isinstance(own, torch.Tensor) else float(whole)
 
     def clip(self, clip: Clip, parameters: list[torch.Tensor], limit: float, batches: int, divisor: float) -> Any:
@@ -155,6 +158,7 @@ class WholeStep:
         Shards give no sample, because their processes must all get the same result."""
         own = clip(parameters, _NO_LIMIT)
         own = own.full_tensor() if hasattr(own, "full_tensor") else torch.as_tensor(own)
+        own = own.to(parameters[0].device)  # without any gradient, the norm is on the processor
         is_sharded = self.has_flat_shards or any(hasattr(one, "to_local") for one in parameters)
         unit = self._unit if self._unit.is_cpu else self._unit.to(own.device)
         sample = None if is_sharded else _sample_of(parameters, own.device) * unit
