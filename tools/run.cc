@@ -8,24 +8,17 @@
 #include <csignal>
 #include <cstdio>
 #include <cstdlib>
-#include <cstring>
 #include <filesystem>
-#include <fstream>
 #include <optional>
 #include <string>
 #include <thread>
 #include <vector>
 
-#include <fcntl.h>
-#include <sys/file.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
 
-#include "base/fd.h"
-#include "base/leave_file.h"
-#include "base/read_file.h"
 #include "base/time.h"
 #include "common/child.h"
 #include "common/command_line.h"
@@ -34,6 +27,7 @@
 #include "run/descendants.h"
 #include "run/host.h"
 #include "run/kept_out.h"
+#include "run/leave_files.h"
 #include "run/notice.h"
 #include "run/passed_signals.h"
 #include "run/python_folder.h"
@@ -60,6 +54,9 @@ its next outer step, or within the round if that step would come too late. Other
 Slurm send SIGTERM to all processes at once; a peer takes it for the same request, and torchrun, Accelerate and DeepSpeed wait for
 their workers. Processes that the program leaves behind are ended.
 
+A program that has left the run ends with status 0, which a scheduler takes for success. With --unfinished-status, it ends with that
+status instead, and is not started again. A Python program takes the status by itself, so a shell script around it stops.
+
 SIGUSR1, SIGUSR2, SIGHUP, SIGQUIT, SIGALRM, SIGXCPU and SIGURG are passed on. A program that one of them ends is not started again.
 
 Examples:
@@ -67,7 +64,8 @@ Examples:
   PCCL_MASTER=pccl://10.0.0.1:48148/K1... pccl-run python train.py --lr 0.1
   pccl-run --token-file join.token --notice aws torchrun --nproc-per-node 8 train.py
 
-Exit status: that of the program, 128 and the number of the signal that killed it, or 64 for an error in the command line.
+Exit status: that of the program, 128 and the number of the signal that killed it, that of --unfinished-status, or 64 for an error in
+the command line.
 )";
 
 constexpr milliseconds kLook{200}, kLookForOrphans{20}, kAskOperator{3000};
@@ -85,6 +83,7 @@ struct Options {
     std::string delay = "1s", longest_delay = "1m", grace = "2m", notice_every = "1s";
     std::optional<seconds> given_grace;
     int failures = 10;
+    int unfinished_status = 0;  ///< 0: the program's own
     bool quiet = false, share = false;
     std::vector<std::string> command, settings;
     std::vector<std::string> typed;  ///< the command with the variables before it
@@ -102,71 +101,14 @@ int shell_status(int status) { return WIFEXITED(status) ? WEXITSTATUS(status) : 
 
 volatile std::sig_atomic_t ends = 0, interrupts = 0;
 
-/// A file in a folder of this process. It exists once the program is to leave. Peers also leave when the lock beside it
-/// ends, because this process was killed.
-class LeaveFile {
-public:
-    LeaveFile() {
-        const char *const chosen = std::getenv("TMPDIR");
-        std::string failures;
-        for (const char *place : {chosen, "/tmp", "/dev/shm", "/var/tmp", "."}) {
-            if (!place || !*place || !folder_.empty()) continue;
-            std::string pattern = (std::filesystem::absolute(place) / "pccl-run-XXXXXX").string();
-            if (::mkdtemp(pattern.data()))
-                folder_ = pattern;
-            else
-                failures += std::string(failures.empty() ? "" : "; ") + place + ": " + std::strerror(errno);
-        }
-        if (folder_.empty()) throw std::runtime_error("cannot create a folder (" + failures + "). Set TMPDIR to a writable one");
-        lock_ = pccl::Fd(::open((path() + ".lock").c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0600));
-        if (::flock(lock_.get(), LOCK_EX) != 0) std::filesystem::remove(path() + ".lock");  // the file system has no locks
-        ::setenv("PCCL_LEAVE_FILE", path().c_str(), 1);
-    }
-    ~LeaveFile() {
-        std::error_code ignored;
-        std::filesystem::remove_all(folder_, ignored);
-    }
-    LeaveFile(const LeaveFile &) = delete;
-    LeaveFile &operator=(const LeaveFile &) = delete;
-    /// Creates or replaces the file. The peer has the first time to leave, and the second to end.
-    void write(Clock::duration to_leave, Clock::duration to_end) const {
-        const auto in = [now = std::chrono::system_clock::now()](Clock::duration time) {
-            return std::chrono::time_point_cast<milliseconds>(now + time);
-        };
-        std::ofstream(path() + ".new") << pccl::leave_file_text(in(to_leave), in(to_end));
-        std::error_code ignored;  // the grace still ends the program
-        std::filesystem::rename(path() + ".new", path(), ignored);
-    }
-    /// The program has failed, and will be started again.
-    void note_restart() {
-        if (const std::string joined = pccl::read_file(path() + pccl::kJoinedFile); !joined.empty()) lineages_ = joined;
-        ::unlink((path() + pccl::kJoinedFile).c_str());
-        std::ofstream(path() + pccl::kRestartedFile) << began_.time_since_epoch().count() << '\n' << lineages_;
-    }
-    /// The peer that an operator must let in; or 0.
-    std::uint64_t take_kept_out() const {
-        std::uint64_t peer = 0;
-        std::ifstream(path() + pccl::kKeptOutFile) >> peer;
-        ::unlink((path() + pccl::kKeptOutFile).c_str());
-        return peer;
-    }
-    bool has_joined() const { return !lineages_.empty() || ::access((path() + pccl::kJoinedFile).c_str(), F_OK) == 0; }
-    const std::string &folder() const { return folder_; }
-    bool has_run_finished() const { return ::access((path() + pccl::kFinishedFile).c_str(), F_OK) == 0; }
-
-private:
-    std::string path() const { return folder_ + "/leave"; }
-    const pccl::LeaveTime began_ = std::chrono::time_point_cast<milliseconds>(std::chrono::system_clock::now());
-    std::string folder_, lineages_;
-    pccl::Fd lock_;
-};
-
 class Runner {
 public:
     Runner(const Options &options, std::optional<Host> &host)
         : options_(options), host_(host), python_(leave_file_.folder() + "/python"),
           notice_(options.notice, duration(options.notice_every), options.given_grace) {
         if (options.share) python_.share(options.settings, options.typed);
+        if (options.share || starts_launcher(options.command)) python_.put_on_path();
+        if (options.unfinished_status != 0) leave_file_.offer_unfinished_status(options.unfinished_status);
     }
 
     int run() {
@@ -181,7 +123,9 @@ public:
             if (!note(name).empty() && !options_.quiet) say("pccl-run", note(name), "info");
         }
         if (host_) await_master(*host_);
-        return status;
+        if (!is_unfinished_) return status;
+        if (!options_.quiet) say("pccl-run", "the run is unfinished. The same command continues it", "info");
+        return options_.unfinished_status != 0 ? options_.unfinished_status : status;
     }
 
 private:
@@ -219,7 +163,11 @@ private:
                 say("pccl-run", program() + " cannot share its training: " + note("refused"));
                 return status == 0 ? kExitFailure : end(status);
             }
-            if (status == 0 || leaving() || interrupts > 0) return end(status);
+            if (interrupts > 0) return end(status);
+            if (has_left(status) || status == 0 || leaving()) {
+                is_unfinished_ = has_left(status);
+                return end(status);
+            }
             if (const std::uint64_t peer = leave_file_.take_kept_out()) {
                 leave_file_.note_restart();
                 if (await_operator(peer)) continue;
@@ -240,12 +188,21 @@ private:
             report(what + ", and starts again in " + text_of(delay));
             if (sleep_for(delay)) continue;
             report(program() + " is not started again, because a signal or a notice has come");
+            is_unfinished_ = ends > 0 || notice_.given();
             return end(status);
         }
     }
 
     std::string program() const { return std::filesystem::path(options_.command.front()).filename().string(); }
     bool leaving() const { return leaves_at_.has_value(); }
+
+    /// Whether the program has left an unfinished run. A launcher such as torchrun replaces its workers' status by its own.
+    bool has_left(int status) const {
+        const bool has_option = options_.unfinished_status != 0;
+        if (has_option && shell_status(status) == options_.unfinished_status) return true;
+        const bool is_asked = leaving() || ends > 0;
+        return leave_file_.is_unfinished(is_asked) && (is_asked || status == 0 || has_option);
+    }
 
     milliseconds delay_after(int failures) const {
         return std::min(duration(options_.longest_delay), duration(options_.delay) * (1 << std::min(failures - 1, 20)));
@@ -372,6 +329,7 @@ private:
     Clock::time_point deadline_ = Clock::time_point::max();  ///< of the program
     Notice notice_;
     int interrupts_passed_ = 0;
+    bool is_unfinished_ = false;
 };
 
 void handle(int number, void (*handler)(int)) {
@@ -421,6 +379,9 @@ int main(int argc, char **argv) {
         ->type_name("TIME")
         ->check(check)
         ->capture_default_str();
+    app.add_option("--unfinished-status", options.unfinished_status, "the exit status if the program has left an unfinished run")
+        ->type_name("N")
+        ->check(CLI::Range(1, 255));
     app.add_flag("--quiet", options.quiet, "print nothing; the run still has the events");
     app.footer(kHelp);
     app.prefix_command();

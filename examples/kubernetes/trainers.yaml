@@ -6,9 +6,9 @@ kind: Job
 metadata:
   name: trainer
 spec:
-  parallelism: 8  # without `completions`, no pod is started after one has succeeded
+  parallelism: 8  # without `completions`, no pod is started after one has succeeded, so one that leaves must not have status 0
   backoffLimit: 10000  # a preempted pod counts as a failure
-  podReplacementPolicy: TerminatingOrFailed  # even if it leaves in order, with status 0
+  podReplacementPolicy: TerminatingOrFailed  # a new pod starts while the old one saves
   template:
     metadata:
       labels: {app: trainer}
@@ -19,7 +19,7 @@ spec:
       containers:
         - name: trainer
           image: registry.example/my-trainer:1  # an image that is built from pccl, with your program
-          command: [pccl-run, --grace, 2m, python, /app/train.py]
+          command: [pccl-run, --unfinished-status, "75", --grace, 2m, python, /app/train.py]
           args: [--checkpoint, /checkpoints/model.pccl, --resume]
           env: [{name: PCCL_MASTER, valueFrom: {secretKeyRef: {name: pccl-join, key: token}}}]
           ports: [{name: peers, containerPort: 48149}]

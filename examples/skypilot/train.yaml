@@ -7,6 +7,8 @@ name: pccl-trainer
 resources:
   infra: aws
   use_spot: true
+  job_recovery:
+    recover_on_exit_codes: [75]  # after a notice, the trainer ends before its machine does
   ports: 48149  # for direct links to the other peers
 secrets:
   PCCL_MASTER: null  # the join string of the run
@@ -21,4 +23,4 @@ setup: |
   ~/pccl/bin/pip install torch numpy safetensors s3fs
   ~/pccl/bin/pip install --no-index --no-deps --find-links ~/wheels pccl
 run: |
-  PATH=~/pccl/bin:$PATH pccl-run --notice "$NOTICE" python3 $TRAINER
+  PATH=~/pccl/bin:$PATH pccl-run --unfinished-status 75 --notice "$NOTICE" python3 $TRAINER

@@ -24,8 +24,9 @@ done
 mv "$folder/token.new" "$folder/token"
 
 # A lost task does not end the others. Before the time limit, and with scancel --signal=TERM, trainers leave the run after their next
-# outer step. That signal reaches the tasks, and not the master, which they need for it.
+# outer step. That signal reaches the tasks, and not the master, which they need for it. The job then ends with status 75, so that
+# a job with --dependency=afterok does not start.
 status=0
-srun --no-kill --kill-on-bad-exit=0 --wait=0 pccl-run --token-file "$folder/token" python3 "$@" || status=$?
+srun --no-kill --kill-on-bad-exit=0 --wait=0 pccl-run --unfinished-status 75 --token-file "$folder/token" python3 "$@" || status=$?
 kill "$master"
 exit "$status"

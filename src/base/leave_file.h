@@ -22,6 +22,15 @@ inline constexpr const char *kRestartedFile = ".restarted";
 inline constexpr const char *kFinishedFile = ".finished";
 /// An operator keeps the machine out: the number of the peer that must be let in.
 inline constexpr const char *kKeptOutFile = ".kept-out";
+/// Its last line says how the program's last trainer has ended. It is absent while that trainer is in a run.
+inline constexpr const char *kOutcomeFile = ".outcome";
+inline constexpr const char *kLeftUnfinished = "left\n";
+/// The run has finished, with this peer or without it, or the program has ended its loop by itself.
+inline constexpr const char *kRunIsOver = "over\n";
+/// The status of --unfinished-status, which a Python program takes by itself. It is absent without that option.
+inline constexpr const char *kUnfinishedStatusFile = ".unfinished-status";
+/// How often the program was started before. It is absent at the first start.
+inline constexpr const char *kStartsFile = ".starts";
 
 using LeaveTime = std::chrono::sys_time<std::chrono::milliseconds>;
 

@@ -152,7 +152,7 @@ struct StateClaim {
     /// The last tensors of the offer, which its program may be changing. The member neither sends nor receives them.
     std::uint32_t withheld = 0;
     bool counts_samples = false;   ///< as its inner steps
-    std::uint64_t saved_data = 0;  ///< a hash of its data set, if a directory has a checkpoint of its lineage; or 0
+    std::uint64_t saved_data = 0;  ///< a hash of its data set or its experiment, if a directory saves its lineage; or 0
 
     RunStep step() const { return {outer_steps, inner_steps}; }
 };

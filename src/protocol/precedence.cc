@@ -83,7 +83,7 @@ std::vector<Violation> refusals(const Claimants &all, const GroupFacts &group) {
     for (const Ballot *ballot : with_decision(all, group, JoinDecision::is_refused)) {
         const char *const remedy =
             are_other_trainings(claim_of(ballot), *group.holder)
-                ? ". Both have checkpoints, and their data differ. Give each training its own master"
+                ? ". Both have checkpoints, and their data differ, or their experiments. Give each training its own master"
                 : ". They were trained apart, so the peer keeps its state. Save it, and start a new trainer to join this run";
         out.push_back({ballot->peer, to_string(ballot->peer) + " cannot join: its state has " + state_text(claim_of(ballot)) +
                                          ", and the run has " + state_text(*group.holder) + remedy});

@@ -163,6 +163,8 @@ public:
     /// After finish(), with ProgramHooks::has_further_state: the final model is saved, which finishes the run.
     /// False: the run has continued without this peer meanwhile, and the status shows that it has left.
     bool confirm_end();
+    /// After the last save: the run has another final model than this peer's. The trainer can be closed.
+    void note_other_end();
     /// The master's last news, and the founding of this peer's group.
     RunNews news() const { return collectives_->news(); }
     std::uint64_t founding() const { return membership_->lineage().founding; }
@@ -499,6 +501,8 @@ private:
     Status depart_at_deadline(bool may_write);
     Status depart_alone(bool may_write, const std::string &why);
     void note_left_behind();
+    /// Shows in the status that this peer has left, and tells pccl-run whether its run is unfinished.
+    void show_departure();
     Status depart_if_over(Status outcome, bool may_write);
 
     // In trainer_ending.cc.

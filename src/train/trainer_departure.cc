@@ -10,6 +10,8 @@
 
 #include <pccl/extend.h>
 
+#include "train/run/runner_files.h"
+
 namespace pccl::train {
 namespace {
 
@@ -73,7 +75,7 @@ Status Trainer::depart(bool within_round) {
     membership_->report_progress(true);
     show_phase(TrainingReport::Phase::none);
     life_.depart();
-    status_.events |= PCCL_TRAINER_LEFT;
+    show_departure();
     pcclLogWarning(within_round ? "this peer has left the run within a round, because its machine goes away before the round "
                                   "ends. Its inner steps since the last outer step are discarded"
                                 : "this peer has left the run after an outer step, because it was asked to");
@@ -101,6 +103,12 @@ void Trainer::note_left_behind() {
         ending_ = Ending::is_left_behind;
 }
 
+void Trainer::show_departure() {
+    status_.events |= PCCL_TRAINER_LEFT;
+    if (method_.is_local()) return;
+    note_outcome(collectives_->leave_file(), ending_ != Ending::is_left_behind && record().state != RunState::finished);
+}
+
 Status Trainer::depart_alone(bool may_write, const std::string &why) {
     note_left_behind();
     deadline_.stop();
@@ -111,7 +119,7 @@ Status Trainer::depart_alone(bool may_write, const std::string &why) {
     interrupted_ = false;
     life_.begin_departure();
     show_phase(TrainingReport::Phase::none);
-    status_.events |= PCCL_TRAINER_LEFT;
+    show_departure();
     pcclLogWarning(why.c_str());
     return may_write ? publish_after_departure() : Status{};
 }

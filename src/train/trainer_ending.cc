@@ -10,6 +10,7 @@
 #include <pccl/extend.h>
 
 #include "base/float_mode.h"
+#include "train/run/runner_files.h"
 
 namespace pccl::train {
 namespace {
@@ -82,7 +83,7 @@ Status Trainer::end_loop(bool last_round) {
         if (!method_.is_local()) membership_->report_progress(true);
         note_left_behind();
         life_.depart();
-        status_.events |= PCCL_TRAINER_LEFT;
+        show_departure();
         show_phase(TrainingReport::Phase::none);
         return {};
     }
@@ -122,8 +123,8 @@ void Trainer::give_up_end() {
     membership_->withdraw_end();
     ending_ = Ending::is_left_behind;
     life_.depart();
-    status_.events =
-        (status_.events & ~std::uint32_t{PCCL_TRAINER_RUN_FINISHED | PCCL_TRAINER_SAVE_REQUESTED}) | PCCL_TRAINER_LEFT;
+    status_.events &= ~std::uint32_t{PCCL_TRAINER_RUN_FINISHED | PCCL_TRAINER_SAVE_REQUESTED};
+    show_departure();
     show_phase(TrainingReport::Phase::none);
 }
 
@@ -164,6 +165,10 @@ bool Trainer::confirm_end() {
     return false;
 }
 
+void Trainer::note_other_end() {
+    status_.events = (status_.events & ~std::uint32_t{PCCL_TRAINER_RUN_FINISHED}) | PCCL_TRAINER_LEFT;
+}
+
 void Trainer::take_final_model(std::uint64_t step) {
     final_step_ = step;
     status_.events = PCCL_TRAINER_RUN_FINISHED;
@@ -171,7 +176,12 @@ void Trainer::take_final_model(std::uint64_t step) {
 
 void Trainer::note_finished() {
     const LoopEnd how = common_order().ends_training() ? LoopEnd::ordered : steps_made_ == 0 ? LoopEnd::visit : LoopEnd::own;
-    if (!method_.is_local()) membership_->note_finished(how, state_after_loop(), static_cast<bool>(program_.has_further_state));
+    if (!method_.is_local()) {
+        const RunState state = state_after_loop();
+        membership_->note_finished(how, state, static_cast<bool>(program_.has_further_state));
+        const bool is_interrupted = state == RunState::paused || (state == RunState::running && collectives_->leave_requested());
+        note_outcome(collectives_->leave_file(), is_interrupted);
+    }
     last_phase_ = TrainingReport::Phase::finished;  // another thread can be making a round, and use the meter
 }
 
@@ -185,6 +195,7 @@ Status Trainer::end_without_joining(const Error &why) {
     if (!has_final_model) life_.depart();
     if (!has_final_model) ending_ = Ending::is_left_behind;
     status_.events = has_final_model ? PCCL_TRAINER_RUN_FINISHED : PCCL_TRAINER_LEFT;
+    note_outcome(collectives_->leave_file(), false);
     show_phase(TrainingReport::Phase::none);
     pcclLogWarning(
         (why.what + (has_final_model
@@ -229,7 +240,7 @@ Status Trainer::obey(const RunOrder &order) {
     PCCL_TRY(finish_training(finishes || !method_.is_gossip()));
     if (life_.has_left()) return {};
     life_.depart();
-    status_.events |= PCCL_TRAINER_LEFT;
+    show_departure();
     return driver_ == Driver::directory ? Status{} : collectives_->disconnect();
 }
 

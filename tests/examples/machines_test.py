@@ -137,8 +137,12 @@ def with_skypilot(machines):
     values = {"PCCL_MASTER": machines.token.read_text().strip(), "TRAINER": str(trainer), "HOME": str(home)}
     values["NOTICE"] = "false"  # a command, so that no metadata service is asked
     for host in (1, 2):
-        machines.shell(host, f"cd {ROOT} && {recipe['run']}", **values)
+        machines.shell(host, f"cd {ROOT} && {recipe['run']}\necho status $?", **values)
     machines.lose_one(2, lambda: processes([trainer])[0])
+    for pid in processes([trainer], runs=True):
+        os.kill(pid, signal.SIGTERM)
+    (status,) = recipe["resources"]["job_recovery"]["recover_on_exit_codes"]
+    eventually(lambda: all(f"status {status}\n" in (machines.folder / f"{host}.log").read_text() for host in (1, 2)), what="SkyPilot would recover")
 
 
 CASES = {"ssh": over_ssh, "torchrun": with_torchrun, "skypilot": with_skypilot}

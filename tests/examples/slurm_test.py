@@ -116,6 +116,15 @@ def check(cluster, folder, build):
     eventually(lambda: job not in cluster.ask("squeue", "--noheader", "--format", "%i"), what="the job has ended")
     print("the trainers left the run when the job was ended")
 
+    # A lost node has its own status, so a job without one shows that of the trainers.
+    answer = cluster.ask("sbatch", "--nodes", "1", "--export=ALL", ROOT / "examples/slurm/train.sbatch", trainer, cwd=folder)
+    job = re.search(r"job (\d+)", answer)[1]
+    token = folder / f"pccl-{job}/token"
+    eventually(members, what="the trainer of the second job joined")
+    cluster.ask("scancel", "--signal=TERM", job)
+    eventually(lambda: re.search("JobState=FAILED.*ExitCode=75:0", cluster.ask("scontrol", "show", "job", job), re.S), what="status 75")
+    print("an unfinished job did not succeed")
+
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)

@@ -1,10 +1,12 @@
-"""All Python children of `pccl-run` have this module. It keeps their launchers alive while the peers leave and save.
+"""Keeps a launcher under `pccl-run` alive while its peers leave and save.
 
 Slurm and systemd send SIGTERM to all processes of a job. torchrun, Accelerate and DeepSpeed would then kill their workers.
 """
 
 from __future__ import annotations
 
+import contextlib
+import glob
 import importlib.machinery
 import importlib.util
 import os
@@ -26,12 +28,31 @@ def _is_asked_to_leave() -> bool:
     return os.path.exists(file)
 
 
+def _pass_to_children() -> None:
+    """A signal to the process group misses torchrun's workers, which have groups of their own."""
+    for path in glob.glob("/proc/[0-9]*/stat"):
+        with contextlib.suppress(OSError, IndexError), open(path, "rb") as file:
+            if int(file.read().rpartition(b")")[2].split()[1]) == os.getpid():
+                os.kill(int(path.split("/")[2]), signal.SIGTERM)
+
+
+def _restore_path() -> None:
+    """The workers get the user's PYTHONPATH. Accelerate and DeepSpeed can start further launchers, which need this module."""
+    paths = os.environ.get("PYTHONPATH", "").split(os.pathsep)
+    if "PCCL_SHARE" not in os.environ and not any(name in sys.modules for name in ("accelerate", "deepspeed")):
+        if rest := [one for one in paths if one != os.path.dirname(__file__)]:
+            os.environ["PYTHONPATH"] = os.pathsep.join(rest)
+        else:
+            del os.environ["PYTHONPATH"]
+
+
 def _set_patient_handler(signalnum: int, handler: Any) -> Any:
     """The handlers of a training script stay as they are."""
     module = getattr(getattr(handler, "__globals__", {}).get("__spec__"), "name", "")  # `python -m` changes __module__
     if signalnum != signal.SIGTERM or not module.startswith(_LAUNCHERS):
         return _set_handler(signalnum, handler)
-    return _set_handler(signalnum, lambda *given: None if _is_asked_to_leave() else handler(*given))
+    _restore_path()
+    return _set_handler(signalnum, lambda *given: _pass_to_children() if _is_asked_to_leave() else handler(*given))
 
 
 class _Finder:

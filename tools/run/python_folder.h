@@ -1,8 +1,11 @@
-// A folder on the program's PYTHONPATH. Its modules keep launchers alive during a departure. With --share, they give each Trainer
-// the callback, and the program leaves notes there.
+// A folder for the program's PYTHONPATH. Its modules keep launchers alive during a departure. With --share, they give each
+// Trainer the callback, and the program leaves notes there.
 #pragma once
 
+#include <algorithm>
+#include <array>
 #include <cstdlib>
+#include <cstring>
 #include <filesystem>
 #include <fstream>
 #include <string>
@@ -15,12 +18,36 @@
 
 namespace pccl::tools {
 
+/// Whether the command, or a shell script that it names, starts torchrun, Accelerate or DeepSpeed. A script that gives PYTHONPATH
+/// a default does not count, because the folder would replace that.
+inline bool starts_launcher(const std::vector<std::string> &command) {
+    constexpr std::uintmax_t kLongestScript = 1U << 20U;
+    std::string text;
+    for (const std::string &word : command) {
+        text += word + " ";
+        std::error_code absent;
+        if (word.ends_with(".py") || std::filesystem::file_size(word, absent) > kLongestScript) continue;
+        if (const std::string content = read_file(word); word.ends_with(".sh") || content.starts_with("#!"))
+            text += content + " ";
+    }
+    const auto has = [&](const char *part) { return text.find(part) != std::string::npos; };
+    for (std::size_t at = text.find("${PYTHONPATH:-"); at != std::string::npos; at = text.find("${PYTHONPATH:-", at + 1)) {
+        if (text[at + std::strlen("${PYTHONPATH:-")] != '}') return false;
+    }
+    return std::ranges::any_of(std::array{"torchrun", "torch.distributed.run", "torch.distributed.launch", "accelerate launch",
+                                          "accelerate.commands", "deepspeed ", "trl ", "axolotl ", "llamafactory-cli "},
+                               has);
+}
+
 class PythonFolder {
 public:
     explicit PythonFolder(std::string folder) : folder_(std::move(folder)) {
         std::filesystem::create_directories(folder_);
         // Without room on the disk, a program still runs. An empty module has no effect.
         if (try_writing("_pccl_launchers.py", kLaunchersModule)) try_writing("sitecustomize.py", kInstall);
+    }
+
+    void put_on_path() const {
         const char *const path = std::getenv("PYTHONPATH");
         ::setenv("PYTHONPATH", (path && *path ? folder_ + ":" + path : folder_).c_str(), 1);
     }

@@ -26,7 +26,7 @@ from ._installed import refuse_version_1
 _pccl_2 = True
 refuse_version_1(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
-from . import _pccl, cuda
+from . import _pccl, _runner, cuda
 from ._communicator import Communicator
 from ._operations import AsyncReduceHandle
 from ._descriptors import (

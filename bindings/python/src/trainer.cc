@@ -82,11 +82,14 @@ bool are_named(const std::vector<pccl::train::Parameter> &parameters, const std:
     return parameters.size() == names.size() && parameters.back().name == names.back();
 }
 
-/// Replaces the exit status, after Python has run all handlers and closed its files.
-void fail_at_exit() {
+/// Replaces the exit status, after Python has run all handlers and closed its files. The first call counts.
+void fail_at_exit(int status) {
+    static int first_status = 0;
+    if (first_status != 0) return;
+    first_status = status;
     Py_AtExit([] {
         static_cast<void>(std::fflush(nullptr));
-        std::_Exit(1);
+        std::_Exit(first_status);
     });
 }
 
@@ -635,6 +638,13 @@ bool Trainer::confirm_end() {
     return holds;
 }
 
+void Trainer::note_other_end() {
+    with_library("pcclTrainerGetStatus", Access::reads, [](pccl::train::Trainer &t) {
+        t.note_other_end();
+        return pccl::Status{};
+    });
+}
+
 nb::tuple Trainer::news() {
     pccl::RunNews news;
     std::uint64_t founding = 0;
@@ -856,6 +866,7 @@ void bind_trainer(nb::module_ &module) {
         .def("take_final_model", &Trainer::take_final_model)
         .def("set_directory", &Trainer::set_directory)
         .def("confirm_end", &Trainer::confirm_end)
+        .def("note_other_end", &Trainer::note_other_end)
         .def("news", &Trainer::news)
         .def("cut_of_run", &Trainer::cut_of_run)
         .def_static("model_step_of",

@@ -69,6 +69,7 @@ public:
     std::string cut_of_run();
     void set_directory(std::uint32_t lineage, std::uint64_t data, std::uint64_t uploaded, double bytes_per_s);
     bool confirm_end();
+    void note_other_end();
     /// (the group's founding, others may still train, the master knows the run as finished, the run's roll-backs)
     nb::tuple news();
     void set_run_record(std::uint64_t name, std::uint64_t length, int state, std::uint32_t rollbacks);

@@ -7,6 +7,7 @@
 #include <cstdio>
 #include <sstream>
 #include <string>
+#include <string_view>
 
 #include "base/leave_file.h"
 #include "base/lineage.h"
@@ -25,6 +26,15 @@ inline void note_joined(const std::string &leave_file, std::uint32_t lineage, st
     if (leave_file.empty()) return;
     append_line(leave_file + kJoinedFile, std::to_string(lineage) + " " + std::to_string(name));
     sys::remove(leave_file + kRestartedFile);
+    sys::remove(leave_file + kOutcomeFile);
+}
+
+/// The processes of an island append to the same file, so its last line counts.
+inline void note_outcome(const std::string &leave_file, bool has_left_unfinished) {
+    if (leave_file.empty()) return;
+    const std::string_view line = has_left_unfinished ? kLeftUnfinished : kRunIsOver;
+    if (const FileFd file = sys::open_file(leave_file + kOutcomeFile, sys::Open::append))
+        sys::write_all(file.get(), line.data(), line.size());
 }
 
 /// The line has no lineage.

@@ -30,7 +30,7 @@ def read(note: Note) -> str:
 
 def end_without_export() -> NoReturn:
     _tell("the program ends before its export, because this machine has left the run and lacks the final model")
-    raise SystemExit(0)
+    raise SystemExit(0)  # pccl/_runner.py replaces this by the status of --unfinished-status
 
 
 def of_sharing(error: _Error) -> _Error:

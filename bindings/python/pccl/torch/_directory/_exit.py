@@ -42,4 +42,4 @@ def excuse(url: str) -> None:
     _failures.pop((os.getpid(), url), None)
 
 
-atexit.register(lambda: _pccl.fail_at_exit() if _report() else None)
+atexit.register(lambda: _pccl.fail_at_exit(1) if _report() else None)

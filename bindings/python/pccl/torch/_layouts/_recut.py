@@ -150,6 +150,14 @@ class Recut:
     def confirm_end(self) -> bool:
         return all(self._each(lambda part: part.library.confirm_end()))
 
+    def note_other_end(self) -> None:
+        """The parts can be closed, so the holders do not exchange their new status."""
+        for part in self._parts:
+            part.library.note_other_end()
+        status = list(self._facts["status"])
+        status[_EVENTS] = status[_EVENTS] & ~_pccl.trainer_events["run_finished"] | _pccl.trainer_events["left"]
+        self._facts["status"] = tuple(status)
+
     def cut_of_run(self) -> str:
         return str(self._holders.together("join", lambda: max(part.library.cut_of_run() for part in self._parts)))
 

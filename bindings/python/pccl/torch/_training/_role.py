@@ -116,7 +116,6 @@ class Role:
         self.is_stopped_by_peer = False
         self.loss: float | None = None
         """The last one that the program has published."""
-        self._has_other_end = False
         self.loss_watch, self._caution, self._data_weight = LossWatch(), (0, False), 0.0
         self._scales_rate = self.has_rate_jumped = False
         self._accumulation = 0
@@ -202,8 +201,7 @@ class Role:
     @property
     def status(self) -> TrainerStatus:
         status = TrainerStatus._of(*self.library.status())
-        status = replace(status, stopped_by_peer=True) if self.is_stopped_by_peer else status
-        return replace(status, left=True, run_finished=False) if self._has_other_end else status
+        return replace(status, stopped_by_peer=True) if self.is_stopped_by_peer else status
 
     @property
     def is_local(self) -> bool:
@@ -272,7 +270,7 @@ class Role:
 
     def note_other_end(self) -> None:
         """After the last save: the run has another final model than this peer's. The library can be closed."""
-        self._has_other_end = True
+        self.library.note_other_end()
 
     def set_record(self, record: RunRecord) -> None:
         """After `load`: the state has the name, the length, the run's state and the roll-backs of `record`."""
