@@ -11,6 +11,7 @@ from pccl.torch._directory._save_schedule import (
     Pace,
     Requested,
     SaveSchedule,
+    Stay,
     Stepped,
     TurnAnswered,
     Validates,
@@ -83,9 +84,23 @@ def test_only_a_needed_save_is_repeated_for_long():
 
 
 @pytest.mark.parametrize(
-    ("outcome", "save", "stays"),
-    [(("open", False), "last", False), (("open", True), "last", True), (("final", False), "final", True)]
-    + [(("behind", False), "none", False), (("behind", True), "last", True)],
+    ("outcome", "stay", "save", "holds"),
+    [
+        (("open", False), Stay(), "last", "needed"),
+        (("open", True), Stay(), "last", "needed connected"),
+        (("open", False), Stay(has_worked=False), "last", "needed visitor"),
+        (("final", False), Stay(), "final", "needed connected"),
+        (("final", False), Stay(has_worked=False), "final", "needed connected"),
+        (("final", False), Stay(has_worked=False, has_whole_length=False), "final", "needed connected visitor"),
+        (("final", False), Stay(is_shorter=True), "final", "connected"),
+        (("behind", False), Stay(), "none", "behind"),
+        (("behind", True), Stay(), "last", "connected"),
+    ],
 )
-def test_end(outcome, save, stays):
-    assert ((end := plan_end(Outcome(*outcome))).save, end.stays_connected, end.is_behind) == (save, stays, save == "none")
+def test_end(outcome, stay, save, holds):
+    """Both layouts end by this table."""
+    end = plan_end(Outcome(*outcome), stay)
+    found = {"needed": end.is_needed(False), "connected": end.stays_connected, "visitor": end.is_visitor, "behind": end.is_behind}
+    assert (end.save, {name for name in found if found[name]}) == (save, set(holds.split()))
+    assert end.is_harmless(False, False, False) != found["needed"]
+    assert all(end.is_harmless(*(number == reason for number in range(3))) for reason in range(3))

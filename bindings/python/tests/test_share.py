@@ -68,7 +68,8 @@ def test_unchanged_trainer_survives_and_exports_one_model(kind, launch, host, tm
     until(lambda: all(any(tmp_path.glob(f"{at}/**/whole.json")) for at in "ab"), 120, "both have saved")
     first.kill()
     second.terminate()
-    assert "\nexport" not in second.ends() and "2 machines have trained" in second.text()
+    assert second.ends().endswith("the run is unfinished. The same command continues it\n")
+    assert "\nexport" not in second.text() and "2 machines have trained" in second.text()
     assert "train together" in second.text() and "the final model is in" not in second.text()
     again = launch(*command), launch(*printed, at="b")
     assert shlex.split(again[0].find("\n  pccl-run (.*)\n")) == printed
@@ -332,11 +333,13 @@ def test_finished_run_is_reused_only_with_equal_facts(kind, launch, tmp_path, ca
         ("job-4815162", 1, 0.01, "", 0),
         ("job-4815163", 2, 0.01, "", 8),
         ("2027-01-04/10-00-00", 1, 0.01, "", 8),
-        ("2027-01-04/10-05-00", 1, 0.01, "", 0),
+        ("2027-01-04/10-05-00", 1, 0.01, "", 8),
         ("2027-01-05/09-00-00", 1, 0.02, "", 8),
         ("job-4815162", 1, 0.01, "48", "some"),
         ("job-4815162", 1, 0.01, "# a comment\n", 8),
         ("job-4815163", 2, 0.01, "56", "some"),
+        ("2027-01-05/09-00-00", 1, 0.03, "56", 8),
+        ("2027-01-06/09-00-00", 1, 0.02, "", "some"),
     ]
     (home := tmp_path / "a").mkdir()
     (home / "train.py").write_text(EXPERIMENTS)
@@ -344,7 +347,7 @@ def test_finished_run_is_reused_only_with_equal_facts(kind, launch, tmp_path, ca
     text = launch("--share", "--failures", "1", "--master", "127.0.0.1:1", sys.executable, "train.py", kind).ends()
     results = re.findall(r"\nstart \d+: (\d+) batches, (.*)", text)
     assert [{"0": 0, "8": 8}.get(batches, "some") for batches, _ in results] == [one[-1] for one in starts], text
-    assert results[0][1] == results[1][1] and results[3][1] == results[4][1]
+    assert results[0][1] == results[1][1]
     assert "seed is 2 instead of 1" in text and "the optimizer's lr is 0.02 instead of 0.01" in text
     assert re.search("without the checkpoint .*: the file train.py has changed", text)
     assert "since this training's checkpoint was saved, the file train.py has changed" in text
@@ -390,3 +393,54 @@ def test_launcher_outlasts_a_signal_to_all_processes(launcher, launch, join, tmp
     first.find("at 30\n")
     terminate_all(first)
     assert "Traceback" not in first.ends() and steps_in(tmp_path / "a/saved")[-1] == int(first.find(r"left at (\d+)"))
+
+
+@pytest.mark.parametrize("launcher", ["script", "torchrun"])
+def test_unfinished_status_stops_a_script_and_starts_nothing_again(launcher, launch, join, tmp_path):
+    (tmp_path / "a").mkdir()
+    (tmp_path / "a/train.py").write_text(WITH_WORKERS.replace("int(sys.argv[1])", "0").replace("9000", "100"))
+    command = ["sh", "-ec", f"{shlex.join(LAUNCHERS.get(launcher, [sys.executable, 'train.py']))}; echo published"]
+    first = launch("--unfinished-status", "75", *command, PCCL_MASTER=join)
+    first.find("at 30\n")
+    first.terminate()
+    assert "published" not in (text := first.ends(75)) and "starts again" not in text
+    assert text.endswith("the run is unfinished. The same command continues it\n")
+    assert (text := launch("--unfinished-status", "75", *command, PCCL_MASTER=join).ends()).endswith("published\n")
+    assert "at 99\n" in text and "at 10\n" not in text
+
+
+def test_unfinished_status_is_not_that_of_a_failure(launch, join):
+    options = "--unfinished-status", "75", "--failures", "1", sys.executable, "-c"
+    for end, status in (("1 / 0", 1), ("sys.exit()", 75)):
+        text = launch(*options, f"{WITH_WORKERS}        if peer.steps % 5 == 0: {end}", "0", PCCL_MASTER=join).ends(status)
+        assert ("the run is unfinished" in text) == (status == 75)
+    assert "starts again" not in launch("--unfinished-status", "75", "sh", "-c", "exit 75", PCCL_MASTER=join).ends(75)
+    killed = launch("--unfinished-status", "75", "--grace", "1s", "sh", "-c", "echo began; exec sleep 100", PCCL_MASTER=join)
+    killed.find("began")
+    killed.terminate()
+    killed.ends(75)
+    launch("--unfinished-status", "0", "true").ends(64)
+
+
+def test_plain_launcher_leaves_the_path_of_python(launch, tmp_path):
+    (tmp_path / "job.sh").write_text('echo "${PYTHONPATH:-src}" # before torchrun')
+    assert launch("sh", tmp_path / "job.sh", PYTHONPATH="").ends() == "src\n"
+    assert launch("printenv", "PYTHONPATH", PYTHONPATH="own").ends() == "own\n"
+
+
+WITH_HANDLER = """
+import os, signal, sys, time
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(print("saved", flush=True)))
+print("waits with", os.environ["PYTHONPATH"], flush=True)
+time.sleep(100)
+"""
+
+
+def test_signal_to_the_group_reaches_the_handler_of_a_worker(launch, join, tmp_path):
+    (tmp_path / "a").mkdir()
+    (tmp_path / "a/train.py").write_text(WITH_HANDLER)
+    first = launch(*LAUNCHERS["torchrun"], PCCL_MASTER=join, PYTHONPATH=(path := os.environ.get("PYTHONPATH", "own")))
+    assert first.find("waits with (.*)\n") == path
+    for pid in (first.pid, psutil.Process(first.pid).children()[0].pid):  # the worker has a group of its own
+        os.kill(pid, signal.SIGTERM)
+    assert "saved\n" in first.ends()

@@ -8,13 +8,15 @@ import pathlib
 import re
 import shutil
 import sys
+import time
 
 import pytest
 from pccl.torch._directory import _command
 from pccl.torch._frameworks import _facts, _shelf
 from pccl.torch._frameworks._facts import flat
-from pccl.torch._frameworks._match import OPTIMIZER, SOURCE, Identity, Stored, match, place_of
+from pccl.torch._frameworks._neighbours import Neighbours
 from pccl.torch._frameworks._shelf import Shelf, found_for_command
+from pccl.torch._frameworks._training import DATA, MODEL, OPTIMIZER
 
 
 def write(folder):
@@ -25,7 +27,9 @@ def write(folder):
 def start(root, settings="settings", data="data", is_new_process=True, **facts):
     if is_new_process:
         _shelf.stages.__init__()
-    shelf = Shelf(str(root), settings, data, {"the argument": facts}, settings)
+    shelf = Shelf(
+        str(root), settings, data, {"the argument": facts, MODEL: {"layers": settings}, DATA: {"content": data}}, settings
+    )
     shelf.choose()
     shelf.has_loaded()
     return shelf
@@ -177,41 +181,106 @@ def test_place_of_a_launch_is_no_fact(monkeypatch):
     assert one == facts("SEED=1 torchrun --master-port 2 train.py") != facts("SEED=2 torchrun train.py")
 
 
-@pytest.mark.parametrize(
-    ("own", "other", "place"),
-    [
-        ("outputs/2027-01-04/10-00-00", "outputs/2026-12-31/23-59-59", "dated"),
-        ("out/v1-20270104-100000", "out/v0-20261231-235959", "dated"),
-        ("gpt_270104_1000", "gpt_261231_2359", "dated"),
-        ("runs/Jan04_10-00-00_host", "runs/Jan03_09-00-00_host", "dated"),
-        ("runs/job-4815162", "runs/job-4815163", "numbered"),
-        ("runs/120101", "runs/120102", "numbered"),
-        ("seed1-20270104", "seed2-20270104", "numbered"),
-        ("job-20270199", "job-20270198", "numbered"),
-    ],
-)
-def test_only_a_date_is_a_date(own, other, place):
-    assert (place_of(own, other), place_of(own, own)) == (place, "own")
+def test_earlier_start_is_taken_only_without_an_owner_and_with_its_array_index(tmp_path, monkeypatch, capfd):
+    monkeypatch.setenv("SLURM_ARRAY_TASK_ID", "0")
+    start(tmp_path / "job-4815162").add(write, 1, False)
+    owner = dict(_shelf.stages.locks)
+    assert start(tmp_path / "job-4815163").newest is None
+    assert (
+        f"a running program uses it. To resume that run at step 1, start the program with the directory {tmp_path}/job-4815162\n"
+        in capfd.readouterr().err
+    )
+    owner.clear()
+    monkeypatch.setenv("SLURM_ARRAY_TASK_ID", "1")
+    assert start(tmp_path / "job-4815163").newest is None and "another task of a job array" in capfd.readouterr().err
+    monkeypatch.setenv("SLURM_ARRAY_TASK_ID", "0")
+    assert start(tmp_path / "job-4815163").newest.position.count == 1
 
 
-@pytest.mark.parametrize(
-    ("change", "finished", "unfinished"),
-    [
-        ({}, "own dated", "own dated numbered"),
-        ({SOURCE: {"train.py": "b"}}, "", "own dated numbered"),
-        ({SOURCE: {"train.py": "a", "imported later.py": "a"}}, "own dated", "own dated numbered"),
-        ({"the argument": {"seed": "2"}}, "", "own dated"),
-        ({"the argument": {"seed": "1", "new": "1"}}, "", "own dated"),
-        (None, "own dated", "own dated numbered"),
-    ],
-)
-def test_places_from_which_a_run_counts(change, finished, unfinished):
-    facts = {SOURCE: {"train.py": "a"}, "the argument": {"seed": "1"}}
-    for place in ("own", "dated", "numbered"):
-        for is_final, kind, places in ((True, "finished", finished), (False, "resume", unfinished)):
-            stored = Stored("s-c-d", "s-c-d", place, is_final, None if change is None else facts)
-            assert match(stored, Identity(*"scd"), facts | (change or {})).kind == (kind if place in places else "other")
-            assert match(stored, Identity(*"tcd"), facts).kind == "other"
+def test_run_that_is_left_aside_gets_one_warning_and_stays(tmp_path, capfd):
+    for seed in "12":
+        start(tmp_path, seed=seed).add(write, 5, False)
+    capfd.readouterr()
+    shelf = start(tmp_path, seed="3")
+    assert re.fullmatch(
+        r"[^\n]*unfinished run in .*seed is 3 instead of \d. To resume .* earlier values\n", capfd.readouterr().err
+    )
+    for position in range(6, 12):
+        shelf.add(write, position, False)
+    assert [start(tmp_path, seed=seed).newest.position.count for seed in "123"] == [5, 5, 11]
+
+
+def test_only_a_seed_that_nobody_has_written_is_drawn(tmp_path, monkeypatch):
+    def resumes(seed):
+        return bool(start(tmp_path, seed=str(seed)).newest)
+
+    start(tmp_path, seed=str(seed := 10**9 + os.getpid())).add(write, 1, False)
+    monkeypatch.setenv("SEED", str(seed + 2))
+    assert [resumes(seed + 1), resumes(seed + 2)] == [True, False]
+
+
+def test_base_is_known_by_its_weights(tmp_path, monkeypatch):
+    def finish_two_stages(job, weights):
+        (base := tmp_path / job).mkdir()
+        (base / "model.safetensors").write_text(weights)
+        monkeypatch.setattr(sys, "argv", ["train.py", f"--model={base}", "--num_workers", job[-1]])
+        _shelf.stages.__init__()
+        taken = []
+        for stage in "ab":
+            (shelf := Shelf(str(tmp_path / "out"), f"{base}{stage}", "", {MODEL: {"name": str(base), "layers": stage}})).choose()
+            taken.append(bool(shelf.newest))
+            if not shelf.is_final:
+                finish(shelf) if stage == "a" else shelf.add(write, 1, False)
+        return taken
+
+    starts = ("job1", "a"), ("job2", "a"), ("job3", "a"), ("job4", "b")
+    assert [finish_two_stages(*one) for one in starts] == [[False] * 2, [True] * 2, [True] * 2, [False] * 2]
+
+
+def test_no_step_is_kept_twice(tmp_path, capfd):
+    first, second = start(tmp_path), start(tmp_path)
+    for shelf, position, is_final in [
+        (first, 1, False),
+        (first, 2, False),
+        (first, 2, False),
+        (second, 2, True),
+        (first, 2, True),
+    ]:
+        folder = shelf.add(write, position, is_final, lineage=7)
+    assert [int(one.name[:12]) for one in sorted(tmp_path.glob("_pccl/*/*"))] == [1, 2] and os.path.exists(folder)
+    first.note_end({})
+    assert f"the final model is in {folder}/state" in (text := capfd.readouterr().err) and "MB. You can delete" in text
+
+
+@pytest.mark.parametrize("error", [OSError(errno.ENOSPC, "full"), RuntimeError("PytorchStreamWriter: file write failed")])
+def test_full_disk_keeps_a_single_autosave(tmp_path, error):
+    def write_into(room):
+        def fill(folder):
+            if len(list(tmp_path.glob("_pccl/*/*"))) > room:
+                raise error
+            return write(folder)
+
+        return fill
+
+    shelf = start(tmp_path)
+    for position, room in enumerate([9, 9, 9, 3, 2, 2]):
+        shelf.add(write_into(room), position, False)
+    with pytest.raises(type(error)):
+        shelf.add(write_into(1), 6, False)
+    assert [int(one.name[:12]) for one in tmp_path.glob("_pccl/*/*")] == [5]
+
+
+def test_file_system_without_locks_delays_no_save(tmp_path, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOLCK, "No locks available")
+
+    monkeypatch.setattr(fcntl, "flock", fail)
+    monkeypatch.setattr(time, "sleep", lambda _: pytest.fail("it waits"))
+    with (neighbours := Neighbours(str(tmp_path))).turn():
+        neighbours.claim(["checkpoint-1"])
+        start(tmp_path / "job-4815162").add(write, 1, False)
+    neighbours.close()
+    assert start(tmp_path / "job-4815163").newest and os.listdir(tmp_path) == ["job-4815162"]
 
 
 def test_facts_have_no_secret_and_nothing_of_one_process():

@@ -54,7 +54,8 @@ class Callback:
         assert self.participant is not None
         self._join_stage, (loop, parts) = "joining", loop_of(self.participant, self._framework)
         facts = loop, parts.method._role, Tally(parts) if self._is_launched else None
-        loop.use_keeper(saves := ClockSaves(*facts, self._shelf, write) if self._shelf else Saves(*facts))
+        has_own_data = bool(self.settings.get("different_data"))
+        loop.use_keeper(saves := ClockSaves(*facts, self._shelf, write, has_own_data) if self._shelf else Saves(*facts))
         self.participant.join(step, batches_per_step=batches_per_step)
         self._saves = saves
         return saves
@@ -90,6 +91,10 @@ class Callback:
     @property
     def _is_behind(self) -> bool:
         return self._saves is not None and self._saves.is_behind
+
+    @property
+    def _has_saved_last(self) -> bool:
+        return self._saves is not None and self._saves.has_saved_last
 
     @property
     def _loop(self) -> Loop:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import math
+from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from ..._serving import _tell
-from ._checkpoint import Saved
+from ._checkpoint import Saved, Stage
 from ._claim import Claim
 from ._job import in_parallel
 from ._reading import Readers
@@ -157,6 +158,24 @@ class Catalogue(Generic[Layout]):
         if old := [one for one in briefs if one.folder not in needed]:
             self._remove_whole(old, whole)
 
+    def remove_twins(self, new: Layout, whole: list[Layout], are_alike: Callable[[Layout], bool]) -> Layout:
+        """Keeps one checkpoint of the step of `new`, and returns it. Of the final ones that are alike, that is the first.
+
+        All peers agree on that order, so they cannot remove each other's."""
+        needed = self._readers.folders().union(self.claim.kept[:1])
+        same = [one for one in whole if (one.lineage, one.position.count) == (new.lineage, new.position.count)]
+        twins = [one for one in same if one.folder != new.folder and one.progress == new.progress]
+        old = [one for one in same if one.progress < new.progress]
+        kept = new
+        if new.stage is Stage.FINISHED:
+            kept, *later = sorted([new, *filter(are_alike, twins)], key=lambda one: (one.head.get("time", 0), one.folder))
+            old += later
+        else:
+            old += [one for one in twins if one.folder in self.own]
+        removable = [one for one in old if self._step_of(one.folder) < math.inf and not one.head.get("is_ordered")]
+        self._remove_whole([one for one in removable if one.folder not in needed], whole)
+        return kept
+
     def _most_older(self) -> int:
         """Or a full store would refuse each save once, which costs a whole upload."""
         if not self._layout.KEEPS_OLDER:
@@ -170,10 +189,12 @@ class Catalogue(Generic[Layout]):
         steps = {one.position.count for one in self._found.values() if one and not one.head.get("is_ordered")}
         self._older_left, self._saves_since_refusal = max(0, len(steps) - _KEPT_STEPS), 0
 
-    def give_way(self, with_ordered: bool) -> bool:
-        """For a full store: removes the oldest checkpoint before the last three, an ordered one last. False: there is none."""
+    def give_way(self, with_ordered: bool, is_full: bool = True) -> bool:
+        """Removes the oldest checkpoint that the layout can do without, an ordered one last. False: there is none.
+
+        Unless the store is known to be full, the last three steps stay."""
         whole = self.scan()
-        steps = list(dict.fromkeys(one.position.count for one in whole))[:_KEPT_STEPS]
+        steps = list(dict.fromkeys(one.position.count for one in whole))[: self._layout.FEWEST_STEPS if is_full else _KEPT_STEPS]
         older = [one for one in self._older(whole, min(steps, default=0)) if with_ordered or not one.head.get("is_ordered")]
         if with_ordered and not older:  # no operator of this directory knows that they take its room
             older = [one for one in self.set_aside if self._claim_accepts(one) and one.head["name"] == self.claim.name]

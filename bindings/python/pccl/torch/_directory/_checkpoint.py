@@ -74,6 +74,8 @@ class Saved:
     """The names that PCCL gives, and that it can remove. The first group is the position."""
     KEEPS_OLDER: ClassVar[bool] = True
     """Some checkpoints before the last three stay too."""
+    FEWEST_STEPS: ClassVar[int] = 3
+    """The checkpoints of this many steps stay on a full disk."""
 
     folder: str
     head: dict[str, Any]

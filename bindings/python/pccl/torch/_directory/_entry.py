@@ -24,6 +24,7 @@ class Entry(Saved):
     """docs/internals/formats.md lists the keys of `head`."""
 
     FOLDER, KEEPS_OLDER = re.compile(r"(\d{12})-[0-9a-f]{8}"), False
+    FEWEST_STEPS = 1
 
     def __init__(self, folder: str, content: dict[str, Any]) -> None:
         self.folder, self.head = folder, {"origin": "", "earlier": [], "facts": None} | content | {"name": ""}

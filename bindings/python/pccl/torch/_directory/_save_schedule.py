@@ -197,12 +197,36 @@ def writes_model_first(costs: Costs, left_s: float) -> bool:
     return costs.model_s < 0.75 * costs.whole_s and 1.25 * costs.whole_s > left_s
 
 
+class Stay(NamedTuple):
+    """What a peer has done in its run, as far as its last save depends on that."""
+
+    has_worked: bool = True
+    """It has something that its last checkpoint lacks: a step, or a repeated validation."""
+    has_whole_length: bool = True
+    """It has reached the length that its checkpoint names."""
+    is_shorter: bool = False
+    """Its own length is below the run's, so the other peers train on."""
+
+
 class End(NamedTuple):
     save: Literal["none", "last", "final"]
     is_owed: bool
     """An operator waits for that save."""
     is_behind: bool
     """The run has ended without this peer. Its files could replace better ones."""
+    is_visitor: bool = False
+    """The peer has nothing to save."""
+    is_guest: bool = False
+    """The run continues beyond this peer's length, so others will save a later model."""
+    has_last_model: bool = True
+
+    def is_needed(self, has_run_finished: bool) -> bool:
+        """Whether the model can be lost without this save. A run finishes only after some peer has saved it."""
+        return self.has_last_model and not self.is_guest and not has_run_finished
+
+    def is_harmless(self, has_left: bool, is_present: bool, has_run_finished: bool) -> bool:
+        """Whether the program may end with success after a failure of this save. `is_present`: the store has another end."""
+        return has_left or is_present or not self.is_needed(has_run_finished)
 
     @property
     def stays_connected(self) -> bool:
@@ -210,8 +234,15 @@ class End(NamedTuple):
         return self.is_owed or self.save == "final"
 
 
-def plan_end(outcome: Outcome, is_ordered: bool = False, has_shards: bool = False) -> End:
-    """For an orderly end. The other shards of an island need this one's files in any case."""
-    if outcome.model == "behind" and not outcome.owes_save and not has_shards:
-        return End("none", False, True)
-    return End("final" if outcome.model == "final" else "last", outcome.owes_save or is_ordered, False)
+def plan_end(outcome: Outcome, stay: Stay, is_ordered: bool = False, has_shards: bool = False) -> End:
+    """For an orderly end, in either layout. The other shards of an island need this one's files in any case."""
+    is_final, has_last_model = outcome.model == "final", outcome.model != "behind"
+    is_behind = not has_last_model and not outcome.owes_save and not has_shards
+    return End(
+        save="none" if is_behind else "final" if is_final else "last",
+        is_owed=not is_behind and (outcome.owes_save or is_ordered),
+        is_behind=is_behind,
+        is_visitor=not stay.has_worked and not (is_final and stay.has_whole_length),
+        is_guest=stay.is_shorter,
+        has_last_model=has_last_model,
+    )

@@ -236,11 +236,11 @@ class Saver:
         self._job, self._writing = Job(prepare), None
 
     def _use_file(self, needed: int) -> None:
-        self._staging = Staging(is_in_file=True)
+        self._staging = Staging(is_in_file=True, last_resort="" if self._store.is_remote else self._store.root)
         self._budget.give_back()
         _tell(
             f"this peer can take {self._budget.limit() / 1e9:.2g} GB of host memory for a copy of its state, which needs "
-            f"{needed / 1e9:.2g} GB. So each save blocks the program until that copy is in a temporary file in TMPDIR or /var/tmp"
+            f"{needed / 1e9:.2g} GB. So each save blocks the program until that copy is in a temporary file on a disk"
         )
 
     def _yield_memory(self) -> None:
@@ -271,7 +271,7 @@ class Saver:
         if self._writing is None:
             job.wait()
         elif self._staging.size <= SMALL_BYTES:
-            return Staging(self._staging.is_in_file)
+            return Staging(self._staging.is_in_file, last_resort=self._staging.last_resort)
         else:
             self._whole_s = self.costs().whole_s
             job.cancel()

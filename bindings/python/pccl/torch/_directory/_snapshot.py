@@ -15,7 +15,7 @@ from typing import Any
 import torch
 
 from ... import _pccl
-from .._state._state_bytes import saved_by
+from .._state._state_bytes import folders_on_disk, saved_by
 from ._budget import SMALL_BYTES
 from ._job import Job, note_progress
 from ._shards import Shard
@@ -30,8 +30,11 @@ _mappings: weakref.WeakValueDictionary[int, mmap.mmap] = weakref.WeakValueDictio
 class Staging:
     """Buffers that each save reuses. The first write to new memory takes several times as long as a copy."""
 
-    def __init__(self, is_in_file: bool = False, total: int = _FILE_BYTES) -> None:
-        """The system can take back the memory of a file. `total` is the size of all buffers, if it is known."""
+    def __init__(self, is_in_file: bool = False, total: int = _FILE_BYTES, last_resort: str = "") -> None:
+        """The system can take back the memory of a file. `total` is the size of all buffers, if it is known.
+
+        The file goes into the folder `last_resort` if no temporary folder is on a disk with room."""
+        self.last_resort = last_resort
         self.is_in_file, self._file_bytes = is_in_file and hasattr(os, "posix_fallocate"), min(total, _FILE_BYTES)
         self._buffers: dict[str, torch.Tensor] = {}
         self._rest = torch.empty(0, dtype=torch.uint8, device="cpu")
@@ -59,7 +62,7 @@ class Staging:
 
         if len(self._rest) < size:
             try:
-                self._rest = saved_by(reserve)
+                self._rest = saved_by(reserve, folders=folders_on_disk(self.last_resort))
             except OSError:
                 if (_pccl.available_memory() or 0) < size + _FILE_BYTES:
                     raise

@@ -15,11 +15,13 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from .._base._locks import Attempt, Lock
 from ._job import in_parallel, note_progress
 
 PIECE_BYTES = 5 << 20
 """The smallest part of an upload to S3."""
 _MOST_UPLOAD_PARTS, _LANES = 9000, 8
+_LOCK_S = 30
 _UNSYNCED_BYTES = 256 << 20
 """More could make one fsync look like a store that hangs."""
 
@@ -177,14 +179,9 @@ class _Disk(Store):
         make_durable(path)
 
     def _lock(self) -> Any:
-        import filelock
-
-        held = contextlib.ExitStack()
-        try:
-            held.enter_context(filelock.FileLock(self._path(".pccl.lock"), timeout=30))
-        except (NotImplementedError, OSError) as error:  # some network file systems have no locks
-            if isinstance(error, TimeoutError):
-                raise
+        if (lock := Lock(self._path(".pccl.lock"))).take(_LOCK_S) is Attempt.BUSY:
+            raise TimeoutError(f"another peer has held the lock of {self.url} for {_LOCK_S} s")
+        (held := contextlib.ExitStack()).callback(lock.release)
         return held
 
     def _move(self, source: str, target: str) -> None:

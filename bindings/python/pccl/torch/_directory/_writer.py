@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import collections
 import contextlib
-import errno
 import hashlib
 import json
 import math
-import re
 import time
-from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -20,26 +16,18 @@ from . import _job
 from ._catalogue import Catalogue
 from ._checkpoint import MODEL_FILE, Checkpoint, Stage, pack_manifest, stem
 from ._export import export, present_model
+from ._room import NoRefusal, Room
 from ._shards import Shard
 from ._snapshot import Snapshot
 from ._tensor_file import TYPE_NAMES, Damaged, TensorFile, checksum
 
 
-class FrozenChanged(Exception):
+class FrozenChanged(NoRefusal):
     """The program has written frozen parameters that the snapshot has no copy of. The arguments are their names."""
 
 
 class NotExported(Exception):
     """The checkpoint is whole, and the model's file is not up to date."""
-
-
-_NO_REFUSALS = FrozenChanged, Damaged, FileNotFoundError, FileExistsError, ValueError, TimeoutError, ConnectionError, MemoryError
-"""The errors of PCCL's own checks, and of a store that has not answered."""
-_FULL = re.compile("QuotaExceeded|StorageFull|InsufficientStorage")
-"""Codes of S3 servers, for which s3fs has no number."""
-_REMOVAL_S = 1.0
-_TRIAL_REMOVALS = 2
-"""If a write still fails after that many, the store has another reason than its quota."""
 
 
 def _check_finite(snapshot: Snapshot) -> None:
@@ -73,8 +61,7 @@ class Writer:
         self._others: tuple[int | None, set[str]] = None, set()
         self._sightings = self.resumed = 0
         """`resumed` is the founding of the checkpoint that this peer has loaded."""
-        self._removed_for: collections.Counter[str] = collections.Counter()
-        """For each kind of write: the checkpoints that have given way since its last success."""
+        self._room = Room(catalogue, processes)
         self._frozen: dict[str, int] = {}
         """Checksums from before the snapshot. If they still hold after it, it has the values of its own moment."""
 
@@ -93,9 +80,9 @@ class Writer:
         self._failed, began = folder, time.monotonic()
         try:
             _check_finite(snapshot)
-            self._with_room("claim", lambda: catalogue.claim.check(self._store, snapshot.manifest["rollbacks"]))
+            self._room.write("claim", lambda: catalogue.claim.check(self._store, snapshot.manifest["rollbacks"]))
             if folder != self.written:
-                self._with_room("checkpoint", lambda: self._write_own(folder, snapshot))
+                self._room.write("checkpoint", lambda: self._write_own(folder, snapshot))
                 self.written_at = time.monotonic()
             self.written = folder
             if self._rank == 0 and not snapshot.manifest.get("is_brief"):
@@ -107,38 +94,6 @@ class Writer:
             if not any(one.folder != folder and one.progress >= snapshot.manifest["progress"] for one in catalogue.scan()):
                 raise
 
-    def _with_room(self, what: str, work: Callable[[], object]) -> None:
-        """Each store reports its quota in another way, so older checkpoints give way after any refusal."""
-        refusals, can_have_been_freed = 0, self._processes > 1
-        while True:
-            try:
-                work()
-                break
-            except _NO_REFUSALS:
-                raise
-            except Exception as error:
-                refusals += 1
-                if self._make_room(what, error):
-                    continue
-                if not can_have_been_freed:
-                    raise
-                can_have_been_freed = False  # by another process of this island, which is refused at the same time
-                time.sleep(_REMOVAL_S)
-        self._removed_for[what] = 0
-        if refusals:
-            self._catalogue.note_full()
-
-    def _make_room(self, what: str, refusal: Exception) -> bool:
-        """Unless the store has said that it is full, few checkpoints give way, and no requested one."""
-        is_full = getattr(refusal, "errno", 0) in (errno.ENOSPC, errno.EDQUOT) or _FULL.search(f"{refusal} {refusal.__cause__}")
-        with contextlib.suppress(Exception):  # the refusal is the better reason for the failure
-            self._catalogue.scan()
-            self._catalogue.remove_leftovers(math.inf)
-            if (is_full or self._removed_for[what] < _TRIAL_REMOVALS) and self._catalogue.give_way(with_ordered=bool(is_full)):
-                self._removed_for[what] += 1
-                return True
-        return False
-
     def _complete(self, checkpoint: Checkpoint, snapshot: Snapshot, exports: bool) -> None:
         """The removal comes first, because it makes room for the export."""
         catalogue, size = self._catalogue, self._processes * snapshot.size
@@ -147,13 +102,12 @@ class Writer:
         try:
             self._look_for_other_fleet(checkpoint, whole := catalogue.prune(checkpoint))
             catalogue.remove_briefs(checkpoint, whole)
-            while not self._store.has_room(3 * size) and catalogue.give_way(with_ordered=False):  # the program writes files too
-                pass
+            self._room.make_for(3 * size)  # the program writes files too
         except OSError as error:
             _tell(f"old checkpoints cannot be removed: {error}. The next save tries again")
         try:
             if exports or not present_model(self._store):
-                self._with_room(
+                self._room.write(
                     "model", lambda: export(self._store, checkpoint, catalogue.scan, self.resumed, catalogue.set_aside)
                 )
         except (FileNotFoundError, Damaged):

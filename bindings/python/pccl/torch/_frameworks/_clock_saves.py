@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Literal
 
 from ..._serving import _tell
-from .._directory._save_schedule import Costs, Effect, Ended
+from .._directory._save_schedule import Costs, Effect, End, Ended, Stay
 from .._directory._save_timer import SaveTimer
 from .._loop._keeper import Ending
 from .._loop._loop_state import Loop
@@ -25,8 +25,14 @@ class ClockSaves(Saves):
 
     driver = Driver.DIRECTORY
 
-    def __init__(self, loop: Loop, role: Role, tally: Tally | None, shelf: Shelf, write: Callable[[str], str]) -> None:
+    def __init__(
+        self, loop: Loop, role: Role, tally: Tally | None, shelf: Shelf, write: Callable[[str], str], has_own_data: bool
+    ) -> None:
         super().__init__(loop, role, tally)
+        self._experiment = shelf.experiment_hash(has_own_data)
+        self._loaded_lineage = 0
+        """That of the checkpoint which the program has loaded, be it an autosave or its own."""
+        self._ending = End("none", False, False)
         self._shelf, self._write, self._timer = shelf, write, SaveTimer(shelf.catalogue.store, shelf.team, role)
         self._next: Literal["regular", "last", "final", "none"] = "none"
         self._saved_step = 0
@@ -35,14 +41,22 @@ class ClockSaves(Saves):
 
     def resume(self, data_hash: int, again: bool = False) -> None:
         self._shelf.has_loaded()
+        self._loaded_lineage = self._role.record.lineage
+        if self._shelf.newest:
+            self._show_experiment()
         if (loaded := self._shelf.newest) and loaded.rollbacks > (record := self._role.record).rollbacks:
             self._role.set_record(dataclasses.replace(record, rollbacks=loaded.rollbacks))
+
+    def _show_experiment(self) -> None:
+        self._role.library.set_directory(self._role.record.lineage, self._experiment, 0, 0.0)
 
     def look_for_end(self) -> None:
         self.is_behind = self._role.status.left
 
     def begin(self, received: dict[str, Any], has_state: bool) -> None:
-        self._shelf.check_is_other_run(self._role.record.lineage)
+        if (lineage := self._role.record.lineage) != self._loaded_lineage:
+            self._shelf.check_is_other_run(lineage)
+        self._show_experiment()
         self._next, self._saved_step = "regular", self._loop.position.step
         self._timer.begin()
         schedule = self._timer.schedule
@@ -51,13 +65,16 @@ class ClockSaves(Saves):
     def after_step(self, status: TrainerStatus) -> None:
         super().after_step(status)
         self._timer.follow(status)
+        if status.rejoined and self._loop.life.in_run:
+            self._show_experiment()
         if self.is_owed:
             self._timer.order()
         self.is_owed = False
 
     def end(self, ending: Ending) -> None:
         self._timer.stop_watching()
-        end = self._end(ending, self._timer.schedule.is_ordered, saves_final=True)
+        stay = Stay(is_shorter=ending.is_shorter)  # a newcomer's directory lacks the run's model even before its first step
+        self._ending = end = self._end(ending, stay, self._timer.schedule.is_ordered, saves_final=True)
         if end.is_owed:
             self._timer.order()
         self.is_owed, self._next = False, end.save
@@ -77,8 +94,13 @@ class ClockSaves(Saves):
         if kind == "regular":
             return self._save_regularly() if self._timer.after_step(True, bool(self._error)) is not Effect.NONE else None
         self._next = "none"
-        # The program exports a final model itself.
-        self._timer.keep_trying(lambda: self._save(kind), lambda: kind == "last", lambda error: self._note_saved(str(error)))
+
+        def is_needed() -> bool:
+            """The program exports a final model itself."""
+            return kind == "last" and self._ending.is_needed(self._role.news()[2])
+
+        self._timer.keep_trying(lambda: self._save(kind), is_needed, lambda error: self._note_saved(str(error)))
+        self.has_saved_last = kind == "last" and not self._error and self._role.status.left
         if kind == "final":
             self._shelf.note_end(self._lineage())
         if kind == "final" and not self._error:

@@ -20,9 +20,8 @@ import torch
 
 from .._base import _launcher
 from .._masters import layers_of
-from ._match import NAMED, OPTIMIZER, SOURCE, Facts
+from ._training import HYDRA, LAUNCHED, NAMED, OPTIMIZER, PROGRAM, SOURCE, Facts
 
-PROGRAM, LAUNCHED = "the program's", "command under pccl-run"
 _OF_LAUNCH = re.compile(
     r"\0--(master.(port|addr)|rdzv.\w+|(node|machine).rank|main_process_(port|ip)|local.addr|gpu_ids|include)[=\0][^\0]*"
     r"|\0(\w+_VISIBLE_DEVICES|MASTER_\w+|(NCCL|GLOO|OMP|PCCL)_\w+)=[^\0]*"
@@ -30,6 +29,9 @@ _OF_LAUNCH = re.compile(
 """Words that say where a program runs."""
 _SMALL_BYTES, _MOST_DEPTH, _LONGEST_TEXT = 1 << 20, 6, 200
 _CONFIGURATIONS = ".yaml", ".yml", ".toml"
+_NAMED_FILES = *_CONFIGURATIONS, ".json", ".sh", ".py"
+_SET_BY_PROGRAMS = "PL_GLOBAL_SEED", "PYTHONHASHSEED"
+"""Variables into which a program writes the seed that it has drawn."""
 _SECRET = re.compile(r"(?i)(hub|auth|access|api|hf)_?(token|key)|secret|password|^token$")
 
 
@@ -80,27 +82,59 @@ def _source_digest(path: str) -> str | None:
     return digest(content) if (content := _content(path, ("",))) is not None else None
 
 
-def _sources() -> dict[str, str]:
-    """The main script, and the modules that the program has imported from its folder."""
+def _source_paths() -> dict[str, str]:
+    """The main script, and the modules that the program has imported from its folder. The keys are relative to that folder."""
     if not (script := getattr(sys.modules["__main__"], "__file__", None)):
-        return {"-c": digest(sys.orig_argv[: len(sys.orig_argv) - len(sys.argv) + 1][-1:])} if sys.argv[:1] == ["-c"] else {}
+        return {}
     folder = os.path.join(os.path.dirname(script := os.path.abspath(script)), "")
     files = (vars(module).get("__file__") for module in list(sys.modules.values()) if type(module) is type(sys))
     own = {one for one in files if isinstance(one, str) and one.startswith(folder) and "-packages" not in one[len(folder) :]}
-    return {one.removeprefix(folder): found for one in {script, *own} if (found := _source_digest(one))}
+    return {one.removeprefix(folder): one for one in {script, *own}}
+
+
+def _sources() -> dict[str, str]:
+    if not (paths := _source_paths()):
+        return {"-c": digest(sys.orig_argv[: len(sys.orig_argv) - len(sys.argv) + 1][-1:])} if sys.argv[:1] == ["-c"] else {}
+    return {name: found for name, path in paths.items() if (found := _source_digest(path))}
+
+
+def _typed_words() -> list[str]:
+    """The command that `pccl-run --share` has started."""
+    return list(json.loads(_launcher.read("command") or "[]"))
+
+
+def _launched() -> str:
+    words = _typed_words()
+    return _OF_LAUNCH.sub("", "\0" + "\0".join([*map(os.path.basename, words[:1]), *words[1:]]))
+
+
+def command_words() -> list[str]:
+    """Those of the program and of `pccl-run`, with the content of each configuration file in place of its name."""
+    words = [os.path.basename(sys.argv[0]), *_arguments(), *_launched().split("\0")]
+    contents = (_content(word.rpartition("=")[2], _CONFIGURATIONS) for word in words)
+    return [word if one is None else one.decode(errors="replace") for word, one in zip(words, contents, strict=True)]
+
+
+def written_text() -> str:
+    """All text that the user has given the program: its command, its files and its environment."""
+    words = [*sys.orig_argv, *sys.argv, *_typed_words()]
+    named = [_content(word.rpartition("=")[2], _NAMED_FILES) for word in words]
+    files = [*named, *(_content(path, ("",)) for path in _source_paths().values())]
+    variables = [value for name, value in os.environ.items() if name not in _SET_BY_PROGRAMS]
+    contents = [one.decode(errors="replace") for one in files if one]
+    return "\n".join([*words, *contents, *variables, *_hydra_configuration().values()])
 
 
 def of_program() -> Facts:
     """A command line can have a token, so only its hash is stored."""
-    words, sources = json.loads(_launcher.read("command") or "[]"), _sources()
+    words, sources = _typed_words(), _sources()
     named: dict[str, Any] = {}
     for word in (*words, *_arguments()):
         name = os.path.basename(path := word.rpartition("=")[2])
-        if name not in sources and (content := _content(path, (*_CONFIGURATIONS, ".json", ".sh", ".py"))) is not None:
+        if name not in sources and (content := _content(path, _NAMED_FILES)) is not None:
             named[name] = digest(named.get(name), content)
-    launched = _OF_LAUNCH.sub("", "\0" + "\0".join([*map(os.path.basename, words[:1]), *words[1:]]))
-    program = {"command": digest(os.path.basename(sys.argv[0]), _arguments()), LAUNCHED: digest(launched) if words else ""}
-    return {PROGRAM: program, SOURCE: sources, NAMED: named, "Hydra's": _hydra_configuration()}
+    program = {"command": digest(os.path.basename(sys.argv[0]), _arguments()), LAUNCHED: digest(_launched()) if words else ""}
+    return {PROGRAM: program, SOURCE: sources, NAMED: named, HYDRA: _hydra_configuration()}
 
 
 def _plain(value: Any, depth: int = 0) -> Any:

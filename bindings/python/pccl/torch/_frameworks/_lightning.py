@@ -154,6 +154,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if stage == "fit":
             private.check(trainer)
             self._remove_hook(trainer)
+            if self._saves is not None:
+                self._saves.has_saved_last = False
             self._patches += PATCHES.apply("the training loop", trainer, self)
             if self._autosaves and is_under_runner():
                 self._patches += PATCHES.apply("save after SIGTERM", trainer, self)
@@ -166,10 +168,10 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _restore(self, trainer: Any, load: Callable[..., None], *arguments: Any, **named: Any) -> None:
         assert self._shelf is not None
-        restore = functools.partial(saving.restore, trainer, self._shelf, load, *arguments, **named)
-        self._deferred_restore = restore if self._shelf.needs_all_facts else None
+        restore = functools.partial(saving.restore, trainer, self._shelf, load, arguments, named)
+        self._deferred_restore = functools.partial(restore, {}) if self._shelf.needs_all_facts else None
         if self._deferred_restore is None:
-            restore()
+            restore(saving.preview(trainer) if self._shelf.has_candidate else {})
 
     def _restore_training(self, trainer: Any, restore: Callable[[], None]) -> None:
         """The optimizers exist now. Some strategies always load the module at this point."""
@@ -193,7 +195,12 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._take_averages()
         if self._saves is not None:
             self._saves.save_before_validation()
-        return self._watch_stop(trainer, validate)
+        return [] if self._has_saved_last else self._watch_stop(trainer, validate)
+
+    def _end_epoch(self, trainer: Any, end: Callable[[], None]) -> None:
+        """The hooks at the end of an epoch would look for the metrics of a validation."""
+        if not self._has_saved_last:
+            end()
 
     def _take_averages(self) -> None:
         if self._averages:
@@ -228,7 +235,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         warn_of_kept(filepath) if system.exists(path) else save(filepath, *arguments, **named)
 
     def _save_unless_behind(self, trainer: Any, save: Callable[..., None], *arguments: Any, **named: Any) -> None:
-        if not self._is_behind:
+        if not self._is_behind and not self._has_saved_last:
             save(*arguments, **named)
 
     def _on_new_loaders(self, trainer: Any, load_states: Callable[[], None]) -> None:

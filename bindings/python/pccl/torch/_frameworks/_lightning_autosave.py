@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import argparse
+import contextlib
+import copy
 import functools
 import inspect
 import os
@@ -17,9 +20,9 @@ from .._loop import _random
 from .._loop._data_check import describe_data, hash_of
 from .._loop._data_order import length_of
 from . import _lightning_private as private
-from ._facts import digest, flat, of_model, shapes_of
-from ._match import Facts
+from ._facts import digest, flat, of_model, of_optimizers, shapes_of
 from ._shelf import Shelf
+from ._training import DATA, DATA_MODULE, HYPERPARAMETER, MODEL, SPLIT, TRAINER, Facts
 
 _OF_TRAINER = (
     "max_epochs min_epochs max_steps min_steps accumulate_grad_batches gradient_clip_val gradient_clip_algorithm precision "
@@ -34,15 +37,19 @@ def _first_seed() -> int | None:
     return seed if (seed := torch.initial_seed()) < 1 << 32 else None
 
 
+def _seed() -> int | None:
+    return int(seed) if (seed := os.environ.get("PL_GLOBAL_SEED", "")).isdecimal() else _first_seed()
+
+
 def _facts_of(trainer: Any) -> Facts:
     module, root = trainer.lightning_module, str(trainer.default_root_dir)
     settings = {name: getattr(trainer, name, None) for name in _OF_TRAINER}
-    settings["seed"] = int(seed) if (seed := os.environ.get("PL_GLOBAL_SEED", "")).isdecimal() else _first_seed()
+    settings["seed"] = _seed()
     return {
-        "the trainer's": flat(settings),
-        "the hyperparameter": flat(module.hparams, _OF_MACHINE, root),
-        "the data module's": flat(getattr(trainer.datamodule, "hparams", {}), _OF_MACHINE, root),
-        "the model's": of_model(module),
+        TRAINER: flat(settings),
+        HYPERPARAMETER: flat(module.hparams, _OF_MACHINE, root),
+        DATA_MODULE: flat(getattr(trainer.datamodule, "hparams", {}), _OF_MACHINE, root),
+        MODEL: of_model(module),
     }
 
 
@@ -58,17 +65,57 @@ def _leaves(loaders: Any) -> Iterator[Any]:
 
 def facts_of_data(loaders: Any) -> Facts:
     """Of the program's loaders, or of those that Lightning has made of them."""
-    described = [
-        {
-            "length": length_of(one.dataset),
-            "batch size": getattr(one, "batch_size", None),
-            "content": digest(hash_of(describe_data(one))),
-        }
-        for one in _leaves(loaders)
-    ]
-    return {
-        "the data's": flat({str(number): one for number, one in enumerate(described)} if len(described) != 1 else described[0])
-    }
+    described, subsets = [], []
+    for loader in _leaves(loaders):
+        data = describe_data(loader)
+        size = getattr(loader, "batch_size", None)
+        described.append({"length": length_of(loader.dataset), "batch size": size, "content": digest(hash_of(data))})
+        # Without a seed, each start draws a shuffled subset anew. The indices of a fold are in order.
+        subsets += [
+            when_sorted for when_sorted, in_order, *_ in data["subsets"] if _seed() is not None or when_sorted == in_order
+        ]
+    by_loader = {str(number): one for number, one in enumerate(described)}
+    return {DATA: flat(by_loader if len(described) != 1 else described[0]), SPLIT: {"choice of samples": digest(subsets)}}
+
+
+def _overrides(thing: Any, hook: str) -> bool:
+    module = getattr(getattr(type(thing), hook, None), "__module__", "lightning.")
+    return hook in getattr(thing, "__dict__", ()) or not module.startswith(("lightning.", "pytorch_lightning."))
+
+
+def _with_own_containers(value: Any) -> Any:
+    """Copies nested settings, and shares all other objects."""
+    if type(value).__name__ in ("DictConfig", "ListConfig") or isinstance(value, argparse.Namespace):
+        return copy.deepcopy(value)
+    if isinstance(value, dict):
+        (made := copy.copy(value)).update({key: _with_own_containers(one) for key, one in value.items()})
+        return made
+    return [_with_own_containers(one) for one in value] if type(value) is list else value
+
+
+def _trial_optimizers(trainer: Any) -> Facts:
+    """A copy of the module makes them, because `configure_optimizers` can take entries out of its settings."""
+    module = trainer.lightning_module
+    has_finder = any({"LearningRateFinder", "BatchSizeFinder"}.intersection(private.kinds_of(one)) for one in trainer.callbacks)
+    is_wrapped = trainer.strategy.handles_gradient_accumulation or trainer.strategy.restore_checkpoint_after_setup
+    has_iterator = any(isinstance(one, Iterator) for one in vars(module).values())
+    if has_finder or is_wrapped or has_iterator or _overrides(module, "on_fit_start"):
+        return {}
+    vars(stand_in := object.__new__(type(module))).update(_with_own_containers(vars(module)))
+    return of_optimizers(private.optimizers_in(trainer, stand_in.configure_optimizers()))
+
+
+def preview(trainer: Any) -> Facts:
+    """The facts that Lightning asks for only after it has loaded a checkpoint. There are none if they can depend on that."""
+    facts: Facts = {}
+    if _overrides(trainer.lightning_module, "on_load_checkpoint") or _overrides(trainer.datamodule, "load_state_dict"):
+        return facts
+    before = _random.state()
+    with contextlib.suppress(Exception):  # the real call reports it
+        facts |= facts_of_data(private.ask_for_loaders(trainer))
+        facts |= _trial_optimizers(trainer)
+    _random.restore(before)
+    return facts
 
 
 def learn_data(trainer: Any, shelf: Shelf) -> None:
@@ -79,12 +126,12 @@ def learn_data(trainer: Any, shelf: Shelf) -> None:
 
 
 def open_shelf(trainer: Any, name: str | None) -> Shelf:
-    """The data are not known yet. A directory that a script has chosen stands for them, unless a configuration changes them."""
+    """Unrelated programs share the working directory, and a configuration of LightningCLI has settings that no fact shows."""
     module, root = trainer.lightning_module, trainer.default_root_dir
     numbers = [(key, one) for key, one in module.hparams.items() if isinstance(one, int | float) and "seed" not in str(key)]
     settings = digest(name, type(module).__name__, sorted(numbers), shapes_of(module), trainer.max_epochs, trainer.max_steps)
     configurations = [one for one in trainer.callbacks if hasattr(one, "config_filename")]
-    shelf = Shelf(root, settings, "" if configurations or root == os.getcwd() else "own", _facts_of(trainer))
+    shelf = Shelf(root, settings, "" if configurations or root == os.getcwd() else "own", _facts_of(trainer), name=name)
     for one in configurations:  # LightningCLI would refuse each restart with a fixed directory
         one.overwrite = True
     return shelf
@@ -103,8 +150,11 @@ def _load(load: Callable[..., None], path: str, forbids_code: bool) -> None:
         load(path, weights_only=False)
 
 
-def restore(trainer: Any, shelf: Shelf, load: Callable[..., None], *arguments: Any, **named: Any) -> None:
-    shelf.choose()
+def restore(
+    trainer: Any, shelf: Shelf, load: Callable[..., None], arguments: tuple[Any, ...], named: dict[str, Any], previewed: Facts
+) -> None:
+    """`load` is Lightning's own function, with the `arguments` and the `named` ones of its call."""
+    shelf.choose(previewed)
     if not shelf.checkpoint:
         return load(*arguments, **named)
     warnings.filterwarnings("ignore", "The dirpath has changed")

@@ -21,7 +21,7 @@ class UpdatePace:
         """These count the steps of other peers, and the updates that `global_step` has received for them."""
 
     def inherit(self, steps: int) -> None:
-        """`per_step` was measured over these steps, by a member or before a checkpoint. A few own steps must not outweigh them."""
+        """`per_step` was measured over these steps, by a member or before a checkpoint. They outweigh a few own steps."""
         self._steps = steps
         self._updates = round(steps * self.per_step)
 

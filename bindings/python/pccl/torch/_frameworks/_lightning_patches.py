@@ -45,6 +45,7 @@ PATCHES = Table(
         Patch("autosave", "_checkpoint_connector", "_restore_modules_and_callbacks", "_restore", True),
         Patch("autosave", "_checkpoint_connector", "restore_training_state", "_restore_training", True),
         Patch("autosave", "fit_loop", "run", "_run_unless_final", True),
+        Patch("autosave", "fit_loop", "on_advance_end", "_end_epoch", True),
         # Lightning's handler ends the program without a save. The connector also calls the program's.
         Patch("save after SIGTERM", "_signal_connector", "_sigterm_notifier_fn", "_on_sigterm", True),
         Patch("export after the end", "", "save_checkpoint", "_save_unless_present"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import operator
 import os
 import sys
@@ -57,6 +58,12 @@ def loaders_of(trainer: Any) -> list[Any]:
 
 def ask_for_loaders(trainer: Any) -> Any:
     return trainer.fit_loop._data_source.dataloader()
+
+
+def optimizers_in(trainer: Any, configured: Any) -> list[Any]:
+    """Takes the result of `configure_optimizers`, which has several forms."""
+    package = type(trainer.fit_loop).__module__.partition(".loops")[0]
+    return list(importlib.import_module(f"{package}.core.optimizer")._configure_optimizers(configured)[0])
 
 
 def validation_loaders_of(trainer: Any) -> list[Any]:

@@ -10,14 +10,14 @@ import pathlib
 import secrets
 from collections.abc import Iterator
 
-import filelock
+from .._base._locks import Attempt, Lock
 
 _PREFIX, _TURN_S = "_pccl-needs-", 120
 """Transformers uploads no file that begins with an underscore. A machine can sleep in its turn."""
 
 
-def _lock(path: pathlib.Path) -> filelock.BaseFileLock:
-    return filelock.FileLock(f"{path}.lock", thread_local=False)
+def _lock(path: pathlib.Path) -> Lock:
+    return Lock(f"{path}.lock")
 
 
 def _remove(path: pathlib.Path) -> None:
@@ -34,35 +34,36 @@ class Neighbours:
 
     @contextlib.contextmanager
     def turn(self) -> Iterator[None]:
-        with contextlib.ExitStack() as held:
-            with contextlib.suppress(OSError, NotImplementedError):  # including the timeout
-                held.enter_context(_lock(self._turn).acquire(_TURN_S))
+        with contextlib.suppress(OSError):
+            self._turn.parent.mkdir(parents=True, exist_ok=True)
+        (lock := _lock(self._turn)).take(_TURN_S)
+        try:
             yield
+        finally:
+            lock.release()
 
     def claim(self, names: list[str]) -> None:
         """In this machine's turn."""
-        with contextlib.suppress(OSError, NotImplementedError):
-            if not self._alive.is_locked:
-                self._alive.acquire(0)
-            self._own.write_text("\n".join(names), encoding="utf-8")
+        with contextlib.suppress(OSError):
+            if self._alive.take() is Attempt.TAKEN:
+                self._own.write_text("\n".join(names), encoding="utf-8")
 
     def needed(self) -> set[str]:
         """By the other machines. Empty if there is none."""
         names: set[str] = set()
         for path in self._own.parent.glob(f"{_PREFIX}*"):
-            with contextlib.suppress(OSError, NotImplementedError):
-                try:
-                    if path != self._own and not path.suffix:
-                        with _lock(path).acquire(0):
-                            pass
-                        _remove(path)
-                except filelock.Timeout:
+            if path == self._own or path.suffix:
+                continue
+            if (attempt := _lock(path).look()) is Attempt.TAKEN:
+                _remove(path)
+            elif attempt is Attempt.BUSY:
+                with contextlib.suppress(OSError):
                     names |= set(path.read_text(encoding="utf-8").split("\n"))
         self.were_seen |= bool(names)
         return names
 
     def close(self) -> None:
-        self._alive.release(force=True)
+        self._alive.release()
         _remove(self._own)
         if not self.needed():
             _remove(self._turn)

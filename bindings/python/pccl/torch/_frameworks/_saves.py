@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from .._directory._save_schedule import End, plan_end
+from .._directory._save_schedule import End, Stay, plan_end
 from .._loop._keeper import Ending, Keeper
 from .._loop._life import Event
 from .._loop._loop_state import Loop
@@ -29,6 +29,8 @@ class Saves(Keeper):
         """An operator waits for a checkpoint. After a pause or a finish, the peer stays connected until it has reported that."""
         self.is_behind = False
         """The run has ended without this peer. Its files could replace better ones."""
+        self.has_saved_last = False
+        """The peer has left and saved. A new best checkpoint would now delete the one that its autosave names."""
         self._disconnect: Callable[[], None] | None = None
 
     def begin(self, received: dict[str, Any], has_state: bool) -> None:
@@ -46,15 +48,15 @@ class Saves(Keeper):
         """The program has the run's model, and the framework can write a checkpoint."""
 
     def end(self, ending: Ending) -> None:
-        self._end(ending, self.is_owed, saves_final=False)
+        self._end(ending, Stay(), self.is_owed, saves_final=False)
 
-    def _end(self, ending: Ending, is_ordered: bool, saves_final: bool) -> End:
+    def _end(self, ending: Ending, stay: Stay, is_ordered: bool, saves_final: bool) -> End:
         if not ending.is_orderly:
             ending.close()
             return End("none", False, self.is_behind)
         self._loop.report(Event.STOP)
         island = self._role._island
-        end = plan_end(self._role.outcome, is_ordered, has_shards=bool(island and island.parts > 1))
+        end = plan_end(self._role.outcome, stay, is_ordered, has_shards=bool(island and island.parts > 1))
         self._disconnect, self.is_behind, self.is_owed = ending.close, end.is_behind, end.is_owed
         if not (end.stays_connected if saves_final else end.is_owed):
             self.close()

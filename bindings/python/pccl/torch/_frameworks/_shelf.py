@@ -4,30 +4,40 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import glob
+import dataclasses
 import os
 import pathlib
-import re
 import secrets
 import time
 from collections.abc import Callable
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NoReturn
 
+from ... import _runner
 from ..._serving import _tell
 from .._base import _launcher
+from .._base._locks import Lock
 from .._directory._catalogue import Catalogue
-from .._directory._checkpoint import Stage
 from .._directory._claim import Claim
 from .._directory._entry import TOP, Entry
 from .._directory._job import Job
 from .._directory._reading import marked
-from .._directory._store import Store, open_store
+from .._directory._room import Room
+from .._directory._store import open_store
 from .._directory._team import Processes
 from .._training import _entry
-from ._facts import LAUNCHED, PROGRAM, command_hash, digest, of_program
-from ._match import EARLIER, OPTIMIZER, Facts, Identity, Match, Stored, differences, listed, match, place_of
+from . import _search, _start
+from ._experiment import experiment_of
+from ._facts import digest
+from ._match import Obstacle, Program, Verdict, match
+from ._search import Found, Identity
+from ._training import BASE, EARLIER, HASH, LAUNCHED, OPTIMIZER, PROGRAM, TRAINING, Facts, Training, changes, differences, listed
 
-_NUMBERED = re.compile(r"[^/]*\d\d[-_:]?\d\d[-_:]?\d\d[^/]*")
+_OBSTACLES = {
+    Obstacle.COMMAND: "it has another command",
+    Obstacle.ARRAY_INDEX: "it belongs to another task of a job array",
+    Obstacle.OWNER: "a running program uses it",
+    Obstacle.FINISHED_ELSEWHERE: "it has finished in the directory of an earlier start",
+}
 
 
 class Stages:
@@ -37,23 +47,15 @@ class Stages:
         self.folders: list[str] = []
         self.counts: collections.Counter[tuple[str, str]] = collections.Counter()
         """The finished ones, by root and settings. The folds of a cross-validation can differ in nothing else."""
+        self.settings: set[str] = set()
+        """The hashes of the finished ones' settings, as at their first start."""
         self.hashes: dict[str, str] = {}
         """Of the runs of the finished ones. A later stage continues their model."""
+        self.locks: dict[str, Lock] = {}
+        """By folder. They show other programs that its owner lives."""
 
 
 stages = Stages()
-
-
-class Found(NamedTuple):
-    """The latest checkpoint of a training."""
-
-    run: str
-    entry: Entry
-    stored: Stored
-
-    @property
-    def path(self) -> str:
-        return f"{self.run}/{self.entry.folder}/{self.entry.head['target']}"
 
 
 def refuse(cause: str) -> NoReturn:
@@ -67,139 +69,171 @@ def stage_of(path: str) -> int:
     return max((number for number, folder in enumerate(stages.folders, 1) if real.is_relative_to(folder)), default=0)
 
 
-def catalogue_of(store: Store) -> Catalogue[Entry]:
-    return Catalogue(store, Claim.read(store) or Claim(""), Entry)
-
-
-def _name_of_run(head: dict[str, Any]) -> str:
-    return digest(head.get("lineage"), head.get("rollbacks"))
-
-
-def _found_in(top: Store, runs: list[str]) -> list[Found]:
-    """Machines that share a directory each save the final model, with facts of their own."""
-    found = []
-    for run in runs:
-        whole, (parent, name) = catalogue_of(top.at(run)).scan(), run.rsplit("/", 1)
-        for entry in [one for one in whole if one.stage is Stage.FINISHED] or whole[:1]:
-            facts = entry.head["identity"], name, place_of(top.root, parent), entry.stage is Stage.FINISHED, entry.head["facts"]
-            found.append(Found(run, entry, Stored(*facts)))
-    unfinished = [one.stored.facts or {} for one in found if not one.stored.is_final]
-    continued = {name for facts in unfinished for name in facts.get(EARLIER, {}).values()}
-    return [one._replace(stored=one.stored._replace(is_continued=_name_of_run(one.entry.head) in continued)) for one in found]
-
-
-def _runs_in(top: Store) -> list[str]:
-    return [f"{top.root}/{name}" for name in top.names() if top.is_folder(name)]
-
-
 def found_for_command(root: str) -> Found | None:
     """In a local directory, before the settings and the data are known. This process's own goes first."""
-    top, own = open_store(f"{root}/{TOP}"), of_program()
+    top = open_store(f"{root}/{TOP}")
+    own = _start.describe(os.path.dirname(top.root), {})
     is_one_of_several = int(os.environ.get("WORLD_SIZE", 1)) > 1
 
     def fits(one: Found) -> bool:
         """A launcher can give each process its own arguments, and all must find the same."""
-        facts = one.stored.facts or {}
-        if is_one_of_several and own[PROGRAM][LAUNCHED] == facts.get(PROGRAM, {}).get(LAUNCHED) != "":
-            facts = facts | {PROGRAM: own[PROGRAM]}
-        elif f"-{command_hash()}-" not in one.stored.identity:
+        stored, program = one.autosave.training, own.facts[PROGRAM]
+        if is_one_of_several and program[LAUNCHED] == stored.facts.get(PROGRAM, {}).get(LAUNCHED) != "":
+            stored = dataclasses.replace(stored, facts=stored.facts | {PROGRAM: program})
+        elif not stored.has_command_of(own):
             return False
-        return not one.stored.is_final or one.stored.is_continued or not differences(facts, own)
+        return not one.autosave.is_final or one.autosave.is_stage or not differences(stored, own)
 
-    return max(filter(fits, _found_in(top, _runs_in(top))), key=lambda one: (stage_of(one.run), one.entry.progress), default=None)
+    found = _search.found_in(top, _search.runs_in(top), own, None, set())
+    return max(filter(fits, found), key=lambda one: (stage_of(one.run), one.entry.progress), default=None)
 
 
 class Shelf:
     """Call `choose` before the framework loads a checkpoint."""
 
-    def __init__(self, root: str, settings: str, data: str, facts: Facts, origin: str = "") -> None:
-        """`data` is empty if it is not known. `origin` is the name of the model with which the training began."""
-        self._top, self.team, self._origin = open_store(f"{root}/{TOP}"), Processes(_entry.processes()), origin
+    def __init__(
+        self,
+        root: str,
+        settings: str,
+        data: str,
+        facts: Facts,
+        origin: str = "",
+        name: str | None = None,
+        other_arguments: frozenset[str] = frozenset(),
+    ) -> None:
+        """`settings` and `data` are hashes for `Identity`. `origin` is the name of the model with which the training began."""
+        self._top = open_store(f"{root}/{TOP}")
+        self.team = Processes(_entry.processes())
+        self._origin = origin
+        self._other_arguments = other_arguments
         self._key = self._top.root, settings
-        identity = Identity(digest(settings, stages.counts[self._key]), command_hash(), data)
-        self._facts: Facts
-        self._identity, self._facts = self.team.first(lambda: (identity, of_program() | facts | {EARLIER: dict(stages.hashes)}))
+        self._settings = settings
+        """That hash as at the first start of the run."""
+
+        def describe() -> tuple[Identity, Training]:
+            count = stages.counts[self._key]
+            own = {TRAINING: {"name": str(name), "number": str(count + 1)}, EARLIER: dict(stages.hashes)}
+            training = _start.describe(os.path.dirname(self._top.root), facts | own)
+            return Identity(digest(settings, count), training.command, data), training
+
+        self._identity: Identity
+        self._training: Training
+        self._identity, self._training = self.team.first(describe)
         self._found: list[Found] = self.team.first(lambda: Job(self._find).result())
         self._chosen: Found | None = None
         self._last_path: str | None = None
         """The checkpoint that this training has loaded or saved last."""
-        self._reading, self._earlier = contextlib.ExitStack(), list[str]()
+        self._last_bytes = 0
+        self._reading = contextlib.ExitStack()
+        self._earlier: list[str] = []
         self.catalogue: Catalogue[Entry]
+        self._room: Room
 
     def __reduce__(self) -> tuple[Any, ...]:
         """A callback can be pickled after its training. The next one opens a new shelf."""
         return type(None), ()
 
-    def _find(self) -> list[Found]:
-        """Some trainers put the date of each start into the name of their directory."""
-        pattern = _NUMBERED.sub(lambda found: re.sub(r"\d+", "[0-9]*", found[0]), glob.escape(self._top.root))
-        others = [] if self._top.is_remote else glob.glob(f"{pattern}/{self._identity.settings}-{self._identity.command}-*")
-        return _found_in(self._top, sorted({*_runs_in(self._top), *(one.replace(os.sep, "/") for one in others)}))
+    # ---- The choice
 
-    def _matches(self) -> list[tuple[Found, Match]]:
+    def _find(self) -> list[Found]:
+        runs = sorted({*_search.runs_in(self._top), *_search.runs_of_earlier_starts(self._top, self._training)})
+        return _search.found_in(self._top, runs, self._training, self._identity, set(stages.locks))
+
+    def _verdicts(self, previewed: Facts) -> list[tuple[Found, Verdict]]:
         """The furthest comes first."""
+        facts = previewed | self._training.facts | {HASH: self._identity._asdict()}
+        program = Program(dataclasses.replace(self._training, facts=facts), not self._identity.data, self._other_arguments)
         ordered = sorted(self._found, key=lambda one: (one.entry.progress, one.entry.head.get("time", 0)), reverse=True)
-        return [(one, match(one.stored, self._identity, self._facts)) for one in ordered]
+        return [(one, match(one.autosave, program)) for one in ordered]
+
+    def _fitting(self) -> list[Found]:
+        """Those that have facts, and fit as far as the program's are known."""
+        return [one for one, verdict in self._verdicts({}) if not verdict.obstacle and one.entry.head["facts"]]
 
     @property
     def needs_all_facts(self) -> bool:
         """A finished run fits so far, so `learn` must precede `choose`."""
-        return any(verdict.kind == "finished" and one.stored.facts for one, verdict in self._matches())
+        return any(one.autosave.is_final for one in self._fitting())
+
+    @property
+    def has_candidate(self) -> bool:
+        """The data and the optimizer can still show that it belongs to another experiment."""
+        return bool(self._fitting())
 
     def learn(self, facts: Facts) -> None:
         """Those that a framework knows only later. It replaces an optimizer's settings by those of the checkpoint."""
-        facts = {group: one for group, one in self.team.first(lambda: facts).items() if group not in self._facts}
-        self._facts |= facts
-        if self._chosen and (found := differences(self._chosen.stored.facts or {}, facts)) and self.team.rank == 0:
+        facts = {group: one for group, one in self.team.first(lambda: facts).items() if group not in self._training.facts}
+        self._training.facts.update(facts)
+        if self._chosen and (found := changes(self._chosen.autosave.training.facts, facts)) and self.team.rank == 0:
             kept = ". The checkpoint's optimizer keeps its settings" if OPTIMIZER in facts else ""
             _tell(f"since this training's checkpoint was saved, {listed(found)}{kept}")
 
-    def choose(self) -> None:
-        matches = self._matches()
-        self._chosen, verdict = next((one for one in matches if one[1].kind != "other"), (None, Match("other", [])))
-        run = self._chosen.run if self._chosen else f"{self._top.root}/{self._identity}"
-        while not self._chosen and any(one.run == run for one in self._found):  # that of a finished run stays as it is
-            run = f"{self._top.root}/{self._identity}-{digest(run.rpartition('/')[2])}"
+    def choose(self, previewed: Facts | None = None) -> None:
+        """`previewed` are facts from a trial, which `learn` will get again."""
+        previewed = self.team.first(lambda: previewed or {})
+        verdicts = self._verdicts(previewed)
+        self._chosen, verdict = next((one for one in verdicts if not one[1].obstacle), (None, Verdict(None, [])))
+        run = self._chosen.run if self._chosen else self._new_folder()
         self.catalogue = Catalogue(self._top.at(run), Claim(""), Entry)
-        self.team.first(lambda: self._open(verdict, matches))
+        self._room = Room(self.catalogue, 1)
+        if self._chosen:
+            found = [one for one in verdict.differences if one.group not in previewed and one.group != HASH]
+            self.team.first(lambda: self._open(listed(found)))
+            self._settings = self._chosen.entry.head.get("settings", self._settings)
+            self._identity = self._identity._replace(settings=_search.identity_in(self._chosen.entry.head).settings)
+        elif verdicts and self.team.rank == 0:
+            self._explain(*min(verdicts, key=lambda one: (one[0].autosave.is_final, len(one[1].differences))))
         self._earlier = self._earlier_stages()
         self._last_path = self.checkpoint
         stages.folders.append(os.path.realpath(run))
         if self._chosen and self.is_final:
             self.note_end(self._chosen.entry.head)
+            _runner.note_run_is_over()
 
-    def _open(self, verdict: Match, matches: list[tuple[Found, Match]]) -> None:
-        store = self.catalogue.store
-        if not (chosen := self._chosen):
-            if matches:
-                one, nearest = min(matches, key=lambda one: len(one[1].differences) or 1 << 30)
-                why = listed(nearest.differences) or "it has another directory, command, settings or data"
-                _tell(f"the program starts as it would without the checkpoint {self._top.at(one.run).url}: {why}")
-            return
+    def _new_folder(self) -> str:
+        """The machines of one experiment find the same name. The folder of a run that is left aside stays as it is."""
+        name = digest(experiment_of(self._training, self._other_arguments))
+        start = f"{self._top.root}/{self._identity}-{self._training.recipe}"
+        while any(one.run == f"{start}-{name}" for one in self._found):
+            name = digest(name)
+        return f"{start}-{name}"
+
+    def _explain(self, aside: Found, verdict: Verdict) -> None:
+        assert verdict.obstacle is not None
+        url, why = self._top.at(aside.run).url, _OBSTACLES.get(verdict.obstacle) or listed(verdict.differences)
+        if aside.autosave.is_final:
+            return _tell(f"the program starts as it would without the checkpoint {url}: {why}")
+        steps = ["its own command"] if verdict.obstacle is Obstacle.COMMAND else []
+        steps += ["the earlier values"] if verdict.obstacle is Obstacle.FACTS else []
+        steps += [] if aside.autosave.is_in_own_directory else [f"the directory {os.path.dirname(os.path.dirname(aside.run))}"]
+        _tell(
+            f"the program starts anew, and leaves the unfinished run in {url} as it is: {why}. "
+            f"To resume that run at {aside.entry.where()}, start the program with {' and '.join(steps)}"
+        )
+
+    def _open(self, changed: str) -> None:
+        assert self._chosen is not None
+        store, folder = self.catalogue.store, self._chosen.entry.folder
+        self._own_folder()
         self.catalogue.claim = Job(lambda: Claim.read(store)).result() or Claim("")
         Job(self.catalogue.begin).result()
         what = "this training has finished, so it only loads" if self.is_final else "this peer has loaded the checkpoint"
-        _tell(f"{what} {store.url}/{chosen.entry.folder}. To begin again, remove {store.url} at each machine")
-        if verdict.differences:
-            _tell(f"since this training's checkpoint was saved, {listed(verdict.differences)}")
+        _tell(f"{what} {store.url}/{folder}. To begin again, remove {store.url} at each machine")
+        if changed:
+            _tell(f"since this training's checkpoint was saved, {changed}")
         if not self.is_final:
-            self._reading.enter_context(marked(store, chosen.entry.folder))
+            self._reading.enter_context(marked(store, folder))
 
-    def check_is_other_run(self, lineage: int) -> None:
-        """After the join. A machine that has left the last experiment early resumes it, and its state wins over a new one."""
-        for one in () if self._chosen else self._found:
-            if one.stored.is_final and one.entry.lineage == lineage != 0:
-                refuse(
-                    f"another machine has resumed the run that has finished in {self._top.at(one.run).url}, from an earlier "
-                    f"checkpoint. To train anew, end all machines, and remove the folder that its log names or choose a new name"
-                )
+    def _own_folder(self) -> None:
+        if not (store := self.catalogue.store).is_remote:
+            stages.locks.setdefault(store.root, Lock(_search.owner_file(store.root))).take(_search.LOOK_S, is_shared=True)
 
     def has_loaded(self) -> None:
         self._reading.close()
 
     def _earlier_stages(self) -> list[str]:
         """A restart can skip a stage. If it has replaced one, the checkpoint would discard that stage's new model."""
-        now, saved = {settings for _, settings in +stages.counts}, set(self.newest.head["earlier"] if self.newest else ())
+        now, saved = stages.settings, set(self.newest.head["earlier"] if self.newest else ())
         if now - saved and saved - now:
             self.has_loaded()
             refuse(
@@ -208,56 +242,107 @@ class Shelf:
             )
         return sorted(now | saved)
 
-    def note_end(self, head: dict[str, Any]) -> None:
-        """This training has finished. `head` has its lineage, unless release 2.5 has saved it."""
-        if self._last_path:
-            _launcher.write("model", f"the final model is in {self._last_path}, and wherever the program itself has saved it")
-        stages.counts[self._key] += 1
-        if "lineage" in head:
-            stages.hashes[self._identity.settings] = _name_of_run(head)
-
     @property
     def newest(self) -> Entry | None:
         return self._chosen.entry if self._chosen else None
 
     @property
     def is_final(self) -> bool:
-        return bool(self._chosen and self._chosen.stored.is_final)
+        return bool(self._chosen and self._chosen.autosave.is_final)
 
     @property
     def checkpoint(self) -> str | None:
         chosen = self._chosen
         return self.catalogue.store.address(f"{chosen.entry.folder}/{chosen.entry.head['target']}") if chosen else None
 
+    # ---- In the run
+
+    def experiment_hash(self, has_own_data: bool) -> int:
+        """It is never 0. The run refuses a peer with another hash whose autosave is not of that run."""
+        training = dataclasses.replace(self._training, facts=self._facts_to_store())
+        return int(digest(experiment_of(training, self._other_arguments, has_own_data)), 16) + 1
+
+    def check_is_other_run(self, lineage: int) -> None:
+        """With a member's lineage. A machine that has left the last experiment early resumes it, and wins over a new one."""
+        for one in () if self._chosen else self._found:
+            if one.autosave.is_final and one.entry.lineage == lineage != 0:
+                refuse(
+                    f"another machine has resumed the run that has finished in {self._top.at(one.run).url}, from an earlier "
+                    f"checkpoint. To train anew, end all machines, and remove the folder that its log names or choose a new name"
+                )
+
+    def note_end(self, head: dict[str, Any]) -> None:
+        """This training has finished. `head` has its lineage, unless release 2.5 has saved it."""
+        if self._last_path and self.team.rank == 0:
+            self._report_model()
+        stages.counts[self._key] += 1
+        stages.settings.add(self._settings)
+        if "lineage" in head:
+            stages.hashes[self._identity.settings] = _search.name_of_run(head)
+
+    def _report_model(self) -> None:
+        top = self._top.at(self.catalogue.store.root.rpartition("/")[0])
+        text = f"the final model is in {self._last_path}, and wherever the program itself has saved it"
+        with contextlib.suppress(OSError):
+            size = sum(Job(lambda: top.sizes("")).result().values())
+            text += f". The autosaves in {top.url} take {size / 1e6:.1f} MB. You can delete that folder when you have your model"
+        _launcher.write("model", text) if _launcher.read("settings") else _tell(text)
+
     def _facts_to_store(self) -> Facts:
-        saved: Facts = (self._chosen.stored.facts if self._chosen else None) or {}
+        own, saved = self._training.facts, self._chosen.autosave.training.facts if self._chosen else {}
         kept = {OPTIMIZER: saved[OPTIMIZER]} if OPTIMIZER in saved else {}
-        return self._facts | kept | {EARLIER: self._facts[EARLIER] | saved.get(EARLIER, {})}
+        return own | kept | {EARLIER: own[EARLIER] | saved.get(EARLIER, {}), BASE: saved.get(BASE, {}) | own[BASE]}
+
+    def _head(self) -> dict[str, Any]:
+        start = {name: value for name, value in vars(self._training).items() if name not in ("facts", "command")}
+        return {
+            "is_ordered": False,
+            "identity": str(self._identity),
+            "settings": self._settings,
+            "origin": self._origin,
+            "earlier": self._earlier,
+            "facts": self._facts_to_store(),
+            "start": start,
+        }
 
     def add(self, write: Callable[[str], str], position: int, is_final: bool, **more: Any) -> str:
-        """`write` fills a folder, and returns the name there that the framework loads. Returns that folder."""
+        """`write` fills a folder, and returns the name there that the framework loads. Returns the checkpoint's folder."""
         folder, store = self.team.first(lambda: f"{position:012d}-{secrets.token_hex(4)}"), self.catalogue.store
-        head = {"is_final": is_final, "position": position, "is_ordered": False, "identity": str(self._identity)}
-        head |= {"origin": self._origin, "earlier": self._earlier, "facts": self._facts_to_store(), "time": time.time()} | more
-        try:
-            store.make_folder(folder)
-            head["target"] = write(store.address(folder))
-            self.team.least(0)  # all have written
-            self.team.first(lambda: Job(lambda: self._complete(folder, head)).result())
-        except Exception:
-            Job(lambda: Entry.remove(store, folder)).wait()
-            store.reconnect()
-            self._last_path = None
-            raise
-        self._last_path = store.address(f"{folder}/{head['target']}")
-        return f"{store.url}/{folder}"
+        head = self._head() | {"is_final": is_final, "position": position} | more
+        self._last_path, kept = None, ""
 
-    def _complete(self, folder: str, head: dict[str, Any]) -> None:
+        def attempt() -> None:
+            nonlocal kept
+            try:
+                store.make_folder(folder)
+                self.team.first(self._prepare)
+                head["target"] = write(store.address(folder))
+                self.team.least(0)  # all have written
+                kept, target = self.team.first(lambda: Job(lambda: self._complete(folder, head)).result())
+            except Exception:
+                Job(lambda: Entry.remove(store, folder)).wait()
+                store.reconnect()
+                raise
+            self._last_path = store.address(f"{kept}/{target}")
+
+        # After a failure in one of several processes, the others wait in the framework's barrier.
+        self._room.write("checkpoint", attempt) if self.team.size == 1 else attempt()
+        return f"{store.url}/{kept}"
+
+    def _prepare(self) -> None:
+        self._own_folder()
+        Job(lambda: self._room.make_for(self._last_bytes)).wait()
+
+    def _complete(self, folder: str, head: dict[str, Any]) -> tuple[str, str]:
+        """Returns the folder that has this step, and its target."""
         catalogue = self.catalogue
         if Claim.read(catalogue.store):
             catalogue.claim.check(catalogue.store, head.get("rollbacks", 0))
-        new = Entry.seal(catalogue.store, folder, head)
+        kept = new = Entry.seal(catalogue.store, folder, head | {"time": time.time()})
+        self._last_bytes = sum(new.head["sizes"].values())
         try:
-            catalogue.prune(new)
+            kept = catalogue.remove_twins(new, catalogue.prune(new), lambda one: one.head["facts"] == head["facts"])
+            self._room.make_for(2 * self._last_bytes)  # the program writes files too
         except OSError as error:
             _tell(f"old checkpoints cannot be removed: {error}. The next save tries again")
+        return kept.folder, kept.head["target"]

@@ -40,6 +40,10 @@ from ._transformers_steps import Follower
 _transformers: Any = importlib.import_module("transformers")
 
 
+class _HasLeft(Exception):
+    """Ends the Trainer's work after a step, which would use the metrics of an evaluation that has not taken place."""
+
+
 class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ignore[misc]
     """Makes a `transformers.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
@@ -95,6 +99,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._run_follower = follower = kind(self, trainer, peer, self._loop, self._loop_parts, epoch_steps)
         has_best = trainer and args.metric_for_best_model and not self.settings.get("different_data")
         self._run_best = best = Best(trainer, self._is_sharded) if has_best else None
+        if best and self._shelf and self._shelf.checkpoint:
+            best.restore_patience()
         self._loop.use_framework(follower.stepping(args, state, best))
         with contextlib.ExitStack() as training:
             if frame is not None:
@@ -131,7 +137,9 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def _save_after(self, trainer: Any, flow: Callable[..., None], /, *arguments: Any, **named: Any) -> None:
         self._save_if_due("last")  # a machine that must leave has no time for an evaluation
-        with replaced(self, "_is_between_steps", True):
+        if self._has_saved_last:
+            trainer.control.should_evaluate = trainer.control.should_save = False
+        with replaced(self, "_is_between_steps", True), contextlib.suppress(_HasLeft):
             flow(*arguments, **named)
         self._save_if_due("regular")
 
@@ -213,6 +221,9 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._run_follower.synchronize()
         if self._saves is not None and self._is_between_steps:  # a program can evaluate at any other moment too
             self._saves.save_before_validation()
+            if self._has_saved_last:
+                trainer.control.should_training_stop = True
+                raise _HasLeft
         was_stopped = trainer.control.should_training_stop
         metrics = evaluate(*arguments, **named)
         self._note_evaluations()

@@ -23,10 +23,11 @@ from ..._serving import _tell
 from .._callbacks import Callback
 from .._loop._data_check import read_data
 from .._loop._data_order import length_of
+from ._experiment import ARGUMENTS
 from ._facts import digest, flat, of_model, of_optimizers, shapes_of
-from ._match import Facts
 from ._patches import replaced
 from ._shelf import Shelf, found_for_command, refuse, stage_of, stages
+from ._training import ADAPTER, ARGUMENT, CONFIGURATION, DATA, MODEL, TRAINER, Facts
 from ._transformers_patches import PATCHES, RUN_EPOCH, SAVE
 
 _SETTINGS = "learning_rate num_train_epochs max_steps lr_scheduler_type warmup_steps weight_decay optim max_grad_norm".split()
@@ -96,8 +97,12 @@ def _shelf(trainer: Any, name: str | None) -> Shelf:
     )
     rows = DataLoader(trainer.train_dataset, num_workers=workers, multiprocessing_context=context if workers else None)
     known = digest(data) if any((data := read_data(rows))["samples"]) else ""
-    facts = _facts_of(trainer, origin) | {"the data's": {"length": str(length_of(rows.dataset)), "content": known}}
-    return Shelf(trainer.args.output_dir, digest(name, settings, model, length_of(rows.dataset)), known, facts, origin)
+    facts = _facts_of(trainer, origin) | {DATA: {"length": str(length_of(rows.dataset)), "content": known}}
+    fields = dataclasses.fields(importlib.import_module("transformers").TrainingArguments)
+    others = frozenset(field.name for field in fields).difference(ARGUMENTS)
+    return Shelf(
+        trainer.args.output_dir, digest(name, settings, model, length_of(rows.dataset)), known, facts, origin, name, others
+    )
 
 
 def _facts_of(trainer: Any, origin: str) -> Facts:
@@ -106,15 +111,15 @@ def _facts_of(trainer: Any, origin: str) -> Facts:
     if isinstance(file := arguments.get("deepspeed"), str) and os.path.isfile(file):
         arguments["deepspeed"] = digest(pathlib.Path(file).read_bytes())
     facts = {
-        "the argument": flat(arguments, _OF_MACHINE, str(args.output_dir)),
-        "the model's": {"name": origin} | of_model(model),
-        "the trainer's": {"class": type(trainer).__name__},
+        ARGUMENT: flat(arguments, _OF_MACHINE, str(args.output_dir)),
+        MODEL: {"name": origin} | of_model(model),
+        TRAINER: {"class": type(trainer).__name__},
     }
     # A training changes the configuration. So a later stage's, or one from an autosave, can differ between equal starts.
     if model not in _trained and origin == str(getattr(model, "name_or_path", "")):
-        facts["the configuration's"] = flat(getattr(getattr(model, "config", None), "to_dict", dict)(), _OF_FILES)
+        facts[CONFIGURATION] = flat(getattr(getattr(model, "config", None), "to_dict", dict)(), _OF_FILES)
     _trained.add(model)
-    return facts | {"the adapter's": flat(getattr(model, "peft_config", {}), _OF_FILES)}
+    return facts | {ADAPTER: flat(getattr(model, "peft_config", {}), _OF_FILES)}
 
 
 class _OptimizerFacts(NamedTuple):
@@ -136,11 +141,21 @@ def _make_optimizer(trainer: Any) -> None:
         trainer.create_optimizer()
 
 
+def _has_own_optimizer(trainer: Any) -> bool:
+    """Whether the arguments do not describe it. A Trainer that makes it in another method cannot be asked early."""
+
+    def overrides(name: str) -> bool:
+        return not getattr(type(trainer), name).__module__.startswith("transformers.")
+
+    is_given = trainer.optimizer is not None or getattr(trainer, "optimizer_cls_and_kwargs", None) is not None
+    return (is_given or overrides("create_optimizer")) and not overrides("create_optimizer_and_scheduler")
+
+
 def _choose(trainer: Any, shelf: Shelf, stack: contextlib.ExitStack) -> None:
     """The Trainer makes its optimizer only after it has loaded a checkpoint. DeepSpeed's is in its configuration."""
     if not getattr(trainer, "is_deepspeed_enabled", False):
         stack.callback(PATCHES.apply("facts of a training", trainer, _OptimizerFacts(shelf)).undo)
-        if shelf.needs_all_facts:
+        if shelf.needs_all_facts or (shelf.has_candidate and _has_own_optimizer(trainer)):
             _make_optimizer(trainer)
     shelf.choose()
     stack.callback(shelf.has_loaded)

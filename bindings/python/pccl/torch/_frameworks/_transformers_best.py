@@ -66,6 +66,16 @@ class Best:
     def _stoppers(self) -> list[Any]:
         return [one for one in self._trainer.callback_handler.callbacks if hasattr(one, "early_stopping_patience_counter")]
 
+    def restore_patience(self) -> None:
+        """After an autosave was loaded. The Trainer saves the patience, and loads it only if an argument asks for that."""
+        for stopper in (stoppers := self._stoppers()):
+            saved = getattr(self._trainer.state, "stateful_callbacks", {}).get(type(stopper).__name__) or []
+            same = [one for one in stoppers if type(one) is type(stopper)]
+            states = saved if isinstance(saved, list) else [saved]
+            if len(states) >= len(same):  # each save appends the states of callbacks of one class
+                attributes = states[same.index(stopper) - len(same)].get("attributes", {})
+                stopper.early_stopping_patience_counter = attributes.get("early_stopping_patience_counter", 0)
+
     def offer(self) -> Attached:
         state, lacked = self._trainer.state, self.lacked_metric
         metric = state.best_metric if lacked is None else lacked

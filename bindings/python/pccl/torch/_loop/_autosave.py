@@ -16,7 +16,7 @@ from .._directory._budget import Budget
 from .._directory._checkpoint import Checkpoint, Stage
 from .._directory._exit import excuse, note_unsaved
 from .._directory._objects import Objects
-from .._directory._save_schedule import plan_end
+from .._directory._save_schedule import Stay, plan_end
 from .._directory._saver import Saver
 from .._masters import layers_of
 from .._model import local_part
@@ -236,16 +236,11 @@ class Autosave(Keeper):
 
     def _finish(self, ending: Ending) -> None:
         """After the last average or the departure. A finisher stays connected during its save, so newcomers wait."""
-        loop, saver, status, outcome = self._loop, self.saver, self._method.status, self._role.outcome
-        end = plan_end(outcome)
-        stage = Stage.FINISHED if end.save == "final" else Stage.ENDED
+        loop, saver, status = self._loop, self.saver, self._method.status
         length = self._loaded.head["record"]["length"] if self._loaded else 0
         has_worked = saver.steps_made or saver.has_repeated or loop.life.repeats  # it can stop early in a repeated validation
-        is_visitor = not has_worked and not (loop.position.count >= max(length, 1) and stage is Stage.FINISHED)
-        is_guest = 0 < (loop.length or 0) < max(self._role.record.length, ending.length_of_member)
-
-        def is_needed() -> bool:
-            return outcome.model != "behind" and not is_guest and not self._role.news()[2]
+        end = plan_end(self._role.outcome, Stay(bool(has_worked), loop.position.count >= max(length, 1), ending.is_shorter))
+        stage = Stage.FINISHED if end.save == "final" else Stage.ENDED
 
         def make_way(only_if_saved: bool) -> None:
             """For members that train on."""
@@ -257,18 +252,19 @@ class Autosave(Keeper):
         try:
             if not end.stays_connected:
                 ending.close()
-            if end.is_behind and saver.team.size == 1 and not is_visitor:
+            writes = not end.is_visitor
+            if end.is_behind and saver.team.size == 1 and writes:
                 saver.is_done_within(float("inf"))  # with more steps, its checkpoint would replace the final model
-                is_visitor = bool(saver.resumer.find_final(loop.length, self._role.record.rollbacks))
+                writes = not saver.resumer.find_final(loop.length, self._role.record.rollbacks)
             make_way(only_if_saved=False)
-            write = None if is_visitor else saver.take_last(status, stage, True, end.is_owed)
+            write = saver.take_last(status, stage, True, end.is_owed) if writes else None
             with saver.cancelled_by_errors():
                 saver.begin_last(write, is_orderly=True)
                 make_way(only_if_saved=True)
-                saver.end(write, is_needed)
+                saver.end(write, lambda: end.is_needed(self._role.news()[2]))
             is_whole = saver.await_team()
-            is_harmless = status.left or isinstance(saver.error and saver.error.__cause__, FileExistsError) or not is_needed()
-            if saver.failure and saver.team.rank == 0 and not is_harmless:
+            is_present = isinstance(saver.error and saver.error.__cause__, FileExistsError)
+            if saver.failure and saver.team.rank == 0 and not end.is_harmless(status.left, is_present, self._role.news()[2]):
                 note_unsaved(saver.url, saver.failure)
             if is_whole:
                 self._confirm_end(stage is Stage.FINISHED, has_saved=write is not None)

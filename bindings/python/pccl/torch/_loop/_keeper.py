@@ -11,8 +11,8 @@ from .._training._status import TrainerStatus
 
 class Ending(NamedTuple):
     is_orderly: bool
-    length_of_member: int
-    """0 if no member has sent one."""
+    is_shorter: bool
+    """The program's length is below that of its run or of a member."""
     close: Callable[[], None]
 
 

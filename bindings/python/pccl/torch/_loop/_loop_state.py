@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
+import sys
 import warnings
 import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from ... import _runner
 from ..._errors import PCCLError
 from ..._serving import _tell
 from .._island import Island
@@ -438,11 +440,16 @@ class Loop:
     def leave(self) -> None:
         self._rates.restore()  # an error can have ended the optimizer's step
         if self._life.in_run:
+            cause = sys.exc_info()[1]
+            is_chosen = cause is None or (isinstance(cause, SystemExit) and not cause.code)
+            if is_chosen and not self._role.is_local and self.position.count < (self.length or 0):
+                _runner.note_left_unfinished()
             self._end(is_orderly=False)
 
     def _end(self, is_orderly: bool) -> None:
         close = functools.partial(self._close, is_orderly)
-        self._keeper.end(Ending(is_orderly, self._received.parts.get("length") or 0, close))
+        longest = max(self._role.record.length, self._received.parts.get("length") or 0) if is_orderly else 0
+        self._keeper.end(Ending(is_orderly, 0 < (self.length or 0) < longest, close))
 
     def _close(self, is_orderly: bool = True) -> None:
         if self._life.in_run:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import errno
 import functools
 import mmap
 import os
@@ -20,11 +22,25 @@ from . import _dcp
 _PIECE_BYTES = 4 << 20
 
 
+def _is_in_memory(folder: str) -> bool:
+    """The system cannot take back the pages of such a file system. Only Linux tells."""
+    with contextlib.suppress(OSError, AttributeError), open("/proc/self/mountinfo", "rb") as mounts:
+        device = os.stat(folder).st_dev
+        numbers = f"{os.major(device)}:{os.minor(device)}".encode()
+        return any(line.split()[2] == numbers and line.partition(b" - ")[2].startswith((b"tmpfs ", b"ramfs ")) for line in mounts)
+    return False
+
+
 def _folders() -> list[str]:
-    """/var/tmp is on a disk, where /tmp often is in memory."""
+    """Those on a disk come first. /var/tmp is on a disk, where /tmp often is in memory."""
     chosen = [os.environ.get(name) for name in ("TMPDIR", "TEMP", "TMP")]
     folders = [chosen[0], "/var/tmp", tempfile.tempdir, *chosen[1:], "/tmp", os.curdir, "/dev/shm"]
-    return [folder for folder in dict.fromkeys(folders) if folder]
+    return sorted((folder for folder in dict.fromkeys(folders) if folder), key=_is_in_memory)
+
+
+def folders_on_disk(last_resort: str = "") -> list[str]:
+    """For a state that does not fit into memory."""
+    return [folder for folder in (*_folders(), last_resort) if folder and not _is_in_memory(folder)]
 
 
 def _without_room(first: OSError | PCCLError, folders: list[str]) -> Exception:
@@ -33,12 +49,13 @@ def _without_room(first: OSError | PCCLError, folders: list[str]) -> Exception:
     return first._reworded(words) if isinstance(first, PCCLError) else OSError(first.errno, words)
 
 
-def _filled(fill: Callable[[str], None], suffix: str = "") -> str:
+def _filled(fill: Callable[[str], None], suffix: str = "", folders: list[str] | None = None) -> str:
     """The path of a new file in the first folder that has room. `fill` gets a path, and writes that path with `suffix`.
 
     The file has no folder of its own in the end: NFS and FUSE keep a removed file under a hidden name while it is open."""
     failure = None
-    for folder in (folders := _folders()):
+    folders = _folders() if folders is None else folders
+    for folder in folders:
         try:
             with tempfile.TemporaryDirectory(prefix="pccl-", dir=folder) as private:
                 fill(path := os.path.join(private, "state"))
@@ -49,13 +66,12 @@ def _filled(fill: Callable[[str], None], suffix: str = "") -> str:
             if isinstance(error, PCCLError) and error._reason != Reason.CHECKPOINT_NOT_WRITTEN:
                 raise
             failure = failure or _without_room(error, folders)
-    assert failure is not None
-    raise failure
+    raise failure or OSError(errno.ENOSPC, "the trainer's state does not fit into memory. Set TMPDIR to a folder on a disk")
 
 
-def saved_by(save: Callable[[str], None], suffix: str = "") -> torch.Tensor:
+def saved_by(save: Callable[[str], None], suffix: str = "", folders: list[str] | None = None) -> torch.Tensor:
     """The content of the file that `save` writes, as in `_filled`."""
-    path = _filled(save, suffix)
+    path = _filled(save, suffix, folders)
     try:
         with open(path, "r+b") as file, torch.device("cpu"):
             is_mapped = sys.platform != "win32"  # Windows cannot remove a mapped file

@@ -1,0 +1,93 @@
+"""Says which facts of a training make up its experiment. An unfinished run resumes after a change of any other fact. Pure."""
+
+from __future__ import annotations
+
+import re
+
+from . import _training as groups
+from ._training import STAMP, Difference, Training
+
+_OF_OPERATION = re.compile(
+    r"(?i)(loggers?|logging|wandb|paths|extras|callbacks|profiler)\..*|(.*\.)?("
+    r"(\w+_)?(workers|threads|cpus|gpus|devices?|num_nodes|proc|host|hostname|port|url|timeout)|device_(ids?|map)|gpu(_ids?)?"
+    r"|pin_memory|prefetch_factor|accelerator|(local|global|node)_rank|world_size|compile|(gradient|activation)_checkpointing"
+    r"|(log|logging|print|save|checkpoint|ckpt)_(every\w*|interval|freq\w*|steps|level)|(eval|val|test)_batch_size"
+    r"|(check_val|eval|val)_(every\w*|(check_)?interval|freq\w*)|enable_progress_bar|verbose|debug|quiet"
+    r"|tags|notes|run_name|project|wandb\w*|job_id|resume\w*|ckpt_path|(\w+_)?(dir|directory|folder|root)"
+    r"|(data|train|val|test|log|out|save|cache)\w*_(path|file)|(hub|auth|access|api|hf)_?(token|key))"
+)
+"""Settings that say where a program runs and what it reports. Other data in another folder show in the facts of the data."""
+_OF_MEMORY = re.compile(r"(.*\.)?((\w+_)?batch_size|accumulate_grad_batches|precision|strategy)")
+"""Settings that another GPU can need."""
+_OF_OPTIMIZER = re.compile(r"(\d+\.)?(class|lr|betas|eps|momentum|nesterov|weight_decay)( of group \d+)?")
+_OF_TRAINER = "class seed max_epochs max_steps gradient_clip_val limit_train_batches overfit_batches".split()
+ARGUMENTS = (
+    "learning_rate num_train_epochs max_steps lr_scheduler_type lr_scheduler_kwargs warmup_steps warmup_ratio weight_decay optim "
+    "optim_args adam_beta1 adam_beta2 adam_epsilon max_grad_norm seed data_seed label_smoothing_factor neftune_noise_alpha"
+).split()
+"""Those of `TrainingArguments`. The fields that a subclass adds count too."""
+_OF_LIBRARIES = groups.ARGUMENT, groups.CONFIGURATION, groups.ADAPTER
+"""Another version of the library has other entries in these groups."""
+
+
+def is_seed(name: str) -> bool:
+    return bool(re.search(r"(?i)(seed|random_state)$", name))
+
+
+def is_of_experiment(group: str, name: str, other_arguments: frozenset[str]) -> bool:
+    """`other_arguments` are the fields of `TrainingArguments` that `ARGUMENTS` lacks."""
+    match group:
+        case groups.MODEL | groups.TRAINING | groups.SPLIT | groups.BASE:
+            return True
+        case groups.TRAINER:
+            return name in _OF_TRAINER
+        case groups.OPTIMIZER:
+            return bool(_OF_OPTIMIZER.fullmatch(name))
+        case groups.DATA:
+            return not name.endswith("batch size")
+        case groups.HASH:
+            return name != "command"
+        case groups.HYPERPARAMETER | groups.CONFIGURATION | groups.ADAPTER:
+            return not _OF_OPERATION.fullmatch(name)
+        case groups.ARGUMENT if name.partition(".")[0] in other_arguments:
+            return False
+        case groups.ARGUMENT | groups.DATA_MODULE | groups.HYDRA:
+            return name != "files" and not _OF_OPERATION.fullmatch(name) and not _OF_MEMORY.fullmatch(name)
+    return False
+
+
+def changes_experiment(one: Difference, other_arguments: frozenset[str]) -> bool:
+    is_known = "" not in (one.then, one.now) and (one.is_in_both or one.group not in _OF_LIBRARIES)
+    return is_known and is_of_experiment(one.group, one.name, other_arguments)
+
+
+def _can_follow_seed(group: str, name: str) -> bool:
+    return group == groups.SPLIT or (group, name.rpartition(".")[2]) in ((groups.DATA, "content"), (groups.HASH, "data"))
+
+
+def without_drawn(found: list[Difference], stored: Training, own: Training) -> list[Difference]:
+    """Leaves out the values that one command draws anew at each start. A drawn seed can also choose the samples."""
+    if not stored.has_command_of(own) or not stored.has_index_of(own):
+        return found
+    subjects = {one for one in own.drawn or () if stored.drawn is None or one in stored.drawn}
+    drawn = [one for one in found if one.subject in subjects and (is_seed(one.name) or groups.differs_only_in_stamp(one))]
+    has_new_seed = any(is_seed(one.name) for one in drawn)
+    return [one for one in found if one not in drawn and not (has_new_seed and _can_follow_seed(one.group, one.name))]
+
+
+def experiment_of(training: Training, other_arguments: frozenset[str], has_own_data: bool = False) -> list[tuple[str, str]]:
+    """The facts on which all machines and starts of one experiment agree."""
+    drawn, bases = training.drawn or [], training.facts.get(groups.BASE, {})
+    has_drawn_seed = any(map(is_seed, drawn))
+
+    def counts(group: str, name: str, text: str) -> bool:
+        if group in (groups.HASH, groups.CONFIGURATION) or (has_own_data and group in (groups.DATA, groups.SPLIT)):
+            return False
+        if _OF_MEMORY.fullmatch(name):
+            return False
+        if f"{group} {name}" in (*drawn, *bases) or (text.startswith('"') and STAMP.search(text)):
+            return False
+        return is_of_experiment(group, name, other_arguments) and not (has_drawn_seed and _can_follow_seed(group, name))
+
+    facts = ((group, name, text) for group, texts in training.facts.items() for name, text in texts.items())
+    return sorted((f"{group} {name}", text) for group, name, text in facts if counts(group, name, text))

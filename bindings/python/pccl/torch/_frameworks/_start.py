@@ -1,0 +1,102 @@
+"""Observes the circumstances of this start of a program: its job, its base models, and the values that it has drawn."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import os
+import pathlib
+import re
+
+from ... import _runner
+from ._experiment import is_seed
+from ._facts import command_hash, command_words, digest, of_program, written_text
+from ._training import ARGUMENT, BASE, DATA_MODULE, HYDRA, HYPERPARAMETER, MODEL, STAMP, TRAINER, Facts, Training
+
+_ARRAY_INDICES = (
+    "SLURM_ARRAY_TASK_ID",
+    "PBS_ARRAY_INDEX",
+    "PBS_ARRAYID",
+    "SGE_TASK_ID",
+    "LSB_JOBINDEX",
+    "JOB_COMPLETION_INDEX",
+    "AWS_BATCH_JOB_ARRAY_INDEX",
+    "BATCH_TASK_INDEX",
+)
+_WORKERS = re.compile(r"(?m)(^|\0)[ \t+]*[\w.-]*workers[ \t]*[=:\0][ \t]*\d+(?=$|\0)")
+"""An option of a command, or a line of a configuration file."""
+_WEIGHT_FILES = ".safetensors", ".bin", ".pt", ".pth", ".ckpt"
+_OF_OUTPUT = re.compile(r"(?i)(.*\.)?(out|log|save|cache|work|resume|ckpt_path|checkpoint_dir)\w*")
+"""Settings that name files which the training itself writes."""
+_PIECES = 512
+_PIECE_BYTES = 16 << 10
+_DEFAULT_SEED = "42"
+"""That of Transformers, which the user need not write."""
+
+
+def weights_at(path: str) -> str:
+    """A hash of a local model's files. It reads 8 MiB of each, evenly spread. It is empty if the path has no weights."""
+    with contextlib.suppress(OSError, ValueError):
+        place = pathlib.Path(path)
+        found = [place] if place.suffix in _WEIGHT_FILES else sorted(place.glob("*model*")) if path.strip("./") else []
+        files = [one for one in found if one.suffix in _WEIGHT_FILES and one.is_file()]
+        hashed = hashlib.sha256()
+        for one in files:
+            with one.open("rb") as file:
+                size = one.stat().st_size
+                for begin in range(0, size, max(_PIECE_BYTES, size // _PIECES)):
+                    file.seek(begin)
+                    hashed.update(file.read(_PIECE_BYTES))
+        return digest(hashed.digest()) if files else ""
+    return ""
+
+
+def _bases_in(facts: Facts) -> dict[str, str]:
+    """Maps the facts that name a local model to those paths."""
+    paths = {f"{MODEL} name": facts.get(MODEL, {}).get("name", "")}
+    for group in (HYPERPARAMETER, DATA_MODULE, HYDRA):
+        texts = facts.get(group, {}).items()
+        paths |= {
+            f"{group} {name}": json.loads(text) for name, text in texts if text[:1] == '"' and not _OF_OUTPUT.fullmatch(name)
+        }
+    return paths
+
+
+def _drawn_in(facts: Facts) -> list[str]:
+    written, drawn = written_text(), []
+    for group in (ARGUMENT, TRAINER, HYPERPARAMETER, DATA_MODULE):
+        for name, text in facts.get(group, {}).items():
+            can_be_drawn = (is_seed(name) and text.isdecimal() and text != _DEFAULT_SEED) or (
+                text[:1] == '"' and STAMP.search(text)
+            )
+            if can_be_drawn and not re.search(rf"(?<![\w.]){re.escape(text.strip(chr(34)))}(?!\w|\.\d)", written):
+                drawn.append(f"{group} {name}")
+    return drawn
+
+
+def recipe_hash(directory: str) -> str:
+    """As `Training.recipe`. The program's own `directory` can hold an export."""
+
+    def without_base(word: str) -> str:
+        option, _, path = word.rpartition("=")
+        is_base = os.sep in path and not f"{os.path.abspath(path)}{os.sep}".startswith(f"{directory}{os.sep}")
+        return f"{option}={weights}" if is_base and (weights := weights_at(path)) else word
+
+    return digest(_WORKERS.sub("", "\0".join(map(without_base, command_words()))))
+
+
+def describe(directory: str, facts: Facts) -> Training:
+    """Adds the facts of the program to those that its framework knows."""
+    facts = of_program() | facts
+    bases = {subject: weights for subject, path in _bases_in(facts).items() if (weights := weights_at(path))}
+    return Training(
+        facts=facts | {BASE: bases},
+        command=command_hash(),
+        recipe=recipe_hash(directory),
+        directory=directory,
+        array_index=next(filter(None, map(os.environ.get, _ARRAY_INDICES)), ""),
+        launcher=digest(file) if (file := _runner.leave_file()) else "",
+        start=_runner.earlier_starts(),
+        drawn=_drawn_in(facts),
+    )

@@ -1,0 +1,131 @@
+"""The rule for which autosave a program takes, as one table. test_shelf.py has it with files, and test_share.py with trainers."""
+
+import dataclasses
+
+import pytest
+from pccl.torch._frameworks import _training as groups
+from pccl.torch._frameworks._experiment import experiment_of
+from pccl.torch._frameworks._match import Autosave, Program, match
+from pccl.torch._frameworks._training import Training
+
+FACTS = {
+    groups.PROGRAM: {"command": "a", groups.LAUNCHED: "a"},
+    groups.SOURCE: {"train.py": "a"},
+    groups.TRAINING: {"name": "None", "number": "1"},
+    groups.MODEL: {"name": "/scratch/4815162/bert", "layers": "a"},
+    groups.BASE: {"the model's name": "a"},
+    groups.ARGUMENT: {"seed": "1", "learning_rate": "0.1", "num_train_epochs": "3", "eval_steps": "5", "max_length": "9"},
+    groups.HYPERPARAMETER: {"activation": '"ReLU"', "title": '"run_0104_191530"', "loader_workers": "2", "rank": "8"},
+    groups.DATA_MODULE: {"batch_size": "16", "fold": "0", "data_dir": '"/a"'},
+    groups.DATA: {"length": "800", "content": "a", "batch size": "16"},
+    groups.SPLIT: {"choice of samples": "a"},
+    groups.OPTIMIZER: {"lr": "0.1", "capturable": "false"},
+}
+STORED = Training(FACTS, "a", "a", "/logs/run_0104_191530", "0", "launcher", 0, [])
+OTHERS = frozenset({"eval_steps"})
+
+
+def changed(*facts, **start):
+    """`facts` are groups, names and texts."""
+    new = {group: dict(texts) for group, texts in FACTS.items()}
+    for group, name, text in zip(facts[::3], facts[1::3], facts[2::3], strict=True):
+        new[group][name] = text
+    return dataclasses.replace(STORED, facts=new, **start)
+
+
+# The autosaves. One of an earlier stage, or from before a restart, is finished in another directory.
+UNFINISHED, FINISHED, EARLIER, ELSEWHERE, STAGE, RESTART = KINDS = "unfinished finished earlier elsewhere stage restart".split()
+ALL = UNFINISHED, FINISHED, EARLIER, STAGE, RESTART
+RESUMES = UNFINISHED, EARLIER
+COMMAND = groups.PROGRAM, "command", "b"
+DRAWN = {"drawn": ["the argument seed"]}
+TABLE = {
+    "nothing": (changed(), ALL),
+    "an edit": (changed(groups.SOURCE, "train.py", "b"), (*RESUMES, STAGE)),
+    "a later import": (changed(groups.SOURCE, "later.py", "a"), ALL),
+    "the command": (changed(*COMMAND, command="b", recipe="b"), (UNFINISHED,)),
+    "the arguments of a shell script": (changed(groups.PROGRAM, groups.LAUNCHED, "b", recipe="b"), (UNFINISHED,)),
+    "workers in the command": (changed(*COMMAND, command="b"), ALL),
+    "the array index": (changed(array_index="1"), (UNFINISHED, FINISHED, STAGE, RESTART)),
+    "the path of the base": (changed(groups.MODEL, "name", "/scratch/4815977/bert"), ALL),
+    "the weights of the base": (changed(groups.BASE, "the model's name", "b"), ()),
+    "the layers": (changed(groups.MODEL, "layers", "b"), ()),
+    "the name": (changed(groups.TRAINING, "name", "second"), ()),
+    "the number in the process": (changed(groups.TRAINING, "number", "2"), ()),
+    "the seed": (changed(groups.ARGUMENT, "seed", "2"), ()),
+    "a drawn seed": (changed(groups.ARGUMENT, "seed", "2", **DRAWN), (*RESUMES, STAGE, RESTART)),
+    "data from a drawn seed": (
+        changed(groups.ARGUMENT, "seed", "2", groups.DATA, "content", "b", **DRAWN),
+        (*RESUMES, STAGE, RESTART),
+    ),
+    "a seed from the array index": (changed(groups.ARGUMENT, "seed", "2", array_index="1", **DRAWN), ()),
+    "a seed from the command": (changed(groups.ARGUMENT, "seed", "2", command="b", recipe="b", **DRAWN), ()),
+    "the learning rate": (changed(groups.ARGUMENT, "learning_rate", "0.2"), ()),
+    "the epochs": (changed(groups.ARGUMENT, "num_train_epochs", "4"), ()),
+    "an argument of a subclass": (changed(groups.ARGUMENT, "max_length", "8"), ()),
+    "another argument": (changed(groups.ARGUMENT, "eval_steps", "6"), RESUMES),
+    "an argument of a newer version": (changed(groups.ARGUMENT, "new", "1"), RESUMES),
+    "a hyperparameter": (changed(groups.HYPERPARAMETER, "activation", '"Tanh"'), ()),
+    "a new hyperparameter": (changed(groups.HYPERPARAMETER, "dropout", "0.1"), ()),
+    "the rank of an adapter": (changed(groups.HYPERPARAMETER, "rank", "4"), ()),
+    "the workers": (changed(groups.HYPERPARAMETER, "loader_workers", "0"), RESUMES),
+    "the directory's name": (
+        changed(groups.HYPERPARAMETER, "title", '"run_0105_080000"', directory="/logs/run_0105_080000"),
+        ALL,
+    ),
+    "another stamp": (changed(groups.HYPERPARAMETER, "title", '"run_0105_090000"', directory="/logs/run_0105_080000"), ()),
+    "the fold": (changed(groups.DATA_MODULE, "fold", "1"), ()),
+    "the folder of the data": (changed(groups.DATA_MODULE, "data_dir", '"/b"'), RESUMES),
+    "the batch size": (changed(groups.DATA_MODULE, "batch_size", "8", groups.DATA, "batch size", "8"), RESUMES),
+    "the number of samples": (changed(groups.DATA, "length", "801"), ()),
+    "the samples": (changed(groups.DATA, "content", "b"), ()),
+    "the split": (changed(groups.SPLIT, "choice of samples", "b"), ()),
+    "the optimizer's rate": (changed(groups.OPTIMIZER, "lr", "0.2"), ()),
+    "the optimizer's kernel": (changed(groups.OPTIMIZER, "capturable", "true"), RESUMES),
+}
+
+
+def takes(kind, own, stored=STORED, needs_command=False, **state):
+    is_in_own_directory = kind in (UNFINISHED, FINISHED)
+    autosave = Autosave(stored, kind not in RESUMES, is_in_own_directory, is_stage=kind == STAGE, **state)
+    own = dataclasses.replace(own, start=int(kind == RESTART))
+    return match(autosave, Program(own, needs_command, OTHERS)).obstacle is None
+
+
+@pytest.mark.parametrize("change", TABLE)
+def test_rule(change):
+    own, taken = TABLE[change]
+    stored = dataclasses.replace(STORED, drawn=own.drawn)
+    assert {kind for kind in KINDS if takes(kind, own, stored)} == set(taken)
+
+
+def test_owner_keeps_only_another_directory():
+    assert [takes(kind, STORED, has_owner=True) for kind in RESUMES] == [True, False]
+
+
+def test_restart_counts_only_under_the_same_launcher():
+    assert not takes(RESTART, changed(launcher="another"))
+    assert not takes(RESTART, changed(launcher=""), changed(launcher=""))
+
+
+def test_written_seed_is_not_replaced_by_a_drawn_one():
+    assert not takes(UNFINISHED, TABLE["a drawn seed"][0])
+
+
+def test_command_stands_in_for_data_that_cannot_be_compared():
+    changes = "the command", "workers in the command", "the arguments of a shell script"
+    assert [takes(UNFINISHED, TABLE[one][0], needs_command=True) for one in changes] == [False, True, True]
+
+
+@pytest.mark.parametrize("facts", [{}, {groups.SOURCE: FACTS[groups.SOURCE]}], ids=["2.5", "2.6"])
+@pytest.mark.parametrize(("name", "taken"), [(None, ALL[:4]), ("settings", ()), ("data", ()), ("command", RESUMES)])
+def test_hashes_stand_in_for_the_facts_that_a_release_lacks(facts, name, taken):
+    hashes = {"settings": "a", "command": "a", "data": "a"}
+    own = dataclasses.replace(STORED, facts=FACTS | {groups.HASH: hashes | ({name: "b"} if name else {})})
+    assert {kind for kind in KINDS if takes(kind, own, Training(facts | {groups.HASH: hashes}, "a"))} == set(taken)
+
+
+@pytest.mark.parametrize("change", [one for one in TABLE if "seed" not in one and "stamp" not in one])
+def test_machines_agree_on_the_experiment_that_resumes(change):
+    own, taken = TABLE[change]
+    assert (experiment_of(own, OTHERS) == experiment_of(STORED, OTHERS)) == (UNFINISHED in taken) or "version" in change
