@@ -201,7 +201,8 @@ private:
         const bool has_option = options_.unfinished_status != 0;
         if (has_option && shell_status(status) == options_.unfinished_status) return true;
         const bool is_asked = leaving() || ends > 0;
-        return leave_file_.is_unfinished(is_asked) && (is_asked || status == 0 || has_option);
+        if (is_asked && status != 0) return true;  // also after the end of a run, because an export or another stage follows
+        return leave_file_.is_unfinished(is_asked) && (status == 0 || has_option);
     }
 
     milliseconds delay_after(int failures) const {

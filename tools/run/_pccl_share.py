@@ -1,7 +1,8 @@
-"""Only the children of `pccl-run --share` have this module. It imports PCCL when a Trainer begins to train."""
+"""Only the children of `pccl-run --share` have this module. It imports PCCL when a Trainer is made or begins to train."""
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib
 import importlib.util
@@ -48,7 +49,21 @@ def _show_checkpoints(module: Any) -> None:
     module.get_last_checkpoint = with_autosaves
 
 
+def _note_seed_before(kind: Any) -> None:
+    """The Trainer sets a seed, which hides whether the program has made its data with one."""
+    original = kind.__init__
+
+    @functools.wraps(original)
+    def noting(self: Any, *arguments: Any, **named: Any) -> None:
+        with contextlib.suppress(ImportError, AttributeError):  # `train` reports a missing or older package
+            importlib.import_module("pccl.torch._frameworks._facts").first_seed()
+        original(self, *arguments, **named)
+
+    kind.__init__ = noting
+
+
 def _share_training(module: Any) -> None:
+    _note_seed_before(module.Trainer)
     _attach(module.Trainer, "train")
     if hasattr(module, "get_last_checkpoint"):  # the Trainer would load an autosave that does not fit
         module.get_last_checkpoint = getattr(module.get_last_checkpoint, "__wrapped__", module.get_last_checkpoint)

@@ -81,6 +81,12 @@ def settings_for(master):
     return {"master": master.join_string, "share_epochs": True, "autosave": True}
 
 
+@pytest.fixture(autouse=True)
+def seeded(monkeypatch):
+    """Without a seed, other samples of Transformers could be another shuffle."""
+    monkeypatch.setattr("pccl.torch._frameworks._transformers_autosave.first_seed", lambda: 0)
+
+
 @pytest.fixture(params=[with_transformers, with_lightning], ids=["transformers", "lightning"])
 def train(request):
     return request.param

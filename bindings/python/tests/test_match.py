@@ -13,10 +13,10 @@ FACTS = {
     groups.SOURCE: {"train.py": "a"},
     groups.TRAINING: {"name": "None", "number": "1"},
     groups.MODEL: {"name": "/scratch/4815162/bert", "layers": "a"},
-    groups.BASE: {"the model's name": "a"},
+    groups.BASE: {"the model's name": "a", "the hyperparameter model_path": "a"},
     groups.ARGUMENT: {"seed": "1", "learning_rate": "0.1", "num_train_epochs": "3", "eval_steps": "5", "max_length": "9"},
     groups.HYPERPARAMETER: {"activation": '"ReLU"', "title": '"run_0104_191530"', "loader_workers": "2", "rank": "8"},
-    groups.DATA_MODULE: {"batch_size": "16", "fold": "0", "data_dir": '"/a"'},
+    groups.DATA_MODULE: {"batch_size": "16", "fold": "0", "data_dir": '"/a"', "csv_path": '"/scratch/4815162/a"'},
     groups.DATA: {"length": "800", "content": "a", "batch size": "16"},
     groups.SPLIT: {"choice of samples": "a"},
     groups.OPTIMIZER: {"lr": "0.1", "capturable": "false"},
@@ -53,13 +53,21 @@ TABLE = {
     "the name": (changed(groups.TRAINING, "name", "second"), ()),
     "the number in the process": (changed(groups.TRAINING, "number", "2"), ()),
     "the seed": (changed(groups.ARGUMENT, "seed", "2"), ()),
-    "a drawn seed": (changed(groups.ARGUMENT, "seed", "2", **DRAWN), (*RESUMES, STAGE, RESTART)),
+    "a drawn seed": (changed(groups.ARGUMENT, "seed", "5234", **DRAWN), (*RESUMES, STAGE, RESTART)),
     "data from a drawn seed": (
-        changed(groups.ARGUMENT, "seed", "2", groups.DATA, "content", "b", **DRAWN),
+        changed(groups.ARGUMENT, "seed", "5234", groups.DATA, "content", "b", **DRAWN),
         (*RESUMES, STAGE, RESTART),
     ),
-    "a seed from the array index": (changed(groups.ARGUMENT, "seed", "2", array_index="1", **DRAWN), ()),
-    "a seed from the command": (changed(groups.ARGUMENT, "seed", "2", command="b", recipe="b", **DRAWN), ()),
+    "a seed from the array index": (changed(groups.ARGUMENT, "seed", "5234", array_index="1", **DRAWN), ()),
+    "a seed from the command": (changed(groups.ARGUMENT, "seed", "5234", command="b", recipe="b", **DRAWN), ()),
+    "a computed seed": (changed(groups.ARGUMENT, "seed", "1001", **DRAWN), ()),
+    "unseeded data": (changed(groups.DATA, "content", "b", drawn=["the data's content"]), (UNFINISHED,)),
+    "a drawn stamp of the run": (
+        changed(groups.HYPERPARAMETER, "run_id", '"x7"', drawn=["the hyperparameter run_id"]),
+        (*RESUMES, STAGE, RESTART),
+    ),
+    "a file that the training writes": (changed(groups.BASE, "the hyperparameter model_path", "b"), ALL),
+    "a stamp in a path": (changed(groups.DATA_MODULE, "csv_path", '"/scratch/4815999/a"'), RESUMES),
     "the learning rate": (changed(groups.ARGUMENT, "learning_rate", "0.2"), ()),
     "the epochs": (changed(groups.ARGUMENT, "num_train_epochs", "4"), ()),
     "an argument of a subclass": (changed(groups.ARGUMENT, "max_length", "8"), ()),
@@ -97,6 +105,29 @@ def test_rule(change):
     own, taken = TABLE[change]
     stored = dataclasses.replace(STORED, drawn=own.drawn)
     assert {kind for kind in KINDS if takes(kind, own, stored)} == set(taken)
+
+
+@pytest.mark.parametrize(
+    ("name", "then", "now", "is_taken"),
+    [
+        ("lr", "0.000125", "0.000875", False),
+        ("seed", "4815162", "4815163", False),
+        ("steps", "1000000", "2000000", False),
+        ("began", "1799100123", "1799100456", True),
+    ],
+)
+def test_setting_in_the_name_of_a_directory_is_no_stamp(name, then, now, is_taken):
+    stored, own = (changed(groups.HYPERPARAMETER, name, text, directory=f"/runs/{text}") for text in (then, now))
+    assert takes(EARLIER, own, stored) == is_taken
+
+
+def test_restart_can_shuffle_its_samples_anew():
+    own = changed(groups.DATA, "content", "b", start=1)
+    assert [match(Autosave(STORED, is_final, True), Program(own)).obstacle is None for is_final in (False, True)] == [True, False]
+
+
+def test_folder_of_the_data_counts_if_the_samples_are_hidden():
+    assert match(Autosave(STORED, False, True), Program(TABLE["the folder of the data"][0], are_samples_hidden=True)).obstacle
 
 
 def test_owner_keeps_only_another_directory():

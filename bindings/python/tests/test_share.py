@@ -419,6 +419,10 @@ def test_unfinished_status_is_not_that_of_a_failure(launch, join):
     killed.find("began")
     killed.terminate()
     killed.ends(75)
+    script = 'echo over > "$PCCL_LEAVE_FILE.outcome"; echo began; exec sleep 100'
+    (between_stages := launch("--unfinished-status", "75", "--grace", "1s", "sh", "-c", script, PCCL_MASTER=join)).find("began")
+    between_stages.terminate()
+    between_stages.ends(75)
     launch("--unfinished-status", "0", "true").ends(64)
 
 

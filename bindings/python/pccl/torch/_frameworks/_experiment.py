@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from . import _training as groups
-from ._training import STAMP, Difference, Training
+from ._training import STAMP, Difference, Training, is_seed
 
 _OF_OPERATION = re.compile(
     r"(?i)(loggers?|logging|wandb|paths|extras|callbacks|profiler)\..*|(.*\.)?("
@@ -17,6 +17,9 @@ _OF_OPERATION = re.compile(
     r"|(data|train|val|test|log|out|save|cache)\w*_(path|file)|(hub|auth|access|api|hf)_?(token|key))"
 )
 """Settings that say where a program runs and what it reports. Other data in another folder show in the facts of the data."""
+_PATH = re.compile(r"(?i)(.*[._])?(dir|directory|folder|root|path|file)")
+_PATH_OF_DATA = re.compile(r"(?i)(.*\.)?(root|(data|train)\w*_(dir|directory|folder|root|path|file))")
+_SMALL_SEED = 10**6
 _OF_MEMORY = re.compile(r"(.*\.)?((\w+_)?batch_size|accumulate_grad_batches|precision|strategy)")
 """Settings that another GPU can need."""
 _OF_OPTIMIZER = re.compile(r"(\d+\.)?(class|lr|betas|eps|momentum|nesterov|weight_decay)( of group \d+)?")
@@ -26,12 +29,15 @@ ARGUMENTS = (
     "optim_args adam_beta1 adam_beta2 adam_epsilon max_grad_norm seed data_seed label_smoothing_factor neftune_noise_alpha"
 ).split()
 """Those of `TrainingArguments`. The fields that a subclass adds count too."""
+CONTENT = f"{groups.DATA} content"
 _OF_LIBRARIES = groups.ARGUMENT, groups.CONFIGURATION, groups.ADAPTER
 """Another version of the library has other entries in these groups."""
 
 
-def is_seed(name: str) -> bool:
-    return bool(re.search(r"(?i)(seed|random_state)$", name))
+def is_id(name: str, text: str) -> bool:
+    """Whether a fact looks like the random name of a run."""
+    is_named = re.fullmatch(r"(?i)(.*\.)?((run|exp|experiment|job|wandb|trial)_?(id|name)|uu?id)", name)
+    return bool((is_named and text.startswith('"')) or re.fullmatch(r'"[0-9a-f-]{8,}"', text))
 
 
 def is_of_experiment(group: str, name: str, other_arguments: frozenset[str]) -> bool:
@@ -56,13 +62,28 @@ def is_of_experiment(group: str, name: str, other_arguments: frozenset[str]) -> 
     return False
 
 
-def changes_experiment(one: Difference, other_arguments: frozenset[str]) -> bool:
+def changes_experiment(one: Difference, other_arguments: frozenset[str], are_samples_hidden: bool) -> bool:
+    """A job can copy its data to a path with its own number. Any other path counts if the samples cannot be compared."""
+    if one.group != groups.BASE and _PATH.fullmatch(one.name) and groups.differs_only_in_stamp(one):
+        return False
+    if are_samples_hidden and _PATH_OF_DATA.fullmatch(one.name):
+        return True
     is_known = "" not in (one.then, one.now) and (one.is_in_both or one.group not in _OF_LIBRARIES)
     return is_known and is_of_experiment(one.group, one.name, other_arguments)
 
 
-def _can_follow_seed(group: str, name: str) -> bool:
+def is_of_samples(group: str, name: str) -> bool:
     return group == groups.SPLIT or (group, name.rpartition(".")[2]) in ((groups.DATA, "content"), (groups.HASH, "data"))
+
+
+def _can_be_drawn(one: Difference) -> bool:
+    """Small seeds that are close, or a round number apart, are computed from the number of a job."""
+    if not is_seed(one.name):
+        return is_id(one.name, one.now) or groups.differs_only_in_stamp(one)
+    if not (one.then.isdecimal() and one.now.isdecimal()):
+        return False
+    distance = abs(int(one.now) - int(one.then))
+    return int(one.now) >= _SMALL_SEED or (distance > 100 and distance % 100 != 0)
 
 
 def without_drawn(found: list[Difference], stored: Training, own: Training) -> list[Difference]:
@@ -70,24 +91,24 @@ def without_drawn(found: list[Difference], stored: Training, own: Training) -> l
     if not stored.has_command_of(own) or not stored.has_index_of(own):
         return found
     subjects = {one for one in own.drawn or () if stored.drawn is None or one in stored.drawn}
-    drawn = [one for one in found if one.subject in subjects and (is_seed(one.name) or groups.differs_only_in_stamp(one))]
+    drawn = [one for one in found if one.subject in subjects and _can_be_drawn(one)]
     has_new_seed = any(is_seed(one.name) for one in drawn)
-    return [one for one in found if one not in drawn and not (has_new_seed and _can_follow_seed(one.group, one.name))]
+    return [one for one in found if one not in drawn and not (has_new_seed and is_of_samples(one.group, one.name))]
 
 
 def experiment_of(training: Training, other_arguments: frozenset[str], has_own_data: bool = False) -> list[tuple[str, str]]:
     """The facts on which all machines and starts of one experiment agree."""
     drawn, bases = training.drawn or [], training.facts.get(groups.BASE, {})
-    has_drawn_seed = any(map(is_seed, drawn))
+    has_drawn_seed = CONTENT in drawn or any(map(is_seed, drawn))
 
     def counts(group: str, name: str, text: str) -> bool:
         if group in (groups.HASH, groups.CONFIGURATION) or (has_own_data and group in (groups.DATA, groups.SPLIT)):
             return False
-        if _OF_MEMORY.fullmatch(name):
+        if _OF_MEMORY.fullmatch(name) or (group == groups.BASE and name != groups.ORIGIN):
             return False
         if f"{group} {name}" in (*drawn, *bases) or (text.startswith('"') and STAMP.search(text)):
             return False
-        return is_of_experiment(group, name, other_arguments) and not (has_drawn_seed and _can_follow_seed(group, name))
+        return is_of_experiment(group, name, other_arguments) and not (has_drawn_seed and is_of_samples(group, name))
 
     facts = ((group, name, text) for group, texts in training.facts.items() for name, text in texts.items())
     return sorted((f"{group} {name}", text) for group, name, text in facts if counts(group, name, text))

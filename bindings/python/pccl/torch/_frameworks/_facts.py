@@ -39,6 +39,16 @@ def digest(*facts: Any) -> str:
     return hashlib.sha256(repr(facts).encode()).hexdigest()[:10]
 
 
+NO_SAMPLES = digest(0)
+"""The content of a data set in which `describe_data` finds no sample."""
+
+
+@functools.cache
+def first_seed() -> int | None:
+    """PyTorch's seed at the first call. Without a seed of the program, it has drawn one of 64 bits."""
+    return seed if (seed := torch.initial_seed()) < 1 << 32 else None
+
+
 def shapes_of(model: torch.nn.Module) -> list[Any]:
     return sorted((name, list(one.shape)) for name, one in model.named_parameters() if not torch.nn.parameter.is_lazy(one))
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import copy
-import functools
 import inspect
 import os
 import pickle
@@ -13,14 +12,12 @@ import warnings
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-import torch
-
 from ..._serving import _tell
 from .._loop import _random
 from .._loop._data_check import describe_data, hash_of
 from .._loop._data_order import length_of
 from . import _lightning_private as private
-from ._facts import digest, flat, of_model, of_optimizers, shapes_of
+from ._facts import digest, first_seed, flat, of_model, of_optimizers, shapes_of
 from ._shelf import Shelf
 from ._training import DATA, DATA_MODULE, HYPERPARAMETER, MODEL, SPLIT, TRAINER, Facts
 
@@ -31,14 +28,8 @@ _OF_TRAINER = (
 _OF_MACHINE = r"(.*\.)?(num_workers|pin_memory|persistent_workers|run_name|(local_|global_|node_)?rank)"
 
 
-@functools.cache
-def _first_seed() -> int | None:
-    """A later training can find that of a peer. Without a seed of the program, PyTorch draws one of 64 bits."""
-    return seed if (seed := torch.initial_seed()) < 1 << 32 else None
-
-
 def _seed() -> int | None:
-    return int(seed) if (seed := os.environ.get("PL_GLOBAL_SEED", "")).isdecimal() else _first_seed()
+    return int(seed) if (seed := os.environ.get("PL_GLOBAL_SEED", "")).isdecimal() else first_seed()
 
 
 def _facts_of(trainer: Any) -> Facts:

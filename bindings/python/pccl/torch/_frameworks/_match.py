@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from typing import NamedTuple
 
-from ._experiment import changes_experiment, without_drawn
+from ._experiment import CONTENT, changes_experiment, is_of_samples, without_drawn
 from ._training import SOURCE, Difference, Training, differences
 
 
@@ -25,6 +25,8 @@ class Program(NamedTuple):
     """Its data cannot be compared, or it shares its directory with unrelated programs. The command then tells them apart."""
     other_arguments: frozenset[str] = frozenset()
     """The arguments of its framework that are no facts of the experiment."""
+    are_samples_hidden: bool = False
+    """Its data set shows no sample without a call of the program's code."""
 
 
 class Obstacle(enum.Enum):
@@ -55,17 +57,27 @@ def obstacle_of_place(autosave: Autosave, own: Training) -> Obstacle | None:
     return Obstacle.OWNER if autosave.has_owner else None
 
 
+def _can_have_shuffled(autosave: Autosave, own: Training) -> bool:
+    """Whether this is the same job, whose script can shuffle or split its samples without a seed."""
+    stored = autosave.training
+    is_unseeded = autosave.is_in_own_directory and CONTENT in (own.drawn or ())
+    return (is_unseeded or own.is_restart_of(stored)) and stored.has_launch_of(own) and stored.has_index_of(own)
+
+
 def match(autosave: Autosave, program: Program) -> Verdict:
     stored, own = autosave.training, program.training
     found = differences(stored, own)
     chosen = without_drawn(found, stored, own)
     if not autosave.is_final:
-        if of_experiment := [one for one in chosen if changes_experiment(one, program.other_arguments)]:
+        if _can_have_shuffled(autosave, own):
+            chosen = [one for one in chosen if not is_of_samples(one.group, one.name)]
+        if of_experiment := [
+            one for one in chosen if changes_experiment(one, program.other_arguments, program.are_samples_hidden)
+        ]:
             return Verdict(Obstacle.FACTS, of_experiment)
         lacks_command = program.needs_command and not stored.has_command_of(own)
         return Verdict(Obstacle.COMMAND if lacks_command else obstacle_of_place(autosave, own), found)
-    is_restarted = stored.launcher == own.launcher != "" and stored.start < own.start
-    if autosave.is_stage or is_restarted:
+    if autosave.is_stage or own.is_restart_of(stored):
         blocking = [one for one in chosen if one.group != SOURCE or not autosave.is_stage]
         return Verdict(Obstacle.FACTS, blocking) if blocking else Verdict(None, found)
     if found:

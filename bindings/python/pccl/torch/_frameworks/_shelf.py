@@ -26,11 +26,25 @@ from .._directory._store import open_store
 from .._directory._team import Processes
 from .._training import _entry
 from . import _search, _start
-from ._experiment import experiment_of
-from ._facts import digest
+from ._experiment import experiment_of, is_of_samples
+from ._facts import NO_SAMPLES, digest
 from ._match import Obstacle, Program, Verdict, match
 from ._search import Found, Identity
-from ._training import BASE, EARLIER, HASH, LAUNCHED, OPTIMIZER, PROGRAM, TRAINING, Facts, Training, changes, differences, listed
+from ._training import (
+    BASE,
+    DATA,
+    EARLIER,
+    HASH,
+    LAUNCHED,
+    OPTIMIZER,
+    PROGRAM,
+    TRAINING,
+    Facts,
+    Training,
+    changes,
+    differences,
+    listed,
+)
 
 _OBSTACLES = {
     Obstacle.COMMAND: "it has another command",
@@ -100,6 +114,7 @@ class Shelf:
         origin: str = "",
         name: str | None = None,
         other_arguments: frozenset[str] = frozenset(),
+        is_unseeded: bool = False,
     ) -> None:
         """`settings` and `data` are hashes for `Identity`. `origin` is the name of the model with which the training began."""
         self._top = open_store(f"{root}/{TOP}")
@@ -113,7 +128,7 @@ class Shelf:
         def describe() -> tuple[Identity, Training]:
             count = stages.counts[self._key]
             own = {TRAINING: {"name": str(name), "number": str(count + 1)}, EARLIER: dict(stages.hashes)}
-            training = _start.describe(os.path.dirname(self._top.root), facts | own)
+            training = _start.describe(os.path.dirname(self._top.root), facts | own, is_unseeded)
             return Identity(digest(settings, count), training.command, data), training
 
         self._identity: Identity
@@ -142,7 +157,9 @@ class Shelf:
     def _verdicts(self, previewed: Facts) -> list[tuple[Found, Verdict]]:
         """The furthest comes first."""
         facts = previewed | self._training.facts | {HASH: self._identity._asdict()}
-        program = Program(dataclasses.replace(self._training, facts=facts), not self._identity.data, self._other_arguments)
+        is_hidden = any(text.strip('"') in (NO_SAMPLES, "") for text in facts.get(DATA, {}).values())
+        training = dataclasses.replace(self._training, facts=facts)
+        program = Program(training, not self._identity.data, self._other_arguments, is_hidden)
         ordered = sorted(self._found, key=lambda one: (one.entry.progress, one.entry.head.get("time", 0)), reverse=True)
         return [(one, match(one.autosave, program)) for one in ordered]
 
@@ -206,9 +223,11 @@ class Shelf:
         steps = ["its own command"] if verdict.obstacle is Obstacle.COMMAND else []
         steps += ["the earlier values"] if verdict.obstacle is Obstacle.FACTS else []
         steps += [] if aside.autosave.is_in_own_directory else [f"the directory {os.path.dirname(os.path.dirname(aside.run))}"]
+        has_other_samples = any(is_of_samples(one.group, one.name) for one in verdict.differences)
+        advice = ". If the script shuffles or splits its data, that needs a fixed seed" if has_other_samples else ""
         _tell(
             f"the program starts anew, and leaves the unfinished run in {url} as it is: {why}. "
-            f"To resume that run at {aside.entry.where()}, start the program with {' and '.join(steps)}"
+            f"To resume that run at {aside.entry.where()}, start the program with {' and '.join(steps)}{advice}"
         )
 
     def _open(self, changed: str) -> None:

@@ -10,9 +10,9 @@ import pathlib
 import re
 
 from ... import _runner
-from ._experiment import is_seed
+from ._experiment import CONTENT, is_id
 from ._facts import command_hash, command_words, digest, of_program, written_text
-from ._training import ARGUMENT, BASE, DATA_MODULE, HYDRA, HYPERPARAMETER, MODEL, STAMP, TRAINER, Facts, Training
+from ._training import ARGUMENT, BASE, DATA_MODULE, HYDRA, HYPERPARAMETER, MODEL, ORIGIN, STAMP, TRAINER, Facts, Training, is_seed
 
 _ARRAY_INDICES = (
     "SLURM_ARRAY_TASK_ID",
@@ -54,7 +54,7 @@ def weights_at(path: str) -> str:
 
 def _bases_in(facts: Facts) -> dict[str, str]:
     """Maps the facts that name a local model to those paths."""
-    paths = {f"{MODEL} name": facts.get(MODEL, {}).get("name", "")}
+    paths = {ORIGIN: facts.get(MODEL, {}).get("name", "")}
     for group in (HYPERPARAMETER, DATA_MODULE, HYDRA):
         texts = facts.get(group, {}).items()
         paths |= {
@@ -70,7 +70,9 @@ def _drawn_in(facts: Facts) -> list[str]:
             can_be_drawn = (is_seed(name) and text.isdecimal() and text != _DEFAULT_SEED) or (
                 text[:1] == '"' and STAMP.search(text)
             )
-            if can_be_drawn and not re.search(rf"(?<![\w.]){re.escape(text.strip(chr(34)))}(?!\w|\.\d)", written):
+            if (can_be_drawn or is_id(name, text)) and not re.search(
+                rf"(?<![\w.]){re.escape(text.strip(chr(34)))}(?!\w|\.\d)", written
+            ):
                 drawn.append(f"{group} {name}")
     return drawn
 
@@ -86,8 +88,8 @@ def recipe_hash(directory: str) -> str:
     return digest(_WORKERS.sub("", "\0".join(map(without_base, command_words()))))
 
 
-def describe(directory: str, facts: Facts) -> Training:
-    """Adds the facts of the program to those that its framework knows."""
+def describe(directory: str, facts: Facts, is_unseeded: bool = False) -> Training:
+    """Adds the facts of the program to those that its framework knows. `is_unseeded`: it has made its data without a seed."""
     facts = of_program() | facts
     bases = {subject: weights for subject, path in _bases_in(facts).items() if (weights := weights_at(path))}
     return Training(
@@ -98,5 +100,5 @@ def describe(directory: str, facts: Facts) -> Training:
         array_index=next(filter(None, map(os.environ.get, _ARRAY_INDICES)), ""),
         launcher=digest(file) if (file := _runner.leave_file()) else "",
         start=_runner.earlier_starts(),
-        drawn=_drawn_in(facts),
+        drawn=_drawn_in(facts) + [CONTENT] * is_unseeded,
     )

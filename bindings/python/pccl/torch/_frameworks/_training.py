@@ -31,6 +31,8 @@ BASE = "the weights at"
 HASH = "the hash of the"
 """Autosaves of the releases 2.5 and 2.6 lack some facts, and have hashes of them in their identity."""
 
+ORIGIN = f"{MODEL} name"
+"""The fact that names the base model of Transformers."""
 LAUNCHED = "command under pccl-run"
 """A fact of the group `PROGRAM`."""
 STAMP = re.compile(r"\d\d[-_:]?\d\d[-_:]?\d\d")
@@ -58,7 +60,7 @@ class Training:
     start: int = 0
     """How often that `pccl-run` had started the program before."""
     drawn: list[str] | None = None
-    """The seeds and stamps that appear nowhere in the command, the environment or the files. None: the autosave does not tell."""
+    """The facts that the program seems to draw at each start. None: the autosave does not tell."""
 
     def has_command_of(self, other: Training) -> bool:
         return self.command == other.command or self.recipe == other.recipe != ""
@@ -67,6 +69,9 @@ class Training:
         """The words that `pccl-run --share` has started count too, such as the arguments of a shell script."""
         launched = {one.facts.get(PROGRAM, {}).get(LAUNCHED) or None for one in (self, other)} - {None}
         return self.recipe == other.recipe != "" or (self.command == other.command and len(launched) < 2)
+
+    def is_restart_of(self, other: Training) -> bool:
+        return self.launcher == other.launcher != "" and self.start > other.start
 
     def has_index_of(self, other: Training) -> bool:
         return self.array_index is None or other.array_index is None or self.array_index == other.array_index
@@ -114,23 +119,34 @@ def changes(stored: Facts, own: Facts) -> list[Difference]:
     ]
 
 
+def is_seed(name: str) -> bool:
+    return bool(re.search(r"(?i)(seed|random_state)$", name))
+
+
 def _other_numbers(then: str, now: str) -> set[tuple[str, str]]:
     pairs = zip(re.findall(r"\d+", then), re.findall(r"\d+", now), strict=False)
     return {pair for pair in pairs if pair[0] != pair[1]}
 
 
 def differs_only_in_stamp(one: Difference) -> bool:
-    return bool(STAMP.search(one.now)) and re.sub(r"\d+", "0", one.then) == re.sub(r"\d+", "0", one.now)
+    """A number is a stamp only if it is long and not round, and neither a seed nor a setting of the framework."""
+    if one.now.startswith('"'):
+        return bool(STAMP.search(one.now)) and re.sub(r"\d+", "0", one.then) == re.sub(r"\d+", "0", one.now)
+    is_free = one.group in (HYPERPARAMETER, DATA_MODULE, HYDRA) and not is_seed(one.name)
+    return is_free and all(re.fullmatch(r"\d{7,}(?<!000)", text) for text in (one.then, one.now))
 
 
 def differences(stored: Training, own: Training) -> list[Difference]:
     """Leaves out what only says where a training runs: the path of an equal base, and values that repeat the directory's name."""
-    bases = stored.facts.get(BASE, {}).keys() & own.facts.get(BASE, {}).keys()
+    bases = {name for name, _ in stored.facts.get(BASE, {}).items() & own.facts.get(BASE, {}).items()}
+    found = changes(stored.facts, own.facts)
     of_directory = _other_numbers(stored.directory, own.directory)
 
     def is_of_place(one: Difference) -> bool:
         if one.group == PROGRAM:
             return stored.recipe == own.recipe != ""
+        if one.group == BASE:  # a hyperparameter can name a file that the training itself writes
+            return one.name != ORIGIN and one.name not in (other.subject for other in found)
         return one.subject in bases or (differs_only_in_stamp(one) and _other_numbers(one.then, one.now) <= of_directory)
 
-    return [one for one in changes(stored.facts, own.facts) if not is_of_place(one)]
+    return [one for one in found if not is_of_place(one)]

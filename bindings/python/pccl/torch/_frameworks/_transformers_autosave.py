@@ -24,7 +24,7 @@ from .._callbacks import Callback
 from .._loop._data_check import read_data
 from .._loop._data_order import length_of
 from ._experiment import ARGUMENTS
-from ._facts import digest, flat, of_model, of_optimizers, shapes_of
+from ._facts import digest, first_seed, flat, of_model, of_optimizers, shapes_of
 from ._patches import replaced
 from ._shelf import Shelf, found_for_command, refuse, stage_of, stages
 from ._training import ADAPTER, ARGUMENT, CONFIGURATION, DATA, MODEL, TRAINER, Facts
@@ -80,7 +80,8 @@ def _refuse_trained_start(model: Any, shown: Collection[str]) -> None:
 
 @functools.cache
 def install(kind: Any) -> None:
-    """A Trainer without such a callback behaves as before."""
+    """A Trainer without such a callback behaves as before. The callback is made before its Trainer, which sets a seed."""
+    first_seed()
     PATCHES.apply("resumption", kind, sys.modules[__name__])
 
 
@@ -100,9 +101,8 @@ def _shelf(trainer: Any, name: str | None) -> Shelf:
     facts = _facts_of(trainer, origin) | {DATA: {"length": str(length_of(rows.dataset)), "content": known}}
     fields = dataclasses.fields(importlib.import_module("transformers").TrainingArguments)
     others = frozenset(field.name for field in fields).difference(ARGUMENTS)
-    return Shelf(
-        trainer.args.output_dir, digest(name, settings, model, length_of(rows.dataset)), known, facts, origin, name, others
-    )
+    of_settings = digest(name, settings, model, length_of(rows.dataset))
+    return Shelf(trainer.args.output_dir, of_settings, known, facts, origin, name, others, is_unseeded=first_seed() is None)
 
 
 def _facts_of(trainer: Any, origin: str) -> Facts:
