@@ -78,7 +78,8 @@ def test_unchanged_trainer_survives_and_exports_one_model(kind, launch, host, tm
     (tmp_path / "slow").unlink()
     assert sum(one.ends().count("batch\n") for one in again) < 300
     assert all(20 < int(one.find(r"(\d+) % of the run's samples")) < 80 for one in again)
-    late = launch(*printed, at="b")  # without a master
+    finished = {path.parent.name for path in tmp_path.glob("b/out/*/_pccl")}
+    late = launch(*printed, at="b", STAMP=min(finished, default=""))  # in the run's directory, and without a master
     assert "batch\n" not in late.ends()
     assert all(pathlib.Path(one.find("the final model is in (.*), and")).exists() for one in (*again, late))
     assert len({one.find("\nexport .*") for one in (*again, late)}) == 1
@@ -348,7 +349,8 @@ def test_finished_run_is_reused_only_with_equal_facts(kind, launch, tmp_path, ca
     results = re.findall(r"\nstart \d+: (\d+) batches, (.*)", text)
     assert [{"0": 0, "8": 8}.get(batches, "some") for batches, _ in results] == [one[-1] for one in starts], text
     assert results[0][1] == results[1][1]
-    assert "seed is 2 instead of 1" in text and "the optimizer's lr is 0.02 instead of 0.01" in text
+    assert "seed is 2 instead of 1" in text and "the optimizer's lr is 0.03 instead of 0.02" in text
+    assert "it has finished in the directory of an earlier start" in text
     assert re.search("without the checkpoint .*: the file train.py has changed", text)
     assert "since this training's checkpoint was saved, the file train.py has changed" in text
     _command.main(["list", str(home / "job-4815163")])

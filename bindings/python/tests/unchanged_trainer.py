@@ -30,7 +30,7 @@ if kind == "transformers":
         def train(self):
             return super().train(resume_from_checkpoint=None)
 
-    dated = f"{directory}/{time.strftime('%Y%m%d-%H%M%S')}"
+    dated = f"{directory}/{os.environ.get('STAMP') or time.strftime('%Y%m%d-%H%M%S')}"
     arguments = transformers.TrainingArguments(dated, max_steps=300, save_strategy="no", use_cpu=True, disable_tqdm=True)
     Subclass(net, arguments, train_dataset=data).train()
 else:
