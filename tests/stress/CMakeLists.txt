@@ -4,13 +4,15 @@ if(NOT TARGET pccl_common)
 endif()
 find_package(CLI11 REQUIRED)
 
-add_executable(pccl-churn churn/main.cc churn/auto_trainer.cc churn/conductor.cc churn/diloco_trainer.cc churn/lineage_trainer.cc churn/trainer.cc)
+add_executable(pccl-churn churn/main.cc churn/auto_trainer.cc churn/conductor.cc churn/diloco_trainer.cc churn/lineage_trainer.cc
+                          churn/master_process.cc churn/trainer.cc churn/usage.cc)
 target_include_directories(pccl-churn PRIVATE ${CMAKE_CURRENT_SOURCE_DIR})
 target_link_libraries(pccl-churn PRIVATE pccl_common CLI11::CLI11 Threads::Threads)
 
 add_test(NAME stress.churn COMMAND pccl-churn --minutes 1 --peers 5)
 add_test(NAME stress.churn_master_process COMMAND pccl-churn --minutes 0.25 --peers 3 --master-process)
-set_tests_properties(stress.churn stress.churn_master_process PROPERTIES LABELS stress TIMEOUT 150 PROCESSORS 2)
+add_test(NAME stress.churn_master_restart COMMAND pccl-churn --minutes 0.25 --endurance --rest-ms 20)
+set_tests_properties(stress.churn stress.churn_master_process stress.churn_master_restart PROPERTIES LABELS stress TIMEOUT 150 PROCESSORS 2)
 set_tests_properties(stress.churn_master_process PROPERTIES ENVIRONMENT "PCCL_LOCAL_LINKS=tcp;PCCL_IO_THREADS=4")
 
 # Outages, checkpoints and saves in a random order, with a state that a newcomer receives at once and with one that it fetches.

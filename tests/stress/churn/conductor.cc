@@ -1,6 +1,8 @@
 // The conductor has one thread. It polls the trainers' pipes and acts when the next action is due.
 #include "churn/conductor.h"
 
+#include "churn/master_process.h"
+#include "churn/usage.h"
 #include "common/child.h"
 #include "common/handles.h"
 
@@ -25,12 +27,16 @@ namespace {
 using Clock = std::chrono::steady_clock;
 using Millis = std::chrono::milliseconds;
 constexpr std::size_t kKeptWords = 40;
+/// In a shorter run, pools still fill in the second quarter, so growth is shown and not judged.
+constexpr double kMinutesToSettle = 20;
 
 struct Counts {
     std::uint64_t steps = 0;    ///< steps of the run: its highest revision
     std::uint64_t reports = 0;  ///< reports of steps by all trainers
     std::uint64_t kills = 0, stops = 0, leaves = 0, removed = 0, joins = 0, aborts = 0;
     std::uint64_t hangs = 0, wrong = 0, crashes = 0;
+    std::uint64_t master_restarts = 0;
+    std::uint64_t growing = 0;  ///< the number of watched values that have grown
 };
 
 struct Process {
@@ -56,6 +62,10 @@ public:
         auto next_action = begin + Millis(1000);
         auto next_line = begin;
         auto next_spawn = begin;
+        auto next_sample = begin;
+        auto next_restart = begin + Millis(3000);
+        // The last master lives for three quarters of the time, so that its growth can show.
+        const auto last_restart = begin + (end - begin) / 4;
         while (Clock::now() < end && counts_.hangs == 0) {
             read_pipes(Millis(10));
             reap();
@@ -69,11 +79,20 @@ public:
                 act();
                 next_action = Clock::now() + Millis(50 + random_() % 700);
             }
+            if (options_.endurance && Clock::now() >= next_restart && next_restart < last_restart) {
+                restart_master();
+                next_restart = Clock::now() + Millis(8 * options_.heartbeat_timeout_ms + random_() % 5000);
+            }
+            if (options_.endurance && Clock::now() >= next_sample) {
+                sample_usage();
+                next_sample += Millis(1000);
+            }
             if (Clock::now() >= next_line) {
                 print_progress(std::chrono::duration<double>(Clock::now() - begin).count());
                 next_line = Clock::now() + Millis(::isatty(STDOUT_FILENO) != 0 ? 200 : 5000);
             }
         }
+        if (options_.endurance) judge_usage();
         end_all();
         return report();
     }
@@ -82,25 +101,55 @@ private:
     Options options_;
     std::mt19937_64 random_;
     std::optional<tools::Master> master_;
-    std::optional<tools::Child> master_process_;
+    std::optional<MasterProcess> master_process_;
     std::string address_;
     std::vector<std::unique_ptr<Process>> processes_;
     std::map<std::uint64_t, std::string> hashes_;  ///< hashes of the weights by revision; recent ones only
     std::vector<std::string> words_;               ///< descriptions of failures
     Counts counts_;
+    UsageHistory master_usage_;
+    UsageHistory steady_usage_;
+
+    /// In a test of endurance, the trainer of the first slot is never killed, stopped or asked to leave.
+    bool is_steady(const Process &process) const { return options_.endurance && process.slot == 0; }
+
+    void restart_master() {
+        check_master();
+        master_process_->restart();
+        master_usage_.clear();
+        ++counts_.master_restarts;
+    }
+
+    void check_master() {
+        if (master_process_->child().running()) return;
+        ++counts_.crashes;
+        words_.push_back("the master " + tools::describe_status(*master_process_->child().status()));
+    }
+
+    void sample_usage() {
+        master_usage_.sample(master_process_->child().pid());
+        for (const auto &process : processes_) {
+            if (is_steady(*process)) steady_usage_.sample(process->child.pid());
+        }
+    }
+
+    void judge_usage() {
+        const std::pair<const char *, const UsageHistory &> watched[] = {{"the last master", master_usage_},
+                                                                         {"the trainer that is never killed", steady_usage_}};
+        for (const auto &[name, history] : watched) {
+            std::printf("\n%s", history.table(name).c_str());
+            if (options_.minutes < kMinutesToSettle) continue;
+            for (const std::string &value : history.growing()) {
+                ++counts_.growing;
+                words_.push_back(std::string(name) + " has grown in " + value);
+            }
+        }
+    }
 
     void start_master() {
         std::uint16_t port = 0;
-        if (options_.master_process) {
-            master_process_ = tools::Child::spawn(
-                {tools::self_path(), "--serve-master", "--heartbeat-timeout-ms", std::to_string(options_.heartbeat_timeout_ms)},
-                {.capture_stdout = true, .pipe_stdin = false, .stderr_file = {}});
-            std::FILE *out = ::fdopen(::dup(master_process_->output()), "r");
-            unsigned number = 0;
-            if (out == nullptr || std::fscanf(out, "%u", &number) != 1)
-                throw std::runtime_error("the master process did not start");
-            std::fclose(out);
-            port = static_cast<std::uint16_t>(number);
+        if (options_.master_process || options_.endurance) {
+            port = master_process_.emplace(options_).port();
         } else {
             tools::require("pcclInit", pcclInit());
             pcclMasterConfig_t config{};
@@ -120,10 +169,12 @@ private:
         auto process = std::make_unique<Process>();
         process->slot = static_cast<int>(std::ranges::find(taken, false) - taken.begin());
         process->last_step = Clock::now();
-        process->child =
-            tools::Child::spawn({tools::self_path(), "--trainer", address_, "--slot", std::to_string(process->slot), "--seed",
-                                 std::to_string(random_()), "--abort-every-ms", std::to_string(options_.abort_every_ms)},
-                                {.capture_stdout = true, .pipe_stdin = false, .stderr_file = {}});
+        std::vector<std::string> command{tools::self_path(), "--trainer", address_, "--slot", std::to_string(process->slot)};
+        command.insert(command.end(), {"--seed", std::to_string(random_()), "--rest-ms", std::to_string(options_.rest_ms)});
+        command.insert(command.end(), {"--abort-every-ms", std::to_string(options_.abort_every_ms)});
+        // The steady trainer has links with TLS and links through shared memory.
+        if (options_.endurance && !is_steady(*process) && random_() % 3 != 0) command.emplace_back("--tcp-links");
+        process->child = tools::Child::spawn(command, {.capture_stdout = true, .pipe_stdin = false, .stderr_file = {}});
         processes_.push_back(std::move(process));
     }
 
@@ -238,7 +289,7 @@ private:
         std::vector<Process *> stopped;
         std::vector<Process *> joining;
         for (const auto &process : processes_) {
-            if (process->doomed) continue;
+            if (process->doomed || is_steady(*process)) continue;
             if (process->stopped) stopped.push_back(process.get());
             if (process->steps) well.push_back(process.get());
             if (!process->stopped && !process->steps) joining.push_back(process.get());
@@ -252,7 +303,7 @@ private:
             ++counts_.kills;
             return kill(*joining[random_() % joining.size()]);
         }
-        if (well.size() <= 2) return;
+        if (well.size() <= (options_.endurance ? 1 : 2)) return;
         Process &victim = *well[random_() % well.size()];
         if (dice < 60) {
             ++counts_.kills;
@@ -308,12 +359,9 @@ private:
     void end_master() {
         master_.reset();
         if (!master_process_) return;
-        if (!master_process_->running()) {
-            ++counts_.crashes;
-            words_.push_back("the master " + tools::describe_status(*master_process_->status()));
-        }
-        master_process_->signal(SIGTERM);
-        if (!master_process_->wait(Millis(10000))) {
+        check_master();
+        master_process_->child().signal(SIGTERM);
+        if (!master_process_->child().wait(Millis(10000))) {
             ++counts_.hangs;
             words_.emplace_back("the master does not end");
         }
@@ -327,13 +375,14 @@ private:
             {"left", counts_.leaves},     {"removed", counts_.removed},
             {"joins", counts_.joins},     {"aborts", counts_.aborts},
             {"hangs", counts_.hangs},     {"wrong sums", counts_.wrong},
-            {"crashes", counts_.crashes},
+            {"crashes", counts_.crashes}, {"master restarts", counts_.master_restarts},
         };
         for (const auto &[name, value] : rows)
             std::printf("  %-16s %8llu\n", name, static_cast<unsigned long long>(value));
         for (const std::string &words : words_)
             std::printf("  ! %s\n", words.c_str());
-        const bool good = counts_.hangs == 0 && counts_.wrong == 0 && counts_.crashes == 0 && counts_.steps > 0;
+        const bool good =
+            counts_.hangs == 0 && counts_.wrong == 0 && counts_.crashes == 0 && counts_.growing == 0 && counts_.steps > 0;
         std::printf("  seed %llu: %s\n", static_cast<unsigned long long>(options_.seed), good ? "good" : "BAD");
         return good ? 0 : 1;
     }
@@ -342,23 +391,5 @@ private:
 }  // namespace
 
 int conduct(const Options &options) { return Conductor(options).run(); }
-
-int serve_master(const Options &options) {
-    sigset_t signals;
-    sigemptyset(&signals);
-    sigaddset(&signals, SIGTERM);
-    ::pthread_sigmask(SIG_BLOCK, &signals, nullptr);
-    tools::require("pcclInit", pcclInit());
-    pcclMasterConfig_t config{};
-    tools::require("pcclMasterConfigInit", pcclMasterConfigInit(&config));
-    config.listen_address = "127.0.0.1:0";
-    config.heartbeat_timeout_ms = options.heartbeat_timeout_ms;
-    const tools::Master master = tools::Master::start(config);
-    std::printf("%u\n", master.port);
-    std::fflush(stdout);
-    int received = 0;
-    ::sigwait(&signals, &received);
-    return 0;
-}
 
 }  // namespace pccl::churn

@@ -3,6 +3,7 @@
 #include "churn/conductor.h"
 #include "churn/diloco_trainer.h"
 #include "churn/lineage_trainer.h"
+#include "churn/master_process.h"
 #include "churn/options.h"
 #include "churn/trainer.h"
 
@@ -22,6 +23,10 @@ int main(int argc, char **argv) {
     app.add_option("--peers", options.peers, "trainers at a time")->check(CLI::Range(3, 60))->capture_default_str();
     app.add_option("--seed", options.seed, "seed of the actions; printed at the end");
     app.add_flag("--master-process", options.master_process, "run the master in a separate process");
+    app.add_flag("--endurance", options.endurance,
+                 "restart the master, use TLS links, and fail if the memory, threads or descriptors of the master or of a "
+                 "trainer that is never killed grow; growth is judged from 20 minutes on");
+    app.add_option("--rest-ms", options.rest_ms, "pause of each trainer after a step");
     app.add_option("--heartbeat-timeout-ms", options.heartbeat_timeout_ms, "silence after which a trainer is removed")
         ->capture_default_str();
     app.add_option("--abort-every-ms", options.abort_every_ms, "mean time between two aborts at each trainer (100); 0: none")
@@ -29,13 +34,15 @@ int main(int argc, char **argv) {
     app.add_option("--trainer", options.trainer_master, "run as a trainer of this master")->group("");
     app.add_option("--slot", options.slot)->group("");
     app.add_option("--master-limit-ms", options.master_limit_ms)->group("");
-    app.add_option("--rest-ms", options.rest_ms)->group("");
     app.add_option("--checkpoint", options.checkpoint)->group("");
     app.add_option("--load", options.load)->group("");
     app.add_option("--parameters", options.parameters)->group("");
     app.add_flag("--diloco", options.diloco)->group("");
     app.add_flag("--auto-diloco", options.auto_diloco)->group("");
     app.add_flag("--serve-master", options.serve_master)->group("");
+    app.add_flag("--tcp-links", options.tcp_links)->group("");
+    app.add_option("--journal", options.journal)->group("");
+    app.add_option("--port", options.port)->group("");
     CLI11_PARSE(app, argc, argv);
     if (options.trainer_master.empty() && app.count("--abort-every-ms") == 0) options.abort_every_ms = 100;
     try {

@@ -11,6 +11,7 @@ struct Options {
     int peers = 5;
     std::uint64_t seed = 0;
     bool master_process = false;
+    bool endurance = false;  ///< restart the master, spare one trainer, and watch what both use
     std::uint32_t heartbeat_timeout_ms = 1500;
     int hang_s = 20;
     int abort_every_ms = 0;  ///< the mean time between two aborts at each trainer; 0: none
@@ -23,7 +24,10 @@ struct Options {
     std::size_t parameters = 1'100'000;  ///< of that trainer
     bool diloco = false;                 ///< the trainer is that of diloco_trainer.h
     bool auto_diloco = false;            ///< the trainer is that of auto_trainer.h
+    bool tcp_links = false;              ///< the trainer uses no shared memory
     bool serve_master = false;           ///< this process is the separate master
+    std::string journal;                 ///< the journal of that master
+    std::uint16_t port = 0;              ///< the port of that master
 };
 
 }  // namespace pccl::churn

@@ -143,6 +143,7 @@ private:
         config.master_address = options_.trainer_master.c_str();
         config.master_limit_ms = options_.master_limit_ms;
         config.p2p_connection_pool_size = static_cast<std::uint32_t>(random_() % 4);
+        if (options_.tcp_links) config.local_links = pcclLocalLinksTcp;
         config.site =
             random_() % 4 == 0 ? "second" : "first";  // so operations are hierarchical in some views, and flat in others
         pcclComm_t *comm = nullptr;
