@@ -454,10 +454,6 @@ class Model:
     def names(self) -> list[str]:
         return [mirror.name for mirror in self.trained]
 
-    def is_copied_from_gpu(self) -> bool:
-        """Whether trained tensors are on a GPU that the library cannot use."""
-        return any(mirror.local.is_cuda and not is_accessible(mirror.local) for mirror in self.trained)
-
     def can_arrange(self, names: list[str], completes: bool) -> bool:
         """Whether exactly these tensors can be the trained ones. `completes`: trained tensors may be missing among them."""
         wanted, now = set(names) - {"nothing"}, set(self.names()) - {"nothing"}

@@ -18,10 +18,11 @@ from .. import _pccl
 from .._arguments import OfThisProcess, flag, integer, number, optional_instance, path as path_of, seconds
 from .._communicator import Communicator
 from .._descriptors import QuantizationOptions, reduce_spec
-from .._enums import Attribute, DeviceType, LossPolicy, Method, OuterOptimizer, ReduceAlgorithm, ReduceOp, Result
+from .._enums import Attribute, LossPolicy, Method, OuterOptimizer, ReduceAlgorithm, ReduceOp, Result
 from .._errors import PCCLError
 from ._arguments import Parameters, library_settings
 from ._state import _dcp, _state_bytes
+from ._state._outer_device import outer_state_device
 from ._island import Island, IslandError
 from ._masters import Masters, hook_of, layers_of, masters_of
 from ._model import Additions, Choice, Model
@@ -175,8 +176,8 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         is_auto = given.get("outer_optimizer") == OuterOptimizer.AUTO
         given["reduce"] = wire.reduce_spec()
         inner = None if communicator is None or self._METHOD == Method.LOCAL else communicator._communicator
-        if given.get("outer_state_device") and self._model.is_copied_from_gpu():
-            given["outer_state_device"] = int(DeviceType.CPU)
+        if given.get("outer_state_device"):
+            given["outer_state_device"] = int(outer_state_device(settings["outer_state_device"], (mirror.local for mirror in self._model.trained)))
         self._model.by_ranges &= not given.get("outer_state_device")
         traits = TRAITS[self._METHOD]
         setup = Setup(self._METHOD, inner, given, is_auto, traits.takes_any_layout and model.leave)

@@ -19,7 +19,7 @@ import torch.distributed as dist
 
 from ... import _pccl
 from .._model import local_part
-from .._state._trained import held_by
+from .._state._trained import of_program
 
 SMALL_BYTES = 16 << 20
 """A copy of this size needs no budget."""
@@ -57,8 +57,7 @@ def growth_of(module: object, optimizers: list[Any], has_outer: bool) -> int:
     """The bytes that training will still fill: the outer state, and on the host the gradients and two moments.
 
     Among processes with copies of a parameter, only the first has its outer state."""
-    parameters = module.parameters() if isinstance(module, torch.nn.Module) else held_by(optimizers)
-    tensors = [one for one in parameters if one.requires_grad and not torch.nn.parameter.is_lazy(one)]
+    tensors = of_program(module, optimizers)
     is_first = not (dist.is_available() and dist.is_initialized()) or dist.get_rank() == 0
     with_state = {id(one) for optimizer in optimizers for one in getattr(optimizer, "state", ())}
 

@@ -17,9 +17,9 @@ import torch
 
 from ..._arguments import flag, integer, number, optional_path, shown
 from ..._communicator import Communicator
+from ..._enums import DeviceType
 from ..._errors import PCCLError
 from ..._serving import _tell
-from ..._tensors import is_accessible
 from .._base import _launcher, _versions
 from .._base._termination import ignoring_dead_workers, shield_forked_workers, shield_process
 from .._directory._budget import Budget, growth_of
@@ -28,6 +28,7 @@ from .._methods import AutoDiLoCo, DiLoCo, Local
 from .._model import Additions, reshard
 from .._state import _trained
 from .._state._optimizer_kinds import is_adaptive
+from .._state._outer_device import outer_state_device
 from .._state._step_rates import can_scale
 from .._trainer import Trainer, TrainerStatus, call_with_additions
 from .._training import _entry
@@ -216,9 +217,8 @@ class Participant:
         self._expects_unfreezing = "share_frozen" not in settings
         self._entry = None if make is Local else _entry.way_in(model, master, communicator, island)
         way: dict[str, Any] = {"island" if isinstance(self._entry, Island) else "communicator": self._entry}
-        is_on_gpu = settings.get("outer_state_device") not in (None, "cpu")
-        is_on_gpu = is_on_gpu and all(map(is_accessible, _trained.held_by(optimizers)))
-        is_elsewhere = settings.get("state_file") or is_on_gpu
+        outer_device = outer_state_device(settings.get("outer_state_device"), _trained.of_program(model, optimizers))
+        is_elsewhere = settings.get("state_file") or outer_device != DeviceType.CPU
         self._budget = Budget(growth_of(model, optimizers, has_outer=make is not Local and not is_elsewhere))
         self._budget.await_room()
         self.method: Trainer = _make_trainer(make, model, self._additions(model, optimizers), way | settings)

@@ -20,6 +20,12 @@ def held_by(optimizers: list[Any]) -> list[torch.Tensor]:
     return list({id(one): one for group in groups for one in group["params"]}.values())
 
 
+def of_program(model: object, optimizers: list[Any]) -> list[torch.Tensor]:
+    """Returns the tensors that the program trains: those of its module, or those of its optimizers if it has no module."""
+    parameters = model.parameters() if isinstance(model, torch.nn.Module) else held_by(optimizers)
+    return [one for one in parameters if one.requires_grad and not torch.nn.parameter.is_lazy(one)]
+
+
 def outside(model: torch.nn.Module, optimizers: list[Any]) -> list[tuple[str, torch.Tensor]]:
     """The parameters of the optimizers that the module does not have. Masters of the module's parameters are not among them."""
     own, held = {id(one): one for one in model.parameters()}, held_by([one for one in optimizers if masters_of(one) is None])
