@@ -10,6 +10,11 @@ endforeach()
 string(SHA256 shared_hash ${shared_text})
 string(SUBSTRING ${shared_hash} 0 12 shared_hash)
 set(PCCL_DEVICE_BUILD "${PROJECT_VERSION}-${shared_hash}")
+# Some targets do not build the GPU library. One of an earlier build would be refused, so it is removed.
+if(NOT PCCL_DEVICE_BUILD STREQUAL PCCL_LAST_DEVICE_BUILD)
+  file(REMOVE ${CMAKE_LIBRARY_OUTPUT_DIRECTORY}/libpccl_cuda.so)
+  set(PCCL_LAST_DEVICE_BUILD ${PCCL_DEVICE_BUILD} CACHE INTERNAL "The value of PCCL_DEVICE_BUILD at the last configuration")
+endif()
 target_compile_definitions(pccl_device PRIVATE PCCL_DEVICE_BUILD="${PCCL_DEVICE_BUILD}")
 
 # NVIDIA GPUs. The CUDA runtime is linked statically, so the library needs nothing but NVIDIA's driver, which it loads itself. It

@@ -8,7 +8,7 @@
 
 namespace pccl::device {
 
-Result<std::unique_ptr<Queue>> make_queue(Place place) { return make_checked_queue(place.device); }
+Result<std::unique_ptr<Queue>> make_queue(Place place, AuditsWait where) { return make_checked_queue(place.device, where); }
 
 Status copy_now(void *to, const void *from, std::size_t bytes) {
     if (bytes == 0) return {};

@@ -93,7 +93,8 @@ public:
 
     /// The end of the work that the queue holds now.
     virtual Mark mark() = 0;
-    /// True if the queue has passed the mark. Error: the queue has failed; the text names the driver's error.
+    /// True if the queue has passed the mark. Error: the queue has failed; the text names the driver's error. Another thread can
+    /// queue work meanwhile, but must not call mark() or passed().
     virtual Result<bool> passed(Mark mark) = 0;
     /// Calls `then` on a thread of the driver when the queue passes its present end, or has failed. `then` must return soon and
     /// must not call the device.

@@ -64,9 +64,7 @@ TEST_F(DeviceLoaderDeathTest, LibraryForCudaLoadsWithoutAGpu) {
 
 TEST_F(DeviceLoaderDeathTest, KnowsGpuMemoryThatItCannotUse) {
     if (access("/dev/nvidiactl", F_OK) == 0) GTEST_SKIP() << "this machine has a GPU";
-    // `make test` does not build libpccl_cuda.so, so the folder can have one of an earlier build.
-    EXPECT_EXIT(find_gpu_memory(), testing::ExitedWithCode(0),
-                "libpccl_cuda.so, which cannot be loaded|no GPU can be used|libpccl_cuda.so is of build");
+    EXPECT_EXIT(find_gpu_memory(), testing::ExitedWithCode(0), "libpccl_cuda.so, which cannot be loaded|no GPU can be used");
 }
 
 }  // namespace

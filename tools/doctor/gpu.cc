@@ -4,6 +4,7 @@
 #include <dlfcn.h>
 #include <sys/utsname.h>
 
+#include <algorithm>
 #include <array>
 #include <cstdio>
 #include <cstdlib>
@@ -27,18 +28,19 @@ bool has_nvidia_driver() {
 
 Finding check_kernels(const device::Driver &driver, int number) {
     const Time begin = monotonic_now();
-    if (const Status passed = device::check_again(number); !passed) return {Grade::warning, "GPU", passed.what(), kOtherwise};
+    if (const Status passed = device::check_everything(number); !passed)
+        return {Grade::warning, "GPU", passed.what(), kOtherwise};
     return {Grade::good, "GPU",
             "GPU " + std::to_string(number) + " (" + driver.describe(number) + ", driver " + driver.version() +
                 ") has the host's results and waits for its streams, checked in " + to_string(monotonic_now() - begin),
             ""};
 }
 
-/// What bindings/python/pccl/torch/_gpu_trial.py has printed.
+/// The result of bindings/python/pccl/torch/_gpu_trial.py, which prints each value behind a word that names it.
 struct Training {
-    std::string way;     ///< "direct", "copied" or "skipped"; otherwise it has failed
+    std::string way;     ///< "direct", "copied" or "skipped"; empty if the training has failed
     std::string result;  ///< the digest and PyTorch's version, or the reason
-    std::string fault;   ///< the library's warning, if an audit has corrected a kernel
+    std::string fault;   ///< the fault of a kernel, which the host has corrected
 };
 
 /// `variables` go before the command. Python must not import from the current directory.
@@ -46,34 +48,42 @@ Training train(const std::string &variables) {
     const std::string command = variables + R"( timeout -s KILL 45 python3 -c '
 import importlib.util, sys
 sys.path[:] = filter(None, sys.path)
-if missing := [name for name in ("torch", "pccl") if not importlib.util.find_spec(name)]:
-    print("skipped", "python3 has no package", missing[0])
-else:
-    from pccl.torch._gpu_trial import main
-    main()
+try:
+    if missing := [name for name in ("torch", "pccl") if not importlib.util.find_spec(name)]:
+        print("skipped", "python3 has no package", missing[0])
+    else:
+        from pccl.torch._gpu_trial import main
+        main()
+except Exception as error:
+    print("failed", type(error).__name__ + ":", *str(error).split(), flush=True)
 ' 2>&1 </dev/null)";
     // NOLINTNEXTLINE(cert-env33-c, bugprone-command-processor): no part of it comes from outside
     std::FILE *const output = ::popen(command.c_str(), "r");
-    Training training{"", "it has printed nothing within 45 s", ""};
+    Training training;
+    std::string last_line = "it has printed nothing within 45 s";
     for (std::array<char, 2048> buffer{}; output && std::fgets(buffer.data(), buffer.size(), output);) {
         std::string line(buffer.data());
         line.erase(line.find_last_not_of('\n') + 1);
+        if (line.empty()) continue;
+        last_line = line;
         const std::string word = line.substr(0, line.find(' '));
-        if (line.find("has failed PCCL's check") != std::string::npos) training.fault = line;
-        if (word == "direct" || word == "copied" || word == "skipped")
-            training = {word, line.substr(word.size() + 1), training.fault};
-        else if (training.way.empty())
-            training.result = line;
+        const std::string value = line.substr(std::min(word.size() + 1, line.size()));
+        const bool is_way = word == "direct" || word == "copied" || word == "skipped";
+        if (is_way) training.way = word;
+        if (is_way || word == "failed") training.result = value;
+        if (word == "fault") training.fault = value;
     }
+    if (training.result.empty()) training.result = last_line;  // the process has crashed
     constexpr int kNotFound = 127;
     if (output && WEXITSTATUS(::pclose(output)) == kNotFound) return {"skipped", "there is no python3", ""};
     return training;
 }
 
+/// The two trainings run in turn, because a GPU in exclusive mode serves one process at a time.
 Finding check_training() {
-    const std::string quiet = "PCCL_LOG_LEVEL=WARN ";
-    auto through_host = std::async(std::launch::async, train, quiet + "PCCL_CUDA_LIBRARY=off");
-    const Training direct = train(quiet), copied = through_host.get();
+    const std::string quiet = "PCCL_LOG_LEVEL=OFF ";
+    const Training direct = train(quiet);
+    const Training copied = direct.way == "skipped" ? direct : train(quiet + "PCCL_CUDA_LIBRARY=off");
     const auto warning = [](const std::string &found, const char *remedy) {
         return Finding{Grade::warning, "training", found, remedy};
     };
@@ -100,7 +110,10 @@ std::vector<Finding> check_gpus() {
     std::string why;
     const device::Driver *const driver = device::driver(&why);
     if (!driver) return {{Grade::warning, "GPU", why, kOtherwise}};
-    std::vector<std::future<Finding>> checks;  // side by side, because one that does not end takes its whole limit
+    for (int number = 0; number < driver->devices(); ++number)
+        device::forget_checks(number);
+    const Finding training = check_training();  // before this process has a context on any GPU
+    std::vector<std::future<Finding>> checks;   // side by side, because one that does not end takes its whole limit
     checks.reserve(static_cast<std::size_t>(driver->devices()));
     for (int number = 0; number < driver->devices(); ++number)
         checks.push_back(std::async(std::launch::async, check_kernels, std::cref(*driver), number));
@@ -108,7 +121,7 @@ std::vector<Finding> check_gpus() {
     all.reserve(checks.size() + 1);
     for (auto &check : checks)
         all.push_back(check.get());
-    all.push_back(check_training());
+    all.push_back(training);
     return all;
 }
 

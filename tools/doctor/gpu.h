@@ -1,4 +1,4 @@
-// The check of this machine's GPUs: the one that a process runs before it first uses a GPU, and a short training with PyTorch.
+// The check of this machine's GPUs: a short training with PyTorch, and then the streams and every kernel of each GPU.
 #pragma once
 
 #include <string>

@@ -4,8 +4,10 @@ import functools
 import importlib.util
 import os
 import pathlib
+import re
 import subprocess
 import sys
+import time
 
 import pytest
 import standin
@@ -80,19 +82,30 @@ def bits_of_the_host():
     return out.split()[1]
 
 
+def doctor(machine, **more):
+    """Returns the report of pccl-doctor. Its python3 has no PyTorch unless `more` provides one."""
+    environment = {**os.environ, **machine, "PATH": "/nowhere", **more}
+    done = subprocess.run([program("pccl-doctor"), "--master", "127.0.0.1:1"], env=environment, capture_output=True, text=True)
+    return done.stdout.split("paste these lines:")[1]
+
+
 @pytest.mark.parametrize("kernel", KERNELS)
 def test_wrong_kernel_is_named_with_its_gpu_and_driver(machine, kernel):
-    (said,) = checks(machine, 1, **fault("wrong", kernel))
+    (said,) = [line for line in doctor(machine, **fault("wrong", kernel, FAULTY_GPU=1)).splitlines() if "FAILED" in line]
     assert f"the kernel {KERNELS[kernel]} (" in said and "differs from the host's result" in said
     assert "GPU 1 (emulator" in said and "driver libcuda.so.1 for CUDA" in said
 
 
-def test_each_gpu_has_its_own_verdict_and_only_a_pass_is_remembered(machine):
-    bad, good = checks(machine, 0, 1, **fault("wrong", FAULTY_GPU=0))
-    assert "GPU 0" in bad and good.startswith("passed") and good != "passed with 0 launches"
-    remembered, repeated = checks(machine, 1, 0)
-    assert remembered == "passed with 0 launches" and repeated.startswith("passed") and repeated != remembered
-    assert checks(machine, 1, EMULATOR_DRIVER="99000") != [remembered], "another driver"
+def test_first_use_launches_no_kernel(machine):
+    assert checks(machine, 0, 1, **fault("fails")) == ["passed with 0 launches"] * 2
+
+
+def test_each_gpu_has_its_own_verdict_and_a_pass_of_the_streams_is_remembered(machine):
+    bad, good = checks(machine, 0, 1, **fault("no_wait", FAULTY_GPU=0))
+    assert "GPU 0" in bad and good.startswith("passed")
+    remembered, repeated = checks(machine, 1, 0, **fault("no_wait"))
+    assert remembered.startswith("passed") and "has ended too early" in repeated
+    assert "has ended too early" in checks(machine, 1, **fault("no_wait", DRIVER=99000))[0], "another driver"
 
 
 def test_check_needs_little_memory_and_a_full_gpu_is_no_verdict(machine):
@@ -104,21 +117,29 @@ def test_check_needs_little_memory_and_a_full_gpu_is_no_verdict(machine):
     ("faulty", "way", "words"),
     [
         ({}, "direct", None),
-        (fault("wrong", "Outer"), "copied", "differs from the host's result"),
+        (fault("wrong", "Outer"), "direct", "differs from the host's result"),
         (fault("no_wait"), "copied", "the wait for a program's stream has ended too early"),
-        (fault("fails", "Repack"), "copied", "cudaErrorLaunchFailure"),
-        (fault("hangs", "Repack"), "copied", "length 549) has not ended within 10s"),
+        (fault("hangs", "Repack"), "direct", "length 549) has not ended within 10s"),
         (fault("wrong", "Outer", FAULT_ABOVE=300), "direct", "the kernel outer (length"),
         (fault("wrong", "Repack", FAULT_ABOVE=18), "direct", "The host computes in its place"),
         (fault("wrong", "Unpack", FAULT_ABOVE=18), "direct", "The host computes in its place"),
     ],
-    ids=["none", "wrong", "no wait", "fails", "hangs", "long step", "long quantization", "long dequantization"],
+    ids=["none", "wrong", "no wait", "hangs", "long step", "long quantization", "long dequantization"],
 )
 def test_training_ends_with_the_bits_of_the_host(machine, faulty, way, words):
     out, err = finish(script(TRAINS, env={**machine, **faulty}))
     assert out.split()[:2] == [way, bits_of_the_host()], err
     warnings = [line for line in err.splitlines() if "has failed PCCL's check" in line]
     assert len(warnings) == bool(words) and all(words in line for line in warnings), err
+
+
+def test_start_after_a_failed_launch_trains_through_the_host(machine):
+    first = script(TRAINS, env={**machine, **fault("fails", "Outer")})
+    _, err = first.communicate(timeout=90)
+    assert first.returncode != 0 and re.search(r"the kernel outer \(operation \d+ on f32, length 9001\) has failed", err)
+    out, err = finish(script(TRAINS, env={**machine, **fault("fails", "Outer")}))
+    assert out.split()[:2] == ["copied", bits_of_the_host()]
+    assert err.count("has failed PCCL's check") == 1 and "in an earlier start" in err and "pccl-doctor" in err
 
 
 @pytest.mark.parametrize(("kind", "words"), [("fails", "cudaErrorLaunchFailure"), ("hangs", "has not ended within 30s")])
@@ -131,7 +152,7 @@ def test_long_launch_that_fails_or_never_ends_is_an_error(machine, kind, words):
         with pytest.raises(pccl.PCCLError, match={words!r}):
             with contextlib.closing(pccl._pccl.Trainer(None, test_cuda.Method.LOCAL, named, settings)) as trainer:
                 trainer.join(60)
-        assert (model.read() == 1).all()
+        assert {kind!r} == "fails" or (model.read() == 1).all()  # after a failed launch, CUDA reads nothing
     """
     finish(script(source, env={**machine, **fault(kind, "Outer", FAULT_ABOVE=300)}), limit=90)
 
@@ -149,37 +170,75 @@ def test_measurement_of_the_faster_processor_is_audited(machine):
     assert "the kernel combine (length 131072) has failed" in err
 
 
-def test_call_with_an_address_gets_an_error(machine):
-    source = f"""
-        import sys; sys.path.insert(0, {HERE!r})
-        import pccl, pytest, test_cuda
-        array = test_cuda.Array()
-        (master := pccl.MasterNode("127.0.0.1:0")).run()
-        with master, test_cuda.world(f"127.0.0.1:{{master.port}}", 2) as (member, _):
-            with pytest.raises(pccl.PCCLError, match="GPU 1 .* has failed PCCL's check: the kernel widen"):
-                member.all_reduce(array, array, op="SUM")
-            with pytest.raises(pccl.PCCLError, match="has failed PCCL's check"):
-                member.sync_shared_state(pccl.SharedState([pccl.TensorInfo(array, "w")]))
-    """
-    finish(script(source, env={**machine, **fault("wrong", "Widen")}))
+SUMS = f"""
+    import sys; sys.path.insert(0, {HERE!r})
+    import ctypes, os, pathlib, pccl, test_cuda
+    from concurrent.futures import ThreadPoolExecutor
+    calls, count = map(int, sys.argv[1:])
+    def add(member):
+        ones, sums = test_cuda.Array(count), test_cuda.Array(count)
+        for _ in range(calls):
+            member.all_reduce(ones, sums, op="SUM", timeout=60, reduce_on="device", algorithm="ring")
+            assert (sums.read() == 2).all()
+    (master := pccl.MasterNode("127.0.0.1:0")).run()
+    with master, test_cuda.world(f"127.0.0.1:{{master.port}}", 2) as members, ThreadPoolExecutor(2) as threads:
+        try:
+            list(threads.map(add, members))
+        except pccl.PCCLError as error:
+            print("error", error)
+    cuda = ctypes.CDLL(str(pathlib.Path(os.environ["PCCL_CUDA_LIBRARY"]).with_name("libcuda.so.1")))
+    print("launches", cuda.emulator_count(b"launch"))
+"""
 
 
-def test_doctor_checks_again_trains_and_ends_with_a_report(machine, tmp_path):
+def sums(machine, calls=3, count=1000, **more):
+    return finish(script(SUMS, calls, count, env={**machine, **more}), limit=90)
+
+
+def test_call_with_an_address_gets_an_error_from_wrong_streams(machine):
+    out, _ = sums(machine, **fault("no_wait"))
+    assert re.search("error .*GPU 1 .* has failed PCCL's check: the wait", out)
+
+
+def test_fault_of_an_unused_kernel_does_no_harm(machine):
+    out, err = sums(machine, **fault("fails", "Repack"))
+    assert "error" not in out and "PCCL's check" not in err
+    assert 0 < int(out.split()[-1]) < 60, "only the kernels of a sum of floats are checked"
+
+
+def test_call_with_an_address_goes_through_the_host_after_a_failed_launch(machine):
+    assert "cudaErrorLaunchFailure" in sums(machine, **fault("fails", "Combine"))[0]
+    out, err = sums(machine, **fault("fails", "Combine"))
+    assert out.split() == ["launches", "0"]
+    assert err.count("has failed PCCL's check") == 1 and "in an earlier start" in err and "cudaErrorLaunchFailure" in err
+
+
+def test_late_audit_leaves_the_heartbeats_running(machine):
+    """The master removes a peer after 10 s of silence, and the audited launch begins 14 s late."""
+    begin = time.monotonic()
+    out, err = sums(machine, count=40_000, **fault("late", "Combine", FAULT_ABOVE=300))
+    assert "error" not in out and "silent" not in err and "PCCL's check" not in err
+    assert time.monotonic() - begin > 14, "no launch was late"
+
+
+@pytest.fixture
+def with_torch(machine, tmp_path):
     (tmp_path / "sitecustomize.py").write_text("import standin; standin.load()")
     path = os.pathsep.join([str(tmp_path), HERE, os.environ.get("PYTHONPATH", "")])
-    with_torch = {"PATH": os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]]), "PYTHONPATH": path}
+    return {"PATH": os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]]), "PYTHONPATH": path}
 
-    def report(**more):
-        environment = {**os.environ, **machine, **with_torch, **more}
-        done = subprocess.run(
-            [program("pccl-doctor"), "--master", "127.0.0.1:1"], env=environment, capture_output=True, text=True
-        )
-        return done.stdout.split("paste these lines:")[1]
 
-    good = report()
-    assert (
-        good.count("ok: GPU") == 2
-        and f"ok: two peers have the same bits on the GPU as through the host: {bits_of_the_host()}" in good
-    )
-    bad = report(**fault("wrong", "Scatter", FAULTY_GPU=1))
-    assert "ok: GPU 0" in bad and "FAILED: GPU 1" in bad and "FAILED: PyTorch's tensors are copied through the host" in bad
+def test_doctor_reports_a_fault_and_clears_it_in_exclusive_mode(machine, with_torch, tmp_path):
+    bad = doctor(machine, **with_torch, **fault("wrong", "Outer", FAULTY_GPU=1, FAULT_ABOVE=300))
+    assert "ok: GPU 0" in bad and re.search("FAILED: GPU 1 .* the kernel outer .length", bad)
+    assert "in an earlier start" in checks(machine, 1)[0]
+    good = doctor(machine, **with_torch, EMULATOR_EXCLUSIVE=str(tmp_path / "lock"))
+    assert good.count("ok: GPU") == 2
+    assert f"ok: two peers have the same bits on the GPU as through the host: {bits_of_the_host()}" in good
+    assert checks(machine, 1)[0].startswith("passed")
+
+
+def test_doctor_keeps_all_lines_of_an_error(machine, with_torch, tmp_path):
+    (tmp_path / "sitecustomize.py").unlink()
+    (tmp_path / "torch.py").write_text("raise RuntimeError('CUDA error: misaligned address\\nCompile with a flag.\\n')")
+    assert "RuntimeError: CUDA error: misaligned address Compile with a flag." in doctor(machine, **with_torch)

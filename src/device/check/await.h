@@ -9,12 +9,12 @@
 
 namespace pccl::device {
 
-/// False: the queue has not passed the mark in time. Such a queue must be neither drained nor destroyed, and its memory must not
+/// False: the queue has not passed its mark in time. Such a queue must be neither drained nor destroyed, and its memory must not
 /// be used again. A pause of the process does not count towards the limit.
-inline Result<bool> await(Queue &queue, Mark mark, Duration limit) {
+template <class HasPassed> Result<bool> await(Duration limit, const HasPassed &has_passed) {
     constexpr Duration kLongestNap{2000};
     for (Duration waited{}, nap{20};; waited += nap, nap = std::min(2 * nap, kLongestNap)) {
-        Result<bool> passed = queue.passed(mark);
+        Result<bool> passed = has_passed();
         if (!passed || *passed || waited >= limit) return passed;
         std::this_thread::sleep_for(nap);
     }

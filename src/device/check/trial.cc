@@ -24,10 +24,8 @@ std::size_t Trial::input(const Bytes &contents, std::size_t alignment) {
 }
 
 void Trial::add(std::string name, Case calls) {
-    // A driver blocks the caller when about a thousand launches wait, as they would behind a kernel that never ends.
-    constexpr std::size_t kMostCases = 128;
-    added_.push_back({std::move(name), std::move(calls), on_host_.size()});
-    if (!status_ || added_.size() == kMostCases || on_host_.size() > used_->arena.bytes / 2) static_cast<void>(finish());
+    if (name.starts_with(name_prefix_)) added_.push_back({std::move(name), std::move(calls), on_host_.size()});
+    if (!status_ || on_host_.size() > used_->arena.bytes / 2) static_cast<void>(finish());
 }
 
 Status Trial::finish() {
@@ -37,8 +35,9 @@ Status Trial::finish() {
     return status_;
 }
 
-Status Trial::await(Queue &queue, Mark mark, const std::string &name) {
-    const Result<bool> passed = device::await(queue, mark, limit_);
+Status Trial::await(Queue &queue, const std::string &name) {
+    const Mark end = queue.mark();
+    const Result<bool> passed = device::await(limit_, [&] { return queue.passed(end); });
     if (!passed) return Error{pcclInternalError, name + " has failed (" + passed.error().what + ")"};
     if (*passed) return {};
     static_cast<void>(used_.release());  // NOLINT(*-unused-return-value): see Used
@@ -52,21 +51,19 @@ Status Trial::run() {
     PCCL_ASSERT(bytes <= used_->arena.bytes);
     std::memcpy(pinned, on_host_.data(), bytes);
     queue.copy(device, pinned, bytes);
-    PCCL_TRY(await(queue, queue.mark(), "a copy to the device"));
-    std::vector<Mark> ends;
+    PCCL_TRY(await(queue, "a copy to the device"));
+    // A GPU reports a failed launch at some later call, so each case ends before the next one begins.
     for (const Added &added : added_) {
         added.calls(queue, device);
-        ends.push_back(queue.mark());
-        if (!queue.passed(ends.back())) return await(queue, ends.back(), added.name);
         added.calls(host_kernels(), on_host_.data());
+        PCCL_TRY(await(queue, added.name));
     }
-    for (std::size_t i = 0; i < ends.size(); ++i)
-        PCCL_TRY(await(queue, ends[i], added_[i].name));
     queue.copy(pinned, device, bytes);
-    PCCL_TRY(await(queue, queue.mark(), "a copy from the device"));
+    PCCL_TRY(await(queue, "a copy from the device"));
     const auto differs = static_cast<std::size_t>(std::mismatch(pinned, pinned + bytes, on_host_.begin()).first - pinned);
-    const auto wrong = std::ranges::upper_bound(added_, differs, {}, &Added::end);
-    if (wrong == added_.end()) return {};
+    if (differs == bytes) return {};
+    // The buffers of dropped cases can follow those of the last case.
+    const auto wrong = std::min(std::ranges::upper_bound(added_, differs, {}, &Added::end), added_.end() - 1);
     return Error{pcclInternalError, wrong->name + " differs from the host's result"};
 }
 
@@ -88,8 +85,8 @@ void Trial::check_streams(std::unique_ptr<Queue> other) {
         late.copy(device, written, 1);
         waits ? reader.wait_for(late.stream()) : late.release_to(reader.stream());
         reader.copy(read, device, 1);
-        status_ = await(reader, reader.mark(), name);
-        if (status_) status_ = await(late, late.mark(), name);
+        status_ = await(reader, name);
+        if (status_) status_ = await(late, name);
         if (status_ && *read != value) status_ = Error{pcclInternalError, name + " has ended too early"};
         if (!status_) return;
     }

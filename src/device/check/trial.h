@@ -39,6 +39,9 @@ public:
     /// Adds a case, which uses the buffers that were added since the last one.
     void add(std::string name, Case calls);
 
+    /// From now on, add() drops the cases of all other kernels.
+    void restrict_to(const std::string &kernel) { name_prefix_ = "the kernel " + kernel + " ("; }
+
     /// Checks that `other`, a queue of the same device, waits for this trial's queue while that is late.
     void check_streams(std::unique_ptr<Queue> other);
 
@@ -59,11 +62,12 @@ private:
     };
 
     Status run();
-    Status await(Queue &queue, Mark mark, const std::string &name);
+    Status await(Queue &queue, const std::string &name);
 
     std::unique_ptr<Used> used_;
     const Duration limit_;
     std::mt19937_64 random_{4711};  // NOLINT(cert-msc*): every process runs the same cases
+    std::string name_prefix_;
     Bytes on_host_;
     std::vector<Added> added_;
     Status status_;

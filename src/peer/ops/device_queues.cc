@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "base/time.h"
 #include "device/allocation.h"
+#include "device/check/first_use.h"
 #include "device/copy.h"
 #include "kernel/reduce.h"
 
@@ -14,7 +15,7 @@ namespace pccl::peer {
 
 Result<std::shared_ptr<DeviceQueue>> DeviceQueues::take(int device) {
     if (auto idle = take_idle(device)) return idle;
-    auto queue = device::make_queue({device});
+    auto queue = device::make_queue({device}, device::AuditsWait::in_background);
     if (!queue) return queue.error();
     PCCL_TRY(pinned_.open(*device::driver()));
     auto made = std::make_shared<DeviceQueue>();
@@ -93,7 +94,7 @@ bool measure(DeviceQueue &at, PinnedMemory &pinned) {
     std::memset(chunk.get(), 0, kMeasured);
     const kernel::Combine how{op::Type::f32, op::Op::sum, true, true};
     at.queue->combine(how, at.sum.get(), at.received.get(), at.sum.get(), kElements);  // with a limit, if this length is new
-    if (!at.queue->drain()) return false;
+    if (!at.queue->drain() || !device::kernel_fault(at.device).empty()) return false;
     device::Queue &queue = **unaudited;
     const Duration host = time_of([&] {
         queue.copy(own.get(), at.sum.get(), kMeasured);

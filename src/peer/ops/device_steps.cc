@@ -109,9 +109,13 @@ std::size_t DeviceSteps::sum_bytes(std::size_t elements) const {
     return elements * op::size_of(op::accumulator(request_.spec.type, request_.spec.op));
 }
 
-/// Copies from and to ordinary memory end before the call returns, so only pinned memory must be kept.
+/// Only pinned memory can be kept, so a copy from or to ordinary memory must end here. It has ended already unless it waits
+/// behind an audit.
 void DeviceSteps::use(const Buffer &memory) {
-    if (work_->pinned().holds(memory.get())) uses_.push_back(memory);
+    if (work_->pinned().holds(memory.get()))
+        uses_.push_back(memory);
+    else
+        static_cast<void>(queue_.drain());  // the next mark reports a failure
 }
 
 void DeviceSteps::to_device(std::byte *to, const Buffer &from, std::size_t bytes) {

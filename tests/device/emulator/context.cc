@@ -1,7 +1,9 @@
 // See context.h.
 #include "context.h"
 
+#include <fcntl.h>
 #include <pthread.h>
+#include <sys/file.h>
 
 #include <array>
 #include <atomic>
@@ -36,6 +38,10 @@ void select(int device) {
     this_thread().context = device;
     if (process().has_context.at(static_cast<std::size_t>(device)).exchange(true)) return;
     if (device == setting("EMULATOR_UNUSED_DEVICE", -1)) stop("a context on device " + std::to_string(device));
+    if (const char *const path = std::getenv("EMULATOR_EXCLUSIVE")) {
+        static const int lock = ::open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+        if (::flock(lock, LOCK_EX | LOCK_NB) != 0) stop("another process has a context on a GPU in exclusive mode");
+    }
     count_slow("context " + std::to_string(device));
 }
 

@@ -1,12 +1,14 @@
 // Faults of a GPU. EMULATOR_FAULT is one of:
 //   wrong    a kernel leaves out its last team
-//   fails    its launch returns an error
+//   fails    a kernel fails when its stream reaches it. As in CUDA, all further work of the process then fails too
 //   hangs    it never ends
+//   late     the first such kernel of the process begins 14 s late
 //   no_wait  a stream does not wait for an event
 // EMULATOR_FAULTY_GPU limits the fault to one GPU, EMULATOR_FAULTY_KERNEL to kernels whose names contain that text, and
 // EMULATOR_FAULT_ABOVE to launches of more teams.
 #pragma once
 
+#include <atomic>
 #include <cstdint>
 #include <cstdlib>
 #include <string_view>
@@ -14,6 +16,9 @@
 #include "stop.h"
 
 namespace emulator {
+
+/// Whether a kernel of this process has failed.
+inline std::atomic<bool> has_failed{false};
 
 inline std::string_view fault_of(int device) {
     const char *const fault = std::getenv("EMULATOR_FAULT");

@@ -3,7 +3,8 @@
 //
 // EMULATOR_DRIVER is the version of CUDA that the driver supports, and EMULATOR_MAJOR and EMULATOR_MINOR the GPUs' compute
 // capability. With EMULATOR_POOLS=0, the GPUs report no memory pools, as virtual GPUs do. EMULATOR_MEMORY_MIB is the memory of
-// both GPUs together. emulator_count() returns how often something has happened: "context N", "allocation", "stream", "urgent
+// both GPUs together. EMULATOR_EXCLUSIVE names a lock file: as in exclusive mode, only one process may then have a context.
+// emulator_count() returns how often something has happened: "context N", "allocation", "stream", "urgent
 // stream", "kernel load", "launch", "stream wait" and "device-wide wait". "device bytes" are those allocated now.
 // "own wait" and "own copy" count the calling thread alone. fault.h has the variables that make a GPU faulty.
 #include <cuda.h>
@@ -59,12 +60,19 @@ Stream &stream_of(cudaStream_t handle) {
 cudaError_t queue(cudaStream_t handle, std::function<void()> work) {
     Stream &stream = stream_of(handle);
     if (stream.captures) stop("unknown: work in a graph");
-    stream.add(std::move(work));
+    if (has_failed) return cudaErrorLaunchFailure;
+    stream.add([work = std::move(work)] {
+        if (!has_failed) work();
+    });
     return cudaSuccess;
 }
 
+/// The result of a call that has no error of its own.
+cudaError_t outcome() { return has_failed ? cudaErrorLaunchFailure : cudaSuccess; }
+
 cudaError_t provide(void **address, Kind kind, int device, std::size_t bytes) {
     if (breaks_capture()) return kCaptured;
+    if (has_failed) return cudaErrorLaunchFailure;
     count_slow("allocation");
     const bool fits =
         kind != Kind::device || (allocated_bytes(kind) + bytes) >> 20 < std::size_t(setting("EMULATOR_MEMORY_MIB", 1 << 20));
@@ -256,10 +264,10 @@ cudaError_t cudaMemcpyAsync(void *to, const void *from, size_t bytes, cudaMemcpy
     queue(handle, [=] { std::memmove(content_of(to, bytes), content_of(from, bytes), bytes); });
     Stream &stream = stream_of(handle);
     ++own_copies;
-    if (allocation_of(to).kind != Kind::unknown && allocation_of(from).kind != Kind::unknown) return cudaSuccess;
+    if (allocation_of(to).kind != Kind::unknown && allocation_of(from).kind != Kind::unknown) return outcome();
     ++own_waits;
     stream.await(stream.end());
-    return cudaSuccess;
+    return outcome();
 }
 
 // ---------------------------------------------------------------------------------------------------- streams and events --
@@ -273,6 +281,7 @@ cudaError_t cudaDeviceGetStreamPriorityRange(int *least, int *greatest) {
 
 cudaError_t cudaStreamCreateWithPriority(cudaStream_t *stream, unsigned flags, int priority) {
     if (flags != cudaStreamNonBlocking) stop("unknown: a stream that waits for the default one");
+    if (has_failed) return cudaErrorLaunchFailure;
     count("stream");
     if (priority == kMostUrgent) count("urgent stream");
     *stream = reinterpret_cast<cudaStream_t>(&Stream::make(current_device()));
@@ -293,7 +302,7 @@ cudaError_t cudaStreamSynchronize(cudaStream_t handle) {
     if (breaks_capture()) return kCaptured;
     Stream &stream = stream_of(handle);
     stream.await(stream.end());
-    return cudaSuccess;
+    return outcome();
 }
 
 cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned) {
@@ -321,19 +330,19 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t handle) {
     if (stream.device != event->device) return cudaErrorInvalidResourceHandle;
     if (stream.captures) stop("unknown: an event in a graph");
     *event = {event->device, &stream, stream.end()};
-    return cudaSuccess;
+    return outcome();
 }
 
 cudaError_t cudaEventQuery(cudaEvent_t event) {
     if (breaks_capture()) return kCaptured;
-    return !event->stream || event->stream->has_passed(event->point) ? cudaSuccess : cudaErrorNotReady;
+    return !event->stream || event->stream->has_passed(event->point) ? outcome() : cudaErrorNotReady;
 }
 
 cudaError_t cudaEventSynchronize(cudaEvent_t event) {
     ++own_waits;
     if (breaks_capture()) return kCaptured;
     event->await();
-    return cudaSuccess;
+    return outcome();
 }
 
 // ---------------------------------------------------------------------------------------------------------------- graphs --
@@ -379,7 +388,9 @@ cudaError_t cudaLaunchKernel(const void *stub, dim3 blocks, dim3 threads, void *
     std::memcpy(launch.parameters.data(), arguments[0], launch.kernel->structure_bytes);
     Word teams = *static_cast<const Word *>(arguments[1]);
     const std::string_view fault = fault_of(launch.device, launch.kernel->name, teams);
-    if (fault == "fails") return cudaErrorLaunchFailure;
+    if (fault == "fails") return queue(stream, [] { has_failed = true; });
+    if (static std::atomic<bool> was_late{false}; fault == "late" && !was_late.exchange(true))
+        queue(stream, [] { std::this_thread::sleep_for(std::chrono::seconds(14)); });
     if (fault == "hangs") return queue(stream, [] { std::this_thread::sleep_for(std::chrono::hours(24)); });
     if (fault == "wrong") --teams;
     std::memcpy(&launch.parameters[launch.kernel->number_offset()], &teams, sizeof teams);

@@ -9,6 +9,7 @@ from typing import Any
 
 import torch
 
+from .. import _pccl
 from .._communicator import Communicator
 from .._descriptors import QuantizationOptions
 from .._enums import DataType, QuantizationAlgorithm
@@ -59,12 +60,18 @@ def digest_of_training(device: torch.device) -> str:
 
 
 def main() -> None:
-    """Prints one line for pccl-doctor: "direct" or "copied" and the digest, or "skipped" and the reason."""
+    """Prints a line for pccl-doctor: "direct" or "copied" and the digest, or "skipped" and the reason.
+
+    A second line begins with "fault" if the library has found a fault of a kernel during the training.
+    """
     device = torch.device("cuda") if torch.cuda.is_available() else None
     if device is None and hasattr(torch, "accelerator") and torch.accelerator.is_available():
         device = torch.accelerator.current_accelerator()
     if device is None:
         print("skipped", f"PyTorch {torch.__version__} sees no GPU")
     else:
-        way = "direct" if is_accessible(torch.empty(1, device=device)) else "copied"
+        probe = torch.empty(1, device=device)
+        way = "direct" if is_accessible(probe) else "copied"
         print(way, digest_of_training(device), f"with PyTorch {torch.__version__}")
+        if way == "direct" and (fault := _pccl.gpu_problem(probe.data_ptr())):
+            print("fault", fault)
