@@ -59,10 +59,7 @@ def error_of(model):
     return (model.float()(INPUT) - INPUT).square().mean().item()
 
 
-# A broken peer waits only two rounds for a sound one, so busy cores can let it move the run.
-@pytest.mark.parametrize(
-    "kind", ["plain", "bfloat16", "frozen", "thawing", pytest.param("not finite", marks=pytest.mark.timed), "strided"]
-)
+@pytest.mark.parametrize("kind", ["plain", "bfloat16", "frozen", "thawing", "not finite", "strided"])
 def test_unequal_peers_evaluate_and_end_with_one_model(master, kind):
     def live(model, pause_s):
         def each(peer):

@@ -36,6 +36,7 @@ SAMPLE = (
     "launcher-single-average-epochs-bucket-edited",
     "loop-mixed-average-steps-shared-terminated",
     "loop-single-average-short-own-returned",
+    "transformers-single-plain-short-own-returned",
     "lightning-single-plain-short-shared-returned",
     "transformers-zero1-plain-accumulated-own-killed",
     "transformers-zero2-adapters-epochs-own-late",

@@ -159,6 +159,7 @@ def test_lasting_refusal_costs_two_older_checkpoints(tmp_path, monkeypatch):
     monkeypatch.setattr(_store.Store, "write", refuse_model)
     assert alone(tmp_path, 13, lambda program: program.await_save()).peer.save_failure
     assert sorted(set(before) - set(steps_in(tmp_path))) == before[:2] and len(before) > 6
+    assert steps_in(tmp_path)[-1] == 13
 
 
 def test_older_checkpoints_return_after_a_passing_refusal(tmp_path, monkeypatch):
