@@ -3,6 +3,8 @@ BUILD := build
 JOBS ?= $(shell nproc)
 TEST_JOBS ?= $(shell expr 3 \* $(JOBS))
 MINUTES ?= 5
+COMMIT_NUMBER = $(shell python3 tests/suite/commit.py)
+SANITIZER ?= $(if $(filter %0 %2 %4 %6 %8,$(COMMIT_NUMBER)),asan,tsan)
 PREFIX ?= /usr/local
 CLANG_FORMAT ?= $(or $(shell command -v clang-format-14),clang-format)
 
@@ -13,9 +15,10 @@ PARTS_OF_DEPS = cmake/install-debian-packages.sh cmake/debian-packages.txt tools
 COMPILE = cmake --build --preset release --parallel $(JOBS) --target
 CONFIGURE_AND_COMPILE = cmake --preset release && $(COMPILE)
 posix_tests = ^(Kill|Restart|StateFault|Repairs|Kinds/Repair|stress[.]churn|netlab[.]blame[.](dead_path|vanished|stopped|short_outage))
+sanitized_tests = ^((tcp[.])?(Kill|Loss|MasterLoss|Repairs|Kinds/Repair|Restart|Stop|Straggler)[.]|Reduce[.]|SharedState[.]|stress[.]churn($$|_master_process))
 quoted = $(subst ','\'',$(1))
 AGAIN = $(MAKE) --no-print-directory
-.PHONY: _torch _product help deps python build ready lint test test-rest test-emulator test-slow test-bare check-release netlab demo demo-torch demo-finetune demo-experts experiments test-torch test-frameworks test-page test-ha test-aarch64 windows macos test-windows test-posix test-clusters test-packages test-readme test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench bench-release format tidy commits install clean
+.PHONY: _torch _product help deps python build ready lint test test-rest test-sanitized test-emulator test-slow test-bare check-release netlab demo demo-torch demo-finetune demo-experts experiments test-torch test-frameworks test-page test-ha test-aarch64 windows macos test-windows test-posix test-clusters test-packages test-readme test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench bench-release format tidy commits install clean
 
 for_users = demo demo-torch demo-finetune test deps install wheel docs
 for_developers = build python package windows macos demo-experts format lint test-rest check-release commits clean help
@@ -67,6 +70,12 @@ test-rest: ## run the linters, and the tests that CI runs after `make test`: fra
 	    "build, and install the frameworks meanwhile" "$(AGAIN) ready" \
 	    "lint and types" "$(AGAIN) lint" \
 	    "tests" '$(call quoted,$(ISOLATED) $(SUITE) --target test-rest)'
+
+test-sanitized: deps ## run the tests of faults and a minute of churn with one sanitizer, which the commit chooses; SANITIZER=asan or tsan overrides that
+	@echo "the sanitizer is $(SANITIZER), and the seed is PCCL_FIRST_SEED=$$PCCL_FIRST_SEED"
+	@tests/suite/phases.sh \
+	    "build with $(SANITIZER)" "cmake --preset $(SANITIZER) >/dev/null && cmake --build --preset $(SANITIZER) --parallel $(JOBS) --target integration_fault_tests pccl-churn" \
+	    "faults and churn with $(SANITIZER)" '$(call quoted,$(ISOLATED) ctest --preset $(SANITIZER) --parallel 4 -R "$(sanitized_tests)")'
 
 test-emulator: ready ## run the CUDA code on the emulator; fails if nvcc is missing
 	$(ISOLATED) $(SUITE) -R 'on_the_emulator|python[.](cuda|doctor|gpu_check|torch_streams)' --forbid-skip nvcc
@@ -197,6 +206,8 @@ chaos: ready ## inject random faults of processes, master and network on emulate
 	$(BUILD)/venv/bin/python tests/stress/chaos/chaos.py --build $(BUILD) --minutes $(MINUTES) --directories
 	PYTHONPATH=$(BUILD)/python PCCL_MASTER_BIN=$(BUILD)/bin/pccl-master $(BUILD)/venv/bin/python tests/stress/chaos/endings.py --seconds $$(awk "BEGIN {print 60 * $(MINUTES)}")
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python tests/stress/chaos/notices.py --seconds $$(awk "BEGIN {print 60 * $(MINUTES)}")
+
+asan tsan test-sanitized: export PCCL_FIRST_SEED ?= $(COMMIT_NUMBER)
 
 asan: deps python ## build and test with the address and undefined-behaviour sanitizers; 50 simulations of each profile, a minute of churn
 	cmake --preset asan

@@ -142,7 +142,7 @@ Millis kill_and_replace(TrainingWorld &world, int rounds, std::mt19937_64 &rando
         const auto took = std::chrono::ceil<Millis>(Clock::now() - killed_at);
         slowest = std::max(slowest, took);
         const int devices = std::getenv("PCCL_TEST_DEVICE") ? 5 : 1;  // simulated ones compute slowly
-        EXPECT_LE(took, Millis(1000) * kSlowdown * devices) << "time until the next success without the killed peer";
+        EXPECT_LE(took, Millis(1000) * kSlowdown * devices) << "too slow: the next success without the killed peer";
         world.replace();
         world.await_everyone(kStepLimit);
     }

@@ -98,7 +98,7 @@ TEST_P(AbortAtEveryMessage, NthCallHasOneOutcome) {
     profile.free_tensors = false;
     const auto stride = static_cast<std::size_t>(thinning());
     Tally tally;
-    for (std::uint64_t seed = 1; seed <= 3; ++seed) {
+    for (const std::uint64_t seed : new_seeds(3)) {
         for (auto message = static_cast<std::size_t>(first_moment()); message < kMessages; message += stride) {
             for (std::size_t node = 0; node < kNodes; ++node) {
                 const std::size_t departures = tally.departures;

@@ -103,7 +103,7 @@ TEST_P(FixedGroups, CallsFailOnlyAfterALoss) {
     std::size_t failures = 0;
     for (std::size_t message = 0; message < 48; ++message) {
         SCOPED_TRACE("message " + std::to_string(message));
-        FixedJob job(message + 1, message, GetParam());
+        FixedJob job(first_seed() + message, message, GetParam());
         ASSERT_TRUE(job.has_struck());
         ASSERT_TRUE(job.verdict.violations.empty()) << job.verdict.violations.front();
         for (std::size_t node = 0; node < 5; ++node) {

@@ -19,10 +19,10 @@ std::uint64_t seeds() {
 class Seeds : public testing::TestWithParam<const Profile *> {};
 
 TEST_P(Seeds, NoInvariantIsViolated) {
-    const std::uint64_t last = seeds();
     std::uint64_t reduced = 0;
     int failed = 0;
-    for (std::uint64_t seed = 1; seed <= last && failed < 5; ++seed) {
+    for (const std::uint64_t seed : new_seeds(seeds())) {
+        if (failed == 5) break;
         const RunOptions options{GetParam(), seed, 0, nullptr, {}};
         const RunReport report = run(options);
         reduced += report.reduced;
@@ -32,7 +32,7 @@ TEST_P(Seeds, NoInvariantIsViolated) {
                       << "\nreplay: " << replay_command(options) << "\nlast lines:\n"
                       << last_lines(options, 30);
     }
-    EXPECT_GT(reduced, last) << "the runs completed too few reduces to test anything";
+    EXPECT_GT(reduced, seeds()) << "the runs completed too few reduces to test anything";
 }
 
 std::vector<const Profile *> all_profiles() {

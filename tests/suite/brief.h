@@ -2,7 +2,9 @@
 // take a part of them. `make test-slow` and a plain ctest take all.
 #pragma once
 
+#include <cstdint>
 #include <cstdlib>
+#include <vector>
 
 namespace pccl {
 
@@ -13,6 +15,28 @@ inline int thinning() { return std::getenv("PCCL_TEST_BRIEF") ? 7 : 1; }
 inline int first_moment() {
     const char *const seed = std::getenv("PCCL_TEST_BRIEF");
     return seed ? static_cast<int>(std::strtoul(seed, nullptr, 10) % static_cast<unsigned>(thinning())) : 0;
+}
+
+/// The first seed of a simulator's series. The suite takes PCCL_FIRST_SEED from the commit and prints it. The default is 1.
+inline std::uint64_t first_seed() {
+    const char *const seed = std::getenv("PCCL_FIRST_SEED");
+    return seed ? std::strtoull(seed, nullptr, 10) : 1;
+}
+
+/// `count` consecutive seeds, from the first one on.
+inline std::vector<std::uint64_t> new_seeds(std::uint64_t count) {
+    std::vector<std::uint64_t> all;
+    for (std::uint64_t i = 0; i < count; ++i)
+        all.push_back(first_seed() + i);
+    return all;
+}
+
+/// The part of new_seeds() that a thinned series takes.
+inline std::vector<std::uint64_t> thinned_seeds(std::uint64_t count) {
+    std::vector<std::uint64_t> some;
+    for (auto i = static_cast<std::uint64_t>(first_moment()); i < count; i += static_cast<std::uint64_t>(thinning()))
+        some.push_back(first_seed() + i);
+    return some;
 }
 
 /// The number of repetitions to make out of `all`.

@@ -1,13 +1,15 @@
 """Runs the tests of make targets with ctest, and fails on a skip that allowed_skips.txt does not permit.
 
 Each test runs once. The tests with the label `timed` compare times, which other load disturbs: they run one at a time, and only
-they get a second try. The tests with the label `last` are real runs, whose output is shown. Further arguments go to ctest.
+they get a second try (schedule.txt). The tests with the label `last` are real runs, whose output is shown.
+Further arguments go to ctest.
 """
 
 import argparse
 import collections
 import os
 import pathlib
+import re
 import signal
 import subprocess
 import sys
@@ -15,6 +17,7 @@ import tempfile
 import time
 import xml.etree.ElementTree
 
+import commit
 import schedule
 import skips
 
@@ -26,6 +29,26 @@ def ctest(build, report, *arguments):
     whole_output = ["--test-output-size-passed", "10000000", "--test-output-size-failed", "10000000"]
     command = ["ctest", "--test-dir", build, "--output-on-failure", "--timeout", "300", "--output-junit", report, *whole_output]
     return subprocess.run([*command, "--no-label-summary", "--progress", *arguments]).returncode == 0
+
+
+def cases_of(report):
+    return list(xml.etree.ElementTree.parse(report).iter("testcase")) if report.exists() else []
+
+
+def was_only_too_slow(case):
+    """Whether a timed test has failed, and no check of GoogleTest has failed in it for another reason than a time."""
+    failures = re.split(r"(?m)^.*: Failure$", case.findtext("system-out") or "")[1:]
+    return case.get("status") == "fail" and all("too slow" in failure for failure in failures)
+
+
+def try_again(build, report, cases):
+    """Gives the tests that were only too slow a second try. Returns the last result of each test."""
+    names = [case.get("name") for case in cases if was_only_too_slow(case)]
+    if not names:
+        return cases
+    ctest(build, report, "--parallel", "1", "-R", f"^({'|'.join(map(re.escape, names))})$")
+    again = {case.get("name"): case for case in cases_of(report)}
+    return [again.get(case.get("name"), case) for case in cases]
 
 
 def check_tables(tests, unused, targets):
@@ -55,11 +78,11 @@ def main():
     arguments, more = parser.parse_known_args()
     targets = (arguments.target or ["test", "test-rest"]) + ["test-slow"] * arguments.all
     check_tables(*schedule.apply(arguments.build, arguments.tables), targets)
-    left_out = ["timed", "last"]
+    left_out = ["timed", "alone", "last"]
+    first_seed = os.environ.setdefault("PCCL_FIRST_SEED", str(commit.number()))
+    print(f"the simulators begin with the seed PCCL_FIRST_SEED={first_seed}", flush=True)
     if not arguments.all:
-        command = "git rev-parse --verify -q HEAD"
-        commit = subprocess.run(command, shell=True, cwd=schedule.HERE, capture_output=True, check=False).stdout
-        seed = os.environ.setdefault("PCCL_TEST_BRIEF", str(int(commit[:6] or b"0", 16)))
+        seed = os.environ.setdefault("PCCL_TEST_BRIEF", str(commit.number()))
         print(f"the sample of moments has the seed PCCL_TEST_BRIEF={seed}", flush=True)
         left_out += [f"turn-{turn}" for turn in range(schedule.TURNS) if turn != int(seed) % schedule.TURNS and not more]
 
@@ -72,15 +95,20 @@ def main():
 
     passes = {
         "untimed": ["--parallel", arguments.jobs, "-LE", f"^({'|'.join(left_out)})$"],
-        "timed": ["--parallel", "1", "-L", "^timed$", "--repeat", "until-pass:2"],
+        "timed": ["--parallel", "1", "-L", "^timed$"],
+        "alone": ["--parallel", "1", "-L", "^alone$"],
         "real runs": ["--parallel", "1", "-L", "^last$"],
     }
     good, found, cases, passes_s = True, [], [], {}
     with tempfile.TemporaryDirectory(prefix="pccl-suite-") as folder:
         for name, selection in passes.items():
             report, begin = pathlib.Path(folder, f"{name}.xml"), time.monotonic()
-            good &= ctest(arguments.build, report, "-L", f"^make-({'|'.join(targets)})$", *selection, *more)
-            ran = list(xml.etree.ElementTree.parse(report).iter("testcase")) if report.exists() else []
+            has_passed = ctest(arguments.build, report, "-L", f"^make-({'|'.join(targets)})$", *selection, *more)
+            ran = cases_of(report)
+            if name == "timed" and any(map(was_only_too_slow, ran)):
+                ran = try_again(arguments.build, report.with_stem("again"), ran)
+                has_passed = all(case.get("status") != "fail" for case in ran)
+            good &= has_passed
             if ran:
                 found, cases, passes_s[name] = found + list(skips.skips(report)), cases + ran, time.monotonic() - begin
             if name == "real runs":

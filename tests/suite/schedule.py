@@ -8,7 +8,7 @@ import subprocess
 
 HERE = pathlib.Path(__file__).parent
 SCHEDULE, TARGETS = HERE / "schedule.txt", HERE / "targets.txt"
-PROPERTIES = {"slow": "LABELS slow", "timed": "LABELS timed", "last": "LABELS last", "first": "COST 900"}
+PROPERTIES = {"first": "COST 900"} | {kind: f"LABELS {kind}" for kind in ("slow", "timed", "alone", "last")}
 TURNS = 6
 NOT_BUILT = "_NOT_BUILT"  # CMake lists one test with this ending for a program that does not exist
 

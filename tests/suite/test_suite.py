@@ -42,6 +42,17 @@ def test_timed_test_gets_a_second_try(tmp_path):
     assert status == 0 and "2 passed, 0 failed, 0 skipped" in output
 
 
+@pytest.mark.parametrize(("messages", "status"), [(["too slow"], 0), (["wrong sum"], 1), (["too slow", "wrong sum"], 1)])
+def test_wrong_result_of_a_timed_test_gets_no_second_try(tmp_path, messages, status):
+    failures = "".join(f"echo 'kill_test.cc:5: Failure'; echo '{message}'; " for message in messages)
+    assert suite(tmp_path, f"test -e tried || {{ touch tried; {failures} exit 1; }}", "timed")[0] == status
+
+
+def test_test_that_runs_alone_gets_no_second_try(tmp_path):
+    status, output = suite(tmp_path, FAILS_ONCE, "alone")
+    assert status == 1 and "1 passed, 1 failed, 0 skipped" in output
+
+
 def test_timed_test_that_fails_twice_fails_the_run(tmp_path):
     assert suite(tmp_path, "false", "timed")[0] == 1
 

@@ -125,7 +125,8 @@ protected:
 };
 
 TEST_P(CatchUp, OnlyTheCountersAreSentAtTheAdmission) {
-    for (std::uint64_t seed = 1; seed <= seeds() && !HasFailure(); ++seed) {
+    for (const std::uint64_t seed : new_seeds(seeds())) {
+        if (HasFailure()) return;
         Scene scene(settings(), seed, 1);
         scene.run();
         scene.expect_equal_survivors();

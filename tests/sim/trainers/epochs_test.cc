@@ -97,12 +97,12 @@ void train_with_drawn_fault(std::uint64_t seed, bool has_gaps = false) {
 }
 
 TEST(Epochs, HoldWithDrawnSpeedsAndFaults) {
-    for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 70 * seeds(); seed += thinning())
+    for (const std::uint64_t seed : thinned_seeds(70 * seeds()))
         train_with_drawn_fault(seed);
 }
 
 TEST(Epochs, HoldWithGapsBetweenCallsAndFaults) {
-    for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 40 * seeds(); seed += thinning())
+    for (const std::uint64_t seed : thinned_seeds(40 * seeds()))
         train_with_drawn_fault(seed, true);
 }
 
@@ -235,7 +235,7 @@ TEST(Epochs, OtherFleetContinuesAPausedEpoch) {
 /// The reports are arbitrary. A second count of the places that they settle must agree with the account.
 TEST(SampleAccount, KeepsEachPlaceAndStaysSmall) {
     using train::SampleAccount;
-    for (std::uint64_t seed = 0; seed < 8 * seeds(); ++seed) {
+    for (const std::uint64_t seed : new_seeds(8 * seeds())) {
         std::mt19937_64 random(seed);
         const std::uint64_t samples = seed % 2 == 0 ? 1 + random() % 100'000 : SampleAccount::kMostSamples;
         SampleAccount account({samples, samples, seed}, 0);

@@ -30,7 +30,8 @@ protected:
 
 /// Two machines end together, two empty ones come first, and then the old disks return.
 TEST_P(Fleet, ModelSurvivesWithAnySettingsRoundsAndEnding) {
-    for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 28 * seeds() && !HasFailure(); seed += thinning()) {
+    for (const std::uint64_t seed : thinned_seeds(28 * seeds())) {
+        if (HasFailure()) return;
         const DrawnSettings drawn(GetParam().method, seed * 16 + GetParam().method);
         const auto how = static_cast<Ending>(seed % 4);
         const std::uint32_t every = is_adaptive(drawn.config) ? kEvery : drawn.config.sync_every;

@@ -396,18 +396,18 @@ TEST_P(Gossip, IsSoundAndTheSameSeedGivesTheSameRun) {
 }
 
 TEST_P(Gossip, IsSoundWhereverAPeerIsKilled) {
-    for (std::uint64_t seed = 1; seed <= 2 * seeds(); ++seed)
+    for (const std::uint64_t seed : new_seeds(2 * seeds()))
         strike_after_every(1, {.seed = seed, .fault = Script::Fault::kill});
 }
 
 /// Threads are stopped for longer than a message and its answer take, so that messages arrive at every point of a round.
 TEST_P(Gossip, IsSoundWhereThreadsStop) {
-    for (std::uint64_t seed = 1; seed <= 2 * seeds(); ++seed)
+    for (const std::uint64_t seed : new_seeds(2 * seeds()))
         strike_after_every(25, {.seed = seed, .stop = milliseconds(20), .fault = Script::Fault::kill});
 }
 
 TEST_P(Gossip, IsSoundWhereverALinkBreaks) {
-    for (std::uint64_t seed = 1; seed <= 2 * seeds(); ++seed)
+    for (const std::uint64_t seed : new_seeds(2 * seeds()))
         strike_after_every(25, {.seed = seed, .fault = Script::Fault::break_link});
 }
 
@@ -418,7 +418,7 @@ TEST_P(Gossip, IsSoundWheneverTheMasterIsStartedAgain) {
 }
 
 TEST_P(Gossip, IsSoundWheneverANewcomerComes) {
-    for (std::uint64_t seed = 1; seed <= 2 * seeds(); ++seed) {
+    for (const std::uint64_t seed : new_seeds(2 * seeds())) {
         for (milliseconds at = kOthers + milliseconds(seed % 2); at <= milliseconds(60) && !HasFailure(); at += milliseconds(2)) {
             const Script script{.seed = seed, .newcomer = at};
             expect_sound(train_with(config(), script), script);
@@ -428,7 +428,7 @@ TEST_P(Gossip, IsSoundWheneverANewcomerComes) {
 
 /// The share of a peer that finishes goes to a neighbour, and no message is lost with it.
 TEST_P(Gossip, IsSoundWheneverAPeerFinishesBeforeTheOthers) {
-    for (std::uint64_t seed = 1; seed <= thinned(4) * seeds(); ++seed) {
+    for (const std::uint64_t seed : new_seeds(thinned(4) * seeds())) {
         for (std::size_t who = 0; who < kPeers; ++who) {
             for (std::uint64_t steps = 8; steps < kSteps - 2 && !HasFailure(); ++steps) {
                 Script script{.seed = seed};
@@ -451,7 +451,7 @@ TEST_P(Gossip, IsSoundWheneverAPeerFinishesBeforeTheOthers) {
 TEST_P(Gossip, StaysNearTheOptimaWhenOnePeerIsMuchFaster) {
     auto unpaced = config();
     if (unpaced.merge == pcclMergeSynchronous) unpaced.merge = pcclMergeAvailable;
-    for (std::uint64_t seed = 1; seed <= 2 * seeds(); ++seed) {
+    for (const std::uint64_t seed : new_seeds(2 * seeds())) {
         const Script script{.seed = seed, .steps = {100, kSteps, kSteps, kSteps}, .slowness = {1, 25, 25, 25}};
         const auto run = train_with(unpaced, script);
         expect_sound(run, script);
@@ -465,7 +465,7 @@ TEST_P(Gossip, IsSoundWherePostsAreWithdrawn) {
     auto impatient = config();
     impatient.exchange_wait_ms = 6;
     std::uint64_t withdrawn = 0;
-    for (std::uint64_t seed = 1; seed <= 20 * seeds(); ++seed) {
+    for (const std::uint64_t seed : new_seeds(20 * seeds())) {
         const Script script{.seed = seed};
         const auto run = train_with(impatient, script);
         expect_sound(run, script);

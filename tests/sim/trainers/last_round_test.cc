@@ -84,7 +84,8 @@ class LastRound : public TrainerTest {};
 TEST_P(LastRound, SurvivorsEndWithTheSameBits) {
     pcclTrainerConfig_t config = defaults(8);
     config.min_peers = kPeers;
-    for (std::uint64_t seed = 1; seed <= seeds() && !HasFailure(); ++seed) {
+    for (const std::uint64_t seed : new_seeds(seeds())) {
+        if (HasFailure()) return;
         const std::uint64_t messages = expect_same_end(config, seed, kNobody, 0);
         for (std::uint64_t after = 0; after < messages && !HasFailure(); ++after)
             expect_same_end(config, seed, (after + seed) % kPeers, after);

@@ -208,8 +208,8 @@ TEST_P(LateParts, SurvivorsAgreeWhereverAProcessIsKilled) {
 TEST_P(LateParts, NewcomersNeverTrainHalfOfALostFoundersModel) {
     constexpr std::size_t kFounder = 2;
     std::size_t refusals = 0;
-    const int first_seed = is_large_path() ? 12 : 18;  // few seeds have a moment at which only one part has arrived
-    for (int seed = first_seed; seed < first_seed + 8 && (refusals == 0 || seeds() > 1); ++seed) {
+    const int known_seed = is_large_path() ? 12 : 18;  // few seeds have a moment at which only one part has arrived
+    for (int seed = known_seed; seed < known_seed + 8 && (refusals == 0 || seeds() > 1); ++seed) {
         for (std::uint64_t after = 70; after < 130 && !HasFailure(); ++after) {
             SCOPED_TRACE("seed " + std::to_string(seed) + ", killed after " + std::to_string(after));
             refusals += Training(config(1), {2, seed, 12, kHang, kFounder, after, true}).refusals;

@@ -192,7 +192,7 @@ protected:
 };
 
 TEST_P(Late, ProgramHoldsNobodyUpAndItsStepsCountOnce) {
-    for (std::uint64_t seed = 1; seed <= seeds(); ++seed) {
+    for (const std::uint64_t seed : new_seeds(seeds())) {
         const Duration undisturbed = train_with(config(), Script{seed, milliseconds(0)}).ended_at.at(0);
         for (milliseconds at{15 + first_moment()}; at <= milliseconds(60); at += milliseconds(thinning())) {
             const Script script{.seed = seed, .hangs_at = at, .asks = at.count() % 2 == 0};

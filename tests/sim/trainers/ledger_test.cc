@@ -181,7 +181,7 @@ struct Training {
 };
 
 TEST(Ledger, HoldsWhereverAPeerIsKilled) {
-    for (std::uint64_t seed = 1; seed <= seeds(); ++seed) {
+    for (const std::uint64_t seed : new_seeds(seeds())) {
         const Script script{.machines = {{.step = usual_step()},
                                          {.step = usual_step() + milliseconds(30)},
                                          {.at = milliseconds(120), .step = usual_step()}},
@@ -244,8 +244,10 @@ void train_with_drawn_fault(std::uint64_t seed, std::uint32_t processes) {
 }
 
 TEST(Ledger, HoldsWithDrawnSpeedsAndFaults) {
-    for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 112 * seeds() && !HasFailure(); seed += thinning())
+    for (const std::uint64_t seed : thinned_seeds(112 * seeds())) {
+        if (HasFailure()) return;
         train_with_drawn_fault(seed, 1);
+    }
 }
 
 /// The slow machine makes a sixteenth of the steps. At an evaluation, the fast one has just sent most of its own.
@@ -264,8 +266,10 @@ TEST(Ledger, OldStepsDoNotCountInFull) {
 }
 
 TEST(Ledger, HoldsInIslands) {
-    for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 56 * seeds() && !HasFailure(); seed += thinning())
+    for (const std::uint64_t seed : thinned_seeds(56 * seeds())) {
+        if (HasFailure()) return;
         train_with_drawn_fault(seed, 2);
+    }
 }
 
 TEST(Ledger, SlowLinksGetLongerRoundsAndFewerBits) {

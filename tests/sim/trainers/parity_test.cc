@@ -347,14 +347,14 @@ TEST_P(Parity, HoldsAndTheSameSeedGivesTheSameRun) {
 }
 
 TEST_P(Parity, HoldsWhereverAPeerIsKilled) {
-    for (std::uint64_t seed = 1; seed <= seeds(); ++seed)
+    for (const std::uint64_t seed : new_seeds(seeds()))
         kill_after_every(1, Script{seed});
 }
 
 /// Threads are stopped for longer than a commit and a new view take, so that members change between two reductions that belong
 /// together.
 TEST_P(Parity, HoldsWhereThreadsStopBetweenReductions) {
-    for (std::uint64_t seed = 1; seed <= seeds(); ++seed)
+    for (const std::uint64_t seed : new_seeds(seeds()))
         kill_after_every(3, Script{.seed = seed, .stop = milliseconds(40)});
     // On the large path, the only member dies while its last round is in flight.
     const Script founder_dies = script_of({.stop = milliseconds(40), .victim = 0, .killed_after = 88});
@@ -365,7 +365,7 @@ TEST_P(Parity, HoldsWhereThreadsStopBetweenReductions) {
 }
 
 TEST_P(Parity, HoldsWheneverANewcomerComes) {
-    for (std::uint64_t seed = 1; seed <= seeds(); ++seed) {
+    for (const std::uint64_t seed : new_seeds(seeds())) {
         for (milliseconds at = kSecond + kInnerStep / 5 * first_moment(); at <= 11 * kInnerStep;
              at += kInnerStep / 5 * thinning()) {
             const Script script = script_of({seed, at});

@@ -29,7 +29,8 @@ TEST(Planned, NobodyWaitsForSlowOrPausedProgramsOrLongPaths) {
 }
 
 TEST(Planned, AllEvaluateAndEndWithOneModelWhilePeersComeAndGo) {
-    for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 42 * seeds() && !HasFailure(); seed += thinning()) {
+    for (const std::uint64_t seed : thinned_seeds(42 * seeds())) {
+        if (HasFailure()) return;
         SCOPED_TRACE(seed);
         std::mt19937_64 random(seed);
         const auto within = [&](unsigned most) { return milliseconds(random() % most); };

@@ -159,9 +159,10 @@ TEST_P(Programs, SurvivorsShareOneRun) {
         expect_one_run(settings(), programs, victim);
         return messages;
     };
-    for (std::uint64_t seed = 1; seed <= seeds() && !HasFailure(); ++seed) {
+    for (const std::uint64_t seed : new_seeds(seeds())) {
+        if (HasFailure()) return;
         const std::uint64_t messages = once(seed, kNobody, 0);
-        for (std::uint64_t after = seed + 5 * static_cast<std::uint64_t>(first_moment()); after < messages && !HasFailure();
+        for (std::uint64_t after = seed % 5 + 5 * static_cast<std::uint64_t>(first_moment()); after < messages && !HasFailure();
              after += 5 * static_cast<std::uint64_t>(thinning()))
             once(seed, after % kPeers, after);
     }

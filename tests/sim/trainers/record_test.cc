@@ -244,7 +244,8 @@ class Orders : public RunRecords {};
 
 /// One member is slow, one can be killed, and a newcomer comes at about the time of the order.
 TEST_P(Orders, EndAllTrainersWithOneModel) {
-    for (auto seed = static_cast<std::uint64_t>(first_moment()); seed < 28 * seeds() && !HasFailure(); seed += thinning()) {
+    for (const std::uint64_t seed : thinned_seeds(28 * seeds())) {
+        if (HasFailure()) return;
         const DrawnSettings drawn(GetParam().method, seed * 16 + GetParam().method);
         SCOPED_TRACE("seed " + std::to_string(seed) + ": " + drawn.changed);
         Scene scene(drawn.config, seed + 1, false);
