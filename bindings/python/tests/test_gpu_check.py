@@ -136,7 +136,7 @@ def test_training_ends_with_the_bits_of_the_host(machine, faulty, way, words):
 def test_start_after_a_failed_launch_trains_through_the_host(machine):
     first = script(TRAINS, env={**machine, **fault("fails", "Outer")})
     _, err = first.communicate(timeout=90)
-    assert first.returncode != 0 and re.search(r"the kernel outer \(operation \d+ on f32, length 9001\) has failed", err)
+    assert first.returncode != 0 and re.search(r"the kernel outer \(operation \d+ on float, length 9001\) has failed", err), err
     out, err = finish(script(TRAINS, env={**machine, **fault("fails", "Outer")}))
     assert out.split()[:2] == ["copied", bits_of_the_host()]
     assert err.count("has failed PCCL's check") == 1 and "in an earlier start" in err and "pccl-doctor" in err
@@ -216,7 +216,7 @@ def test_call_with_an_address_goes_through_the_host_after_a_failed_launch(machin
 def test_late_audit_leaves_the_heartbeats_running(machine):
     """The master removes a peer after 10 s of silence, and the audited launch begins 14 s late."""
     begin = time.monotonic()
-    out, err = sums(machine, count=40_000, **fault("late", "Combine", FAULT_ABOVE=300))
+    out, err = sums(machine, calls=1, count=600_000, **fault("late", "Combine", FAULT_ABOVE=300))
     assert "error" not in out and "silent" not in err and "PCCL's check" not in err
     assert time.monotonic() - begin > 14, "no launch was late"
 
