@@ -121,9 +121,9 @@ typedef struct pcclRecvOp_t {
  * A receive that waits gets its message, whatever its size and whatever the mailbox holds. Without a receive, the message goes
  * into the mailbox if there is room (pcclSetMailbox). Otherwise this call waits for a receive or for room.
  *
- * Messages of one sender with one tag are received in the order in which they were sent. Messages with other tags do not wait for
- * them, as long as at most 16383 tags have unfinished messages to that peer. They are separate from those of pcclPost, even with
- * equal tags.
+ * Messages of one sender with one tag are received in the order in which they were sent, and up to 1024 of them travel together.
+ * Messages with other tags do not wait for them, as long as at most 16383 tags have unfinished messages to that peer. They are
+ * separate from those of pcclPost, even with equal tags.
  *
  * The parameters and the codes are those of pcclPost, then those of pcclAwaitPost except pcclTimeout. No message is too large.
  * pcclAbort does not end this call, since the library still reads `data`; a time limit does. */

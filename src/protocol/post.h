@@ -44,6 +44,9 @@ public:
     /// The message that is being offered or sent.
     std::uint64_t head() const { return queue_.front().number; }
 
+    /// Whether the sender has given the head up, so that it will not be offered again.
+    bool is_head_withdrawn() const { return queue_.front().withdrawn; }
+
     void link_up() { link_ = true; }
     /// Returns the head if it was withdrawn and is over now, not delivered.
     std::optional<std::uint64_t> link_down();

@@ -91,6 +91,7 @@ struct FrameHeader {
     // Messages between peers.
     std::uint64_t message() const { return epoch; }
     std::uint32_t queue() const { return index; }
+    std::uint32_t offer_position() const { return seq; }  ///< counts the offers for receives on this link, from 0
     std::uint64_t message_bytes() const { return offset; }
 };
 static_assert(sizeof(FrameHeader) == 64 && std::is_trivially_copyable_v<FrameHeader>);

@@ -60,7 +60,11 @@ inline constexpr std::size_t kMaxDegree = 64;  ///< neighbours asked for in a gr
 
 /// Messages between peers.
 inline constexpr std::size_t kMaxInlineMessage = std::size_t{16} << 10;  ///< bytes of a message that is sent inside its offer
-inline constexpr std::uint32_t kMessageQueues = 16384;  ///< from one peer to another; each has one message in flight
+inline constexpr std::uint32_t kMessageQueues = 32768;  ///< from one peer to another; each has one message in flight
+/// A tag has at most this many messages in flight to one peer.
+inline constexpr std::size_t kMessageWindow = 1024;
+/// The bytes of messages that may travel to one peer inside offers for receives, before their ends are known.
+inline constexpr std::size_t kEagerMessageBytes = std::size_t{4} << 20;
 inline constexpr std::size_t kMinMessageChunk = std::size_t{4} << 10;
 inline constexpr std::uint64_t kMaxMessageChunks = std::uint64_t{1} << 24;
 

@@ -4,6 +4,7 @@
 #include <new>
 #include <utility>
 
+#include "base/arguments.h"
 #include "peer/transfer/message_transfer.h"
 
 namespace pccl::peer {
@@ -20,12 +21,17 @@ void MessageTransfer::send_end(Link &link, const Inbound &queue, std::uint64_t m
 }
 
 MessageTransfer::Inbound &MessageTransfer::inbound(const Link &link, const FrameHeader &header) {
-    Inbound &queue = sources_[link.other()][header.queue()];
+    Inbound &queue = sources_[link.other()].queues[header.queue()];
     queue.number = header.queue();
     return queue;
 }
 
-Intake MessageTransfer::on_offer(Link &link, const FrameHeader &header) {
+MessageTransfer::Line &MessageTransfer::line_of(const Inbound &queue) {
+    return sources_.at(queue.message.from).lines.at(order_of(queue.message));
+}
+
+/// The offer takes effect when its payload has arrived.
+Intake MessageTransfer::on_offer(const FrameHeader &header) {
     const bool whole = header.bytes == header.message_bytes();
     if ((header.bytes > 0 && !whole) || header.bytes > wire::kMaxInlineMessage)
         return Intake::reject("an offer with a payload of the wrong length");
@@ -34,39 +40,104 @@ Intake MessageTransfer::on_offer(Link &link, const FrameHeader &header) {
         return Intake::reject("an offer of a message in too many chunks");
     }
     if (header.hop > 1) return Intake::reject("an offer of a message of an unknown kind");
+    return Intake::take(whole ? Buffer(new std::byte[header.bytes]) : nullptr);
+}
+
+/// Considers the offers for receives in the order of their positions.
+Status MessageTransfer::sort_offer(Link &link, Offer offer) {
+    if (offer.header.hop == 0) return consider(link, std::move(offer));
+    Source &source = sources_[link.other()];
+    if (const std::uint32_t position = offer.header.offer_position(); position != source.next_position) {
+        if (position - source.next_position >= wire::kMessageQueues || source.early_offers.contains(position))
+            return invalid("an offer of a message with an impossible position");
+        if (source.early_bytes + offer.header.bytes > wire::kEagerMessageBytes) offer.payload = nullptr;
+        if (offer.payload) source.early_bytes += offer.header.bytes;
+        source.early_offers.emplace(position, std::move(offer));
+        return {};
+    }
+    for (;;) {
+        PCCL_TRY(consider(link, std::move(offer)));
+        auto next = source.early_offers.extract(++source.next_position);
+        if (!next) return {};
+        offer = std::move(next.mapped());
+        if (offer.payload) source.early_bytes -= offer.header.bytes;
+    }
+}
+
+Status MessageTransfer::consider(Link &link, Offer offer) {
+    const FrameHeader &header = offer.header;
     Inbound &queue = inbound(link, header);
     switch (queue.state.offered(header.message())) {
-    case PostVerdict::invalid: return Intake::reject("an offer of a message before the last one ended");
+    case PostVerdict::invalid: return invalid("an offer of a message before the last one ended");
     case PostVerdict::stale: return {};
     case PostVerdict::repeat: send_end(link, queue, header.message(), queue.state.last_end()); return {};
     case PostVerdict::fresh: break;
     }
-    queue.message = {link.other(), Tag{header.tag}, header.message(), nullptr, header.message_bytes(), header.hop == 1};
+    const Message message{link.other(), Tag{header.tag}, header.message(), nullptr, header.message_bytes(), header.hop == 1};
+    Line &line = sources_.at(message.from).lines[order_of(message)];
+    const auto &newest = line.unplaced.empty() ? line.placed : line.unplaced;
+    if (!newest.empty() && newest.rbegin()->first >= message.number) return invalid("an offer of a message after a later one");
+    queue.message = message;
     queue.chunk_bytes = header.aux;
-    if (!find_place(queue, queue.message.matched || waiting_posts_.empty())) {
-        if (queue.state.open()) wait_for_place(queue);
-        return {};
-    }
-    if (!whole) {
-        grant(queue);
-        return {};
-    }
-    queue.missing = 1;
-    return header.bytes > 0 ? Intake::take(queue.message.data) : Intake{Intake::Action::take, nullptr, nullptr, nullptr, ""};
+    queue.stage = Inbound::Stage::behind;
+    queue.payload = std::move(offer.payload);
+    line.unplaced[message.number] = &queue;
+    advance(message.from, order_of(message), message.matched || waiting_posts_.empty());
+    queue.payload = nullptr;  // without a place, the content is sent again after a grant
+    return {};
 }
 
-/// False: there is no place now, or there never will be and the message has ended.
-bool MessageTransfer::find_place(Inbound &queue, bool is_in_turn) {
-    Link *const link = links_.up(queue.message.from);
-    const auto room = link ? office_.admit(queue.message, is_in_turn, queue.admission) : PostOffice::Room::later;
-    if (room == PostOffice::Room::later) return false;
-    if (room == PostOffice::Room::yes) {
-        if (std::exchange(queue.stage, Inbound::Stage::arriving) == Inbound::Stage::waiting) stop_waiting(queue);
-        if (!queue.admission.into) queue.message.data = Buffer(new (std::nothrow) std::byte[queue.message.bytes]);
-        if (queue.place()) return true;
+/// Delivers the complete messages at the front of a line, and finds places for the next ones.
+void MessageTransfer::advance(PeerId from, Order order, bool is_in_turn) {
+    auto &lines = sources_.at(from).lines;
+    Line &line = lines.at(order);
+    for (Link *const link = links_.up(from);;) {
+        if (link && !line.placed.empty() && line.placed.begin()->second->stage == Inbound::Stage::complete)
+            deliver(*link, *line.placed.begin()->second);
+        else if (line.unplaced.empty() || !find_place(*line.unplaced.begin()->second, line, is_in_turn))
+            break;
     }
-    finish(*link, queue, room == PostOffice::Room::never ? PostEnd::too_large : PostEnd::no_memory);
-    return false;
+    if (line.placed.empty() && line.unplaced.empty()) lines.erase(order);
+}
+
+/// False: the message stays without a place. True: it has one, or it never will and has ended.
+bool MessageTransfer::find_place(Inbound &queue, Line &line, bool is_in_turn) {
+    if (queue.stage == Inbound::Stage::draining) return false;
+    Link *const link = links_.up(queue.message.from);
+    const auto room =
+        link ? office_.admit(queue.message, is_in_turn, queue.admission, line.in_library == 0) : PostOffice::Room::later;
+    if (room == PostOffice::Room::later) {
+        if (queue.stage != Inbound::Stage::waiting) wait_for_place(queue);
+        return false;
+    }
+    if (room == PostOffice::Room::never) {
+        finish(*link, queue, PostEnd::too_large);
+        return true;
+    }
+    leave_line(queue);
+    line.placed[queue.message.number] = &queue;
+    if (!queue.admission.into) ++line.in_library;
+    if (queue.payload) {
+        queue.message.data = std::move(queue.payload);
+        queue.stage = Inbound::Stage::complete;
+        return true;
+    }
+    queue.stage = Inbound::Stage::arriving;
+    if (!queue.admission.into) queue.message.data = Buffer(new (std::nothrow) std::byte[queue.message.bytes]);
+    if (queue.place())
+        grant(queue);
+    else
+        finish(*link, queue, PostEnd::no_memory);
+    return true;
+}
+
+/// Takes a message out of its line, and out of the offers that wait. It keeps its admission.
+void MessageTransfer::leave_line(Inbound &queue) {
+    Line &line = line_of(queue);
+    if (queue.stage == Inbound::Stage::waiting) stop_waiting(queue);
+    if (line.placed.erase(queue.message.number) > 0 && !queue.admission.into) --line.in_library;
+    line.unplaced.erase(queue.message.number);
+    queue.stage = Inbound::Stage::idle;
 }
 
 void MessageTransfer::wait_for_place(Inbound &queue) {
@@ -88,14 +159,17 @@ void MessageTransfer::grant(Inbound &queue) {
     queue.missing = bytes / queue.chunk_bytes + (bytes % queue.chunk_bytes != 0 ? 1 : 0);
     queue.chunks.assign(queue.missing, Inbound::Chunk::absent);
     queue.state.granted();
-    Link &link = *links_.up(queue.message.from);
-    if (queue.missing == 0) return deliver(link, queue);  // an empty message is complete
-    link.send_urgent(small_frame(header_of(FrameKind::post_grant, queue.number, queue.message.number), {}));
+    if (queue.missing == 0) {
+        queue.stage = Inbound::Stage::complete;  // an empty message has no chunks
+        return;
+    }
+    links_.up(queue.message.from)
+        ->send_urgent(small_frame(header_of(FrameKind::post_grant, queue.number, queue.message.number), {}));
 }
 
 /// False: the offer still waits.
 bool MessageTransfer::try_to_grant(Inbound &queue, bool is_in_turn) {
-    if (find_place(queue, is_in_turn)) grant(queue);
+    advance(queue.message.from, order_of(queue.message), is_in_turn);
     return queue.stage != Inbound::Stage::waiting;
 }
 
@@ -138,23 +212,32 @@ Intake MessageTransfer::on_chunk(Link &link, const FrameHeader &header) {
     if (std::exchange(queue.chunks[header.chunk()], Inbound::Chunk::begun) != Inbound::Chunk::absent)
         return Intake::reject("a message chunk that arrived before");
     if (queue.stage == Inbound::Stage::draining) {
-        if (--queue.missing == 0) end_draining(queue);
+        if (--queue.missing > 0) return {};
+        end_draining(queue);
+        advance(link.other(), order_of(queue.message));
         return {};
     }
     return {Intake::Action::take, queue.place() + begin, queue.message.data, queue.admission.into ? &queue : nullptr, ""};
 }
 
 /// A payload whose message was given up meanwhile is ignored.
-bool MessageTransfer::receive(Link &link, const FrameHeader &header, std::byte *payload, const Buffer &) {
+bool MessageTransfer::receive(Link &link, const FrameHeader &header, std::byte *payload, const Buffer &keep) {
+    if (header.kind == FrameKind::post_offer) {
+        const bool whole = header.bytes == header.message_bytes();
+        const Buffer content = !whole ? nullptr : keep && keep.get() == payload ? keep : Buffer(new std::byte[header.bytes]);
+        if (whole && content != keep) std::copy_n(payload, header.bytes, content.get());
+        if (const Status sorted = sort_offer(link, {header, content}); !sorted) link.give_up(sorted.what());
+        return true;
+    }
     Inbound &queue = inbound(link, header);
     if (queue.stage != Inbound::Stage::arriving || queue.state.current() != header.message()) return true;
-    if (header.kind == FrameKind::post_chunk) {
-        if (queue.chunks[header.chunk()] != Inbound::Chunk::begun) return true;  // it began before the last grant
-        queue.chunks[header.chunk()] = Inbound::Chunk::complete;
-        std::byte *const place = queue.place() + header.chunk() * queue.chunk_bytes;
-        if (payload != place) std::memcpy(place, payload, header.bytes);  // the link has used memory of its own
-    }
-    if (--queue.missing == 0) deliver(link, queue);
+    if (queue.chunks[header.chunk()] != Inbound::Chunk::begun) return true;  // it began before the last grant
+    queue.chunks[header.chunk()] = Inbound::Chunk::complete;
+    std::byte *const place = queue.place() + header.chunk() * queue.chunk_bytes;
+    if (payload != place) std::memcpy(place, payload, header.bytes);  // the link has used memory of its own
+    if (--queue.missing > 0) return true;
+    queue.stage = Inbound::Stage::complete;
+    advance(link.other(), order_of(queue.message));
     return true;
 }
 
@@ -169,8 +252,9 @@ void MessageTransfer::damaged(Link &link, const FrameHeader &header) {
 void MessageTransfer::unwritable(Link &link, const FrameHeader &header) {
     Inbound &queue = inbound(link, header);
     if (queue.stage != Inbound::Stage::arriving || queue.state.current() != header.message()) return;
-    drain(queue, Error{pcclInvalidUsage, "the buffer of a receive was freed while its message arrived. Do not free it until the "
-                                         "receive has returned a final code"});
+    take_buffer_back(queue, Error{pcclInvalidUsage,
+                                  "the buffer of a receive was freed while its message arrived. Do not free it until the "
+                                  "receive has returned a final code"});
 }
 
 Intake MessageTransfer::on_withdrawal(Link &link, const FrameHeader &header) {
@@ -178,9 +262,15 @@ Intake MessageTransfer::on_withdrawal(Link &link, const FrameHeader &header) {
     switch (queue.state.withdrawn(header.message())) {
     case PostVerdict::invalid: return Intake::reject("a withdrawal of a message that was not offered");
     case PostVerdict::stale: return {};
-    case PostVerdict::fresh: forget_message(queue); [[fallthrough]];
-    case PostVerdict::repeat: send_end(link, queue, header.message(), queue.state.last_end());
+    case PostVerdict::repeat: send_end(link, queue, header.message(), queue.state.last_end()); return {};
+    case PostVerdict::fresh: break;
     }
+    send_end(link, queue, header.message(), queue.state.last_end());
+    if (queue.stage == Inbound::Stage::idle) return {};  // its offer has not been considered
+    const Order order = order_of(queue.message);
+    if (queue.admission.into) drain_later_ones(queue);
+    forget_message(queue);
+    advance(link.other(), order);
     room_made();
     return {};
 }
@@ -191,9 +281,30 @@ void MessageTransfer::release_place(Inbound &queue, const Status &failure) {
     office_.release(queue.message, std::exchange(queue.admission, {}), failure);
 }
 
-/// The sender cannot be stopped in the middle of a message, so the next receive gets all of it again.
+/// The next receive is due to the oldest message without a buffer, so no later message may keep a receive or its room.
+void MessageTransfer::drain_later_ones(const Inbound &queue) {
+    Line &line = line_of(queue);
+    if (!line.unplaced.empty() && line.unplaced.begin()->second->stage == Inbound::Stage::waiting) {
+        stop_waiting(*line.unplaced.begin()->second);
+        line.unplaced.begin()->second->stage = Inbound::Stage::behind;
+    }
+    while (line.placed.rbegin()->second != &queue)
+        drain(*line.placed.rbegin()->second, {});
+}
+
+/// The receive of this message has ended, so the message needs another place.
+void MessageTransfer::take_buffer_back(Inbound &queue, const Status &failure) {
+    drain_later_ones(queue);
+    drain(queue, failure);
+    advance(queue.message.from, order_of(queue.message));
+}
+
+/// The sender cannot be stopped in the middle of a message, so the next place gets all of it again.
 void MessageTransfer::drain(Inbound &queue, const Status &failure) {
+    leave_line(queue);
     release_place(queue, failure);
+    queue.message.data = nullptr;
+    line_of(queue).unplaced[queue.message.number] = &queue;
     queue.stage = Inbound::Stage::draining;
     queue.missing = static_cast<std::size_t>(std::ranges::count(queue.chunks, Inbound::Chunk::absent));
     if (queue.missing == 0) end_draining(queue);
@@ -202,13 +313,13 @@ void MessageTransfer::drain(Inbound &queue, const Status &failure) {
 void MessageTransfer::end_draining(Inbound &queue) {
     queue.state.dropped();
     queue.chunks.clear();
-    wait_for_place(queue);
+    queue.stage = Inbound::Stage::behind;
 }
 
 void MessageTransfer::drain_recalled() {
     for (auto &[from, source] : sources_) {
-        for (auto &[number, queue] : source) {
-            if (queue.admission.into && office_.is_recalled(*queue.admission.receive)) drain(queue, {});
+        for (auto &[number, queue] : source.queues) {
+            if (queue.admission.into && office_.is_recalled(*queue.admission.receive)) take_buffer_back(queue, {});
         }
     }
 }
@@ -216,10 +327,15 @@ void MessageTransfer::drain_recalled() {
 void MessageTransfer::sender_unlinked(PeerId from) {
     const auto found = sources_.find(from);
     if (found == sources_.end()) return;
-    for (auto &[number, queue] : found->second) {
+    Source &source = found->second;
+    for (auto &[number, queue] : source.queues) {
         queue.state.link_down();
         forget_message(queue);
     }
+    source.lines.clear();
+    source.next_position = 0;
+    source.early_offers.clear();
+    source.early_bytes = 0;
 }
 
 void MessageTransfer::finish(Link &link, Inbound &queue, PostEnd how) {
@@ -230,15 +346,15 @@ void MessageTransfer::finish(Link &link, Inbound &queue, PostEnd how) {
 
 /// Discards the chunks that have arrived, and releases the place.
 void MessageTransfer::forget_message(Inbound &queue) {
-    if (queue.stage == Inbound::Stage::waiting) stop_waiting(queue);
-    if (queue.stage == Inbound::Stage::arriving) release_place(queue);
-    queue.stage = Inbound::Stage::idle;
+    const bool has_place = queue.stage == Inbound::Stage::arriving || queue.stage == Inbound::Stage::complete;
+    if (queue.stage != Inbound::Stage::idle) leave_line(queue);
+    if (has_place) release_place(queue);
     queue.message = {};
     queue.chunks.clear();
 }
 
 void MessageTransfer::deliver(Link &link, Inbound &queue) {
-    queue.stage = Inbound::Stage::idle;
+    leave_line(queue);
     if (queue.admission.into) link.detach(&queue);
     office_.deliver(std::exchange(queue.message, {}), std::exchange(queue.admission, {}));
     finish(link, queue, PostEnd::delivered);

@@ -20,8 +20,10 @@ namespace {
 constexpr std::size_t kChunkBytes = std::size_t{256} << 10;
 /// Small, so that all lanes of a link finish at about the same time.
 constexpr std::size_t kLongPathChunkBytes = std::size_t{64} << 10;
-/// Only these queues send small messages with their offers, so at most 4 MiB travel ahead.
-constexpr std::uint32_t kEagerQueues = 256;
+/// A tag offers no further message while this many of its bytes are in flight. A short path needs little, and a large message
+/// that is offered late is more likely to find its receive, which saves a copy.
+constexpr std::uint64_t kWindowBytes = std::uint64_t{1} << 20;
+constexpr std::uint64_t kLongPathWindowBytes = std::uint64_t{64} << 20;
 
 constexpr Duration kRequestInterval = std::chrono::seconds(1);
 
@@ -37,13 +39,15 @@ void MessageTransfer::post(const PostPtr &post) {
                                 "cannot send a message: " + (members_.empty() ? "this peer" : to_string(to)) +
                                     " has left the run");
     }
-    Outbound &queue = queue_for(*post);
-    Destination &destination = destinations_.at(to);
+    Destination &destination = destinations_[to];
+    Window &window = destination.windows[order_of(*post)];
+    Outbound &queue = queue_for(*post, destination, window);
     queue.posts.push_back(post);
     destination.used = true;
     if (!links_.up(to)) links_.need(to);
     post->number = queue.state.add(++destination.last_message);
-    send_next(queue);
+    window.open[post->number] = &queue;
+    fill_window(to, order_of(*post));
 }
 
 MessageTransfer::Outbound &MessageTransfer::add_queue(PeerId to, Destination &destination) {
@@ -54,20 +58,21 @@ MessageTransfer::Outbound &MessageTransfer::add_queue(PeerId to, Destination &de
     return queue;
 }
 
-/// Tags share queues only if all are in use.
-MessageTransfer::Outbound &MessageTransfer::queue_for(const Post &post) {
-    Destination &destination = destinations_[post.to];
+/// Windows get half of the queues at most, so that the other half remains for the first messages of tags. Tags share queues only
+/// if all are in use.
+MessageTransfer::Outbound &MessageTransfer::queue_for(const Post &post, Destination &destination, Window &window) {
     if (destination.queues.empty()) add_queue(post.to, destination);
     if (!post.matched) return destination.queues.front();
-    Destination::TagUse &use = destination.tags[post.tag];
-    if (use.posts++ > 0) return *use.queue;
-    if (!destination.idle.empty())
-        use.queue = &destination.queues[destination.idle.extract(destination.idle.begin()).value()];
-    else if (destination.queues.size() < wire::kMessageQueues)
-        use.queue = &add_queue(post.to, destination);
-    else
-        use.queue = &destination.queues[1 + post.tag.value % (wire::kMessageQueues - 1)];
-    return *use.queue;
+    const bool are_scarce = destination.queues.size() - destination.idle.size() >= wire::kMessageQueues / 2;
+    if (!window.open.empty() && (are_scarce || window.open.size() >= wire::kMessageWindow)) {
+        auto followed = window.open.upper_bound(window.last_followed);
+        if (followed == window.open.end()) followed = window.open.begin();
+        window.last_followed = followed->first;
+        return *followed->second;
+    }
+    if (!destination.idle.empty()) return destination.queues[destination.idle.extract(destination.idle.begin()).value()];
+    if (destination.queues.size() < wire::kMessageQueues) return add_queue(post.to, destination);
+    return destination.queues[1 + post.tag.value % (wire::kMessageQueues - 1)];
 }
 
 MessageTransfer::Outbound *MessageTransfer::find_queue(PeerId to, std::uint32_t number) {
@@ -75,20 +80,40 @@ MessageTransfer::Outbound *MessageTransfer::find_queue(PeerId to, std::uint32_t 
     return found == destinations_.end() || number >= found->second.queues.size() ? nullptr : &found->second.queues[number];
 }
 
-/// Sends the next frame that the oldest message needs.
+/// Sends the frame that the oldest message of the queue needs, if its turn has come.
 void MessageTransfer::send_next(Outbound &queue) {
     Link *link = links_.up(queue.to);
-    if (!link) return;
-    switch (queue.state.next()) {
-    case PostSender::Action::nothing: return;
-    case PostSender::Action::offer: return offer(*link, queue);
-    case PostSender::Action::withdraw:
+    if (!link || queue.posts.empty()) return;
+    if (queue.state.is_head_withdrawn() && queue.state.next() == PostSender::Action::withdraw) {
         stop_sending(queue);
-        return link->send_urgent(small_frame(header_of(FrameKind::post_withdraw, queue.number, queue.state.head()), {}));
+        link->send_urgent(small_frame(header_of(FrameKind::post_withdraw, queue.number, queue.state.head()), {}));
     }
+    fill_window(queue.to, order_of(*queue.posts.front()));
 }
 
-void MessageTransfer::offer(Link &link, Outbound &queue) {
+/// Offers further messages, strictly in their order.
+void MessageTransfer::fill_window(PeerId to, const Order &order) {
+    Link *link = links_.up(to);
+    Destination &destination = destinations_.at(to);
+    const auto found = destination.windows.find(order);
+    if (!link || found == destination.windows.end()) return;
+    Window &window = found->second;
+    const std::uint64_t most_bytes = link->round_trip() < kLongPath ? kWindowBytes : kLongPathWindowBytes;
+    const std::uint64_t before = window.last_offered;
+    for (auto next = window.open.upper_bound(before); next != window.open.end() && window.offered_bytes < most_bytes; ++next) {
+        Outbound &queue = *next->second;
+        if (queue.state.head() != next->first) break;
+        if (!queue.state.is_head_withdrawn()) {
+            if (queue.state.next() != PostSender::Action::offer) break;
+            offer(*link, destination, queue);
+        }
+        window.last_offered = next->first;
+        window.offered_bytes += queue.posts.front()->bytes;
+    }
+    if (window.last_offered != before) link->kick();
+}
+
+void MessageTransfer::offer(Link &link, Destination &destination, Outbound &queue) {
     const Post &post = *queue.posts.front();
     const std::size_t least = link.round_trip() < kLongPath ? kChunkBytes : kLongPathChunkBytes;
     queue.next_chunk = 0;
@@ -99,14 +124,23 @@ void MessageTransfer::offer(Link &link, Outbound &queue) {
     header.offset = post.bytes;
     header.hop = post.matched;
     header.aux = static_cast<std::uint32_t>(queue.chunk_bytes);
-    if (post.bytes > (queue.number < kEagerQueues ? wire::kMaxInlineMessage : 0))
-        return link.send_urgent(small_frame(header, {}));
+    if (post.matched) header.seq = destination.next_position++;
+    const std::size_t counted = post.matched ? post.bytes : 0;
+    if (post.bytes > wire::kMaxInlineMessage || destination.eager_bytes + counted > wire::kEagerMessageBytes)
+        return link.queue_urgent(small_frame(header, {}));
+    queue.eager_bytes = counted;
+    destination.eager_bytes += counted;
     queue.state.handed_over();
-    link.send_urgent(small_frame(header, wire::Bytes(post.data, post.data + post.bytes)));
+    link.queue_urgent(small_frame(header, wire::Bytes(post.data, post.data + post.bytes)));
 }
 
-bool MessageTransfer::Outbound::produce(Link &, OutFrame &frame) {
-    if (!sending) return false;
+bool MessageTransfer::Window::produce(Link &, OutFrame &frame) {
+    if (sending.empty()) return false;
+    if (sending.begin()->second->next_frame(frame)) sending.erase(sending.begin());
+    return true;
+}
+
+bool MessageTransfer::Outbound::next_frame(OutFrame &frame) {
     const Post &post = *posts.front();
     const std::size_t begin = next_chunk * chunk_bytes;
     frame.header = header_of(FrameKind::post_chunk, number, post.number);
@@ -119,11 +153,9 @@ bool MessageTransfer::Outbound::produce(Link &, OutFrame &frame) {
     frame.packed.reset();
     frame.owner = &post;
     frame.planes = planes_of(post);
-    if (begin + frame.header.bytes == post.bytes) {
-        sending = false;
-        state.handed_over();
-    }
-    return true;
+    const bool is_last = begin + frame.header.bytes == post.bytes;
+    if (is_last) state.handed_over();
+    return is_last;
 }
 
 void MessageTransfer::send_again(Link &link, const FrameHeader &sent) {
@@ -144,34 +176,48 @@ void MessageTransfer::withdraw_spoiled(Outbound &queue, const char *what) {
     Post &post = *queue.posts.front();
     post.spoiled = "the message to " + to_string(queue.to) + " was " + what +
                    " while it was sent. Do not change its memory until the call has returned";
-    if (queue.state.withdraw(post.number)) complete(queue, post.number, pcclInvalidUsage, post.spoiled);
+    if (queue.state.withdraw(post.number)) return complete_and_continue(queue, post.number, pcclInvalidUsage, post.spoiled);
     send_next(queue);
 }
 
 /// The memory of the oldest message is not read after this.
 void MessageTransfer::stop_sending(Outbound &queue) {
-    queue.sending = false;
+    const Post &post = *queue.posts.front();
+    Window &window = destinations_.at(queue.to).windows.at(order_of(post));
+    window.sending.erase(post.number);
     if (Link *link = links_.up(queue.to)) {
-        link->remove_producer(&queue);
-        link->detach(queue.posts.front().get());
+        if (window.sending.empty()) link->remove_producer(&window);
+        link->detach(&post);
     }
 }
 
 void MessageTransfer::complete(Outbound &queue, std::uint64_t number, pcclResult_t code, const std::string &why) {
     const auto found = std::ranges::find(queue.posts, number, [](const PostPtr &post) { return post->number; });
     if (found == queue.posts.end()) return;
-    if (found == queue.posts.begin()) stop_sending(queue);
+    Destination &destination = destinations_.at(queue.to);
+    if (found == queue.posts.begin()) {
+        stop_sending(queue);
+        destination.eager_bytes -= std::exchange(queue.eager_bytes, 0);
+    }
     const PostPtr post = std::move(*found);
     queue.posts.erase(found);
-    if (post->matched) {
-        Destination &destination = destinations_.at(queue.to);
-        if (--destination.tags.at(post->tag).posts == 0) destination.tags.erase(post->tag);
-        if (queue.posts.empty()) destination.idle.insert(queue.number);
-    }
+    if (post->matched && queue.posts.empty()) destination.idle.insert(queue.number);
+    Window &window = destination.windows.at(order_of(*post));
+    window.open.erase(number);
+    if (number <= window.last_offered) window.offered_bytes -= post->bytes;
+    if (window.open.empty()) destination.windows.erase(order_of(*post));
     if (post->spoiled.empty())
         office_.complete(*post, code, why);
     else
         office_.complete(*post, pcclInvalidUsage, post->spoiled);
+}
+
+/// Completes a message, and offers the messages that have waited for its queue or for its room in the window.
+void MessageTransfer::complete_and_continue(Outbound &queue, std::uint64_t number, pcclResult_t code, const std::string &why) {
+    const Order order = order_of(**std::ranges::find(queue.posts, number, [](const PostPtr &post) { return post->number; }));
+    complete(queue, number, code, why);
+    send_next(queue);
+    fill_window(queue.to, order);
 }
 
 void MessageTransfer::complete_all(PeerId to, pcclResult_t code, const std::string &why) {
@@ -184,13 +230,23 @@ void MessageTransfer::complete_all(PeerId to, pcclResult_t code, const std::stri
     destinations_.erase(found);
 }
 
-/// A message that the peer may have received counts as delivered, because the peer may have acted on it.
+/// A message that the peer may have received counts as delivered, because the peer may have acted on it. The peer cannot have a
+/// message while an earlier one of its order is incomplete, unless that one was withdrawn.
 void MessageTransfer::receiver_gone(PeerId to) {
     const auto found = destinations_.find(to);
     if (found == destinations_.end()) return;
-    for (Outbound &queue : found->second.queues) {
-        if (queue.state.may_be_delivered()) complete(queue, queue.state.head(), pcclSuccess, "");
+    std::vector<Outbound *> delivered;
+    for (const auto &[order, window] : found->second.windows) {
+        for (const auto &[number, queue] : window.open) {
+            if (queue->state.head() != number) break;
+            if (queue->state.may_be_delivered())
+                delivered.push_back(queue);
+            else if (!queue->state.is_head_withdrawn())
+                break;
+        }
     }
+    for (Outbound *const queue : delivered)
+        complete(*queue, queue->state.head(), pcclSuccess, "");
     complete_all(to, pcclRankConnectionLost, to_string(to) + " has left the run");
 }
 
@@ -199,10 +255,12 @@ Intake MessageTransfer::on_grant(PeerId from, const FrameHeader &header) {
     const PostVerdict heard = queue ? queue->state.granted(header.message()) : PostVerdict::invalid;
     if (heard == PostVerdict::invalid) return Intake::reject("a grant for a message that was not offered");
     if (heard != PostVerdict::fresh) return {};
-    queue->sending = queue->posts.front()->bytes > 0;
+    const Post &post = *queue->posts.front();
     queue->next_chunk = 0;
-    if (Link *link = links_.up(from); link && queue->sending) {
-        link->add_producer(queue);
+    if (Link *link = links_.up(from); link && post.bytes > 0) {
+        Window &window = destinations_.at(from).windows.at(order_of(post));
+        window.sending[post.number] = queue;
+        link->add_producer(&window);
         link->kick();
     }
     return {};
@@ -217,29 +275,37 @@ Intake MessageTransfer::on_end(PeerId from, const FrameHeader &header) {
     if (heard != PostVerdict::fresh) return {};
     const std::string to = to_string(from);
     switch (how) {
-    case PostEnd::delivered: complete(*queue, header.message(), pcclSuccess, ""); break;
+    case PostEnd::delivered: complete_and_continue(*queue, header.message(), pcclSuccess, ""); break;
     case PostEnd::withdrawn:
-        complete(*queue, header.message(), pcclRankConnectionFailed,
-                 to + " did not accept the message in time: it does not wait for it and its mailbox is full, or the path to it "
-                      "is slow");
+        complete_and_continue(
+            *queue, header.message(), pcclRankConnectionFailed,
+            to + " did not accept the message in time: it does not wait for it and its mailbox is full, or the path to it "
+                 "is slow");
         break;
     case PostEnd::too_large:
-        complete(*queue, header.message(), pcclInvalidArgument,
-                 "the message is larger than the mailbox of " + to + " (pcclSetMailbox)");
+        complete_and_continue(*queue, header.message(), pcclInvalidArgument,
+                              "the message is larger than the mailbox of " + to + " (pcclSetMailbox)");
         break;
     case PostEnd::no_memory:
-        complete(*queue, header.message(), pcclRankConnectionFailed, to + " is out of memory for the message");
+        complete_and_continue(*queue, header.message(), pcclRankConnectionFailed, to + " is out of memory for the message");
         break;
     }
-    send_next(*queue);
     return {};
 }
 
 void MessageTransfer::receiver_unlinked(PeerId to) {
     const auto found = destinations_.find(to);
     if (found == destinations_.end()) return;
-    for (Outbound &queue : found->second.queues) {
-        queue.sending = false;
+    Destination &destination = found->second;
+    destination.next_position = 0;
+    destination.eager_bytes = 0;
+    for (auto &[order, window] : destination.windows) {
+        window.sending.clear();
+        window.last_offered = 0;
+        window.offered_bytes = 0;
+    }
+    for (Outbound &queue : destination.queues) {
+        queue.eager_bytes = 0;
         if (const auto over = queue.state.link_down())
             complete(queue, *over, pcclRankConnectionFailed,
                      "the message was not delivered to " + to_string(to) + " in time: the connection to it broke");
@@ -262,8 +328,10 @@ void MessageTransfer::watch_deadlines(Time now) {
                     complete(queue, post->number, pcclRankConnectionFailed,
                              to_string(to) + " was not reachable in time, or accepted earlier messages too slowly");
             }
-            send_next(queue);
         }
+        // A second pass, so that no overdue message is offered.
+        for (Outbound &queue : destination.queues)
+            send_next(queue);
         if (requests && std::exchange(destination.used, false)) links_.need(to);
     }
 }

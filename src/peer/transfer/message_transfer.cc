@@ -26,7 +26,7 @@ Intake MessageTransfer::prepare_receive(Link &link, const FrameHeader &header) {
     }
     if (header.queue() >= wire::kMessageQueues) return Intake::reject("a message in a queue that does not exist");
     switch (header.kind) {
-    case FrameKind::post_offer: return on_offer(link, header);
+    case FrameKind::post_offer: return on_offer(header);
     case FrameKind::post_chunk: return on_chunk(link, header);
     case FrameKind::post_withdraw: return on_withdrawal(link, header);
     case FrameKind::post_grant: return on_grant(link.other(), header);
@@ -37,10 +37,10 @@ Intake MessageTransfer::prepare_receive(Link &link, const FrameHeader &header) {
 void MessageTransfer::link_up(Link &link) {
     const auto found = destinations_.find(link.other());
     if (found == destinations_.end()) return;
-    for (Outbound &queue : found->second.queues) {
+    for (Outbound &queue : found->second.queues)
         queue.state.link_up();
+    for (Outbound &queue : found->second.queues)
         send_next(queue);
-    }
 }
 
 void MessageTransfer::link_down(PeerId other) {

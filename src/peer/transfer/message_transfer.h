@@ -4,14 +4,21 @@
 // message_receiver.cc handle its frames. A message is sent only after its receiver has a place for it, so that a full mailbox
 // delays nothing else on the link. A small message is sent with its offer, and sent again if the receiver had no place.
 //
-// Queue 0 to a peer has the messages for its mailbox. They get room in the order of their offers. Each tag of matched messages
-// has a queue of its own while it has messages, so a message that nobody awaits delays no other tag.
+// A queue has one message in flight. Queue 0 to a peer has the messages for its mailbox, which get room in the order of their
+// offers. A tag of matched messages takes a further queue for each message in its window, so that they travel together, and a
+// message that nobody awaits delays no other tag.
+//
+// The messages of one sender and tag stay in order by three rules:
+// - The receiver considers their offers in the order in which they were sent, even if frames overtake each other.
+// - The messages with a place are always the oldest ones. If one loses the buffer of its receive, all later ones lose their places.
+// - A complete message is delivered only after all earlier ones have ended.
 #pragma once
 
 #include <atomic>
 #include <deque>
 #include <map>
 #include <memory>
+#include <optional>
 #include <set>
 #include <string>
 #include <vector>
@@ -58,26 +65,44 @@ public:
     void clear(const Error &why) override { end(why.code, why.what); }
 
 private:
+    /// Names the messages that must stay in order: those with one tag for receives, or those for the mailbox, which have no
+    /// value.
+    using Order = std::optional<Tag>;
+    template <class M> static Order order_of(const M &message) { return message.matched ? Order(message.tag) : std::nullopt; }
+
     /// One queue of messages to a peer.
-    struct Outbound final : Producer {
-        bool produce(Link &link, OutFrame &frame) override;
+    struct Outbound {
+        /// Makes the next chunk of the oldest message, and returns whether that was its last one.
+        bool next_frame(OutFrame &frame);
         PeerId to;
         std::uint32_t number = 0;
         protocol::PostSender state;
         std::deque<PostPtr> posts;  ///< the messages that `state` counts, the oldest first
         std::size_t chunk_bytes = 0;
-        bool sending = false;  ///< the oldest message is being sent, and this is a producer of the link
         std::uint32_t next_chunk = 0;
+        std::size_t eager_bytes = 0;  ///< the oldest message's part of Destination::eager_bytes
+    };
+    /// The messages of one order to a peer. It sends the chunks of the oldest granted message first.
+    struct Window final : Producer {
+        bool produce(Link &link, OutFrame &frame) override;
+        /// The queue of each message that has not ended, by the message's number.
+        std::map<std::uint64_t, Outbound *> open;
+        /// The messages that have a grant and chunks to send.
+        std::map<std::uint64_t, Outbound *> sending;
+        /// The messages up to this number have been offered or withdrawn on the present link.
+        std::uint64_t last_offered = 0;
+        /// The size of those messages that have not ended.
+        std::uint64_t offered_bytes = 0;
+        /// The last message behind which a later one was queued, because the window was full.
+        std::uint64_t last_followed = 0;
     };
     /// Messages to one peer.
     struct Destination {
-        struct TagUse {
-            Outbound *queue = nullptr;
-            std::size_t posts = 0;
-        };
         std::deque<Outbound> queues;   ///< by number
         std::set<std::uint32_t> idle;  ///< without messages; never queue 0
-        std::map<Tag, TagUse> tags;    ///< of the matched messages that have not ended
+        std::map<Order, Window> windows;
+        std::uint32_t next_position = 0;  ///< of the next offer for a receive on the present link
+        std::size_t eager_bytes = 0;      ///< see wire::kEagerMessageBytes
         std::uint64_t last_message = 0;
         bool used = false;  ///< since its link was last requested
     };
@@ -85,8 +110,10 @@ private:
     struct Inbound {
         enum class Stage {
             idle,
+            behind,    ///< it has no place, and has not asked for one
             waiting,   ///< for a place
             arriving,  ///< the post office has admitted it
+            complete,  ///< it has arrived, and an earlier message has not ended
             draining,  ///< its place was taken back. The rest is dropped, and then it waits for another place
         };
         enum class Chunk : std::uint8_t { absent, begun, complete };
@@ -95,25 +122,48 @@ private:
         std::uint64_t turn = 0;  ///< among the offers that wait
         protocol::PostReceiver state;
         Message message;  ///< the one that is offered
+        Buffer payload;   ///< the content that came with the offer, while that offer is being considered
         PostOffice::Admission admission;
         std::size_t chunk_bytes = 0;
         std::vector<Chunk> chunks;
         std::size_t missing = 0;  ///< chunks that are not complete; while draining, those that are absent
         std::byte *place() const { return admission.into ? admission.into : message.data.get(); }
     };
-    using Source = std::map<std::uint32_t, Inbound>;
+    /// The offered messages of one order from a peer, by their numbers.
+    struct Line {
+        std::map<std::uint64_t, Inbound *> placed;
+        /// These are all newer than the placed ones. Only the first can wait for a place.
+        std::map<std::uint64_t, Inbound *> unplaced;
+        /// The number of placed messages that are not in the buffer of a receive.
+        std::size_t in_library = 0;
+    };
+    struct Offer {
+        wire::FrameHeader header;
+        Buffer payload;  ///< null if the message must be granted
+    };
+    /// Messages from one peer.
+    struct Source {
+        std::map<std::uint32_t, Inbound> queues;  ///< by number
+        std::map<Order, Line> lines;
+        std::uint32_t next_position = 0;
+        /// Offers that have overtaken an earlier one, by their position, and the bytes of their payloads.
+        std::map<std::uint32_t, Offer> early_offers;
+        std::size_t early_bytes = 0;
+    };
 
     static wire::FrameHeader header_of(wire::FrameKind kind, std::uint32_t queue, std::uint64_t message);
 
     // message_sender.cc
     Outbound &add_queue(PeerId to, Destination &destination);
-    Outbound &queue_for(const Post &post);
+    Outbound &queue_for(const Post &post, Destination &destination, Window &window);
     Outbound *find_queue(PeerId to, std::uint32_t number);
     void withdraw_spoiled(Outbound &queue, const char *what);
     void send_next(Outbound &queue);
-    void offer(Link &link, Outbound &queue);
+    void fill_window(PeerId to, const Order &order);
+    static void offer(Link &link, Destination &destination, Outbound &queue);
     void stop_sending(Outbound &queue);
     void complete(Outbound &queue, std::uint64_t number, pcclResult_t code, const std::string &why);
+    void complete_and_continue(Outbound &queue, std::uint64_t number, pcclResult_t code, const std::string &why);
     void receiver_gone(PeerId to);
     void complete_all(PeerId to, pcclResult_t code, const std::string &why);
     Intake on_end(PeerId from, const wire::FrameHeader &header);
@@ -123,19 +173,26 @@ private:
 
     // message_receiver.cc
     Inbound &inbound(const Link &link, const wire::FrameHeader &header);
-    Intake on_offer(Link &link, const wire::FrameHeader &header);
+    Line &line_of(const Inbound &queue);
+    static Intake on_offer(const wire::FrameHeader &header);
+    Status sort_offer(Link &link, Offer offer);
+    Status consider(Link &link, Offer offer);
     Intake on_chunk(Link &link, const wire::FrameHeader &header);
     Intake on_withdrawal(Link &link, const wire::FrameHeader &header);
-    bool find_place(Inbound &queue, bool is_in_turn);
+    void advance(PeerId from, Order order, bool is_in_turn = true);
+    bool find_place(Inbound &queue, Line &line, bool is_in_turn);
     void wait_for_place(Inbound &queue);
     void grant(Inbound &queue);
     void stop_waiting(const Inbound &queue);
     bool try_to_grant(Inbound &queue, bool is_in_turn);
     void grant_posts();
     void grant_waiting();
+    void leave_line(Inbound &queue);
     void release_place(Inbound &queue, const Status &failure = {});
+    void drain_later_ones(const Inbound &queue);
+    void take_buffer_back(Inbound &queue, const Status &failure);
     void drain(Inbound &queue, const Status &failure);
-    void end_draining(Inbound &queue);
+    static void end_draining(Inbound &queue);
     void drain_recalled();
     void sender_unlinked(PeerId from);
     void finish(Link &link, Inbound &queue, protocol::PostEnd how);

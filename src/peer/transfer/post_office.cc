@@ -31,11 +31,11 @@ void PostOffice::open() {
     over_ = false;
 }
 
-PostOffice::Room PostOffice::admit(const Message &offer, bool is_in_turn, Admission &admission) {
+PostOffice::Room PostOffice::admit(const Message &offer, bool is_in_turn, Admission &admission, bool may_claim_receive) {
     const std::lock_guard lock(mutex_);
     if (over_) return Room::later;
     if (!offer.matched && offer.bytes > limits_.bytes) return Room::never;
-    const ReceivePtr receive = offer.matched ? receive_for(offer) : nullptr;
+    const ReceivePtr receive = offer.matched && may_claim_receive ? receive_for(offer) : nullptr;
     if (receive && receive->lent && offer.bytes > wire::kMaxInlineMessage) {
         receive->stage = Receive::Stage::filling;
         admission = {receive, receive->lent};

@@ -98,7 +98,8 @@ public:
     enum class Room { yes, later, never };
     /// `later`: there is no place at present. Without a membership there never is, because a peer that has left receives no
     /// messages. `never`: a message for the mailbox is larger than the mailbox. `is_in_turn`: it can take free room.
-    Room admit(const Message &offer, bool is_in_turn, Admission &admission);
+    /// `may_claim_receive` is false while an earlier message of its sender and tag could still need the next receive.
+    Room admit(const Message &offer, bool is_in_turn, Admission &admission, bool may_claim_receive = true);
     /// The message will not arrive, and nothing writes to its place any more. `failure`: its receive ends with that.
     void release(const Message &offer, const Admission &admission, const Status &failure = {});
     /// The message has arrived.
