@@ -85,7 +85,10 @@ PCCL_EXPORT const char *pcclExplainFailure(const pcclComm_t *comm, const char *c
 
 /** Runs the master of a job's process groups, with a relay, on the highest free port from 49172 down. Writes a NUL and a line to
  * standard output: the port, a space and the join string. Returns when standard input has ended and no peer is left. Does not
- * need pcclInit. */
+ * need pcclInit.
+ *
+ * The process must do nothing else. It ignores the signals that are sent to a whole job, such as SIGTERM, and it closes standard
+ * error when standard input has ended. */
 PCCL_EXPORT pcclResult_t pcclServeProcessGroups(void);
 
 #ifdef __cplusplus

@@ -11,6 +11,7 @@
 #include <pccl/pccl.h>
 
 #include "api/arguments.h"
+#include "api/job_master.h"
 #include "api/listen_address.h"
 #include "api/security.h"
 #include "api/state.h"
@@ -20,9 +21,9 @@
 #include "base/threads.h"
 #include "master/server.h"
 #include "master/socket.h"
-#include "peer/link/options.h"
 #include "peer/relay/relay_service.h"
 #include "system/descriptors.h"
+#include "system/process.h"
 
 using namespace pccl;
 using namespace pccl::api;
@@ -158,7 +159,7 @@ pcclResult_t pcclCreateMasterWithConfig(const pcclMasterConfig_t *config, pcclMa
             protocol.straggler_after = std::min(protocol.straggler_after, protocol.remove_stragglers_after);
         protocol.refuse_slow_newcomers = read->refuse_slow_newcomers != 0;
         options.max_connections = read->max_connections;
-        options.end_when_empty = read->end_when_empty;
+        options.protocol.ends_when_empty = read->end_when_empty;
         if (read->relay != 0) add_relay(read->relay_mbit_per_s, options);
         if (read->journal) options.journal = read->journal;
         if (read->journal_changed) {
@@ -292,24 +293,23 @@ pcclResult_t pcclDestroyMaster(pcclMasterInstance_t *master_instance) {
 
 pcclResult_t pcclServeProcessGroups() {
     return guarded([] {
-        pcclMasterConfig_t config;
-        (void)pcclMasterConfigInit(&config);
-        config.relay = 1;
+        sys::ignore_signals_of_job();
         pcclMasterInstance_t *master = nullptr;
-        const peer::Options peers;  // firewalls are open for their ports, which they take from the other end
-        pcclResult_t result = pcclMasterConnectionFailed;
-        for (auto port = peers.port_last; port >= peers.port_first && result == pcclMasterConnectionFailed; --port) {
-            const std::string address = ":" + std::to_string(port);
-            config.listen_address = address.c_str();
-            result = pcclCreateMasterWithConfig(&config, &master);
-        }
+        pcclResult_t result = create_master_of_job(&master);
         if (result != pcclSuccess || (result = pcclRunMaster(master)) != pcclSuccess) return result;
-        std::printf("%c%u %s\n", '\0', unsigned{master->server->address().port}, master->server->join_string().c_str());
+        const std::uint16_t port = master->server->address().port;
+        std::printf("%c%u %s\n", '\0', unsigned{port}, master->server->join_string().c_str());
         std::fflush(stdout);
         while (std::getchar() != EOF) {
         }
-        master->server->end_when_empty();
-        (void)pcclMasterAwaitTermination(master);
+        sys::release_standard_error();
+        master->server->report(protocol::LifeEvent::starter_ended);
+        PortRequests requests(port);
+        std::unique_lock lock(master->mutex);
+        while (!master->served.wait_for(lock, PortRequests::kInterval, [&] { return !master->serving; })) {
+            if (requests.take()) master->server->report(protocol::LifeEvent::port_wanted);
+        }
+        lock.unlock();
         return pcclDestroyMaster(master);
     });
 }

@@ -50,10 +50,9 @@ protocol::MasterOptions protocol_options(const ServerOptions &options, const Jou
 class Server::Service final : public ConnectionOwner {
 public:
     Service(Fd socket, std::unique_ptr<Journal> journal, std::unique_ptr<Admission> admission, const ServerOptions &options)
-        : version_(options.version), max_output_(options.max_output_bytes), end_when_empty_(options.end_when_empty),
-          journal_(std::move(journal)), admission_(std::move(admission)),
-          master_(protocol_options(options, journal_.get()), random_secret,
-                  journal_ ? journal_->record() : std::optional<protocol::Record>{}),
+        : version_(options.version), max_output_(options.max_output_bytes), journal_(std::move(journal)),
+          admission_(std::move(admission)), master_(protocol_options(options, journal_.get()), random_secret,
+                                                    journal_ ? journal_->record() : std::optional<protocol::Record>{}),
           callers_(connection_limit(options.max_connections),
                    // It has the time of a Hello to open another channel.
                    [this](Connection &carrier) {
@@ -72,8 +71,9 @@ public:
         stop_ = true;
         uv_async_send(&async_);
     }
-    void end_when_empty() {
-        is_released_ = true;
+    void report(protocol::LifeEvent event) {
+        const std::lock_guard lock(commands_mutex_);
+        life_events_.push_back(event);
         uv_async_send(&async_);
     }
     void reload_certificates() {
@@ -109,6 +109,7 @@ private:
     void answer(Connection &connection, const wire::ToPeer &message);
     Status carry_out(const wire::RunCommand &command, const std::string &author);
     void take_commands();
+    void take_life_events();
     void certify(Connection &connection);
     void disconnect(Connection &connection, const std::string &why, bool broken = false);
     bool make_room();
@@ -123,11 +124,8 @@ private:
 
     const std::string version_;
     const std::size_t max_output_;
-    const bool end_when_empty_;
     std::optional<OwnRelay> relay_;
-    bool had_peers_ = false;
-    std::atomic<bool> is_released_{false};                 ///< by end_when_empty()
-    const Time unused_at_ = monotonic_now() + kFirstPeer;  ///< with `end_when_empty`: run() returns then if no peer has come
+    const Time unused_at_ = monotonic_now() + kFirstPeer;  ///< in Life::unused, run() returns then if no peer has come
     std::unique_ptr<Journal> journal_;
     std::unique_ptr<Admission> admission_;
     Secret run_{};                                     ///< of the last Welcome
@@ -143,6 +141,7 @@ private:
     };
     std::mutex commands_mutex_;
     std::vector<std::shared_ptr<Command>> commands_;
+    std::vector<protocol::LifeEvent> life_events_;  ///< of other threads, under `commands_mutex_`
     StatusBoard board_{[this] { uv_async_send(&async_); }};
     Callers callers_;
     Listener listener_;
@@ -244,7 +243,19 @@ void Server::Service::on_request() {
             PCCL_LOG_ERROR("the certificates in use are kept: %s", reloaded.error().what.c_str());
     }
     take_commands();
+    take_life_events();
     if (stop_) uv_stop(&loop_);
+}
+
+void Server::Service::take_life_events() {
+    std::unique_lock lock(commands_mutex_);
+    const std::vector<protocol::LifeEvent> events = std::exchange(life_events_, {});
+    lock.unlock();
+    for (const protocol::LifeEvent event : events)
+        feed(event);
+    if (master_.life() != protocol::Life::displaced) return;
+    join_file_.reset();  // the next master on this port writes a file with the same name
+    listener_.close();
 }
 
 void Server::Service::after_poll() {
@@ -254,8 +265,7 @@ void Server::Service::after_poll() {
     if (paused && wakeup_->due(*paused)) listener_.resume();
     if (unsaved_ && wakeup_->due(retry_journal_)) persist(unsaved_);
     if (wakeup_->due(master_.next_timeout())) feed(protocol::MasterTick{});
-    if (end_when_empty_ && !had_peers_ && wakeup_->due(unused_at_)) interrupt();
-    if (is_released_ && master_.peers() == 0) interrupt();
+    if (master_.life() == protocol::Life::unused && wakeup_->due(unused_at_)) feed(protocol::LifeEvent::first_peer_overdue);
     if (const auto more = refusals_.take_unlogged(monotonic_now()))
         PCCL_LOG_WARN("%llu more connections were refused or closed in the last minutes", static_cast<unsigned long long>(more));
     flush();
@@ -269,7 +279,7 @@ Time Server::Service::next_deadline() const {
     if (const auto drained = callers_.next_deadline()) next = std::min(next, *drained);
     if (const auto paused = listener_.paused_until()) next = std::min(next, *paused);
     if (unsaved_) next = std::min(next, retry_journal_);
-    if (end_when_empty_ && !had_peers_) next = std::min(next, unused_at_);
+    if (master_.life() == protocol::Life::unused) next = std::min(next, unused_at_);
     return next;
 }
 
@@ -529,8 +539,7 @@ void Server::Service::feed(protocol::MasterInput input) {
             execute(effect);
     }
     stepping_ = false;
-    had_peers_ = had_peers_ || master_.peers() > 0;
-    if (end_when_empty_ && had_peers_ && master_.peers() == 0) interrupt();
+    if (master_.life() == protocol::Life::over) interrupt();
 }
 
 void Server::Service::execute(protocol::MasterEffect &effect) {
@@ -725,6 +734,6 @@ Status Server::command(const std::optional<std::string> &token, const wire::RunC
 }
 void Server::run() { service_->run(); }
 void Server::interrupt() { service_->interrupt(); }
-void Server::end_when_empty() { service_->end_when_empty(); }
+void Server::report(protocol::LifeEvent event) { service_->report(event); }
 
 }  // namespace pccl::master

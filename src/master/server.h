@@ -32,7 +32,6 @@ struct ServerOptions {
     std::function<void(const std::string &content)> journal_changed;  ///< see pcclMasterConfig_t
     std::size_t max_output_bytes = std::size_t{64} << 20;  ///< output that may wait for one peer; beyond it, the peer is lost
     std::optional<OwnRelay> relay;
-    bool end_when_empty = false;         ///< run() returns when the last peer has left, or if none has come in a minute
     std::size_t max_connections = 8192;  ///< with and without Hello together; fewer if the limit of open files is lower
 };
 
@@ -63,8 +62,8 @@ public:
     void run();
     /// Makes run() return, or return at once if it is called later. Any thread or signal handler, any number of times.
     void interrupt();
-    /// Makes run() return as soon as there is no peer. Any thread.
-    void end_when_empty();
+    /// Reports an event that only the owner of the server can see. run() returns when the master's life is over. Any thread.
+    void report(protocol::LifeEvent event);
 
 private:
     class Service;

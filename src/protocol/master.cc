@@ -27,6 +27,7 @@ constexpr std::size_t kJoinMs = 5;                 ///< a master admits a newcom
 
 Master::Master(const MasterOptions &options, std::function<Secret()> random, const std::optional<Record> &record)
     : options_(options), random_(std::move(random)), run_(random_()), links_(options.links.mesh), changed_(true) {
+    if (options.ends_when_empty) life_ = Life::unused;
     if (record) restore(*record);
     // Members can have received numbers of the last process: each process has a range of its own.
     next_freeze_ = next_sync_ = next_permit_ = (starts_ << 32) + 1;
@@ -58,10 +59,12 @@ void Master::step(Time now, const MasterInput &input, MasterEffects &effects) {
         if (const auto *m = std::get_if<Disconnected>(&input)) on_disconnected(*m);
         if (std::holds_alternative<MasterTick>(input)) on_tick();
         if (const auto *m = std::get_if<Commanded>(&input)) on_command(*m);
+        if (const auto *m = std::get_if<LifeEvent>(&input)) life_ = next_life(life_, *m);
         settle();
     } catch (const BrokenInvariant &broken) {
         log(LogLevel::error, broken.what());  // a master can run in a trainer's process, which must survive
     }
+    life_ = next_life(life_, peers_.empty() ? LifeEvent::has_no_peers : LifeEvent::has_peers);
     drop_stale_deadlines();
     // Before the effects of this step: a member must not know a decision that a restarted master does not.
     if (std::exchange(changed_, false) && options_.journal)
@@ -109,8 +112,8 @@ void Master::on_disconnected(const Disconnected &input) {
     if (peer.replay && (input.broken || peer.reconnects)) {  // remove_silent() ends the wait
         peer.conn = {};
         const Duration grace = kReconnectHeartbeats * options_.heartbeat_interval;
-        if (!peer.reconnects) peer.last_heard = std::min(peer.last_heard, now_ + (grace - silence_limit(peer)));
-        next_silence_ = std::min(next_silence_, peer.last_heard + silence_limit(peer));
+        if (!peer.reconnects) peer.returns_by = now_ + grace;
+        next_silence_ = std::min(next_silence_, lost_at(peer));
         return log(LogLevel::info, to_string(id) + " can be behind a router, and may come back: " + input.why);
     }
     const Loss loss = peer.reconnects ? Loss::cut_off : input.broken ? Loss::brief : Loss::for_good;
@@ -198,6 +201,7 @@ void Master::attach(Peer &peer, ConnId conn, const wire::Hello &hello) {
     peer.location = {hello.advertised, new_connections_.at(conn).from.ip, hello.reach};
     peer.address = peer.location.address();
     peer.last_heard = now_;
+    peer.returns_by.reset();
     peer.reconnects = false;
     peer.cut = hello.cut;
     peer.fixed = hello.fixed;
@@ -308,8 +312,16 @@ void Master::send_heartbeats() {
 
 /// This process could not receive for this time, so its peers were not silent.
 void Master::excuse_silence(Duration time) {
-    for (auto &[id, peer] : peers_)
+    for (auto &[id, peer] : peers_) {
         peer.last_heard = std::min(now_, peer.last_heard + time);
+        if (peer.returns_by) peer.returns_by = *peer.returns_by + time;
+    }
+}
+
+/// The time at which the peer is removed unless bytes arrive from it.
+Time Master::lost_at(const Peer &peer) const {
+    const Time silent_too_long = peer.last_heard + silence_limit(peer);
+    return peer.returns_by ? std::min(*peer.returns_by, silent_too_long) : silent_too_long;
 }
 
 Duration Master::own_timeout(const Peer &peer) const {
@@ -357,10 +369,10 @@ void Master::remove_silent() {
     std::vector<PeerId> silent;
     next_silence_ = next_heartbeat_ + options_.heartbeat_timeout;
     for (const auto &[id, peer] : peers_) {
-        if (const Duration limit = silence_limit(peer); now_ - peer.last_heard >= limit)
+        if (now_ >= lost_at(peer))
             silent.push_back(id);
         else
-            next_silence_ = std::min(next_silence_, peer.last_heard + limit);
+            next_silence_ = std::min(next_silence_, lost_at(peer));
     }
     for (const PeerId id : silent) {
         const auto found = peers_.find(id);
@@ -425,6 +437,7 @@ void Master::remove(PeerId id, pcclResult_t code, const std::string &why, Loss l
     for (const Peer &peer : gone) {
         note_absence(peer, loss);
         if (peer.member && peer.fixed.size != 0 && code == pcclSuccess) ++groups_.at(peer.group).left;
+        if (peer.member && peer.fixed.size != 0 && code != pcclSuccess) note_lost_rank(peer);
         if (peer.member) member_lost(peer.group, peer.id, why);
     }
     newcomers_changed();
@@ -441,6 +454,7 @@ Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why
         by_conn_.erase(peer.conn);
     }
     peers_.erase(found);
+    last_departure_ = now_;
     stop_forming(peer);
     note_departure(peer, code);
     diagnosis_.forget(id);

@@ -32,6 +32,7 @@
 #include "protocol/election.h"
 #include "protocol/islands.h"
 #include "protocol/learned_rates.h"
+#include "protocol/life.h"
 #include "protocol/link_book.h"
 #include "protocol/link_plan.h"
 #include "protocol/link_queue.h"
@@ -67,6 +68,8 @@ struct MasterOptions {
     Duration hello_timeout = wire::kHelloTimeout;
     Duration probe_duration = std::chrono::milliseconds(250);
     Duration probe_timeout = std::chrono::seconds(10);
+    /// Life::over begins when the last peer has left, or with LifeEvent::first_peer_overdue if none has come.
+    bool ends_when_empty = false;
     /// The shell carries out Persist, so a new process can take the place of this one.
     bool journal = false;
     /// A member that has not come back to a restarted master after this is lost.
@@ -107,7 +110,7 @@ struct Commanded {
     wire::RunCommand command;
     std::string author;  ///< for the log, for example "token 1f0c22ab"
 };
-using MasterInput = std::variant<Connected, Received, Disconnected, MasterTick, BytesReceived, Commanded>;
+using MasterInput = std::variant<Connected, Received, Disconnected, MasterTick, BytesReceived, Commanded, LifeEvent>;
 
 // Effects. The shell carries them out in order.
 struct SendToPeer {
@@ -155,6 +158,7 @@ public:
     RunStatus status(Time now) const;
     /// The number of members and newcomers.
     std::size_t peers() const { return peers_.size(); }
+    Life life() const { return life_; }
     ViewNumber view() const { return view_; }
 
 private:
@@ -175,15 +179,16 @@ private:
         std::optional<Departure::Reason> departure;  ///< if that is known before it goes
         std::uint64_t island = 0;                    ///< as in wire::Hello
         std::uint32_t island_peers = 0;
-        std::string cut;             ///< as in wire::Hello, until its training ends
-        std::uint64_t site = 0;      ///< as in wire::Hello
-        wire::FixedGroup fixed;      ///< as in wire::Hello
-        Time joined;                 ///< when it came, or came back to a restarted master
-        Time last_heard;             ///< when bytes last arrived from it
-        wire::OfferState offer;      ///< valid while its call is sync_shared_state
-        bool proves_links = false;   ///< it can be behind a tunnel that drops large packets
-        Time pulls_since;            ///< when it got its last SyncPlan with tensors
-        std::uint64_t clock_us = 0;  ///< of its last heartbeat
+        std::string cut;                 ///< as in wire::Hello, until its training ends
+        std::uint64_t site = 0;          ///< as in wire::Hello
+        wire::FixedGroup fixed;          ///< as in wire::Hello
+        Time joined;                     ///< when it came, or came back to a restarted master
+        Time last_heard;                 ///< when bytes last arrived from it
+        std::optional<Time> returns_by;  ///< set while it has a short time to replace a broken connection
+        wire::OfferState offer;          ///< valid while its call is sync_shared_state
+        bool proves_links = false;       ///< it can be behind a tunnel that drops large packets
+        Time pulls_since;                ///< when it got its last SyncPlan with tensors
+        std::uint64_t clock_us = 0;      ///< of its last heartbeat
         Time clock_arrived;
         std::optional<Heir> heir;            ///< set while it trains the group's state
         RunOrder order;                      ///< until its trainer has ended its loop
@@ -315,6 +320,8 @@ private:
     bool is_complete(const std::vector<PeerId> &members) const;
     bool awaits_links(const std::vector<PeerId> &members, const FreezeState &freeze) const;
     void excuse_suspended_groups();
+    void note_lost_rank(const Peer &peer);
+    Time lost_at(const Peer &peer) const;
     std::vector<PeerId> absent_from_call_of(const Peer &peer) const;
 
     // master_recovery.cc: recovery after the last master has ended
@@ -570,7 +577,10 @@ private:
     Alarms alarms_;
     std::map<PeerId, std::pair<Secret, std::string>> too_slow_;  ///< the last refused newcomers, with the reasons
     Time next_check_;                                            ///< of all invariants, in a large run
-    Time next_silence_;                                          ///< no peer can exceed the heartbeat timeout before this time
+    Life life_ = Life::standing;
+    Time last_rank_loss_;  ///< of the last LifeEvent::rank_lost
+    Time last_departure_;  ///< of any peer
+    Time next_silence_;    ///< no peer can exceed the heartbeat timeout before this time
 
     wire::CallOutcome run_outcome_;  ///< of the last call of the whole run
     std::uint64_t starts_ = 0;

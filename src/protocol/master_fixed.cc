@@ -52,6 +52,7 @@ bool Master::admit_fixed() {
             admit(peers_.at(peer));
         }
         set_ring(groups_[group], *ring);
+        life_ = next_life(life_, LifeEvent::group_formed);
         publish_view({group}, {}, peers_text(ids) + " joined as a process group");
         for (const PeerId peer : ids)
             call_done(peers_.at(peer), pcclSuccess, "", run_outcome_.decision);
@@ -84,6 +85,14 @@ bool Master::awaits_links(const std::vector<PeerId> &members, const FreezeState 
     return std::ranges::any_of(members, [&](PeerId id) { return std::ranges::any_of(links_.of(id), is_broken); });
 }
 
+/// A lost process is a peer in each of its groups, and these are noticed one by one. So a loss is new only if its peer has joined
+/// after the last one.
+void Master::note_lost_rank(const Peer &peer) {
+    if (peer.joined < last_rank_loss_) return;
+    last_rank_loss_ = now_;
+    life_ = next_life(life_, LifeEvent::rank_lost);
+}
+
 /// No member waits for another one in a job that is suspended as a whole. A new job that needs the group's number does.
 void Master::excuse_suspended_groups() {
     const Time recently = now_ + -kHeartbeatsOfPause * options_.heartbeat_interval;
@@ -93,6 +102,8 @@ void Master::excuse_suspended_groups() {
     }
     for (const auto &[group, members] : paused) {
         if (!is_complete(members) || forming_.contains(group)) continue;
+        const auto was_heard_later = [&](PeerId id) { return peers_.at(id).clock_arrived >= last_departure_; };
+        if (!waits_for_silent_group(life_, std::ranges::none_of(members, was_heard_later))) continue;
         for (const PeerId id : members)
             peers_.at(id).last_heard = recently;
     }

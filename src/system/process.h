@@ -54,6 +54,11 @@ void without_signals(const std::function<void()> &body);
 /// Returns the state before.
 bool allow_cancelling(bool allowed);
 
+/// Ignores the signals that a scheduler or a shutdown sends to every process of a job, and SIGPIPE.
+void ignore_signals_of_job();
+/// Replaces standard error by the null device, so that the reader of that pipe sees its end.
+void release_standard_error();
+
 /// Calls `handler` at SIGUSR1, where there is one.
 void on_user_signal(void (*handler)(int));
 /// From now on, a SIGTERM from another process is only noted, unless the program handles that signal. One from the parent

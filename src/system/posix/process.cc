@@ -8,6 +8,7 @@
 #include <cstring>
 #include <system_error>
 
+#include <fcntl.h>
 #include <pthread.h>
 #include <sys/ioctl.h>
 #include <sys/resource.h>
@@ -150,6 +151,18 @@ bool allow_cancelling(bool allowed) {
     int before = PTHREAD_CANCEL_ENABLE;
     pthread_setcancelstate(allowed ? PTHREAD_CANCEL_ENABLE : PTHREAD_CANCEL_DISABLE, &before);
     return before == PTHREAD_CANCEL_ENABLE;
+}
+
+void ignore_signals_of_job() {
+    for (const int number : {SIGHUP, SIGINT, SIGPIPE, SIGTERM, SIGUSR1, SIGUSR2})
+        static_cast<void>(std::signal(number, SIG_IGN));
+}
+
+void release_standard_error() {
+    const int null = ::open("/dev/null", O_WRONLY | O_CLOEXEC);
+    if (null < 0) return;
+    ::dup2(null, STDERR_FILENO);
+    ::close(null);
 }
 
 void on_user_signal(void (*handler)(int)) {

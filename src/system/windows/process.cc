@@ -3,6 +3,7 @@
 
 #include <atomic>
 #include <cerrno>
+#include <cstdio>
 #include <cstring>
 #include <mutex>
 #include <set>
@@ -114,6 +115,8 @@ void name_thread(const char * /*name*/) {}
 Duration thread_time() { return monotonic_now().since_origin; }
 void without_signals(const std::function<void()> &body) { body(); }
 bool allow_cancelling(bool /*allowed*/) { return false; }
+void ignore_signals_of_job() { ::SetConsoleCtrlHandler(nullptr, TRUE); }
+void release_standard_error() { static_cast<void>(std::freopen("NUL", "w", stderr)); }
 void on_user_signal(void (* /*handler*/)(int)) {}
 void watch_termination(const char * /*request_file*/) {}
 void accept_termination_only_from(int /*owner*/) {}

@@ -3,10 +3,7 @@
 
 #include <cstdio>
 
-#include <csignal>
-
 int main() {
-    (void)std::signal(SIGPIPE, SIG_IGN);
     if (pcclServeProcessGroups() == pcclSuccess) return 0;
     std::fprintf(stderr, "pccl: cannot start a master: %s\n", pcclGetLastError());
     return 1;
