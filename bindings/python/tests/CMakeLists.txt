@@ -68,7 +68,8 @@ import pccl.torch; print(pccl.torch.ProcessGroupPCCL)")
 set_tests_properties(python.backend PROPERTIES LABELS python TIMEOUT 900 PROCESSORS 2 SKIP_RETURN_CODE 5 FIXTURES_SETUP backend COST 1000
                      ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
 set_tests_properties(python.distributed PROPERTIES TIMEOUT 520 FIXTURES_REQUIRED backend)
-set_tests_properties(python.process_groups python.process_groups.slow python.job_master python.torch_streams PROPERTIES FIXTURES_REQUIRED backend)
+set_tests_properties(python.process_groups python.process_groups.slow python.job_master python.job_life python.quantized_groups
+                     python.torch_streams PROPERTIES FIXTURES_REQUIRED backend)
 foreach(case routers_and_firewall resets interfaces lost_host_of_the_master outage)
   add_test(NAME netlab.backend.${case} COMMAND ${Python_EXECUTABLE} ${PROJECT_SOURCE_DIR}/tests/netlab/backend_test.py ${case})
   set_tests_properties(netlab.backend.${case} PROPERTIES LABELS netlab TIMEOUT 300 PROCESSORS 2 SKIP_RETURN_CODE 77 FIXTURES_REQUIRED backend

@@ -28,7 +28,7 @@ export PYTHONPATH="$build/python"
 for PCCL_TORCH_BACKEND in c++ python; do
     run_suites "$python"
     log="$folder/pytest-$PCCL_TORCH_BACKEND.log"
-    "$python" -m pytest -q -p no:cacheprovider -ra "$here/test_distributed.py" "$here/test_process_groups.py" "$here/test_job_master.py" "$here/test_torch_streams.py" | tee "$log"
+    "$python" -m pytest -q -p no:cacheprovider -ra "$here/test_distributed.py" "$here/test_process_groups.py" "$here/test_job_master.py" "$here/test_job_life.py" "$here/test_quantized_groups.py" "$here/test_torch_streams.py" | tee "$log"
 done
 if grep -E '^SKIPPED .*(needs PyTorch|needs PCCL_TORCH_BACKEND=python)' "$log"; then
     echo "the backend in Python is not tested: PyTorch $RELEASE has skipped the cases above. Set RELEASE to 2.14 or newer" >&2

@@ -17,6 +17,7 @@ import torch.distributed as dist
 
 from .._messages import without_secrets, word_variable
 from ._process_group._accelerate import accept_name
+from ._process_group._quantization import warn_of_default_group
 from ._base._streams import device_types
 from ._process_group._succession import give_signs
 
@@ -65,6 +66,8 @@ def _create(options: Any, settings: Any) -> Any:
     elif not isinstance(settings, backend.ProcessGroupOptions):
         raise TypeError(f"invalid argument: pg_options is of type {type(settings).__name__}. Pass pccl.torch.ProcessGroupOptions, or None")
     settings = copy.copy(settings)  # the program can pass the same object to another group
+    if settings.quantization is not None and not dist.is_initialized():
+        warn_of_default_group()
     settings._timeout = limit
     settings.deferred = settings.deferred or getattr(options, "enable_reconfigure", False)
     settings._reconfigures = settings._reconfigures or settings.deferred

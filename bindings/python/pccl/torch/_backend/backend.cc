@@ -190,7 +190,8 @@ Backend::WorkPtr Backend::broadcast(Tensors &tensors, const c10d::BroadcastOptio
     const at::Tensor &tensor = single(tensors, "the tensor of a broadcast");
     return start(c10d::OpType::BROADCAST, "pccl:broadcast", tensors, tensors, options.timeout, [=](Call &call) {
         if (!call.group() || tensor.numel() == 0) return call.compare_empty();
-        const at::Tensor buffer = options.rootRank == call.rank ? call.source(tensor) : call.contiguous(tensor);
+        // After a failure, a survivor can become the root, so its tensor must not be a mixture.
+        const at::Tensor buffer = options.rootRank == call.rank ? call.source(tensor) : call.apart(tensor);
         const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
         call.make(buffer, movable(buffer), count_of(buffer), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
             void *const data = options.rootRank == call.rank ? call.read(buffer) : call.written(buffer);

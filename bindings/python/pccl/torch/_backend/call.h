@@ -105,6 +105,13 @@ struct Backend::Call {
         if (!to.is_same(tensor)) after([tensor, to] { tensor.copy_(to); });
         return to;
     }
+    /// Room for all elements of the tensor, which is written only if the call succeeds.
+    at::Tensor apart(const at::Tensor &tensor) {
+        const at::Tensor to = at::empty(tensor.sizes(), tensor.options());
+        keep(to);
+        after([tensor, to] { tensor.copy_(to); });
+        return to;
+    }
     /// The elements of a tensor that is only read.
     at::Tensor source(const at::Tensor &tensor) {
         keep(plain(tensor));

@@ -232,7 +232,7 @@ class ProcessGroupPCCL(_Backend):
 
     def broadcast(self, tensors: Tensors, options: Any) -> Work:
         def launch(call: Call) -> None:
-            call.broadcast((flat if call.rank == options.rootRank else call.output)(_single(tensors)), options.rootRank)
+            call.broadcast((flat if call.rank == options.rootRank else call.apart)(_single(tensors)), options.rootRank)
 
         return self._start("broadcast", tensors, tensors, options, launch)
 

@@ -110,6 +110,12 @@ class Call:
             self.work.after.append(lambda: tensor.copy_(to.view(tensor.shape)))
         return to
 
+    def apart(self, tensor: Tensor) -> Tensor:
+        """Returns flat room for the elements of `tensor`, which is written only if the call succeeds."""
+        to = tensor.new_empty(tensor.numel())
+        self.work.after.append(lambda: _copy(tensor, to.view(tensor.shape)))
+        return to
+
     def separate(self, outputs: Sequence[Tensor], inputs: Sequence[Tensor]) -> None:
         """For the pairs of a coalesced call, which run at the same time: no pair may write memory that another one uses."""
         if len(outputs) > 1:
