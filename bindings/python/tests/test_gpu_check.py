@@ -213,6 +213,23 @@ def test_call_with_an_address_goes_through_the_host_after_a_failed_launch(machin
     assert err.count("has failed PCCL's check") == 1 and "in an earlier start" in err and "cudaErrorLaunchFailure" in err
 
 
+def test_call_on_a_stream_fails_if_its_last_audit_does(machine):
+    source = f"""
+        import sys; sys.path.insert(0, {HERE!r})
+        import numpy, os, pccl, pytest, test_cuda, threading
+        (master := pccl.MasterNode("127.0.0.1:0")).run()
+        with test_cuda.world(f"127.0.0.1:{{master.port}}", 2) as (root, member):
+            how = {{"quantization_options": test_cuda.INT8, "timeout": 60}}
+            values = numpy.full(20_000, 5, numpy.float32)
+            threading.Thread(target=lambda: root.broadcast(values, root.peer_id(), **how)).start()
+            stream = test_cuda.MEMORY.pccl_sim_stream_create()
+            with pytest.raises(pccl.PCCLError, match="has not ended within 30s"):
+                member.broadcast(test_cuda.Array(20_000), root.peer_id(), stream=stream, stream_ordered=True, **how)
+            os._exit(0)  # the kernel never ends
+    """
+    finish(script(source, env={**machine, **fault("hangs", "Unpack", FAULT_ABOVE=18)}), limit=90)
+
+
 def test_late_audit_leaves_the_heartbeats_running(machine):
     """The master removes a peer after 10 s of silence, and the audited launch begins 14 s late."""
     begin = time.monotonic()

@@ -122,7 +122,11 @@ Status DeviceWork::end(ReduceRequest &request, bool committed) {
         kept_.clear();
     }
     if (!committed) request.next_residual = {};  // freed here, because the I/O thread must not wait for the device
-    if (use_.ordered) queue().release_to(use_.stream);
+    if (use_.ordered) {
+        queue().release_to(use_.stream);
+        // An audit of the last steps can have failed since the commit.
+        if (const auto sound = queue().passed(input_); done && !sound) done = sound.error();
+    }
     leave();
     return done;
 }
