@@ -36,9 +36,11 @@ def cases_of(report):
 
 
 def was_only_too_slow(case):
-    """Whether a timed test has failed, and no check of GoogleTest has failed in it for another reason than a time."""
-    failures = re.split(r"(?m)^.*: Failure$", case.findtext("system-out") or "")[1:]
-    return case.get("status") == "fail" and all("too slow" in failure for failure in failures)
+    """Whether a timed test has failed, and a test of GoogleTest has failed for no other reason than a time."""
+    output = case.findtext("system-out") or ""
+    failures = re.split(r"(?m)^.*: Failure$", output)[1:]
+    has_crashed = "[ RUN" in output and not (failures and "FAILED TEST" in output)  # or it has hung
+    return case.get("status") == "fail" and not has_crashed and all("too slow" in failure for failure in failures)
 
 
 def try_again(build, report, cases):

@@ -48,6 +48,10 @@ def test_wrong_result_of_a_timed_test_gets_no_second_try(tmp_path, messages, sta
     assert suite(tmp_path, f"test -e tried || {{ touch tried; {failures} exit 1; }}", "timed")[0] == status
 
 
+def test_crash_of_a_timed_test_gets_no_second_try(tmp_path):
+    assert suite(tmp_path, "test -e tried || { touch tried; echo '[ RUN      ] Kill.Some'; kill -9 $$; }", "timed")[0] == 1
+
+
 def test_test_that_runs_alone_gets_no_second_try(tmp_path):
     status, output = suite(tmp_path, FAILS_ONCE, "alone")
     assert status == 1 and "1 passed, 1 failed, 0 skipped" in output
