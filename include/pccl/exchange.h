@@ -125,6 +125,8 @@ typedef struct pcclRecvOp_t {
  * Messages with other tags do not wait for them, as long as at most 16383 tags have unfinished messages to that peer. They are
  * separate from those of pcclPost, even with equal tags.
  *
+ * If the receiver is lost, all messages in flight that it may have received count as delivered. A reply is the only proof.
+ *
  * The parameters and the codes are those of pcclPost, then those of pcclAwaitPost except pcclTimeout. No message is too large.
  * pcclAbort does not end this call, since the library still reads `data`; a time limit does. */
 PCCL_EXPORT pcclResult_t pcclSend(const pcclComm_t *communicator, const pcclPeerId_t *to, uint64_t tag, const void *data,

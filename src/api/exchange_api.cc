@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <cstring>
 #include <optional>
+#include <thread>
 
 #include "api/arguments.h"
 #include "api/comm.h"
@@ -224,6 +225,23 @@ pcclResult_t pcclAwaitRecv(const pcclRecvOp_t *recv, uint32_t timeout_ms, pcclMe
     });
 }
 
+namespace {
+
+/// Whether a peer that is gone was a rank of a process group, and has not left in order. The view that says so follows the end of
+/// the link within a moment.
+bool is_lost_rank(const pcclComm_t &comm, PeerId gone) {
+    const std::size_t ranks = comm.runtime.member_names().size();
+    if (ranks == 0) return false;
+    const Time limit = monotonic_now() + std::chrono::seconds(2);
+    for (;; std::this_thread::sleep_for(std::chrono::milliseconds(1))) {
+        const peer::GroupSnapshot group = comm.runtime.group();
+        if (std::ranges::find(group.members, gone) == group.members.end()) return group.members.size() + group.left < ranks;
+        if (monotonic_now() >= limit) return true;
+    }
+}
+
+}  // namespace
+
 pcclResult_t pcclAwaitPost(const pcclPostOp_t *post, uint32_t timeout_ms) {
     return guarded_initialized([&] {
         if (!post || !post->comm) return fail(invalid("post is NULL or was not set by pcclPost"));
@@ -239,8 +257,10 @@ pcclResult_t pcclAwaitPost(const pcclPostOp_t *post, uint32_t timeout_ms) {
         const OpenWait wait = comm.runtime.open_wait("the delivery of a message");
         const auto outcome = comm.runtime.office().await(*found, deadline(timeout_ms));
         if (!outcome && outcome.error().code == pcclTimeout) return fail(outcome.error());
+        const bool is_lost = outcome && found->is_doubtful && is_lost_rank(comm, found->to);
         const std::lock_guard lock(comm.mutex);
         comm.posts.erase(post->number);
+        if (is_lost) return fail(pcclRankConnectionLost, to_string(found->to) + " was lost before it confirmed the message");
         return outcome ? pcclSuccess : fail(outcome.error());
     });
 }

@@ -46,7 +46,7 @@ pcclResult_t create_master_of_job(pcclMasterInstance_t **out) {
 PortRequests::PortRequests(std::uint16_t port) : port_(port) {}
 
 bool PortRequests::take() {
-    // A master that has given this port up can still have the name.
+    // A master that has given this port up has the name for a moment longer.
     if (!listener_) listener_ = listen_locally(name_of_requests(port_));
     const Fd request = listener_ ? accept_stream(listener_.get()) : Fd();
     return request && process_of_same_user(request.get());

@@ -5,6 +5,7 @@
 #include <cstring>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <thread>
 
 #include <pccl/extend.h>
@@ -304,10 +305,11 @@ pcclResult_t pcclServeProcessGroups() {
         }
         sys::release_standard_error();
         master->server->report(protocol::LifeEvent::starter_ended);
-        PortRequests requests(port);
+        std::optional<PortRequests> requests(port);
         std::unique_lock lock(master->mutex);
         while (!master->served.wait_for(lock, PortRequests::kInterval, [&] { return !master->serving; })) {
-            if (requests.take()) master->server->report(protocol::LifeEvent::port_wanted);
+            if (!master->server->has_port()) requests.reset();  // the next master of this port needs the name
+            if (requests && requests->take()) master->server->report(protocol::LifeEvent::port_wanted);
         }
         lock.unlock();
         return pcclDestroyMaster(master);

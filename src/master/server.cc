@@ -76,6 +76,7 @@ public:
         life_events_.push_back(event);
         uv_async_send(&async_);
     }
+    bool has_port() const { return has_port_; }
     void reload_certificates() {
         reload_ = true;
         uv_async_send(&async_);
@@ -151,6 +152,7 @@ private:
     uv_loop_t loop_{};
     uv_async_t async_{};
     std::atomic<bool> stop_{false}, reload_{false};  ///< requests of other threads
+    std::atomic<bool> has_port_{true};
     std::string join_string_;
     std::unique_ptr<tls::JoinFile> join_file_;
     std::optional<Wakeup> wakeup_;
@@ -256,6 +258,7 @@ void Server::Service::take_life_events() {
     if (master_.life() != protocol::Life::displaced) return;
     join_file_.reset();  // the next master on this port writes a file with the same name
     listener_.close();
+    has_port_ = false;
 }
 
 void Server::Service::after_poll() {
@@ -734,6 +737,7 @@ Status Server::command(const std::optional<std::string> &token, const wire::RunC
 }
 void Server::run() { service_->run(); }
 void Server::interrupt() { service_->interrupt(); }
+bool Server::has_port() const { return service_->has_port(); }
 void Server::report(protocol::LifeEvent event) { service_->report(event); }
 
 }  // namespace pccl::master

@@ -64,6 +64,8 @@ public:
     void interrupt();
     /// Reports an event that only the owner of the server can see. run() returns when the master's life is over. Any thread.
     void report(protocol::LifeEvent event);
+    /// False once the port has been handed to another master. Any thread.
+    bool has_port() const;
 
 private:
     class Service;

@@ -69,14 +69,45 @@ def _restart_beside_a_slow_rank():
     starter.kill()
     starter.communicate(timeout=20)
     assert is_running(old_master), "the slow rank could still form a new group"
-    ranks, new_master, new_port = job("second")
-    assert old_port == new_port == 49172
-    slow.communicate(timeout=20)
+    (starter, also_slow), _, second_port = job("second")
+    starter.kill()
+    ranks, new_master, new_port = job("third")
+    assert old_port == second_port == new_port == 49172
+    for rank in (slow, starter, also_slow):
+        rank.communicate(timeout=20)
     until(lambda: not is_running(old_master))
     socket.create_connection(("127.0.0.1", new_port)).close()
     for rank in ranks:
         rank.communicate(timeout=20)
     until(lambda: not is_running(new_master))
+
+
+def test_sends_to_a_lost_rank_fail():
+    assert in_processes(2, _send_to_a_stopped_rank) == [0, KILLED]
+
+
+def _send_to_a_stopped_rank(rank, store):
+    if rank == 1:
+        store.set("pid", str(os.getpid()))
+        signal.pause()
+    os.kill(pid := int(store.get("pid")), signal.SIGSTOP)
+    until(lambda: pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T")
+    sends = [dist.isend(torch.ones(256), 1) for _ in range(50)]
+    os.kill(pid, signal.SIGKILL)
+    for send in sends[1:]:
+        with pytest.raises(dist.DistBackendError):
+            send.wait()
+
+
+def test_sends_to_a_rank_that_has_left_in_order_succeed():
+    assert in_processes(2, _receive_and_leave) == [0, 0]
+
+
+def _receive_and_leave(rank, store):
+    call = dist.irecv if rank else dist.isend
+    for work in [call(torch.ones(256), 1 - rank) for _ in range(2000)]:
+        work.wait()
+    dist.destroy_process_group()
 
 
 def test_failed_broadcast_leaves_the_tensor_unchanged():

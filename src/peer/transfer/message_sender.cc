@@ -239,6 +239,7 @@ void MessageTransfer::receiver_gone(PeerId to) {
     for (const auto &[order, window] : found->second.windows) {
         for (const auto &[number, queue] : window.open) {
             if (queue->state.head() != number) break;
+            queue->posts.front()->is_doubtful = number != window.open.begin()->first;
             if (queue->state.may_be_delivered())
                 delivered.push_back(queue);
             else if (!queue->state.is_head_withdrawn())

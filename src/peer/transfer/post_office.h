@@ -38,7 +38,9 @@ struct Post {
     bool matched = false;          ///< for a Receive, not for the mailbox
     Buffer copy;                   ///< holds `data` if the caller's message is in the memory of a device
     std::uint64_t number = 0;      ///< counts the messages to that peer; I/O thread only
-    std::string spoiled;           ///< the error text if the program has changed `data` while it was sent; I/O thread only
+    /// Its receiver is gone, and has confirmed neither this message nor an earlier one with its tag. Set before it is completed.
+    bool is_doubtful = false;
+    std::string spoiled;  ///< the error text if the program has changed `data` while it was sent; I/O thread only
 
 private:
     friend class PostOffice;
