@@ -22,7 +22,7 @@ from typing import Any
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "tests" / "netlab"))
-import lab  # noqa: E402
+import lab  # type: ignore[import-not-found]  # noqa: E402
 
 FOREVER = ctypes.c_uint32(2**32 - 1)
 ID_BYTES = 16
@@ -117,8 +117,7 @@ def measure(rank: int) -> None:
     import pccl.torch  # noqa: F401
 
     torch.set_num_threads(1)
-    store = dist.TCPStore(os.environ["MASTER_ADDRESS"], 29500, is_master=rank == 0, wait_for_workers=False)
-    dist.init_process_group("gloo", store=store, rank=rank, world_size=2)
+    dist.init_process_group("gloo", f"tcp://{os.environ['MASTER_ADDRESS']}:29500", rank=rank, world_size=2)
     groups = [dist.group.WORLD, dist.new_group(backend="pccl")]
     interface = CInterface()
     for count, kib in ((200, 1), (200, 64), (50, 4096)):

@@ -1,6 +1,7 @@
 // A fault at every message of two fixed groups, whose members make a series of calls with and without a root.
 #include <gtest/gtest.h>
 
+#include "../suite/brief.h"
 #include "checkers/checker.h"
 #include "cluster.h"
 #include "data_plane.h"

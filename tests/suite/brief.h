@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <cstdlib>
+#include <numeric>
 #include <vector>
 
 namespace pccl {
@@ -25,9 +26,8 @@ inline std::uint64_t first_seed() {
 
 /// `count` consecutive seeds, from the first one on.
 inline std::vector<std::uint64_t> new_seeds(std::uint64_t count) {
-    std::vector<std::uint64_t> all;
-    for (std::uint64_t i = 0; i < count; ++i)
-        all.push_back(first_seed() + i);
+    std::vector<std::uint64_t> all(count);
+    std::iota(all.begin(), all.end(), first_seed());
     return all;
 }
 

@@ -119,7 +119,7 @@ public:
     bool move(std::size_t choices, bool spoils = false) {
         if (fetch() == 0) return false;
         const auto chosen = wire_.begin() + static_cast<std::ptrdiff_t>(below(std::min(choices, wire_.size())));
-        const Frame frame = *chosen;
+        const Frame frame = std::move(*chosen);
         wire_.erase(chosen);
         if (spoils && frame.header.kind == FrameKind::post_chunk)
             scene.messages.unwritable(*scene.links.up(kSender), frame.header);
