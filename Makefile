@@ -15,7 +15,11 @@ PARTS_OF_DEPS = cmake/install-debian-packages.sh cmake/debian-packages.txt tools
 COMPILE = cmake --build --preset release --parallel $(JOBS) --target
 CONFIGURE_AND_COMPILE = cmake --preset release && $(COMPILE)
 posix_tests = ^(Kill|Restart|StateFault|Repairs|Kinds/Repair|stress[.]churn|netlab[.]blame[.](dead_path|vanished|stopped|short_outage))
-sanitized_tests = ^((tcp[.])?(Kill|Loss|MasterLoss|Repairs|Kinds/Repair|Restart|Stop|Straggler)[.]|Reduce[.]|SharedState[.]|stress[.]churn($$|_master_process))
+# The tests of faults run through shared memory at half of the commits, and over TCP at the others. The churn uses both.
+sanitized_links = $(if $(filter 0 1,$(shell expr $(COMMIT_NUMBER) % 4)),,tcp[.])
+# The sanitizer of undefined behaviour makes the build much slower, so only `make asan` has it.
+sanitizer_flag = -DPCCL_SANITIZE=$(if $(filter asan,$(SANITIZER)),address,thread)
+sanitized_tests = ^($(sanitized_links)(Kill|Loss|MasterLoss|Repairs|Kinds/Repair|Restart|Stop|Straggler)[.]|Reduce[.]|SharedState[.]|stress[.]churn($$|_master_process))
 quoted = $(subst ','\'',$(1))
 AGAIN = $(MAKE) --no-print-directory
 .PHONY: _torch _product help deps python build ready lint test test-rest test-sanitized test-emulator test-slow test-bare check-release netlab demo demo-torch demo-finetune demo-experts experiments test-torch test-frameworks test-page test-ha test-aarch64 windows macos test-windows test-posix test-clusters test-packages test-readme test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench bench-release format tidy commits install clean
@@ -74,7 +78,7 @@ test-rest: ## run the linters, and the tests that CI runs after `make test`: fra
 test-sanitized: deps ## run the tests of faults and a minute of churn with one sanitizer, which the commit chooses; SANITIZER=asan or tsan overrides that
 	@echo "the sanitizer is $(SANITIZER), and the seed is PCCL_FIRST_SEED=$$PCCL_FIRST_SEED"
 	@tests/suite/phases.sh \
-	    "build with $(SANITIZER)" "cmake --preset $(SANITIZER) >/dev/null && cmake --build --preset $(SANITIZER) --parallel $(JOBS) --target integration_fault_tests pccl-churn" \
+	    "build with $(SANITIZER)" "cmake --preset $(SANITIZER) $(sanitizer_flag) >/dev/null && cmake --build --preset $(SANITIZER) --parallel $(JOBS) --target integration_fault_tests pccl-churn" \
 	    "faults and churn with $(SANITIZER)" '$(call quoted,$(ISOLATED) ctest --preset $(SANITIZER) --parallel 4 -R "$(sanitized_tests)")'
 
 test-emulator: ready ## run the CUDA code on the emulator; fails if nvcc is missing

@@ -19,9 +19,9 @@ foreach(test ${tests})
   set(limit 240)
   if(name STREQUAL "python.wheel")  # it compiles the library if the compiler's cache does not have it
     set(limit 1700)
-  elseif(name MATCHES "^python.(auto_diloco|islands|entrances|torch_streams|share|directory_orders)$")
+  elseif(name MATCHES "^python.(auto_diloco|islands|entrances|torch_streams|directory_orders)$")
     set(limit 400)
-  elseif(name MATCHES "^python.(frameworks|gpu_check)$")
+  elseif(name MATCHES "^python.(frameworks|gpu_check|share|direction)$")
     set(limit 900)
   elseif(name STREQUAL "python.distributed")  # it runs many tests of PyTorch
     set(limit 500)

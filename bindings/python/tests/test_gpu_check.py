@@ -91,7 +91,7 @@ def doctor(machine, **more):
 
 @pytest.mark.parametrize("kernel", KERNELS)
 def test_wrong_kernel_is_named_with_its_gpu_and_driver(machine, kernel):
-    (said,) = [line for line in doctor(machine, **fault("wrong", kernel, FAULTY_GPU=1)).splitlines() if "FAILED" in line]
+    (said,) = [line for line in doctor(machine, **fault("wrong", kernel)).splitlines() if "FAILED: GPU 1" in line]
     assert f"the kernel {KERNELS[kernel]} (" in said and "differs from the host's result" in said
     assert "GPU 1 (emulator" in said and "driver libcuda.so.1 for CUDA" in said
 
