@@ -64,10 +64,13 @@ VARIABLES = dict(
     XDG_STATE_HOME=Variable("`~/.local/state`", "Its subfolder `pccl` replaces an unset `STATE_DIRECTORY`."),
     LOCALAPPDATA=Variable("", "On Windows, its subfolder `pccl` has the master's journal and keys."),
     HOME=Variable("", "The folder `~`."),
-    TMPDIR=Variable("/tmp", "The folder for temporary files. Without it, copies of a trainer's state are in /var/tmp."),
-    PYTHONPATH=Variable("", "`pccl-run --share` puts a folder before it."),
+    TMPDIR=Variable(
+        "/tmp", "The folder for temporary files. Without it, or if it is in memory, copies of a trainer's state are in /var/tmp."
+    ),
+    PYTHONPATH=Variable("", "`pccl-run` puts a folder before it with `--share`, and for a launcher such as torchrun."),
     PATH=Variable("", "`pccl-run` looks for the program in these folders."),
     WORLD_SIZE=Variable("1", "Above 1, the processes of a launcher share one autosave."),
+    LOCAL_RANK=Variable("0", "Among a launcher's processes, only the first ends with the status of `--unfinished-status`."),
     PL_GLOBAL_SEED=Variable("", "Lightning's seed, which is one of the facts of its autosave."),
     NO_COLOR=Variable("", "If set, the tools print no colours."),
     METADATA_URL=Variable("the cloud's", "The metadata service that `pccl-run` asks for preemption notices."),
