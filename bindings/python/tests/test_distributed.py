@@ -113,7 +113,8 @@ def _repeat_step(rank, victim):
             weights[1].register_hook(lambda _: os.kill(os.getpid(), signal.SIGKILL))
         try:
             train_step()
-        except dist.DistBackendError:
+        except RuntimeError as error:  # PyTorch wraps the error of the backend in Python
+            assert isinstance(error, dist.DistBackendError) or "DistBackendError: all_reduce failed" in str(error) and os.environ.get("PCCL_TORCH_BACKEND") == "python"
             pccl.torch.reconfigure()
             model = torch.nn.parallel.DistributedDataParallel(net)
             train_step()
