@@ -34,6 +34,9 @@ void limit_segments(int socket, int bytes);
 /// take those frames.
 Duration tune_connected(int socket, const std::string &congestion_control, Duration least = {});
 
+/// Keeps the unsent part of the send buffer small, as on a long path.
+void limit_unsent(int socket);
+
 /// For a connection with both ends on one machine: limits its buffers, so that bytes in flight stay in the cache.
 void tune_inside_machine(int socket);
 

@@ -49,14 +49,15 @@ enum class FrameKind : std::uint8_t {
                     ///< members below it in the tree of the view have
     fetch_ask,      ///< a newcomer requests state before its admission (fetch_calls.h)
     fetch_answer,   ///< no payload: the sender serves no state
+    want_lanes,     ///< the link needs `aux` lanes; `index`: the number of workers with which the sender receives
 };
-inline constexpr int kFrameKinds = 24;
+inline constexpr int kFrameKinds = 25;
 constexpr const char *name_of(FrameKind kind) {
     constexpr const char *kNames[] = {"link_hello",      "link_accept", "op_open",      "reduce_chunk",   "gather_chunk",
                                       "probe_data",      "probe_end",   "probe_result", "state_ask_list", "state_list",
                                       "state_ask_chunk", "state_chunk", "state_refuse", "direct_chunk",   "reduce_credit",
                                       "post_offer",      "post_grant",  "post_chunk",   "post_end",       "post_withdraw",
-                                      "ask_again",       "op_done",     "fetch_ask",    "fetch_answer"};
+                                      "ask_again",       "op_done",     "fetch_ask",    "fetch_answer", "want_lanes"};
     static_assert(std::size(kNames) == kFrameKinds);
     return kNames[static_cast<std::size_t>(kind)];
 }

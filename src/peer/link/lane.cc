@@ -63,6 +63,10 @@ void Lane::start() {
         wait_readable();
 }
 
+void Lane::leave_to_event_loop() {
+    if (near_lanes_) std::exchange(near_lanes_, nullptr)->remove(*this);
+}
+
 void Lane::close() {
     handler_ = nullptr;
     shut();
@@ -71,7 +75,7 @@ void Lane::close() {
 void Lane::shut() {
     await_jobs();
     if (memory_ && !closed_) local_lanes_->remove(*this);
-    if (near_lanes_) std::exchange(near_lanes_, nullptr)->remove(*this);
+    leave_to_event_loop();
     PCCL_ASSERT(!is_out(read_job_) && !is_out(write_job_));
     closed_ = true;
     asio::error_code ignored;
@@ -481,6 +485,15 @@ bool Lane::kick_once() {
     std::size_t put = write_some(kTiny);
     while (put > kGatherBytes + kFrameHeaderBytes)
         put = write_some(kGatherBytes);
+    writing_ = false;
+    return put > 0;
+}
+
+bool Lane::kick_one_frame() {
+    if (closed_ || waiting_to_write_ || writing_) return false;
+    writing_ = true;
+    const auto keep = shared_from_this();
+    const std::size_t put = write_some(kBulk);
     writing_ = false;
     return put > 0;
 }

@@ -43,6 +43,7 @@ struct OutFrame {
     bool attended = false;        ///< see Producer::attended()
     /// Writes the payload and returns its checksum, on any thread. It holds no buffer, and needs `owner`. Empty: that is done.
     std::function<std::uint64_t()> make = {};
+    bool small = false;  ///< see Producer::is_small()
 
     void make_now() {
         if (make) header.checksum = std::exchange(make, {})();
@@ -116,6 +117,16 @@ public:
     /// Sends one frame of at most 64 KiB, or a few tiny ones. After a larger frame, it continues as kick() does. True: more can
     /// be sent.
     bool kick_once();
+    /// Sends one large frame, or a few small ones. True: more can be sent.
+    bool kick_one_frame();
+    /// True if a worker has the lane's stream at present.
+    bool has_job() const { return read_job_ || write_job_; }
+    /// Callers that wait for small operations no longer read this lane themselves (near_lanes.h).
+    void leave_to_event_loop();
+    /// The socket takes a frame only when it has nearly sent the earlier ones, so that a faster lane can take that frame.
+    void keep_little_unsent() {
+        if (!closed_ && !std::exchange(keeps_little_unsent_, true)) limit_unsent(socket_.native_handle());
+    }
     /// Continues after Intake::hold.
     void resume();
     /// There are no callbacks after this.
@@ -256,6 +267,7 @@ private:
     std::optional<LocalHealth> local_health_;      ///< set for a local lane, and where the system reports no health
     bool has_heartbeats_ = !reports_tcp_health();  ///< one of its ends cannot see acknowledgements
     bool follows_rate_ = false;
+    bool keeps_little_unsent_ = false;
     bool closed_ = false;
 
     Workers *workers_ = nullptr;

@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <cerrno>
+#include <span>
 
 #include <asio/post.hpp>
 
@@ -76,16 +77,7 @@ std::uint64_t Link::read_bytes() const {
 void Link::add_lanes_for_path() {
     if (lanes_dialled_ >= lanes_for_path_ || lanes_.empty()) return;
     if (read_bytes() + lanes_.front()->written_bytes() < bytes_before_lanes_) return;
-    for (; lanes_dialled_ < std::min(lanes_for_path_, most_lanes_); ++lanes_dialled_)
-        dial_lane();
-}
-
-/// A lane has one worker, so a link that the processor limits needs more lanes than its path does.
-void Link::add_lanes_for_workers() {
-    if (!dials_ || route_.way != wire::Way::direct || lanes_asked_ > 0 || lanes_dialled_ >= choice_.workers()) return;
-    if (std::ranges::none_of(lanes_, [](const auto &lane) { return lane->has_worker(); })) return;
-    for (; lanes_dialled_ < choice_.workers(); ++lanes_dialled_)
-        dial_lane();
+    dial_up_to(std::min(lanes_for_path_, most_lanes_));
 }
 
 void Link::tick(Time now) {
@@ -127,10 +119,10 @@ void Link::judge_compression(Time now) {
     work.busy = !producers_.empty();
     if (!work.busy) return compressor_.observe(now, work);
     std::uint64_t outstanding = 0, receiver_limited_us = 0;
-    bool backlogged = true;
+    const auto sending = std::span(lanes_).first(sending_lanes());
+    const bool backlogged = std::ranges::all_of(sending, [](const auto &lane) { return lane->backlogged(); });
     for (const auto &lane : lanes_) {
         outstanding += lane->outstanding_bytes();
-        backlogged = backlogged && lane->backlogged();
         const auto health = lane->health();
         work.delivered += lane->delivered_bytes(health);
         if (health) receiver_limited_us += us(health->receiver_limited);
@@ -227,13 +219,9 @@ void Link::fail_soon(std::string why) {
 void Link::kick() {
     if (!up_ || closed_) return;
     if (lanes_.size() == 1 && round_trip_ < kLongPath) return lanes_.front()->kick();
+    if (round_trip_ < kLongPath) return kick_on_short_path();
     // Each call begins with another lane.
     const std::size_t first = next_lane_++;
-    if (round_trip_ < kLongPath) {
-        for (std::size_t i = 0; i < lanes_.size() && !closed_; ++i)
-            lanes_[(first + i) % lanes_.size()]->kick();
-        return;
-    }
     // One frame at a time, each on the next lane: a lane that took as much as its buffer holds would need several round trips to
     // send it.
     bool more = true;
@@ -294,6 +282,7 @@ Intake Link::on_header(Lane &lane, const FrameHeader &header) {
         return Intake::reject("a frame before the link was accepted");
     }
     if (wire::is_trial(attempt())) return {};  // carries nothing
+    if (header.kind == FrameKind::want_lanes) return on_lanes_wanted(header);
     if (header.kind == FrameKind::ask_again) {
         if (header.bytes != wire::kFrameHeaderBytes) return Intake::reject("an ask_again with a payload of the wrong length");
         return Intake::take(Buffer(new std::byte[wire::kFrameHeaderBytes]));
@@ -398,12 +387,20 @@ bool Link::next_frame(Lane &lane, OutFrame &frame) {
         urgent_bytes_ -= wire::kFrameHeaderBytes + frame.header.bytes;
         return true;
     }
-    if (!paces_.empty() && holds_back(lane)) return false;
+    const bool is_short = round_trip_ < kLongPath;
+    if (is_short ? lanes_.size() > 1 && number_of(lane) >= sending_lanes() : holds_back(lane)) return false;
+    if (!take_produced(frame)) return false;
+    if (is_short && !frame.small) took_on_short_path(lane, frame);
+    return true;
+}
+
+bool Link::take_produced(OutFrame &frame) {
     if (compressor_.take_packed(frame)) return true;
     while (!compressor_.is_full()) {
         Producer *const producer = producers_.next([&](Producer &each) { return each.produce(*this, frame); });
         if (!producer) break;
         frame.brief = producer->brief();
+        frame.small = producer->is_small();
         frame.attended = producer->attended();
         if (!guarded()) complete_checksum(frame);
         if (compressor_.pack(frame, *producer)) return true;

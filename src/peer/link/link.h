@@ -27,12 +27,14 @@
 
 #include "base/ids.h"
 #include "base/time.h"
+#include "peer/link/backlog_meter.h"
 #include "peer/link/busy_rate.h"
 #include "peer/link/compressor.h"
 #include "peer/link/eager_credit.h"
 #include "peer/link/frame_consumer.h"
 #include "peer/link/lane.h"
 #include "peer/link/lane_choice.h"
+#include "peer/link/lane_search.h"
 #include "peer/link/options.h"
 #include "peer/link/pacer.h"
 #include "peer/link/path_finder.h"
@@ -93,6 +95,8 @@ public:
     std::optional<double> take_rate(Time now) { return rate_meter_.take(now); }
     const wire::LinkHello &hello() const { return hello_; }
     std::size_t lanes() const { return lanes_.size(); }
+    /// The number of lanes that take this end's frames. A long path can let some of them rest.
+    std::size_t sending_lanes() const;
     Duration round_trip() const { return round_trip_; }
     /// True if it goes through shared memory.
     bool local() const { return !lanes_.empty() && lanes_.front()->local(); }
@@ -110,6 +114,9 @@ public:
 
     /// Called every 25 milliseconds.
     void tick(Time now);
+    /// Continues the search for the number of lanes of a short path (lane_search.h), after tick(). It tries at most `most`.
+    void search_lanes(std::size_t most);
+    bool has_producers() const { return !producers_.empty(); }
     /// After tick(). Empty: the link has no part in an operation that UplinkShares governs.
     std::optional<UplinkShares::Demand> demand() const { return spreads() ? std::optional(demand_) : std::nullopt; }
     /// Applies while it has such a part.
@@ -179,7 +186,15 @@ private:
     void fail(const std::string &why);
     void fail_soon(std::string why);
     void add_lanes_for_path();
+    bool may_add_lanes() const;
+    bool searches_lanes() const;
     void add_lanes_for_workers();
+    void want_lanes(std::size_t lanes);
+    Intake on_lanes_wanted(const wire::FrameHeader &header);
+    void dial_up_to(std::size_t lanes);
+    void kick_on_short_path();
+    bool take_produced(OutFrame &frame);
+    void took_on_short_path(Lane &lane, const OutFrame &frame);
     void watch(Time now);
     void tune(Time now);
     void judge_compression(Time now);
@@ -207,6 +222,11 @@ private:
     WorkerChoice &choice_;
     std::size_t lanes_dialled_ = 0, lanes_for_path_ = 0, most_lanes_ = SIZE_MAX;
     std::uint64_t bytes_before_lanes_ = 0;
+    std::size_t lanes_for_workers_ = 0;  ///< The number of this end's workers, once one of them has served the link.
+    std::size_t others_workers_ = 0;     ///< The number of workers with which the other end wants to receive.
+    LaneSearch lane_search_;
+    BacklogMeter backlog_meter_;
+    std::size_t measured_lanes_ = 1;  ///< The number of lanes that `backlog_meter_` measures.
     std::optional<tls::LinkSecret> secret_;
     Duration dead_after_;
     Time watched_{};

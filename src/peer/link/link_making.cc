@@ -145,6 +145,7 @@ void Link::adopt(const std::shared_ptr<Lane> &lane, const std::optional<tls::Lin
     lane->set_handler(*this);
     lane->give_up_after(2 * dead_after_);
     lane->use_workers(Workers::of(io_), choice_);
+    if (up_) lane->leave_to_event_loop();
     lanes_.push_back(lane);
     greeting_due_.push_back(lane.get());
     if (!up_) {
@@ -162,6 +163,7 @@ void Link::adopt(const std::shared_ptr<Lane> &lane, const std::optional<tls::Lin
 void Link::on_accept(Lane &lane) {
     const auto accepted = std::ranges::find_if(greeting_, [&](const auto &l) { return l.get() == &lane; });
     if (accepted == greeting_.end()) return;
+    if (up_) lane.leave_to_event_loop();
     lanes_.push_back(*accepted);
     greeting_.erase(accepted);
     if (!up_) {

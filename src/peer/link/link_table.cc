@@ -415,6 +415,17 @@ void LinkTable::tick(Time now, std::optional<Time> master_up_since) {
     for (FrameConsumer *consumer : consumers_)
         consumer->tick(now);
     share_uplink(now);
+    search_lanes();
+}
+
+/// Links that share a card also gain by taking each other's part of it, so they have a common limit.
+void LinkTable::search_lanes() {
+    constexpr std::size_t kMostOfOneLink = 32;
+    constexpr std::size_t kMostOfAllLinks = 64;
+    std::size_t active = 0;
+    for_each([&](const Link &link) { active += link.has_producers(); });
+    if (active == 0) return;
+    for_each([&](Link &link) { link.search_lanes(std::clamp<std::size_t>(kMostOfAllLinks / active, 1, kMostOfOneLink)); });
 }
 
 void LinkTable::share_uplink(Time now) {

@@ -123,6 +123,7 @@ private:
     int accept_some();
     void take_local(Fd socket);
     void share_uplink(Time now);
+    void search_lanes();
     void make_room();
     void sweep();
     bool assign(std::list<Pending>::iterator pending);

@@ -1,4 +1,4 @@
-// The lanes of an event loop that are TCP connections over short paths. A caller that waits for a small operation reads them
+// The first lane of each link of an event loop that is TCP over a short path. A caller that waits for a small operation reads them
 // itself: the loop needs two further system calls for each frame. The loop continues to watch their sockets meanwhile.
 //
 // There is one such object per io_context. Only the thread that runs the loop uses it.

@@ -31,6 +31,8 @@ public:
     virtual std::size_t links_on_uplink() const { return 1; }
     /// True if its call is too short for workers.
     virtual bool brief() const { return false; }
+    /// True if its frames cost more than their bytes, so that one lane is enough. Constant.
+    virtual bool is_small() const { return false; }
     /// True if the program waits in a small call, so that its buffers need no check.
     virtual bool attended() const { return false; }
     /// True if it sends much to all members, as all of them do (uplink_shares.h). Constant.
@@ -53,6 +55,7 @@ public:
         return most;
     }
 
+    bool has_small() const { return small_ > 0; }
     bool spreads() const { return !spreading_.empty(); }
     std::uint64_t bytes_left(const Link &link) const {
         std::uint64_t bytes = 0;
@@ -64,14 +67,16 @@ public:
     void add(Producer *producer) {
         if (places_.contains(producer)) return;
         const std::size_t links = producer->links_on_uplink();
+        const bool is_small = producer->is_small();
         if (spare_place_) {
             spare_.front() = spare_place_.key() = producer;
-            spare_place_.mapped() = {spare_.begin(), links};
+            spare_place_.mapped() = {spare_.begin(), links, is_small};
             awake_.splice(awake_.end(), spare_);
             places_.insert(std::exchange(spare_place_, {}));
         } else {
-            places_[producer] = {awake_.insert(awake_.end(), producer), links};
+            places_[producer] = {awake_.insert(awake_.end(), producer), links, is_small};
         }
+        small_ += is_small;
         if (links > 1) ++sharing_[links];
         if (producer->spreads()) spreading_.insert(producer);
     }
@@ -84,6 +89,7 @@ public:
         spare_.clear();
         spare_.splice(spare_.end(), place.dozes ? dozing_ : awake_, place.at);
         spare_place_ = std::move(entry);
+        small_ -= place.is_small;
         if (place.links > 1) --sharing_[place.links];
         while (places_.size() <= kAlwaysAsked && !dozing_.empty())
             wake(dozing_.front());
@@ -111,6 +117,7 @@ private:
     struct Place {
         std::list<Producer *>::iterator at;
         std::size_t links = 1;
+        bool is_small = false;
         bool dozes = false;
     };
 
@@ -122,6 +129,7 @@ private:
     }
 
     std::list<Producer *> awake_, dozing_;
+    std::size_t small_ = 0;  ///< The number of producers that are small.
     std::set<const Producer *> spreading_;
     std::unordered_map<Producer *, Place> places_;
     // The nodes of the producer that was removed last. The next one takes them.

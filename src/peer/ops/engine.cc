@@ -147,7 +147,7 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
         failure = pcclInvalidArgument;
         conflict = request.refusal;
     }
-    if (const Link *link = links_.up(ring_[(rank_ + 1) % ring_.size()])) request.lanes = link->lanes();
+    if (const Link *link = links_.up(ring_[(rank_ + 1) % ring_.size()])) request.lanes = link->sending_lanes();
     std::vector<PeerId> partners;
     partners.reserve(std::min(ring_.size(), kMostAwake));
     auto &op = *(ops_[id] = make_operation(id, request, spec_hash, partners));

@@ -146,6 +146,8 @@ public:
         return std::max({request_.bytes(), request_.send.bytes(), request_.recv.bytes()}) < WorkerChoice::kLargeCall;
     }
 
+    bool is_small() const override { return request_.is_small(); }
+
     bool attended() const override { return request_.attended; }
 
     bool falls_asleep() override {

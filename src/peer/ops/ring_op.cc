@@ -487,8 +487,9 @@ Source RingOp::source_of_final(const FrameHeader &sent) const {
 /// Returns the kind and priority of the next frame whose chunk begins at this member. The priority of a chunk to relay is its
 /// index in `missing_`.
 std::pair<RingOp::Next, std::size_t> RingOp::next_own() const {
-    const bool is_open = started_ < window_ || work.defers() ||
-                         marks_[first_chunk_[plan_.first_block()] + started_ - window_] & (kFinalIn | kStoring);
+    const std::size_t window = std::max(window_, 2 * lanes_);  // a lane sends one chunk and has the next one
+    const bool is_open = started_ < window || work.defers() ||
+                         marks_[first_chunk_[plan_.first_block()] + started_ - window] & (kFinalIn | kStoring);
     const bool to_start = is_open && started_ < plan_.chunks(plan_.first_block());
     const std::size_t starting = to_start ? plan_.send_priority(plan_.phases().first(), 0, started_, pipeline_depth_) : kNever;
     const std::size_t relaying = relayed_ < relays_.size() ? relays_[relayed_] : kNever;
@@ -521,6 +522,7 @@ void RingOp::posted_at(Link &link) {
 
 bool RingOp::produce(Link &link, OutFrame &frame) {
     if (link.other() != successor_) return false;
+    lanes_ = link.sending_lanes();
     if (device_) read_ahead();
     const Next kind = next();
     if (kind == Next::nothing || !to_successor_.admit(link, next_bytes(kind))) return false;

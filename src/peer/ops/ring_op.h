@@ -129,6 +129,7 @@ private:
     std::size_t finals_due_ = 0;
     std::size_t pipeline_depth_ = 1;  ///< see RingPlan::send_priority
     std::size_t window_ = SIZE_MAX;   ///< the most chunks that have started here and are not final here
+    std::size_t lanes_ = 1;           ///< the lanes to the successor. Each needs chunks in flight, which can exceed `window_`
     std::size_t started_ = 0;         ///< chunks of the first block that have been sent or, on a device, read
     std::size_t reading_ = 0;         ///< chunks that a device is reading for the successor
     Partner to_successor_;

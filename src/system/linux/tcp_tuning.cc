@@ -83,11 +83,13 @@ Duration tune_connected(int socket, const std::string &congestion_control, Durat
     const Duration round_trip = std::max<Duration>(least, std::chrono::microseconds(info.tcpi_rtt));
     if (round_trip < kLongPath) return round_trip;
     if (congestion_control.empty()) (void)set_congestion_control(socket, "bbr");
-    ::setsockopt(socket, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &kUnsent, sizeof kUnsent);
+    limit_unsent(socket);
     const int bytes = send_buffer();
     if (bytes > 0) ::setsockopt(socket, SOL_SOCKET, SO_SNDBUF, &bytes, sizeof bytes);
     return round_trip;
 }
+
+void limit_unsent(int socket) { ::setsockopt(socket, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &kUnsent, sizeof kUnsent); }
 
 void tune_inside_machine(int socket) {
     const int off = 0;

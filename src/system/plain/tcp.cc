@@ -31,6 +31,8 @@ void limit_segments([[maybe_unused]] int socket, [[maybe_unused]] int bytes) {
 
 void tune_before_connecting(int /*socket*/, const std::string & /*congestion_control*/) {}
 void tune_inside_machine(int /*socket*/) {}
+void limit_unsent(int /*socket*/) {}
+
 void limit_rate(int /*socket*/, std::uint64_t /*bytes_per_s*/) {}
 void give_up_after(int /*socket*/, Duration /*limit*/) {}
 
