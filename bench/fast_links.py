@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what bounds one peer on a very fast path: the processor time per byte, and its share on the busiest thread.
 
-  build/venv/bin/python bench/fast_links.py build build:8 OLD/build gloo iperf3 [--peers 4] [--int8] [--plain]
+  build/venv/bin/python bench/fast_links.py build build:8 OLD/build gloo iperf3 [--peers 4] [--int8] [--plain] [--memory 2]
 
 A contestant is a build folder, optionally with ":" and a number for PCCL_IO_THREADS, or "gloo" or "iperf3", which do not encrypt.
 They take turns, and all-reduce 256 MiB of float32 over 16 lanes on loopback; iperf3 sends as much in both directions. Rates count
@@ -49,7 +49,7 @@ def call_of(options: argparse.Namespace) -> Callable[[], object]:
         communicator.update_topology()
     bits = pccl.QuantizationOptions(pccl.DataType.INT8, pccl.QuantizationAlgorithm.BLOCK_SCALE) if options.int8 else None
     receive = send if options.in_place else np.empty_like(send)
-    return lambda: communicator.all_reduce(send, receive, op=pccl.ReduceOp.AVG, quantization_options=bits)
+    return lambda: communicator.all_reduce(send, receive, op=pccl.ReduceOp.AVG, quantization_options=bits, algorithm=options.algorithm)
 
 
 def peer(options: argparse.Namespace) -> None:
@@ -79,8 +79,12 @@ def iperf3(bytes_each_way: float) -> Seconds:
 
 def run_peers(name: str, place: str, environment: dict[str, str], options: argparse.Namespace) -> Seconds:
     flags = [f"--{flag.replace('_', '-')}" for flag in ("int8", "in_place") if getattr(options, flag)]
-    command = [sys.executable, __file__, name, "--peers", str(options.peers), "--place", place, *flags, "--rank"]
-    peers = [subprocess.Popen([*command, str(rank)], env=environment, stdout=subprocess.PIPE) for rank in range(options.peers)]
+    command = [sys.executable, __file__, name, "--peers", str(options.peers), "--place", place, *flags]
+    command += ["--algorithm", options.algorithm, "--rank"]
+    peers = []
+    for rank in range(options.peers):
+        own = {**environment, "PCCL_LOCAL_LINKS": "auto" if rank < options.memory else "tcp"}
+        peers.append(subprocess.Popen([*command, str(rank)], env=own, stdout=subprocess.PIPE))
     passed, total, busiest = zip(*(json.loads(each.communicate()[0]) for each in peers), strict=True)
     return max(passed), statistics.mean(total), max(busiest)
 
@@ -92,7 +96,7 @@ def turn(name: str, options: argparse.Namespace, bytes_each_way: float) -> Secon
         with tempfile.TemporaryDirectory() as folder:
             return run_peers(name, f"{folder}/store", {**os.environ, "GLOO_SOCKET_IFNAME": "lo"}, options)
     build, _, threads = name.partition(":")
-    environment = {**os.environ, "PYTHONPATH": f"{build}/python", "PCCL_LOCAL_LINKS": "tcp", "PCCL_IO_THREADS": threads}
+    environment = {**os.environ, "PYTHONPATH": f"{build}/python", "PCCL_IO_THREADS": threads}
     environment.update({"PCCL_INSECURE": "1"} if options.plain else {})
     with Master(build, *(["--insecure"] if options.plain else [])) as master:
         return run_peers(name, master.address, environment, options)
@@ -105,6 +109,8 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="turns of each contestant")
     parser.add_argument("--int8", action="store_true", help="quantize to 8 bits")
     parser.add_argument("--plain", action="store_true", help="without TLS")
+    parser.add_argument("--memory", type=int, default=0, metavar="PEERS", help="this many peers share memory, as on one host")
+    parser.add_argument("--algorithm", default="auto", help="a name of pccl.ReduceAlgorithm")
     parser.add_argument("--in-place", action="store_true")
     parser.add_argument("--rank", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--place", help=argparse.SUPPRESS)

@@ -12,6 +12,7 @@
 #include <vector>
 
 #include "base/time.h"
+#include "peer/link/lane_search.h"
 
 namespace pccl::peer {
 
@@ -22,9 +23,6 @@ public:
         std::uint64_t delivered = 0;
         Duration busy{};
         Duration receiver_limited{};
-    };
-    struct Measurement {
-        std::optional<double> bytes_per_s;  ///< It is empty if the link had no backlog.
     };
 
     /// Begins again, with another number of lanes.
@@ -45,8 +43,8 @@ public:
     bool wants_counters() const { return frames_ >= lanes_ * (before_.empty() ? kFramesToSettle : kFramesToMeasure); }
 
     /// Takes the counters of the lanes in use, and returns a measurement when one is complete.
-    std::optional<Measurement> observe(const std::vector<Counters> &now) {
-        const std::optional<Measurement> measured = before_.empty() ? std::nullopt : measure(now);
+    std::optional<LaneMeasurement> observe(const std::vector<Counters> &now) {
+        const std::optional<LaneMeasurement> measured = before_.empty() ? std::nullopt : measure(now);
         if (!before_.empty() && !measured) return std::nullopt;
         restart(lanes_);
         before_ = now;
@@ -60,7 +58,7 @@ private:
     /// The kernel counts the busy time in ticks of up to 10 ms.
     static constexpr Duration kLeastBusy = std::chrono::milliseconds(50);
 
-    std::optional<Measurement> measure(const std::vector<Counters> &now) const {
+    std::optional<LaneMeasurement> measure(const std::vector<Counters> &now) const {
         std::uint64_t delivered = 0;
         Duration longest{};
         Duration busy{};
@@ -73,8 +71,7 @@ private:
         }
         if (longest < kLeastBusy) return std::nullopt;
         const bool has_backlog = 2 * queued_frames_ >= frames_ && 2 * receiver_limited < busy;
-        if (!has_backlog) return Measurement{};
-        return Measurement{static_cast<double>(delivered) / std::chrono::duration<double>(longest).count()};
+        return LaneMeasurement{static_cast<double>(delivered) / std::chrono::duration<double>(longest).count(), has_backlog};
     }
 
     std::size_t lanes_ = 1;

@@ -48,9 +48,17 @@ bool Compressor::pack(OutFrame &frame, Producer &producer) {
     return true;
 }
 
+void Compressor::make_by_worker(OutFrame frame) {
+    const auto packing = std::make_shared<Packing>();
+    packing->frame = std::move(frame);
+    hand_over(packing);
+}
+
 /// Any thread.
 void Compressor::Packing::compress() {
     frame.make_now();
+    if (!memory) return;
+    is_compressed = true;
     took = pack_into(memory, packed, frame.payload, frame.header.bytes, frame.planes);
     // The frame then has the checksum of the packed bytes. If the program has changed its buffer since the frame was made, the
     // plain payload must be sent, so that the receiver finds the wrong checksum.
@@ -63,9 +71,8 @@ void Compressor::hand_over(const std::shared_ptr<Packing> &packing) {
     job->work = [work = packing.get()] { work->compress(); };
     job->then = [this, packing] {
         if (packing->is_dropped) return;  // this object can have ended
-        packing->job.reset();
-        choice_.note(packing->took);
-        finish(*packing);
+        choice_.note(std::exchange(packing->job, nullptr)->took);
+        if (packing->is_compressed) finish(*packing);
         on_packed_();
     };
     waiting_.push_back(packing);

@@ -1,6 +1,7 @@
 // Compresses the chunks that a link sends, if its gate finds that this saves time. I/O thread only.
 //
-// Where workers move a link's chunks, they also compress them: a frame then waits here between its producer and a lane.
+// Where workers move a link's chunks, they also compress them: a frame then waits here between its producer and a lane. A lane
+// through shared memory has no worker, so its frames also wait here while workers make their payloads (OutFrame::make).
 #pragma once
 
 #include <functional>
@@ -33,6 +34,8 @@ public:
     /// Compresses the payload of a frame that `producer` has made, if that is allowed and the gate is open. False: a worker has
     /// taken the frame.
     [[nodiscard]] bool pack(OutFrame &frame, Producer &producer);
+    /// Has a worker make the payload of a frame, without compressing it.
+    void make_by_worker(OutFrame frame);
     /// Returns a frame that a worker has finished. False: there is none.
     bool take_packed(OutFrame &frame);
     /// Every worker has a frame and the next one.
@@ -49,10 +52,11 @@ private:
         OutFrame frame;
         Producer *producer = nullptr;
         std::size_t kind = 0;
-        Buffer memory;
+        Buffer memory;  ///< Room for the compressed payload. It is null if the payload is only made.
         Packed packed;
         Duration took{};
         Workers::JobPtr job;  ///< until the loop has continued after it
+        bool is_compressed = false;
         bool is_dropped = false;
 
         void compress();

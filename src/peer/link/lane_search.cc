@@ -2,8 +2,6 @@
 #include "peer/link/lane_search.h"
 
 #include <algorithm>
-#include <cmath>
-#include <limits>
 
 namespace pccl::peer {
 
@@ -14,9 +12,8 @@ constexpr double kLeastLaneGain = 1.2;
 /// A measurement takes 50 ms or more, so the longest pause is a minute or more of sending.
 constexpr int kShortestLanePause = 8;
 constexpr int kLongestLanePause = 1024;
-
-/// A link without a backlog counts as infinitely fast: its lanes are enough.
-bool is_faster(double rate, double other) { return !std::isinf(other) && rate >= kLeastLaneGain * other; }
+/// The best rate fades by this factor with each measurement. One slow measurement thus does not make the next trial look good.
+constexpr double kFading = 0.95;
 
 }  // namespace
 
@@ -27,22 +24,21 @@ void LaneSearch::Pause::begin_longer() {
     left_ = last_;
 }
 
-void LaneSearch::observe(std::optional<double> bytes_per_s, std::size_t most) {
-    const double rate = bytes_per_s.value_or(std::numeric_limits<double>::infinity());
+void LaneSearch::observe(LaneMeasurement measured, std::size_t most) {
     if (state_ == State::steady) {
-        kept_rate_ = rate;
+        kept_rate_ = std::max(measured.bytes_per_s, kFading * kept_rate_);
         before_more_.count();
         before_fewer_.count();
     } else {
-        end_trial(rate);
+        end_trial(measured);
     }
     // The measurement of a failed trial says nothing about the lanes to which the link has returned.
-    if (lanes_ == kept_lanes_) return begin_trial(most);
+    if (lanes_ == kept_lanes_) return begin_trial(measured.has_backlog, most);
     lanes_ = kept_lanes_;
 }
 
-void LaneSearch::begin_trial(std::size_t most) {
-    if (before_more_.is_over() && !std::isinf(kept_rate_) && lanes_ < most) {
+void LaneSearch::begin_trial(bool has_backlog, std::size_t most) {
+    if (before_more_.is_over() && has_backlog && lanes_ < most) {
         state_ = State::tries_more;
         lanes_ = std::min(2 * lanes_, most);
     } else if (before_fewer_.is_over() && lanes_ > 1) {
@@ -51,9 +47,10 @@ void LaneSearch::begin_trial(std::size_t most) {
     }
 }
 
-void LaneSearch::end_trial(double rate) {
+void LaneSearch::end_trial(LaneMeasurement measured) {
+    const double rate = measured.bytes_per_s;
     const bool tried_more = state_ == State::tries_more;
-    const bool has_succeeded = tried_more ? is_faster(rate, kept_rate_) : !is_faster(kept_rate_, rate);
+    const bool has_succeeded = tried_more ? rate >= kLeastLaneGain * kept_rate_ : !measured.has_backlog || kLeastLaneGain * rate > kept_rate_;
     state_ = State::steady;
     if (!has_succeeded) return (tried_more ? before_more_ : before_fewer_).begin_longer();
     kept_lanes_ = lanes_;

@@ -403,7 +403,9 @@ bool Link::take_produced(OutFrame &frame) {
         frame.small = producer->is_small();
         frame.attended = producer->attended();
         if (!guarded()) complete_checksum(frame);
-        if (compressor_.pack(frame, *producer)) return true;
+        if (!compressor_.pack(frame, *producer)) continue;
+        if (!frame.make || !local()) return true;
+        compressor_.make_by_worker(std::exchange(frame, {}));
     }
     return false;
 }

@@ -6,6 +6,7 @@
 #include <functional>
 #include <list>
 #include <memory>
+#include <type_traits>
 
 #include "peer/link/worker_choice.h"
 #include "peer/link/workers.h"
@@ -26,7 +27,12 @@ public:
     bool defers() const { return workers_ && choice_->hands_over(); }
 
     template <class Work> void here(Work &&work) const { workers_ ? choice_->work_here(work) : work(); }
-    /// Calls `then` with the result of `work`. The work is done even if this throws.
+    /// Calls `then` with the result of `work`, if that has one. The work is done even if this throws.
+    template <class Work, class Then>
+        requires std::is_void_v<std::invoke_result_t<Work>>
+    void run(Work work, Then then) {
+        run([work = std::move(work)] { return work(), true; }, [then = std::move(then)](bool) { then(); });
+    }
     template <class Work, class Then> void run(Work work, Then then) {
         decltype(work()) result{};
         if (!defers()) {

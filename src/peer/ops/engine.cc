@@ -163,19 +163,21 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
     if (request.accepted) *request.accepted = true;
     near_ = ring_.size() <= kMostAwake;
     op.samples = op.samples_partials = full_mesh_ || !request.makes_links;
-    bool uses_workers = links_.worker_choice().workers() > 0 && !op.brief() && !op.device();
+    // Plain chunks are combined straight from shared memory, which takes no longer than their copy for a worker would.
+    bool gains_by_workers = op.spec().quantized() || request.streams;
     for_each_link(partners, [&](Link &link) {
         // A final chunk is passed on from the program's buffer. A write to it that goes unnoticed makes two other members differ.
         op.samples = op.samples && (link.local() || (link.guarded() && (ring_.size() == 2 || op.spec().quantized())));
         op.samples_partials = op.samples_partials && link.guarded();
-        uses_workers = uses_workers && !link.local();
+        gains_by_workers = gains_by_workers || !link.local();
         near_ = near_ && link.round_trip() < kLongPath;
         constexpr std::size_t kLanesOfAverage = 42;  // to all partners together, which share this peer's uplink
         if (request.makes_links) link.limit_lanes(kLanesOfAverage / partners.size());
         link.add_producer(&op);
     });
     spins_ = near_ && (op.brief() || !op.spec().exchanges());
-    if (uses_workers) op.work.use(links_.workers(), links_.worker_choice(), [this, &op] { worker_advanced(op); });
+    if (gains_by_workers && links_.worker_choice().workers() > 0 && !op.brief() && !op.device())
+        op.work.use(links_.workers(), links_.worker_choice(), [this, &op] { worker_advanced(op); });
     // A member that needs no chunk from others would not notice that they pass other arguments. Neither would one that has its
     // result from a part of a tree, or from its own site, in which all pass the same wrong root.
     const bool in_parts = request.algorithm == op::Algorithm::tree || request.algorithm == op::Algorithm::hierarchical;
@@ -240,7 +242,10 @@ void Engine::stir(Operation &op) {
 
 void Engine::worker_advanced(Operation &op) {
     stir(op);
-    if (Link *successor = links_.up(ring_[(rank_ + 1) % ring_.size()])) successor->kick();
+    if (op.request().algorithm != op::Algorithm::ring)
+        links_.for_each([](Link &link) { link.kick(); });
+    else if (Link *successor = links_.up(ring_[(rank_ + 1) % ring_.size()]))
+        successor->kick();
     report_if_finished(op);
 }
 

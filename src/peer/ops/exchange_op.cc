@@ -119,8 +119,11 @@ Received ExchangeOp::receive(const FrameHeader &header, std::byte *payload, cons
         device_->store(span, keep, quantized(), [this] { --left_; });
         return finished() ? Received::last : Received::part;
     }
-    store_received(span, payload);
-    --left_;
+    if (payload == request_.output(span.begin)) {
+        --left_;
+    } else {
+        work.run([this, span, payload, keep] { store_received(span, payload); }, [this] { --left_; });
+    }
     return finished() ? Received::last : Received::part;
 }
 
@@ -204,7 +207,7 @@ bool ExchangeOp::produce(Link &link, OutFrame &frame) {
     } else {
         frame = {};
         frame.header = header_to(member, member.sent++);
-        fill_from_own(frame, span, bytes, pool_);
+        plan_from_own(frame, span, bytes, pool_);
     }
     request_.tx_bytes += wire::kFrameHeaderBytes + bytes;
     return true;

@@ -21,6 +21,8 @@ public:
     ExchangeOp(OpId id, ReduceRequest &request, std::uint64_t spec_hash, const std::vector<PeerId> &ring, std::size_t rank,
                const collective::ExchangePlan &plan, BufferPool &pool);
 
+    ~ExchangeOp() override { work.drop(); }
+
     op::OperationSpec told_to(PeerId partner) const override;
     op::OperationSpec expected_of(PeerId partner) const override;
     std::uint64_t spec_hash_from(PeerId partner) const override;

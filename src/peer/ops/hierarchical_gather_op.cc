@@ -55,9 +55,10 @@ Received HierarchicalGatherOp::receive(const FrameHeader &header, std::byte *pay
     pass_on(header.chunk(), kept ? kept.get() : payload, kept, header.checksum);
     if (device_) {
         device_->store(span, keep, quantized(), [this] { --missing_; });
-    } else {
-        store_received(span, payload);
+    } else if (payload == request_.output(span.begin)) {
         --missing_;
+    } else {
+        work.run([this, span, payload, keep] { store_received(span, payload); }, [this] { --missing_; });
     }
     return finished() ? Received::last : Received::part;
 }

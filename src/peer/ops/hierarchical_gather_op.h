@@ -22,6 +22,7 @@ class HierarchicalGatherOp final : public Operation {
 public:
     HierarchicalGatherOp(OpId id, ReduceRequest &request, std::uint64_t spec_hash, const std::vector<PeerId> &ring,
                          std::size_t rank, const collective::HierarchicalPlan &plan, BufferPool &pool, LinkTable &links);
+    ~HierarchicalGatherOp() override { work.drop(); }
 
     const char *reject_reason(PeerId from, const wire::FrameHeader &header) const override;
     Intake prepare_receive(const wire::FrameHeader &header) override;

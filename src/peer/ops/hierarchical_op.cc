@@ -25,11 +25,11 @@ namespace {
 /// Inputs that are in a member's outbox or being read for it from a device. More would take pinned memory from other operations.
 constexpr std::size_t kInputsAhead = 2;
 
-std::uint64_t checksum_of(const std::byte *payload, std::size_t bytes, bool sampled) {
+}  // namespace
+
+std::uint64_t HierarchicalOp::checksum_of(const std::byte *payload, std::size_t bytes, bool sampled) {
     return sampled ? kernel::sampled_checksum(payload, bytes) : kernel::checksum(payload, bytes);
 }
-
-}  // namespace
 
 HierarchicalOp::HierarchicalOp(OpId id, ReduceRequest &request, std::uint64_t spec_hash, const std::vector<PeerId> &ring,
                                std::size_t rank, const collective::HierarchicalPlan &plan, BufferPool &pool, LinkTable &links)
@@ -107,11 +107,12 @@ std::size_t HierarchicalOp::receiver(std::size_t chunk) const {
     return plan_.parent(chunk, rank_);
 }
 
-void HierarchicalOp::save(std::size_t chunk) {
+UndoLog::Copy HierarchicalOp::save_later(std::size_t chunk) {
     const Span span = plan_.chunk(chunk);
-    if (!request_.overwrites(span) || marks_[chunk] & kSaved) return;
-    request_.save(span);
+    if (device_ || !request_.overwrites(span) || marks_[chunk] & kSaved) return {};
+    const UndoLog::Copy copy = request_.save_later(span);
     marks_[chunk] |= kSaved;
+    return copy;
 }
 
 // ------------------------------------------------------------------------------------------------------------------ receiving --
@@ -157,7 +158,7 @@ const char *HierarchicalOp::final_reject_reason(const FrameHeader &header) const
     if (mine && plan_.completes(index, site_)) return "a final chunk that this member computes";
     if (header.hop != plan_.source(index, rank_)) return "a final chunk that another member distributes";
     if (!(marks_[index] & kSent)) return "a final chunk that lacks this member's contribution";
-    if (marks_[index] & kFinalIn) return "a final chunk that it sent before";
+    if (marks_[index] & (kFinalIn | kStoring)) return "a final chunk that it sent before";
     return header.bytes == (mine || plan_.is_grid() ? crossing_bytes(count, true) : in_bytes(count))
                ? nullptr
                : "a chunk of the wrong length";
@@ -168,7 +169,7 @@ Intake HierarchicalOp::prepare_receive(const FrameHeader &header) {
     const bool final = header.kind == FrameKind::gather_chunk, packed = receives_packed(header.chunk());
     if (device_ && final && !packed) return Intake::take(device_->room(header.bytes));
     if (device_ || !final || packed) return Intake::take(pool_.get(header.bytes));
-    save(header.chunk());
+    save_later(header.chunk())();
     Intake take{Intake::Action::take, request_.output(plan_.chunk(header.chunk()).begin), nullptr, this, ""};
     take.past_cache = request_.past_cache() && !plan_.combines(header.chunk(), rank_);
     return take;
@@ -196,25 +197,19 @@ Received HierarchicalOp::receive(const FrameHeader &header, std::byte *payload, 
 
 void HierarchicalOp::take_input(std::size_t index, std::size_t from, const Buffer &input) {
     OpenChunk &chunk = open_.at(index);
-    const std::size_t count = plan_.chunk(index).count;
-    const bool is_packed = plan_.is_grid() && from != rank_;
-    const Buffer &plain = chunk.inputs[operand_of(index, from)] = is_packed ? pool_.get(in_bytes(count)) : input;
-    if (is_packed) kernel::dequantize_output(spec().quantization, spec().type, plain.get(), input.get(), count);
+    chunk.inputs[operand_of(index, from)] = input;
     if (--chunk.inputs_missing == 0) sum_up(index);
 }
 
 void HierarchicalOp::take_final(const FrameHeader &header, std::byte *payload, const Buffer &keep) {
     const std::size_t index = header.chunk();
     const Span span = plan_.chunk(index);
-    if (receives_packed(index)) return finish(index, unpack_final(index, payload), keep);
-    Buffer held = keep;
-    if (!device_) {
-        save(index);
-        if (payload != request_.output(span.begin)) request_.store(span, payload);  // it arrived before the operation was posted
-        held.reset();
-    }
+    if (receives_packed(index))
+        return make_final(index, keep, [=, this](std::byte *final) { unpack_final(span, payload, final); });
     // A plain chunk is passed on with the checksum that it came with, so that a change of the receive buffer is noticed.
-    finish(index, held, nullptr, header.checksum);
+    if (device_ || payload == request_.output(span.begin)) return finish(index, device_ ? keep : nullptr, nullptr, {header.checksum});
+    // It arrived before the operation was posted.
+    make_final(index, nullptr, [=, this, arrived = keep](std::byte *) { request_.store(span, payload); }, header.checksum);
 }
 
 /// Returns the members whose frames the first chunk that is not final waits for.
@@ -326,23 +321,46 @@ OutFrame HierarchicalOp::frame_of(FrameKind kind, std::size_t chunk, const std::
     return frame;
 }
 
-void HierarchicalOp::send_sum(std::size_t index, const Buffer &sum) {
+void HierarchicalOp::send_sum(std::size_t index, const Buffer &sum, std::uint64_t checksum) {
     const std::size_t to = receiver(index), bytes = contribution_bytes(index, rank_, to);
     const std::size_t planes = quantized() && heads(index) ? 1 : op::size_of(accumulator_);
     members_[to].sums[index] =
-        frame_of(FrameKind::reduce_chunk, index, sum.get(), bytes, sum, planes, checksum_of(sum.get(), bytes, is_local(to)));
+        frame_of(FrameKind::reduce_chunk, index, sum.get(), bytes, sum, planes, checksum);
     ++open_.at(index).unsent;
     news_ = true;
 }
 
+/// Has a chunk written to the receive buffer, or for a device. `packed` is as in finish(). `checksum` is that of the plain chunk,
+/// if it is known.
+void HierarchicalOp::make_final(std::size_t index, const Buffer &packed, WriteFinal write, std::optional<std::uint64_t> checksum) {
+    const Span span = plan_.chunk(index);
+    const Buffer held = device_ ? device_->room(in_bytes(span.count)) : nullptr;
+    std::byte *const final = held ? held.get() : request_.output(span.begin);
+    const bool publishes = gathers() && plan_.combines(index, rank_);
+    const bool crosses = publishes && !sends_sum(index);
+    const auto is_near = [&](std::size_t rank) { return rank == rank_ || is_local(rank); };
+    const bool sampled = publishes && std::ranges::all_of(plan_.operands(index, rank_), is_near) && (packed || !crosses);
+    marks_[index] |= kStoring;
+    auto store = [=, this, write = std::move(write), save = save_later(index)] {
+        save();
+        write(final);
+        if (!publishes || checksum) return Checksums{checksum.value_or(0)};
+        const std::size_t crossing = crossing_bytes(span.count, true);
+        return Checksums{
+            plan_.is_grid() ? checksum_of(packed.get(), crossing, sampled) : checksum_of(final, in_bytes(span.count), sampled),
+            crosses && packed ? kernel::checksum(packed.get(), crossing) : 0};
+    };
+    work.run(std::move(store), [=, this](Checksums checksums) { finish(index, held, packed, checksums); });
+}
+
 /// A chunk is final in the receive buffer or, on a device, in `held`. `packed`: as it goes to other sites, if it is quantized.
-void HierarchicalOp::finish(std::size_t index, const Buffer &held, const Buffer &packed, std::optional<std::uint64_t> checksum) {
+void HierarchicalOp::finish(std::size_t index, const Buffer &held, const Buffer &packed, Checksums checksums) {
     marks_[index] |= kFinalIn;
     if (device_)
         device_->store(plan_.chunk(index), held, false, [this] { ++finals_; });
     else
         ++finals_;
-    if (gathers() && plan_.combines(index, rank_)) publish(index, held, packed, checksum);
+    if (gathers() && plan_.combines(index, rank_)) publish(index, held, packed, checksums);
     if (!heads(index)) return;
     OpenChunk &chunk = open_.at(index);
     chunk.complete = true;
@@ -351,17 +369,15 @@ void HierarchicalOp::finish(std::size_t index, const Buffer &held, const Buffer 
     release();
 }
 
-void HierarchicalOp::publish(std::size_t index, const Buffer &held, const Buffer &packed, std::optional<std::uint64_t> checksum) {
+void HierarchicalOp::publish(std::size_t index, const Buffer &held, const Buffer &packed, Checksums checksums) {
     const Span span = plan_.chunk(index);
     const std::size_t bytes = plan_.is_grid() ? crossing_bytes(span.count, true) : in_bytes(span.count);
     const Buffer kept = plan_.is_grid() ? packed : device_ ? device_->parked(held, bytes) : nullptr;
     const std::byte *const final = kept ? kept.get() : request_.result(span.begin);
     const auto &operands = plan_.operands(index, rank_);
     const bool crosses = !sends_sum(index);
-    const bool local = std::ranges::all_of(operands, [&](std::size_t rank) { return rank == rank_ || is_local(rank); });
-    if (!checksum) checksum = checksum_of(final, bytes, local && (packed || !crosses));
     const OutFrame plain =
-        frame_of(FrameKind::gather_chunk, index, final, bytes, kept, plan_.is_grid() ? 1 : op::size_of(spec().type), *checksum);
+        frame_of(FrameKind::gather_chunk, index, final, bytes, kept, plan_.is_grid() ? 1 : op::size_of(spec().type), checksums.near);
     const auto queue = [&](std::size_t rank, const OutFrame &frame) {
         if (rank == rank_) return;
         members_[rank].outbox.push_back(frame);
@@ -370,7 +386,7 @@ void HierarchicalOp::publish(std::size_t index, const Buffer &held, const Buffer
     if (crosses) {
         const std::size_t crossing = crossing_bytes(span.count, true);
         const OutFrame far = packed ? frame_of(FrameKind::gather_chunk, index, packed.get(), crossing, packed, 1,
-                                               kernel::checksum(packed.get(), crossing))
+                                               checksums.packed)
                                     : plain;
         for (std::size_t site = 0; site < plan_.sites(); ++site)
             queue(plan_.head(index, site), far);
@@ -384,19 +400,31 @@ void HierarchicalOp::publish(std::size_t index, const Buffer &held, const Buffer
 std::size_t HierarchicalOp::next_input(Member &member) {
     const std::size_t index = member.inputs.front();
     member.inputs.pop_front();
-    keep_residual(plan_.chunk(index));
+    if (request_.residual) work.run([this, index] { keep_residual(plan_.chunk(index)); }, [] {});
     return index;
 }
 
-OutFrame HierarchicalOp::input_frame(std::size_t index, const std::byte *input, const Buffer &keep) const {
+/// `read` has the input if that is in the memory of a device.
+OutFrame HierarchicalOp::input_frame(std::size_t index, const Buffer &read) const {
+    const Span span = plan_.chunk(index);
     const std::size_t bytes = contribution_bytes(index, rank_, receiver(index));
-    if (plan_.is_grid()) {
-        const Buffer packed = pool_.get(bytes);
-        kernel::quantize_input(spec().quantization, spec().type, packed.get(), input, plan_.chunk(index).count, {});
-        return frame_of(FrameKind::reduce_chunk, index, packed.get(), bytes, packed, 1, kernel::checksum(packed.get(), bytes));
-    }
-    return frame_of(FrameKind::reduce_chunk, index, input, bytes, keep, op::size_of(spec().type),
-                    checksum_of(input, bytes, is_local(receiver(index))));
+    const std::byte *const input = read ? read.get() : request_.makes_input() ? nullptr : request_.input(span.begin);
+    const Buffer keep = plan_.is_grid() || !input ? pool_.get(bytes) : read;
+    const std::size_t planes = plan_.is_grid() ? 1 : op::size_of(spec().type);
+    OutFrame frame = frame_of(FrameKind::reduce_chunk, index, keep ? keep.get() : input, bytes, keep, planes, 0);
+    const bool sampled = !plan_.is_grid() && is_local(receiver(index));
+    frame.make = [this, span, input, bytes, sampled, room = keep.get()] {
+        if (plan_.is_grid())
+            pack_input(span, input, room);
+        else if (!input)
+            request_.streams->read(span, reinterpret_cast<float *>(room));
+        return checksum_of(room ? room : input, bytes, sampled);
+    };
+    if (work.defers())
+        frame.owner = this;
+    else
+        work.here([&] { frame.make_now(); });
+    return frame;
 }
 
 void HierarchicalOp::read_ahead(std::size_t to) {
@@ -407,7 +435,7 @@ void HierarchicalOp::read_ahead(std::size_t to) {
         device_->read_input(plan_.chunk(index), [this, &member, index](const Buffer &input) {
             --member.reading;
             const Buffer kept = device_->parked(input, in_bytes(plan_.chunk(index).count));
-            member.outbox.push_back(input_frame(index, kept.get(), kept));
+            member.outbox.push_back(input_frame(index, kept));
         });
     }
 }
@@ -451,10 +479,7 @@ bool HierarchicalOp::produce(Link &link, OutFrame &frame) {
         frame = std::move(sum->second);
         member.sums.erase(sum);
     } else {
-        const std::size_t next = next_input(member);
-        Buffer made;
-        const std::byte *const input = input_of(plan_.chunk(next), made, pool_);
-        frame = input_frame(next, input, made);
+        frame = input_frame(next_input(member), nullptr);
     }
     request_.tx_bytes += wire::kFrameHeaderBytes + bytes;
     const std::size_t index = frame.header.chunk();

@@ -13,10 +13,13 @@
 // quantized ones. In place, overwritten input is saved first. Input that has not been sent cannot be overwritten, since the final
 // chunk depends on it.
 //
+// The arithmetic on a chunk goes through `work` (chunk_work.h), so a chunk can become final after receive() has returned.
+//
 // On a device, chunks travel through memory of the library, and the host does the arithmetic.
 #pragma once
 
 #include <deque>
+#include <functional>
 #include <map>
 #include <optional>
 #include <vector>
@@ -31,6 +34,7 @@ class HierarchicalOp final : public Operation {
 public:
     HierarchicalOp(OpId id, ReduceRequest &request, std::uint64_t spec_hash, const std::vector<PeerId> &ring, std::size_t rank,
                    const collective::HierarchicalPlan &plan, BufferPool &pool, LinkTable &links);
+    ~HierarchicalOp() override { work.drop(); }
 
     const char *reject_reason(PeerId from, const wire::FrameHeader &header) const override;
     Intake prepare_receive(const wire::FrameHeader &header) override;
@@ -55,8 +59,16 @@ private:
         std::size_t granted = 0;               ///< it accepts inputs and sums of chunks below this number
         Partner credit;
     };
-    /// The state of a chunk. kSent: this member's input, or a sum with it, has been given to the links.
-    enum Mark : std::uint8_t { kFinalIn = 1, kSaved = 2, kSent = 4 };
+    /// The state of a chunk. kSent: this member's input, or a sum with it, has been given to the links. kStoring: its final
+    /// values are known, and a worker can be writing them.
+    enum Mark : std::uint8_t { kFinalIn = 1, kSaved = 2, kSent = 4, kStoring = 8 };
+    /// The checksums of a final chunk as it goes to this site, and as it goes packed to other sites.
+    struct Checksums {
+        std::uint64_t near = 0;
+        std::uint64_t packed = 0;
+    };
+    /// Writes the plain values of a final chunk, on any thread.
+    using WriteFinal = std::function<void(std::byte *final)>;
     /// A chunk that this member combines.
     struct OpenChunk {
         std::vector<Buffer> inputs;      ///< in the order of its operands. On the host, this member's own is null
@@ -77,34 +89,41 @@ private:
     bool is_due(std::size_t chunk) const { return gathers() || plan_.owner(chunk) == rank_; }
     std::size_t receiver(std::size_t chunk) const;
     bool sends_sum(std::size_t chunk) const { return receiver(chunk) != rank_; }
+    bool packs_sum(std::size_t chunk) const { return quantized() && sends_sum(chunk) && heads(chunk); }
+    op::Type sum_type(std::size_t chunk) const { return heads(chunk) ? wide_ : accumulator_; }
     std::size_t operand_of(std::size_t chunk, std::size_t rank) const;
     std::size_t contribution_bytes(std::size_t chunk, std::size_t from, std::size_t to) const;
     bool is_local(std::size_t rank) const;
+    static std::uint64_t checksum_of(const std::byte *payload, std::size_t bytes, bool sampled);
 
     const char *sum_reject_reason(const wire::FrameHeader &header) const;
     const char *final_reject_reason(const wire::FrameHeader &header) const;
 
     void grant(std::size_t limit);
     void release();
-    void save(std::size_t chunk);
+    [[nodiscard]] UndoLog::Copy save_later(std::size_t chunk);
     void take_input(std::size_t chunk, std::size_t from, const Buffer &input);
     void take_final(const wire::FrameHeader &header, std::byte *payload, const Buffer &keep);
     void sum_up(std::size_t chunk);
-    void add_inputs(std::size_t chunk, std::size_t from, std::size_t count, op::Type type, std::byte *sum) const;
-    void send_sum(std::size_t chunk, const Buffer &sum);
+    void add_chunk(std::size_t chunk, const OpenChunk &of, std::byte *sum) const;
+    void add_inputs(std::size_t chunk, const OpenChunk &of, op::Span piece, op::Type type, std::byte *sum) const;
+    void take_own_sum(std::size_t chunk, const Buffer &sum, std::uint64_t checksum);
+    void send_sum(std::size_t chunk, const Buffer &sum, std::uint64_t checksum);
     void complete(std::size_t chunk);
     void combine_sums(const OpenChunk &of, op::Span span, std::byte *final) const;
     void combine_packed_sums(const OpenChunk &of, op::Span span, std::byte *final) const;
-    Buffer combine_and_pack(const OpenChunk &of, op::Span span) const;
-    Buffer unpack_final(std::size_t chunk, const std::byte *packed);
-    std::byte *room_for_final(std::size_t chunk, Buffer &held);
-    void finish(std::size_t chunk, const Buffer &held, const Buffer &packed, std::optional<std::uint64_t> checksum = {});
-    void publish(std::size_t chunk, const Buffer &held, const Buffer &packed, std::optional<std::uint64_t> checksum);
+    std::size_t last_other_site() const { return site_ + 1 == plan_.sites() ? site_ - 1 : plan_.sites() - 1; }
+    void combine_and_pack(const OpenChunk &of, op::Span span) const;
+    void unpack_final(op::Span span, const std::byte *packed, std::byte *final) const;
+    void make_final(std::size_t chunk, const Buffer &packed, WriteFinal write, std::optional<std::uint64_t> checksum = {});
+    void finish(std::size_t chunk, const Buffer &held, const Buffer &packed, Checksums checksums);
+    void publish(std::size_t chunk, const Buffer &held, const Buffer &packed, Checksums checksums);
     wire::FrameHeader own_header(wire::FrameKind kind, std::size_t chunk) const;
     OutFrame frame_of(wire::FrameKind kind, std::size_t chunk, const std::byte *payload, std::size_t bytes, const Buffer &keep,
                       std::size_t planes, std::uint64_t checksum) const;
     bool has_input_for(const Member &member) const { return !member.inputs.empty() && member.inputs.front() < member.granted; }
-    OutFrame input_frame(std::size_t chunk, const std::byte *input, const Buffer &keep) const;
+    OutFrame input_frame(std::size_t chunk, const Buffer &read) const;
+    void pack_input(op::Span span, const std::byte *input, std::byte *packed) const;
     std::size_t next_input(Member &member);
     void read_ahead(std::size_t to);
     kernel::Feedback feedback(const OpenChunk &of, op::Span span, std::size_t from) const;

@@ -21,26 +21,23 @@ constexpr std::size_t kSumPieceBytes = kSumPiece * sizeof(double);
 
 }  // namespace
 
-/// Returns the memory for a final chunk: the receive buffer or, on a device, `held`.
-std::byte *HierarchicalOp::room_for_final(std::size_t index, Buffer &held) {
-    const Span span = plan_.chunk(index);
-    if (device_) {
-        held = device_->room(in_bytes(span.count));
-        return held.get();
-    }
-    save(index);
-    return request_.output(span.begin);
+/// In a grid, streams take the packed chunk instead of `final`. Any thread.
+void HierarchicalOp::unpack_final(Span span, const std::byte *packed, std::byte *final) const {
+    if (plan_.is_grid() && !device_)
+        store_packed(span, packed);
+    else
+        kernel::dequantize_output(spec().quantization, spec().type, final, packed, span.count);
 }
 
-/// Returns the plain chunk for a device.
-Buffer HierarchicalOp::unpack_final(std::size_t index, const std::byte *packed) {
-    Buffer held;
-    std::byte *const final = room_for_final(index, held);
-    if (plan_.is_grid() && !device_)
-        store_packed(plan_.chunk(index), packed);
-    else
-        kernel::dequantize_output(spec().quantization, spec().type, final, packed, plan_.chunk(index).count);
-    return held;
+/// Quantizes this member's input to a chunk of a grid. `input` is null if streams make it. Any thread.
+void HierarchicalOp::pack_input(Span span, const std::byte *input, std::byte *packed) const {
+    if (input) return kernel::quantize_input(spec().quantization, spec().type, packed, input, span.count, {});
+    alignas(64) float made[kSumPiece];
+    for (std::size_t i = 0; i < span.count; i += kSumPiece) {
+        const std::size_t n = std::min(kSumPiece, span.count - i);
+        request_.streams->read({span.begin + i, n}, made);
+        kernel::quantize_input(spec().quantization, spec().type, packed + crossing_bytes(i, false), made, n, {});
+    }
 }
 
 /// On a device: reads this member's input to a chunk that it combines, and the error feedback of the chunk.
@@ -82,15 +79,24 @@ void HierarchicalOp::save_residual(const OpenChunk &chunk, Span span) const {
     if (device_ && request_.residual) device_->write_residual(span, chunk.lost);
 }
 
-/// Combines the operands of `count` elements from `from` on, in the order of ranks. `type`: of `sum`.
-void HierarchicalOp::add_inputs(std::size_t index, std::size_t from, std::size_t count, op::Type type, std::byte *sum) const {
-    const OpenChunk &chunk = open_.at(index);
+/// Combines the operands of a piece of a chunk, in the order of ranks. `type`: of `sum`. Any thread.
+void HierarchicalOp::add_inputs(std::size_t index, const OpenChunk &chunk, Span piece, op::Type type, std::byte *sum) const {
     const auto &ranks = plan_.operands(index, rank_);
+    const std::size_t from = piece.begin - plan_.chunk(index).begin, count = piece.count;
     const auto is_plain = [&](std::size_t place) { return ranks[place] == rank_ || !plan_.combines(index, ranks[place]); };
-    const auto input = [&](std::size_t place) {
-        const Buffer &arrived = chunk.inputs[place];
-        const std::size_t offset = from * op::size_of(is_plain(place) ? spec().type : accumulator_);
-        return arrived ? arrived.get() + offset : request_.input(plan_.chunk(index).begin + from);
+    alignas(64) std::byte made[2][kSumPieceBytes];  // the first two operands are needed at the same time
+    const auto input = [&](std::size_t place) -> const std::byte * {
+        const std::byte *const arrived = chunk.inputs[place].get();
+        std::byte *const room = made[place % 2];
+        if (arrived && (!plan_.is_grid() || ranks[place] == rank_))
+            return arrived + from * op::size_of(is_plain(place) ? spec().type : accumulator_);
+        if (arrived)
+            kernel::dequantize_output(spec().quantization, spec().type, room, arrived + crossing_bytes(from, false), count);
+        else if (request_.makes_input())
+            request_.streams->read(piece, reinterpret_cast<float *>(room));
+        else
+            return request_.input(piece.begin);
+        return room;
     };
     const std::size_t inputs = chunk.inputs.size();
     alignas(64) std::byte narrow[kSumPieceBytes];
@@ -104,28 +110,42 @@ void HierarchicalOp::add_inputs(std::size_t index, std::size_t from, std::size_t
     if (into != sum) kernel::widen(spec().type, Op::sum, sum, into, count);
 }
 
-/// All operands have arrived.
-void HierarchicalOp::sum_up(std::size_t index) {
-    OpenChunk &chunk = open_.at(index);
+/// Writes the sum of all operands of a chunk. It is packed if it goes to another site. Any thread.
+void HierarchicalOp::add_chunk(std::size_t index, const OpenChunk &chunk, std::byte *sum) const {
     const Span span = plan_.chunk(index);
-    if (request_.makes_input()) input_of(span, chunk.inputs[operand_of(index, rank_)], pool_);
-    const bool sends = sends_sum(index), packs = quantized() && sends && heads(index);
-    const op::Type type = heads(index) ? wide_ : accumulator_;
-    const std::size_t wide_bytes = op::size_of(type);
-    const Buffer sum = pool_.get(packs ? crossing_bytes(span.count, false) : span.count * wide_bytes);
+    const bool packs = packs_sum(index);
+    const op::Type type = sum_type(index);
     alignas(64) std::byte piece[kSumPieceBytes];
     for (std::size_t i = 0; i < span.count; i += kSumPiece) {
         const std::size_t n = std::min(kSumPiece, span.count - i);
-        add_inputs(index, i, n, type, packs ? piece : sum.get() + i * wide_bytes);
-        if (!packs) continue;
-        kernel::quantize_input(spec().quantization, wide_, sum.get() + i / kSumPiece * crossing_bytes(kSumPiece, false), piece, n,
-                               feedback(chunk, span, i));
+        add_inputs(index, chunk, {span.begin + i, n}, type, packs ? piece : sum + i * op::size_of(type));
+        if (packs) kernel::quantize_input(spec().quantization, wide_, sum + crossing_bytes(i, false), piece, n, feedback(chunk, span, i));
     }
     if (packs) save_residual(chunk, span);
+    if (!heads(index)) keep_residual(span);
+}
+
+/// All operands have arrived.
+void HierarchicalOp::sum_up(std::size_t index) {
+    const OpenChunk &chunk = open_.at(index);
+    const std::size_t count = plan_.chunk(index).count;
+    const std::size_t bytes = packs_sum(index) ? crossing_bytes(count, false) : count * op::size_of(sum_type(index));
+    const Buffer sum = pool_.get(bytes);
+    const bool sends = sends_sum(index);
+    const bool sampled = sends && is_local(receiver(index));
+    const auto add = [=, this, &chunk] {
+        add_chunk(index, chunk, sum.get());
+        return sends ? checksum_of(sum.get(), bytes, sampled) : 0;
+    };
+    work.run(add, [=, this](std::uint64_t checksum) { take_own_sum(index, sum, checksum); });
+}
+
+void HierarchicalOp::take_own_sum(std::size_t index, const Buffer &sum, std::uint64_t checksum) {
+    OpenChunk &chunk = open_.at(index);
     chunk.inputs.clear();
-    if (sends) send_sum(index, sum);
+    if (sends_sum(index)) send_sum(index, sum, checksum);
     chunk.complete = !heads(index) || !is_due(index);
-    if (!heads(index)) return keep_residual(span);
+    if (!heads(index)) return;
     chunk.sums[site_] = sum;
     if (--chunk.sums_missing == 0 && plan_.completes(index, site_)) complete(index);
 }
@@ -134,15 +154,13 @@ void HierarchicalOp::sum_up(std::size_t index) {
 void HierarchicalOp::complete(std::size_t index) {
     const Span span = plan_.chunk(index);
     const OpenChunk &chunk = open_.at(index);
-    Buffer held, packed;
-    if (!quantized())
-        combine_sums(chunk, span, room_for_final(index, held));
-    else if (sends_sum(index))
-        combine_packed_sums(chunk, span, room_for_final(index, held));
-    else
-        packed = combine_and_pack(chunk, span);
-    if (packed) held = unpack_final(index, packed.get());
-    finish(index, held, packed);
+    const Buffer packed = quantized() && !sends_sum(index) ? chunk.sums[last_other_site()] : nullptr;
+    make_final(index, packed, [this, span, &chunk, packed = packed.get()](std::byte *final) {
+        if (!quantized()) return combine_sums(chunk, span, final);
+        if (!packed) return combine_packed_sums(chunk, span, final);
+        combine_and_pack(chunk, span);
+        unpack_final(span, packed, final);
+    });
 }
 
 /// Combines the sums in the order of sites.
@@ -174,11 +192,12 @@ void HierarchicalOp::combine_packed_sums(const OpenChunk &chunk, Span span, std:
     }
 }
 
-/// The owner's sum is not rounded. Its site stores the values that the other sites unpack. Returns the chunk for those.
-Buffer HierarchicalOp::combine_and_pack(const OpenChunk &chunk, Span span) const {
+/// The owner's sum is not rounded. Its site stores the values that the other sites unpack. The chunk for those replaces
+/// the sum of the last other site.
+void HierarchicalOp::combine_and_pack(const OpenChunk &chunk, Span span) const {
     const auto how = spec().quantization;
-    const std::size_t last = site_ + 1 == plan_.sites() ? site_ - 1 : plan_.sites() - 1;  // becomes the final chunk
-    const Buffer packed = chunk.sums[last];
+    const std::size_t last = last_other_site();
+    const Buffer &packed = chunk.sums[last];
     alignas(64) std::byte values[kSumPieceBytes];
     for (std::size_t i = 0; i < span.count; i += kSumPiece) {
         const std::size_t n = std::min(kSumPiece, span.count - i), at = i / kSumPiece * crossing_bytes(kSumPiece, false);
@@ -191,7 +210,6 @@ Buffer HierarchicalOp::combine_and_pack(const OpenChunk &chunk, Span span) const
                                  feedback(chunk, span, i));
     }
     save_residual(chunk, span);
-    return packed;
 }
 
 }  // namespace pccl::peer

@@ -20,6 +20,12 @@ void OneHopOp::store_on_device(const FrameHeader &header, const Buffer &payload)
     device_->store(plan_.chunk(header.block(), header.chunk()), payload, quantized(), [this] { ++finals_; });
 }
 
+void OneHopOp::publish_from_device(std::size_t index, const Buffer &chunk) {
+    const std::size_t bytes = payload_bytes(plan_.chunk(rank_, index).count);
+    const Buffer parked = device_->parked(chunk, bytes);
+    publish(index, parked, checksum(parked.get(), bytes));
+}
+
 /// The chunk is complete for other frames at once. Its memory is released when it has been sent to all or, if nobody else
 /// receives it, when the device has stored it.
 void OneHopOp::complete_on_device(std::size_t index) {
@@ -31,7 +37,7 @@ void OneHopOp::complete_on_device(std::size_t index) {
     chunk.complete = true;
     chunk.unsent = gathers() ? ring_.size() - 1 : 1;
     DeviceSteps::Ready send;
-    if (gathers()) send = [this, index](const Buffer &result) { publish(index, result); };
+    if (gathers()) send = [this, index](const Buffer &result) { publish_from_device(index, result); };
     device_->complete(plan_.chunk(rank_, index), others, send, [this, index] {
         members_[rank_].marks[index] |= kFinalIn;
         ++finals_;
@@ -54,7 +60,7 @@ void OneHopOp::read_ahead(std::size_t to) {
             device_->contribute(plan_.chunk(rank_, index), [this, index](const Buffer &chunk) {
                 for (Member &each : members_)
                     --each.reading;
-                publish(index, chunk);
+                publish_from_device(index, chunk);
             });
             continue;
         }

@@ -60,17 +60,21 @@ std::size_t OneHopOp::payload_bytes(std::size_t elements) const {
     return elements * element_bytes_;
 }
 
-/// Returns this member's input to a chunk of its own block. In place, save() has copied it to the undo log.
-const std::byte *OneHopOp::own(Span span, Buffer &made) const {
-    return request_.overwrites(span) ? request_.saved(span.begin) : input_of(span, made, pool_);
+/// Returns this member's input to a piece of its own block. In place, that is in the undo log. Any thread.
+const std::byte *OneHopOp::own_piece(Span piece, std::byte *room) const {
+    if (request_.overwrites(piece)) return request_.saved(piece.begin);
+    if (!request_.makes_input()) return request_.input(piece.begin);
+    request_.streams->read(piece, reinterpret_cast<float *>(room));
+    return room;
 }
 
-void OneHopOp::save(std::size_t block, std::size_t chunk) {
+UndoLog::Copy OneHopOp::save_later(std::size_t block, std::size_t chunk) {
     std::uint8_t &mark = members_[block].marks[chunk];
     const Span span = plan_.chunk(block, chunk);
-    if (!request_.overwrites(span) || mark & kSaved) return;
-    request_.save(span);
+    if (!request_.overwrites(span) || mark & kSaved) return {};
+    const UndoLog::Copy copy = request_.save_later(span, block == rank_);
     mark |= kSaved;
+    return copy;
 }
 
 // ------------------------------------------------------------------------------------------------------------------ receiving --
@@ -110,7 +114,7 @@ const char *OneHopOp::final_reject_reason(const FrameHeader &header) const {
     if (header.chunk() >= plan_.chunks(header.block())) return "a chunk that does not exist";
     const Member &owner = members_[header.block()];
     if (reduces() && header.chunk() >= owner.sent) return "a final chunk that lacks this member's contribution";
-    if (owner.marks[header.chunk()] & kFinalIn) return "a final chunk that it sent before";
+    if (owner.marks[header.chunk()] & (kFinalIn | kStoring)) return "a final chunk that it sent before";
     if (header.bytes != payload_bytes(plan_.chunk(header.block(), header.chunk()).count)) return "a chunk of the wrong length";
     return nullptr;
 }
@@ -120,7 +124,7 @@ Intake OneHopOp::prepare_receive(const FrameHeader &header) {
     if (device_) return Intake::take(device_->room_to_receive(header));
     if (header.kind == FrameKind::gather_chunk && !quantized()) {
         const Span span = plan_.chunk(header.block(), header.chunk());
-        save(header.block(), header.chunk());
+        save_later(header.block(), header.chunk())();
         return {Intake::Action::take, output(span), nullptr, this, ""};
     }
     return Intake::take(pool_.get(header.bytes));
@@ -136,7 +140,7 @@ Received OneHopOp::receive(const FrameHeader &header, std::byte *payload, const 
     if (header.kind == FrameKind::gather_chunk && device_)
         store_on_device(header, keep);
     else if (header.kind == FrameKind::gather_chunk)
-        take_final(header, payload);
+        take_final(header, payload, keep);
     else
         take_contribution(header, keep);
     return finished() ? Received::last : Received::part;
@@ -151,24 +155,29 @@ std::vector<PeerId> OneHopOp::waits_for() const {
     for (std::size_t r = 0; r < ring_.size(); ++r) {
         if (r == rank_) continue;
         const bool final_missing =
-            gathers() && std::ranges::any_of(members_[r].marks, [](std::uint8_t mark) { return !(mark & kFinalIn); });
+            gathers() && std::ranges::any_of(members_[r].marks, [](std::uint8_t mark) { return !(mark & (kFinalIn | kStoring)); });
         if (final_missing || (open && (none_arrived || !next->contributions[r]))) missing.push_back(ring_[r]);
     }
     return missing;
 }
 
-void OneHopOp::take_final(const FrameHeader &header, std::byte *payload) {
+void OneHopOp::take_final(const FrameHeader &header, std::byte *payload, const Buffer &keep) {
     const Span span = plan_.chunk(header.block(), header.chunk());
-    std::byte *final = output(span);
-    save(header.block(), header.chunk());
-    if (quantized()) {
-        store_packed(span, payload);
-    } else {
-        if (payload != final) request_.store(span, payload);
+    std::uint8_t &mark = members_[header.block()].marks[header.chunk()];
+    const auto note_final = [this, &mark] {
+        mark |= kFinalIn;
+        ++finals_;
+    };
+    const bool is_stored = !quantized() && payload == output(span);
+    if (is_stored && !request_.streams) return note_final();
+    mark |= kStoring;
+    const auto store = [=, this, arrived = keep, save = save_later(header.block(), header.chunk())] {
+        save();
+        if (quantized()) return void(store_packed(span, payload));
+        if (!is_stored) request_.store(span, payload);
         note_result(span);
-    }
-    members_[header.block()].marks[header.chunk()] |= kFinalIn;
-    ++finals_;
+    };
+    work.run(store, note_final);
 }
 
 void OneHopOp::take_contribution(const FrameHeader &header, const Buffer &keep) {
@@ -187,15 +196,21 @@ void OneHopOp::complete(std::size_t index) {
     if (device_) return complete_on_device(index);
     OwnChunk &chunk = own_chunks_[index - released_];
     const Span span = plan_.chunk(rank_, index);
-    save(rank_, index);
-    Buffer packed = quantized() ? combine_quantized(chunk, span) : combine(chunk, span);
-    chunk.contributions.clear();
+    const Buffer packed = quantized() ? pool_.get(payload_bytes(span.count)) : nullptr;
     chunk.complete = true;
-    members_[rank_].marks[index] |= kFinalIn;
-    ++finals_;
-    if (!gathers()) return release();
-    chunk.unsent = ring_.size() - 1;
-    publish(index, std::move(packed));
+    chunk.unsent = gathers() ? ring_.size() - 1 : 1;
+    auto make_final = [=, this, contributions = std::exchange(chunk.contributions, {}), save = save_later(rank_, index)] {
+        save();
+        packed ? combine_quantized(contributions, span, packed.get()) : combine(contributions, span);
+        return gathers() ? checksum(packed ? packed.get() : output(span), payload_bytes(span.count)) : 0;
+    };
+    work.run(std::move(make_final), [=, this](std::uint64_t sum) {
+        members_[rank_].marks[index] |= kFinalIn;
+        ++finals_;
+        if (gathers()) return publish(index, packed, sum);
+        own_chunks_[index - released_].unsent = 0;
+        release();
+    });
 }
 
 FrameHeader OneHopOp::own_header(FrameKind kind, std::size_t block, std::size_t chunk) const {
@@ -206,17 +221,17 @@ FrameHeader OneHopOp::own_header(FrameKind kind, std::size_t block, std::size_t 
     return header;
 }
 
-/// Queues a final chunk for all other members. It is sent from `held`, or from the receive buffer if that is null.
-void OneHopOp::publish(std::size_t index, Buffer held) {
+/// Queues a final chunk for all other members. It is sent from `held`, or from the receive buffer if that is null. `sum` is
+/// its checksum.
+void OneHopOp::publish(std::size_t index, Buffer held, std::uint64_t sum) {
     const Span span = plan_.chunk(rank_, index);
     OutFrame frame;
     frame.header = own_header(FrameKind::gather_chunk, rank_, index);
     frame.header.bytes = static_cast<std::uint32_t>(payload_bytes(span.count));
-    if (device_) held = device_->parked(held, frame.header.bytes);
     frame.payload = held ? held.get() : request_.result(span.begin);
     frame.owner = held ? nullptr : this;
     frame.keep = std::move(held);
-    frame.header.checksum = checksum(frame.payload, frame.header.bytes);
+    frame.header.checksum = sum;
     frame.planes = planes(spec().type);
     frame.packed = std::make_shared<Packed>();  // compressed once for all receivers
     for (std::size_t i = 1; i < ring_.size(); ++i)
@@ -224,19 +239,19 @@ void OneHopOp::publish(std::size_t index, Buffer held) {
     news_for_all_ = true;
 }
 
-/// Writes the final chunk to the receive buffer. Returns null: it is sent from there.
-Buffer OneHopOp::combine(const OwnChunk &chunk, Span span) {
+/// Writes the final chunk to the receive buffer. Any thread.
+void OneHopOp::combine(const std::vector<Buffer> &contributions, Span span) const {
     const bool same = accumulator_ == spec().type;
     const std::size_t others = ring_.size() - 1;
-    Buffer made;
-    const std::byte *const mine = own(span, made);
     alignas(64) std::byte wide[kPiece * sizeof(double)];
+    alignas(64) std::byte made[kPiece * sizeof(float)];
     for (std::size_t i = 0; i < span.count; i += kPiece) {
         const std::size_t n = std::min(kPiece, span.count - i), offset = i * element_bytes_;
+        const std::byte *const mine = own_piece({span.begin + i, n}, made);
         std::byte *final = output(span) + offset;
         std::byte *sum = same ? final : wide;
         const auto contribution = [&](std::size_t k) {
-            return k == others ? mine + offset : chunk.contributions[plan_.contributor(rank_, k)].get() + offset;
+            return k == others ? mine : contributions[plan_.contributor(rank_, k)].get() + offset;
         };
         kernel::combine({spec().type, spec().op, true, true}, sum, contribution(0), contribution(1), n);
         for (std::size_t k = 2; k <= others; ++k)
@@ -244,35 +259,29 @@ Buffer OneHopOp::combine(const OwnChunk &chunk, Span span) {
         kernel::finish(spec().type, spec().op, final, sum, n, static_cast<std::uint32_t>(ring_.size()));
     }
     note_result(span);
-    return nullptr;
 }
 
-/// Writes the final chunk to the receive buffer, with the values that the others will unpack, and returns it quantized.
-Buffer OneHopOp::combine_quantized(const OwnChunk &chunk, Span span) {
+/// Writes the final chunk to `packed`, and the values that the others will unpack to the receive buffer. Any thread.
+void OneHopOp::combine_quantized(const std::vector<Buffer> &contributions, Span span, std::byte *packed) const {
     const auto how = spec().quantization;
     const op::Type compute = kernel::compute_type(spec().type);
     const std::size_t others = ring_.size() - 1;
     const std::size_t piece_bytes = payload_bytes(kPiece);
-    const Buffer packed = pool_.get(payload_bytes(span.count));
-    Buffer made, unpacked;
-    const std::byte *const mine = own(span, made);
-    if (request_.streams) unpacked = pool_.get(request_.in_bytes(span.count));
-    std::byte *const final = unpacked ? unpacked.get() : output(span);
     alignas(64) std::byte sum[kPiece * sizeof(double)];
+    alignas(64) std::byte made[kPiece * sizeof(float)];
+    alignas(64) std::byte unused[kPiece * sizeof(float)];  // streams take the packed result instead
     for (std::size_t i = 0; i < span.count; i += kPiece) {
         const std::size_t n = std::min(kPiece, span.count - i), at = i / kPiece * piece_bytes;
-        std::byte *const out = packed.get() + at;
-        kernel::dequantize(how, spec().type, sum, chunk.contributions[plan_.contributor(rank_, 0)].get() + at, n);
-        for (std::size_t k = 1; k < others; ++k) {
-            kernel::dequantize_combine(how, compute, spec().op, sum, chunk.contributions[plan_.contributor(rank_, k)].get() + at,
-                                       sum, n);
-        }
+        const std::byte *const mine = own_piece({span.begin + i, n}, made);
+        std::byte *const final = request_.streams ? unused : output(span) + i * element_bytes_;
+        kernel::dequantize(how, spec().type, sum, contributions[plan_.contributor(rank_, 0)].get() + at, n);
+        for (std::size_t k = 1; k < others; ++k)
+            kernel::dequantize_combine(how, compute, spec().op, sum, contributions[plan_.contributor(rank_, k)].get() + at, sum, n);
         // The owner's input is rounded once, as the others' are. So the error does not depend on which member owns an element.
-        kernel::finish_one_hop(how, spec().type, spec().op, out, sum, mine + i * element_bytes_, final + i * element_bytes_, n,
+        kernel::finish_one_hop(how, spec().type, spec().op, packed + at, sum, mine, final, n,
                                static_cast<std::uint32_t>(ring_.size()), request_.feedback(span.begin + i));
     }
-    if (unpacked) store_packed(span, packed.get());
-    return packed;
+    if (request_.streams) store_packed(span, packed);
 }
 
 // -------------------------------------------------------------------------------------------------------------------- sending --
@@ -320,7 +329,7 @@ void OneHopOp::contribute(std::size_t to, OutFrame &frame) {
     const std::size_t index = owner.sent++;
     const Span span = plan_.chunk(to, index);
     frame.header = own_header(FrameKind::reduce_chunk, to, index);
-    fill_from_own(frame, span, payload_bytes(span.count), pool_);
+    plan_from_own(frame, span, payload_bytes(span.count), pool_);
 }
 
 /// Without a reduction: makes this member's next chunk, as all members will receive it.

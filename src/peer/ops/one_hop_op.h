@@ -13,6 +13,8 @@
 // delay. In an all-gather, a member's own chunks are written to its receive buffer when they are first sent. Quantized ones are
 // kept until they have been sent to all members.
 //
+// The arithmetic on a chunk goes through `work` (chunk_work.h), so a chunk can become final after receive() has returned.
+//
 // On a device (one_hop_device.cc), all chunks travel through memory of the library, and those that begin here are read ahead.
 #pragma once
 
@@ -29,6 +31,7 @@ class OneHopOp final : public Operation {
 public:
     OneHopOp(OpId id, ReduceRequest &request, std::uint64_t spec_hash, const std::vector<PeerId> &ring, std::size_t rank,
              const collective::OneHopPlan &plan, BufferPool &pool, LinkTable &links);
+    ~OneHopOp() override { work.drop(); }
 
     const char *reject_reason(PeerId from, const wire::FrameHeader &header) const override;
     Intake prepare_receive(const wire::FrameHeader &header) override;
@@ -54,8 +57,8 @@ private:
         std::vector<std::uint8_t> marks;  ///< Mark, per chunk of its block
         Partner partner;
     };
-    /// The state of a chunk.
-    enum Mark : std::uint8_t { kFinalIn = 1, kSaved = 2 };
+    /// The state of a chunk. kStoring: its final values have arrived, and a worker can be writing them.
+    enum Mark : std::uint8_t { kFinalIn = 1, kSaved = 2, kStoring = 4 };
     /// A chunk of this member's block.
     struct OwnChunk {
         std::vector<Buffer> contributions;  ///< by rank
@@ -66,18 +69,18 @@ private:
 
     std::size_t payload_bytes(std::size_t elements) const;
     std::byte *output(op::Span span) const { return request_.output(span.begin); }
-    const std::byte *own(op::Span span, Buffer &made) const;
-    void save(std::size_t block, std::size_t chunk);
+    [[nodiscard]] UndoLog::Copy save_later(std::size_t block, std::size_t chunk);
     const char *contribution_reject_reason(const wire::FrameHeader &header) const;
     const char *final_reject_reason(const wire::FrameHeader &header) const;
     void take_contribution(const wire::FrameHeader &header, const Buffer &keep);
-    void take_final(const wire::FrameHeader &header, std::byte *payload);
+    void take_final(const wire::FrameHeader &header, std::byte *payload, const Buffer &keep);
     void complete(std::size_t chunk);
-    Buffer combine(const OwnChunk &own_chunk, op::Span span);
-    Buffer combine_quantized(const OwnChunk &own_chunk, op::Span span);
+    void combine(const std::vector<Buffer> &contributions, op::Span span) const;
+    void combine_quantized(const std::vector<Buffer> &contributions, op::Span span, std::byte *packed) const;
+    const std::byte *own_piece(op::Span piece, std::byte *room) const;
     void release();
     wire::FrameHeader own_header(wire::FrameKind kind, std::size_t block, std::size_t chunk) const;
-    void publish(std::size_t chunk, Buffer held);
+    void publish(std::size_t chunk, Buffer held, std::uint64_t sum);
     bool reduces() const { return plan_.has(op::Phase::reduce_to_owner); }
     bool gathers() const { return plan_.has(op::Phase::gather_from_owner); }
     std::size_t chunks_sendable(std::size_t to) const;
@@ -86,6 +89,7 @@ private:
     void distribute(std::size_t to, OutFrame &frame);
     void prepare_next();
     void store_on_device(const wire::FrameHeader &header, const Buffer &payload);
+    void publish_from_device(std::size_t chunk, const Buffer &result);
     void complete_on_device(std::size_t chunk);
     void read_ahead(std::size_t to);
 

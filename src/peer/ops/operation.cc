@@ -128,6 +128,7 @@ void Operation::fill_from_own(OutFrame &frame, op::Span span, std::size_t bytes,
 }
 
 void Operation::plan_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const {
+    if (!work.defers()) return fill_from_own(frame, span, bytes, pool);
     place_own(frame, span, bytes, pool);
     frame.owner = this;
     frame.make = [this, span, room = frame.keep.get(), bytes, kind = frame.header.kind] {

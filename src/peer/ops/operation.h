@@ -212,7 +212,7 @@ protected:
     void copy_input(BufferPool &pool, const std::function<void(const Buffer &)> &ready);
     /// Sets the payload of a frame to this member's input of the span, plain or quantized. It has `bytes` bytes.
     void fill_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const;
-    /// The same, but the payload is written when the frame's `make` is called.
+    /// As fill_from_own(), but if workers have the operation, the payload is written when the frame's `make` is called.
     void plan_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const;
     /// In a collective that only gathers: writes this member's own chunk to the receive buffer, with the values that the others
     /// receive. `frame` comes from fill_from_own().
