@@ -48,6 +48,8 @@ constexpr double kMinRelativeSaving = 0.1;
 /// The delay that a direct exchange saves must be this many times the time that its additional bytes take.
 constexpr double kMinDelayGain = 2;
 
+bool is_fast(const Path &path) { return path.round_trip_us > 0 && path.round_trip_us < kFastPathUs; }
+
 bool one_hop_works(std::size_t members, bool full_mesh) { return full_mesh && members <= kMaxOneHopMembers; }
 
 double buffer_bytes(const op::OperationSpec &spec) {
@@ -237,13 +239,14 @@ Algorithm choose_algorithm(const op::OperationSpec &spec, std::size_t members, b
 }
 
 std::size_t one_owner_bytes(std::size_t members, const Path &path) {
-    constexpr std::size_t kOneHostOwnerBytes = std::size_t{256} << 10;  // of all members together
-    return path.one_host && !is_long(path) ? std::max(kOneOwnerBytes, kOneHostOwnerBytes / members) : kOneOwnerBytes;
+    constexpr std::size_t kFastOwnerBytes = std::size_t{256} << 10;  // of all members together
+    const bool frames_cost_most = is_fast(path) || (path.one_host && !is_long(path));
+    return frames_cost_most ? std::max(kOneOwnerBytes, kFastOwnerBytes / members) : kOneOwnerBytes;
 }
 
 std::size_t min_chunk_bytes(const Path &path) {
     if (path.one_host && !is_long(path)) return RingPlan::kMaxChunk;
-    return path.round_trip_us > 0 && path.round_trip_us < kFastPathUs ? kCachedChunk / 2 : RingPlan::kMinChunk;
+    return is_fast(path) ? kCachedChunk / 2 : RingPlan::kMinChunk;
 }
 
 std::size_t max_chunk_bytes(const op::OperationSpec &spec, const Path &path) {

@@ -7,6 +7,7 @@
 
 #include <algorithm>
 #include <numeric>
+#include <random>
 
 namespace pccl::itest {
 namespace {
@@ -130,19 +131,20 @@ TEST_F(WithParts, AllToAllWithACountForEachPair) {
 }
 
 TEST_F(WithParts, QuantizedPartsAreRoundedExceptTheOwn) {
+    constexpr std::size_t kPart = 400'000;  // large enough for workers
     join(2);
-    const auto equal = parts({1000, 1000});
+    const auto equal = parts({kPart, kPart});
     each([&](std::size_t i) {
         std::vector<float> from(room(equal)), to(room(equal));
         for (std::size_t k = 0; k < from.size(); ++k)
-            from[k] = static_cast<float>(k) / 7;
+            from[k] = static_cast<float>(k % 2000) / 7;
         pcclReduceDescriptor_t d{};
         d.src_descriptor.datatype = pcclFloat;
         d.quantization_options = {pcclUint16, pcclQuantMinMax};
         ASSERT_EQ(pcclAllToAll(from.data(), to.data(), equal.data(), equal.data(), 2, &d, nullptr, comms[i].get(), nullptr),
                   pcclSuccess)
             << pcclGetLastError();
-        for (std::size_t k = 0; k < 1000; ++k) {
+        for (std::size_t k = 0; k < kPart; ++k) {
             const float sent = from[equal[i].first + k];  // both peers send the same to this one
             EXPECT_EQ(to[equal[i].first + k], sent);
             EXPECT_NEAR(to[equal[1 - i].first + k], sent, 0.01);
@@ -175,6 +177,53 @@ TEST_F(WithParts, DifferentRootsAreNamed) {
                   pcclInvalidUsage);
         EXPECT_THAT(pcclGetLastError(), HasSubstr("root"));
     });
+}
+
+/// The others send their Done before they have seen the root's call. Whatever each of four members calls, all fail or none does.
+TEST_F(WithParts, SmallGathersAndReducesAgreeOrFailEverywhere) {
+    enum class Call { gather, empty_gather, reduce, broadcast, all_reduce };
+    struct Choice {
+        Call call;
+        std::size_t root;
+        bool operator==(const Choice &) const = default;
+    };
+    join(4);
+    std::mt19937 random(5);
+    for (int round = 0; round < 300; ++round) {
+        std::vector<Choice> choices(4, {static_cast<Call>(random() % 3), random() % 4});
+        for (auto changes = random() % 4; changes > 0; --changes)
+            choices[random() % 4] = {static_cast<Call>(random() % 5), random() % 4};
+        const auto is_like_first = [&](const Choice &choice) {
+            return choice == choices[0] || (choice.call == Call::all_reduce && choices[0].call == Call::all_reduce);
+        };
+        const pcclResult_t expected = std::ranges::all_of(choices, is_like_first) ? pcclSuccess : pcclInvalidUsage;
+        const std::size_t late = random() % 8;
+        each([&](std::size_t i) {
+            const Call call = choices[i].call;
+            const std::size_t count = call == Call::empty_gather ? 0 : 5;
+            const pcclPeerId_t root = id(choices[i].root);
+            const auto all = parts(std::vector(4, count));
+            const auto d = words(count);
+            std::vector<std::int64_t> mine(5, 1), whole(room(all));
+            if (i == late)
+                std::this_thread::sleep_for(std::chrono::milliseconds(2));  // no event shows that early frames have arrived
+            pcclComm_t *const comm = comms[i].get();
+            pcclResult_t result{};
+            switch (call) {
+            case Call::gather:
+            case Call::empty_gather:
+                result = pcclGather(mine.data(), whole.data(), all.data(), 4, &d, &root, nullptr, comm, nullptr);
+                break;
+            case Call::reduce: result = pcclReduce(mine.data(), whole.data(), &d, &root, nullptr, comm, nullptr); break;
+            case Call::broadcast: result = pcclBroadcast(mine.data(), whole.data(), &d, &root, nullptr, comm, nullptr); break;
+            case Call::all_reduce: result = pcclAllReduce(mine.data(), whole.data(), &d, comm, nullptr); break;
+            }
+            EXPECT_EQ(result, expected) << "round " << round << ", member " << i << ": " << pcclGetLastError();
+            if (result == pcclSuccess && call == Call::reduce && i == choices[i].root) {
+                EXPECT_EQ(whole[4], 4);
+            }
+        });
+    }
 }
 
 TEST_F(WithParts, PartsOfOtherMembersAreRefusedBeforeDataMoves) {
