@@ -84,6 +84,9 @@ set(workers PCCL_LOCAL_LINKS=tcp PCCL_IO_THREADS=4)
 set(repairs Kinds/Repair.*:Repairs.*)
 pccl_series(workers.repair integration_fault_tests ${repairs} "${workers}")
 pccl_series(workers.kill integration_fault_tests Kill.LargeReduce* "${workers}")
+pccl_series(workers.several_hops integration_fault_tests Kill.LargeOneHop*:Kill.LargeHierarchical* "${workers}")
+pccl_series(workers.losses integration_tests OneHop.Loss*:Hierarchical.Loss*:Hierarchical.BuffersBeyond* PCCL_IO_THREADS=4)
+pccl_series(workers.parts integration_tests WithParts.Quantized* "${workers}")
 pccl_series(workers.compression integration_tests Compression.Large*:Compression.SharedState* "${workers}")
 
 # The tests of reduces with buffers in the memory of a simulated device, at all peers or at half of them: peers of both kinds hold

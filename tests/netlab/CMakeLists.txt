@@ -80,5 +80,6 @@ foreach(case frozen_relay blocked_relays large_packets lan_beside_vpn lan_beside
 endforeach()
 
 add_test(NAME netlab.lanes COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/lanes_test.py ${PROJECT_BINARY_DIR})
-set_tests_properties(netlab.lanes PROPERTIES LABELS netlab TIMEOUT 120 PROCESSORS 2 SKIP_RETURN_CODE 77
+add_test(NAME netlab.cloud COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/cloud_test.py ${PROJECT_BINARY_DIR})
+set_tests_properties(netlab.lanes netlab.cloud PROPERTIES LABELS netlab TIMEOUT 120 PROCESSORS 2 SKIP_RETURN_CODE 77
                      ENVIRONMENT "NETLAB_FORWARDER=$<TARGET_FILE:netlab-forwarder>")

@@ -35,7 +35,7 @@ TEST(FrameConsumers, FindTheConsumerOfAKind) {
     EXPECT_EQ(std::vector<FrameConsumer *>(table.begin(), table.end()), (std::vector<FrameConsumer *>{&first, &second}));
 }
 
-/// The link itself handles link_hello, link_accept and ask_again.
+/// The link itself handles link_hello, link_accept, ask_again and want_lanes.
 TEST(FrameConsumers, EveryKindHasExactlyOneReceiver) {
     const fuzz::LinkScene scene;
     const std::array<const FrameConsumer *, 5> consumers{&scene.engine, &scene.transfer, &scene.prober, &scene.messages,
@@ -43,7 +43,8 @@ TEST(FrameConsumers, EveryKindHasExactlyOneReceiver) {
     for (int i = 0; i < wire::kFrameKinds; ++i) {
         const auto kind = static_cast<FrameKind>(i);
         const auto receives = [&](const FrameConsumer *consumer) { return fuzz::LinkScene::receives(*consumer, kind); };
-        const bool of_link = kind == FrameKind::link_hello || kind == FrameKind::link_accept || kind == FrameKind::ask_again;
+        const bool of_link = kind == FrameKind::link_hello || kind == FrameKind::link_accept || kind == FrameKind::ask_again ||
+                             kind == FrameKind::want_lanes;
         EXPECT_EQ(std::ranges::count_if(consumers, receives), of_link ? 0 : 1) << "kind " << i;
     }
 }
