@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Callable
 
 import call_counts
+import connections
 import loopback
 import shared_links
 import stages
@@ -28,6 +29,7 @@ ALL = [
     Regime("large", "Large sizes on one machine", "These are the same measurements from 64 MiB up.", loopback.large),
     Regime("equal-work", "The sizes of training", "Four ranks over plain TCP. All work in place, or all keep their input.", stages.equal_work),
     Regime("tls", "The sizes of training with TLS", "Four ranks keep their input.", stages.with_tls),
+    Regime("openssl", "TLS with two releases of OpenSSL", "Four ranks work in place. Gloo does not encrypt.", stages.by_openssl),
     Regime("stages", "The cost of the guarantees", "The bare ring gets PCCL's stages, one after another.", stages.account),
     Regime("same-host", "One machine, without the restriction to TCP",
            "Median times. Each library chooses its transport between processes of one host.", loopback.same_host),
@@ -47,6 +49,10 @@ ALL = [
     Regime("encryption", "TLS on one machine", "Median times over loopback, with and without TLS.", loopback.encryption),
     Regime("memory", "Memory", "The peak memory of the rank that used most, without its send and receive buffers and without the memory that its "
            "program had before it called the library.", loopback.memory),
+    Regime("cloud", "A limit for each connection", "A card has 800 Mbit/s, and a connection 100. The figures are shares of iperf3's rate "
+           "with 16 connections.", connections.in_a_cloud),
+    Regime("lanes", "Connections on a long path", "Gbit/s by the number of lanes, over 100 ms and 1 Gbit/s.", connections.by_lanes, True),
+    Regime("ring-order", "The order of the ring", "Six hosts have links of 50 to 400 Mbit/s, drawn at random.", connections.ring_order, True),
     Regime("wan", "Bandwidth over a wide area", "`tests/netlab/netlab` connects the hosts, and the connections are warmed up. The bus bandwidth "
            "is the rate of each link.", wide_area.wan, True),
     Regime("wan-collectives", "Other collectives over a wide area", "Four hosts with TLS, each with 1 Gbit/s in and out. The limit is the "

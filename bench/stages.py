@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import importlib
+import shutil
 from typing import Any
 
+contestants: Any = importlib.import_module("contestants")
 measuring: Any = importlib.import_module("measuring")
 MIB, RANKS = 1 << 20, 4
 CALLS = {MIB: 100, 4 * MIB: 30, 16 * MIB: 10, 64 * MIB: 4}
@@ -80,6 +83,30 @@ def with_tls(context: Any) -> Table:
         shares = {"times the ring with the cipher": sealed, "times PCCL plus the cipher": plain + sealed - bare}
         checks = [measuring.check(words, limit / tls) for words, limit in shares.items()]
         rows.append(measuring.row([measuring.size_name(size), *map(measuring.time_name, us.values())], checks, size=size))
+    return ["size", *entries], rows
+
+
+def by_openssl(context: Any) -> Table:
+    """The newer release is that of conda-forge, which `make wheel` puts into the wheels."""
+    if not shutil.which("micromamba"):
+        raise contestants.Failed("the newer OpenSSL needs micromamba")
+    folder = context.build / "openssl"
+    if not folder.exists():
+        contestants.visibly(["micromamba", "create", "--yes", "--quiet", "-p", folder, "-c", "conda-forge", "openssl>=3.1,<4"])
+    preloads = {"openssl": "", folder / "bin/openssl": f"{folder}/lib/libcrypto.so.3 {folder}/lib/libssl.so.3"}
+    names = [f"TLS of {contestants.call([program, 'version']).split()[1]}" for program in preloads]
+    perf = context.build / "bin/pccl-perf"
+    encrypted = [
+        contestants.Program(name, perf, PCCL_INSECURE="0", LD_PRELOAD=preload)
+        for name, preload in zip(names, preloads.values(), strict=True)
+    ]
+    with_both = dataclasses.replace(context, contestants=[*context.contestants, *encrypted])
+    entries = {"Gloo": ("Gloo",)} | {name: (name, "--in-place") for name in ("PCCL", *names)}
+    rows = []
+    for size, us in times_by_size(with_both, dict(entries)).items():
+        checks = [measuring.check(f"times Gloo, {name}", measuring.ratio(us.get("Gloo"), us[name])) for name in names]
+        cells = [measuring.time_name(us.get(name)) for name in entries]
+        rows.append(measuring.row([measuring.size_name(size), *cells], checks, size=size))
     return ["size", *entries], rows
 
 
