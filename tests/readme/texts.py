@@ -118,7 +118,7 @@ def make_targets(root):
 
 def messages(root):
     """Each message has its number and its fields, in order."""
-    header = (root / "src/wire/messages.h").read_text()
+    header = (root / "src/wire/to_master.h").read_text() + (root / "src/wire/to_peer.h").read_text()
     structs = header + (root / "src/wire/tags.h").read_text() + (root / "src/wire/paths.h").read_text()
     fields = {name: re.findall(r"\bm(?:\.(\w+))+", body) for name, body in VISIT.findall(structs)}
     document = (root / "docs/internals/protocol.md").read_text()

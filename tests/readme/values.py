@@ -66,7 +66,7 @@ def limits(root):
 
 
 def version(root):
-    number = re.search(r"\bkVersion = (\d+);", (root / "src/wire/messages.h").read_text())[1]
+    number = re.search(r"\bkVersion = (\d+);", (root / "src/wire/version.h").read_text())[1]
     page = (root / "docs/internals/protocol.md").read_text()
     fields = re.findall(r"^\| version \| u16 \| (\d+) \|$", page, re.MULTILINE)
     if fields != [number, number]:
