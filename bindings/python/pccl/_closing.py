@@ -24,6 +24,9 @@ class Closing:
         """Whether the communicator was closed."""
         return self._communicator.closed
 
+    def _make_equal_communicator(self) -> _pccl.Communicator:
+        raise NotImplementedError
+
     def _close_until_next_trainer(self) -> None:
         if not self.closed:
             self._communicator.explain_closing("Its trainer has left the run. Make a new one, or give the trainer leave=False")
@@ -33,9 +36,7 @@ class Closing:
     def _open_for_trainer(self) -> None:
         """Replaces the library's communicator if a trainer has closed it. One that the program has closed stays closed."""
         if self._closed_by_trainer:
-            from ._communicator import Communicator
-
-            self._communicator = Communicator(**self._arguments)._communicator
+            self._communicator = self._make_equal_communicator()
             self._closed_by_trainer = False
 
 

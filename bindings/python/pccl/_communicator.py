@@ -181,6 +181,9 @@ class Communicator(Closing, OperatorCalls, SparseCalls, OfThisProcess):
         """Leaves the run. `connect` joins again."""
         self._communicator.disconnect()
 
+    def _make_equal_communicator(self) -> _pccl.Communicator:
+        return Communicator(**self._arguments)._communicator
+
     # ------------------------------------------------------------------------------------------------------------- all-reduce
 
     def all_reduce(

@@ -76,7 +76,7 @@ class Group:
         return self.ids[rank]
 
     def handle_of(self, rank: int) -> str:
-        return self._handles[rank]
+        return str(self._handles[rank])
 
     def survivors(self) -> list[int]:
         try:

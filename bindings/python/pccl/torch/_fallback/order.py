@@ -14,12 +14,9 @@ import functools
 import itertools
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import torch
-
-if TYPE_CHECKING:
-    from .work import Work
 
 Span = tuple[int, int]
 """The addresses from a tensor's first element to behind its last one."""
@@ -71,6 +68,16 @@ class Turn:
         """True if one of the two writes memory that the other one uses."""
         pairs = itertools.chain(itertools.product(self._writes, other._uses), itertools.product(self._uses, other._writes))
         return any(itertools.starmap(overlap, pairs))
+
+
+class Work(Protocol):
+    """The part of a collective that its order needs."""
+
+    turn: Turn
+
+    def start(self) -> None: ...
+
+    def finish(self) -> object: ...
 
 
 class _Calling(threading.local):
