@@ -1,7 +1,7 @@
 """The pure state machine of a loop."""
 
 import pytest
-from pccl.torch._loop._life import Departure, Event, Life, Phase, Place
+from pccl.torch._loop._life import Departure, Event, Life, Owner, Phase, Place
 from pccl.torch._loop._restore import epoch_after_return
 from pccl.torch._training._record import StopCause
 
@@ -24,7 +24,7 @@ def after(events):
         (f"{IN_BODY} UPDATE LEAVE_EPOCHS", False, WITHIN, WITHIN),
         (f"{IN_BODY} EPOCH_ENDS", True, OPEN, OPEN),
         (f"{IN_BODY} EPOCH_ENDS BREAK LEAVE_EPOCHS", False, OPEN, OPEN),
-        (f"{IN_BODY} EPOCH_ENDS RETURN LATE_STEP LEAVE_EPOCHS", False, "", OPEN),
+        (f"{IN_BODY} EPOCH_ENDS RETURN UPDATE LATE_STEP SETTLE LEAVE_EPOCHS", False, "", OPEN),
         (f"{IN_BODY} EPOCH_ENDS RETURN NEXT_EPOCH", True, "", ""),
         ("JOIN OWE SETTLE BODY", True, OPEN, OPEN),
         ("JOIN OWE SETTLE BODY RETURN LEAVE_EPOCHS", False, "", ""),
@@ -35,7 +35,14 @@ def test_place_decides_what_a_checkpoint_has(events, is_open, planned, failure):
     assert (life.is_open, life.why_unsound(Departure.PLANNED), life.why_unsound(Departure.FAILURE)) == (is_open, planned, failure)
 
 
-@pytest.mark.parametrize("events", ["STOP", f"{IN_BODY} LATE_STEP", f"{IN_BODY} RUN_THROUGH", "JOIN OWE BODY RETURN LATE_STEP"])
+@pytest.mark.parametrize(
+    "events",
+    [
+        *("STOP", "BODY", "NEXT_EPOCH", "EPOCH_ENDS", "BEFORE_BATCHES", "RUN_THROUGH", "JOIN JOIN"),
+        *(f"{IN_BODY} LATE_STEP", f"{IN_BODY} RUN_THROUGH", f"{IN_BODY} LAST_BODY_RETURNS", f"{IN_BODY} STOP NEXT_EPOCH"),
+        *("JOIN OWE BODY RETURN LATE_STEP", f"{IN_BODY} EPOCH_ENDS RETURN LATE_STEP"),
+    ],
+)
 def test_impossible_event_is_refused(events):
     with pytest.raises(AssertionError, match="cannot happen"):
         after(events)
@@ -50,11 +57,12 @@ def test_each_state_is_reached_and_can_leave_its_loop():
                 try:
                     todo.append(life.after(event))
                 except AssertionError:
-                    assert event in (Event.STOP, Event.LATE_STEP, Event.RUN_THROUGH)
-    assert len(reached) == len(Phase) * len(Place)
+                    assert event not in (Event.BREAK, Event.RETURN, Event.LEAVE_EPOCHS), "a generator can end in any state"
+    assert len(reached) == len(Phase) * (len(Place) * len(Owner) - 1), "only a loop without a body runs through all epochs"
     for life in reached:
         left = life.after(Event.LEAVE_EPOCHS)
-        assert not left.in_body and left.after(Event.BODY).in_body and left.repeats == life.repeats
+        assert not left.in_body and left.repeats == life.repeats
+        assert not left.in_run or left.after(Event.BODY).in_body
         assert life.after(StopCause.SIGNAL).after(None) == life
 
 

@@ -138,7 +138,7 @@ class EpochLoop(Loop):
         self._shared.end_at(self._method.status.inner_steps)
 
     def _show(self, count: int) -> None:
-        if self._life.place is Place.OWED and self._shared.position >= self.length:
+        if self._life.owes_epoch and self._shared.position >= self.length:
             return self._pacer.recount()
         self.report(Event.ENTER)
         self._shared.position = count
@@ -400,8 +400,8 @@ class EpochLoop(Loop):
 
     def _epochs(self) -> Iterator[int]:
         try:
-            while (self._life.in_run and not self._shared.is_over) or self._life.place is Place.OWED:
-                is_owed = self._life.place is Place.OWED
+            while (self._life.in_run and not self._shared.is_over) or self._life.owes_epoch:
+                is_owed = self._life.owes_epoch
                 self.report(Event.BODY)
                 if is_owed:
                     self._repetition = Repetition(self._role, self._registered, self._frozen.names())

@@ -1,12 +1,13 @@
 """Where a program is in its training loop. Pure: `Loop` reports the events, and acts on the result.
 
-Guarantee: a `Life` changes only by `after`, which refuses each pair of a state and an event that its tables lack.
+Guarantee: a `Life` changes only by `after`, which refuses each pair of a state and an event that its table lacks.
 """
 
 from __future__ import annotations
 
 import enum
-from typing import NamedTuple
+from collections.abc import Container, Mapping
+from typing import Any, NamedTuple
 
 from .._training._record import StopCause
 
@@ -20,32 +21,33 @@ class Phase(enum.Enum):
 
 
 class Place(enum.Enum):
-    """In a loop over `epochs`. The places from LEFT_CUT on remember where `break` or an exception has ended that loop."""
+    """How far the program has come in its present epoch."""
 
-    FREE = enum.auto()
-    """There is no such loop. `batches` or a framework moves from one epoch to the next."""
-    RUN_THROUGH = enum.auto()
-    """`batches` has made all epochs."""
-    OWED = enum.auto()
-    """The run has ended the epoch, and the program has yet to validate it."""
     BATCHES = enum.auto()
+    """The epoch has batches left, or a framework will end it."""
+    RUN_THROUGH = enum.auto()
+    """`batches` has made all epochs without a loop over `epochs`."""
     ENDED = enum.auto()
-    """The epoch has ended, and `batches` has not returned."""
+    """The run has ended the epoch, and the program has yet to validate it."""
     CUT = enum.auto()
-    """`break` or an exception has come instead of that return."""
+    """`break` or an exception has come in place of the return of `batches`."""
     TAIL = enum.auto()
-    """After that return."""
+    """`batches` has returned."""
     LATE = enum.auto()
-    """In the tail, after a step with the epoch's last gradients."""
+    """The program has made a step with the epoch's last gradients after that return."""
     REPEATING = enum.auto()
-    """In the body of an owed epoch, whose steps are undone."""
+    """The program repeats the batches of an epoch that has ended, in order to validate it. Its steps are undone."""
     REPEATED = enum.auto()
-    """In its tail."""
-    LEFT_CUT = enum.auto()
-    LEFT_TAIL = enum.auto()
-    LEFT_LATE = enum.auto()
-    LEFT_REPEATING = enum.auto()
-    LEFT_REPEATED = enum.auto()
+    """`batches` has returned in such a repetition."""
+
+
+class Owner(enum.Enum):
+    """The code that moves the program from one epoch to the next."""
+
+    BATCHES = enum.auto()
+    """`batches` or a framework does. The place stays when `break` or an exception ends a loop over `epochs`."""
+    EPOCHS = enum.auto()
+    """The program is in the body of a loop over `epochs`."""
 
 
 class Event(enum.Enum):
@@ -84,60 +86,70 @@ class Departure(enum.Enum):
     CTRL_C = enum.auto()
 
 
-_LEFT = {
-    Place.CUT: Place.LEFT_CUT,
-    Place.TAIL: Place.LEFT_TAIL,
-    Place.LATE: Place.LEFT_LATE,
-    Place.REPEATING: Place.LEFT_REPEATING,
-    Place.REPEATED: Place.LEFT_REPEATED,
-}
-_BEFORE_LEAVING = {left: place for place, left in _LEFT.items()}
-_IN_BODY = {Place.BATCHES, Place.ENDED, *_LEFT}
-_STAY = {place: place for place in Place}
-_FRESH = {place: Place.BATCHES if place in _IN_BODY else Place.FREE for place in Place}
+class _Rule(NamedTuple):
+    """The states in which an event can happen, and its effect."""
 
-_PHASES: dict[Event, dict[Phase, Phase]] = {
-    Event.JOIN: dict.fromkeys(Phase, Phase.UPDATING),
-    Event.UPDATE: dict.fromkeys(Phase, Phase.UPDATING) | {Phase.OUTSIDE: Phase.OUTSIDE},
-    Event.SETTLE: dict.fromkeys(Phase, Phase.SOUND) | {Phase.OUTSIDE: Phase.OUTSIDE},
-    Event.STOP: dict.fromkeys([Phase.SOUND, Phase.UPDATING], Phase.OUTSIDE),
+    phases: Container[Phase] = tuple(Phase)
+    places: Container[Place] = tuple(Place)
+    owners: Container[Owner] = tuple(Owner)
+    changes: Mapping[Any, Any] = {}
+    """The new value of each phase, place and owner that the event changes."""
+
+
+def _to(value: Phase | Place | Owner) -> dict[Any, Any]:
+    return dict.fromkeys(type(value), value)
+
+
+_IN_RUN = Phase.SOUND, Phase.UPDATING
+_OUTSIDE = (Phase.OUTSIDE,)
+_RULES: dict[Event, tuple[_Rule, ...]] = {
+    Event.JOIN: (_Rule(_OUTSIDE, changes=_to(Phase.UPDATING)),),
+    # An optimizer's hook and a repetition can also report these two after the end.
+    Event.UPDATE: (_Rule(changes={Phase.SOUND: Phase.UPDATING}),),
+    Event.SETTLE: (_Rule(changes={Phase.UPDATING: Phase.SOUND}),),
+    Event.STOP: (_Rule(_IN_RUN, changes=_to(Phase.OUTSIDE)),),
+    Event.OWE: (_Rule(changes=_to(Place.ENDED) | _to(Owner.BATCHES)),),
+    Event.ENTER: (_Rule(changes=_to(Place.BATCHES)),),
+    Event.NEXT_EPOCH: (_Rule(_IN_RUN, changes=_to(Place.BATCHES)),),
+    Event.BODY: (
+        _Rule(places=[Place.ENDED], owners=[Owner.BATCHES], changes=_to(Place.REPEATING) | _to(Owner.EPOCHS)),
+        _Rule(_IN_RUN, changes={Place.RUN_THROUGH: Place.BATCHES} | _to(Owner.EPOCHS)),
+    ),
+    Event.EPOCH_ENDS: (_Rule(_IN_RUN, owners=[Owner.EPOCHS], changes={Place.BATCHES: Place.ENDED}), _Rule(_IN_RUN)),
+    Event.LATE_STEP: (_Rule([Phase.UPDATING], [Place.TAIL], changes=_to(Place.LATE)),),
+    Event.RUN_THROUGH: (_Rule(_IN_RUN, [Place.BATCHES], [Owner.BATCHES], _to(Place.RUN_THROUGH)),),
+    Event.LAST_BODY_RETURNS: (
+        _Rule(_OUTSIDE, owners=[Owner.EPOCHS], changes={Place.REPEATING: Place.CUT, Place.REPEATED: Place.TAIL}),
+        _Rule(_OUTSIDE),
+    ),
+    Event.BEFORE_BATCHES: (_Rule(_IN_RUN),),
+    Event.AFTER_BATCHES: (_Rule(),),
+    # Generators report the last three when they end. The program, or Python's collector, can end those in any state.
+    Event.BREAK: (_Rule(owners=[Owner.EPOCHS], changes={Place.ENDED: Place.CUT}), _Rule()),
+    Event.RETURN: (
+        _Rule(owners=[Owner.EPOCHS], changes={Place.ENDED: Place.TAIL, Place.CUT: Place.TAIL, Place.REPEATING: Place.REPEATED}),
+        _Rule(),
+    ),
+    Event.LEAVE_EPOCHS: (_Rule(changes=_to(Owner.BATCHES)),),
 }
-_PLACES: dict[Event, dict[Place, Place]] = {
-    Event.OWE: dict.fromkeys(Place, Place.OWED),
-    Event.ENTER: _FRESH,
-    Event.NEXT_EPOCH: _FRESH,
-    Event.BODY: _STAY
-    | _BEFORE_LEAVING
-    | {Place.FREE: Place.BATCHES, Place.RUN_THROUGH: Place.BATCHES, Place.OWED: Place.REPEATING},
-    Event.EPOCH_ENDS: _STAY | {Place.BATCHES: Place.ENDED},
-    Event.BREAK: _STAY | {Place.ENDED: Place.CUT},
-    Event.RETURN: _STAY | {Place.ENDED: Place.TAIL, Place.CUT: Place.TAIL, Place.REPEATING: Place.REPEATED},
-    Event.LATE_STEP: {Place.TAIL: Place.LATE, Place.LEFT_TAIL: Place.LEFT_LATE},
-    Event.RUN_THROUGH: {Place.FREE: Place.RUN_THROUGH},
-    Event.LAST_BODY_RETURNS: _STAY | {Place.REPEATING: Place.CUT, Place.REPEATED: Place.TAIL},
-    Event.LEAVE_EPOCHS: _STAY | _LEFT | {Place.BATCHES: Place.FREE, Place.ENDED: Place.OWED},
-    Event.BEFORE_BATCHES: _STAY,
-    Event.AFTER_BATCHES: _STAY,
-}
+"""The first rule that fits a state applies. An event that no rule fits cannot happen."""
 
 
 class Life(NamedTuple):
     phase: Phase = Phase.OUTSIDE
-    place: Place = Place.FREE
+    place: Place = Place.BATCHES
+    owner: Owner = Owner.BATCHES
     stop_cause: StopCause | None = None
     """Why the framework ends its loop early. None: as with `break`."""
 
     def after(self, event: Event | StopCause | None) -> Life:
         if not isinstance(event, Event):
             return self._replace(stop_cause=event)
-        if self.phase in _PHASES.get(event, ()):
-            return self._replace(phase=_PHASES[event][self.phase])
-        assert self.place in _PLACES.get(event, ()), f"{event} cannot happen in {self}"
-        return self._replace(place=_PLACES[event][self.place])
-
-    @property
-    def _reached(self) -> Place:
-        return _BEFORE_LEAVING.get(self.place, self.place)
+        for rule in _RULES[event]:
+            if self.phase in rule.phases and self.place in rule.places and self.owner in rule.owners:
+                phase, place, owner = (rule.changes.get(value, value) for value in (self.phase, self.place, self.owner))
+                return Life(phase, place, owner, self.stop_cause)
+        raise AssertionError(f"{event} cannot happen in {self}")
 
     @property
     def in_run(self) -> bool:
@@ -145,37 +157,42 @@ class Life(NamedTuple):
 
     @property
     def in_body(self) -> bool:
-        return self.place in _IN_BODY
+        return self.owner is Owner.EPOCHS
 
     @property
     def is_open(self) -> bool:
         """The program's parts lack the effects of its code after the batches of the epoch."""
-        return self._reached in (Place.OWED, Place.BATCHES, Place.ENDED, Place.REPEATING)
+        return self.awaits_validation or (self.in_body and self.place is Place.BATCHES)
+
+    @property
+    def owes_epoch(self) -> bool:
+        """The next loop over `epochs` must repeat the body of an epoch that has ended."""
+        return self.place is Place.ENDED and not self.in_body
 
     @property
     def awaits_validation(self) -> bool:
-        return self._reached in (Place.OWED, Place.ENDED, Place.REPEATING)
+        return self.place in (Place.ENDED, Place.REPEATING)
 
     @property
     def is_past_batches(self) -> bool:
         """The program can have changed its parts for a validation."""
-        return self._reached in (Place.CUT, Place.TAIL, Place.LATE, Place.REPEATED)
+        return self.place in (Place.CUT, Place.TAIL, Place.LATE, Place.REPEATED)
 
     @property
     def repeats(self) -> bool:
-        return self._reached in (Place.REPEATING, Place.REPEATED)
+        return self.place in (Place.REPEATING, Place.REPEATED)
 
     @property
     def can_step_late(self) -> bool:
-        return self._reached is Place.TAIL
+        return self.place is Place.TAIL
 
     @property
     def has_stepped_late(self) -> bool:
-        return self._reached is Place.LATE
+        return self.place is Place.LATE
 
     def why_unsound(self, departure: Departure) -> str:
         """For a checkpoint. A tail counts as done if its repetition would end the program again, or has done so."""
         is_done = departure is Departure.PLANNED or (departure is Departure.FAILURE and self.repeats)
-        if self.awaits_validation or self._reached is Place.CUT or (self.is_past_batches and not is_done):
+        if self.awaits_validation or self.place is Place.CUT or (self.is_past_batches and not is_done):
             return "before the body of its epoch has returned"
         return "" if self.phase is Phase.SOUND else "within a step"

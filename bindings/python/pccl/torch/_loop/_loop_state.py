@@ -150,7 +150,8 @@ class Loop:
     def override(self, name: str, value: Any) -> None:
         """A program has assigned an attribute of its participant."""
         if name == "in_run":
-            self._life = self._life.after(Event.JOIN).after(Event.SETTLE if value else Event.STOP)
+            joined = self._life if self._life.in_run else self._life.after(Event.JOIN)
+            self._life = joined.after(Event.SETTLE if value else Event.STOP)
         elif name == "stream":
             self._data.stream = value
         else:
