@@ -36,7 +36,7 @@ endif()
 
 file(GLOB sources CONFIGURE_DEPENDS src/*.cc)
 nanobind_add_module(_pccl STABLE_ABI NB_STATIC NB_SUPPRESS_WARNINGS NOMINSIZE ${sources})
-pccl_compile_together(_pccl src/trainer.cc)
+pccl_compile_together(_pccl "src/trainer*.cc")
 target_link_libraries(_pccl PRIVATE pccl_options pccl::pccl_static)
 target_include_directories(_pccl PRIVATE ${CMAKE_CURRENT_SOURCE_DIR}/../../src)  # base/threads.h
 set(package ${PROJECT_BINARY_DIR}/python/pccl)

@@ -7,7 +7,6 @@
 
 namespace pccl::train {
 
-/// The Python package uses these numbers.
 enum class Phase : std::uint8_t {
     made,       ///< it has never been in a run
     training,   ///< it is in a run, or joins again by itself

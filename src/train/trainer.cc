@@ -129,7 +129,7 @@ Status Trainer::join() {
             "the loaded checkpoint is of a run that shares its epochs. Call pcclTrainerShareEpochs before you load it");
     deadline_.stop();
     const bool has_failed = life_.phase() == Phase::failed;
-    const bool resumes = driver_ == Driver::directory && !life_.has_joined();
+    const bool resumes = setup_.driver == Driver::directory && !life_.has_joined();
     membership_->set_intent(has_failed ? Intent::returns : resumes ? Intent::resumes : Intent::starts);
     life_.begin_join();
     last_phase_ = TrainingReport::Phase::none;
@@ -260,7 +260,7 @@ Status Trainer::join_guarded(SyncResult &result, bool usable) {
     const bool has_more_averages = own.outer_steps > progress() && (!epochs_ || own.inner_steps != inner_progress());
     const bool is_further =
         has_more_averages || (own.inner_steps > inner_progress() && (is_foreign || own.outer_steps == progress()));
-    const bool is_kept = driver_ == Driver::directory;
+    const bool is_kept = setup_.driver == Driver::directory;
     if (outcome && !is_kept && is_foreign && life_.has_joined()) checkpoints_.keep_superseded(own.lineage.id, own.outer_steps);
     if (outcome && !is_foreign && own.lineage.rollbacks < membership_->lineage().rollbacks) {
         const std::string file = checkpoints_.is_loaded() && !is_kept ? ". " + checkpoints_.keep_displaced(own.outer_steps) : "";
@@ -443,7 +443,7 @@ Status Trainer::start_at(std::uint64_t inner_steps) {
     if (checkpoints_.is_loaded() || method_.is_gossip()) return {};
     membership_->set_revision(inner_steps != 0 ? 1 : 0);
     // A loop has this step from a checkpoint without an outer state. Peers with one such checkpoint must not be rivals.
-    if (driver_ != Driver::program && inner_steps != 0 && !method_.is_local())
+    if (setup_.driver != Driver::program && inner_steps != 0 && !method_.is_local())
         membership_->loaded({.lineage = Lineage::id_from(inner_steps * kSpread), .state = RunState::running}, true);
     return {};
 }
@@ -456,16 +456,6 @@ Status Trainer::end_training(bool last_round) {
     if (outcome) membership_->retire();
     if (outcome) method_.is_local() ? take_parameters() : publish_all();
     return outcome ? arithmetic_->wait() : outcome;
-}
-
-Status Trainer::add_weight(double weight, WeightUnit unit) {
-    if (!config_.weighted)
-        return Error{pcclInvalidUsage, "contributions have equal weights in this configuration. Set `weighted` to use weights"};
-    if (!std::isfinite(weight) || weight < 0.0) return invalid("weight is negative, infinite or not a number");
-    weight_ += weight;
-    weight_given_ = true;
-    weight_unit_ = unit;
-    return {};
 }
 
 Status Trainer::outer_parameters(std::size_t index, float *out) const {

@@ -36,6 +36,7 @@
 #include "train/state/frozen.h"
 #include "train/state/layout.h"
 #include "train/state/outer_state.h"
+#include "train/trainer_interface.h"
 
 namespace pccl::train {
 
@@ -57,41 +58,6 @@ private:
 
 inline Error closed_error() { return {pcclInvalidUsage, "this trainer is closed. Make a new one"}; }
 
-/// The code that runs a trainer's loop. The Python package uses these numbers, and those of StopCause.
-enum class Driver : std::uint8_t {
-    program,
-    /// A step with PCCL_TRAINER_RUN_FINISHED does not leave the run. The caller must call finish() next.
-    participant,
-    /// As `participant`. It resumes and saves by itself, and calls note_saved(). So join() succeeds without a membership if the
-    /// run has ended, and a paused peer stays connected.
-    directory
-};
-
-/// Why a program ends its loop before the run's length. Without a cause, nobody waits for it, and the run can continue.
-enum class StopCause : std::uint8_t {
-    early_stop,  ///< the run is finished. Members that would have fewer than `min_peers` without this peer learn of that
-    signal,      ///< the peer leaves, and the members wait for another if they need one
-    halt         ///< those members end as after an early stop, and the run can continue later
-};
-
-/// With an adaptive schedule. The Python package uses these numbers.
-enum class WeightUnit : std::uint8_t {
-    of_program,  ///< it has chosen one for all its peers
-    samples,
-    batches  ///< of an unknown size. Beside members that count samples, a step counts as one of theirs
-};
-
-/// What the end of training means for a program's checkpoints. The Python package uses these numbers.
-struct Outcome {
-    enum class Model : std::uint8_t {
-        open,   ///< the run can continue from it
-        final,  ///< the run has finished with it
-        behind  ///< the run has continued or ended without this peer
-    };
-    Model model = Model::open;
-    bool owes_save = false;  ///< an operator waits for note_saved()
-};
-
 class EpochShare;
 struct RateScale;
 
@@ -104,6 +70,12 @@ public:
     ~Trainer() override { end_reports(); }
     Trainer(const Trainer &) = delete;
     Trainer &operator=(const Trainer &) = delete;
+
+    /// An error can leave the earlier fields of `setup` applied.
+    Status set_up(const Setup &setup);
+    /// An error leaves the trainer unchanged.
+    Status report(const StepReport &report);
+    RunFacts run_facts() const;
 
     Status share(const pcclTensorInfo_t *tensors, std::size_t count);
     /// Replaces the lines that describe the model.
@@ -122,15 +94,11 @@ public:
     std::vector<Segment> take_written();
     /// Newcomers fetch only while the program keeps its shared tensors filled. Returns whether some want to.
     virtual bool offer_tensors(bool /*are_filled*/) { return false; }
-    /// Before join().
-    void take_seat(const wire::Seat &seat);
     /// The program has begun to train the frozen parameter at this place of the catalogue. It thaws after the next average that
     /// begins, with the mean of the members' values.
     Status thaw(std::size_t place);
     /// The local method has no averages, and thaws them now. Does nothing for the others.
     Status thaw_alone();
-    /// After define(), and before the first join.
-    Status set_optional(OptionalParameters optional);
     const std::vector<Parameter> &parameters() const { return parameters_; }
     /// Only while this peer is not in the run.
     Status set_program(ProgramHooks program);
@@ -144,8 +112,6 @@ public:
     Status synchronize(const std::string &attachment);
     /// After PCCL_TRAINER_RUN_MODEL.
     virtual std::string take_attachment() { return {}; }
-    /// The program has spent this time on copies for the trainer, which an adaptive schedule keeps small.
-    virtual void add_cost(double /*seconds*/) {}
     /// Until a call with null, a step only queues its work on the parameters, which are then valid on this stream alone.
     /// False: it cannot, and the program must wait for its devices before the step.
     virtual bool queue_on(void * /*stream*/) { return false; }
@@ -153,47 +119,16 @@ public:
     Status finish(bool last_round = false);
     /// The program has come to its end without finish().
     void end_without_finish();
-    /// Before finish(true).
-    void stop_for(StopCause cause);
-    /// Before join(). A callback sets Driver::directory after it, because its program chooses the checkpoint.
-    void set_driver(Driver driver);
     RunRecord record() const { return membership_->record(); }
-    Outcome outcome() const;
-    void set_directory(const DirectoryFacts &facts);
     /// After finish(), with ProgramHooks::has_further_state: the final model is saved, which finishes the run.
     /// False: the run has continued without this peer meanwhile, and the status shows that it has left.
     bool confirm_end();
     /// After the last save: the run has another final model than this peer's. The trainer can be closed.
     void note_other_end();
-    /// The master's last news, and the founding of this peer's group.
-    RunNews news() const { return collectives_->news(); }
-    std::uint64_t founding() const { return membership_->lineage().founding; }
-    std::uint32_t run_rollbacks() const { return membership_->run_rollbacks(); }
     /// After a join() that has found no run to train: the program has loaded the final model, of this inner step.
     void take_final_model(std::uint64_t step);
-    /// After a failed join(): the cut of the model for which the run has refused this peer's; or "".
-    std::string cut_of_run() const { return collectives_->last_news().cut; }
-    /// After load(): the state has this name, length and RunState.
-    void set_record(const RunRecord &record) { membership_->set_record(record); }
-    /// A save of this step has ended, for the status and for a waiting operator. `failure` is "" after success.
-    void note_saved(std::uint64_t inner_steps, const std::string &failure) const;
-    bool is_run_stopped() const { return ending_ == Ending::is_stopped || ending_ == Ending::is_halted; }
-    /// The inner step at which the program ends, for pcclOuterAuto. The members use the largest that one of them has.
-    void set_run_steps(std::uint64_t steps) { run_steps_ = steps; }
-    /// For pcclOuterAuto: the steps for which the inner optimizer repeats a gradient. 0: about ten. A million gives plain
-    /// averages.
-    void set_inner_memory(std::uint64_t steps) { inner_memory_ = steps; }
-    /// With an adaptive schedule: this peer counts by this amount of data, whatever its speed is. 0: by the samples of its steps.
-    void set_data_weight(double weight) { data_weight_ = weight; }
-    /// With shared epochs: the program knows that its learning rate has not jumped at the beginning of this epoch.
-    void set_steady_rate(bool is_steady) { has_steady_rate_ = is_steady; }
-    /// With scale_rate(): the factor falls while this holds at any member.
-    void set_rising_loss(bool rises) { has_rising_loss_ = rises; }
     /// Aborts everything in flight. The trainer does not use the communicator afterwards, and keeps its state.
     void close();
-    /// A run that this peer founds begins at this inner step.
-    Status start_at(std::uint64_t inner_steps);
-    Status add_weight(double weight, WeightUnit unit = WeightUnit::of_program);
     Status save(const std::string &path) const;
     /// Waits for the averages in flight, and writes an exact checkpoint.
     Status save_exact(const std::string &path);
@@ -215,20 +150,7 @@ public:
     virtual bool is_due() { return true; }
 
     // Shared epochs, as in pccl/epochs.h.
-    struct Epochs {
-        std::uint64_t samples = 0, total = 0, batch = 0, seed = 0;
-        std::uint64_t length = samples;  ///< of the data set
-        std::uint64_t order = 0;         ///< a hash of the sampler's output, which peers compare
-        std::uint64_t shuffle = 0;       ///< as in SampleAccount::Data, if this peer founds the run
-    };
     using Places = std::vector<std::pair<std::uint64_t, std::uint64_t>>;  ///< the first place and the count of each range
-    Status share_epochs(const Epochs &epochs);
-    Status scale_rate();
-    Status divide_accumulation(std::uint64_t batches);
-    Status set_update_time(double seconds);
-    /// From its next plan on, the run gives this program's steps at least `fewest_batches`, which must be above 0.
-    /// `is_adaptive`: the optimizer divides each step by the gradient's size, as Adam does.
-    void describe_steps(std::uint64_t fewest_batches, bool is_adaptive);
     /// The most samples for which a member has asked, as of the last average. 0: not known.
     std::uint64_t longest_length() const;
     /// That of the run.
@@ -278,6 +200,8 @@ protected:
     /// A shared tensor has a new address.
     virtual void on_relocated(const std::string & /*name*/, void * /*data*/) {}
 
+    /// Takes StepReport::cost_s.
+    virtual void add_cost(double /*seconds*/) {}
     /// Whether the program may end a round itself.
     virtual Status check_end_of_round() const;
     /// Called after each inner step. After is_cut_off(), this peer is out of the run.
@@ -418,10 +342,10 @@ protected:
     std::atomic<std::uint64_t> common_word_ = 0;
     /// While members that are at different inner steps regroup: the step that they all offer.
     std::optional<std::uint64_t> agreed_step_;
-    DirectoryFacts directory_;
-    std::uint64_t inner_memory_ = 0;
-    double data_weight_ = 0.0;
-    bool has_steady_rate_ = false, scales_rate_ = false, has_rising_loss_ = false;
+    Setup setup_{.driver = Driver::program};  ///< Each field has the last value that the program has given it.
+    StepReport reported_;                     ///< Each field has the last value that the program has reported.
+    double data_weight() const { return setup_.data_weight.value_or(0.0); }
+    bool scales_rate() const { return setup_.scales_rate.value_or(false); }
     RateScale rate_scale() const;
     std::set<std::size_t> written_;    ///< fragments, by their first element
     std::uint32_t missed_events_ = 0;  ///< PCCL_TRAINER_* flags of rounds made without the program
@@ -433,6 +357,7 @@ private:
     Status check_place(const Parameter &parameter) const;
     std::string not_finite_in_state() const;
     Status leave(Status outcome);
+    Status start_at(std::uint64_t inner_steps);
     Status make_step(bool end_round);
     Status end_step(Status outcome, RunOrder order, bool within_round);
     void show_progress(bool by_program = true) const;
@@ -447,6 +372,7 @@ private:
     Status guard_state();
 
     // In trainer_thaw.cc.
+    Status set_optional(OptionalParameters optional);
     Status match_parameters(Standing standing) override;
     Status grow(std::span<const std::uint64_t> votes, bool drops_optional, OuterState &before, Growth &growth);
     void unshare_thawed(std::span<const std::uint64_t> votes);
@@ -456,7 +382,9 @@ private:
     // In trainer_program.cc.
     Needs needs() const override;
     std::optional<bool> is_behind_directory(bool would_lead) override;
-    std::uint64_t saved_data() const override { return directory_.lineage == membership_->lineage().id ? directory_.data : 0; }
+    std::uint64_t saved_data() const override {
+        return setup_.directory && setup_.directory->lineage == membership_->lineage().id ? setup_.directory->data : 0;
+    }
     void take_shared_state() override;
     void prepare_tensors() const;
     Status introduce_peers(bool newcomer);
@@ -475,6 +403,8 @@ private:
     Status resume_wanted(const OwnState &own);
 
     // In trainer_epochs.cc.
+    Status share_epochs(const Epochs &epochs);
+    Status divide_accumulation(std::uint64_t batches);
     Status check_shares_epochs() const;
     bool has_ended(std::uint64_t epoch) const;
     Status sync_while_waiting(const std::string &attachment);
@@ -506,6 +436,9 @@ private:
     Status depart_if_over(Status outcome, bool may_write);
 
     // In trainer_ending.cc.
+    void stop_for(StopCause cause);
+    Outcome outcome() const;
+    void note_saved(std::uint64_t inner_steps, const std::string &failure) const;
     RunOrder next_order() const;
     Status obey(const RunOrder &order);
     Status finish_training(bool last_round);
@@ -543,7 +476,6 @@ private:
     std::optional<std::uint64_t> final_step_;  ///< from take_final_model()
     FinalValues final_values_{*collectives_, interrupted_};
     Life life_;
-    Driver driver_ = Driver::program;
     LastingWarnings warnings_;
     TrainingReport::Phase last_phase_ = TrainingReport::Phase::none;  ///< for the status, when the trainer closes
     Checkpoints checkpoints_{config_, parameters_, layout_, place_, state_};

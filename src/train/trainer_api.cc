@@ -151,27 +151,24 @@ pcclResult_t pcclDestroyTrainer(pcclTrainer_t *trainer) {
 }
 
 pcclResult_t pcclTrainerSetTotalSteps(pcclTrainer_t *trainer, uint64_t inner_steps) {
-    return with(trainer, [&](Trainer &t) {
-        t.set_run_steps(inner_steps);
-        return Status{};
-    });
+    return with(trainer, [&](Trainer &t) { return t.set_up({.run_steps = inner_steps}); });
 }
 
 pcclResult_t pcclTrainerShareEpochs(pcclTrainer_t *trainer, uint64_t samples, uint64_t epochs, uint64_t batch, uint64_t seed) {
     const uint64_t total = samples != 0 && epochs <= UINT64_MAX / samples ? samples * epochs : 0;
-    return with(trainer, [&](Trainer &t) { return t.share_epochs({samples, total, batch, seed}); });
+    return with(trainer, [&](Trainer &t) { return t.set_up({.epochs = Epochs{samples, total, batch, seed}}); });
 }
 
 pcclResult_t pcclTrainerScaleLearningRate(pcclTrainer_t *trainer) {
-    return with(trainer, [](Trainer &t) { return t.scale_rate(); });
+    return with(trainer, [](Trainer &t) { return t.set_up({.scales_rate = true}); });
 }
 
 pcclResult_t pcclTrainerDivideAccumulation(pcclTrainer_t *trainer, uint64_t batches) {
-    return with(trainer, [&](Trainer &t) { return t.divide_accumulation(batches); });
+    return with(trainer, [&](Trainer &t) { return t.set_up({.accumulation = batches}); });
 }
 
 pcclResult_t pcclTrainerSetUpdateTime(pcclTrainer_t *trainer, double seconds) {
-    return with(trainer, [&](Trainer &t) { return t.set_update_time(seconds); });
+    return with(trainer, [&](Trainer &t) { return t.report({.update_s = seconds}); });
 }
 
 pcclResult_t pcclTrainerTakeSamples(pcclTrainer_t *trainer, uint64_t epoch, uint64_t *places, size_t most, size_t *count_out,
@@ -229,7 +226,7 @@ pcclResult_t pcclTrainerClose(pcclTrainer_t *trainer) {
 }
 
 pcclResult_t pcclTrainerStartAt(pcclTrainer_t *trainer, uint64_t inner_steps) {
-    return with(trainer, [&](Trainer &t) { return t.start_at(inner_steps); });
+    return with(trainer, [&](Trainer &t) { return t.set_up({.first_step = inner_steps}); });
 }
 
 pcclResult_t pcclTrainerIsDue(const pcclTrainer_t *trainer, bool *due_out) {
@@ -241,7 +238,7 @@ pcclResult_t pcclTrainerIsDue(const pcclTrainer_t *trainer, bool *due_out) {
 }
 
 pcclResult_t pcclTrainerAddWeight(pcclTrainer_t *trainer, double weight) {
-    return with(trainer, [&](Trainer &t) { return t.add_weight(weight); });
+    return with(trainer, [&](Trainer &t) { return t.report({.weight = weight}); });
 }
 
 pcclResult_t pcclTrainerInterrupt(pcclTrainer_t *trainer) {

@@ -127,7 +127,7 @@ Status Trainer::write(const std::string &path, const OwnState *own) const {
         PCCL_TRY(checkpoints_.write(path, whole, membership_->revision(), membership_->record(),
                                     with_account.parameters ? &with_account : own));
         if (method_.is_local() || life_.phase() != Phase::training) return {};  // the communicator can be gone
-        if (driver_ != Driver::directory) note_saved(whole.counters.inner_steps, "");
+        if (setup_.driver != Driver::directory) note_saved(whole.counters.inner_steps, "");
         return {};
     });
 }

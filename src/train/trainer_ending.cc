@@ -56,7 +56,7 @@ Status Trainer::end_loop(bool last_round) {
     Status outcome = in_run_ ? end_training(averages) : std::exchange(in_run_, {});
     if (!outcome && deadline_.has_passed()) return depart_at_deadline(true);
     std::uint64_t open_order = 0;  // that the last save will answer
-    if (outcome && driver_ == Driver::directory && !method_.is_local()) {
+    if (outcome && setup_.driver == Driver::directory && !method_.is_local()) {
         if (const std::uint64_t number = collectives_->news().order.number; number > meter_.report().order_saved)
             open_order = number;
         if (!consensus_.largest(IslandConsensus::Topic::order, open_order)) open_order = 0;  // the model is final all the same
@@ -144,8 +144,8 @@ RunState Trainer::state_after_loop() const {
     if (is_stopped || (run_steps_ != 0 && state_.counters.inner_steps >= run_steps_)) return RunState::finished;
     if (common_order().kind == RunOrder::Kind::pause) return RunState::paused;
     const bool is_interrupted = ending_ == Ending::is_signalled || (!method_.is_local() && collectives_->leave_requested());
-    return run_steps_ == 0 && steps_made_ != 0 && !is_interrupted && driver_ != Driver::directory ? RunState::finished
-                                                                                                  : RunState::running;
+    return run_steps_ == 0 && steps_made_ != 0 && !is_interrupted && setup_.driver != Driver::directory ? RunState::finished
+                                                                                                        : RunState::running;
 }
 
 Outcome Trainer::outcome() const {
@@ -208,11 +208,6 @@ Status Trainer::end_without_joining(const Error &why) {
 
 // ---- Orders
 
-void Trainer::set_driver(Driver driver) {
-    driver_ = driver;
-    meter_.set_has_directory(driver == Driver::directory);
-}
-
 /// The order that this peer must obey after the present step.
 RunOrder Trainer::next_order() const {
     if (method_.is_local() || !in_run_) return {};
@@ -229,11 +224,12 @@ Status Trainer::obey(const RunOrder &order) {
     }
     if (!order.ends_training()) return {};
     common_word_ = order.word();
-    if (run_steps_ != 0 && state_.counters.inner_steps >= run_steps_ && driver_ != Driver::program) return {};  // it finishes now
+    if (run_steps_ != 0 && state_.counters.inner_steps >= run_steps_ && setup_.driver != Driver::program)
+        return {};  // it finishes now
     const bool finishes = order.kind == RunOrder::Kind::finish;
     pcclLogWarning(
         (std::string("an operator ") + (finishes ? "finishes" : "pauses") + " the run, so this peer ends its training").c_str());
-    if (finishes && driver_ != Driver::program) {
+    if (finishes && setup_.driver != Driver::program) {
         status_.events |= PCCL_TRAINER_RUN_FINISHED;
         return {};
     }
@@ -241,7 +237,7 @@ Status Trainer::obey(const RunOrder &order) {
     if (life_.has_left()) return {};
     life_.depart();
     show_departure();
-    return driver_ == Driver::directory ? Status{} : collectives_->disconnect();
+    return setup_.driver == Driver::directory ? Status{} : collectives_->disconnect();
 }
 
 void Trainer::note_saved(std::uint64_t inner_steps, const std::string &failure) const {

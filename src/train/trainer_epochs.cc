@@ -43,16 +43,8 @@ Status Trainer::share_epochs(const Epochs &epochs) {
     return {};
 }
 
-Status Trainer::scale_rate() {
-    if (!epochs_ || life_.has_joined())
-        return Error{pcclInvalidUsage,
-                     "the learning rate cannot be scaled now. Call this between pcclTrainerShareEpochs and pcclTrainerJoin"};
-    scales_rate_ = true;
-    return {};
-}
-
 Status Trainer::divide_accumulation(std::uint64_t batches) {
-    if (!scales_rate_ || life_.has_joined() || epochs_->step_batches() != 0) {
+    if (!scales_rate() || life_.has_joined() || epochs_->step_batches() != 0) {
         return Error{
             pcclInvalidUsage,
             "the accumulation cannot be divided now. Call this once, between pcclTrainerScaleLearningRate and pcclTrainerJoin"};
@@ -61,18 +53,6 @@ Status Trainer::divide_accumulation(std::uint64_t batches) {
         return invalid("the accumulation is " + std::to_string(batches) + ". Pass a number from 1 to 65535");
     epochs_->state_accumulation(batches);
     return {};
-}
-
-Status Trainer::set_update_time(double seconds) {
-    if (!epochs_) return Error{pcclInvalidUsage, "this trainer shares no epochs. Call pcclTrainerShareEpochs first"};
-    if (!(seconds >= 0.0 && seconds <= 86400.0))
-        return invalid("the time of the optimizer's step is " + std::to_string(seconds) + " s. Pass a number from 0 to 86400");
-    epochs_->update_s = seconds;
-    return {};
-}
-
-void Trainer::describe_steps(std::uint64_t fewest_batches, bool is_adaptive) {
-    if (epochs_) epochs_->step_traits = {fewest_batches, is_adaptive};
 }
 
 std::uint64_t Trainer::longest_length() const { return epochs_ ? epochs_->longest_length() : 0; }

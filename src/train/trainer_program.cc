@@ -160,10 +160,6 @@ std::vector<Segment> Trainer::take_written() {
     return out;
 }
 
-void Trainer::take_seat(const wire::Seat &seat) {
-    if (wire::FetchCalls *const calls = method_.is_local() ? nullptr : collectives_->fetch_calls()) calls->take_seat(seat);
-}
-
 Status Trainer::set_program(ProgramHooks program) {
     if (life_.trains()) return Error{pcclInvalidUsage, "the trainer has joined already"};
     program_ = std::move(program);
@@ -175,11 +171,6 @@ JoinHooks::Needs Trainer::needs() const { return {static_cast<bool>(program_.rec
 std::optional<bool> Trainer::is_behind_directory(bool would_lead) {
     if (!program_.has_further_state) return std::nullopt;
     return would_lead && program_.has_further_state(record());
-}
-
-void Trainer::set_directory(const DirectoryFacts &facts) {
-    directory_ = facts;
-    meter_.set_uploaded(facts.uploaded);
 }
 
 void Trainer::prepare_tensors() const {

@@ -154,7 +154,7 @@ TEST(NotFinite, NonFiniteWeightIsLeftOut) {
     LocalTraining training(pcclMethodDiLoCo);
     training.config.weighted = true;
     training.before_step = [](Trainer &trainer, int id, std::uint64_t) {
-        ASSERT_TRUE(trainer.add_weight(id == kBad ? 1e300 : 1.0));
+        ASSERT_TRUE(trainer.report({.weight = id == kBad ? 1e300 : 1.0}));
     };
     const auto logs = training.train(2);
     expect_finite(logs);

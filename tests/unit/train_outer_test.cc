@@ -465,7 +465,9 @@ TEST(Weights, AverageByTheWorkOfEachPeer) {
         training.config.outer_learning_rate = 1.0F;
         if (quantized) training.config.quantization = {pcclUint8, pcclQuantMinMax};  // a FakeRun ignores it
         training.steps = 10;
-        training.before_step = [](Trainer &trainer, int id, std::uint64_t) { ASSERT_TRUE(trainer.add_weight(100.0 * id)); };
+        training.before_step = [](Trainer &trainer, int id, std::uint64_t) {
+            ASSERT_TRUE(trainer.report({.weight = 100.0 * id}));
+        };
         const auto log = one(training, 4);
         for (std::size_t i = 0; i < log.final.size(); ++i) {
             double sum = 0.0;
@@ -483,7 +485,7 @@ TEST(Weights, AverageByTheWorkOfEachPeer) {
 TEST(Weights, ChangeNothingIfAllAreZero) {
     LocalTraining training(pcclMethodDiLoCo);
     training.config.weighted = true;
-    training.before_step = [](Trainer &trainer, int, std::uint64_t) { ASSERT_TRUE(trainer.add_weight(0.0)); };
+    training.before_step = [](Trainer &trainer, int, std::uint64_t) { ASSERT_TRUE(trainer.report({.weight = 0.0})); };
     const auto log = one(training, 2);
     EXPECT_EQ(log.status.outer_steps, 0U);
     EXPECT_EQ(log.final[0], 0.5F);

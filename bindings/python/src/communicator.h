@@ -16,6 +16,9 @@
 
 namespace pccl_python {
 
+/// Any number becomes a value of a C enumeration; the library refuses unknown values.
+template <class E> E enumerator(int value) { return static_cast<E>(value); }
+
 /// The description of a reduce, without its buffers. Values are those of the C enumerations; the library checks them.
 struct ReduceSpec {
     int op = 0;

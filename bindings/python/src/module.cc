@@ -1,4 +1,5 @@
-// The extension module pccl._pccl: the library's calls, as the Python part of the package needs them. _pccl.pyi describes it.
+// The extension module pccl._pccl: the library's calls, as the Python part of the package needs them.
+// tools/dev/binding_stub.py generates its stub, _pccl.pyi.
 #include <pccl/exchange.h>
 #include <pccl/extend.h>
 #include <pccl/train.h>

@@ -16,67 +16,6 @@ namespace pccl_python {
 
 namespace {
 
-template <class E> E enumerator(int value) { return static_cast<E>(value); }
-
-pcclTensorInfo_t info_of(const std::string &name, const View &view) {
-    pcclTensorInfo_t info{};
-    info.name = name.c_str();
-    info.data = view.data();
-    info.count = view.count();
-    info.datatype = view.datatype();
-    info.device_type = view.device_type();
-    return info;
-}
-
-/// Takes settings out of a dictionary by name. A name that remains at the end is unknown.
-class Settings {
-public:
-    explicit Settings(const nb::dict &from) { rest_.update(from); }
-
-    template <class T> void number(const char *name, T &field) {
-        if (rest_.contains(name) && !nb::try_cast(take(name), field)) refuse(name);
-    }
-    template <class E> void enumeration(const char *name, E &field) {
-        int value = 0;
-        if (!rest_.contains(name)) return;
-        if (!nb::try_cast(take(name), value)) refuse(name);
-        field = enumerator<E>(value);
-    }
-    nb::object take(const char *name) {
-        nb::object value = rest_[name];
-        nb::del(rest_[name]);
-        return value;
-    }
-    bool has(const char *name) const { return rest_.contains(name); }
-    void check_empty() const {
-        if (rest_.size() != 0)
-            throw nb::type_error(("invalid configuration: a trainer has no settings " +
-                                  nb::cast<std::string>(nb::str(nb::list(rest_.keys()))) + ". Remove them")
-                                     .c_str());
-    }
-
-private:
-    [[noreturn]] static void refuse(const char *name) {
-        const std::string why = std::string("invalid configuration: `") + name +
-                                "` has a value of a wrong type. Use the type in the method's signature";
-        throw nb::type_error(why.c_str());
-    }
-
-    nb::dict rest_;
-};
-
-pccl::train::FrozenParameters frozen_of(const nb::object &entries) {
-    pccl::train::FrozenParameters frozen;
-    for (const nb::handle item : entries) {
-        const auto entry = nb::cast<nb::tuple>(item);
-        const auto &view = nb::cast<const View &>(entry[3]);
-        frozen[nb::cast<std::size_t>(entry[0])] = {
-            nb::cast<std::string>(entry[1]), nb::cast<std::string>(entry[2]), view.datatype(),         view.count(),
-            nb::cast<std::size_t>(entry[4]), nb::cast<std::string>(entry[5]), nb::cast<bool>(entry[6])};
-    }
-    return frozen;
-}
-
 /// Parameters can be added anywhere, and dropped only at the end.
 bool are_named(const std::vector<pccl::train::Parameter> &parameters, const std::vector<std::string> &names) {
     return parameters.size() == names.size() && parameters.back().name == names.back();
@@ -126,144 +65,6 @@ pcclTrainerStatus_t empty_status() {
 }
 
 }  // namespace
-
-/// The library's defaults for a method, by the names of pcclTrainerConfig_t: signatures in Python must equal them.
-static nb::dict trainer_defaults(int method) {
-    pcclTrainerConfig_t c;
-    check(pcclTrainerConfigInit(&c, enumerator<pcclMethod_t>(method)), "pcclTrainerConfigInit");
-    nb::dict all;
-    all["sync_every"] = c.sync_every;
-    all["outer_optimizer"] = static_cast<int>(c.outer_optimizer);
-    all["outer_learning_rate"] = c.outer_learning_rate;
-    all["outer_momentum"] = c.outer_momentum;
-    all["newcomers"] = static_cast<int>(c.newcomers);
-    all["fragment_pattern"] = static_cast<int>(c.fragment_pattern);
-    all["fragments"] = c.fragments;
-    all["overlap_steps"] = c.overlap_steps;
-    all["mixing"] = c.mixing;
-    all["penalty_mode"] = static_cast<int>(c.penalty_mode);
-    all["penalty"] = c.penalty;
-    all["clip_momentum"] = c.clip_momentum;
-    all["weighted"] = c.weighted;
-    all["round_ms"] = c.round_ms;
-    all["min_peers"] = c.min_peers;
-    all["rejoin_ms"] = c.rejoin_ms;
-    all["verify_every"] = c.verify_every;
-    all["optimize_topology"] = c.optimize_topology;
-    all["sharded"] = c.sharded;
-    all["graph"] = static_cast<int>(c.graph);
-    all["graph_degree"] = c.graph_degree;
-    all["graph_seed"] = c.graph_seed;
-    all["partners"] = static_cast<int>(c.partners);
-    all["merge"] = static_cast<int>(c.merge);
-    all["exchange_wait_ms"] = c.exchange_wait_ms;
-    all["own_weight"] = c.own_weight;
-    all["variance"] = static_cast<int>(c.variance);
-    all["weigh_by_age"] = c.weigh_by_age;
-    all["non_finite"] = static_cast<int>(c.non_finite);
-    all["outer_state_device"] = static_cast<int>(c.outer_state_device);
-    all["sparse_keep"] = c.sparse_keep;
-    all["sparse_bits"] = c.sparse_bits;
-    all["error_decay"] = c.error_decay;
-    all["sparse_mean"] = static_cast<int>(c.sparse_mean);
-    all["quorum"] = c.quorum;
-    all["grace_ms"] = c.grace_ms;
-    all["max_gb_per_hour"] = c.max_gb_per_hour;
-    all["communication_share"] = c.communication_share;
-    return all;
-}
-
-Trainer::Trainer(const nb::object &communicator, int method, const nb::list &parameters, const nb::dict &settings)
-    : communicator_(communicator) {
-    pcclTrainerConfig_t config;
-    check(pcclTrainerConfigInit(&config, enumerator<pcclMethod_t>(method)), "pcclTrainerConfigInit");
-    Settings given(settings);
-    given.number("sync_every", config.sync_every);
-    given.enumeration("outer_optimizer", config.outer_optimizer);
-    given.number("outer_learning_rate", config.outer_learning_rate);
-    given.number("outer_momentum", config.outer_momentum);
-    given.enumeration("newcomers", config.newcomers);
-    given.enumeration("fragment_pattern", config.fragment_pattern);
-    given.number("fragments", config.fragments);
-    given.number("overlap_steps", config.overlap_steps);
-    given.number("mixing", config.mixing);
-    given.enumeration("penalty_mode", config.penalty_mode);
-    given.number("penalty", config.penalty);
-    given.number("clip_momentum", config.clip_momentum);
-    given.number("weighted", config.weighted);
-    given.number("round_ms", config.round_ms);
-    given.number("min_peers", config.min_peers);
-    given.number("rejoin_ms", config.rejoin_ms);
-    given.number("verify_every", config.verify_every);
-    given.number("optimize_topology", config.optimize_topology);
-    given.number("sharded", config.sharded);
-    given.enumeration("graph", config.graph);
-    given.number("graph_degree", config.graph_degree);
-    given.number("graph_seed", config.graph_seed);
-    given.enumeration("partners", config.partners);
-    given.enumeration("merge", config.merge);
-    given.number("exchange_wait_ms", config.exchange_wait_ms);
-    given.number("own_weight", config.own_weight);
-    given.enumeration("variance", config.variance);
-    given.number("weigh_by_age", config.weigh_by_age);
-    given.enumeration("non_finite", config.non_finite);
-    given.enumeration("outer_state_device", config.outer_state_device);
-    given.number("sparse_keep", config.sparse_keep);
-    given.number("sparse_bits", config.sparse_bits);
-    given.number("error_decay", config.error_decay);
-    given.enumeration("sparse_mean", config.sparse_mean);
-    given.number("quorum", config.quorum);
-    given.number("grace_ms", config.grace_ms);
-    given.number("max_gb_per_hour", config.max_gb_per_hour);
-    given.number("communication_share", config.communication_share);
-    std::string uncorrected;
-    if (given.has("uncorrected")) {
-        uncorrected = nb::cast<std::string>(given.take("uncorrected"));
-        config.uncorrected = uncorrected.c_str();
-    }
-    std::string name;
-    if (given.has("name")) {
-        name = nb::cast<std::string>(given.take("name"));
-        config.name = name.c_str();
-    }
-    std::string state_file;
-    if (given.has("state_file")) {
-        state_file = nb::cast<std::string>(given.take("state_file"));
-        config.state_file = state_file.c_str();
-    }
-    pcclReduceOptions_t options;
-    if (given.has("reduce")) {
-        const auto spec = nb::cast<ReduceSpec>(given.take("reduce"));
-        options = spec.options();
-        config.reduce = &options;
-        config.quantization = spec.descriptor(1, pcclFloat).quantization_options;
-    }
-    if (given.has("island_consensus")) {
-        island_consensus_ = given.take("island_consensus");
-        config.island_consensus = &Trainer::agree_with_island;
-        config.agree_context = this;
-    }
-    auto frozen = frozen_of(given.has("frozen") ? given.take("frozen") : nb::list());
-    given.check_empty();
-
-    std::vector<std::string> names;
-    std::vector<pcclTensorInfo_t> infos;
-    names.reserve(parameters.size());
-    for (const nb::handle item : parameters) {
-        const auto pair = nb::cast<nb::tuple>(item);
-        names.push_back(nb::cast<std::string>(pair[0]));
-        infos.push_back(info_of(names.back(), nb::cast<const View &>(pair[1])));
-        kept_[names.back()] = pair[1];
-        counts_.push_back(infos.back().count);
-    }
-    names_ = names;
-    Communicator *const used = communicator.is_none() ? nullptr : &nb::cast<Communicator &>(communicator);
-    if (used) used->check_usable("pcclCreateTrainer");
-    check(pccl::train::create_trainer(&config, used ? used->handle() : nullptr, infos.data(), infos.size(), std::move(frozen),
-                                      &trainer_),
-          "pcclCreateTrainer");
-    if (used) depend_on(*used);
-}
 
 Trainer::~Trainer() {
     close();
@@ -333,6 +134,33 @@ void Trainer::released() {
     departure_room_.reset();
 }
 
+/// A signal handler can save, and so report the directory, in the middle of another call.
+void Trainer::set_up(const pccl::train::Setup &setup) {
+    const bool needs_open_trainer = setup.definition || setup.island || setup.epochs || setup.accumulation || setup.first_step;
+    const bool changes_run = setup.driver || setup.run_steps || setup.record;
+    const Access access = needs_open_trainer ? Access::trains : changes_run ? Access::changes : Access::reads;
+    const char *const function = setup.first_step   ? "pcclTrainerStartAt"
+                                 : setup.epochs     ? "pcclTrainerShareEpochs"
+                                 : setup.definition ? "pcclTrainerDescribe"
+                                 : setup.run_steps  ? "pcclTrainerSetTotalSteps"
+                                                    : "pcclTrainerJoin";
+    with_library(function, access, [&](pccl::train::Trainer &t) { return t.set_up(setup); });
+}
+
+void Trainer::report(const pccl::train::StepReport &report) {
+    with_library(report.weight ? "pcclTrainerAddWeight" : "pcclTrainerStep", report.stop_cause ? Access::changes : Access::reads,
+                 [&](pccl::train::Trainer &t) { return t.report(report); });
+}
+
+Fields Trainer::run_facts() {
+    pccl::train::RunFacts facts;
+    with_library("pcclTrainerGetStatus", Access::reads, [&](const pccl::train::Trainer &t) {
+        facts = t.run_facts();
+        return pccl::Status{};
+    });
+    return fields_of(facts);
+}
+
 void Trainer::share(const nb::list &tensors) {
     check_usable("pcclTrainerShare");
     std::vector<std::string> names;
@@ -346,15 +174,6 @@ void Trainer::share(const nb::list &tensors) {
         kept_[names.back()] = triple[1];
     }
     check(pcclTrainerShare(trainer_, infos.data(), infos.size()), "pcclTrainerShare");
-}
-
-void Trainer::describe(const std::vector<std::string> &lines) {
-    check_usable("pcclTrainerDescribe");
-    std::vector<const char *> texts;
-    texts.reserve(lines.size());
-    for (const std::string &line : lines)
-        texts.push_back(line.c_str());
-    check(pcclTrainerDescribe(trainer_, texts.data(), texts.size()), "pcclTrainerDescribe");
 }
 
 void Trainer::relocate(const std::string &name, const nb::object &view) {
@@ -402,48 +221,6 @@ void Trainer::move_by_ranges(const std::vector<std::string> &names, const nb::ob
     };
 }
 
-void Trainer::set_inner_memory(std::uint64_t steps, bool has_rising_loss) {
-    with_library("pcclTrainerStep", Access::reads, [&](pccl::train::Trainer &t) {
-        t.set_inner_memory(steps);
-        t.set_rising_loss(has_rising_loss);
-        return pccl::Status{};
-    });
-}
-
-void Trainer::scale_rate() {
-    with_library("pcclTrainerScaleLearningRate", Access::trains, [](pccl::train::Trainer &t) { return t.scale_rate(); });
-}
-
-void Trainer::divide_accumulation(std::uint64_t batches) {
-    with_library("pcclTrainerDivideAccumulation", Access::trains,
-                 [=](pccl::train::Trainer &t) { return t.divide_accumulation(batches); });
-}
-
-void Trainer::set_update_time(double seconds) {
-    with_library("pcclTrainerSetUpdateTime", Access::reads, [=](pccl::train::Trainer &t) { return t.set_update_time(seconds); });
-}
-
-void Trainer::describe_steps(std::uint64_t fewest_batches, bool is_adaptive) {
-    with_library("pcclTrainerDivideAccumulation", Access::reads, [=](pccl::train::Trainer &t) {
-        t.describe_steps(fewest_batches, is_adaptive);
-        return pccl::Status{};
-    });
-}
-
-void Trainer::set_steady_rate(bool is_steady) {
-    with_library("pcclTrainerStep", Access::reads, [is_steady](pccl::train::Trainer &t) {
-        t.set_steady_rate(is_steady);
-        return pccl::Status{};
-    });
-}
-
-void Trainer::set_data_weight(double weight) {
-    with_library("pcclTrainerStep", Access::reads, [weight](pccl::train::Trainer &t) {
-        t.set_data_weight(weight);
-        return pccl::Status{};
-    });
-}
-
 nb::list Trainer::take_written() {
     std::vector<pccl::train::Segment> written;
     with_library("pcclTrainerStep", Access::reads, [&](pccl::train::Trainer &t) {
@@ -463,19 +240,6 @@ bool Trainer::offer_tensors(bool are_filled) {
         return pccl::Status{};
     });
     return are_wanted;
-}
-
-void Trainer::take_seat(std::uint64_t island, std::uint32_t parts, const std::string &cut) {
-    with_library("pcclTrainerJoin", Access::trains, [&](pccl::train::Trainer &t) {
-        t.take_seat({island, parts, cut});
-        return pccl::Status{};
-    });
-}
-
-void Trainer::set_optional(std::size_t count, std::size_t first_line) {
-    with_library("pcclTrainerDescribe", Access::trains, [&](pccl::train::Trainer &t) {
-        return t.set_optional({count, first_line});
-    });
 }
 
 void Trainer::thaw(const std::vector<std::size_t> &places) {
@@ -523,17 +287,7 @@ void Trainer::make_equal(const View &values, std::size_t averaged, double patien
         timeout);
 }
 
-int Trainer::phase() const { return static_cast<int>(pccl::train::life_of(trainer_).reached()); }
-
-void Trainer::set_run_steps(std::uint64_t steps) {
-    in_turn("pcclTrainerSetTotalSteps", Access::changes, {}, [&] { return pcclTrainerSetTotalSteps(trainer_, steps); });
-}
-
-void Trainer::share_epochs(const std::vector<std::uint64_t> &fields) {
-    const pccl::train::Trainer::Epochs epochs{fields.at(0), fields.at(1), fields.at(2), fields.at(3),
-                                              fields.at(4), fields.at(5), fields.at(6)};
-    with_library("pcclTrainerShareEpochs", Access::trains, [&](pccl::train::Trainer &t) { return t.share_epochs(epochs); });
-}
+pccl::train::Phase Trainer::phase() const { return pccl::train::life_of(trainer_).reached(); }
 
 nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::uint64_t ahead,
                                 const std::optional<nb::bytes> &attachment) {
@@ -573,13 +327,6 @@ nb::bytes Trainer::take_attachment() {
     return nb::bytes(bytes.data(), bytes.size());
 }
 
-void Trainer::add_cost(double seconds) {
-    with_library("pcclTrainerStep", Access::reads, [seconds](pccl::train::Trainer &t) {
-        t.add_cost(seconds);
-        return pccl::Status{};
-    });
-}
-
 bool Trainer::queue_on(std::uintptr_t stream) {
     bool queues = false;
     with_library("pcclTrainerStep", Access::reads, [&](pccl::train::Trainer &t) {
@@ -587,46 +334,6 @@ bool Trainer::queue_on(std::uintptr_t stream) {
         return pccl::Status{};
     });
     return queues;
-}
-
-void Trainer::stop_for(int cause) {
-    with_library("pcclTrainerFinish", Access::changes, [cause](pccl::train::Trainer &t) {
-        t.stop_for(static_cast<pccl::train::StopCause>(cause));
-        return pccl::Status{};
-    });
-}
-
-void Trainer::set_driver(int driver) {
-    with_library("pcclTrainerJoin", Access::changes, [driver](pccl::train::Trainer &t) {
-        t.set_driver(static_cast<pccl::train::Driver>(driver));
-        return pccl::Status{};
-    });
-}
-
-nb::tuple Trainer::run_record() {
-    pccl::RunRecord run;
-    with_library("pcclTrainerSave", Access::reads, [&](const pccl::train::Trainer &t) {
-        run = t.record();
-        return pccl::Status{};
-    });
-    return nb::make_tuple(run.lineage, run.name, run.length, run.furthest.outer, run.furthest.inner, static_cast<int>(run.state),
-                          run.rollbacks);
-}
-
-nb::tuple Trainer::outcome() {
-    pccl::train::Outcome out;
-    with_library("pcclTrainerFinish", Access::reads, [&](const pccl::train::Trainer &t) {
-        out = t.outcome();
-        return pccl::Status{};
-    });
-    return nb::make_tuple(static_cast<int>(out.model), out.owes_save);
-}
-
-void Trainer::set_directory(std::uint32_t lineage, std::uint64_t data, std::uint64_t uploaded, double bytes_per_s) {
-    with_library("pcclTrainerSave", Access::reads, [&](pccl::train::Trainer &t) {
-        t.set_directory({lineage, data, uploaded, bytes_per_s});
-        return pccl::Status{};
-    });
 }
 
 bool Trainer::confirm_end() {
@@ -645,21 +352,6 @@ void Trainer::note_other_end() {
     });
 }
 
-nb::tuple Trainer::news() {
-    pccl::RunNews news;
-    std::uint64_t founding = 0;
-    std::uint32_t lineage = 0, rollbacks = 0;
-    with_library("pcclTrainerSave", Access::reads, [&](const pccl::train::Trainer &t) {
-        if (!t.life().is_closed()) news = t.news();
-        founding = t.founding();
-        lineage = t.record().lineage;
-        rollbacks = t.run_rollbacks();
-        return pccl::Status{};
-    });
-    const pccl::RunRecord run = pccl::entry_for(news.runs, pccl::RunRecord{.lineage = lineage}).record;
-    return nb::make_tuple(founding, news.runs.empty() || news.has_trainers, run.state == pccl::RunState::finished, rollbacks);
-}
-
 void Trainer::take_final_model(std::uint64_t step) {
     with_library("pcclTrainerLoad", Access::changes, [&](pccl::train::Trainer &t) {
         t.take_final_model(step);
@@ -667,46 +359,10 @@ void Trainer::take_final_model(std::uint64_t step) {
     });
 }
 
-std::string Trainer::cut_of_run() {
-    std::string cut;
-    with_library("pcclTrainerJoin", Access::trains, [&](const pccl::train::Trainer &t) {
-        cut = t.cut_of_run();
-        return pccl::Status{};
-    });
-    return cut;
-}
-
-void Trainer::set_run_record(std::uint64_t name, std::uint64_t length, int state, std::uint32_t rollbacks) {
-    with_library("pcclTrainerLoad", Access::changes, [&](pccl::train::Trainer &t) {
-        t.set_record({0, name, length, {}, static_cast<pccl::RunState>(state), rollbacks});
-        return pccl::Status{};
-    });
-}
-
-void Trainer::note_saved(std::uint64_t step, const std::string &failure) {
-    with_library("pcclTrainerSave", Access::reads, [&](const pccl::train::Trainer &t) {
-        t.note_saved(step, failure);
-        return pccl::Status{};
-    });
-}
-
-bool Trainer::is_run_stopped() {
-    bool stopped = false;
-    with_library("pcclTrainerStep", Access::reads, [&](const pccl::train::Trainer &t) {
-        stopped = t.is_run_stopped();
-        return pccl::Status{};
-    });
-    return stopped;
-}
-
 void Trainer::note_finished() {
     if (closed() || is_forked()) return;
     const nb::gil_scoped_release unlocked;  // it waits for the master's answer
     (void)pccl::train::note_finished(trainer_);
-}
-
-void Trainer::start_at(std::uint64_t inner_steps) {
-    in_turn("pcclTrainerStartAt", Access::trains, {}, [&] { return pcclTrainerStartAt(trainer_, inner_steps); });
 }
 
 void Trainer::join(std::optional<double> timeout) {
@@ -729,10 +385,11 @@ template <class F> nb::tuple Trainer::reporting(const char *function, std::optio
     return to_tuple(status);
 }
 
-nb::tuple Trainer::step(std::optional<double> timeout) { return reporting("pcclTrainerStep", timeout, pcclTrainerStep); }
-nb::tuple Trainer::end_round(std::optional<double> timeout) {
-    return reporting("pcclTrainerEndRound", timeout, pcclTrainerEndRound);
+nb::tuple Trainer::step(std::optional<double> timeout, bool ends_round) {
+    if (ends_round) return reporting("pcclTrainerEndRound", timeout, pcclTrainerEndRound);
+    return reporting("pcclTrainerStep", timeout, pcclTrainerStep);
 }
+
 nb::tuple Trainer::finish(std::optional<double> timeout, bool last_round) {
     if (last_round) return reporting("pcclTrainerFinishWithLastRound", timeout, pcclTrainerFinishWithLastRound);
     return reporting("pcclTrainerFinish", timeout, pcclTrainerFinish);
@@ -750,11 +407,6 @@ bool Trainer::is_due(std::optional<double> timeout) {
     bool due = true;
     in_turn("pcclTrainerIsDue", Access::reads, timeout, [&] { return pcclTrainerIsDue(trainer_, &due); });
     return due;
-}
-
-void Trainer::add_weight(double weight, int unit) {
-    with_library("pcclTrainerAddWeight", Access::reads,
-                 [&](pccl::train::Trainer &t) { return t.add_weight(weight, static_cast<pccl::train::WeightUnit>(unit)); });
 }
 
 void Trainer::outer_parameters(std::size_t index, const View &out) {
@@ -820,66 +472,41 @@ static nb::object call_and_record(nb::list raised, const nb::object &function, c
 }
 
 void bind_trainer(nb::module_ &module) {
+    bind_trainer_structs(module);
+    bind_trainer_defaults(module);
     nb::class_<Trainer>(module, "Trainer")
         .def(nb::init<const nb::object &, int, const nb::list &, const nb::dict &>(), nb::arg("communicator").none(),
              nb::arg("method"), nb::arg("parameters"), nb::arg("settings"))
+        .def("set_up", &Trainer::set_up)
+        .def("report", &Trainer::report)
+        .def("run_facts", &Trainer::run_facts)
         .def("share", &Trainer::share)
-        .def("describe", &Trainer::describe)
         .def("relocate", &Trainer::relocate)
         .def("set_program", &Trainer::set_program, nb::arg("prepare_tensors"), nb::arg("record").none(), nb::arg("stream").none(),
              nb::arg("has_further_state").none())
         .def("introduction", &Trainer::introduction)
         .def("make_equal", &Trainer::make_equal, nb::arg("values"), nb::arg("averaged"), nb::arg("patience_s"),
              nb::arg("timeout").none())
-        .def("set_optional", &Trainer::set_optional)
         .def("move_by_ranges", &Trainer::move_by_ranges)
         .def("take_written", &Trainer::take_written)
         .def("offer_tensors", &Trainer::offer_tensors)
-        .def("take_seat", &Trainer::take_seat)
-        .def("set_inner_memory", &Trainer::set_inner_memory, nb::arg("steps"), nb::arg("has_rising_loss") = false)
-        .def("scale_rate", &Trainer::scale_rate)
-        .def("divide_accumulation", &Trainer::divide_accumulation)
-        .def("set_update_time", &Trainer::set_update_time)
-        .def("describe_steps", &Trainer::describe_steps)
-        .def("set_steady_rate", &Trainer::set_steady_rate)
-        .def("set_data_weight", &Trainer::set_data_weight)
         .def("thaw", &Trainer::thaw)
         .def("take_thawed", &Trainer::take_thawed)
         .def("phase", &Trainer::phase)
         .def("join", &Trainer::join, nb::arg("timeout").none())
-        .def("step", &Trainer::step, nb::arg("timeout").none())
-        .def("end_round", &Trainer::end_round, nb::arg("timeout").none())
+        .def("step", &Trainer::step, nb::arg("timeout").none(), nb::arg("ends_round") = false)
         .def("finish", &Trainer::finish, nb::arg("timeout").none(), nb::arg("last_round") = false)
-        .def("start_at", &Trainer::start_at, nb::arg("inner_steps"))
-        .def("set_run_steps", &Trainer::set_run_steps)
         .def("synchronize", &Trainer::synchronize, nb::arg("attachment"), nb::arg("timeout").none())
-        .def("share_epochs", &Trainer::share_epochs)
         .def("take_samples", &Trainer::take_samples, nb::arg("epoch"), nb::arg("most"), nb::arg("ahead"),
              nb::arg("attachment") = nb::none())
         .def("take_attachment", &Trainer::take_attachment)
-        .def("add_cost", &Trainer::add_cost)
         .def("queue_on", &Trainer::queue_on)
-        .def("stop_for", &Trainer::stop_for)
-        .def("set_driver", &Trainer::set_driver)
-        .def("run_record", &Trainer::run_record)
-        .def("outcome", &Trainer::outcome)
         .def("take_final_model", &Trainer::take_final_model)
-        .def("set_directory", &Trainer::set_directory)
         .def("confirm_end", &Trainer::confirm_end)
         .def("note_other_end", &Trainer::note_other_end)
-        .def("news", &Trainer::news)
-        .def("cut_of_run", &Trainer::cut_of_run)
-        .def_static("model_step_of",
-                    [](const nb::bytes &counters) {
-                        return pccl::train::model_step_of(std::as_bytes(std::span(counters.c_str(), counters.size())));
-                    })
-        .def("set_run_record", &Trainer::set_run_record)
-        .def("note_saved", &Trainer::note_saved)
-        .def("is_run_stopped", &Trainer::is_run_stopped)
         .def("note_finished", &Trainer::note_finished)
         .def("status", &Trainer::status)
         .def("is_due", &Trainer::is_due, nb::arg("timeout") = nb::none())
-        .def("add_weight", &Trainer::add_weight)
         .def("outer_parameters", &Trainer::outer_parameters)
         .def("save", &Trainer::save, nb::arg("path"), nb::arg("exact") = false)
         .def("load", &Trainer::load)
@@ -889,11 +516,13 @@ void bind_trainer(nb::module_ &module) {
         .def("close", &Trainer::close)
         .def("explain_closing", &Trainer::explain_closing)
         .def_prop_ro("closed", &Trainer::closed);
+    module.def("model_step_of", [](const nb::bytes &counters) {
+        return pccl::train::model_step_of(std::as_bytes(std::span(counters.c_str(), counters.size())));
+    });
     module.def("available_memory", [] { return pccl::available_memory(); });
     module.def("fail_at_exit", &fail_at_exit);
     module.def("names_in_checkpoint", &names_in_checkpoint, nb::arg("path"));
     module.def("call_and_record", &call_and_record);
-    module.def("trainer_defaults", &trainer_defaults, nb::arg("method"));
     nb::dict events;
     events["outer_step"] = PCCL_TRAINER_OUTER_STEP;
     events["world_grew"] = PCCL_TRAINER_WORLD_GREW;

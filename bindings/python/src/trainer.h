@@ -14,7 +14,9 @@
 
 #include "communicator.h"
 #include "runtime.h"
+#include "train/life.h"
 #include "train/state/parameter_access.h"
+#include "trainer_structs.h"
 #include "view.h"
 
 namespace pccl_python {
@@ -26,32 +28,24 @@ public:
     Trainer(const nb::object &communicator, int method, const nb::list &parameters, const nb::dict &settings);
     ~Trainer() override;
 
+    void set_up(const pccl::train::Setup &setup);
+    void report(const pccl::train::StepReport &report);
+    /// Returns the fields of pccl::train::RunFacts by name.
+    Fields run_facts();
+
     /// `tensors`: (name, View, allow_content_inequality).
     void share(const nb::list &tensors);
-    /// Sets the lines that peers compare when they join.
-    void describe(const std::vector<std::string> &lines);
     /// The tensor of this name has the memory and the type of this View from now on. Its previous View is dropped.
     void relocate(const std::string &name, const nb::object &view);
     /// The functions of pccl::train::ProgramHooks, which must not raise. `record` can be None.
     void set_program(const nb::object &prepare_tensors, const nb::object &record, std::optional<std::uint64_t> stream,
                      const nb::object &has_further_state);
     void move_by_ranges(const std::vector<std::string> &names, const nb::object &slot, const nb::object &move);
-    void set_steady_rate(bool is_steady);
-    void scale_rate();
-    void divide_accumulation(std::uint64_t batches);
-    void set_update_time(double seconds);
-    void describe_steps(std::uint64_t fewest_batches, bool is_adaptive);
-    void set_inner_memory(std::uint64_t steps, bool has_rising_loss);
-    void set_data_weight(double weight);
     nb::list take_written();
     bool offer_tensors(bool are_filled);
-    void take_seat(std::uint64_t island, std::uint32_t parts, const std::string &cut);
-    void set_optional(std::size_t count, std::size_t first_line);
     void thaw(const std::vector<std::size_t> &places);
     /// The names of the trained parameters if those have changed since the last call; otherwise none.
     std::vector<std::string> take_thawed();
-    void set_run_steps(std::uint64_t steps);
-    void share_epochs(const std::vector<std::uint64_t> &fields);
     /// (the places that it has taken, the `ahead` places that will probably follow, the run's position). Places are lists of
     /// (first, count).
     /// With an `attachment`, it waits for them.
@@ -59,39 +53,24 @@ public:
                            const std::optional<nb::bytes> &attachment);
     void synchronize(const nb::bytes &attachment, std::optional<double> timeout);
     nb::bytes take_attachment();
-    void add_cost(double seconds);
     bool queue_on(std::uintptr_t stream);
-    void stop_for(int cause);
-    void set_driver(int driver);
-    nb::tuple run_record();
-    nb::tuple outcome();
     void take_final_model(std::uint64_t step);
-    std::string cut_of_run();
-    void set_directory(std::uint32_t lineage, std::uint64_t data, std::uint64_t uploaded, double bytes_per_s);
     bool confirm_end();
     void note_other_end();
-    /// (the group's founding, others may still train, the master knows the run as finished, the run's roll-backs)
-    nb::tuple news();
-    void set_run_record(std::uint64_t name, std::uint64_t length, int state, std::uint32_t rollbacks);
-    void note_saved(std::uint64_t step, const std::string &failure);
-    bool is_run_stopped();
     /// (record, stream)
     nb::tuple introduction();
     void make_equal(const View &values, std::size_t averaged, double patience_s, std::optional<double> timeout);
-    /// The pccl::train::Phase that the trainer has, or had when it was closed.
-    int phase() const;
+    /// Returns the phase that the trainer has, or had when it was closed.
+    pccl::train::Phase phase() const;
     void join(std::optional<double> timeout);
     /// (events, world_size, contributors, outer_steps, inner_steps, tx_bytes, rx_bytes, communicating_s, blocked_s, digest,
     /// penalty, push_weight, models_sent, models_undelivered, models_received, models_refused, non_finite_rounds,
     /// non_finite_peer, name of the tensor or None, left_out, late, rounds_missed, lineage, outlier_rounds, outlier_peer).
-    nb::tuple step(std::optional<double> timeout);
-    nb::tuple end_round(std::optional<double> timeout);
+    nb::tuple step(std::optional<double> timeout, bool ends_round);
     nb::tuple finish(std::optional<double> timeout, bool last_round);
     void note_finished();
-    void start_at(std::uint64_t inner_steps);
     nb::tuple status();
     bool is_due(std::optional<double> timeout);
-    void add_weight(double weight, int unit);
     void outer_parameters(std::size_t index, const View &out);
     void save(const std::string &path, bool exact);
     void load(const std::string &path);
@@ -133,6 +112,10 @@ private:
     std::unordered_map<std::string, nb::object> kept_;  ///< the Views that the trainer works on, by name
 };
 
+/// The result refers to `name`.
+pcclTensorInfo_t info_of(const std::string &name, const View &view);
+
 void bind_trainer(nb::module_ &module);
+void bind_trainer_defaults(nb::module_ &module);
 
 }  // namespace pccl_python

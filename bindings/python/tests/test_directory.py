@@ -294,4 +294,4 @@ def test_departure_has_the_step_of_its_stored_model(tmp_path):
         assert Program(f"127.0.0.1:{node.port}", tmp_path, 10_000, methods.AutoDiLoCo).train(None, drain).peer.status.left
         again = Program(f"127.0.0.1:{node.port}", tmp_path, 10_000, methods.AutoDiLoCo).peer
         with again:
-            assert exported(tmp_path)[0] == min(again._role.record.outer_step, again.steps)
+            assert exported(tmp_path)[0] == min(again._role.run.record.outer_step, again.steps)

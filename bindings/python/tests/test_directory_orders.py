@@ -303,7 +303,7 @@ def test_member_follows_two_roll_backs(master, tmp_path, is_shared):
 
     def step(program):
         steps.append(program.peer.steps)
-        if program.peer._role.record.rollbacks < 2:
+        if program.peer._role.run.record.rollbacks < 2:
             spoil(program)
             time.sleep(0.1)
 

@@ -102,3 +102,10 @@ def test_pytorch_is_typed_as_part_of_the_package(folder):
     (folder / "with_torch.py").write_text(WITH_TORCH)
     lines = {int(line.split(":")[1]) for line in mypy(folder, "with_torch.py").stdout.splitlines() if ": error:" in line}
     assert lines == {12, 13}
+
+
+def test_stub_of_the_extension_module_is_current():
+    pytest.importorskip("nanobind")
+    command = [sys.executable, CONFIG.parent / "tools/dev/binding_stub.py", "--build", PACKAGE.parents[1]]
+    checked = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert checked.returncode == 0, checked.stdout + checked.stderr

@@ -30,14 +30,14 @@ adaptive::Steps AdaptiveTrainer::in_common_unit(adaptive::Steps steps) const {
 /// A slow site makes fewer steps, so each must count more if its data is to count in full. That shortens the average.
 double AdaptiveTrainer::weight_of(const adaptive::Steps &steps) const {
     const Plan &plan = schedule_.plan();
-    if (data_weight_ == 0.0 || steps.weight == 0.0) return steps.weight * plan.weight_for(pace_.step_s());
-    return data_weight_ * (plan.step_s > 0.0 ? std::clamp(pace_.step_s() / plan.step_s, 1.0, 1.0 / kUselessSpeed) : 1.0);
+    if (data_weight() == 0.0 || steps.weight == 0.0) return steps.weight * plan.weight_for(pace_.step_s());
+    return data_weight() * (plan.step_s > 0.0 ? std::clamp(pace_.step_s() / plan.step_s, 1.0, 1.0 / kUselessSpeed) : 1.0);
 }
 
 /// With equal data, an average is at least as long as that of independent noise. Sites with different data pull against each
 /// other.
 void AdaptiveTrainer::note_opposition(const AverageMeasures &measures) {
-    if (!opposition_ || data_weight_ != 0.0 || epochs_ || !(measures.peers > 1.2) || !(measures.noise_square > 0.0)) return;
+    if (!opposition_ || data_weight() != 0.0 || epochs_ || !(measures.peers > 1.2) || !(measures.noise_square > 0.0)) return;
     *opposition_ += (std::max(-1.0, 1.0 - measures.average_square / measures.noise_square) - *opposition_) / 64.0;
     if (*opposition_ < 0.25) return;
     opposition_.reset();
@@ -60,7 +60,7 @@ StepFactors AdaptiveTrainer::choose_step(std::size_t fragment, const Counters &c
     StepFactors factors = scale.is_active()
                               ? auto_rule_.scaled_factors(counters, fragment, measures, times, scale, verdict_.rate_change)
                               : auto_rule_.factors(counters, fragment, measures, times);
-    if (data_weight_ == 0.0) factors.rate = AutoRule::stretched(scale.stretch(plan.stretch), measures);
+    if (data_weight() == 0.0) factors.rate = AutoRule::stretched(scale.stretch(plan.stretch), measures);
     if (plan.served_steps != 0 && plan.momentum == Plan::Momentum::dropped) factors.push = 0.0F;  // newcomers follow without it
     return factors;
 }
@@ -78,39 +78,39 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     if (state_.counters.run.outer_steps < kYoungSyncs) c.tolerance = kYoungTolerance;
     c.steps = effect.steps.count;
     const adaptive::Steps steps = in_common_unit(effect.steps);
-    const adaptive::Lag lag = data_weight_ == 0.0 ? effect.lag : adaptive::Lag{};  // a site counts by its data alone
+    const adaptive::Lag lag = data_weight() == 0.0 ? effect.lag : adaptive::Lag{};  // a site counts by its data alone
     c.weight = lag.share() * weight_of(steps);
     if (lag.averages > 0.0 && c.weight > 0.0) c.least_divisor = c.weight + lag.weight_of_others();
     c.by_program = effect.by_program;
     // Otherwise the fast sites would have the syncs to themselves that fall within a slow site's step.
     const double budget = std::min(config_.max_gb_per_hour, 1e9) * 1e9 / 3600.0;
     const bool is_stepping = seconds_of(start - pace_.next_step_at()) < kJitterS + pace_.step_s();
-    if (data_weight_ != 0.0 && effect.steps.count == 0 && is_stepping) c.reserved_weight = weight_of({1, 1.0});
+    if (data_weight() != 0.0 && effect.steps.count == 0 && is_stepping) c.reserved_weight = weight_of({1, 1.0});
     c.average_s = average_s_;
     if (effect.ends) c.stop = own_stop();
-    SyncReport report{.plan = schedule_.plan(),
-                      .step = effect.step,
-                      .step_s = pace_.step_s(),
-                      .cost = pace_.take_cost(),
-                      .is_late = is_absent(),
-                      .serves = sync_->has_followers(),
-                      .follower_bytes_per_s = sync_->source() ? sync_->source()->slowest_follower() : 0.0,
-                      .request = effect.request,
-                      .request_step = effect.request_step,
-                      .attachment = effect.attachment,
-                      .elements = elements,
-                      .is_doubted =
-                          (schedule_.uncounted_steps() != 0 && effect.steps.count == 0) || (last_weight_ == 0.0 && !epochs_),
-                      .steps = steps,
-                      .share = lag.share(),
-                      .counts_samples = weight_unit_ == WeightUnit::samples,
-                      .sent_bytes = sent_bytes_,
-                      .most_bytes_per_s = std::max(budget / 2.0, budget - directory_.bytes_per_s),
-                      .may_rest = sync_->source() != nullptr};
+    SyncReport report{
+        .plan = schedule_.plan(),
+        .step = effect.step,
+        .step_s = pace_.step_s(),
+        .cost = pace_.take_cost(),
+        .is_late = is_absent(),
+        .serves = sync_->has_followers(),
+        .follower_bytes_per_s = sync_->source() ? sync_->source()->slowest_follower() : 0.0,
+        .request = effect.request,
+        .request_step = effect.request_step,
+        .attachment = effect.attachment,
+        .elements = elements,
+        .is_doubted = (schedule_.uncounted_steps() != 0 && effect.steps.count == 0) || (last_weight_ == 0.0 && !epochs_),
+        .steps = steps,
+        .share = lag.share(),
+        .counts_samples = weight_unit_ == WeightUnit::samples,
+        .sent_bytes = sent_bytes_,
+        .most_bytes_per_s = std::max(budget / 2.0, budget - setup_.directory.value_or(DirectoryFacts{}).bytes_per_s),
+        .may_rest = sync_->source() != nullptr};
     if (epochs_) {
         PCCL_TRY(add_samples(effect, report));
         const SampleAccount &account = epochs_->account();
-        c.may_jump = !has_steady_rate_ && account.begin() != 0 && account.done() == account.begin();
+        c.may_jump = !reported_.has_steady_rate.value_or(false) && account.begin() != 0 && account.done() == account.begin();
         if (rate_scale().is_active()) c.parameters = state_.parameters + layout_.fragments[fragment].first;
         c.run_steps = epochs_->final_clock(run_steps_);
     }

@@ -85,7 +85,7 @@ Status AdaptiveTrainer::seat_members() {
     SyncVerdict reports;
     PCCL_TRY(report_samples(std::nullopt, reports.samples));
     PCCL_TRY(membership_->highest(reports.samples));
-    if (scales_rate_ && reports.samples[sample_words::kKeepsRate] != 0) {
+    if (scales_rate() && reports.samples[sample_words::kKeepsRate] != 0) {
         warn("scale_lr", 0,
              "the run does not scale the learning rate, because a member does not ask for that. Give all peers scale_lr=True");
     }
@@ -112,8 +112,8 @@ Status AdaptiveTrainer::report_samples(std::optional<std::uint64_t> whole_step, 
     if (!whole_step) own.lost = own.whole = 0;
     words.assign(sample_words::place_of(epochs_->account().seats()), 0);
     words[sample_words::kLength] = run_steps_;
-    words[sample_words::kKeepsRate] = scales_rate_ ? 0 : 1;
-    words[sample_words::kLossRises] = has_rising_loss_ && whole_step && !is_absent() ? 1 : 0;
+    words[sample_words::kKeepsRate] = scales_rate() ? 0 : 1;
+    words[sample_words::kLossRises] = reported_.has_rising_loss.value_or(false) && whole_step && !is_absent() ? 1 : 0;
     if (const auto seat = epochs_->seat()) sample_words::put(words, *seat, own);
     return {};
 }

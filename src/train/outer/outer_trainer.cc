@@ -33,7 +33,7 @@ void OuterTrainer::stop() {
 Status OuterTrainer::launch(std::size_t fragment, Contribution c, const Counters &shared) {
     if (c.run_steps == 0) c.run_steps = run_steps_;
     c.order = collectives_->news().order;
-    c.inner_memory = inner_memory_;
+    c.inner_memory = reported_.inner_memory.value_or(0);
     c.thaws = wants_thaw();
     c.late = is_absent() || c.entering;
     c.not_finite = c.late ? kAllFinite : health_.not_finite();

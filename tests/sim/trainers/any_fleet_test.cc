@@ -98,7 +98,7 @@ private:
             train::Trainer::make(own, machine.process->collectives(), {{"w", machine.w.data(), elements, pcclFloat}}, trainer));
         const pcclTensorInfo_t buffer{"buffer", &machine.buffer, 1, pcclFloat, pcclDeviceCpu, true};
         ASSERT_TRUE(trainer->share(&buffer, 1));
-        trainer->set_run_steps(length);
+        EXPECT_TRUE(trainer->set_up({.run_steps = length}));
         const auto call = [&](auto function) {
             const train::Trainer::Use use(*trainer);
             machine.outcome = function();

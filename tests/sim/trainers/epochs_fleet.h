@@ -62,14 +62,14 @@ struct Program {
             tensors.push_back({"w" + std::string(tensors.size(), '\''), &w[at], count, pcclFloat});
         }
         ASSERT_TRUE(train::Trainer::make(config, process->collectives(), tensors, trainer));
-        call([&] { return trainer->share_epochs({script.samples, script.total(), machine.batch, own_seed}); });
-        if (script.scales_rate) call([&] { return trainer->scale_rate(); });
+        call([&] { return trainer->set_up({.epochs = train::Epochs{script.samples, script.total(), machine.batch, own_seed}}); });
+        if (script.scales_rate) call([&] { return trainer->set_up({.scales_rate = true}); });
         if (machine.division != Machine::Division::none) {
-            call([&] { return trainer->divide_accumulation(machine.accumulates); });
-            call([&] { return trainer->set_update_time(std::chrono::duration<double>(machine.update).count()); });
-            trainer->describe_steps(machine.fewest_batches, machine.is_adaptive);
+            const train::StepTraits traits{machine.fewest_batches, machine.is_adaptive};
+            call([&] { return trainer->set_up({.accumulation = machine.accumulates, .step_traits = traits}); });
+            call([&] { return trainer->report({.update_s = std::chrono::duration<double>(machine.update).count()}); });
         }
-        trainer->set_steady_rate(script.has_steady_rate);
+        EXPECT_TRUE(trainer->report({.has_steady_rate = script.has_steady_rate}));
         if (!script.load.empty()) call([&] { return trainer->load(script.load); });
         call([&] { return trainer->join(); });
         for (std::uint64_t epoch = status.inner_steps / script.samples; trains() && epoch < script.epochs; ++epoch) {

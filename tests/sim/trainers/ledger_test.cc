@@ -50,7 +50,7 @@ struct Program {
         ASSERT_TRUE(train::Trainer::make(config, process->collectives(), {{"w", w.data(), w.size(), pcclFloat}}, trainer));
         const pcclTensorInfo_t shared{"buffer", &buffer, 1, pcclFloat, pcclDeviceCpu, true};
         EXPECT_TRUE(trainer->share(&shared, script.seed % 2));  // a late program withholds it at admissions
-        trainer->set_run_steps(script.until);
+        EXPECT_TRUE(trainer->set_up({.run_steps = script.until}));
         call([&] { return trainer->join(); });
         while (trains() && status.inner_steps < script.until)
             step();

@@ -113,7 +113,7 @@ private:
         const bool due = trainer_->is_due();
         const double weight = 1.0 + id_;
         if (due && !spoiled_) {
-            EXPECT_TRUE(!config_.weighted || trainer_->add_weight(weight));
+            EXPECT_TRUE(!config_.weighted || trainer_->report({.weight = weight}));
             auto &given = run_.contributions[trainer_->status().inner_steps + 1][id_] = {config_.weighted ? weight : 1.0, begun_};
             for (std::size_t i = 0; i < w_.size(); ++i)
                 given.difference[i] -= w_[i];

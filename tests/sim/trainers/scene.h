@@ -228,18 +228,22 @@ private:
         }
         if (RunRecord record = made->record(); peer.role.rollbacks != 0) {
             record.rollbacks = peer.role.rollbacks;
-            made->set_record(record);
+            EXPECT_TRUE(made->set_up({.record = record}));
         }
         const bool confirms = peer.role.stops_in_save != Duration{};
         if (confirms) {
             EXPECT_TRUE(made->set_program({{}, {}, {}, [](const RunRecord &) { return false; }}));
         }
-        if (peer.role.gives_length) made->set_run_steps(peer.role.until);
-        if (peer.role.resumes) made->set_driver(train::Driver::directory);
+        if (peer.role.gives_length) {
+            EXPECT_TRUE(made->set_up({.run_steps = peer.role.until}));
+        }
+        if (peer.role.resumes) {
+            EXPECT_TRUE(made->set_up({.driver = train::Driver::directory}));
+        }
         if (peer.role.starts_at != 0) {
-            made->set_driver(train::Driver::participant);
+            EXPECT_TRUE(made->set_up({.driver = train::Driver::participant}));
             if (peer.role.starts_at * kStep > now()) rules_.further_origin = Sighting{peer.model.w.front()}.origin();
-            EXPECT_TRUE(made->start_at(peer.role.starts_at));
+            EXPECT_TRUE(made->set_up({.first_step = peer.role.starts_at}));
         }
         peer.trainer = std::move(made);
         std::optional<train::Trainer::Use> use(*peer.trainer);
@@ -264,7 +268,9 @@ private:
             peer.process->spend(kStep);
         }
         use.emplace(*peer.trainer);
-        if (peer.role.cause) peer.trainer->stop_for(*peer.role.cause);
+        if (peer.role.cause) {
+            EXPECT_TRUE(peer.trainer->report({.stop_cause = peer.role.cause}));
+        }
         if (peer.outcome && trains) peer.outcome = peer.trainer->finish(stops || peer.role.has_last_round);
         if (peer.outcome && !peer.killed && !peer.role.disk.empty()) {
             EXPECT_TRUE(peer.trainer->save(peer.role.disk));

@@ -388,6 +388,12 @@ class Model:
         """Trained tensors get no lasting copy (_state/_copies.py)."""
         self.options: list[str] = []
         """Further lines of the definition."""
+        self.completes_checkpoints = False
+        """A checkpoint may lack trained tensors, which then have the model's values."""
+        self.dormant_in_checkpoint: frozenset[str] = frozenset()
+        """These frozen tensors of the next checkpoint stay apart from the averages."""
+        self.restored: frozenset[str] = frozenset()
+        """These tensors have got the final values after the end. The library has other values for them."""
         self._wanted = _Wanted(share_buffers, share_frozen)
         self._own: set[str] = set()  # frozen parameters that are not shared
         self._sharded = reshard(parameters)

@@ -8,7 +8,7 @@ import contextvars
 import enum
 import os
 from collections.abc import Callable, Iterator, Mapping, Sized
-from dataclasses import dataclass, fields as fields_of
+from dataclasses import dataclass, fields as fields_of, replace
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Optional
 
@@ -18,8 +18,9 @@ from .. import _pccl
 from .._arguments import OfThisProcess, flag, integer, number, optional_instance, path as path_of, seconds
 from .._communicator import Communicator
 from .._descriptors import QuantizationOptions, reduce_spec
-from .._enums import Attribute, LossPolicy, Method, OuterOptimizer, ReduceAlgorithm, ReduceOp, Result
+from .._enums import Attribute, LossPolicy, Method, ReduceAlgorithm, ReduceOp, Result
 from .._errors import PCCLError
+from .._pccl import Setup, StepReport
 from ._arguments import Parameters, library_settings
 from ._state import _dcp, _state_bytes
 from ._state._outer_device import outer_state_device
@@ -28,7 +29,9 @@ from ._masters import Masters, hook_of, layers_of, masters_of
 from ._model import Additions, Choice, Model
 from ._training._replicas import FirstReplica, FollowingReplica, LightFollower
 from ._training._traits import TRAITS
-from ._training._role import Phase, Role, Setup
+from ._training._context import Context
+from ._training._record import Phase
+from ._training._role import Role
 from ._training._status import TrainerStatus as TrainerStatus
 
 from ._base._torch_private import has_step_hooks
@@ -130,6 +133,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     _METHOD = Method.LOCAL
     _ignores_weights = False  # `weighted` was given to a method without it, so the calls that need it have no effect either
     _additions: Additions | None = None
+    _is_stopped_by_peer = False
 
     @classmethod
     def _with_additions(cls, additions: Additions, /, *arguments: Any, **settings: Any) -> Self:
@@ -173,28 +177,27 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         self._connection = _Connection.OF_PROGRAM
         self._is_closed = False
         given = library_settings(settings)
-        is_auto = given.get("outer_optimizer") == OuterOptimizer.AUTO
         given["reduce"] = wire.reduce_spec()
         inner = None if communicator is None or self._METHOD == Method.LOCAL else communicator._communicator
         if given.get("outer_state_device"):
             given["outer_state_device"] = int(outer_state_device(settings["outer_state_device"], (mirror.local for mirror in self._model.trained)))
         self._model.by_ranges &= not given.get("outer_state_device")
         traits = TRAITS[self._METHOD]
-        setup = Setup(self._METHOD, inner, given, is_auto, traits.takes_any_layout and model.leave)
+        context = Context(self._METHOD, given, inner, island, self._masters, traits.takes_any_layout and model.leave)
         follower = LightFollower if traits.moves_ranges else FollowingReplica
         role = Role if island is None else FirstReplica if island.replica == 0 else follower
-        self._role = role(self._model, self._masters, setup, island)
+        self._role = role(self._model, context)
 
     # ------------------------------------------------------------------------------------------------------------------ the run
 
     def start_at(self, inner_steps: int) -> None:
         """Before `join`: a run that this peer founds counts its inner steps from here. A run that has members keeps its own step.
         For a program that resumes from a checkpoint without the outer state."""
-        self._role.start_at(integer(inner_steps, "inner_steps", 0, (1 << 63) - 1))
+        self._role.set_up(Setup(first_step=integer(inner_steps, "inner_steps", 0, (1 << 63) - 1)))
 
     def set_total_steps(self, inner_steps: int) -> None:
         """Tells AutoDiLoCo and the outer optimizer "auto" at which step the run will end. 0: not known. `Participant` calls it."""
-        self._role.set_total_steps(integer(inner_steps, "inner_steps"))
+        self._role.set_up(Setup(run_steps=integer(inner_steps, "inner_steps")))
 
     def join(self, *, timeout: float | None = None) -> None:
         """Joins the run: connects, waits until the members admit this peer, and receives the run's parameters.
@@ -217,8 +220,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
                 raise
         if self._METHOD != Method.LOCAL and self.communicator is not None and not _is_connected(self.communicator):
             self._connection = _Connection.OWN
-            self._role.own_connection(self.communicator)
-        self._role.join(limit)
+        self._role.join(limit, self.communicator if self._connection is _Connection.OWN else None)
 
     def step(self, *, timeout: float | None = None) -> TrainerStatus:
         """Call this after each step of the inner optimizer. It may change the model's parameters. It handles lost peers, newcomers, a
@@ -299,11 +301,11 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         """With `weighted`: adds to the weight of this peer's next contribution, such as the tokens of the last step."""
         more = number(weight, "weight")
         if not self._ignores_weights:
-            self._role.add_weight(more)
+            self._role.report(StepReport(weight=more))
 
     @property
     def status(self) -> TrainerStatus:
-        return self._role.status
+        return replace(self._role.status, stopped_by_peer=True) if self._is_stopped_by_peer else self._role.status
 
     def outer_parameters(self) -> dict[str, torch.Tensor]:
         """Copies of the outer parameters (in an island: of this process's parts), float32, in host memory, for evaluation and export. Names
@@ -319,11 +321,11 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         With `exact`, the file holds this peer's whole state at any step: also its own parameters and the averages in flight, for which
         the call waits. Peers that load their own files and found a run together continue with the bits of the unbroken run."""
         whole = flag(exact, "exact")
-        self._role.save(path_of(path, "path") + self._role.suffix, whole)
+        self._role.save(path_of(path, "path") + self._suffix, whole)
 
     def load(self, path: str | os.PathLike[str]) -> None:
         """Reads a file of `save`, for the same parameters, before `join`. Sets the model's parameters, too."""
-        self._role.load(path_of(path, "path") + self._role.suffix)
+        self._role.load(path_of(path, "path") + self._suffix)
 
     def state_dict(self, *, exact: bool = False) -> dict[str, torch.Tensor]:
         """The content of a file of `save` in one tensor of bytes, for torch.save or torch.distributed.checkpoint. In an island it is
@@ -333,8 +335,17 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         The tensor is a mapped temporary file in TMPDIR, or else in the first of /var/tmp, /tmp, the working directory and /dev/shm with room."""
         whole = flag(exact, "exact")
         state = {} if self._island is None else {"part": torch.tensor([self._island.part, self._island.parts], device="cpu")}
-        state = self._role.state(lambda path: self.save(path, exact=True) if whole else self.save(path)) | state
+        if isinstance(self._role, FollowingReplica):
+            status = self._role.status
+            state = {"steps": torch.tensor([status.outer_steps, status.inner_steps], device="cpu")} | state
+        else:
+            state = {"pccl": _state_bytes.saved_by(lambda path: self.save(path, exact=True) if whole else self.save(path), self._suffix)} | state
         return _dcp.with_owner(state, self._owner, can_load=self._role.phase is Phase.MADE)
+
+    @property
+    def _suffix(self) -> str:
+        """The end of the names of this process's checkpoint files."""
+        return "" if self._island is None else f".part{self._island.part}of{self._island.parts}"
 
     @property
     def _owner(self) -> str | None:
@@ -355,7 +366,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         if "steps" in state and ("pccl" not in state or isinstance(self._role, FollowingReplica)):
             return self._role.load_steps(*state["steps"].tolist())
         try:
-            _state_bytes.load_with(self.load, state["pccl"], self._role.suffix)
+            _state_bytes.load_with(self.load, state["pccl"], self._suffix)
         except PCCLError as error:
             if "part" in state or own[1] == 1:
                 raise
@@ -385,7 +396,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         """Leaves the run, if the trainer has connected the communicator. Other peers then do not wait for this one."""
         if self._has_left or not self._leaves:
             return
-        if self._role.recut:
+        if self._role.run.is_recut:
             self._role.close()
         if self._island is not None:
             self._connection = _Connection.ENDED
@@ -408,12 +419,12 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         if self._island is not None and kind is None and not self._has_left and self._leaves:
             self._island.meet_at_end()
         if kind is None and self._role.phase in (Phase.TRAINING, Phase.FAILED):
-            self._role.library.note_finished()
+            self._role.note_finished()
         self.close()
         self._leave()
 
     def __repr__(self) -> str:
-        if self._is_closed or (self._role.library.closed and not self._has_left):
+        if self._is_closed or (self._role.run.is_closed and not self._has_left):
             return f"{type(self).__name__}(closed)"
         status = self.status
         return f"{type(self).__name__}({len(self._model.trained)} tensors, {status.outer_steps} outer steps, {status.world_size} peers)"

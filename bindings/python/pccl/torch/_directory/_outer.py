@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 from collections.abc import Callable
 
 import torch
 
 from ..._enums import Method
+from ..._pccl import LoadedRecord, Setup
 from .._layouts._part import by_name
 from .._layouts._transfer import State
 from .._model import Mirror
@@ -40,7 +40,7 @@ def add_outer(snapshot: Snapshot, mirrors: list[Mirror], state: State) -> None:
 def outer_sizes(role: Role) -> dict[str, int]:
     sizes: dict[str, int] = {}
     role.snapshot(lambda name, size, _: sizes.update({} if name == "own" else {f"outer.{name}": size}), lambda _: False)
-    if role.traits.applies_on_arrival:  # only some snapshots have this part
+    if role.context.traits.applies_on_arrival:  # only some snapshots have this part
         sizes["outer.left"] = sizes["outer.parameters"]
     return sizes
 
@@ -53,7 +53,7 @@ def read_outer(role: Role, checkpoint: Checkpoint, part: int | None, loaded: dic
     outers = [checkpoint.manifest(one)["outer"] for one in (range(checkpoint.parts) if part is None else [part])]
     parts = {name for outer in outers for name in outer["dense"]}
     mirrors = list(model.trained)
-    if "parameters" in parts and role._setup.method != Method.LOCAL:  # the checkpoint decides which parameters have thawed
+    if "parameters" in parts and role.context.method != Method.LOCAL:  # the checkpoint decides which parameters have thawed
         saved = {name for outer in outers for name in outer["trained"]}
         mirrors = [one for one in (*model._all.values(), *model.outside) if one.name in saved and one.local.numel()]
         mirrors = mirrors or [model._nothing]
@@ -89,11 +89,10 @@ def read_outer(role: Role, checkpoint: Checkpoint, part: int | None, loaded: dic
     is_resharded = part is None or "recut" in manifest["outer"] or any(entry and entry["shape"] != own for entry, own in entries)
 
     def load() -> None:
-        role._fetch()
-        with role.rearranged(names) if differing else contextlib.nullcontext():
-            state.load_into(role.library, is_resharded)
-        model.put(given_too=False)
+        role.load_snapshot(state, is_resharded, names if differing else None)
         if (record := manifest["record"])["state"] != RunState.UNKNOWN:
-            role.library.set_run_record(record["name"], record["length"], record["state"], checkpoint.rollbacks)
+            run_state = RunState(record["state"])
+            loaded = LoadedRecord(name=record["name"], length=record["length"], state=run_state, rollbacks=checkpoint.rollbacks)
+            role.set_up(Setup(record=loaded))
 
     return load

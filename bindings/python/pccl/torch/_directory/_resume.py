@@ -81,7 +81,7 @@ class Resumer:
 
     def claim(self) -> None:
         with contextlib.suppress(OSError):  # each save tries again
-            self._job(functools.partial(self._catalogue.claim.check, self._store, self._role.record.rollbacks))
+            self._job(functools.partial(self._catalogue.claim.check, self._store, self._role.run.record.rollbacks))
 
     def has_further(self, lineage: int, rollbacks: int, outer_step: int) -> bool:
         """For a peer that would lead the run with this state. The aim of a later roll-back is further too."""
@@ -109,7 +109,7 @@ class Resumer:
 
     def load_final_model(self, total_steps: int | None) -> Resumed | None:
         """For a peer whose run has finished while it joined."""
-        folder = self._team.first(lambda: self.find_final(total_steps, self._role.news()[3]))
+        folder = self._team.first(lambda: self.find_final(total_steps, self._role.run.rollbacks))
         return self._load(folder, with_outer=False) if folder else None
 
     def _check_is_shared(self) -> None:
@@ -226,9 +226,9 @@ class Resumer:
         def load() -> None:
             loading.load_model()
             if with_outer:
-                role.keep_dormant(resumed[1]["dormant"])
+                role.model.dormant_in_checkpoint = frozenset(resumed[1]["dormant"])
                 load_outer()
-            role._masters.tell()
+            role.context.masters.tell()
             loading.load_others()
 
         team.each(load)

@@ -103,9 +103,9 @@ class SaveTimer:
         if (asking := self._asking) is not None and asking.is_over():
             self._asking = None
             self.tell(TurnAnswered(bool(asking.error or asking.result())))
-        takes_turns = is_first and self._members > 1 and self._role.traits.has_common_model and not has_failed
+        takes_turns = is_first and self._members > 1 and self._role.context.traits.has_common_model and not has_failed
         if (effect := self.tell(Stepped(takes_turns, is_idle))) is Effect.ASK_TURN:
-            turn, founding = self.turn, self._role.news()[0]
+            turn, founding = self.turn, self._role.run.founding
             self._asking = Job(lambda: turn.take(founding))
         if not is_first and self.schedule.state is not State.URGENT:  # the first process has the longest job
             effect = Effect.NONE

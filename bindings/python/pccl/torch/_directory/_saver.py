@@ -22,6 +22,7 @@ import torch
 from ... import _pccl
 from ..._communicator import Communicator
 from ..._errors import PCCLError
+from ..._pccl import DirectoryFacts, Setup, StepReport
 from ..._serving import _tell
 from .._base._groups import waiting_for
 from .._layouts._transfer import State
@@ -71,7 +72,7 @@ class Saver:
             url = f"{url.rstrip('/')}/group-{group}"
         check_is_no_url(url)
         self._store, self._role, self._objects, self._loop, self._exports = open_store(url), role, objects, loop, exports
-        claim = Claim(role._setup.settings.get("name") or "")
+        claim = Claim(role.context.settings.get("name") or "")
         self.url, self.catalogue = self._store.url, Catalogue(self._store, claim, Checkpoint)
         self.team = team = Team(objects._module, entry)
         self._budget, self._looked_at = budget, 0.0
@@ -111,7 +112,7 @@ class Saver:
             self._local_lineage, self._local_rollbacks = loaded.lineage, loaded.rollbacks
             self._model_step = loaded.position.model if status.world_size <= 1 else self._step
         self._saved_model_step = loaded.position.model if loaded else -1
-        self._founding, self._writer.resumed = self._role.news()[0], loaded.head.get("founding", 0) if loaded else 0
+        self._founding, self._writer.resumed = self._role.run.founding, loaded.head.get("founding", 0) if loaded else 0
         self.timer.begin()
         self._budget.take(0 if self._staging.is_in_file else self._staging.size)
         self.show()
@@ -130,7 +131,7 @@ class Saver:
         return job is not None and self._writing is not None and not job.is_over() and self._writer.written_at < job.began_at
 
     def _plan(self, writing_s: float, has_failed: bool) -> None:
-        budget = (self._role._setup.settings.get("max_gb_per_hour") or 0) * 1e9 / 3600 * self._store.is_remote
+        budget = (self._role.context.settings.get("max_gb_per_hour") or 0) * 1e9 / 3600 * self._store.is_remote
         self.timer.tell(Ended(writing_s, has_failed, least_s := 2 * self._bytes / budget if budget else 0.0))
         pause_s = self.timer.schedule.pause_s
         if least_s >= pause_s > 0 and not self._has_told_of_budget:
@@ -141,13 +142,16 @@ class Saver:
     def show(self, lineage: int = 0, bytes_per_s: float = 0.0) -> None:
         """Gives the library the facts of the directory. `lineage` is that of a checkpoint there."""
         self._saved_lineage, is_remote = lineage or self._saved_lineage, self._store.is_remote
-        self._role.library.set_directory(self._saved_lineage, self.data, self._store.written * is_remote, bytes_per_s * is_remote)
+        uploaded = self._store.written * is_remote
+        upload_rate = bytes_per_s * is_remote
+        facts = DirectoryFacts(lineage=self._saved_lineage, data=self.data, uploaded=uploaded, bytes_per_s=upload_rate)
+        self._role.set_up(Setup(directory=facts))
 
     def _follow(self, status: TrainerStatus) -> None:
         self.timer.follow(status)
         self._step, self._members = status.inner_steps, status.world_size
         has_met = status.world_grew or status.state_received  # a newcomer counts its model from this step
-        if status.outer_steps != self._outer_steps or has_met or not self._role.traits.has_common_model:
+        if status.outer_steps != self._outer_steps or has_met or not self._role.context.traits.has_common_model:
             self._outer_steps, self._model_step = status.outer_steps, self._step
 
     # ---------------------------------------------------------------------------------------------------------------- in the loop
@@ -256,12 +260,13 @@ class Saver:
         if (effect := self.timer.after_step(self._job is None, bool(self.error))) is Effect.NONE:
             return False
         can_wait = effect is Effect.SAVE_SOON
-        if can_wait and self._role.traits.applies_on_arrival:  # the model is new then, and no average takes the copy's cores
+        if can_wait and self._role.context.traits.applies_on_arrival:
+            # Right after an outer step the model is new, and no average competes with the copy for the cores.
             return bool(self.team.least(self.team.rank != 0 or status.outer_step)[0])
-        if not can_wait or not self._role.traits.awaits_average:
+        if not can_wait or not self._role.context.traits.awaits_average:
             return True
         # The next step would wait for the average in flight anyway.
-        return bool(self.team.least(not self.team.is_first_replica or self._role.library.is_due())[0])
+        return bool(self.team.least(not self.team.is_first_replica or self._role.is_due())[0])
 
     def _free_staging(self) -> Staging:
         """There is one copy of a large state, so a later snapshot cancels the job that writes it."""
@@ -302,7 +307,7 @@ class Saver:
         self._token += 2  # the odd one is for the model alone
         try:
             # The library comes first: during a long copy, it can begin a round without the program.
-            record, (mirrors, outer) = role.record, self._departure or ([], None)
+            record, (mirrors, outer) = role.run.record, self._departure or ([], None)
             if outer is None or "whole" not in outer.opaque:
                 mirrors, outer = role.model.trained, State("own".__ne__, staging.room)  # the module has that part
                 if self.team.is_first_replica:
@@ -312,20 +317,21 @@ class Saver:
                 snapshot.read_in_place() if is_last else snapshot.copy_to(staging)
             if self.team.is_first_replica:
                 add_outer(snapshot, mirrors, outer)
-                snapshot.manifest["outer"] |= {"recut": True} if role.recut else {}
+                snapshot.manifest["outer"] |= {"recut": True} if role.run.is_recut else {}
         except Exception as error:
             self._report(self._step, error)
             return None
-        if role.is_local:  # it has no run that would keep a record
+        if role.context.is_local:  # it has no run that would keep a record
             record = dataclasses.replace(record, lineage=self._local_lineage, length=self._length, step=self._step)
             record = dataclasses.replace(record, rollbacks=self._local_rollbacks)
-        if role.traits.applies_on_arrival and self.team.is_first_replica:
+        if role.context.traits.applies_on_arrival and self.team.is_first_replica:
             # The model lags behind its last change, and a departure applies one more average after its snapshot.
-            record = dataclasses.replace(record, outer_step=_pccl.Trainer.model_step_of(bytes(outer.opaque["counters"].tolist())))
+            record = dataclasses.replace(record, outer_step=_pccl.model_step_of(bytes(outer.opaque["counters"].tolist())))
             self._model_step = min(self._step, record.outer_step)
         head = {"name": self.catalogue.claim.name, "progress": (self._model_step, self._step, stage), "parts": self.team.parts}
-        self._founding = role.news()[0] or self._founding
-        head |= {"time": time.time(), "loss": role.loss, "is_ordered": self.timer.schedule.is_ordered, "founding": self._founding}
+        self._founding = role.run.founding or self._founding
+        head |= {"time": time.time(), "loss": role.program.loss, "is_ordered": self.timer.schedule.is_ordered}
+        head |= {"founding": self._founding}
         head |= {"has_repeated": True} if self.has_repeated else {}
         head["rollbacks"], self._lineage = max(self.catalogue.claim.rollbacks, record.rollbacks), record.lineage
         snapshot.manifest = head | {"record": dataclasses.asdict(record)} | snapshot.manifest
@@ -386,9 +392,9 @@ class Saver:
             self._saved_lineage = self._lineage
             excuse(self.url)
         self.failure = None if error is None else str(error) or type(error).__name__
-        if self._role._setup.communicator is not None and not self._role.library.closed:
+        if self._role.context.communicator is not None and not self._role.run.is_closed:
             with contextlib.suppress(PCCLError):
-                self._role.library.note_saved(step, self.failure or "")
+                self._role.report(StepReport(saved_step=step, save_failure=self.failure))
 
     # ----------------------------------------------------------------------------------------------------------------- at the end
 

@@ -7,11 +7,13 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any, Literal
 
+from ..._pccl import DirectoryFacts, Setup
 from ..._serving import _tell
 from .._directory._save_schedule import Costs, Effect, End, Ended, Stay
 from .._directory._save_timer import SaveTimer
 from .._loop._keeper import Ending
 from .._loop._loop_state import Loop
+from .._state._program_state import Directory
 from .._training._record import Driver
 from .._training._role import Role
 from .._training._status import TrainerStatus
@@ -37,24 +39,24 @@ class ClockSaves(Saves):
         self._next: Literal["regular", "last", "final", "none"] = "none"
         self._saved_step = 0
         self._error: Exception | None = None
-        role.use_directory(lambda *_: False, lambda: None)  # a framework loads only at its start
+        role.program.directory = Directory(lambda *_: False, lambda: None)  # a framework loads only at its start
 
     def resume(self, data_hash: int, again: bool = False) -> None:
         self._shelf.has_loaded()
-        self._loaded_lineage = self._role.record.lineage
+        self._loaded_lineage = self._role.run.record.lineage
         if self._shelf.newest:
             self._show_experiment()
-        if (loaded := self._shelf.newest) and loaded.rollbacks > (record := self._role.record).rollbacks:
-            self._role.set_record(dataclasses.replace(record, rollbacks=loaded.rollbacks))
+        if (loaded := self._shelf.newest) and loaded.rollbacks > (record := self._role.run.record).rollbacks:
+            self._role.set_up(dataclasses.replace(record, rollbacks=loaded.rollbacks).as_setup())
 
     def _show_experiment(self) -> None:
-        self._role.library.set_directory(self._role.record.lineage, self._experiment, 0, 0.0)
+        self._role.set_up(Setup(directory=DirectoryFacts(lineage=self._role.run.record.lineage, data=self._experiment)))
 
     def look_for_end(self) -> None:
         self.is_behind = self._role.status.left
 
     def begin(self, received: dict[str, Any], has_state: bool) -> None:
-        if (lineage := self._role.record.lineage) != self._loaded_lineage:
+        if (lineage := self._role.run.record.lineage) != self._loaded_lineage:
             self._shelf.check_is_other_run(lineage)
         self._show_experiment()
         self._next, self._saved_step = "regular", self._loop.position.step
@@ -97,14 +99,14 @@ class ClockSaves(Saves):
 
         def is_needed() -> bool:
             """The program exports a final model itself."""
-            return kind == "last" and self._ending.is_needed(self._role.news()[2])
+            return kind == "last" and self._ending.is_needed(self._role.run.is_finished)
 
         self._timer.keep_trying(lambda: self._save(kind), is_needed, lambda error: self._note_saved(str(error)))
         self.has_saved_last = kind == "last" and not self._error and self._role.status.left
         if kind == "final":
             self._shelf.note_end(self._lineage())
         if kind == "final" and not self._error:
-            self._role.library.confirm_end()
+            self._role.confirm_end()
         self._report_outcome()
 
     def _save_regularly(self) -> None:
@@ -121,12 +123,12 @@ class ClockSaves(Saves):
         self.report(failure)
 
     def _lineage(self) -> dict[str, Any]:
-        record = self._role.record
+        record = self._role.run.record
         return {"lineage": record.lineage, "rollbacks": max(record.rollbacks, self._shelf.catalogue.claim.rollbacks)}
 
     def _save(self, kind: str) -> Exception | None:
         status, shelf = self._role.status, self._shelf
-        head = {"is_ordered": self._timer.schedule.is_ordered, "loss": self._role.loss, "epoch": status.epoch or None}
+        head = {"is_ordered": self._timer.schedule.is_ordered, "loss": self._role.program.loss, "epoch": status.epoch or None}
         self._saved_step, self._error = self._loop.position.step, None
         try:
             folder = shelf.add(self._write, status.inner_steps, kind == "final", **head, **self._lineage())

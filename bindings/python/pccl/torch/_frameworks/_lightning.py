@@ -16,13 +16,13 @@ from ..._closing import keywords_of
 from ..._serving import _tell
 from .._base import _versions
 from .._base._termination import is_under_runner, leave_on_signal
-from .._callbacks import Callback
 from .._loop._data_order import DataOrder, is_plain, restores_place
 from .._state import _state_bytes
 from .._training import _entry
 from .._training._record import StopCause
 from . import _lightning_autosave as saving
 from . import _lightning_private as private
+from ._callback import Callback
 from ._facts import of_optimizers
 from ._lightning_best import Best
 from ._lightning_epochs import Feed, epochs_of, steps_until_end
@@ -362,7 +362,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if peer is None or follower is None or not peer.in_run or not follower.has_stepped():
             return
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
-        own_step, skips_in_epochs = trainer.global_step, peer.method._role.traits.skips_in_epochs
+        own_step, skips_in_epochs = trainer.global_step, peer.method._role.context.traits.skips_in_epochs
         follower.before_step()
         peer.step(None if loss is None else loss * trainer.accumulate_grad_batches)
         if (skipped := follower.after_step()).steps > 0 and skips_in_epochs:

@@ -189,7 +189,7 @@ class Follower:
             )
 
     def _follow_epoch(self, skipped: Skipped) -> None:
-        if self.missed_epochs is not None and self._parts.method._role.traits.skips_in_epochs:
+        if self.missed_epochs is not None and self._parts.method._role.context.traits.skips_in_epochs:
             self._skip_batches(skipped)
         elif not self._peer.done and skipped.steps > 0 and self._trainer.num_training_batches != math.inf:
             # The loop keeps its own epochs, and their schedulers make a step for each whole epoch of skipped steps.

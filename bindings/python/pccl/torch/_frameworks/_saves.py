@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from ..._pccl import Setup, StepReport
 from .._directory._save_schedule import End, Stay, plan_end
 from .._loop._keeper import Ending, Keeper
 from .._loop._life import Event
@@ -34,7 +35,7 @@ class Saves(Keeper):
         self._disconnect: Callable[[], None] | None = None
 
     def begin(self, received: dict[str, Any], has_state: bool) -> None:
-        self._role.set_driver(Driver.DIRECTORY)
+        self._role.set_up(Setup(driver=Driver.DIRECTORY))
 
     def after_step(self, status: TrainerStatus) -> None:
         self.is_owed |= self._role.status.save_requested
@@ -55,8 +56,8 @@ class Saves(Keeper):
             ending.close()
             return End("none", False, self.is_behind)
         self._loop.report(Event.STOP)
-        island = self._role._island
-        end = plan_end(self._role.outcome, stay, is_ordered, has_shards=bool(island and island.parts > 1))
+        island = self._role.context.island
+        end = plan_end(self._role.run.outcome, stay, is_ordered, has_shards=bool(island and island.parts > 1))
         self._disconnect, self.is_behind, self.is_owed = ending.close, end.is_behind, end.is_owed
         if not (end.stays_connected if saves_final else end.is_owed):
             self.close()
@@ -87,7 +88,7 @@ class Saves(Keeper):
 
     def _note_saved(self, failure: str) -> None:
         if self._loop.life.in_run or self._disconnect is not None:
-            self._role.library.note_saved(self._role.status.inner_steps, failure)
+            self._role.report(StepReport(saved_step=self._role.status.inner_steps, save_failure=failure))
 
     def report(self, failure: str = "") -> None:
         self._note_saved(failure)

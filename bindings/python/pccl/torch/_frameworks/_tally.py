@@ -65,7 +65,7 @@ class Tally:
         self._steps += 1
         self._most_machines = max(self._most_machines, status.world_size)
         is_ending = status.left or status.run_finished or (self._shared and run >= self._shared.length)
-        if status.world_size and not is_ending and self._method._role.data_rank()[0] == 0:
+        if status.world_size and not is_ending and self._method._role.readers.place()[0] == 0:
             self._announce_machines(status.world_size)
             self._announce_division()
 

@@ -23,11 +23,11 @@ from typing import Any
 import torch
 
 from .._base import _versions
-from .._callbacks import Callback
 from .._loop._data_order import length_of
 from .._training._record import StopCause
 from . import _transformers_autosave as autosave
 from . import _transformers_private as private
+from ._callback import Callback
 from ._neighbours import Neighbours
 from ._patches import replaced
 from ._saves import warn_of_kept

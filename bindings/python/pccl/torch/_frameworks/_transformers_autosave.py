@@ -20,9 +20,9 @@ from typing import Any, NamedTuple
 from torch.utils.data import DataLoader
 
 from ..._serving import _tell
-from .._callbacks import Callback
 from .._loop._data_check import read_data
 from .._loop._data_order import length_of
+from ._callback import Callback
 from ._experiment import ARGUMENTS
 from ._facts import digest, first_seed, flat, of_model, of_optimizers, shapes_of
 from ._patches import replaced

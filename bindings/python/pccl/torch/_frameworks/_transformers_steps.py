@@ -55,7 +55,7 @@ class Follower:
     def after_step(self, args: Any, state: Any, control: Any) -> None:
         """Logs, evaluates, saves and ends the epoch if a skipped step would have done so."""
         skipped = self._step(state)
-        if not self._parts.method._role.traits.skips_in_epochs:
+        if not self._parts.method._role.context.traits.skips_in_epochs:
             return
         if self._trainer is not None:
             self._replay(self._trainer.callback_handler.callbacks, skipped, args, state, control)

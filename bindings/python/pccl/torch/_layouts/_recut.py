@@ -20,6 +20,7 @@ from ... import _pccl
 from ..._communicator import Communicator
 from ..._enums import Method, Result
 from ..._errors import PCCLError
+from ..._pccl import Setup, StepReport
 from ..._tensors import view
 from .._base._streams import Streams
 from .._model import Model
@@ -35,12 +36,8 @@ from ._transfer import Room, State, for_library
 _EVENTS, _SENT, _RECEIVED = 0, 5, 6
 """Places in the library's status."""
 _SNAPSHOT_ATTEMPTS = 8
-_TOLD_TO_ALL = (
-    *("set_run_steps", "share_epochs", "scale_rate", "set_driver", "start_at", "stop_for", "note_saved", "note_finished"),
-    *("set_inner_memory", "set_data_weight", "set_steady_rate", "set_directory", "divide_accumulation"),
-)
-_ASKED_AFTER_CALLS = "phase", "run_record", "take_attachment", "is_run_stopped", "outcome"
-"""Each holder has the first part's answers until the next call."""
+_OF_LAST_CALL = "record", "outcome", "is_stopped"
+"""Every holder has these fields of the run from the first part. Only the first holder knows the master's news."""
 _Facts = dict[str, Any]
 
 
@@ -65,7 +62,8 @@ class Recut:
         self._crew, self._is_due, self._is_closed = Crew(cut.parts), True, False
         weakref.finalize(self, self._crew.end)
         self._parts: list[_Part] = []
-        self._deferred: list[tuple[str, tuple[float, ...]]] = []
+        self._deferred: list[StepReport] = []
+        """The next call passes these reports on, which spares the parts' threads a turn."""
         self._departure_room: Room | None = None
 
         def open_parts() -> None:
@@ -77,7 +75,7 @@ class Recut:
                     own["state_file"] = f"{settings['state_file']}.part{number}of{cut.parts}"
                 part = part_of(model, cut, number, holders, by_ranges=method == Method.AUTO_DILOCO)
                 self._parts.append(_Part(part, holders, Communicator(**arguments) if number else communicator, method, own))
-                self._parts[-1].library.take_seat(island, cut.parts, cut.text)
+                self._parts[-1].library.set_up(Setup(island=_pccl.IslandPlace(island=island, parts=cut.parts, cut=cut.text)))
 
         holders.together("join", open_parts)
         self._call("join", lambda _: None, uses_tensors=False)
@@ -101,17 +99,19 @@ class Recut:
 
         def of_part(part: _Part) -> tuple[Any, _Facts]:
             library = part.library
-            for function, values in deferred:
-                getattr(library, function)(*values)
+            for report in deferred:
+                library.report(report)
             result = call(library)
             if thawed := library.take_thawed():
                 part.model.arrange(thawed)
-            status: Any = result if name in ("step", "end_round", "finish") else library.status()
+            status: Any = result if name in ("step", "finish") else library.status()
             if uses_tensors:
                 part.model.put(bool(status[_EVENTS] & _pccl.trainer_events["state_received"]))
             part.copies.tend_frozen()
             facts = {"status": status, "thawed": thawed, "has_departure": "whole" in part.departure.opaque}
-            return result, facts | {name: getattr(library, name)() for name in _ASKED_AFTER_CALLS}
+            run = library.run_facts()
+            facts |= {"phase": library.phase(), "attachment": library.take_attachment()}
+            return result, facts | {"run": {name: run[name] for name in _OF_LAST_CALL}}
 
         def work() -> tuple[Any, _Facts]:
             if uses_tensors:  # before any part writes, because several can have the same region
@@ -123,7 +123,7 @@ class Recut:
             result, facts = self._holders.together(name, work)
         except PCCLError:
             if name != "join":
-                self._facts["phase"] = max(self._facts["phase"], 2)  # failed
+                self._facts["phase"] = max(self._facts["phase"], _pccl.Phase.FAILED)
             raise
         self._facts: _Facts = facts
         if facts["has_departure"] and self._departure_room:
@@ -144,9 +144,6 @@ class Recut:
     def join(self, limit: float | None) -> None:
         self._call("join", lambda library: library.join(limit))
 
-    def news(self) -> tuple[int, bool, bool, int]:
-        return self._parts[0].library.news() if self._parts else (0, True, False, 0)
-
     def confirm_end(self) -> bool:
         return all(self._each(lambda part: part.library.confirm_end()))
 
@@ -159,7 +156,7 @@ class Recut:
         self._facts["status"] = tuple(status)
 
     def cut_of_run(self) -> str:
-        return str(self._holders.together("join", lambda: max(part.library.cut_of_run() for part in self._parts)))
+        return str(self._holders.together("join", lambda: max(part.library.run_facts()["cut"] for part in self._parts)))
 
     def take_final_model(self, count: int) -> None:
         self._call("join", lambda library: library.take_final_model(count), uses_tensors=False)
@@ -168,17 +165,13 @@ class Recut:
         self._is_due = self._holders.together("step", lambda: any(self._each(lambda part: part.library.is_due(limit))))
         return bool(self._is_due)
 
-    def step(self, limit: float | None) -> tuple[Any, ...]:
-        self._call("step", lambda library: library.step(limit), self._is_due)
-        return tuple(self.status())
-
-    def end_round(self, limit: float | None) -> tuple[Any, ...]:
-        self._call("end_round", lambda library: library.end_round(limit))
-        return tuple(self.status())
+    def step(self, limit: float | None, ends_round: bool) -> tuple[Any, ...]:
+        self._call("step", lambda library: library.step(limit, ends_round), ends_round or self._is_due)
+        return self.status()
 
     def finish(self, limit: float | None, last_round: bool) -> tuple[Any, ...]:
         self._call("finish", lambda library: library.finish(limit, last_round))
-        return tuple(self.status())
+        return self.status()
 
     def synchronize(self, attachment: bytes, limit: float | None) -> None:
         self._call("synchronize", lambda library: library.synchronize(attachment, limit))
@@ -204,10 +197,10 @@ class Recut:
 
     # ---- The state, in the holders' own shards
 
-    def load_state(self, state: State, record: tuple[int, int, int, int]) -> None:
+    def load_state(self, state: State, record: Setup) -> None:
         def load(number: int, own: State) -> None:
             own.load_into(library := self._parts[number].library)
-            library.set_run_record(*record)
+            library.set_up(record)
 
         _transfer.gather(self._holders, self._model, state, [part.model for part in self._parts], load)
         self._call("join", lambda _: None, uses_tensors=False)
@@ -255,7 +248,7 @@ class Recut:
         self._holders.meet("read the outer state")
         self._scatter(room, take)
 
-    def save(self, file: str, exact: bool, epochs: list[int]) -> None:
+    def save(self, file: str, exact: bool, epochs: _pccl.Epochs | None) -> None:
         """Writes the file that this process would write with a part of its own."""
         if not exact:
             self.keep_held_steps()
@@ -263,38 +256,46 @@ class Recut:
         own = model_with(self._model, self._holders.boxes[self._holders.rank], None, by_ranges=False)
         with Communicator(**self._communicator._arguments) as unconnected:
             library = open_library(own, unconnected._communicator, self._method, self._settings)
-            if epochs:
-                library.share_epochs(epochs)
+            library.set_up(Setup(epochs=epochs))
             state.load_into(library)
-            _, name, length, _, _, run_state, rollbacks = self.run_record()
-            library.set_run_record(name, length, run_state, rollbacks)
+            record = self._facts["run"]["record"]
+            loaded = _pccl.LoadedRecord(**{name: record[name] for name in ("name", "length", "state", "rollbacks")})
+            library.set_up(Setup(record=loaded))
             library.save(file, exact)
-        if not self.closed and self.phase() == 1 and self._departure_room is None:
-            self.note_saved(self.run_record()[4], "")
+        if not self.closed and self.phase() is _pccl.Phase.TRAINING and self._departure_room is None:
+            self.report(StepReport(saved_step=record["step"]))
 
     # ---- Calls that concern one process
 
-    def __getattr__(self, name: str) -> Callable[..., Any]:
-        if name in ("status", *_ASKED_AFTER_CALLS):
-            return lambda: self._facts[name]
-        if name not in _TOLD_TO_ALL:
-            raise AttributeError(name)
-        return lambda *arguments: self._each(lambda part: getattr(part.library, name)(*arguments))
+    def set_up(self, setup: Setup) -> None:
+        self._each(lambda part: part.library.set_up(setup))
+
+    def report(self, report: StepReport) -> None:
+        """An operator can be waiting for the report of a save, and no further call need follow that."""
+        if report.saved_step is None:
+            self._deferred.append(report)
+        else:
+            self._each(lambda part: part.library.report(report))
+
+    def run_facts(self) -> _Facts:
+        news = self._parts[0].library.run_facts() if self._parts else {}
+        of_last_call: _Facts = self._facts["run"]
+        return news | of_last_call
+
+    def status(self) -> tuple[Any, ...]:
+        return tuple(self._facts["status"])
+
+    def phase(self) -> _pccl.Phase:
+        return _pccl.Phase(self._facts["phase"])
+
+    def take_attachment(self) -> bytes:
+        return bytes(self._facts["attachment"])
+
+    def note_finished(self) -> None:
+        self._each(lambda part: part.library.note_finished())
 
     def relocate(self, *_: object) -> None:
         """The parts have memory of their own."""
-
-    def add_weight(self, weight: float, unit: int) -> None:
-        self._deferred.append(("add_weight", (weight, unit)))
-
-    def set_update_time(self, seconds: float) -> None:
-        self._deferred.append(("set_update_time", (seconds,)))
-
-    def describe_steps(self, fewest_batches: int, is_adaptive: bool) -> None:
-        self._deferred.append(("describe_steps", (fewest_batches, is_adaptive)))
-
-    def add_cost(self, seconds: float) -> None:
-        self._deferred.append(("add_cost", (seconds,)))
 
     def set_program(self, _: object, record: Any, stream: int | None, has_further: Any) -> None:
         for part in self._parts:

@@ -12,26 +12,18 @@ from typing import Any
 
 import torch
 
-from ..._arguments import integer, shown
+from ..._pccl import Setup, StepReport, StepTraits
 from ..._serving import _tell
 from .._base._torch_private import is_flat_fsdp
 from .._model import local_part
+from .._state._optimizer_kinds import is_adaptive
 from .._training._role import Role
 from ._clipping import Clipping
+from ._options import MOST_BATCHES, Options
 from ._update_time import UpdateTime
 from ._whole_step import WholeStep
 
-MOST_BATCHES = 65535
 DEEPSPEED = "DeepSpeed's engine counts the batches of a step itself"
-
-
-def batches_of(accumulation: Any) -> int:
-    """Checks the argument of `Participant`."""
-    if hasattr(accumulation, "sync_gradients"):
-        return integer(accumulation.gradient_accumulation_steps, "gradient_accumulation_steps", 1, MOST_BATCHES)
-    if not hasattr(type(accumulation), "__index__"):
-        raise TypeError(f"invalid argument: accumulation is {shown(accumulation)}. Pass a number of batches, or an Accelerator")
-    return integer(accumulation, "accumulation", 1, MOST_BATCHES)
 
 
 def obstacle_in(accumulation: Any, model: Any) -> str | None:
@@ -41,11 +33,11 @@ def obstacle_in(accumulation: Any, model: Any) -> str | None:
 
 
 class Accumulation:
-    def __init__(self, role: Role, wants_division: bool, obstacle: str | None, is_adaptive: bool) -> None:
+    def __init__(self, role: Role, options: Options) -> None:
         self._role = role
-        self._wants_division = wants_division
-        self._obstacle = obstacle
-        self._is_adaptive = is_adaptive
+        self._wants_division = options.divide_accumulation
+        self._obstacle = None if options.scales_rate else "scale_lr leaves its optimizer alone"
+        self._is_adaptive = all(map(is_adaptive, options.optimizers))
         self.stated = 0
         """The batches of a step on one machine. 0: the program has not stated them."""
         self.planned = 1
@@ -78,15 +70,15 @@ class Accumulation:
         self.stated = self.planned = self.size = batches
         self._obstacle = obstacle or self._obstacle or (f"it is above {MOST_BATCHES}" if batches > MOST_BATCHES else None)
         if self._wants_division and not self._obstacle and batches > 1:
-            self._role.divide_accumulation(batches)
-            self._role.describe_steps(fewest, self._is_adaptive)
+            traits = StepTraits(fewest_batches=fewest, is_adaptive=self._is_adaptive)
+            self._role.set_up(Setup(accumulation=batches, step_traits=traits))
             self.timer = UpdateTime(local_part(self._role.model.trained[0].tensor).device)
 
     def keep(self, reason: str) -> None:
         """The program has done something that a divided step would change. It gets whole steps from the run's next plan on."""
         if self.timer and not self._obstacle:
             self._obstacle = reason
-            self._role.describe_steps(self.stated, self._is_adaptive)
+            self._role.set_up(Setup(step_traits=StepTraits(fewest_batches=self.stated, is_adaptive=self._is_adaptive)))
             _tell(self._keeping_text())
 
     def _keeping_text(self) -> str:
@@ -153,7 +145,7 @@ class Accumulation:
         self.ends_step = True
         self.whole.end_step(was_divided=self.divisor > 1)
         if self.timer:
-            self._role.set_update_time(self.timer.end())
+            self._role.report(StepReport(update_s=self.timer.end()))
         if self._has_unread_size and self.size != self.stated:
             self._has_unread_size = False
             warnings.warn(

@@ -20,7 +20,7 @@ from .._directory._save_schedule import Stay, plan_end
 from .._directory._saver import Saver
 from .._masters import layers_of
 from .._model import local_part
-from .._state._program_state import Scope
+from .._state._program_state import Directory, Scope
 from .._training._record import Driver
 from .._training._status import TrainerStatus
 from . import _random
@@ -28,6 +28,7 @@ from ._data_order import length_of, restores_place
 from ._keeper import Ending, Keeper
 from ._life import Departure, Event, Phase
 from ._loop_state import Loop
+from ._options import Options
 from ._parts import Parts
 from ._repetition import departure_by
 
@@ -37,9 +38,8 @@ _HOLD_UP_S = 2.0
 class Autosave(Keeper):
     driver = Driver.DIRECTORY
 
-    def __init__(
-        self, loop: Loop, parts: Parts, entry: object, url: str, exports: bool | None, warmup_steps: int, budget: Budget
-    ) -> None:
+    def __init__(self, loop: Loop, parts: Parts, entry: object, options: Options, budget: Budget) -> None:
+        assert options.checkpoint_dir
         self._loop: Loop = weakref.proxy(loop)
         self._method, self._role, self._data, self._optimizers = parts.method, parts.method._role, parts.data, parts.optimizers
         role, me = self._role, weakref.proxy(self)
@@ -49,11 +49,11 @@ class Autosave(Keeper):
             if restores_place(loader):
                 role.program.add(f"loader{number}", Scope.OBJECT, loader.state_dict, loader.load_state_dict)
         objects = Objects(module, parts.optimizers, parts.schedulers, role.program)
-        self.saver = Saver(url, role, entry, objects, lambda: me._parts(), exports, budget)
+        self.saver = Saver(options.checkpoint_dir, role, entry, objects, lambda: me._parts(), options.export_each_save, budget)
         self._unwritable = "", False
         role.program.add("can save", Scope.RUN, lambda: not me._unwritable[1])
         role.program.add("rolled back to", Scope.RUN, lambda: me.saver.catalogue.claim.kept[:1])
-        role.use_directory(lambda *own: me.saver.resumer.has_further(*own), lambda: me._load_further())
+        role.program.directory = Directory(lambda *own: me.saver.resumer.has_further(*own), lambda: me._load_further())
         self.saver.unit = "sample" if parts.shared else "step"
         self._hooks: list[Any] = []
         self._weights: list[torch.Tensor] = []
@@ -62,7 +62,7 @@ class Autosave(Keeper):
         self._position = (0, 0)
         """In the data, after the last step."""
         self._loaded: Checkpoint | None = None
-        self._warmup_steps = warmup_steps
+        self._warmup_steps = options.warmup_steps
         self._rescue: Literal["possible", "running", "over"] = "possible"
 
     def take_failure(self) -> str | None:
@@ -133,14 +133,14 @@ class Autosave(Keeper):
         if not loaded or aim != [loaded.folder] or list(received.get("rolled back to", ())) == aim:
             return
         count = self._method.status.inner_steps
-        if count > loaded.position.count and self._role.record.lineage == loaded.lineage and self.saver.team.rank == 0:
+        if count > loaded.position.count and self._role.run.record.lineage == loaded.lineage and self.saver.team.rank == 0:
             _tell(
                 f"{self.saver.url} was rolled back to {self.saver.unit} {loaded.position.count}, but the run has had that many "
                 f"roll-backs already, and continues at {self.saver.unit} {count}. To go back further, repeat the roll-back"
             )
 
     def look_for_end(self) -> None:
-        loop, saver, final = self._loop, self.saver, self._loaded if self._role.is_local else None
+        loop, saver, final = self._loop, self.saver, self._loaded if self._role.context.is_local else None
         if any(saver.team.each(lambda: self._method.status.left)):
             final, _ = saver.resumer.load_final_model(loop.length) or (None, None)
         saver.resumer.release()
@@ -239,14 +239,14 @@ class Autosave(Keeper):
         loop, saver, status = self._loop, self.saver, self._method.status
         length = self._loaded.head["record"]["length"] if self._loaded else 0
         has_worked = saver.steps_made or saver.has_repeated or loop.life.repeats  # it can stop early in a repeated validation
-        end = plan_end(self._role.outcome, Stay(bool(has_worked), loop.position.count >= max(length, 1), ending.is_shorter))
+        end = plan_end(self._role.run.outcome, Stay(bool(has_worked), loop.position.count >= max(length, 1), ending.is_shorter))
         stage = Stage.FINISHED if end.save == "final" else Stage.ENDED
 
         def make_way(only_if_saved: bool) -> None:
             """For members that train on."""
             if loop.life.in_run and not end.is_owed:
                 is_done = all(saver.team.each(lambda: saver.is_done_within(_HOLD_UP_S, only_if_saved)))
-                if not is_done and saver.team.first(lambda: self._role.news()[1]):
+                if not is_done and saver.team.first(lambda: self._role.run.has_trainers):
                     ending.close()
 
         try:
@@ -255,17 +255,18 @@ class Autosave(Keeper):
             writes = not end.is_visitor
             if end.is_behind and saver.team.size == 1 and writes:
                 saver.is_done_within(float("inf"))  # with more steps, its checkpoint would replace the final model
-                writes = not saver.resumer.find_final(loop.length, self._role.record.rollbacks)
+                writes = not saver.resumer.find_final(loop.length, self._role.run.record.rollbacks)
             make_way(only_if_saved=False)
             write = saver.take_last(status, stage, True, end.is_owed) if writes else None
             with saver.cancelled_by_errors():
                 saver.begin_last(write, is_orderly=True)
                 make_way(only_if_saved=True)
-                saver.end(write, lambda: end.is_needed(self._role.news()[2]))
+                saver.end(write, lambda: end.is_needed(self._role.run.is_finished))
             is_whole = saver.await_team()
             is_present = isinstance(saver.error and saver.error.__cause__, FileExistsError)
-            if saver.failure and saver.team.rank == 0 and not end.is_harmless(status.left, is_present, self._role.news()[2]):
-                note_unsaved(saver.url, saver.failure)
+            failure = saver.failure if saver.team.rank == 0 else None
+            if failure and not end.is_harmless(status.left, is_present, self._role.run.is_finished):
+                note_unsaved(saver.url, failure)
             if is_whole:
                 self._confirm_end(stage is Stage.FINISHED, has_saved=write is not None)
         finally:
@@ -277,7 +278,7 @@ class Autosave(Keeper):
         loop, saver = self._loop, self.saver
 
         def look() -> tuple[bool, bool]:
-            is_refuted = is_final and loop.life.in_run and not self._role.library.confirm_end()
+            is_refuted = is_final and loop.life.in_run and not self._role.confirm_end()
             return is_refuted, is_final and has_saved and not saver.error and saver.finds_other_end()
 
         is_refuted, has_other = map(any, zip(*saver.team.each(look), strict=True))

@@ -38,7 +38,7 @@ def load(role: Role, saved: dict[str, str | None]) -> None:
             mirror.put()
         if mirror.name in saved and not mirror.tensor.requires_grad and not mirror.dormant:
             mirror.lie_dormant()
-            role.library.relocate(mirror.key, mirror.library_view())
+            role.relocate(mirror)
         if values:
             mirror.local.copy_(
                 torch.frombuffer(bytearray(base64.b64decode(values)), dtype=torch.float32).view(mirror.local.shape)

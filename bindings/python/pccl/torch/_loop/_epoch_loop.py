@@ -16,8 +16,7 @@ from .._directory._snapshot import set_aside
 from .._model import local_part
 from .._state._program_state import Scope
 from .._trainer import TrainerStatus
-from .._training._record import Position, StopCause, WeightUnit
-from .._training._role import Phase
+from .._training._record import Phase, Position, StopCause, WeightUnit
 from ._data_check import change_since, describe_data, difference, hash_of
 from ._life import Event, Place
 from ._loop_state import Loop
@@ -283,7 +282,8 @@ class EpochLoop(Loop):
 
     def _weigh_step(self) -> tuple[float, WeightUnit]:
         self._shared.note_rates(self._pacer.groups(), self._steps)
-        self._role.note_rates(self._rates.has_jumped, self._rates.for_sgd)
+        self._role.caution.has_rate_jumped = self._rates.has_jumped
+        self._role.caution.for_sgd = self._rates.for_sgd
         return self._shared.note_step(), WeightUnit.SAMPLES
 
     def _after_step(self, status: TrainerStatus) -> tuple[TrainerStatus, int]:

@@ -57,9 +57,9 @@ class FinalModel:
     def _tensors(self) -> list[tuple[str | None, torch.Tensor]]:
         """The copies of a schedule-free optimizer have no names."""
         model = self._role.model
-        names = {one.name for one in model.trained} | model.thawing.keys() | self._role.restored
+        names = {one.name for one in model.trained} | model.thawing.keys() | model.restored
         named = [(one.name, local_part(one.tensor)) for one in model.catalogue if one.name in names]
-        return [*named, *((None, one) for one in self._role.iterates.copies())]
+        return [*named, *((None, one) for one in self._role.context.iterates.copies())]
 
     def describe(self) -> str:
         return json.dumps([(name, str(one.dtype), one.shape) for name, one in self._tensors()])
@@ -95,10 +95,10 @@ class FinalModel:
             if mirror.name in self._kept:
                 local_part(mirror.tensor).copy_(self._kept[mirror.name])
         if self._kept:
-            for tensor, values in zip(self._role.iterates.copies(), self._iterates, strict=False):
+            for tensor, values in zip(self._role.context.iterates.copies(), self._iterates, strict=False):
                 tensor.copy_(values)
-            self._role.note_restored(self._kept)
-            self._role._masters.tell()
+            self._role.model.restored = frozenset(self._kept)
+            self._role.context.masters.tell()
         self.forget()
 
     def forget(self) -> None:
@@ -133,10 +133,10 @@ class FinalModel:
 
     def _fetched(self) -> Model:
         self._role.model.reshard()
-        self._role._fetch()
+        self._role.fetch()
         return self._role.model
 
     def _add(self, mirrors: list[Mirror]) -> None:
         self._kept |= {mirror.name: mirror.local.to("cpu", copy=True) for mirror in mirrors}
         if self._kept and not self._iterates:  # a program can load its optimizer last
-            self._iterates = [one.to("cpu", copy=True) for one in self._role.iterates.copies()]
+            self._iterates = [one.to("cpu", copy=True) for one in self._role.context.iterates.copies()]

@@ -14,6 +14,7 @@ from typing import Any
 
 from ... import _runner
 from ..._errors import PCCLError
+from ..._pccl import Setup, StepReport
 from ..._serving import _tell
 from .._island import Island
 from .._state._changed_frozen import ChangedFrozen
@@ -24,8 +25,7 @@ from .._state._schedule_part import Schedules
 from .._state._step_rates import StepRates
 from .._state._trained import has_own_outside, reset_poisoned_moments
 from .._trainer import TrainerStatus
-from .._training._record import Position, StopCause, WeightUnit
-from .._training._role import Phase
+from .._training._record import Phase, Position, StopCause, WeightUnit
 from . import _dormant
 from ._keeper import Ending, Keeper
 from ._life import Event, Life
@@ -86,7 +86,8 @@ class Loop:
         program.add("stream", Scope.PEER, lambda: me._data.stream)
         program.add("warm_up", Scope.PEER, lambda: (me._rates.steps, me._rates.done))
         program.add("first_schedule", Scope.PEER, lambda: json.dumps(me._schedules.first))
-        program.add("loss_watch", Scope.PEER, self._role.loss_watch.save, self._role.loss_watch.load)
+        loss_watch = self._role.caution.loss_watch
+        program.add("loss_watch", Scope.PEER, loss_watch.save, loss_watch.load)
         program.add("covers_optimizers", Scope.PEER, lambda: not has_own_outside(model))
         program.add("dormant", Scope.PEER, lambda: [mirror.name for mirror in model.trained if mirror.dormant])
         self._data.add_parts(program)
@@ -256,7 +257,7 @@ class Loop:
     def _offer(self, step: int) -> None:
         loaded, role = self._loaded, self._role
         self._steps = self._scheduled_at = loaded.get("steps", step)
-        role.set_driver(self._keeper.driver)
+        role.set_up(Setup(driver=self._keeper.driver))
         if self._steps and not loaded:
             self._start_at(self._steps)
         if "first_schedule" in loaded:
@@ -266,10 +267,10 @@ class Loop:
         if self._was_finished_by_order:
             self._end_here()
         self._final_model.recognize()
-        for copy, kept in zip(role.iterates.copies(), loaded.get("iterates", []), strict=False):
+        for copy, kept in zip(role.context.iterates.copies(), loaded.get("iterates", []), strict=False):
             copy.copy_(kept)
         role.program.stream = loaded.get("stream")
-        role.set_total_steps(self.length or 0)
+        role.set_up(Setup(run_steps=self.length or 0))
 
     def _start_at(self, step: int) -> None:
         self._method.start_at(step)
@@ -289,7 +290,7 @@ class Loop:
                 "the run does not average the optimizer's parameters outside the module, so they stay this peer's own",
                 stacklevel=4,
             )
-        elif model.outside and not is_own and not self._role.is_local:
+        elif model.outside and not is_own and not self._role.context.is_local:
             _tell(
                 f"the optimizer has {len(model.outside)} parameters outside the module, which are averaged too. "
                 "average_outside=False keeps them this peer's own"
@@ -314,9 +315,9 @@ class Loop:
         self._seek(count, plan)
         self._warn_of_missing()
         # The first steps of the run are as large as a newcomer's, and would be outliers beside smaller ones.
-        young = max(0, warmup_steps - self._steps) if self._role.traits.applies_on_arrival else 0
+        young = max(0, warmup_steps - self._steps) if self._role.context.traits.applies_on_arrival else 0
         self._rates = StepRates(self._optimizers, *self._loaded.get("warm_up", (warmup_steps * plan.warms_up, young)))
-        self._rates.follow(self._role.lr_factor, self._role.momentum_exponent)
+        self._rates.follow(self._role.caution.lr_factor, self._role.caution.momentum_exponent)
 
     def _seek(self, count: int, plan: Plan) -> None:
         if plan.source == "member":
@@ -324,7 +325,7 @@ class Loop:
             if "schedule" in (run := self._received.parts) and self._schedules.load(run["schedule"], run["step"]):
                 self._steps = self._scheduled_at = run["step"]
         self._pacer.jump(self._steps, self._last_scheduled(count))
-        self._pacer.begin(self._total_steps if self._role.traits.skips_in_epochs else None)
+        self._pacer.begin(self._total_steps if self._role.context.traits.skips_in_epochs else None)
         self._steps = count
 
     def _await_work(self) -> None:
@@ -354,7 +355,7 @@ class Loop:
         self.report(Event.UPDATE)
         self._scheduled_at = scheduled_at
         yield
-        self._rates.follow(self._role.lr_factor, self._role.momentum_exponent)
+        self._rates.follow(self._role.caution.lr_factor, self._role.caution.momentum_exponent)
         self._repair_optimizers(status := self._method.status)
         if status.rejoined and (self._registered.shared or (self._stepping and self._stepping.best)):
             self._take_introduction()
@@ -379,8 +380,8 @@ class Loop:
         self._final_model.forget()
         self._pacer.note_step(self._span, self._due)
         self._warn_of_missing()
-        if self._role.traits.counts_samples and ((weight := self._weigh_step())[0] or samples):
-            self._role.weigh_step(*((float(samples), WeightUnit.SAMPLES) if samples else weight))
+        if self._role.context.traits.counts_samples and ((weight := self._weigh_step())[0] or samples):
+            self._role.program.step_weight = (float(samples), WeightUnit.SAMPLES) if samples else weight
         status, step = self._after_step(self._method.step())
         self._steps += 1
         self._rates.count_step()
@@ -413,7 +414,7 @@ class Loop:
             self._on_end()
 
     def synchronize(self) -> None:
-        if self._life.in_run and self._role.traits.has_full_sync:
+        if self._life.in_run and self._role.context.traits.has_full_sync:
             self._between_steps(lambda: self._role.synchronize(None))
             if self._life.in_run:
                 self._keeper.before_validation()
@@ -432,7 +433,7 @@ class Loop:
                 self._data.report_unread()
                 role.program.patience_s = _WAIT_AT_END_S
             if (cause := StopCause.EARLY_STOP if is_early_stop else self._life.stop_cause) is not None and not self.done:
-                role.library.stop_for(cause)
+                role.report(StepReport(stop_cause=cause))
             self._scheduled_at = self._steps
             with self._method._staying():
                 self._method.finish(last_round=True)
@@ -443,13 +444,13 @@ class Loop:
         if self._life.in_run:
             cause = sys.exc_info()[1]
             is_chosen = cause is None or (isinstance(cause, SystemExit) and not cause.code)
-            if is_chosen and not self._role.is_local and self.position.count < (self.length or 0):
+            if is_chosen and not self._role.context.is_local and self.position.count < (self.length or 0):
                 _runner.note_left_unfinished()
             self._end(is_orderly=False)
 
     def _end(self, is_orderly: bool) -> None:
         close = functools.partial(self._close, is_orderly)
-        longest = max(self._role.record.length, self._received.parts.get("length") or 0) if is_orderly else 0
+        longest = max(self._role.run.record.length, self._received.parts.get("length") or 0) if is_orderly else 0
         self._keeper.end(Ending(is_orderly, 0 < (self.length or 0) < longest, close))
 
     def _close(self, is_orderly: bool = True) -> None:

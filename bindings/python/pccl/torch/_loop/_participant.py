@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import torch
 
-from ..._arguments import flag, integer, number, optional_path, shown
+from ..._arguments import flag, integer, number, shown
 from ..._communicator import Communicator
 from ..._enums import DeviceType
 from ..._errors import PCCLError
+from ..._pccl import Setup
 from ..._serving import _tell
 from .._base import _launcher, _versions
 from .._base._termination import ignoring_dead_workers, shield_forked_workers, shield_process
@@ -27,13 +28,11 @@ from .._island import Island
 from .._methods import AutoDiLoCo, DiLoCo, Local
 from .._model import Additions, reshard
 from .._state import _trained
-from .._state._optimizer_kinds import is_adaptive
 from .._state._outer_device import outer_state_device
-from .._state._step_rates import can_scale
 from .._trainer import Trainer, TrainerStatus, call_with_additions
 from .._training import _entry
 from .._training._record import StopCause
-from ._accumulation import Accumulation, batches_of, obstacle_in
+from ._accumulation import Accumulation, obstacle_in
 from ._autosave import Autosave
 from ._data_order import length_of
 from ._data_place import DataPlace
@@ -43,20 +42,17 @@ from ._final_model import FinalModel
 from ._life import Event
 from ._loop_state import Framework, Loop
 from ._mean_loss import MeanLoss
+from ._options import Options
 from ._parts import Parts
 from ._peer_state import PeerState
 from ._registered import Registered
-from ._shared_epochs import SharedEpochs, check_epochs, check_scaling
+from ._shared_epochs import SharedEpochs
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
 _Result = TypeVar("_Result")
 _PUBLISH_EVERY_S = 1.0
-
-
-def _listed(things: Any) -> list[Any]:
-    return [] if things is None else list(things) if isinstance(things, list | tuple) else [things]
 
 
 _recommended = functools.partial(DiLoCo, outer_optimizer="auto")
@@ -183,6 +179,7 @@ class Participant:
         _framework: Framework | None = None,
         **settings: Any,
     ) -> None:
+        given = dict(locals())
         if model is None:
             if not isinstance(method, torch.nn.Module):
                 raise TypeError("invalid argument: the model is missing. Call Participant(model) or Participant(method, model)")
@@ -190,88 +187,81 @@ class Participant:
             method = None
         _versions.require("PyTorch", torch.__version__)
         make = check_method(method, flag(different_data, "different_data") or epochs is not None)
-        if different_data and epochs is not None:
-            raise ValueError("invalid argument: sites with different_data cannot share epochs. Give the run a number of steps")
-        if epochs is not None:
-            check_epochs(epochs, total_steps, _listed(loader))
-        if scale_lr is not None and flag(scale_lr, "scale_lr"):
-            check_scaling(epochs, _listed(optimizer))
-        stated = None if accumulation is None else batches_of(accumulation)
-        if stated and (epochs is None or _framework is not None):
-            raise TypeError("invalid argument: accumulation is for a loop of your own with shared epochs. Leave it out")
-        divides = flag(divide_accumulation, "divide_accumulation") and bool(scale_lr)
-        if (directory := optional_path(checkpoint_dir, "checkpoint_dir")) == "":
-            raise ValueError("invalid argument: checkpoint_dir is empty. Pass a path or a URL, or None to save nothing")
-        if directory and _framework is not None:
-            raise TypeError("invalid argument: a callback has no checkpoint_dir. Use the checkpoints of its framework")
-        optimizers, total = _listed(optimizer), None if total_steps is None else integer(total_steps, "total_steps")
-        data = DataPlace(_listed(loader) if epochs is None else [], flag(vary_data, "vary_data"))
-        exports = None if export_each_save is None else flag(export_each_save, "export_each_save")
-        self._warmup_steps = integer(warmup_steps, "warmup_steps")
+        self._loop_options = Options.checked(given, is_of_framework=_framework is not None)
+        data = DataPlace(self._loop_options.loaders if epochs is None else [], self._loop_options.vary_data)
         reshard(model)
-        self._framework = framework = _framework or Framework()
+        self._framework = _framework or Framework()
         _launcher.has_participant |= _framework is None
         _launcher.write("attached")
         shield_forked_workers()
-        self._outside = _trained.outside(model, optimizers) if flag(average_outside, "average_outside") else []
+        self._outside = _trained.outside(model, self._loop_options.optimizers) if self._loop_options.average_outside else []
         self._expects_unfreezing = "share_frozen" not in settings
         self._entry = None if make is Local else _entry.way_in(model, master, communicator, island)
+        budget = self._reserve_memory(model, settings, has_outer_state=make is not Local)
         way: dict[str, Any] = {"island" if isinstance(self._entry, Island) else "communicator": self._entry}
-        outer_device = outer_state_device(settings.get("outer_state_device"), _trained.of_program(model, optimizers))
-        is_elsewhere = settings.get("state_file") or outer_device != DeviceType.CPU
-        self._budget = Budget(growth_of(model, optimizers, has_outer=make is not Local and not is_elsewhere))
-        self._budget.await_room()
-        self.method: Trainer = _make_trainer(make, model, self._additions(model, optimizers), way | settings)
+        self.method: Trainer = _make_trainer(make, model, self._additions(model), way | settings)
         """The method's trainer."""
-        self.method._masters.optimizers += optimizers
+        self.method._masters.optimizers += self._loop_options.optimizers
         if self._entry is not None:
             shield_process()
         self._role = self.method._role
-        self._role.complete_checkpoints()
-        if different_data:
-            self._count_by_data(_listed(loader))
-        self._published_at, self._mean_loss, self._device_losses = -_PUBLISH_EVERY_S, MeanLoss(), DeviceLosses()
-        scales = bool(scale_lr) and sum(map(can_scale, optimizers)) > 0
-        obstacle = None if scales else "scale_lr leaves its optimizer alone"
-        self._division = Accumulation(self._role, divides, obstacle, all(map(is_adaptive, optimizers)))
-        shared = None if epochs is None else self._share(loader, epochs)
-        self._scale_lr = False if epochs is None else scale_lr
-        self._owes_advice = self._role.data_rank()[0] == 0
-        if scales:
-            self._role.scale_rate()
-        if stated and shared:
-            shared.state_accumulation(stated, _listed(scheduler))
-            self._division.state(stated, obstacle_in(accumulation, model))
-            self._division.attach(accumulation, optimizers)
-        registered, final_model = Registered(self._role), FinalModel(self._role)
-        parts = Parts(self.method, optimizers, _listed(scheduler), data, shared, registered, final_model)
+        self._role.model.completes_checkpoints = True
+        if self._loop_options.different_data:
+            self._count_by_data(self._loop_options.loaders)
+        self._published_at = -_PUBLISH_EVERY_S
+        self._mean_loss = MeanLoss()
+        self._device_losses = DeviceLosses()
+        self._division = Accumulation(self._role, self._loop_options)
+        self._owes_advice = self._role.readers.place()[0] == 0
+        self._begin_loop(data, None if epochs is None else self._share(model), budget, owns_island=self._entry is not island)
+
+    def _reserve_memory(self, model: torch.nn.Module, settings: dict[str, Any], has_outer_state: bool) -> Budget:
+        optimizers = self._loop_options.optimizers
+        outer_device = outer_state_device(settings.get("outer_state_device"), _trained.of_program(model, optimizers))
+        is_elsewhere = settings.get("state_file") or outer_device != DeviceType.CPU
+        budget = Budget(growth_of(model, optimizers, has_outer=has_outer_state and not is_elsewhere))
+        budget.await_room()
+        return budget
+
+    def _begin_loop(self, data: DataPlace, shared: SharedEpochs | None, budget: Budget, owns_island: bool) -> None:
+        options = self._loop_options
+        registered = Registered(self._role)
+        parts = Parts(self.method, options.optimizers, options.schedulers, data, shared, registered, FinalModel(self._role))
         self._loop_parts: Parts = parts
-        owns_island, me = self._entry is not island, weakref.proxy(self)
-        self._loop: Loop = (EpochLoop if shared else Loop)(
-            parts, shared.total_steps if shared else total, owns_island, lambda: me.finish()
-        )
+        me = weakref.proxy(self)
+        total_steps = shared.total_steps if shared else options.total_steps
+        self._loop: Loop = (EpochLoop if shared else Loop)(parts, total_steps, owns_island, lambda: me.finish())
         self._state = PeerState(self._loop, parts)
-        self._stops_with_others = framework.shares_early_stop and not isinstance(self._entry, Island)
+        self._stops_with_others = self._framework.shares_early_stop and not isinstance(self._entry, Island)
         self._loop.report(StopCause.HALT if self._stops_with_others else None)
-        self._directory_keeper = (
-            Autosave(self._loop, parts, self._entry, directory, exports, self._warmup_steps, self._budget) if directory else None
-        )
+        self._directory_keeper = Autosave(self._loop, parts, self._entry, options, budget) if options.checkpoint_dir else None
         if self._directory_keeper:
             self._loop.use_keeper(self._directory_keeper)
 
     def _count_by_data(self, loaders: list[Any]) -> None:
-        if not self._role.traits.counts_samples:
+        if not self._role.context.traits.counts_samples:
             raise ValueError(f"invalid argument: {type(self.method).__name__} has no different_data. Use AutoDiLoCo")
         sizes = [length_of(getattr(loader, "dataset", loader)) or 0 for loader in loaders]
-        self._role.count_by_data(sum(sizes) if all(sizes) else 0)
+        # The run refuses a peer whose weights have another unit.
+        unit = "with a data set of known size" if all(sizes) and sizes else "without a data set of known size"
+        self._role.model.options = [f"options: different_data=True, {unit}"]
+        self._role.set_up(Setup(definition=self._role.model.definition(), data_weight=sum(sizes) if all(sizes) and sizes else 1))
 
-    def _share(self, loader: Any, epochs: float) -> SharedEpochs:
-        if not self._role.traits.counts_samples:
+    def _share(self, model: torch.nn.Module) -> SharedEpochs:
+        if not self._role.context.traits.counts_samples:
             raise ValueError(
                 f"invalid argument: {type(self.method).__name__} cannot share epochs. Use AutoDiLoCo, which also trains alone, "
                 "or give the run a number of steps (total_steps, max_steps)"
             )
-        return SharedEpochs(self._role, _listed(loader)[0], epochs, self._division)
+        options = self._loop_options
+        shared = SharedEpochs(self._role, options, self._division)
+        if options.scales_rate:
+            self._role.set_up(Setup(scales_rate=True))
+        if options.stated_batches:
+            shared.state_accumulation(options.stated_batches, options.schedulers)
+            self._division.state(options.stated_batches, obstacle_in(options.accumulation, model))
+            self._division.attach(options.accumulation, options.optimizers)
+        return shared
 
     def register(self, **objects: Any) -> None:
         """Before `join`: checkpoints also have these objects of this peer, such as `scaler=scaler`. Each is a dictionary, or has
@@ -291,7 +281,8 @@ class Participant:
         If no peer has saved the model, and the program does not read this after its block, the process ends with status 1."""
         return self._directory_keeper.take_failure() if self._directory_keeper else None
 
-    def _additions(self, model: torch.nn.Module, optimizers: list[Any]) -> Additions:
+    def _additions(self, model: torch.nn.Module) -> Additions:
+        optimizers = self._loop_options.optimizers
         expected = _trained.expected(model, optimizers, self._framework.unfreezes) if self._expects_unfreezing else []
         return Additions(self._outside, expected)
 
@@ -303,7 +294,7 @@ class Participant:
                 f"invalid argument: batches_per_step is {batches_per_step}, and accumulation is {stated}. Leave it out"
             )
         try:
-            self._loop.join(step, batches_per_step, self._warmup_steps)
+            self._loop.join(step, batches_per_step, self._loop_options.warmup_steps)
         except BaseException:
             self.leave()
             raise
@@ -313,7 +304,7 @@ class Participant:
         self._loop_parts.registered.warn_of_risks((shared := self._loop_parts.shared) is not None)
         if shared and (advice := self._division.advice(shared.per_step)):
             _tell(advice)
-        if self._scale_lr is None:
+        if self._loop_options.scale_lr is None:
             _tell(
                 "each peer makes only a part of one machine's steps, so the model can end worse. Pass scale_lr=True, or "
                 "scale_lr=False if the program has raised its learning rate for that itself"
@@ -336,7 +327,7 @@ class Participant:
             raise RuntimeError("this participant cannot step: it is not in a run. Call join first, or make a new participant")
 
         def watch(status: TrainerStatus) -> None:
-            if self._role.traits.applies_on_arrival:
+            if self._role.context.traits.applies_on_arrival:
                 losses[:] = self._device_losses.exchange(loss, status.outer_step)
             for one in losses:
                 self._watch(None if callable(one) else one, status)
@@ -347,8 +338,8 @@ class Participant:
         if status.world_size > 1 and self._owes_advice:
             self._owes_advice = False
             self._advise()
-        ends_round = status.outer_step and not self._role.traits.applies_on_arrival
-        is_stopped = self._stops_with_others and status.outer_step and self._role.library.is_run_stopped()
+        ends_round = status.outer_step and not self._role.context.traits.applies_on_arrival
+        is_stopped = self._stops_with_others and status.outer_step and self._role.run.is_stopped
         if status.left or status.run_finished:
             self.finish()
         elif is_stopped:
@@ -365,7 +356,7 @@ class Participant:
     def _stop_with_peer(self, status: TrainerStatus) -> TrainerStatus:
         """The framework will return as after its last step, so the program must learn that it has made fewer."""
         if is_early := not self.done:
-            self._role.note_stop_by_peer()
+            self.method._is_stopped_by_peer = True
         self.finish()
         if is_early:
             warnings.warn(
@@ -377,10 +368,11 @@ class Participant:
         return replace(status, stopped_by_peer=is_early)
 
     def _watch(self, loss: Any, status: TrainerStatus) -> None:
-        setup, is_common = self._role._setup, status.world_size > 1 and self._role.traits.has_common_model
-        if loss is not None and setup.is_auto and setup.communicator and is_common:
+        context = self._role.context
+        is_common = status.world_size > 1 and context.traits.has_common_model
+        if loss is not None and context.is_auto and context.communicator and is_common:
             rates = (group.get("lr") for one in self._loop_parts.optimizers for group in getattr(one, "param_groups", ()))
-            self._role.loss_watch.add(loss, next((rate for rate in rates if rate is not None), 0), status.world_size)
+            self._role.caution.loss_watch.add(loss, next((rate for rate in rates if rate is not None), 0), status.world_size)
 
     def clip_grad_norm_(self, parameters: Any, max_norm: float, norm_type: float = 2.0, **options: Any) -> torch.Tensor:
         """Call this instead of `torch.nn.utils.clip_grad_norm_`, whose arguments it has, if the run can divide `accumulation`.
@@ -406,7 +398,7 @@ class Participant:
             with contextlib.suppress(PCCLError):  # the next step notices a lost master
                 self.method.communicator.publish(**{name: (value := float(value.detach() if torch.is_tensor(value) else value))})
                 if name == "loss":
-                    self._role.note_loss(value)
+                    self._role.program.loss = value
 
     @property
     def status(self) -> TrainerStatus:
@@ -420,7 +412,7 @@ class Participant:
     def metrics(self) -> dict[str, float]:
         """The numbers for a program's log."""
         status = self.status
-        names = ("epoch", "samples_per_s", "time_left_s", *["lr_factor"] * bool(self._scale_lr))
+        names = ("epoch", "samples_per_s", "time_left_s", *["lr_factor"] * bool(self._loop_options.scale_lr))
         metrics = {
             "pccl/world_size": status.world_size,
             "pccl/outer_step": status.outer_steps,
@@ -494,5 +486,5 @@ def loop_of(peer: Participant, framework: Framework) -> tuple[Loop, Parts]:
     """For a callback. Its subclass can have made the participant without the argument `_framework`."""
     if framework.unfreezes and not peer._framework.unfreezes and (model := peer._role.model.root) is not None:
         peer._framework = framework
-        peer._role.include(peer._additions(model, peer._loop_parts.optimizers))
+        peer._role.include(peer._additions(model))
     return peer._loop, peer._loop_parts

@@ -13,8 +13,7 @@ from typing import Any
 from .._state import _dcp
 from .._state._program_state import Scope
 from .._state._trained import has_own_outside
-from .._training._record import RunRecord, RunState
-from .._training._role import Phase
+from .._training._record import Phase, RunRecord, RunState
 from ._loop_state import Loop
 from ._parts import Parts
 from ._restore import count_of
@@ -50,7 +49,7 @@ class PeerState:
         return state | {"orders": tuple(state["orders"]), "run": self._run(), "objects": (self._registered.save(),)}
 
     def _run(self) -> dict[str, Any]:
-        record = self._role.record
+        record = self._role.run.record
         return {"record": {name: int(value) for name, value in dataclasses.asdict(record).items()}} if record.lineage else {}
 
     def _own_values(self, stored: set[str]) -> Iterable[str]:
@@ -68,7 +67,7 @@ class PeerState:
         position = count_of(state, self._shares_epochs)
         # Release 2.2.0 gave frozen tensors an outer state, with the values that they had at first.
         dormant = set(state.get("dormant", self._role.model.expected if state.get("covers_optimizers") else ()))
-        self._role.keep_dormant(dormant)
+        self._role.model.dormant_in_checkpoint = frozenset(dormant)
         self._loaded_run = run = dict(state.get("run", {}))
         was_finished = (loop.length or 0) <= run.get("finished_for", -1)
         self._final.forget()
@@ -77,7 +76,7 @@ class PeerState:
         self._method.load_state_dict(state["method"])
         if record := run.get("record"):
             fields = {field.name: record[field.name] for field in dataclasses.fields(RunRecord) if field.name in record}
-            self._role.set_record(RunRecord(**fields | {"state": RunState(record["state"])}))
+            self._role.set_up(RunRecord(**fields | {"state": RunState(record["state"])}).as_setup())
         if has_own_outside(self._role.model):
             warnings.warn(
                 "the checkpoint has an outer state only for the trained parameters of the module, so the optimizer's other "
@@ -100,9 +99,9 @@ class PeerState:
     def before_finish(self, keeps: bool, save: Callable[[], dict[str, Any]]) -> None:
         if (island := self._method._island) is not None and island.replicas > 1:
             self._final.share(island)
-        if keeps or self._final or (self._method.status.run_finished and not self._role.directory):
+        if keeps or self._final or (self._method.status.run_finished and not self._role.program.directory):
             # The optimizer's own checkpoint will have its copies as they are after the average.
-            self._kept = save() | {"iterates": [one.clone() for one in self._role.iterates.copies()]}
+            self._kept = save() | {"iterates": [one.clone() for one in self._role.context.iterates.copies()]}
 
     def after_finish(self) -> None:
         loop = self._loop

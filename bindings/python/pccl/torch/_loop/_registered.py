@@ -21,7 +21,8 @@ from .._base._torch_private import offset_of_shard
 from .._model import Model, local_part
 from .._state._encoding import Aside, decode, drop_unsaved, encode, refuse_unsent
 from .._state._program_state import Scope
-from .._training._role import Phase, Role
+from .._training._record import Phase
+from .._training._role import Role
 
 _MOST_IN_RECORD = 1 << 18
 """Elements of an object."""

@@ -57,14 +57,14 @@ class Repetition:
         (model := self._role.model).reshard()
         model.refresh()
         parameters = model.trained + [one for one in model.given if one.name in self._frozen]
-        return [local_part(one.tensor) for one in parameters] + model.persistent_buffers() + self._role.iterates.copies()
+        return [local_part(one.tensor) for one in parameters] + model.persistent_buffers() + self._role.context.iterates.copies()
 
     def undo(self) -> None:
         for tensor, values in zip(self._tensors(), self._values, strict=False):
             tensor.copy_(values)
         for mirror in self._role.model.trained:
             mirror.tensor.grad = None
-        self._role._masters.tell()
+        self._role.context.masters.tell()
         self._registered.load(self._objects)
         self._objects = {}
 

@@ -6,63 +6,55 @@ The library's *position* counts the places of the run. The *step* is the one at 
 from __future__ import annotations
 
 import collections
+import contextlib
 import itertools
 import math
 import warnings
 from collections.abc import Callable, Iterator, Sequence
-from numbers import Real
 from typing import Any
 
-from ..._arguments import shown
-from .._base._launcher import of_sharing
+from ..._errors import PCCLError
+from ..._pccl import Epochs, Setup, StepReport
 from .._state._schedule import has_length
 from .._training._role import Role
 from .._training._status import TrainerStatus
 from ._accumulation import Accumulation
 from ._data_check import difference
 from ._epoch_order import EpochOrder
+from ._options import Options
 from ._prefetch import Prefetcher
 from ._wrapped_loader import WrappedLoader
 
 
-def check_epochs(epochs: Any, total_steps: int | None, loaders: list[Any]) -> None:
-    if isinstance(epochs, bool) or not isinstance(epochs, Real):
-        raise TypeError(f"invalid argument: epochs is {shown(epochs)}. Pass a number")
-    if not 0 < float(epochs) < 2**40:
-        raise ValueError(f"invalid argument: epochs is {epochs}. Pass a positive number below 2^40")
-    if total_steps is not None:
-        raise TypeError("invalid argument: both epochs and total_steps are given. Pass one of them")
-    if len(loaders) != 1:
-        raise of_sharing(
-            TypeError(
-                f"invalid argument: epochs needs one DataLoader, and {len(loaders)} were given. "
-                + ("Combine their data sets, or share no epochs" if loaders else "Pass loader=, or use total_steps")
-            )
-        )
-
-
-def check_scaling(epochs: float | None, optimizers: list[Any]) -> None:
-    if epochs is None:
-        raise ValueError("invalid argument: scale_lr needs shared epochs. Pass epochs= and loader=, or leave scale_lr out")
-    if not optimizers:
-        raise TypeError("invalid argument: scale_lr needs the program's optimizer. Pass optimizer=")
-
-
 def warn_of_count(role: Role, what: str, alone: float, counted: float, remedy: str) -> None:
     warnings.warn(f"this peer counts {counted:.0f} {what}, and its program alone would have {alone:.0f}. {remedy}", stacklevel=2)
-    role.publish(**{f"warning: {what}": counted, f"warning: {what} alone": round(alone)})
+    if (communicator := role.context.communicator) is not None:
+        with contextlib.suppress(PCCLError):  # the next step notices a lost master
+            communicator.publish(f"warning: {what}", counted)
+            communicator.publish(f"warning: {what} alone", round(alone))
 
 
 class SharedEpochs:
-    def __init__(self, role: Role, loader: Any, epochs: float, accumulation: Accumulation) -> None:
-        self._role, self._wrapper, self._epochs, self.accumulation = role, WrappedLoader(loader), epochs, accumulation
+    def __init__(self, role: Role, options: Options, accumulation: Accumulation) -> None:
+        assert options.epochs is not None
+        self._role = role
+        self._wrapper = WrappedLoader(options.loaders[0])
+        self._epochs = options.epochs
+        self.accumulation = accumulation
         self.loader = loader = self._wrapper.inner
-        self._order = order = EpochOrder(loader, *role.data_rank(), role.of_readers)
+        self._order = order = EpochOrder(loader, *role.readers.place(), role.readers.gather)
         self._prefetcher = Prefetcher(loader)
-        self.length = max(1, round(epochs * order.places))
-        role.share_epochs(
-            order.places, self.length, order.per_take, order.own_seed, order.length, order.fingerprint, order.shuffle
+        self.length = max(1, round(options.epochs * order.places))
+        shared = Epochs(
+            samples=order.places,
+            total=self.length,
+            batch=order.per_take,
+            seed=order.own_seed,
+            length=order.length,
+            order=order.fingerprint,
+            shuffle=order.shuffle,
         )
+        role.set_up(Setup(epochs=shared))
         self.position = self.epoch = self.seed = 0
         """`epoch` is the program's, which is behind the position until the program has ended it."""
         self._reached_epoch = 0
@@ -183,7 +175,7 @@ class SharedEpochs:
         if self._sizes[batches] > self._sizes[self.per_step] and not self._is_step_known:
             self.per_step = batches
         self._has_short_step |= 0 < batches < self.per_step and not self._upcoming and not self._is_step_known
-        return samples * self._order.ranks / self._role.data_rank()[1]
+        return samples * self._order.ranks / self._role.readers.place()[1]
 
     def note_rates(self, groups: list[dict[str, Any]], step: int) -> None:
         """At the step after `step`. Only a jump of the rate excuses far longer steps at the beginning of an epoch.
@@ -195,13 +187,13 @@ class SharedEpochs:
         if epoch != self.epoch:
             self._peak_rates = self.epoch, (rates := [float(one or 0) for one in given])
             has_jumped = any(now > 2 * then for now, then in itertools.zip_longest(rates, peaks, fillvalue=0.0))
-            self._role.library.set_steady_rate(bool(rates) and not (peaks and has_jumped))
+            self._role.report(StepReport(has_steady_rate=bool(rates) and not (peaks and has_jumped)))
         elif (step + 1) % self.epoch_steps and all(getattr(one, "is_cpu", True) for one in given):
             peaks[:] = [max(float(now or 0), then) for now, then in itertools.zip_longest(given, peaks, fillvalue=0.0)]
 
     def compare_processes(self, data: dict[str, Any]) -> None:
         """Processes that read all of their data sets get a part of the indices each, so those data sets must be equal."""
-        if self._order.per_take > self._order.per_batch and any(difference(data, one) for one in self._role.of_readers(data)):
+        if self._order.per_take > self._order.per_batch and any(difference(data, one) for one in self._role.readers.gather(data)):
             warnings.warn(
                 f"each of this machine's {self._order.ranks} processes reads only a part of its data set, and their data sets "
                 "differ, so an epoch misses samples. Give each process the whole data set, and a DistributedSampler",
@@ -234,7 +226,7 @@ class SharedEpochs:
         if self.is_length_estimated and length > self.length:
             self.length = length
             self._epochs = length / self._order.places
-            self._role.set_total_steps(length)
+            self._role.set_up(Setup(run_steps=length))
 
     def length_for(self, steps: int) -> int:
         """The places of a run in which this program alone would make these steps."""
@@ -266,7 +258,7 @@ class SharedEpochs:
 
     def wait(self) -> TrainerStatus:
         """If `take` has no batch before the end of the epoch."""
-        taken = self._role.await_samples(*self._request())
+        taken = self._role.take_samples(*self._request(), waits=True)
         self.seed = (status := self._role.status).seed  # the peer can have joined another run
         self._receive(*taken)
         return status

@@ -35,6 +35,12 @@ def copy_pieces(pieces: list[Piece], to_model: bool) -> None:
         torch.cuda.current_stream(device).synchronize()
 
 
+def description_of(model: Model) -> _pccl.Setup:
+    count, first_line = model.optional()
+    optional = _pccl.OptionalParameters(count=count, first_line=first_line)
+    return _pccl.Setup(definition=model.definition(), optional_parameters=optional)
+
+
 def open_library(model: Model, communicator: Any, method: Method, settings: dict[str, Any]) -> _pccl.Trainer:
     model.fetch(lambda *_: None)
     for mirror in model.trained:
@@ -42,8 +48,7 @@ def open_library(model: Model, communicator: Any, method: Method, settings: dict
     named = [(mirror.key, mirror.library_view()) for mirror in model.trained]
     library = _pccl.Trainer(communicator, method, named, settings | {"frozen": model.frozen_entries()})
     library.explain_closing("It is not in the run, because it or its communicator was closed. Make a new trainer")
-    library.describe(model.definition())
-    library.set_optional(*model.optional())
+    library.set_up(description_of(model))
     # Buffers may differ between members, frozen parameters may not.
     library.share([(mirror.key, mirror.library_view(), mirror.kind == "buffer") for mirror in model.given])
     return library

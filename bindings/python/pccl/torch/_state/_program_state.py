@@ -64,6 +64,14 @@ class Record:
         return Attached(self.parts[part], files) if part in self.parts else None
 
 
+class Directory(NamedTuple):
+    """The checkpoints from which a peer can return to a run that is further than it is."""
+
+    is_ahead: Callable[[int, int, int], bool]
+    """Compares the newest checkpoint with a lineage, its roll-backs and its outer step."""
+    load: Callable[[], None]
+
+
 class ProgramState:
     def __init__(self) -> None:
         self._saves: dict[Scope, dict[str, Callable[[], Any]]] = {scope: {} for scope in Scope}
@@ -72,6 +80,11 @@ class ProgramState:
         """That of a loaded checkpoint, which the peer asks for when it joins."""
         self.patience_s = 5.0
         """How long the end waits for a member that neither finishes nor makes a step."""
+        self.step_weight = 1.0, _pccl.WeightUnit.BATCHES
+        """The weight of the next step in this process, and its unit."""
+        self.loss: float | None = None
+        """The last loss that the program has published."""
+        self.directory: Directory | None = None
 
     def add(self, name: str, scope: Scope, save: Callable[[], Any], load: Callable[[Any], object] = lambda _: None) -> None:
         """Parts are loaded in the order in which they were added."""

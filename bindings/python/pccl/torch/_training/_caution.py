@@ -10,10 +10,12 @@ from typing import Any
 
 import torch
 
+from ..._pccl import StepReport
 from ..._serving import _tell
 from .._masters import layers_of
 from .._state._optimizer_kinds import chooses_own_rate, shorter_momentum
 from .._state._schedule import hooked_layer
+from ._status import TrainerStatus
 
 PLAIN = 10**9
 """With this inner memory, the outer step is the plain average."""
@@ -91,3 +93,36 @@ class LossWatch:
 
     def load(self, saved: str) -> None:
         vars(self).update(json.loads(saved))
+
+
+@dataclasses.dataclass
+class Caution:
+    """Collects the signs that call for smaller outer steps, and reports them when they change."""
+
+    loss_watch: LossWatch = dataclasses.field(default_factory=LossWatch)
+    has_rate_jumped: bool = False
+    for_sgd: float = 1.0
+    """The exponent with which `scale_lr` shortens the momentum of SGD."""
+    lr_factor: float = 1.0
+    momentum_exponent: float = 1.0
+    """This and `lr_factor` are from the last call that all replicas have followed. A sync in the background changes only the
+    status of the first replica."""
+    _reported: tuple[int, bool] = 0, False
+
+    def follow(self, status: TrainerStatus) -> None:
+        self.lr_factor = status.lr_factor
+        self.momentum_exponent = status.momentum_exponent
+
+    def news(self, optimizers: list[Any]) -> StepReport | None:
+        """Returns None if the last report still holds."""
+        watch = self.loss_watch
+        memory = PLAIN if watch.plain_windows else inner_memory(optimizers, self.momentum_exponent, self.for_sgd)
+        has_rising_loss = bool(watch.rises or watch.plain_windows or self.has_rate_jumped)
+        if (memory, has_rising_loss) == self._reported:
+            return None
+        self._reported = memory, has_rising_loss
+        return StepReport(inner_memory=memory, has_rising_loss=has_rising_loss)
+
+    def forget_reports(self) -> None:
+        """A new trainer of the library has replaced the one that got the reports."""
+        self._reported = 0, False

@@ -2,33 +2,15 @@
 
 from __future__ import annotations
 
-import enum
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-
-class RunState(enum.IntEnum):
-    """As in src/base/lineage.h. Checkpoints store these numbers."""
-
-    UNKNOWN, RUNNING, PAUSED, FINISHED = range(4)
-
-
-class Driver(enum.IntEnum):
-    """As in src/train/trainer.h."""
-
-    PROGRAM, PARTICIPANT, DIRECTORY = range(3)
-
-
-class StopCause(enum.IntEnum):
-    """As in src/train/trainer.h."""
-
-    EARLY_STOP, SIGNAL, HALT = range(3)
-
-
-class WeightUnit(enum.IntEnum):
-    """As in src/train/trainer.h."""
-
-    OF_PROGRAM, SAMPLES, BATCHES = range(3)
+from ..._pccl import Driver as Driver
+from ..._pccl import LoadedRecord, Setup
+from ..._pccl import Phase as Phase
+from ..._pccl import RunState as RunState
+from ..._pccl import StopCause as StopCause
+from ..._pccl import WeightUnit as WeightUnit
 
 
 @dataclass(frozen=True)
@@ -44,6 +26,10 @@ class RunRecord:
     state: RunState
     rollbacks: int = 0
     """How often an operator has rolled the run back before this state. Earlier releases do not store it."""
+
+    def as_setup(self) -> Setup:
+        """Tells a trainer that its loaded state has this name, length, state and number of roll-backs."""
+        return Setup(record=LoadedRecord(name=self.name, length=self.length, state=self.state, rollbacks=self.rollbacks))
 
 
 @dataclass(frozen=True, order=True)
@@ -61,7 +47,31 @@ class Position:
 
 
 class Outcome(NamedTuple):
-    """As in src/train/trainer.h. `model` is "open", "final" or "behind"."""
+    """As in src/train/trainer_interface.h. `model` is "open", "final" or "behind"."""
 
     model: str
     owes_save: bool
+
+
+@dataclass(frozen=True)
+class RunFacts:
+    """The state of the run as this process knows it. `RunFacts` in src/train/trainer_interface.h describes the fields."""
+
+    record: RunRecord
+    outcome: Outcome
+    is_stopped: bool
+    founding: int = 0
+    has_trainers: bool = True
+    is_finished: bool = False
+    rollbacks: int = 0
+    cut: str = ""
+    is_closed: bool = False
+    """This process's trainer in the library is closed."""
+    is_recut: bool = False
+    """This machine's own shards are not the run's parts."""
+
+    @classmethod
+    def of(cls, fields: dict[str, Any], **more: Any) -> RunFacts:
+        """Takes the library's fields."""
+        nested: dict[str, Any] = {"record": RunRecord(**fields["record"]), "outcome": Outcome(**fields["outcome"])}
+        return cls(**fields | more | nested)

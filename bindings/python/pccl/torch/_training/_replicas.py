@@ -8,29 +8,30 @@ import os
 import warnings
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 import torch.distributed as dist
 
 from ... import _pccl
-from ..._enums import Method, OuterOptimizer, Result
+from ..._communicator import Communicator
+from ..._enums import Method, Result
 from ..._errors import PCCLError, Reason
+from ..._pccl import Setup, StepReport
 from .._base._boxes import boxes_of_range
-from .._base._groups import OTHER_PROCESSES, waiting_for
-from .._base._torch_private import is_flat_fsdp, is_fsdp, ranks_of_fsdp
 from .._island import Island, IslandError
-from .._masters import Masters
 from .._model import Model, _overlaps
 from .._state._copies import open_library
 from .._state._program_state import Record
-from ._record import Outcome, RunRecord
-from ._role import Access, Phase, Role, Setup, Taken
+from ._context import Context
+from ._readers import IslandReaders
+from ._record import Phase, RunFacts
+from ._role import Role, Taken
 from ._status import TrainerStatus
+from ._tensors import Access, Call
 
 _MAY_CATCH_UP = 1 << 19  # elements from which a state with momentum is large, and is fetched while its trainer connects
 _BATCH_BYTES = 256 << 20  # bounds the copies of tensors that are not contiguous
-_Value = TypeVar("_Value")
 
 
 class _Outcome(enum.IntEnum):
@@ -40,25 +41,22 @@ class _Outcome(enum.IntEnum):
 
 
 class _Replica(Role):
-    _island: Island
-
-    def __init__(self, model: Model, masters: Masters, setup: Setup, island: Any) -> None:
-        super().__init__(model, masters, setup, island)
-        self.suffix = f".part{island.part}of{island.parts}"
-        self._is_fsdp = model.root is not None and any(is_fsdp(one) or is_flat_fsdp(one) for one in model.root.modules())
-        self._data_ranks = ranks_of_fsdp(model.root) if self._is_fsdp and island.replicas == 1 else []
+    def __init__(self, model: Model, context: Context) -> None:
+        self._island: Island = context.island
+        super().__init__(model, context)
+        self.readers = IslandReaders(self._island, model.root)
         self._sample = torch.zeros(0, device="cpu")
 
-    def join(self, limit: float | None) -> None:
-        super().join(limit)
-        self._sample = self._masters.watch.sample()
+    def join(self, limit: float | None, own_communicator: Communicator | None = None) -> None:
+        super().join(limit, own_communicator)
+        self._sample = self.context.masters.watch.sample()
 
     def _check_replicas(self) -> None:
         """Processes with equal names can be the stages of a pipeline. Replicas make equal steps."""
         island = self._island
         if not island._doubt or self.phase is not Phase.TRAINING:
             return
-        own = (self._masters.watch.sample() - self._sample).nan_to_num(0.0, 0.0, 0.0)
+        own = (self.context.masters.watch.sample() - self._sample).nan_to_num(0.0, 0.0, 0.0)
         bounds = torch.stack([own, -own])
         least, most = island._least_of_replicas(bounds)[0], -bounds[1]
         if not bounds.any():
@@ -76,23 +74,6 @@ class _Replica(Role):
                 raise IslandError(words)
             warnings.warn(words, RuntimeWarning, stacklevel=5)
 
-    def data_rank(self) -> tuple[int, int]:
-        """Parts other than those of FSDP work on one batch together, as the stages of a pipeline do."""
-        island = self._island
-        if self._data_ranks:
-            return self._data_ranks.index(dist.get_rank()), len(self._data_ranks)
-        if self._is_fsdp:
-            return island.replica * island.parts + island.part, island.replicas * island.parts
-        return island.replica, island.replicas
-
-    def of_readers(self, own: _Value) -> list[_Value]:
-        island, gathered = self._island, [(0, 0, own)] * dist.get_world_size()
-        with waiting_for(OTHER_PROCESSES):
-            dist.all_gather_object(gathered, (island.replica, island.part, own), group=island._all)
-        if self._data_ranks:
-            return [gathered[rank][2] for rank in self._data_ranks]
-        return [value for _, part, value in sorted(gathered, key=lambda one: one[:2]) if self._is_fsdp or part == island.part]
-
     def _share_outcome(self, outcome: _Outcome, reason: int = Reason.NONE) -> tuple[_Outcome, int]:
         """Returns the first replica's arguments."""
         self._island.share(values := torch.tensor([int(outcome), int(reason)], device="cpu"))
@@ -100,14 +81,16 @@ class _Replica(Role):
 
     def _share_tensors(self, status: TrainerStatus) -> None:
         """Gives all replicas the bits of the first one. All replicas call it."""
-        if self.traits.has_fragments and not self.traits.moves_ranges and not status.state_received:
+        if self.context.traits.has_fragments and not self.context.traits.moves_ranges and not status.state_received:
             return self._island._share_all(self._island._differing([mirror.wire() for mirror in self.model.trained]))
         mirrors = self.model.trained + (self.model.given if status.state_received else [])
         for mirror in mirrors:
             if _overlaps(mirror.values):
                 mirror.update()
         values = {mirror.name: mirror.values for mirror in mirrors}
-        ranges = [(name, 0, one.numel()) for name, one in values.items()] if self._written is None else self._written
+        ranges = self._tensors.written
+        if ranges is None:
+            ranges = [(name, 0, one.numel()) for name, one in values.items()]
         batch, size = [], 0
         for name, first, count in ranges:
             for box in boxes_of_range(values[name].shape, first, count):
@@ -127,7 +110,7 @@ class _Replica(Role):
 
     def introduction(self) -> tuple[Record, int]:
         """The first process's stream counts for all."""
-        island, (record, stream) = self._island, self.library.introduction()
+        island, (record, stream) = self._island, self._library.introduction()
         chosen = torch.tensor([stream if (island.replica, island.part) == (0, 0) else 0], device="cpu")
         island._settle(dist.all_reduce(chosen, group=island._all, async_op=True))
         return Record(self._of_first_replica(record)), int(chosen)
@@ -136,19 +119,19 @@ class _Replica(Role):
 class FirstReplica(_Replica):
     def _arguments(self) -> tuple[Method, dict[str, Any]]:
         """For the run, an island of one part is a single process."""
-        is_single = self._island.parts == 1 and self.traits.takes_any_layout
-        return self._setup.method, self._setup.settings | ({} if is_single else {"island_consensus": self._island.agree})
+        is_single = self._island.parts == 1 and self.context.traits.takes_any_layout
+        return self.context.method, self.context.settings | ({} if is_single else {"island_consensus": self._island.agree})
 
     def step(self, limit: float | None, ends_round: bool) -> TrainerStatus:
         self._check_replicas()
         return super().step(limit, ends_round)
 
     def _enter(self, limit: float | None) -> tuple[Any, ...]:
-        if self.recut:
+        if self._recut:
             self._island._joined = False
             return super()._enter(limit)
         elements = sum(mirror.memory.numel() for mirror in (*self.model.trained, *self.model.given))
-        self._island.connect(limit, by_trainer=elements >= _MAY_CATCH_UP or self._setup.takes_any_cut)
+        self._island.connect(limit, by_trainer=elements >= _MAY_CATCH_UP or self.context.takes_any_cut)
         try:
             return super()._enter(limit)
         except BaseException as error:
@@ -157,7 +140,7 @@ class FirstReplica(_Replica):
                 error._reason = int(reason)
             raise
 
-    def _call(self, call: Callable[[], tuple[Any, ...]], access: Access) -> TrainerStatus:
+    def _call(self, call: Call, access: Access) -> TrainerStatus:
         status, rests = super()._call(call, access), access is Access.NONE
         if status.left or (status.run_finished and not status.world_size):  # no wait may take this end for a removal
             self._island._joined = False
@@ -166,14 +149,16 @@ class FirstReplica(_Replica):
             outcome = _Outcome.CHANGED if not rests else _Outcome.STATUS_ONLY if has_news else _Outcome.IDLE
             self._share_outcome(outcome)
             if outcome != _Outcome.IDLE:
-                self._island.share_object((status, self.phase, self.model.names(), self.record, self.outcome, self._written))
+                run = self.run
+                written = self._tensors.written
+                self._island.share_object((status, self.phase, self.model.names(), run.record, run.outcome, written))
             if outcome == _Outcome.CHANGED:
                 self._share_tensors(status)
         return status
 
-    def take_samples(self, epoch: int, most: int, ahead: int) -> Taken:
+    def _take_ready_samples(self, epoch: int, most: int, ahead: int) -> Taken:
         try:
-            taken = super().take_samples(epoch, most, ahead)
+            taken = super()._take_ready_samples(epoch, most, ahead)
         except BaseException as error:
             self._give_up(error)
             raise
@@ -185,8 +170,8 @@ class FirstReplica(_Replica):
     def _give_up(self, error: BaseException) -> None:
         """An island leaves the run with all its processes."""
         island = self._island
-        if self.recut:
-            self.recut.close()
+        if self._recut:
+            self._recut.close()
         island.close()
         if island.replicas > 1:
             with contextlib.suppress(IslandError):
@@ -207,14 +192,17 @@ class FirstReplica(_Replica):
 class FollowingReplica(_Replica):
     """Its trainer in the library does not know the run. It checks the settings, and keeps a copy of the outer parameters."""
 
-    def __init__(self, model: Model, masters: Masters, setup: Setup, island: Any) -> None:
-        super().__init__(model, masters, setup, island)
-        self._status, self._phase, self._record, self._outcome = super().status, Phase.MADE, super().record, super().outcome
-        is_auto = setup.settings.get("outer_optimizer") == OuterOptimizer.AUTO
-        self._keeps_own_steps = self.traits.keeps_own_steps or (is_auto and self.traits.keeps_own_steps_with_auto)
+    def __init__(self, model: Model, context: Context) -> None:
+        super().__init__(model, context)
+        self._status = super().status
+        self._phase = Phase.MADE
+        self._record = super().run.record
+        self._outcome = super().run.outcome
+        traits = context.traits
+        self._keeps_own_steps = traits.keeps_own_steps or (context.is_auto and traits.keeps_own_steps_with_auto)
 
     def _arguments(self) -> tuple[Method, dict[str, Any]]:
-        return Method.LOCAL, {name: value for name, value in self._setup.settings.items() if name != "quorum"}
+        return Method.LOCAL, {name: value for name, value in self.context.settings.items() if name != "quorum"}
 
     @property
     def phase(self) -> Phase:
@@ -225,16 +213,13 @@ class FollowingReplica(_Replica):
         return self._status
 
     @property
-    def record(self) -> RunRecord:
-        return self._record
-
-    @property
-    def outcome(self) -> Outcome:
-        return self._outcome
+    def run(self) -> RunFacts:
+        return replace(super().run, record=self._record, outcome=self._outcome)
 
     def take_final_model(self, count: int) -> None:
         super().take_final_model(count)
-        self._status, self._outcome = replace(self._status, left=False, run_finished=True, inner_steps=count), super().outcome
+        self._status = replace(self._status, left=False, run_finished=True, inner_steps=count)
+        self._outcome = super().run.outcome
 
     def note_other_end(self) -> None:
         self._status = replace(self._status, left=True, run_finished=False)
@@ -244,27 +229,28 @@ class FollowingReplica(_Replica):
             words = f"this trainer cannot {action}: it has joined already. Do that before join"
             raise PCCLError(Result.INVALID_USAGE, "pccl.torch", words)
 
-    def start_at(self, steps: int) -> None:
-        self._check_not_joined("set its first step")
-        self._status = replace(self._status, inner_steps=steps)
+    def set_up(self, setup: Setup) -> None:
+        """Only the first replica keeps the account of shared epochs."""
+        if setup.first_step is not None:
+            self._check_not_joined("set its first step")
+            self._status = replace(self._status, inner_steps=setup.first_step)
+        super().set_up(setup.without("first_step", "epochs", "scales_rate", "accumulation"))
 
-    def add_weight(self, weight: float) -> None:
-        """Only the first replica's weights count."""
+    def report(self, report: StepReport) -> None:
+        """Only the first replica's weights and times count."""
+        super().report(report.without("weight", "update_s"))
 
-    def share_epochs(self, *fields: int) -> None:
-        """The first replica has the account."""
-
-    def take_samples(self, epoch: int, most: int, ahead: int) -> Taken:
+    def _take_ready_samples(self, epoch: int, most: int, ahead: int) -> Taken:
         self._receive_outcome()
         taken: Taken = self._island.share_object(None)
         self._status = replace(self._status, inner_steps=taken[2])
         return taken
 
     def _remember_parameters(self) -> None:
-        self.library.join(None)
-        self.library.finish(None)
+        self._library.join(None)
+        self._library.finish(None)
 
-    def _call(self, call: Callable[[], tuple[Any, ...]], access: Access) -> TrainerStatus:
+    def _call(self, call: Call, access: Access) -> TrainerStatus:
         """For `join`, `synchronize` and `finish`."""
         self._follow()
         self._remember_parameters()
@@ -277,7 +263,7 @@ class FollowingReplica(_Replica):
         if status.left or ((status.outer_step or status.state_received) and not self._keeps_own_steps):
             self._remember_parameters()
         if outcome == _Outcome.CHANGED:
-            self._tell_masters()
+            self._tensors.tell_masters()
         return self._with_buffers(status)
 
     def _receive_outcome(self) -> _Outcome:
@@ -300,15 +286,15 @@ class FollowingReplica(_Replica):
             nothing: dict[str, Any] = dict.fromkeys(_pccl.trainer_events, False)
             self._status = replace(self._status, inner_steps=self._status.inner_steps + 1, **nothing)
             return outcome
-        self._status, self._phase, names, self._record, self._outcome, self._written = self._island.share_object(None)
+        self._status, self._phase, names, self._record, self._outcome, self._tensors.written = self._island.share_object(None)
         if outcome == _Outcome.CHANGED:
-            self.lr_factor, self.momentum_exponent = self._status.lr_factor, self._status.momentum_exponent
-            self._fetch()
-            self.iterates.remember()
-            with self.rearranged(names) if names != self.model.names() else contextlib.nullcontext():
+            self.caution.follow(self._status)
+            self.fetch()
+            self.context.iterates.remember()
+            with self._rearranged(names) if names != self.model.names() else contextlib.nullcontext():
                 self._share_tensors(self._status)
             self.model.put(self._status.state_received)
-            self.iterates.carry()
+            self.context.iterates.carry()
         return outcome
 
     def _make_equal(self, values: torch.Tensor, averaged: int, limit: float | None) -> None:
@@ -316,8 +302,8 @@ class FollowingReplica(_Replica):
             values.copy_(received)
 
     def _fetch_local(self) -> None:
-        if self.is_local and self._phase is Phase.TRAINING:
-            self._fetch()
+        if self.context.is_local and self._phase is Phase.TRAINING:
+            self.fetch()
             self._remember_parameters()
 
     def outer_parameters(self) -> dict[str, torch.Tensor]:
@@ -331,13 +317,10 @@ class FollowingReplica(_Replica):
     def save(self, file: str, exact: bool) -> None:
         """The first replica writes the file."""
 
-    def state(self, save: Callable[[str], None]) -> dict[str, torch.Tensor]:
-        return {"steps": torch.tensor([self._status.outer_steps, self._status.inner_steps], device="cpu")}
-
     def load(self, file: str) -> None:
         self._check_not_joined("load a checkpoint")
         if not os.path.exists(file):  # it can be on another machine; `join` gives this process the state
-            return self._masters.tell()
+            return self.context.masters.tell()
         super().load(file)
         self._status = super().status
 
@@ -357,27 +340,27 @@ class LightFollower(FollowingReplica):
     def _open(self) -> Any:
         if self._loads:
             return super()._open()
-        self._fetch_without_copies()
+        self._tensors.fetch_without_copies()
         return open_library(Model([torch.zeros(1, device="cpu")], False, False, alone=True), None, *self._arguments())
 
-    def _fetch(self, look: bool = True) -> None:
+    def fetch(self, look: bool = True) -> None:
         if not self._loads:
             self.model.refresh()
-            self._fetch_without_copies()
+            self._tensors.fetch_without_copies()
 
     def carry(self, find: Callable[[], dict[str, torch.Tensor]]) -> None:
         self.model.carry(find)
 
     def _copy_of_outer(self) -> dict[str, torch.Tensor]:
-        self._fetch()
+        self.fetch()
         return {mirror.name: mirror.values for mirror in self.model.trained}
 
     def load(self, file: str) -> None:
-        self._fetch()
+        self.fetch()
         try:
             self._loads = True
-            self.library = self._open()
+            self._library = self._open()
             super().load(file)
         finally:
             self._loads = False
-            self.library = self._open()
+            self._library = self._open()

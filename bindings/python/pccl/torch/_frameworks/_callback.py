@@ -1,0 +1,120 @@
+"""The part that the callbacks of all frameworks share."""
+
+from __future__ import annotations
+
+import multiprocessing
+from collections.abc import Callable
+from typing import Any, Literal
+
+from ..._arguments import flag
+from .._base import _launcher
+from .._base._termination import shield_forked_workers
+from .._loop._loop_state import Framework, Loop
+from .._loop._participant import Participant, check_method, loop_of
+from .._loop._parts import Parts
+from .._trainer import Trainer, TrainerStatus
+from ._clock_saves import ClockSaves
+from ._saves import Saves
+from ._shelf import Shelf
+from ._tally import Tally
+
+
+class Callback:
+    """The part that the callbacks of all frameworks share."""
+
+    _framework = Framework(shares_early_stop=True)
+    _HOW_TO_SAVE = "Use those"
+    _saves: Saves | None = None
+    _autosaves = _is_launched = False
+    _shelf: Shelf | None = None
+    _join_stage: Literal["before", "checking", "joining"] = "before"
+
+    def __init__(self, method: type[Trainer] | None = None, **settings: Any) -> None:
+        if settings.get("checkpoint_dir") is not None:
+            raise TypeError(
+                "invalid argument: a callback takes no checkpoint_dir, because its state is part of its framework's checkpoints. "
+                + self._HOW_TO_SAVE
+            )
+        if "epochs" in settings:
+            raise TypeError("invalid argument: a callback takes the number of epochs from its framework. Pass share_epochs=True")
+        self._shares_epochs = flag(settings.pop("share_epochs", False), "share_epochs")
+        self._autosaves = flag(settings.pop("autosave", False), "autosave")
+        if settings.get("scale_lr") is not None and flag(settings["scale_lr"], "scale_lr") and not self._shares_epochs:
+            raise ValueError("invalid argument: scale_lr needs shared epochs. Pass share_epochs=True, or leave scale_lr out")
+        self._method, self.settings = check_method(method, self._shares_epochs or bool(settings.get("different_data"))), settings
+        shield_forked_workers()  # a framework can start them before the participant exists
+        self.participant: Participant | None = None
+        """The part in the present run, or in the last one."""
+
+    def make_participant(self, model: Any, **program: Any) -> Participant:
+        """Called whenever training begins. `program` has the arguments of `Participant` that come from the framework."""
+        return Participant(self._method, model, _framework=self._framework, **{**program, **self.settings})
+
+    def _join_run(self, step: int, batches_per_step: int, write: Callable[[str], str]) -> Saves:
+        assert self.participant is not None
+        self._join_stage, (loop, parts) = "joining", loop_of(self.participant, self._framework)
+        facts = loop, parts.method._role, Tally(parts) if self._is_launched else None
+        has_own_data = bool(self.settings.get("different_data"))
+        loop.use_keeper(saves := ClockSaves(*facts, self._shelf, write, has_own_data) if self._shelf else Saves(*facts))
+        self.participant.join(step, batches_per_step=batches_per_step)
+        self._saves = saves
+        return saves
+
+    def _begin_update(self) -> None:
+        """Before the optimizer's step."""
+        if self.participant and (shared := self._loop_parts.shared) and shared.accumulation.timer:
+            shared.accumulation.timer.begin()
+
+    def _save_if_due(self, *kinds: str) -> None:
+        if self._saves is not None:
+            self._saves.save_if_due(*kinds)
+
+    def _report_to_launcher(self) -> None:
+        """Before the framework's last hooks, which can export the model."""
+        if self._saves is not None and self._saves.tally:
+            _launcher.write("summary", self._saves.tally.summary())
+            if self._loop_parts.method.status.left:
+                _launcher.write("left")
+                if multiprocessing.parent_process() is None:  # Lightning would wait for the result of such a child
+                    _launcher.end_without_export()
+
+    def _load_state(self, state: dict[str, Any]) -> None:
+        """As `Participant.load_state_dict`, after the framework has loaded the model of the same checkpoint."""
+        assert self.participant is not None
+        self._join_stage = "joining"
+        self.participant.load_state_dict(state)
+
+    @property
+    def _owes_save(self) -> bool:
+        return self._saves is not None and self._saves.is_owed
+
+    @property
+    def _is_behind(self) -> bool:
+        return self._saves is not None and self._saves.is_behind
+
+    @property
+    def _has_saved_last(self) -> bool:
+        return self._saves is not None and self._saves.has_saved_last
+
+    @property
+    def _loop(self) -> Loop:
+        assert self.participant is not None
+        return loop_of(self.participant, self._framework)[0]
+
+    @property
+    def _loop_parts(self) -> Parts:
+        assert self.participant is not None
+        return loop_of(self.participant, self._framework)[1]
+
+    @property
+    def _is_sharded(self) -> bool:
+        return (island := self._loop_parts.method._island) is not None and island.parts > 1
+
+    @property
+    def method(self) -> Trainer | None:
+        """The method's trainer. None before training begins."""
+        return self.participant.method if self.participant else None
+
+    @property
+    def status(self) -> TrainerStatus | None:
+        return self.participant.status if self.participant else None

@@ -1,0 +1,117 @@
+"""The arguments of a `Participant`, after their checks. Each part of the participant reads those that it needs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from numbers import Real
+from typing import Any
+
+from ..._arguments import flag, integer, optional_path, shown
+from .._base._launcher import of_sharing
+from .._state._step_rates import can_scale
+
+MOST_BATCHES = 65535
+"""The largest accumulation that a run can divide."""
+
+
+def listed(things: Any) -> list[Any]:
+    return [] if things is None else list(things) if isinstance(things, list | tuple) else [things]
+
+
+def batches_of(accumulation: Any) -> int:
+    """Checks the argument of `Participant`."""
+    if hasattr(accumulation, "sync_gradients"):
+        return integer(accumulation.gradient_accumulation_steps, "gradient_accumulation_steps", 1, MOST_BATCHES)
+    if not hasattr(type(accumulation), "__index__"):
+        raise TypeError(f"invalid argument: accumulation is {shown(accumulation)}. Pass a number of batches, or an Accelerator")
+    return integer(accumulation, "accumulation", 1, MOST_BATCHES)
+
+
+def check_epochs(epochs: Any, total_steps: int | None, loaders: list[Any]) -> None:
+    if isinstance(epochs, bool) or not isinstance(epochs, Real):
+        raise TypeError(f"invalid argument: epochs is {shown(epochs)}. Pass a number")
+    if not 0 < float(epochs) < 2**40:
+        raise ValueError(f"invalid argument: epochs is {epochs}. Pass a positive number below 2^40")
+    if total_steps is not None:
+        raise TypeError("invalid argument: both epochs and total_steps are given. Pass one of them")
+    if len(loaders) != 1:
+        raise of_sharing(
+            TypeError(
+                f"invalid argument: epochs needs one DataLoader, and {len(loaders)} were given. "
+                + ("Combine their data sets, or share no epochs" if loaders else "Pass loader=, or use total_steps")
+            )
+        )
+
+
+def check_scaling(epochs: float | None, optimizers: list[Any]) -> None:
+    if epochs is None:
+        raise ValueError("invalid argument: scale_lr needs shared epochs. Pass epochs= and loader=, or leave scale_lr out")
+    if not optimizers:
+        raise TypeError("invalid argument: scale_lr needs the program's optimizer. Pass optimizer=")
+
+
+@dataclass(frozen=True)
+class Options:
+    """`Participant` describes the fields under the same names."""
+
+    optimizers: list[Any]
+    schedulers: list[Any]
+    loaders: list[Any]
+    epochs: float | None
+    scale_lr: bool | None
+    accumulation: Any
+    stated_batches: int | None
+    """The number of batches that `accumulation` stands for."""
+    divide_accumulation: bool
+    """This is true only together with `scale_lr`."""
+    total_steps: int | None
+    checkpoint_dir: str | None
+    export_each_save: bool | None
+    vary_data: bool
+    warmup_steps: int
+    average_outside: bool
+    different_data: bool
+
+    @property
+    def scales_rate(self) -> bool:
+        """Whether the program asks for `scale_lr`, and has an optimizer to which it applies."""
+        return bool(self.scale_lr) and any(map(can_scale, self.optimizers))
+
+    @classmethod
+    def checked(cls, given: dict[str, Any], is_of_framework: bool) -> Options:
+        """`given` has the arguments of `Participant` by name."""
+        epochs = given["epochs"]
+        optimizers = listed(given["optimizer"])
+        loaders = listed(given["loader"])
+        if flag(given["different_data"], "different_data") and epochs is not None:
+            raise ValueError("invalid argument: sites with different_data cannot share epochs. Give the run a number of steps")
+        if epochs is not None:
+            check_epochs(epochs, given["total_steps"], loaders)
+        scale_lr = None if given["scale_lr"] is None else flag(given["scale_lr"], "scale_lr")
+        if scale_lr:
+            check_scaling(epochs, optimizers)
+        stated = None if given["accumulation"] is None else batches_of(given["accumulation"])
+        if stated and (epochs is None or is_of_framework):
+            raise TypeError("invalid argument: accumulation is for a loop of your own with shared epochs. Leave it out")
+        if (directory := optional_path(given["checkpoint_dir"], "checkpoint_dir")) == "":
+            raise ValueError("invalid argument: checkpoint_dir is empty. Pass a path or a URL, or None to save nothing")
+        if directory and is_of_framework:
+            raise TypeError("invalid argument: a callback has no checkpoint_dir. Use the checkpoints of its framework")
+        exports = given["export_each_save"]
+        return cls(
+            optimizers=optimizers,
+            schedulers=listed(given["scheduler"]),
+            loaders=loaders,
+            epochs=epochs,
+            scale_lr=False if epochs is None else scale_lr,
+            accumulation=given["accumulation"],
+            stated_batches=stated,
+            divide_accumulation=flag(given["divide_accumulation"], "divide_accumulation") and bool(scale_lr),
+            total_steps=None if given["total_steps"] is None else integer(given["total_steps"], "total_steps"),
+            checkpoint_dir=directory,
+            export_each_save=None if exports is None else flag(exports, "export_each_save"),
+            vary_data=flag(given["vary_data"], "vary_data"),
+            warmup_steps=integer(given["warmup_steps"], "warmup_steps"),
+            average_outside=flag(given["average_outside"], "average_outside"),
+            different_data=given["different_data"],
+        )

@@ -1,0 +1,44 @@
+"""The facts about a trainer that are fixed when it is made."""
+
+from __future__ import annotations
+
+import functools
+from dataclasses import dataclass
+from typing import Any
+
+from ... import _pccl
+from ..._enums import Method, OuterOptimizer
+from .._masters import Masters
+from .._state._trained import Iterates
+from ._traits import TRAITS, Traits
+
+
+@dataclass(frozen=True)
+class Context:
+    method: Method
+    settings: dict[str, Any]
+    """The method's settings, by the library's names."""
+    communicator: _pccl.Communicator | None
+    island: Any
+    """The `Island` of this process, or None."""
+    masters: Masters
+    takes_any_cut: bool
+    """The trainer can join a run whose parts are not this machine's shards."""
+
+    @property
+    def traits(self) -> Traits:
+        return TRAITS[self.method]
+
+    @property
+    def is_local(self) -> bool:
+        return self.method == Method.LOCAL
+
+    @property
+    def is_auto(self) -> bool:
+        """Whether the library chooses the outer step."""
+        return self.settings.get("outer_optimizer") == OuterOptimizer.AUTO
+
+    @functools.cached_property
+    def iterates(self) -> Iterates:
+        is_chosen = self.settings.get("outer_optimizer") not in (OuterOptimizer.AUTO, OuterOptimizer.SGD)
+        return Iterates(self.masters.optimizers, warns=is_chosen and self.settings.get("outer_momentum", 0) > 0.5)

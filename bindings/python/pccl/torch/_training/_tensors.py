@@ -1,0 +1,253 @@
+"""Moves a model's tensors to the library before its calls, and back after them. `_role` decides which calls are made."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import time
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from ..._pccl import StepReport
+from ..._tensors import view
+from .._layouts._choice import check_parts_are_disjoint
+from .._model import Mirror, Model, local_part
+from .._state._copies import Copies
+from .._state._places import Places
+from .._state._program_state import Hooks
+from ._context import Context
+from ._queued_steps import QueuedSteps
+from ._record import Phase
+from ._status import TrainerStatus
+
+_WATCHED_STEPS, _WATCHED_CHANGES = 1024, 8
+"""With `Traits.measures_cost`, only the first changes in each run of this many steps are checked.
+A check waits for a GPU, so there the time between checks doubles."""
+
+Call = Callable[[], tuple[Any, ...]]
+"""Makes one call of the library, and returns the fields of its status."""
+
+
+class Access(enum.Enum):
+    """The work on the model's tensors that a call needs."""
+
+    NONE = enum.auto()
+    IN_PLACE = enum.auto()
+    """The library has the tensors' own memory."""
+    COPIES = enum.auto()
+    SEARCH = enum.auto()
+    """As COPIES, after the tensors are looked up by name."""
+
+
+class Tensors:
+    def __init__(self, model: Model, context: Context, hooks: Hooks, library: Callable[[], Any]) -> None:
+        """`library` returns the present trainer of the library. A join can replace that in the middle of a call."""
+        self._model = model
+        self._context = context
+        self._hooks = hooks
+        self.library = library
+        self._copies = Copies(model, hooks)
+        self.places = Places(model)
+        self.is_recut = False
+        self._asked: set[str] = set()
+        """The names of the frozen parameters that the library has been asked to thaw."""
+        self.parts_of_tensor = context.island.parts if context.island and not context.takes_any_cut else 1
+        """The number of processes that average regions of one tensor. It is 1 until the cut is chosen."""
+        self.written: list[tuple[str, int, int]] | None = None
+        """The ranges that the last call has changed. None means that it can have changed any."""
+        self.is_in_call = False
+        """A signal handler can save while this is true."""
+
+    def check(self, trained: list[Mirror]) -> None:
+        if self._context.is_auto:
+            check_parts_are_disjoint(trained, self.parts_of_tensor)
+
+    def forget_requests(self) -> None:
+        """The library has a new trainer, which knows of no parameter that is to thaw."""
+        self._asked = set()
+
+    def leave_to_parts(self) -> None:
+        """From now on, the parts of a `Recut` copy the regions that they need."""
+        self._model.by_ranges = True
+        self.parts_of_tensor = 1
+        self._copies = Copies(self._model, self._hooks)
+        self.is_recut = True
+        self.fetch_without_copies()
+
+    def fetch_without_copies(self) -> None:
+        """Looks at the tensors of a process that gives them to no trainer of the library."""
+        self._model.fetch(lambda *_: None)
+        for mirror in self._model.trained + self._model.given:
+            if mirror.is_stale:
+                mirror.release(lambda *_: None)
+
+    def fetch(self, look: bool) -> None:
+        """Gives the library the present values. With `look`, the tensors are first looked up by name."""
+        model = self._model
+        library = self.library()
+        self.places.forget()
+        if look:
+            model.refresh()
+        self.fetch_without_copies() if self.is_recut else self._copies.fetch(library)
+        if (new := model.thawing.keys() - self._asked) and library.phase() == Phase.TRAINING:
+            self.check([*model.trained, *model.thawing.values()])
+            with self._hooks:
+                library.thaw([place for place, mirror in enumerate(model.catalogue) if mirror.name in new])
+            self._asked |= new
+            self.take_thawed()
+
+    def take_thawed(self) -> bool:
+        if names := self.library().take_thawed():
+            self._model.arrange(names)
+        return bool(names)
+
+    def call(self, call: Call, access: Access) -> TrainerStatus:
+        """Makes a call, and writes its result to the model. An access that needs copies must follow `fetch`."""
+        if access is Access.NONE:
+            status = TrainerStatus._of(*call())
+            self._copies.tend_frozen()
+            return status
+        iterates = self._context.iterates
+        iterates.remember()
+        received = True  # even after a failure, which may have written the tensors
+        try:
+            self.is_in_call = True
+            with self._hooks:
+                status = TrainerStatus._of(*call())
+            received = status.state_received
+        finally:
+            self.is_in_call = False
+            has_thawed = self.take_thawed()
+            if access is not Access.IN_PLACE or has_thawed:
+                self.places.forget()
+                self._model.put(received)
+            iterates.carry()
+        self._copies.tend_frozen()
+        moves_ranges = self._context.traits.moves_ranges
+        written = self.library().take_written() if moves_ranges or self.is_recut else None
+        is_partial = moves_ranges and not (has_thawed or received or access is Access.SEARCH)
+        self.written = written if is_partial else None
+        return TrainerStatus._of(*self.library().status()) if has_thawed else status
+
+    def tell_masters(self) -> None:
+        """Calls the program's hooks if the parameters can have changed.
+
+        A hook can communicate, and the parts of an island write at different steps. So those always call it."""
+        context = self._context
+        if self.written != [] or (context.island and context.island.parts > 1):
+            context.masters.tell(keeps_rest=context.traits.applies_on_arrival)
+
+    def outer_parameters(self, copied: dict[str, torch.Tensor]) -> dict[str, torch.Tensor]:
+        """Returns copies in host memory. The library is asked for those that `copied` lacks."""
+        model = self._model
+        numbers = {name: number for number, name in enumerate(model.names())}
+        out = {}
+        for mirror in model.catalogue:
+            if mirror.name in copied and mirror.name not in model.restored:
+                out[mirror.name] = copied[mirror.name].to("cpu", torch.float32, copy=True).contiguous()
+            elif mirror.name in numbers and mirror.name not in model.restored:
+                out[mirror.name] = tensor = torch.empty(mirror.memory.shape, dtype=torch.float32, device="cpu")
+                self.library().outer_parameters(numbers[mirror.name], view(tensor, mirror.name, writable=True))
+            elif mirror.name in numbers or mirror.name in model.expected or mirror.name in model.thawing:
+                out[mirror.name] = local_part(mirror.tensor).to("cpu", torch.float32, copy=True).contiguous()
+        return out
+
+
+class Steps:
+    """Chooses the cheapest access for each step, and checks whether the inner optimizer overwrites the averages."""
+
+    def __init__(
+        self,
+        model: Model,
+        context: Context,
+        tensors: Tensors,
+        call: Callable[[Call, Access], TrainerStatus],
+        give_up: Callable[[BaseException], None],
+    ) -> None:
+        """`call` makes a call of the library with the given access. `give_up` learns of an error before such a call."""
+        self._tensors = tensors
+        self._model = model
+        self._context = context
+        self._call = call
+        self._give_up = give_up
+        self._queued = QueuedSteps(self._model)
+        self._steps = 0
+        self._changes = 0
+
+    def make(self, step: Call, due: bool) -> TrainerStatus:
+        """`due` is true if the library may use the parameters in this step."""
+        self._steps += 1
+        if self._steps % _WATCHED_STEPS == 0 and (self._steps.bit_count() == 1 or not self._queued.are_possible()):
+            self._changes = 0
+        is_watched = not self._context.traits.measures_cost or self._changes < _WATCHED_CHANGES
+        try:
+            status = (self._watched_step if is_watched else self._timed_step)(step, due)
+        finally:
+            self._model.is_queued = False
+        self._changes = 0 if status.world_grew else self._changes + status.outer_step
+        return status
+
+    def _timed_step(self, call: Call, due: bool) -> TrainerStatus:
+        """Tells the planner the time of the copies and checks around the library's call."""
+        library = self._tensors.library()
+        self._context.masters.watch.forget()
+        self._model.is_queued = queues = due and not self._tensors.is_recut and self._queued.are_possible()
+        waits = due and (not queues or self._queued.was_refused)
+        if waits and not (first := local_part(self._model.trained[0].tensor)).is_cpu and first.numel():
+            first[(0,) * first.ndim].cpu()  # the device's own step is no cost of the trainer
+        start = time.perf_counter()
+
+        def untimed() -> tuple[Any, ...]:
+            nonlocal start
+            if due:  # or it would be taken off the time of the next step
+                library.report(StepReport(cost_s=time.perf_counter() - start))
+            with self._queued.around_call(library) if queues else contextlib.nullcontext():
+                fields = call()
+            start = time.perf_counter()
+            return fields
+
+        access = Access.NONE if not due else Access.IN_PLACE if self._tensors.places.are_ready() else Access.COPIES
+        if access is not Access.IN_PLACE:
+            self._look_at_model(due, samples=False)
+        status = self._call(untimed, access)
+        if access is Access.COPIES:
+            self._tensors.places.remember()
+        if due:
+            self._tensors.tell_masters()
+            library.report(StepReport(cost_s=time.perf_counter() - start))
+        return status
+
+    def _look_at_model(self, due: bool, samples: bool) -> torch.Tensor | None:
+        watch = self._context.masters.watch
+        try:
+            self._model.reshard()
+            self._model.refresh() if due else self._model.glance()
+            before = watch.sample() if samples else None
+            if before is not None and watch.is_armed:
+                self._context.masters.look(before)
+        except BaseException as error:
+            self._give_up(error)
+            raise
+        return before
+
+    def _watched_step(self, call: Call, due: bool) -> TrainerStatus:
+        watch, trained = self._context.masters.watch, len(self._model.trained)
+        before = self._look_at_model(due, samples=watch.is_armed or due)
+        status = self._call(call, Access.COPIES if due else Access.NONE)
+        if not due:
+            if self._context.traits.applies_on_arrival or self._tensors.library().is_due():
+                watch.rest(watch.sample() if before is None else before)
+            else:
+                watch.skip()
+            return status
+        assert before is not None
+        has_changed = status.outer_step or status.state_received or status.rejoined or trained != len(self._model.trained)
+        if not torch.equal(before, after := watch.sample()) or has_changed or self._context.traits.applies_on_arrival:
+            self._tensors.tell_masters()
+        watch.changed(before, after)
+        # An average of this peer's steps alone changes the model only by a rounding error.
+        if self._context.traits.applies_on_arrival and status.contributors - status.late < 2:
+            watch.forget()
+        return status
