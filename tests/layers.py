@@ -15,6 +15,8 @@ import re
 import sys
 import tempfile
 
+from class_sizes import class_sizes
+
 LAYERS = ["base", "op", "wire", "topology", "collective", "protocol", "kernel", "device", "codec", "net", "tls", "master", "peer", "api", "train"]
 # The folders of peer have an order too; "" is peer itself. Those in one set do not include each other.
 PARTS = [{"memory"}, {"trace"}, {"link"}, {"control", "transfer", "ops"}, {"relay"}, {""}]
@@ -42,6 +44,21 @@ OF_PEER = re.compile(r"(^|\.)_?(peer|participant|loop|keeper)$")
 WITH_PRIVATE_USES = ("_participant.py", "_lightning_private.py")
 # Other modules use at most this many members of a Loop, and assign no field of it or of a Role.
 LOOP_FILES, MOST_OF_LOOP, HAS_OWN_FIELDS = ("_loop_state.py", "_epoch_loop.py"), 20, re.compile(r"(^|\.)_?(loop|role)$")
+# Other modules use at most this many members of a Role and of the parts that move its tensors.
+ROLE_FILES, MOST_OF_ROLE = ("_role.py", "_replicas.py", "_tensors.py"), 35
+# The fields and methods of the ten largest classes. The numbers may only fall, and no other class may exceed the smallest sum.
+LARGEST_CLASSES = {
+    ("src/protocol/master.h", "Master"): (56, 218),
+    ("src/train/trainer.h", "Trainer"): (61, 197),
+    ("src/protocol/peer.h", "Peer"): (70, 139),
+    ("src/peer/link/link.h", "Link"): (66, 91),
+    ("src/peer/link/lane.h", "Lane"): (66, 85),
+    ("src/peer/runtime.h", "Runtime"): (51, 98),
+    ("src/train/adaptive/adaptive_trainer.h", "AdaptiveTrainer"): (28, 100),
+    ("src/train/run/run_membership.h", "RunMembership"): (40, 59),
+    ("src/peer/ops/engine.h", "Engine"): (29, 63),
+    ("src/train/gossip/gossip_trainer.h", "GossipTrainer"): (29, 57),
+}
 PURE = {"op", "wire", "topology", "collective", "protocol"}
 PUBLIC_EVERYWHERE = {"pccl/address.h", "pccl/status.h", "pccl/ports.h"}
 FOR_TRAINERS = ("api/trainer_calls.h", "wire/fetch_calls.h")
@@ -217,6 +234,33 @@ def check_loop(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
     return [(paths[0], 0, f"a Loop has {len(public)} public members: {', '.join(public)}")] if len(public) > MOST_OF_LOOP else []
 
 
+def check_role(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
+    paths = [path for path in sorted((root / TORCH).rglob("*.py")) if path.name not in ROLE_FILES]
+    uses = [(path, node) for path in paths for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Attribute)]
+    uses = [(path, node) for path, node in uses if re.search(r"(^|\.)_?role$", ast.unparse(node.value))]
+    found = [(path, node.lineno, f"{ast.unparse(node)} is private") for path, node in uses if node.attr.startswith("_")]
+    if len(used := sorted({node.attr for _, node in uses})) > MOST_OF_ROLE:
+        found.append((uses[-1][0], 0, f"other modules use {len(used)} members of a Role: {', '.join(used)}"))
+    return found
+
+
+def check_class_sizes(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
+    smallest = min(map(sum, LARGEST_CLASSES.values()))
+    sizes = class_sizes(root)
+    found = [(root / file, 0, f"has no class {name}. Change LARGEST_CLASSES") for file, name in LARGEST_CLASSES.keys() - sizes.keys()
+             if (root / file).exists()]
+    for (file, name), size in sizes.items():
+        has = f"{name} has {size.fields} fields and {size.methods} methods"
+        recorded = LARGEST_CLASSES.get((file, name))
+        if recorded is None and sum(size) > smallest:
+            found.append((root / file, 0, f"{has}, and a class may have {smallest} in all. Split it"))
+        elif recorded and (size.fields > recorded[0] or size.methods > recorded[1]):
+            found.append((root / file, 0, f"{has}, and may have {recorded[0]} and {recorded[1]}. Move a job out of it"))
+        elif recorded and size != recorded:
+            found.append((root / file, 0, f"{has}. Lower its numbers in LARGEST_CLASSES of tests/layers.py"))
+    return found
+
+
 def check_torch(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
     ranks = {part: rank for rank, parts in enumerate(TORCH_PARTS) for part in parts}
     part_of = {name: part for parts in TORCH_PARTS for part, modules in parts.items() for name in (part, *modules)}
@@ -250,7 +294,8 @@ def check_tidiness(root):
 
 
 def breaches(root):
-    for path, line, why in [*check_layers(root), *check_torch(root), *check_loop(root), *check_tidiness(root)]:
+    checks = check_layers, check_torch, check_loop, check_role, check_class_sizes, check_tidiness
+    for path, line, why in (breach for check in checks for breach in check(root)):
         yield f"{path.relative_to(root)}{f':{line}' if line else ''}: {why}"
 
 
@@ -267,6 +312,13 @@ def self_test():
         f"{TORCH}/_loop/c.py": "def f(peer: Any): ...\n",
         f"{TORCH}/_loop/d.py": "self._role.completes = True\n",
         f"{TORCH}/_loop/_loop_state.py": "class Loop:\n" + "".join(f"    def f{number}(self): ...\n" for number in range(21)),
+        f"{TORCH}/_loop/e.py": "self._role._library.close()\n",
+        f"{TORCH}/_training/a.py": "".join(f"role.f{number}()\n" for number in range(36)),
+        "bindings/python/pccl/a.py": "class A:\n    def f(self):\n" + "".join(f"        self.a{number} = 0\n" for number in range(99)),
+        "src/base/large.h": "class A {\n" + "".join(f"    int f{number}() const {{ return a{number}; }}\n    int a{number} = g(1, 2);\n" for number in range(50)) + "};\n",
+        "src/peer/ops/engine.h": "class Engine {\n" + "".join(f"    int a{number};\n" for number in range(30)) + "};\n",
+        "src/peer/link/lane.h": "class Lane {\n    int a;\n};\n",
+        "src/peer/runtime.h": "class Renamed {};\n",
         f"{TORCH}/_frameworks/a.py": "self._loop.stop_cause, other = 1, 2\n",
         f"{TORCH}/_frameworks/b.py": "setattr(trainer, 'log', own)\n",
         f"{TORCH}/_frameworks/c.py": "trainer.log = lambda: None\n",
