@@ -50,7 +50,7 @@ def measure(millions: int, method: str, master: str, directory: str) -> list[tup
         getattr(pccl.torch, method), model, optimizer=optimizer, master=master, checkpoint_dir=directory
     )
     with peer:
-        saver = peer._directory_keeper.saver
+        saver = peer._loop_autosave.saver
         for number in range(SAVES + 1):  # the first step prepares the memory
             saver._collect()
             saver.timer.schedule.due_at, saver.timer.schedule.pause_s = time.monotonic() + 5, float("inf")

@@ -59,7 +59,7 @@ def measure(millions: int, directory: pathlib.Path, times: Times) -> None:
         peer.join()
         optimizer.step()
         peer.step()
-        (saver := peer._directory_keeper.saver)._job.result()
+        (saver := peer._loop_autosave.saver)._job.result()
         saver.timer.order()
         with timed(times, "save"):
             peer.step()

@@ -39,7 +39,7 @@ TORCH_PARTS = [
     {"_frameworks": ["_callbacks"]},
     {"__init__": ["_gpu_trial", "_old_names"]},
 ]
-OF_PEER = re.compile(r"(^|\.)_?(peer|participant|loop|keeper)$")
+OF_PEER = re.compile(r"(^|\.)_?(peer|participant|loop|checkpointer)$")
 # The second has the private names of Lightning's own loops.
 WITH_PRIVATE_USES = ("_participant.py", "_lightning_private.py")
 # Other modules use at most this many members of a Loop, and assign no field of it or of a Role.

@@ -10,9 +10,9 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t *data, std::size_t size
     std::vector<std::uint64_t> words(input.below(24));
     std::ranges::generate(words, word);
     auto account = SampleAccount::unpack(words);
-    while (account && account->seats() < 64 && !input.empty()) {
-        if (input.one_in(4)) account->add_seats(1);
-        std::vector<pccl::train::SampleReport> reports(account->seats());
+    while (account && account->slots() < 64 && !input.empty()) {
+        if (input.one_in(4)) account->add_slots(1);
+        std::vector<pccl::train::SampleReport> reports(account->slots());
         for (auto &report : reports)
             report = {word(), word(), word(), word(), word(), word()};
         const std::uint64_t done = account->done(), length = word();

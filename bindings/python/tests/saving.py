@@ -83,7 +83,7 @@ class Program:
         return listed(self.model.state_dict())
 
     def await_save(self):
-        if job := self.peer._directory_keeper.saver._job:
+        if job := self.peer._loop_autosave.saver._job:
             job.wait()
 
 

@@ -10,7 +10,7 @@ import pccl.torch
 import pytest
 import torch
 import transformers
-from pccl.torch._frameworks import _shelf
+from pccl.torch._frameworks import _autosave_folder
 from torch.utils import data
 from world import until
 
@@ -77,7 +77,7 @@ def with_lightning(net, folder, master, score, epochs=9, rate=0.01, rows=ROWS, c
 
 
 def settings_for(master):
-    _shelf.stages.__init__()  # each training stands for a start of its own
+    _autosave_folder.stages.__init__()  # each training stands for a start of its own
     return {"master": master.join_string, "share_epochs": True, "autosave": True}
 
 

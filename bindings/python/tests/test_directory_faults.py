@@ -179,8 +179,8 @@ def test_older_checkpoints_return_after_a_passing_refusal(tmp_path, monkeypatch)
 def test_requested_checkpoint_gives_way_only_in_a_full_store(tmp_path, monkeypatch, code, steps):
     def step(program):
         program.await_save()
-        program.peer._directory_keeper.saver._collect()
-        program.peer._directory_keeper.saver.timer.order()
+        program.peer._loop_autosave.saver._collect()
+        program.peer._loop_autosave.saver.timer.order()
 
     with_quota(monkeypatch, tmp_path, 4, OSError(errno.EIO, code))
     assert bool(alone(tmp_path, None, step, total=7).peer.save_failure) == (7 not in steps)
@@ -232,7 +232,7 @@ def test_exception_with_a_diverged_model_keeps_the_running_save(tmp_path, monkey
     def step(program):
         if program.peer.steps == 2:
             program.await_save()
-            program.peer._directory_keeper.saver.timer.order()
+            program.peer._loop_autosave.saver.timer.order()
         if program.peer.steps == 4:
             program.model.head.weight.register_hook(lambda gradient: gradient * float("nan"))
         if program.peer.steps == 5:

@@ -68,7 +68,7 @@ def test_later_snapshot_takes_the_memory_of_a_running_save(all_large, monkeypatc
         original(store, path, content)
 
     def step(program):
-        saver = program.peer._directory_keeper.saver
+        saver = program.peer._loop_autosave.saver
         if program.peer.steps == 2:
             program.await_save()
             saver.timer.order()
@@ -94,7 +94,7 @@ def test_copy_gives_way_to_a_later_peer(all_large, monkeypatch, tmp_path, capfd)
         if program.peer.steps == 3:
             monkeypatch.setattr(_budget.Budget, "spare", lambda _: -1)
             time.sleep(1.1)
-        places.append(program.peer._directory_keeper.saver._staging.is_in_file)
+        places.append(program.peer._loop_autosave.saver._staging.is_in_file)
 
     places = []
     alone(tmp_path, 8, step)

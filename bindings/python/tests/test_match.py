@@ -1,4 +1,7 @@
-"""The rule for which autosave a program takes, as one table. test_shelf.py has it with files, and test_share.py with trainers."""
+"""The rule for which autosave a program takes, as one table.
+
+test_autosave_folder.py has it with files, and test_share.py with trainers.
+"""
 
 import dataclasses
 

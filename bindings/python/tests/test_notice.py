@@ -60,7 +60,7 @@ def test_swapped_weights_are_not_saved(notice, tmp_path):
             for one in program.model.parameters():
                 one.data.neg_()
             notice(0, 60)
-            until(lambda: program.peer._directory_keeper._rescue == "over", 30, "the peer has looked")
+            until(lambda: program.peer._loop_autosave._rescue == "over", 30, "the peer has looked")
             raise KeyboardInterrupt
 
     alone(tmp_path, 20, step)
@@ -70,7 +70,7 @@ def test_swapped_weights_are_not_saved(notice, tmp_path):
 def test_peer_leaves_early_enough_for_its_save(notice, tmp_path):
     def step(program):
         if program.peer.steps == 2:
-            program.peer._directory_keeper.saver._whole_s = 40.0
+            program.peer._loop_autosave.saver._whole_s = 40.0
             notice(110, 120)
             until(lambda: reserve_s() > 11, 30, "the deadline has moved")
             assert reserve_s() == pytest.approx(62, abs=0.1)
@@ -99,7 +99,7 @@ def test_short_notice_saves_the_model_first(notice, tmp_path, monkeypatch, metho
         original(store, path, content)
 
     def step(program):
-        saver = program.peer._directory_keeper.saver
+        saver = program.peer._loop_autosave.saver
         program.await_save()
         if program.peer.steps == 2:
             saver.timer.order()
@@ -136,12 +136,12 @@ def test_model_alone_resumes_shared_epochs_at_its_samples(notice, master, tmp_pa
                 model.weight.data[batch] += 1
                 optimizer.step()
                 peer.step()
-                at_step(peer, peer._directory_keeper.saver)
+                at_step(peer, peer._loop_autosave.saver)
         return model.weight
 
     def step(peer, saver):
         if peer.steps == 100:
-            saver._whole_s, saver._brief_share = 1000.0, 0.2
+            saver._whole_s, saver._model_only_share = 1000.0, 0.2
             monkeypatch.setattr(saver._writer, "_complete", lambda *_: None)
             notice(590, 600)
             time.sleep(0.5)
@@ -163,9 +163,9 @@ def test_running_save_gives_way_to_the_last(notice, tmp_path, monkeypatch):
     def step(program):
         program.peer.steps == 1 and program.await_save()
         if program.peer.steps == 2:
-            program.peer._directory_keeper.saver.timer.order()
+            program.peer._loop_autosave.saver.timer.order()
         if program.peer.steps == 6:
-            program.peer._directory_keeper.saver._whole_s = 100.0
+            program.peer._loop_autosave.saver._whole_s = 100.0
             notice(160, 170)
             time.sleep(0.5)
 
@@ -176,7 +176,7 @@ def test_running_save_gives_way_to_the_last(notice, tmp_path, monkeypatch):
 
 def test_peers_take_turns_on_a_file_system(master, tmp_path, monkeypatch):
     def step(program):
-        if saver := program.peer._directory_keeper.saver._writing:
+        if saver := program.peer._loop_autosave.saver._writing:
             writers.setdefault(saver.token, program)
         time.sleep(0.005)
         return len(writers) >= 10 and program.peer.finish()

@@ -169,8 +169,8 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
             note_opposition(average.measures);
         }
     }
-    for (std::size_t seat = 0; overflows && sample_words::place_of(seat) < verdict_.samples.size(); ++seat)
-        verdict_.samples[sample_words::place_of(seat, sample_words::kWhole)] = 0;
+    for (std::size_t slot = 0; overflows && sample_words::place_of(slot) < verdict_.samples.size(); ++slot)
+        verdict_.samples[sample_words::place_of(slot, sample_words::kWhole)] = 0;
     // The samples of a clipped contribution are done, because another attempt would have the same size.
     const bool is_spoiled = health_.was_outlier() && (!epochs_ || average.outliers.own_scale == 0.0F);
     if (epochs_ && !verdict_.attachment.empty()) unseen_attachment_ = verdict_.attachment;
@@ -277,7 +277,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Admit &effect, Answer &answer)
     if (schedule_.uncounted_steps() != 0) set_clock(own_step);  // a program never sees a step twice
     if (result.decision == Admission::Decision::regroup)
         PCCL_TRY(consensus_.any(IslandConsensus::Topic::turn, result.is_synchronized));
-    if (result.is_synchronized) PCCL_TRY(seat_members());
+    if (result.is_synchronized) PCCL_TRY(assign_slots());
     if (epochs_) result.step = epochs_->account().clock;
     answer = result;
     return {};

@@ -52,14 +52,14 @@ template <class IsLargest> Status agree_in_island(IslandConsensus &island, std::
 
 }  // namespace
 
-// ---- Seats
+// ---- Slots
 
 /// Each newcomer writes its number into one of kDoors words, and tries again if a larger one has taken that.
-Status AdaptiveTrainer::seat_members() {
+Status AdaptiveTrainer::assign_slots() {
     if (!epochs_) return {};
     std::uint64_t self = collectives_->self() + 1, seed = epochs_->account().data().seed,
                   shuffle = epochs_->account().data().shuffle;
-    bool is_new = !epochs_->seat(), differs = false;
+    bool is_new = !epochs_->slot(), differs = false;
     PCCL_TRY(consensus_.largest(kSampleTopic, self));
     PCCL_TRY(consensus_.largest(kSampleTopic, seed));
     PCCL_TRY(consensus_.largest(kSampleTopic, shuffle));
@@ -76,7 +76,7 @@ Status AdaptiveTrainer::seat_members() {
             newcomers += peer != 0 ? 1 : 0;
         }
     }
-    epochs_->add_seats(newcomers, own, seed, shuffle);
+    epochs_->add_slots(newcomers, own, seed, shuffle);
     PCCL_TRY(differs_in_island(consensus_, epochs_->account().pack(), differs));
     if (differs) {
         return Error{pcclInvalidUsage, "the parts of this island's model do not belong together: they have trained on different "
@@ -110,11 +110,11 @@ Status AdaptiveTrainer::report_samples(std::optional<std::uint64_t> whole_step, 
     SampleReport own = epochs_->report(whole_step.value_or(0), step_us, update_us, traits);
     if (!epoch_models_.empty()) own.step_us = kNeverUs;
     if (!whole_step) own.lost = own.whole = 0;
-    words.assign(sample_words::place_of(epochs_->account().seats()), 0);
+    words.assign(sample_words::place_of(epochs_->account().slots()), 0);
     words[sample_words::kLength] = run_steps_;
     words[sample_words::kKeepsRate] = scales_rate() ? 0 : 1;
     words[sample_words::kLossRises] = reported_.has_rising_loss.value_or(false) && whole_step && !is_absent() ? 1 : 0;
-    if (const auto seat = epochs_->seat()) sample_words::put(words, *seat, own);
+    if (const auto slot = epochs_->slot()) sample_words::put(words, *slot, own);
     return {};
 }
 
@@ -123,7 +123,7 @@ Status AdaptiveTrainer::add_samples(const adaptive::Launch &launch, SyncReport &
     PCCL_TRY(report_samples(launch.whole_step, samples.words));
     if (launch.request_step != adaptive::kAnyStep) samples.words[sample_words::kPosition] = state_.counters.inner_steps;
     if (!waiting_attachment_.empty() && epochs_->has_begun_epoch()) samples.words[sample_words::kAttacher] = collectives_->self();
-    samples.seat = epochs_->seat().value_or(0);
+    samples.slot = epochs_->slot().value_or(0);
     samples.open = epochs_->account().end() - epochs_->account().done();
     samples.attachment = waiting_attachment_;
     return {};
@@ -137,7 +137,7 @@ Status AdaptiveTrainer::follow_samples(const SyncVerdict &own, adaptive::Verdict
     // Each group has its own plan and evidence. The latter nearly always differs, so it must not make all words be compared.
     words.push_back(2 * own.plan.most_steps_ahead());
     std::uint64_t rate_change = std::exchange(words[kLossRises], 0) != 0 ? RateScale::kHalving : own.rate_change;
-    PCCL_TRY(agree_in_island(consensus_, words, [](std::size_t i) { return i >= kHead && (i - kHead) % kPerSeat == kLost; }));
+    PCCL_TRY(agree_in_island(consensus_, words, [](std::size_t i) { return i >= kHead && (i - kHead) % kPerSlot == kLost; }));
     const bool scales_rate = words[kKeepsRate] == 0;
     if (scales_rate)
         PCCL_TRY(consensus_.smallest(kSampleTopic, rate_change));
@@ -146,7 +146,7 @@ Status AdaptiveTrainer::follow_samples(const SyncVerdict &own, adaptive::Verdict
     const FloatMode mode;
     const SampleAccount::Deal deal = epochs_->follow(
         {reports_in(words), words[kLength], words[kPosition], verdict.run_step, words.back(), scales_rate, rate_change});
-    if (!epochs_->seat()) return Error{pcclMasterConnectionFailed, "the members have continued without this peer"};
+    if (!epochs_->slot()) return Error{pcclMasterConnectionFailed, "the members have continued without this peer"};
     state_.counters.run.model_steps = std::max(state_.counters.run.model_steps, epochs_->account().done());
     if (deal.given_up != 0) {
         warn("samples", 0,

@@ -31,7 +31,7 @@ Status AdaptiveTrainer::enter() {
             continue;
         }
         PCCL_TRY(outcome);
-        outcome = seat_members();
+        outcome = assign_slots();
         if (outcome) outcome = await_held_steps();
         if (outcome) move_position();
         if (!joins_again_after(outcome)) return outcome;

@@ -94,7 +94,7 @@ private:
     // In adaptive_epochs.cc.
     Status sync_for_samples(const std::string &attachment) override;
     void on_epoch_begins() override { pace_.call_ends(now(), 0.0); }
-    Status seat_members();
+    Status assign_slots();
     Status report_samples(std::optional<std::uint64_t> whole_step, std::vector<std::uint64_t> &words);
     Status add_samples(const adaptive::Launch &launch, SyncReport &report);
     Status follow_samples(const SyncVerdict &own, adaptive::VerdictAgreed &verdict);

@@ -8,9 +8,9 @@ namespace pccl::train::sample_words {
 /// kAttacher is a member whose buffers accompany the model at the end of the epoch. kKeepsRate is 1 if any does not
 /// scale its learning rate, and kLossRises is 1 if any has a rising loss. The others are as in EpochShare::Round.
 enum Head : std::size_t { kLength, kPosition, kAttacher, kKeepsRate, kLossRises, kHead };
-enum OfSeat : std::size_t { kStepSamples, kStepUs, kLost, kWhole, kUsed, kKept, kAccumulation, kPerSeat };
+enum OfSlot : std::size_t { kStepSamples, kStepUs, kLost, kWhole, kUsed, kKept, kAccumulation, kPerSlot };
 
-constexpr std::size_t place_of(std::size_t seat, std::size_t word = 0) { return kHead + seat * kPerSeat + word; }
+constexpr std::size_t place_of(std::size_t slot, std::size_t word = 0) { return kHead + slot * kPerSlot + word; }
 
 /// Any word gives a valid accumulation.
 inline std::uint64_t word_of(const Accumulation &a) {
@@ -23,15 +23,15 @@ inline Accumulation accumulation_in(std::uint64_t word) {
             std::clamp<std::uint64_t>(word >> 42U & Accumulation::kMostBatches, 1, stated), (word >> 58U) != 0};
 }
 
-inline void put(std::span<std::uint64_t> words, std::size_t seat, const SampleReport &r) {
-    std::size_t at = place_of(seat);
+inline void put(std::span<std::uint64_t> words, std::size_t slot, const SampleReport &r) {
+    std::size_t at = place_of(slot);
     for (const std::uint64_t word : {r.step_samples, r.step_us, r.lost, r.whole, r.used, r.kept, word_of(r.accumulation)})
         words[at++] = word;
 }
 
 inline std::vector<SampleReport> reports_in(std::span<const std::uint64_t> words) {
     std::vector<SampleReport> reports;
-    for (auto w = words.subspan(kHead); w.size() >= kPerSeat; w = w.subspan(kPerSeat))
+    for (auto w = words.subspan(kHead); w.size() >= kPerSlot; w = w.subspan(kPerSlot))
         reports.push_back(
             {w[kStepSamples], w[kStepUs], w[kLost], w[kWhole], w[kUsed], w[kKept], accumulation_in(w[kAccumulation])});
     return reports;

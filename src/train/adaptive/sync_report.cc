@@ -47,7 +47,7 @@ std::vector<std::uint64_t> SyncReport::words(std::uint64_t self, bool counts) co
     if (counts && counts_samples && steps.count != 0)
         out[kSamplesOfStep] = std::bit_cast<std::uint64_t>(steps.weight / static_cast<double>(steps.count));
     out.insert(out.end(), samples.words.begin(), samples.words.end());
-    if (!counts && !samples.words.empty()) out[kSyncWords + sample_words::place_of(samples.seat, sample_words::kWhole)] = 0;
+    if (!counts && !samples.words.empty()) out[kSyncWords + sample_words::place_of(samples.slot, sample_words::kWhole)] = 0;
     return out;
 }
 

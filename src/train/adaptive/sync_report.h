@@ -41,7 +41,7 @@ struct SyncReport {
     /// With shared epochs.
     struct Samples {
         std::vector<std::uint64_t> words;  ///< as in sample_words.h
-        std::size_t seat = 0;
+        std::size_t slot = 0;
         std::uint64_t open = 0;  ///< samples of the epoch that the model lacks
         std::string attachment;
     } samples{};

@@ -15,20 +15,20 @@ std::uint64_t less_or_zero(std::uint64_t value, std::uint64_t by) { return value
 
 /// An equal account stays, because it also knows the failures of the members.
 void EpochShare::adopt(const SampleAccount &account) {
-    if (account.seats() == account_.seats() && account.pack() == account_.pack()) return;
+    if (account.slots() == account_.slots() && account.pack() == account_.pack()) return;
     leave();
     account_ = account;
 }
 
-void EpochShare::add_seats(std::size_t newcomers, std::optional<std::size_t> own, std::uint64_t seed, std::uint64_t shuffle) {
+void EpochShare::add_slots(std::size_t newcomers, std::optional<std::size_t> own, std::uint64_t seed, std::uint64_t shuffle) {
     if (own) {
-        seat_ = account_.seats() + *own;
+        slot_ = account_.slots() + *own;
         queue_ = {};
         passed_ = account_.begin();
         fleet_used_ = account_.end();
         least_position_ = 0;
     }
-    if (newcomers != 0) account_.add_seats(newcomers);
+    if (newcomers != 0) account_.add_slots(newcomers);
     account_.set_order(seed, shuffle);
 }
 
@@ -47,9 +47,9 @@ std::uint64_t EpochShare::step_batches() const {
 /// A program is in a later epoch than its run if that has gone back to a checkpoint.
 SampleAccount::Ranges EpochShare::upcoming(std::uint64_t epoch, std::uint64_t most) const {
     SampleAccount::Ranges out;
-    if (!seat_ || !has_passed() || epoch < passed_ / account_.data().samples) return out;
+    if (!slot_ || !has_passed() || epoch < passed_ / account_.data().samples) return out;
     std::uint64_t skipped = queue_.taken, left = std::min(most, queue_.kept - queue_.taken);
-    for (const SampleRange &range : account_.queue(*seat_)) {
+    for (const SampleRange &range : account_.queue(*slot_)) {
         const std::uint64_t count = std::min(left, less_or_zero(range.count, skipped));
         if (count != 0) out.push_back({range.first + skipped, count});
         left -= count;
@@ -112,7 +112,7 @@ std::uint64_t EpochShare::pass(std::uint64_t end) {
 /// The others' work since the last round is a guess, which twice the gain of that round limits.
 std::uint64_t EpochShare::position(std::uint64_t before, bool passes) {
     const std::uint64_t stepped = trained_ - std::exchange(trained_at_position_, trained_);
-    if (!seat_ || !(passes || has_passed())) return before;
+    if (!slot_ || !(passes || has_passed())) return before;
     if (!has_passed()) return pass(account_.begin());
     const std::uint64_t own = trained_ - trained_at_round_;
     const double others = std::min(static_cast<double>(own) * others_per_own_, 2.0 * static_cast<double>(fleet_gain_));
@@ -137,14 +137,14 @@ SampleAccount::Deal EpochShare::follow(Round round) {
     SampleAccount::Deal deal = account_.follow(round.reports, round.length, round.steps_ahead);
     account_.clock = round.clock;
     longest_length_ = round.length;
-    if (!seat_ || !round.reports[*seat_].is_present()) {
+    if (!slot_ || !round.reports[*slot_].is_present()) {
         leave();
         return deal;
     }
-    const SampleReport own = round.reports[*seat_];
-    const auto seat =
-        static_cast<std::size_t>(std::ranges::count_if(std::span(round.reports).first(*seat_), &SampleReport::is_present));
-    seat_ = seat;
+    const SampleReport own = round.reports[*slot_];
+    const auto slot =
+        static_cast<std::size_t>(std::ranges::count_if(std::span(round.reports).first(*slot_), &SampleReport::is_present));
+    slot_ = slot;
     if (accumulation_) accumulation_->follow(own.accumulation.batches);
     const std::uint64_t settled = std::max(own.lost, own.whole);
     std::erase_if(queue_.steps, [&](const auto &step) { return step.second <= settled; });
@@ -153,8 +153,8 @@ SampleAccount::Deal EpochShare::follow(Round round) {
     for (std::uint64_t *count : {&queue_.lost, &queue_.used, &queue_.taken})
         *count = less_or_zero(*count, settled);
     // A step that accumulates gradients keeps the rest of its batches.
-    const std::uint64_t dealt = samples_in(account_.queue(seat)), rest = less_or_zero(step_samples_, since_step_);
-    queue_.kept = std::min(dealt, std::max(deal.quotas[seat], queue_.taken + (queue_.taken > queue_.used ? rest : 0)));
+    const std::uint64_t dealt = samples_in(account_.queue(slot)), rest = less_or_zero(step_samples_, since_step_);
+    queue_.kept = std::min(dealt, std::max(deal.quotas[slot], queue_.taken + (queue_.taken > queue_.used ? rest : 0)));
     others_unused_ = less_or_zero(deal.unused, less_or_zero(dealt, less_or_zero(own.used, settled)));
     measure(round, own, deal);
     return deal;
@@ -192,8 +192,8 @@ void EpochShare::measure(const Round &round, const SampleReport &own, const Samp
 }
 
 std::uint64_t EpochShare::strikes() const {
-    if (!seat_ || account_.queue(*seat_).empty()) return 0;
-    return std::ranges::max(account_.queue(*seat_), {}, &SampleRange::strikes).strikes;
+    if (!slot_ || account_.queue(*slot_).empty()) return 0;
+    return std::ranges::max(account_.queue(*slot_), {}, &SampleRange::strikes).strikes;
 }
 
 std::uint64_t EpochShare::final_clock(std::uint64_t length) const {

@@ -17,12 +17,12 @@ public:
     EpochShare(SampleAccount::Data data, std::uint64_t step_samples) : account_(data, 0), step_samples_(step_samples) {}
 
     const SampleAccount &account() const { return account_; }
-    /// The account of a checkpoint or of a synchronization. A member loses its seat if that differs from its own.
+    /// The account of a checkpoint or of a synchronization. A member loses its slot if that differs from its own.
     void adopt(const SampleAccount &account);
-    std::optional<std::size_t> seat() const { return seat_; }
+    std::optional<std::size_t> slot() const { return slot_; }
     /// After each synchronization. `own` is this peer's number among the `newcomers`, if it is one.
-    void add_seats(std::size_t newcomers, std::optional<std::size_t> own, std::uint64_t seed, std::uint64_t shuffle);
-    void leave() { seat_.reset(); }
+    void add_slots(std::size_t newcomers, std::optional<std::size_t> own, std::uint64_t seed, std::uint64_t shuffle);
+    void leave() { slot_.reset(); }
 
     // The program.
 
@@ -70,8 +70,8 @@ public:
         std::uint64_t rate_change = RateScale::kNoEvidence;
     };
     SampleAccount::Deal follow(Round round);
-    RateScale rate_scale() const { return seat_ ? rate_scale_ : RateScale{}; }
-    Division division() const { return seat_ ? division_ : Division{}; }
+    RateScale rate_scale() const { return slot_ ? rate_scale_ : RateScale{}; }
+    Division division() const { return slot_ ? division_ : Division{}; }
     /// Round::length of the last round.
     std::uint64_t longest_length() const { return longest_length_; }
     /// Whether other members have samples left to train on.
@@ -86,7 +86,7 @@ public:
     std::uint64_t final_clock(std::uint64_t length) const;
 
 private:
-    /// Counts samples from the head of the seat's queue: lost <= used <= taken <= kept.
+    /// Counts samples from the head of the slot's queue: lost <= used <= taken <= kept.
     struct Queue {
         std::uint64_t lost = 0, used = 0, taken = 0, kept = 0;
         std::deque<std::pair<std::uint64_t, std::uint64_t>> steps;  ///< the number of each step, and `taken` at it
@@ -97,7 +97,7 @@ private:
     void scale_rate(const Round &round, double power);
 
     SampleAccount account_;
-    std::optional<std::size_t> seat_;
+    std::optional<std::size_t> slot_;
     Queue queue_;
     std::uint64_t longest_length_ = 0;
     RateScale rate_scale_;

@@ -1,8 +1,8 @@
 // See train/epochs/sample_account.h.
 //
-// The packed words are: samples, length, seed, begin, end, clock, seats, ranges. Each range follows as two words: its first
-// place, and its count in 40 bits below its strikes in 4 bits and its seat, counted from 1. A free range has seat 0.
-// From 2.5.0 on, the highest byte of the word `seats` has Data::shuffle, and the four bytes below it have `rate_gain`.
+// The packed words are: samples, length, seed, begin, end, clock, slots, ranges. Each range follows as two words: its first
+// place, and its count in 40 bits below its strikes in 4 bits and its slot, counted from 1. A free range has slot 0.
+// From 2.5.0 on, the highest byte of the word `slots` has Data::shuffle, and the four bytes below it have `rate_gain`.
 #include "train/epochs/sample_account.h"
 
 #include <algorithm>
@@ -16,8 +16,8 @@ namespace {
 using Ranges = SampleAccount::Ranges;
 
 constexpr std::size_t kAccountHead = 8;
-constexpr unsigned kStrikesShift = 40, kSeatShift = 44, kGainShift = 24, kShuffleShift = 56;
-constexpr std::uint64_t kMostSeats = 1U << 16U;
+constexpr unsigned kStrikesShift = 40, kSlotShift = 44, kGainShift = 24, kShuffleShift = 56;
+constexpr std::uint64_t kMostSlots = 1U << 16U;
 
 void append_range(Ranges &to, const SampleRange &range) {
     if (!to.empty() && to.back().first + to.back().count == range.first && to.back().strikes == range.strikes)
@@ -84,41 +84,41 @@ std::uint64_t fastest_step_us(std::span<const SampleReport> reports) {
 
 std::uint64_t SampleAccount::done() const {
     std::uint64_t open = samples_in(free_);
-    for (const Seat &seat : seats_)
-        open += samples_in(seat.queue);
+    for (const Slot &slot : slots_)
+        open += samples_in(slot.queue);
     return end_ - open;
 }
 
 /// Newcomers do not receive the failures.
-void SampleAccount::add_seats(std::size_t count) {
-    seats_.resize(seats_.size() + count);
-    for (Seat &seat : seats_)
-        seat.failures = 0;
+void SampleAccount::add_slots(std::size_t count) {
+    slots_.resize(slots_.size() + count);
+    for (Slot &slot : slots_)
+        slot.failures = 0;
 }
 
 std::uint64_t SampleAccount::fewest_failures() const {
-    return seats_.empty() ? 0 : std::ranges::min_element(seats_, {}, &Seat::failures)->failures;
+    return slots_.empty() ? 0 : std::ranges::min_element(slots_, {}, &Slot::failures)->failures;
 }
 
 SampleAccount::Deal SampleAccount::follow(std::span<const SampleReport> reports, std::uint64_t length, std::uint64_t steps) {
-    PCCL_ASSERT(reports.size() == seats_.size());
+    PCCL_ASSERT(reports.size() == slots_.size());
     Deal deal;
-    std::vector<Seat> staying;
+    std::vector<Slot> staying;
     std::vector<SampleReport> present;
     const std::uint64_t fewest = fewest_failures();
-    for (std::size_t i = 0; i < seats_.size(); ++i) {
+    for (std::size_t i = 0; i < slots_.size(); ++i) {
         SampleReport report = reports[i].is_present() ? reports[i] : SampleReport{};
-        settle(seats_[i], report, seats_[i].failures == fewest, deal);
+        settle(slots_[i], report, slots_[i].failures == fewest, deal);
         if (!report.is_present()) continue;
-        staying.push_back(std::move(seats_[i]));
+        staying.push_back(std::move(slots_[i]));
         present.push_back(report);
     }
-    seats_ = std::move(staying);
+    slots_ = std::move(staying);
     tidy_free();
     if (done() == end_) {
         deal.ends_epoch = begin_ != end_;
         begin_ = end_;
-        add_seats(0);
+        add_slots(0);
     }
     const std::uint64_t end = std::min({length, kMostPlaces, (begin_ / data_.samples + 1) * data_.samples});
     if (end > end_) {
@@ -130,9 +130,9 @@ SampleAccount::Deal SampleAccount::follow(std::span<const SampleReport> reports,
 }
 
 /// Afterwards `used` and `kept` count from the new head. Only a member that is as sound as any other blames the samples.
-void SampleAccount::settle(Seat &seat, SampleReport &report, bool is_sound, Deal &deal) {
-    Ranges kept = cut_head(seat.queue, report.kept);
-    free_.insert(free_.end(), seat.queue.begin(), seat.queue.end());
+void SampleAccount::settle(Slot &slot, SampleReport &report, bool is_sound, Deal &deal) {
+    Ranges kept = cut_head(slot.queue, report.kept);
+    free_.insert(free_.end(), slot.queue.begin(), slot.queue.end());
     for (SampleRange range : cut_head(kept, report.lost)) {
         if (is_sound && ++range.strikes == kMostStrikes)
             deal.given_up += range.count;
@@ -141,9 +141,9 @@ void SampleAccount::settle(Seat &seat, SampleReport &report, bool is_sound, Deal
     }
     const std::uint64_t settled = std::max(report.lost, report.whole);
     cut_head(kept, settled - report.lost);
-    seat = {std::move(kept), report.whole > report.lost ? 0 : seat.failures + (report.lost != 0 ? 1 : 0)};
+    slot = {std::move(kept), report.whole > report.lost ? 0 : slot.failures + (report.lost != 0 ? 1 : 0)};
     report.step_samples = std::min(report.step_samples, kMostSamples);
-    report.kept = samples_in(seat.queue);
+    report.kept = samples_in(slot.queue);
     report.used = std::min(report.kept, report.used - std::min(report.used, settled));
 }
 
@@ -160,12 +160,12 @@ void SampleAccount::deal_out(std::span<const SampleReport> reports, std::uint64_
     std::vector<SampleReport> sound(reports.begin(), reports.end());
     const std::uint64_t broken_from = fewest_failures() + kMostFailures;
     std::uint64_t free = deal.unused = samples_in(free_);
-    for (std::size_t i = 0; i < seats_.size(); ++i) {
+    for (std::size_t i = 0; i < slots_.size(); ++i) {
         deal.unused += reports[i].kept - reports[i].used;
-        if (seats_[i].failures >= broken_from) sound[i] = {};
+        if (slots_[i].failures >= broken_from) sound[i] = {};
     }
     const std::vector<std::uint64_t> shares = fair_shares(sound, deal.unused);
-    for (std::size_t i = 0; i < seats_.size(); ++i) {
+    for (std::size_t i = 0; i < slots_.size(); ++i) {
         const std::uint64_t step = reports[i].step_samples, held = reports[i].kept - reports[i].used;
         const std::uint64_t ahead = std::min(steps, kMostSamples / step) * step;
         // A broken member gets single steps, with which it can recover, while the epoch is far from its end.
@@ -176,8 +176,8 @@ void SampleAccount::deal_out(std::span<const SampleReport> reports, std::uint64_
         std::uint64_t wanted = std::min(share, ahead);
         if (wanted > held + free) wanted = (held + free) / step * step;
         for (const SampleRange &range : cut_head(free_, wanted > held && held <= ahead / 2 ? wanted - held : 0))
-            append_range(seats_[i].queue, range);
-        const std::uint64_t dealt = samples_in(seats_[i].queue);
+            append_range(slots_[i].queue, range);
+        const std::uint64_t dealt = samples_in(slots_[i].queue);
         free -= dealt - reports[i].kept;
         const bool has_too_many = held > share + (held % step == 0 ? share / 8 : 0);  // noise must not move ranges back and forth
         deal.quotas.push_back(has_too_many ? reports[i].used + share : dealt);
@@ -189,8 +189,8 @@ std::string SampleAccount::flaw() const {
         return "a number is outside its limits";
     if (end_ < begin_ || end_ > (begin_ / data_.samples + 1) * data_.samples) return "the places are not of one epoch";
     Ranges all = free_;
-    for (const Seat &seat : seats_)
-        all.insert(all.end(), seat.queue.begin(), seat.queue.end());
+    for (const Slot &slot : slots_)
+        all.insert(all.end(), slot.queue.begin(), slot.queue.end());
     std::ranges::sort(all, {}, &SampleRange::first);
     std::uint64_t next = begin_;
     for (const SampleRange &range : all) {
@@ -204,12 +204,12 @@ std::string SampleAccount::flaw() const {
 
 /// An account with more ranges than fit has one free range from its first open place on. So it repeats samples, and skips none.
 std::vector<std::uint64_t> SampleAccount::pack() const {
-    std::vector<std::uint64_t> words{data_.samples, data_.length, data_.seed, begin_, end_, clock, seats_.size(), 0};
+    std::vector<std::uint64_t> words{data_.samples, data_.length, data_.seed, begin_, end_, clock, slots_.size(), 0};
     std::uint64_t first_open = end_;
-    for (std::uint64_t seat = 0; seat <= seats_.size(); ++seat) {
-        for (const SampleRange &range : seat == 0 ? free_ : seats_[seat - 1].queue) {
+    for (std::uint64_t slot = 0; slot <= slots_.size(); ++slot) {
+        for (const SampleRange &range : slot == 0 ? free_ : slots_[slot - 1].queue) {
             words.push_back(range.first);
-            words.push_back(range.count | range.strikes << kStrikesShift | seat << kSeatShift);
+            words.push_back(range.count | range.strikes << kStrikesShift | slot << kSlotShift);
             first_open = std::min(first_open, range.first);
         }
     }
@@ -222,17 +222,17 @@ std::vector<std::uint64_t> SampleAccount::pack() const {
 
 std::optional<SampleAccount> SampleAccount::unpack(std::span<const std::uint64_t> words) {
     if (words.size() < kAccountHead || words[7] > (words.size() - kAccountHead) / 2) return std::nullopt;
-    const std::uint64_t seats = words[6] % (std::uint64_t{1} << kGainShift);
-    if (seats > kMostSeats) return std::nullopt;
+    const std::uint64_t slots = words[6] % (std::uint64_t{1} << kGainShift);
+    if (slots > kMostSlots) return std::nullopt;
     SampleAccount account({words[0], words[1], words[2], words[6] >> kShuffleShift}, words[3]);
     account.end_ = words[4];
     account.clock = words[5];
     account.rate_gain = words[6] >> kGainShift & UINT32_MAX;
-    account.seats_.resize(seats);
+    account.slots_.resize(slots);
     for (std::size_t at = kAccountHead; at < kAccountHead + 2 * words[7]; at += 2) {
-        const std::uint64_t word = words[at + 1], seat = word >> kSeatShift;
-        if (seat > account.seats()) return std::nullopt;
-        Ranges &to = seat == 0 ? account.free_ : account.seats_[seat - 1].queue;
+        const std::uint64_t word = words[at + 1], slot = word >> kSlotShift;
+        if (slot > account.slots()) return std::nullopt;
+        Ranges &to = slot == 0 ? account.free_ : account.slots_[slot - 1].queue;
         to.push_back({words[at], word & kMostSamples, word >> kStrikesShift & 15U});
     }
     if (!account.flaw().empty()) return std::nullopt;

@@ -1,6 +1,6 @@
 // The account of a run that shares its epochs: which samples the model still lacks, and which member trains on them. Pure.
 //
-// A *place* numbers the samples of the run: place p is sample p % N in the order of epoch p / N. Each member has a *seat* with a
+// A *place* numbers the samples of the run: place p is sample p % N in the order of epoch p / N. Each member has a *slot* with a
 // queue of ranges, and sends a SampleReport with each average. All members follow the same reports, so their accounts are equal.
 //
 // Guarantee: each place of the present epoch is free, in one queue, or done. It is done when a report says that the model has its
@@ -65,9 +65,9 @@ public:
 
         bool operator==(const Data &) const = default;
     };
-    /// The result of follow(). The seats of lost members are removed, and the others keep their order.
+    /// The result of follow(). The slots of lost members are removed, and the others keep their order.
     struct Deal {
-        std::vector<std::uint64_t> quotas;  ///< by seat: a member should return the samples after this many
+        std::vector<std::uint64_t> quotas;  ///< by slot: a member should return the samples after this many
         std::uint64_t unused = 0;           ///< samples of the present epoch on which no program has trained
         std::uint64_t given_up = 0;         ///< samples that have got their last strike
         bool ends_epoch = false;
@@ -86,12 +86,12 @@ public:
     std::uint64_t end() const { return end_; }
     /// The number of places of the run that are done.
     std::uint64_t done() const;
-    std::size_t seats() const { return seats_.size(); }
-    const Ranges &queue(std::size_t seat) const { return seats_.at(seat).queue; }
+    std::size_t slots() const { return slots_.size(); }
+    const Ranges &queue(std::size_t slot) const { return slots_.at(slot).queue; }
 
     /// Members and newcomers call this after each synchronization.
-    void add_seats(std::size_t count);
-    /// Takes one report for each seat, and deals each member the samples for up to `steps` steps. The run ends at `length`.
+    void add_slots(std::size_t count);
+    /// Takes one report for each slot, and deals each member the samples for up to `steps` steps. The run ends at `length`.
     Deal follow(std::span<const SampleReport> reports, std::uint64_t length, std::uint64_t steps);
 
     /// The first invariant that does not hold; "" if all do.
@@ -105,20 +105,20 @@ public:
     std::uint64_t rate_gain = 0;  ///< RateScale::gain
 
 private:
-    struct Seat {
+    struct Slot {
         Ranges queue;
         std::uint64_t failures = 0;  ///< reports of a loss since the model last got its steps
     };
 
     std::uint64_t fewest_failures() const;
-    void settle(Seat &seat, SampleReport &report, bool is_sound, Deal &deal);
+    void settle(Slot &slot, SampleReport &report, bool is_sound, Deal &deal);
     void tidy_free();
     void deal_out(std::span<const SampleReport> reports, std::uint64_t steps, Deal &deal);
 
     Data data_;
     std::uint64_t begin_ = 0, end_ = 0;
     Ranges free_;  ///< by place
-    std::vector<Seat> seats_;
+    std::vector<Slot> slots_;
 };
 
 std::uint64_t samples_in(const SampleAccount::Ranges &ranges);

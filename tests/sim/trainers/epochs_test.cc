@@ -241,8 +241,8 @@ TEST(SampleAccount, KeepsEachPlaceAndStaysSmall) {
         SampleAccount account({samples, samples, seed}, 0);
         std::uint64_t done = 0;
         for (int round = 0; round < 200; ++round) {
-            if (round % 20 == 0) account.add_seats((seed % 4 < 2 ? 5 : 256) - account.seats());
-            std::vector<train::SampleReport> reports(account.seats());
+            if (round % 20 == 0) account.add_slots((seed % 4 < 2 ? 5 : 256) - account.slots());
+            std::vector<train::SampleReport> reports(account.slots());
             for (std::size_t i = 0; i < reports.size(); ++i) {
                 if (random() % 100 == 0) continue;
                 const std::uint64_t held = samples_in(account.queue(i)), kept = random() % 8 == 0 ? random() % (held + 1) : held;

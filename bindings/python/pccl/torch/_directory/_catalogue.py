@@ -149,13 +149,13 @@ class Catalogue(Generic[Layout]):
                 self.remove(folder)
         return whole
 
-    def remove_briefs(self, new: Layout, whole: list[Layout]) -> None:
+    def remove_model_only(self, new: Layout, whole: list[Layout]) -> None:
         """A checkpoint with everything replaces those that have only the model."""
-        briefs = [
+        model_only = [
             one for one in whole if one.head.get("is_brief") and one.lineage == new.lineage and one.progress <= new.progress
         ]
         needed = self._readers.folders().union(self.claim.kept[:1])
-        if old := [one for one in briefs if one.folder not in needed]:
+        if old := [one for one in model_only if one.folder not in needed]:
             self._remove_whole(old, whole)
 
     def remove_twins(self, new: Layout, whole: list[Layout], are_alike: Callable[[Layout], bool]) -> Layout:

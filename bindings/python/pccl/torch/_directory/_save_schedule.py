@@ -214,15 +214,15 @@ class End(NamedTuple):
     """An operator waits for that save."""
     is_behind: bool
     """The run has ended without this peer. Its files could replace better ones."""
-    is_visitor: bool = False
+    has_nothing_to_save: bool = False
     """The peer has nothing to save."""
-    is_guest: bool = False
+    is_shorter: bool = False
     """The run continues beyond this peer's length, so others will save a later model."""
     has_last_model: bool = True
 
     def is_needed(self, has_run_finished: bool) -> bool:
         """Whether the model can be lost without this save. A run finishes only after some peer has saved it."""
-        return self.has_last_model and not self.is_guest and not has_run_finished
+        return self.has_last_model and not self.is_shorter and not has_run_finished
 
     def is_harmless(self, has_left: bool, is_present: bool, has_run_finished: bool) -> bool:
         """Whether the program may end with success after a failure of this save. `is_present`: the store has another end."""
@@ -242,7 +242,7 @@ def plan_end(outcome: Outcome, stay: Stay, is_ordered: bool = False, has_shards:
         save="none" if is_behind else "final" if is_final else "last",
         is_owed=not is_behind and (outcome.owes_save or is_ordered),
         is_behind=is_behind,
-        is_visitor=not stay.has_worked and not (is_final and stay.has_whole_length),
-        is_guest=stay.is_shorter,
+        has_nothing_to_save=not stay.has_worked and not (is_final and stay.has_whole_length),
+        is_shorter=stay.is_shorter,
         has_last_model=has_last_model,
     )

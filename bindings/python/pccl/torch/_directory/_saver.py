@@ -29,7 +29,6 @@ from .._layouts._transfer import State
 from .._model import Mirror
 from .._training._role import Role
 from .._training._status import TrainerStatus
-from ._brief import brief_of
 from ._budget import SMALL_BYTES, Budget
 from ._catalogue import Catalogue
 from ._checkpoint import MODEL_FILE, Checkpoint, Stage, folder_name
@@ -37,6 +36,7 @@ from ._claim import CLAIM_FILE, Claim
 from ._exit import excuse
 from ._export import is_other_end, order_of, present_model
 from ._job import Cancelled, Job
+from ._model_only import model_only
 from ._objects import Objects
 from ._outer import add_outer, outer_sizes
 from ._resume import Resumer
@@ -91,7 +91,7 @@ class Saver:
         self._departure: tuple[list[Mirror], State | None] | None = None
         self._step = self._model_step = self._outer_steps = self._length = self._local_lineage = self._local_rollbacks = 0
         self.steps_made, self._taken, self._saved_model_step = 0, (0, 0), -1
-        self._whole_s, self._brief_share = 0.0, 1.0
+        self._whole_s, self._model_only_share = 0.0, 1.0
         """The time in which the last checkpoint became whole, and the share of its bytes that the model alone has."""
         self._repeated_after: int | None = None
         """`steps_made` when the program last began to repeat the body of an epoch."""
@@ -123,7 +123,7 @@ class Saver:
         """A save that takes longer than the last one shows that the store has become slower."""
         running_s = time.monotonic() - job.began_at if (job := self._job) and self._is_storing() else 0.0
         whole_s = max(self._whole_s, running_s)
-        return Costs(self.timer.schedule.blocked_s, whole_s, self._brief_share * whole_s)
+        return Costs(self.timer.schedule.blocked_s, whole_s, self._model_only_share * whole_s)
 
     def _is_storing(self) -> bool:
         """The job's checkpoint is not whole yet."""
@@ -220,7 +220,7 @@ class Saver:
         if taken := self._held:
             _tell(f"this machine is about to go away while the program is busy, so this peer saves {self.unit} {taken.step} now")
             self._held = None
-            self._start(taken, self.team.size == 1 and self._needs_brief(taken))
+            self._start(taken, self.team.size == 1 and self._needs_model_only(taken))
 
     def _prepare(self) -> None:
         """The optimizers have their states now."""
@@ -337,16 +337,16 @@ class Saver:
         snapshot.manifest = head | {"record": dataclasses.asdict(record)} | snapshot.manifest
         return Taken(self._step, self._token, snapshot, is_end)
 
-    def _start(self, taken: Taken, with_brief: bool = False) -> Job:
-        self._brief_share = brief_of(taken.snapshot).size / max(1, taken.snapshot.size) if self.timer.can_get_notice else 1.0
-        self._job, self._writing = (job := Job(functools.partial(self._write, taken, with_brief))), taken
+    def _start(self, taken: Taken, with_model_only: bool = False) -> Job:
+        self._model_only_share = model_only(taken.snapshot).size / max(1, taken.snapshot.size) if self.timer.can_get_notice else 1.0
+        self._job, self._writing = (job := Job(functools.partial(self._write, taken, with_model_only))), taken
         return job
 
-    def _write(self, taken: Taken, with_brief: bool) -> None:
+    def _write(self, taken: Taken, with_model_only: bool) -> None:
         folder, snapshot = folder_name(taken.step, taken.token), taken.snapshot
         try:
-            if with_brief:
-                self._writer.write(folder_name(taken.step, taken.token + 1), brief_of(snapshot), exports=False)
+            if with_model_only:
+                self._writer.write(folder_name(taken.step, taken.token + 1), model_only(snapshot), exports=False)
                 _tell(f"the time is short, so this peer has first saved the model of {self.unit} {taken.step} alone")
             if taken.is_end and self._exports is False and self._members > 1 and self._store.is_remote and self.team.rank == 0:
                 if self._saved_lineage:  # or each peer would upload the frozen parameters with it
@@ -426,7 +426,7 @@ class Saver:
             return 2 * (costs.copy_s + costs.whole_s) > left_s
         return stops_running_save(costs, left_s, time.monotonic() - job.began_at)
 
-    def _needs_brief(self, taken: Taken) -> bool:
+    def _needs_model_only(self, taken: Taken) -> bool:
         is_newer = taken.snapshot.manifest["progress"][0] > self._saved_model_step
         return is_newer and taken.snapshot.manifest["progress"][2] != Stage.FINISHED and self._is_short_of_time()
 
@@ -460,10 +460,10 @@ class Saver:
             self._make_way(can_vote=False)
         elif self._job is not None:
             self._await(self._job)
-        with_brief = taken is not None and self._needs_brief(taken)
-        with_brief = not self.team.least(not with_brief)[0] if is_orderly else with_brief and self.team.size == 1
+        with_model_only = taken is not None and self._needs_model_only(taken)
+        with_model_only = not self.team.least(not with_model_only)[0] if is_orderly else with_model_only and self.team.size == 1
         if taken is not None:
-            self._start(taken, with_brief)
+            self._start(taken, with_model_only)
 
     def end(self, taken: Taken | None, is_needed: Callable[[], bool] = lambda: False) -> None:
         """After `begin_last`. It keeps trying while the save `is_needed`. An operator learns of the third failure."""
@@ -471,7 +471,7 @@ class Saver:
 
         def attempt() -> Exception | None:
             assert taken is not None
-            self._await(job := begun.pop() if begun else self._start(taken, self.team.size == 1 and self._needs_brief(taken)))
+            self._await(job := begun.pop() if begun else self._start(taken, self.team.size == 1 and self._needs_model_only(taken)))
             return job.error
 
         if taken is not None:

@@ -15,8 +15,8 @@ from ..._serving import _tell
 from . import _job
 from ._catalogue import Catalogue
 from ._checkpoint import MODEL_FILE, Checkpoint, Stage, pack_manifest, stem
+from ._disk_space import DiskSpace, NoRefusal
 from ._export import export, present_model
-from ._room import NoRefusal, Room
 from ._shards import Shard
 from ._snapshot import Snapshot
 from ._tensor_file import TYPE_NAMES, Damaged, TensorFile, checksum
@@ -61,7 +61,7 @@ class Writer:
         self._others: tuple[int | None, set[str]] = None, set()
         self._sightings = self.resumed = 0
         """`resumed` is the founding of the checkpoint that this peer has loaded."""
-        self._room = Room(catalogue, processes)
+        self._disk_space = DiskSpace(catalogue, processes)
         self._frozen: dict[str, int] = {}
         """Checksums from before the snapshot. If they still hold after it, it has the values of its own moment."""
 
@@ -80,9 +80,9 @@ class Writer:
         self._failed, began = folder, time.monotonic()
         try:
             _check_finite(snapshot)
-            self._room.write("claim", lambda: catalogue.claim.check(self._store, snapshot.manifest["rollbacks"]))
+            self._disk_space.write("claim", lambda: catalogue.claim.check(self._store, snapshot.manifest["rollbacks"]))
             if folder != self.written:
-                self._room.write("checkpoint", lambda: self._write_own(folder, snapshot))
+                self._disk_space.write("checkpoint", lambda: self._write_own(folder, snapshot))
                 self.written_at = time.monotonic()
             self.written = folder
             if self._rank == 0 and not snapshot.manifest.get("is_brief"):
@@ -101,13 +101,13 @@ class Writer:
         checkpoint.in_memory |= {name: checkpoint.in_memory[first] for name, first in snapshot.aliases.items()}
         try:
             self._look_for_other_fleet(checkpoint, whole := catalogue.prune(checkpoint))
-            catalogue.remove_briefs(checkpoint, whole)
-            self._room.make_for(3 * size)  # the program writes files too
+            catalogue.remove_model_only(checkpoint, whole)
+            self._disk_space.make_for(3 * size)  # the program writes files too
         except OSError as error:
             _tell(f"old checkpoints cannot be removed: {error}. The next save tries again")
         try:
             if exports or not present_model(self._store):
-                self._room.write(
+                self._disk_space.write(
                     "model", lambda: export(self._store, checkpoint, catalogue.scan, self.resumed, catalogue.set_aside)
                 )
         except (FileNotFoundError, Damaged):

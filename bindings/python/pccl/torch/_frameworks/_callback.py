@@ -13,9 +13,9 @@ from .._loop._loop_state import Framework, Loop
 from .._loop._participant import Participant, check_method, loop_of
 from .._loop._parts import Parts
 from .._trainer import Trainer, TrainerStatus
+from ._autosave_folder import AutosaveFolder
 from ._clock_saves import ClockSaves
 from ._saves import Saves
-from ._shelf import Shelf
 from ._tally import Tally
 
 
@@ -26,7 +26,7 @@ class Callback:
     _HOW_TO_SAVE = "Use those"
     _saves: Saves | None = None
     _autosaves = _is_launched = False
-    _shelf: Shelf | None = None
+    _autosave_folder: AutosaveFolder | None = None
     _join_stage: Literal["before", "checking", "joining"] = "before"
 
     def __init__(self, method: type[Trainer] | None = None, **settings: Any) -> None:
@@ -55,7 +55,7 @@ class Callback:
         self._join_stage, (loop, parts) = "joining", loop_of(self.participant, self._framework)
         facts = loop, parts.method._role, Tally(parts) if self._is_launched else None
         has_own_data = bool(self.settings.get("different_data"))
-        loop.use_keeper(saves := ClockSaves(*facts, self._shelf, write, has_own_data) if self._shelf else Saves(*facts))
+        loop.use_checkpointer(saves := ClockSaves(*facts, self._autosave_folder, write, has_own_data) if self._autosave_folder else Saves(*facts))
         self.participant.join(step, batches_per_step=batches_per_step)
         self._saves = saves
         return saves

@@ -11,14 +11,14 @@ from ..._pccl import DirectoryFacts, Setup
 from ..._serving import _tell
 from .._directory._save_schedule import Costs, Effect, End, Ended, Stay
 from .._directory._save_timer import SaveTimer
-from .._loop._keeper import Ending
+from .._loop._checkpointer import Ending
 from .._loop._loop_state import Loop
 from .._state._program_state import Directory
 from .._training._record import Driver
 from .._training._role import Role
 from .._training._status import TrainerStatus
+from ._autosave_folder import AutosaveFolder
 from ._saves import Saves
-from ._shelf import Shelf
 from ._tally import Tally
 
 
@@ -28,25 +28,25 @@ class ClockSaves(Saves):
     driver = Driver.DIRECTORY
 
     def __init__(
-        self, loop: Loop, role: Role, tally: Tally | None, shelf: Shelf, write: Callable[[str], str], has_own_data: bool
+        self, loop: Loop, role: Role, tally: Tally | None, autosave_folder: AutosaveFolder, write: Callable[[str], str], has_own_data: bool
     ) -> None:
         super().__init__(loop, role, tally)
-        self._experiment = shelf.experiment_hash(has_own_data)
+        self._experiment = autosave_folder.experiment_hash(has_own_data)
         self._loaded_lineage = 0
         """That of the checkpoint which the program has loaded, be it an autosave or its own."""
         self._ending = End("none", False, False)
-        self._shelf, self._write, self._timer = shelf, write, SaveTimer(shelf.catalogue.store, shelf.team, role)
+        self._autosave_folder, self._write, self._timer = autosave_folder, write, SaveTimer(autosave_folder.catalogue.store, autosave_folder.team, role)
         self._next: Literal["regular", "last", "final", "none"] = "none"
         self._saved_step = 0
         self._error: Exception | None = None
         role.program.directory = Directory(lambda *_: False, lambda: None)  # a framework loads only at its start
 
     def resume(self, data_hash: int, again: bool = False) -> None:
-        self._shelf.has_loaded()
+        self._autosave_folder.has_loaded()
         self._loaded_lineage = self._role.run.record.lineage
-        if self._shelf.newest:
+        if self._autosave_folder.newest:
             self._show_experiment()
-        if (loaded := self._shelf.newest) and loaded.rollbacks > (record := self._role.run.record).rollbacks:
+        if (loaded := self._autosave_folder.newest) and loaded.rollbacks > (record := self._role.run.record).rollbacks:
             self._role.set_up(dataclasses.replace(record, rollbacks=loaded.rollbacks).as_setup())
 
     def _show_experiment(self) -> None:
@@ -57,7 +57,7 @@ class ClockSaves(Saves):
 
     def begin(self, received: dict[str, Any], has_state: bool) -> None:
         if (lineage := self._role.run.record.lineage) != self._loaded_lineage:
-            self._shelf.check_is_other_run(lineage)
+            self._autosave_folder.check_is_other_run(lineage)
         self._show_experiment()
         self._next, self._saved_step = "regular", self._loop.position.step
         self._timer.begin()
@@ -104,7 +104,7 @@ class ClockSaves(Saves):
         self._timer.keep_trying(lambda: self._save(kind), is_needed, lambda error: self._note_saved(str(error)))
         self.has_saved_last = kind == "last" and not self._error and self._role.status.left
         if kind == "final":
-            self._shelf.note_end(self._lineage())
+            self._autosave_folder.note_end(self._lineage())
         if kind == "final" and not self._error:
             self._role.confirm_end()
         self._report_outcome()
@@ -124,16 +124,16 @@ class ClockSaves(Saves):
 
     def _lineage(self) -> dict[str, Any]:
         record = self._role.run.record
-        return {"lineage": record.lineage, "rollbacks": max(record.rollbacks, self._shelf.catalogue.claim.rollbacks)}
+        return {"lineage": record.lineage, "rollbacks": max(record.rollbacks, self._autosave_folder.catalogue.claim.rollbacks)}
 
     def _save(self, kind: str) -> Exception | None:
-        status, shelf = self._role.status, self._shelf
+        status, autosave_folder = self._role.status, self._autosave_folder
         head = {"is_ordered": self._timer.schedule.is_ordered, "loss": self._role.program.loss, "epoch": status.epoch or None}
         self._saved_step, self._error = self._loop.position.step, None
         try:
-            folder = shelf.add(self._write, status.inner_steps, kind == "final", **head, **self._lineage())
+            folder = autosave_folder.add(self._write, status.inner_steps, kind == "final", **head, **self._lineage())
         except Exception as error:
-            if shelf.team.size > 1:  # the others wait in the framework's barrier
+            if autosave_folder.team.size > 1:  # the others wait in the framework's barrier
                 raise
             self._error = error.with_traceback(None)
         else:

@@ -160,33 +160,33 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             if self._autosaves and is_under_runner():
                 self._patches += PATCHES.apply("save after SIGTERM", trainer, self)
             if self._autosaves:
-                self._shelf = saving.open_shelf(trainer, self.settings.get("name"))
+                self._autosave_folder = saving.open_autosave_folder(trainer, self.settings.get("name"))
                 self._patches += PATCHES.apply("autosave", trainer, self)
 
     def _on_sigterm(self, trainer: Any, *_: Any) -> None:
         leave_on_signal()
 
     def _restore(self, trainer: Any, load: Callable[..., None], *arguments: Any, **named: Any) -> None:
-        assert self._shelf is not None
-        restore = functools.partial(saving.restore, trainer, self._shelf, load, arguments, named)
-        self._deferred_restore = functools.partial(restore, {}) if self._shelf.needs_all_facts else None
+        assert self._autosave_folder is not None
+        restore = functools.partial(saving.restore, trainer, self._autosave_folder, load, arguments, named)
+        self._deferred_restore = functools.partial(restore, {}) if self._autosave_folder.needs_all_facts else None
         if self._deferred_restore is None:
-            restore(saving.preview(trainer) if self._shelf.has_candidate else {})
+            restore(saving.preview(trainer) if self._autosave_folder.has_candidate else {})
 
     def _restore_training(self, trainer: Any, restore: Callable[[], None]) -> None:
         """The optimizers exist now. Some strategies always load the module at this point."""
-        assert self._shelf is not None
-        self._shelf.learn(of_optimizers(trainer.optimizers))
+        assert self._autosave_folder is not None
+        self._autosave_folder.learn(of_optimizers(trainer.optimizers))
         deferred, self._deferred_restore = self._deferred_restore, None
         if deferred:
-            saving.learn_data(trainer, self._shelf)
+            saving.learn_data(trainer, self._autosave_folder)
             deferred()
         restore()
-        self._shelf.has_loaded()
+        self._autosave_folder.has_loaded()
 
     def _run_unless_final(self, trainer: Any, run: Callable[[], None]) -> None:
         """The final checkpoint comes after `on_train_end`, so a restart repeats an export that has failed there."""
-        if not (self._shelf and self._shelf.is_final):
+        if not (self._autosave_folder and self._autosave_folder.is_final):
             run()
             self._save_if_due("final")
 
@@ -310,8 +310,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._finished_epochs = 0
         self._framework = replace(self._framework, unfreezes=bool(unfreezers(trainer)))
         loaders = private.loaders_of(trainer)
-        if self._shelf:
-            self._shelf.learn(saving.facts_of_data(loaders))
+        if self._autosave_folder:
+            self._autosave_folder.learn(saving.facts_of_data(loaders))
         length = {"epochs": epochs_of(trainer, total)} if self._shares_epochs else {"total_steps": total}
         self.participant = peer = self.make_participant(pl_module, optimizer=trainer.optimizers, loader=loaders, **length)
         parts, self._run_best = (

@@ -17,8 +17,8 @@ from .._loop import _random
 from .._loop._data_check import describe_data, hash_of
 from .._loop._data_order import length_of
 from . import _lightning_private as private
+from ._autosave_folder import AutosaveFolder
 from ._facts import digest, first_seed, flat, of_model, of_optimizers, shapes_of
-from ._shelf import Shelf
 from ._training import DATA, DATA_MODULE, HYPERPARAMETER, MODEL, SPLIT, TRAINER, Facts
 
 _OF_TRAINER = (
@@ -109,23 +109,23 @@ def preview(trainer: Any) -> Facts:
     return facts
 
 
-def learn_data(trainer: Any, shelf: Shelf) -> None:
+def learn_data(trainer: Any, autosave_folder: AutosaveFolder) -> None:
     """Before Lightning has asked the program for its loaders."""
     before = _random.state()
-    shelf.learn(facts_of_data(private.ask_for_loaders(trainer)))
+    autosave_folder.learn(facts_of_data(private.ask_for_loaders(trainer)))
     _random.restore(before)
 
 
-def open_shelf(trainer: Any, name: str | None) -> Shelf:
+def open_autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
     """Unrelated programs share the working directory, and a configuration of LightningCLI has settings that no fact shows."""
     module, root = trainer.lightning_module, trainer.default_root_dir
     numbers = [(key, one) for key, one in module.hparams.items() if isinstance(one, int | float) and "seed" not in str(key)]
     settings = digest(name, type(module).__name__, sorted(numbers), shapes_of(module), trainer.max_epochs, trainer.max_steps)
     configurations = [one for one in trainer.callbacks if hasattr(one, "config_filename")]
-    shelf = Shelf(root, settings, "" if configurations or root == os.getcwd() else "own", _facts_of(trainer), name=name)
+    autosave_folder = AutosaveFolder(root, settings, "" if configurations or root == os.getcwd() else "own", _facts_of(trainer), name=name)
     for one in configurations:  # LightningCLI would refuse each restart with a fixed directory
         one.overwrite = True
-    return shelf
+    return autosave_folder
 
 
 def _load(load: Callable[..., None], path: str, forbids_code: bool) -> None:
@@ -142,14 +142,14 @@ def _load(load: Callable[..., None], path: str, forbids_code: bool) -> None:
 
 
 def restore(
-    trainer: Any, shelf: Shelf, load: Callable[..., None], arguments: tuple[Any, ...], named: dict[str, Any], previewed: Facts
+    trainer: Any, autosave_folder: AutosaveFolder, load: Callable[..., None], arguments: tuple[Any, ...], named: dict[str, Any], previewed: Facts
 ) -> None:
     """`load` is Lightning's own function, with the `arguments` and the `named` ones of its call."""
-    shelf.choose(previewed)
-    if not shelf.checkpoint:
+    autosave_folder.choose(previewed)
+    if not autosave_folder.checkpoint:
         return load(*arguments, **named)
     warnings.filterwarnings("ignore", "The dirpath has changed")
-    _load(load, shelf.checkpoint, forbids_code=any(arguments[1:2]) or bool(named.get("weights_only")))
+    _load(load, autosave_folder.checkpoint, forbids_code=any(arguments[1:2]) or bool(named.get("weights_only")))
     states = trainer._checkpoint_connector._loaded_checkpoint.get("callbacks", {})
     for saver in trainer.checkpoint_callbacks:  # in the folder of a logger's next version, it would forget the best model
         if (before := states.get(saver.state_key, {}).get("dirpath")) and saver.monitor and os.path.isdir(before):

@@ -10,7 +10,7 @@ from typing import Any
 
 from ..._pccl import Setup, StepReport
 from .._directory._save_schedule import End, Stay, plan_end
-from .._loop._keeper import Ending, Keeper
+from .._loop._checkpointer import Checkpointer, Ending
 from .._loop._life import Event
 from .._loop._loop_state import Loop
 from .._training import _entry
@@ -20,7 +20,7 @@ from .._training._status import TrainerStatus
 from ._tally import Tally
 
 
-class Saves(Keeper):
+class Saves(Checkpointer):
     """The join follows the rules for a program that has chosen its checkpoint itself."""
 
     def __init__(self, loop: Loop, role: Role, tally: Tally | None) -> None:

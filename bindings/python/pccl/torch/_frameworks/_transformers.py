@@ -77,7 +77,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     def on_train_begin(self, args: Any, state: Any, control: Any, model: Any = None, **parts: Any) -> None:
         self._end(self._training)  # auto_find_batch_size begins again at once after a failure
         frame, self._join_stage = private.training_frame(), "checking"
-        if self._autosaves and not self._shelf:
+        if self._autosaves and not self._autosave_folder:
             raise TypeError("invalid argument: autosave needs a trainer that calls Trainer.train. Leave it out")
         private.check(frame, resumes=state.global_step > 0)
         self._trainer = trainer = frame and frame.f_locals["self"]
@@ -99,7 +99,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._run_follower = follower = kind(self, trainer, peer, self._loop, self._loop_parts, epoch_steps)
         has_best = trainer and args.metric_for_best_model and not self.settings.get("different_data")
         self._run_best = best = Best(trainer, self._is_sharded) if has_best else None
-        if best and self._shelf and self._shelf.checkpoint:
+        if best and self._autosave_folder and self._autosave_folder.checkpoint:
             best.restore_patience()
         self._loop.use_framework(follower.stepping(args, state, best))
         with contextlib.ExitStack() as training:
@@ -127,7 +127,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         return given if is_own else self._trainer.args
 
     def _patch(self, training: contextlib.ExitStack, follower: Follower) -> None:
-        for stage in ["logs and checkpoints", *["autosave"] * bool(self._shelf)]:
+        for stage in ["logs and checkpoints", *["autosave"] * bool(self._autosave_folder)]:
             training.callback(PATCHES.apply(stage, self._trainer, self).undo)
         training.callback(follower.patch().undo)
         args, self._neighbours = self._trainer.args, None

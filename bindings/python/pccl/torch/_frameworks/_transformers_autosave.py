@@ -22,11 +22,11 @@ from torch.utils.data import DataLoader
 from ..._serving import _tell
 from .._loop._data_check import read_data
 from .._loop._data_order import length_of
+from ._autosave_folder import AutosaveFolder, found_for_command, refuse, stage_of, stages
 from ._callback import Callback
 from ._experiment import ARGUMENTS
 from ._facts import digest, first_seed, flat, of_model, of_optimizers, shapes_of
 from ._patches import replaced
-from ._shelf import Shelf, found_for_command, refuse, stage_of, stages
 from ._training import ADAPTER, ARGUMENT, CONFIGURATION, DATA, MODEL, TRAINER, Facts
 from ._transformers_patches import PATCHES, RUN_EPOCH, SAVE
 
@@ -44,7 +44,7 @@ _OF_FILES = (
 """Entries of a model's configuration that change when it is trained, saved or loaded."""
 _trained: weakref.WeakSet[Any] = weakref.WeakSet()
 _shown: dict[str, dict[str, str]] = {}
-"""By directory: the results of `last_checkpoint`, with their origins. Only the shelf decides whether one of them fits."""
+"""By directory: the results of `last_checkpoint`, with their origins. Only the autosave_folder decides whether one of them fits."""
 
 
 def last_checkpoint(root: str) -> str | None:
@@ -89,7 +89,7 @@ def skip_epoch(*_: Any, **__: Any) -> None:
     """The run has finished."""
 
 
-def _shelf(trainer: Any, name: str | None) -> Shelf:
+def _autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
     settings = [str(getattr(trainer.args, one, None)) for one in _SETTINGS]
     model = (origin := _origin(trainer.model)), shapes_of(trainer.model)
     workers, context = (
@@ -102,7 +102,7 @@ def _shelf(trainer: Any, name: str | None) -> Shelf:
     fields = dataclasses.fields(importlib.import_module("transformers").TrainingArguments)
     others = frozenset(field.name for field in fields).difference(ARGUMENTS)
     of_settings = digest(name, settings, model, length_of(rows.dataset))
-    return Shelf(trainer.args.output_dir, of_settings, known, facts, origin, name, others, is_unseeded=first_seed() is None)
+    return AutosaveFolder(trainer.args.output_dir, of_settings, known, facts, origin, name, others, is_unseeded=first_seed() is None)
 
 
 def _facts_of(trainer: Any, origin: str) -> Facts:
@@ -123,11 +123,11 @@ def _facts_of(trainer: Any, origin: str) -> Facts:
 
 
 class _OptimizerFacts(NamedTuple):
-    shelf: Shelf
+    autosave_folder: AutosaveFolder
 
     def note_optimizer(self, trainer: Any, create: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
         made = create(*arguments, **named)
-        self.shelf.learn(of_optimizers([one for one in [trainer.optimizer] if one]))
+        self.autosave_folder.learn(of_optimizers([one for one in [trainer.optimizer] if one]))
         return made
 
 
@@ -151,14 +151,14 @@ def _has_own_optimizer(trainer: Any) -> bool:
     return (is_given or overrides("create_optimizer")) and not overrides("create_optimizer_and_scheduler")
 
 
-def _choose(trainer: Any, shelf: Shelf, stack: contextlib.ExitStack) -> None:
+def _choose(trainer: Any, autosave_folder: AutosaveFolder, stack: contextlib.ExitStack) -> None:
     """The Trainer makes its optimizer only after it has loaded a checkpoint. DeepSpeed's is in its configuration."""
     if not getattr(trainer, "is_deepspeed_enabled", False):
-        stack.callback(PATCHES.apply("facts of a training", trainer, _OptimizerFacts(shelf)).undo)
-        if shelf.needs_all_facts or (shelf.has_candidate and _has_own_optimizer(trainer)):
+        stack.callback(PATCHES.apply("facts of a training", trainer, _OptimizerFacts(autosave_folder)).undo)
+        if autosave_folder.needs_all_facts or (autosave_folder.has_candidate and _has_own_optimizer(trainer)):
             _make_optimizer(trainer)
-    shelf.choose()
-    stack.callback(shelf.has_loaded)
+    autosave_folder.choose()
+    stack.callback(autosave_folder.has_loaded)
 
 
 def _report_unused(root: str) -> None:
@@ -173,13 +173,13 @@ def resume(trainer: Any, train: Callable[..., Any], /, resume_from_checkpoint: A
     resume_from_checkpoint = _own_checkpoint(root, resume_from_checkpoint, shown)
     with contextlib.ExitStack() as stack:
         for callback in [one for one in handler.callbacks if isinstance(one, Callback) and one._autosaves]:
-            callback._shelf = shelf = _shelf(trainer, callback.settings.get("name"))
-            _choose(trainer, shelf, stack)
-            if not (resume_from_checkpoint := shelf.checkpoint or resume_from_checkpoint):
+            callback._autosave_folder = autosave_folder = _autosave_folder(trainer, callback.settings.get("name"))
+            _choose(trainer, autosave_folder, stack)
+            if not (resume_from_checkpoint := autosave_folder.checkpoint or resume_from_checkpoint):
                 _refuse_trained_start(trainer.model, shown)
-                if shelf.team.rank == 0 and len(stages.folders) == 1:
+                if autosave_folder.team.rank == 0 and len(stages.folders) == 1:
                     _report_unused(root)
-            if shelf.is_final and hasattr(trainer, RUN_EPOCH):
+            if autosave_folder.is_final and hasattr(trainer, RUN_EPOCH):
                 stack.enter_context(replaced(handler, "callbacks", [one for one in handler.callbacks if one is not callback]))
                 stack.callback(PATCHES.apply("resumption of a finished run", trainer, sys.modules[__name__]).undo)
         return train(trainer, resume_from_checkpoint, *rest, **named)

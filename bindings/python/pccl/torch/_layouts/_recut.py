@@ -27,11 +27,11 @@ from .._model import Model
 from .._state._copies import Copies, open_library
 from .._state._program_state import Hooks
 from . import _transfer
-from ._crew import Crew
 from ._cut import Cut
 from ._holders import Holders
 from ._part import model_with, part_of
-from ._transfer import Room, State, for_library
+from ._part_threads import PartThreads
+from ._transfer import Allocator, State, for_library
 
 _EVENTS, _SENT, _RECEIVED = 0, 5, 6
 """Places in the library's status."""
@@ -59,18 +59,18 @@ class Recut:
         """All holders call it, after `model.fetch`."""
         self._model, self._holders, self._method, self._communicator = model, holders, method, communicator
         self._settings = {name: value for name, value in settings.items() if name not in ("outer_state_device", "state_file")}
-        self._crew, self._is_due, self._is_closed = Crew(cut.parts), True, False
-        weakref.finalize(self, self._crew.end)
+        self._threads, self._is_due, self._is_closed = PartThreads(cut.parts), True, False
+        weakref.finalize(self, self._threads.end)
         self._parts: list[_Part] = []
         self._deferred: list[StepReport] = []
         """The next call passes these reports on, which spares the parts' threads a turn."""
-        self._departure_room: Room | None = None
+        self._departure_room: Allocator | None = None
 
         def open_parts() -> None:
             island = secrets.randbits(62) + 1
             for number in range(cut.parts):
                 arguments: Any = communicator._arguments | {"peer_group": number, "progress": False}
-                own = self._settings | ({"island_consensus": self._crew.agree} if cut.parts > 1 else {})
+                own = self._settings | ({"island_consensus": self._threads.agree} if cut.parts > 1 else {})
                 if settings.get("state_file"):
                     own["state_file"] = f"{settings['state_file']}.part{number}of{cut.parts}"
                 part = part_of(model, cut, number, holders, by_ranges=method == Method.AUTO_DILOCO)
@@ -89,7 +89,7 @@ class Recut:
             with part.hooks:
                 return work(part)
 
-        return self._crew.each(in_thread, self._parts, self.close)
+        return self._threads.each(in_thread, self._parts, self.close)
 
     # ---- Calls of all holders
 
@@ -226,10 +226,10 @@ class Recut:
         self._holders.meet("read the outer state")
         self._holders.together("save", lambda: len(self._parts) == 1 and self._each(read))
 
-    def _scatter(self, room: Room, take: Callable[[], list[State]]) -> None:
+    def _scatter(self, room: Allocator, take: Callable[[], list[State]]) -> None:
         _transfer.scatter(self._holders, self._model, room, [part.model for part in self._parts], take)
 
-    def snapshot(self, room: Room, wants: Callable[[str], bool]) -> None:
+    def snapshot(self, room: Allocator, wants: Callable[[str], bool]) -> None:
         """The parts can make a round in the background between their copies."""
 
         def of_part(part: _Part) -> State:
@@ -301,7 +301,7 @@ class Recut:
         for part in self._parts:
             part.library.set_program(part.hooks.of(part.model.update_frozen), record, stream, has_further)
 
-    def set_departure_room(self, room: Room) -> None:
+    def set_departure_room(self, room: Allocator) -> None:
         self._departure_room = room
         self._each(lambda part: part.library.set_departure_room(for_library(part.departure.room)))
 
@@ -327,7 +327,7 @@ class Recut:
 
     def close(self) -> None:
         self._is_closed = True
-        self._crew.end()
+        self._threads.end()
         for part in self._parts:
             part.library.close()
         for part in self._parts[1:]:

@@ -13,11 +13,11 @@ from .._model import Model
 from ._holders import Holders
 from ._part import PartMirror, by_name
 
-Room = Callable[[str, int, bool], "torch.Tensor | None"]
+Allocator = Callable[[str, int, bool], "torch.Tensor | None"]
 """Returns the bytes for a part with this name and size, or None to skip it. The last argument: the part is dense."""
 
 
-def for_library(room: Room) -> Callable[[str, int, bool], _pccl.View | None]:
+def for_library(room: Allocator) -> Callable[[str, int, bool], _pccl.View | None]:
     def viewed(name: str, size: int, is_dense: bool) -> _pccl.View | None:
         memory = room(name, size, is_dense)
         return view(memory, name, writable=True) if memory is not None and size else None
@@ -78,7 +78,7 @@ def gather(holders: Holders, model: Model, state: State, parts: list[Model], loa
         holders.stores = {}
 
 
-def scatter(holders: Holders, model: Model, room: Room, parts: list[Model], take: Callable[[], list[State]]) -> None:
+def scatter(holders: Holders, model: Model, room: Allocator, parts: list[Model], take: Callable[[], list[State]]) -> None:
     """The reverse of `gather`. A failure of `room` is raised at the end, so that the holders stay in step."""
     failures = []
 

@@ -24,8 +24,8 @@ from .._state._program_state import Directory, Scope
 from .._training._record import Driver
 from .._training._status import TrainerStatus
 from . import _random
+from ._checkpointer import Checkpointer, Ending
 from ._data_order import length_of, restores_place
-from ._keeper import Ending, Keeper
 from ._life import Departure, Event, Phase
 from ._loop_state import Loop
 from ._options import Options
@@ -35,7 +35,7 @@ from ._repetition import departure_by
 _HOLD_UP_S = 2.0
 
 
-class Autosave(Keeper):
+class Autosave(Checkpointer):
     driver = Driver.DIRECTORY
 
     def __init__(self, loop: Loop, parts: Parts, entry: object, options: Options, budget: Budget) -> None:
@@ -252,7 +252,7 @@ class Autosave(Keeper):
         try:
             if not end.stays_connected:
                 ending.close()
-            writes = not end.is_visitor
+            writes = not end.has_nothing_to_save
             if end.is_behind and saver.team.size == 1 and writes:
                 saver.is_done_within(float("inf"))  # with more steps, its checkpoint would replace the final model
                 writes = not saver.resumer.find_final(loop.length, self._role.run.record.rollbacks)

@@ -346,7 +346,7 @@ class EpochLoop(Loop):
             self._return()
         else:
             self._shared.begin_epoch(self._shared.epoch + 1)
-        self._keeper.note_weights()
+        self._checkpointer.note_weights()
 
     # ---- The program's loops
 
@@ -386,7 +386,7 @@ class EpochLoop(Loop):
                 return
             if self._life.in_body:
                 self.report(Event.EPOCH_ENDS)
-                self._keeper.before_validation()
+                self._checkpointer.before_validation()
                 if shared.can_step_late and (self._method.status.world_size > 1 or self.done):
                     self._other_parameters = set_aside(self._parameters())
                 return
@@ -405,7 +405,7 @@ class EpochLoop(Loop):
                 self.report(Event.BODY)
                 if is_owed:
                     self._repetition = Repetition(self._role, self._registered, self._frozen.names())
-                    self._keeper.before_repetition()
+                    self._checkpointer.before_repetition()
                 self._shared.named_epoch = self._shared.epoch
                 yield self._shared.epoch
                 if not self._life.in_run:

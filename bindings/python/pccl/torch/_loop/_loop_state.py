@@ -27,7 +27,7 @@ from .._state._trained import has_own_outside, reset_poisoned_moments
 from .._trainer import TrainerStatus
 from .._training._record import Phase, Position, StopCause, WeightUnit
 from . import _dormant
-from ._keeper import Ending, Keeper
+from ._checkpointer import Checkpointer, Ending
 from ._life import Event, Life
 from ._parts import Joined, Parts, Stepping
 from ._restore import Plan, count_of, plan_restore
@@ -57,7 +57,7 @@ class Loop:
         self._role, self._total_steps, self._owns_island, self._on_end = parts.method._role, total, owns_island, on_end
         self._schedules = Schedules(self._optimizers, self._schedulers.copy, total)
         self._pacer, self._rates = Pacer(self._optimizers, self._schedulers), StepRates([], 0)
-        self._frozen, self._keeper, self._life = ChangedFrozen(self._role.model), Keeper(), Life()
+        self._frozen, self._checkpointer, self._life = ChangedFrozen(self._role.model), Checkpointer(), Life()
         self._stepping: Stepping | None = None
         self._steps = self._non_finite_rounds = 0
         self._scheduled_at = 0
@@ -143,7 +143,7 @@ class Loop:
         """Moves the loop's life, and does what the event needs."""
         self._life = self._life.after(event)
         if event is Event.UPDATE:
-            self._keeper.before_update()
+            self._checkpointer.before_update()
         if event is Event.STOP:
             for one in (self._rates, self._pacer.updates, self._data):
                 one.close()
@@ -175,8 +175,8 @@ class Loop:
 
     # ---- Before the join
 
-    def use_keeper(self, keeper: Keeper) -> None:
-        self._keeper = keeper
+    def use_checkpointer(self, checkpointer: Checkpointer) -> None:
+        self._checkpointer = checkpointer
 
     def use_framework(self, stepping: Stepping) -> None:
         """The framework also loads the module of each checkpoint whose state it gives to the participant."""
@@ -221,10 +221,10 @@ class Loop:
         """After an exception, the caller must `leave`."""
         self._accumulate(batches_per_step)
         if self._role.phase is Phase.MADE:
-            self._keeper.resume(self._hash_data())
+            self._checkpointer.resume(self._hash_data())
         while not self._try_to_enter(step):
-            self._keeper.resume(self._hash_data(), again=True)
-        self._keeper.look_for_end()
+            self._checkpointer.resume(self._hash_data(), again=True)
+        self._checkpointer.look_for_end()
         if self._role.phase is not Phase.TRAINING or self._method.status.run_finished:  # the run has ended
             self._show(self._method.status.inner_steps)
             return self._close()
@@ -233,7 +233,7 @@ class Loop:
         self._restore(warmup_steps)
         has_state, self._loaded = bool(self._loaded), {}
         self.report(Event.SETTLE)
-        self._keeper.begin(self._received.parts, has_state)
+        self._checkpointer.begin(self._received.parts, has_state)
         self._await_work()
 
     def _accumulate(self, batches: int) -> None:
@@ -257,7 +257,7 @@ class Loop:
     def _offer(self, step: int) -> None:
         loaded, role = self._loaded, self._role
         self._steps = self._scheduled_at = loaded.get("steps", step)
-        role.set_up(Setup(driver=self._keeper.driver))
+        role.set_up(Setup(driver=self._checkpointer.driver))
         if self._steps and not loaded:
             self._start_at(self._steps)
         if "first_schedule" in loaded:
@@ -359,7 +359,7 @@ class Loop:
         self._repair_optimizers(status := self._method.status)
         if status.rejoined and (self._registered.shared or (self._stepping and self._stepping.best)):
             self._take_introduction()
-        self._keeper.note_weights()
+        self._checkpointer.note_weights()
         self.report(Event.SETTLE)
 
     def _repair_optimizers(self, status: TrainerStatus) -> None:
@@ -372,7 +372,7 @@ class Loop:
         """`note` is called before a checkpoint can be written."""
         with self._updating(self._steps + 1):
             note(status := self._step(samples))
-        self._keeper.after_step(status)
+        self._checkpointer.after_step(status)
         return status
 
     def _step(self, samples: float | None) -> TrainerStatus:
@@ -417,7 +417,7 @@ class Loop:
         if self._life.in_run and self._role.context.traits.has_full_sync:
             self._between_steps(lambda: self._role.synchronize(None))
             if self._life.in_run:
-                self._keeper.before_validation()
+                self._checkpointer.before_validation()
 
     # ---- The end
 
@@ -451,7 +451,7 @@ class Loop:
     def _end(self, is_orderly: bool) -> None:
         close = functools.partial(self._close, is_orderly)
         longest = max(self._role.run.record.length, self._received.parts.get("length") or 0) if is_orderly else 0
-        self._keeper.end(Ending(is_orderly, 0 < (self.length or 0) < longest, close))
+        self._checkpointer.end(Ending(is_orderly, 0 < (self.length or 0) < longest, close))
 
     def _close(self, is_orderly: bool = True) -> None:
         if self._life.in_run:

@@ -234,9 +234,9 @@ class Participant:
         self._state = PeerState(self._loop, parts)
         self._stops_with_others = self._framework.shares_early_stop and not isinstance(self._entry, Island)
         self._loop.report(StopCause.HALT if self._stops_with_others else None)
-        self._directory_keeper = Autosave(self._loop, parts, self._entry, options, budget) if options.checkpoint_dir else None
-        if self._directory_keeper:
-            self._loop.use_keeper(self._directory_keeper)
+        self._loop_autosave = Autosave(self._loop, parts, self._entry, options, budget) if options.checkpoint_dir else None
+        if self._loop_autosave:
+            self._loop.use_checkpointer(self._loop_autosave)
 
     def _count_by_data(self, loaders: list[Any]) -> None:
         if not self._role.context.traits.counts_samples:
@@ -279,7 +279,7 @@ class Participant:
         """Why the last save to `checkpoint_dir` has failed. None if it has not.
 
         If no peer has saved the model, and the program does not read this after its block, the process ends with status 1."""
-        return self._directory_keeper.take_failure() if self._directory_keeper else None
+        return self._loop_autosave.take_failure() if self._loop_autosave else None
 
     def _additions(self, model: torch.nn.Module) -> Additions:
         optimizers = self._loop_options.optimizers
@@ -320,7 +320,7 @@ class Participant:
             raise ValueError(f"invalid argument: samples is {samples}. Pass a positive number")
         repeats, losses = self._loop.life.repeats, [] if loss is None else [loss]
         if not self.in_run and not repeats:
-            if self._directory_keeper and (self.status.run_finished or self.status.left):
+            if self._loop_autosave and (self.status.run_finished or self.status.left):
                 raise RuntimeError(
                     "this participant cannot step: its run has ended. Test `done` before each step, or use `batches`"
                 )
@@ -473,7 +473,7 @@ class Participant:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
-        if self._directory_keeper and isinstance(error, Exception) and self._directory_keeper.saver.team.size > 1:
+        if self._loop_autosave and isinstance(error, Exception) and self._loop_autosave.saver.team.size > 1:
             self._loop.report(Event.UPDATE)  # the other processes will not save their parts
         if kind is None:
             self.finish()

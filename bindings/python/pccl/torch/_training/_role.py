@@ -28,7 +28,7 @@ from .._layouts._cut import Cut
 from .._layouts._holders import Holders
 from .._layouts._part import by_name
 from .._layouts._recut import Recut
-from .._layouts._transfer import Room, State, for_library
+from .._layouts._transfer import Allocator, State, for_library
 from .._model import Additions, Mirror, Model, local_part
 from .._state._beside_frozen import BesideFrozen
 from .._state._changed_buffers import ChangedBuffers
@@ -399,14 +399,14 @@ class Role:
         self.snapshot((state := State(wants)).room, wants)
         return by_name(self.model.trained, state.dense["parameters"])
 
-    def snapshot(self, room: Room, wants: Callable[[str], bool] = lambda _: True) -> None:
+    def snapshot(self, room: Allocator, wants: Callable[[str], bool] = lambda _: True) -> None:
         """`room` must skip the dense parts that `wants` refuses."""
         if self._recut:
             return self._recut.snapshot(room, wants)
         with Hooks() as hooks:
             self._library.snapshot(hooks.of(for_library(room)))
 
-    def set_departure_room(self, room: Room) -> None:
+    def set_departure_room(self, room: Allocator) -> None:
         if self._recut:
             return self._recut.set_departure_room(room)
         self._library.set_departure_room(self._hooks.of(for_library(room)))

@@ -18,10 +18,10 @@ from .._base import _launcher
 from .._base._locks import Lock
 from .._directory._catalogue import Catalogue
 from .._directory._claim import Claim
+from .._directory._disk_space import DiskSpace
 from .._directory._entry import TOP, Entry
 from .._directory._job import Job
 from .._directory._reading import marked
-from .._directory._room import Room
 from .._directory._store import open_store
 from .._directory._team import Processes
 from .._training import _entry
@@ -102,7 +102,7 @@ def found_for_command(root: str) -> Found | None:
     return max(filter(fits, found), key=lambda one: (stage_of(one.run), one.entry.progress), default=None)
 
 
-class Shelf:
+class AutosaveFolder:
     """Call `choose` before the framework loads a checkpoint."""
 
     def __init__(
@@ -142,10 +142,10 @@ class Shelf:
         self._reading = contextlib.ExitStack()
         self._earlier: list[str] = []
         self.catalogue: Catalogue[Entry]
-        self._room: Room
+        self._disk_space: DiskSpace
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """A callback can be pickled after its training. The next one opens a new shelf."""
+        """A callback can be pickled after its training. The next one opens a new autosave_folder."""
         return type(None), ()
 
     # ---- The choice
@@ -192,7 +192,7 @@ class Shelf:
         self._chosen, verdict = next((one for one in verdicts if not one[1].obstacle), (None, Verdict(None, [])))
         run = self._chosen.run if self._chosen else self._new_folder()
         self.catalogue = Catalogue(self._top.at(run), Claim(""), Entry)
-        self._room = Room(self.catalogue, 1)
+        self._disk_space = DiskSpace(self.catalogue, 1)
         if self._chosen:
             found = [one for one in verdict.differences if one.group not in previewed and one.group != HASH]
             self.team.first(lambda: self._open(listed(found)))
@@ -345,12 +345,12 @@ class Shelf:
             self._last_path = store.address(f"{kept}/{target}")
 
         # After a failure in one of several processes, the others wait in the framework's barrier.
-        self._room.write("checkpoint", attempt) if self.team.size == 1 else attempt()
+        self._disk_space.write("checkpoint", attempt) if self.team.size == 1 else attempt()
         return f"{store.url}/{kept}"
 
     def _prepare(self) -> None:
         self._own_folder()
-        Job(lambda: self._room.make_for(self._last_bytes)).wait()
+        Job(lambda: self._disk_space.make_for(self._last_bytes)).wait()
 
     def _complete(self, folder: str, head: dict[str, Any]) -> tuple[str, str]:
         """Returns the folder that has this step, and its target."""
@@ -361,7 +361,7 @@ class Shelf:
         self._last_bytes = sum(new.head["sizes"].values())
         try:
             kept = catalogue.remove_twins(new, catalogue.prune(new), lambda one: one.head["facts"] == head["facts"])
-            self._room.make_for(2 * self._last_bytes)  # the program writes files too
+            self._disk_space.make_for(2 * self._last_bytes)  # the program writes files too
         except OSError as error:
             _tell(f"old checkpoints cannot be removed: {error}. The next save tries again")
         return kept.folder, kept.head["target"]

@@ -16,7 +16,7 @@ class Ending(NamedTuple):
     close: Callable[[], None]
 
 
-class Keeper:
+class Checkpointer:
     """With this base class, the program saves."""
 
     driver = Driver.PARTICIPANT

@@ -12,7 +12,7 @@ from ..._enums import Result
 _OTHERS_FAIL_S = 5.0
 
 
-class Crew:
+class PartThreads:
     def __init__(self, size: int) -> None:
         self._size, self._pool = size, futures.ThreadPoolExecutor(size, "pccl-part")
         self._changed = threading.Condition()

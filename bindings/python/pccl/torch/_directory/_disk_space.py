@@ -28,7 +28,7 @@ _TRIAL_REMOVALS = 2
 """If a write still fails after that many, the store has another reason than its quota."""
 
 
-class Room:
+class DiskSpace:
     def __init__(self, catalogue: Catalogue[Any], processes: int) -> None:
         self._catalogue = catalogue
         self._processes = processes

@@ -15,7 +15,7 @@ def _without_state(tree: Any) -> Any:
     return rest if '"state"' in tree["items"] and "'path'" not in repr(rest) else None
 
 
-def brief_of(whole: Snapshot) -> Snapshot:
+def model_only(whole: Snapshot) -> Snapshot:
     """Copies no tensor. It lacks the optimizers' states, the outer momentum, and the steps since the last average."""
     manifest: dict[str, Any] = whole.manifest | {"is_brief": True, "is_ordered": False}
     trees = {name: _without_state(tree) if name.startswith("optimizer") else tree for name, tree in manifest["trees"].items()}

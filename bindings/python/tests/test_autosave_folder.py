@@ -12,10 +12,10 @@ import time
 
 import pytest
 from pccl.torch._directory import _command
-from pccl.torch._frameworks import _facts, _shelf
+from pccl.torch._frameworks import _autosave_folder, _facts
+from pccl.torch._frameworks._autosave_folder import AutosaveFolder, found_for_command
 from pccl.torch._frameworks._facts import flat
 from pccl.torch._frameworks._neighbours import Neighbours
-from pccl.torch._frameworks._shelf import Shelf, found_for_command
 from pccl.torch._frameworks._training import DATA, MODEL, OPTIMIZER
 
 
@@ -26,27 +26,27 @@ def write(folder):
 
 def start(root, settings="settings", data="data", is_new_process=True, **facts):
     if is_new_process:
-        _shelf.stages.__init__()
-    shelf = Shelf(
+        _autosave_folder.stages.__init__()
+    autosave_folder = AutosaveFolder(
         str(root), settings, data, {"the argument": facts, MODEL: {"layers": settings}, DATA: {"content": data}}, settings
     )
-    shelf.choose()
-    shelf.has_loaded()
-    return shelf
+    autosave_folder.choose()
+    autosave_folder.has_loaded()
+    return autosave_folder
 
 
-def finish(shelf, position=1):
+def finish(autosave_folder, position=1):
     head = {"lineage": int.from_bytes(os.urandom(3), "little"), "rollbacks": 0}
-    shelf.add(write, position, True, **head)
-    shelf.note_end(head)
+    autosave_folder.add(write, position, True, **head)
+    autosave_folder.note_end(head)
 
 
 def test_newest_whole_checkpoint_of_that_run_resumes(tmp_path, monkeypatch):
-    shelf = start(root := tmp_path / "a [b]")
+    autosave_folder = start(root := tmp_path / "a [b]")
     for position in range(6):
-        shelf.add(write, position, False, is_ordered=position == 1)
+        autosave_folder.add(write, position, False, is_ordered=position == 1)
     with pytest.raises(ZeroDivisionError):
-        shelf.add(lambda folder: write(folder) * (1 // 0), 6, False)
+        autosave_folder.add(lambda folder: write(folder) * (1 // 0), 6, False)
     folders = sorted(root.glob("_pccl/*/*"))
     assert [int(one.name[:12]) for one in folders] == [1, 3, 4, 5]
     (folders[-1] / "whole.json").write_text("{")
@@ -63,21 +63,21 @@ def test_newest_whole_checkpoint_of_that_run_resumes(tmp_path, monkeypatch):
 
 def test_each_experiment_keeps_its_final_model(tmp_path):
     for seed in "123":
-        assert (shelf := start(tmp_path, seed=seed)).newest is None
-        shelf.add(write, 1, False)
+        assert (autosave_folder := start(tmp_path, seed=seed)).newest is None
+        autosave_folder.add(write, 1, False)
         assert start(tmp_path, seed=seed).newest.position.count == 1
-        finish(shelf, 2)
+        finish(autosave_folder, 2)
         assert start(tmp_path, is_new_process=False, seed=seed).newest is None, "the next fold of this process"
     assert len({start(tmp_path, seed=seed).checkpoint for seed in "123"} - {None}) == 3
     assert start(tmp_path, data="corrected", seed="1").newest is None
 
 
 def test_resumed_run_keeps_the_facts_of_its_optimizer(tmp_path, capfd):
-    (shelf := start(tmp_path)).learn({OPTIMIZER: {"lr": "0.1"}})
-    shelf.add(write, 1, False)
-    (shelf := start(tmp_path)).learn({OPTIMIZER: {"lr": "0.2"}})
+    (autosave_folder := start(tmp_path)).learn({OPTIMIZER: {"lr": "0.1"}})
+    autosave_folder.add(write, 1, False)
+    (autosave_folder := start(tmp_path)).learn({OPTIMIZER: {"lr": "0.2"}})
     assert "lr is 0.2 instead of 0.1. The checkpoint's optimizer keeps its settings" in capfd.readouterr().err
-    finish(shelf, 2)
+    finish(autosave_folder, 2)
     assert start(tmp_path).newest.head["facts"][OPTIMIZER] == {"lr": "0.1"}
 
 
@@ -95,7 +95,7 @@ def test_files_of_a_framework_become_durable_by_the_rule_of_windows(tmp_path, mo
 
 def test_checkpoint_stays_while_a_newcomer_loads_it(tmp_path):
     (member := start(tmp_path)).add(write, 1, False)
-    (newcomer := Shelf(str(tmp_path), "settings", "data", {})).choose()
+    (newcomer := AutosaveFolder(str(tmp_path), "settings", "data", {})).choose()
     for position in range(2, 9):
         member.add(write, position, False)
     assert os.path.exists(newcomer.checkpoint)
@@ -106,30 +106,30 @@ def test_checkpoint_stays_while_a_newcomer_loads_it(tmp_path):
 
 def test_renamed_checkpoint_resumes_and_stays(tmp_path):
     folder = pathlib.Path(start(tmp_path).add(write, 1, False))
-    kept, shelf = folder.rename(folder.with_name("mine")), start(tmp_path)
-    assert shelf.checkpoint == str(kept / "state")
+    kept, autosave_folder = folder.rename(folder.with_name("mine")), start(tmp_path)
+    assert autosave_folder.checkpoint == str(kept / "state")
     for position in range(2, 9):
-        shelf.add(write, position, False)
+        autosave_folder.add(write, position, False)
     assert (kept / "state").exists()
 
 
 def test_running_peer_does_not_save_over_a_roll_back(tmp_path):
-    shelf = start(tmp_path)
+    autosave_folder = start(tmp_path)
     for position in (1, 2):
-        shelf.add(write, position, False)
+        autosave_folder.add(write, position, False)
     _command.main(["roll-back", str(tmp_path), "1"])
     with pytest.raises(ValueError, match="has rolled .* back while this peer ran"):
-        shelf.add(write, 3, False)
+        autosave_folder.add(write, 3, False)
     assert ((entry := start(tmp_path).newest).position.count, entry.rollbacks) == (1, 1)
 
 
 def finish_stages(root, *stages, **facts):
     """One start of a program. Returns the stages that it has trained. `facts` are those of the stage "a"."""
-    _shelf.stages.__init__()
+    _autosave_folder.stages.__init__()
     trained = []
     for settings in stages:
-        if not (shelf := start(root, settings, is_new_process=False, **facts if settings == "a" else {})).newest:
-            finish(shelf)
+        if not (autosave_folder := start(root, settings, is_new_process=False, **facts if settings == "a" else {})).newest:
+            finish(autosave_folder)
             trained.append(settings)
         assert found_for_command(root).entry.head["origin"] == settings
     return trained
@@ -166,10 +166,10 @@ def test_edit_repeats_no_stage_of_an_unfinished_program(tmp_path, monkeypatch):
 
 def test_new_experiment_does_not_continue_the_finished_one(tmp_path):
     finish(start(tmp_path, seed="1"))
-    lineage, shelf = start(tmp_path, seed="1").newest.lineage, start(tmp_path, seed="2")
-    shelf.check_is_other_run(lineage + 1)
+    lineage, autosave_folder = start(tmp_path, seed="1").newest.lineage, start(tmp_path, seed="2")
+    autosave_folder.check_is_other_run(lineage + 1)
     with pytest.raises(FileExistsError, match="another machine has resumed the run that has finished"):
-        shelf.check_is_other_run(lineage)
+        autosave_folder.check_is_other_run(lineage)
 
 
 def test_place_of_a_launch_is_no_fact(monkeypatch):
@@ -184,7 +184,7 @@ def test_place_of_a_launch_is_no_fact(monkeypatch):
 def test_earlier_start_is_taken_only_without_an_owner_and_with_its_array_index(tmp_path, monkeypatch, capfd):
     monkeypatch.setenv("SLURM_ARRAY_TASK_ID", "0")
     start(tmp_path / "job-4815162").add(write, 1, False)
-    owner = dict(_shelf.stages.locks)
+    owner = dict(_autosave_folder.stages.locks)
     assert start(tmp_path / "job-4815163").newest is None
     assert (
         f"a running program uses it. To resume that run at step 1, start the program with the directory {tmp_path}/job-4815162\n"
@@ -201,12 +201,12 @@ def test_run_that_is_left_aside_gets_one_warning_and_stays(tmp_path, capfd):
     for seed in "12":
         start(tmp_path, seed=seed).add(write, 5, False)
     capfd.readouterr()
-    shelf = start(tmp_path, seed="3")
+    autosave_folder = start(tmp_path, seed="3")
     assert re.fullmatch(
         r"[^\n]*unfinished run in .*seed is 3 instead of \d. To resume .* earlier values\n", capfd.readouterr().err
     )
     for position in range(6, 12):
-        shelf.add(write, position, False)
+        autosave_folder.add(write, position, False)
     assert [start(tmp_path, seed=seed).newest.position.count for seed in "123"] == [5, 5, 11]
 
 
@@ -224,13 +224,13 @@ def test_base_is_known_by_its_weights(tmp_path, monkeypatch):
         (base := tmp_path / job).mkdir()
         (base / "model.safetensors").write_text(weights)
         monkeypatch.setattr(sys, "argv", ["train.py", f"--model={base}", "--num_workers", job[-1]])
-        _shelf.stages.__init__()
+        _autosave_folder.stages.__init__()
         taken = []
         for stage in "ab":
-            (shelf := Shelf(str(tmp_path / "out"), f"{base}{stage}", "", {MODEL: {"name": str(base), "layers": stage}})).choose()
-            taken.append(bool(shelf.newest))
-            if not shelf.is_final:
-                finish(shelf) if stage == "a" else shelf.add(write, 1, False)
+            (autosave_folder := AutosaveFolder(str(tmp_path / "out"), f"{base}{stage}", "", {MODEL: {"name": str(base), "layers": stage}})).choose()
+            taken.append(bool(autosave_folder.newest))
+            if not autosave_folder.is_final:
+                finish(autosave_folder) if stage == "a" else autosave_folder.add(write, 1, False)
         return taken
 
     starts = ("job1", "a"), ("job2", "a"), ("job3", "a"), ("job4", "b")
@@ -239,14 +239,14 @@ def test_base_is_known_by_its_weights(tmp_path, monkeypatch):
 
 def test_no_step_is_kept_twice(tmp_path, capfd):
     first, second = start(tmp_path), start(tmp_path)
-    for shelf, position, is_final in [
+    for autosave_folder, position, is_final in [
         (first, 1, False),
         (first, 2, False),
         (first, 2, False),
         (second, 2, True),
         (first, 2, True),
     ]:
-        folder = shelf.add(write, position, is_final, lineage=7)
+        folder = autosave_folder.add(write, position, is_final, lineage=7)
     assert [int(one.name[:12]) for one in sorted(tmp_path.glob("_pccl/*/*"))] == [1, 2] and os.path.exists(folder)
     first.note_end({})
     assert f"the final model is in {folder}/state" in (text := capfd.readouterr().err) and "MB. You can delete" in text
@@ -262,11 +262,11 @@ def test_full_disk_keeps_a_single_autosave(tmp_path, error):
 
         return fill
 
-    shelf = start(tmp_path)
+    autosave_folder = start(tmp_path)
     for position, room in enumerate([9, 9, 9, 3, 2, 2]):
-        shelf.add(write_into(room), position, False)
+        autosave_folder.add(write_into(room), position, False)
     with pytest.raises(type(error)):
-        shelf.add(write_into(1), 6, False)
+        autosave_folder.add(write_into(1), 6, False)
     assert [int(one.name[:12]) for one in tmp_path.glob("_pccl/*/*")] == [5]
 
 
