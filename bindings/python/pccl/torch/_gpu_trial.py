@@ -17,7 +17,8 @@ from .._master import MasterNode
 from .._tensors import is_accessible
 from ._methods import DiLoCo
 
-_STEPS, _LIMIT_S = 4, 40.0
+_STEPS = 4
+_LIMIT_S = 40.0
 _PARAMETERS = ((5, torch.float32), (20_011, torch.float32), (1_031, torch.bfloat16))
 _EIGHT_BITS = QuantizationOptions(DataType.INT8, QuantizationAlgorithm.BLOCK_SCALE)
 _SETTINGS: tuple[dict[str, Any], ...] = (

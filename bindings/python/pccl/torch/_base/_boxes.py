@@ -36,7 +36,9 @@ class Box(NamedTuple):
 
     def chunk(self, dimension: int, chunks: int, index: int) -> Box:
         """As torch.chunk, with empty chunks at the end."""
-        offset, shape, each = list(self.offset), list(self.shape), -(-self.shape[dimension] // chunks)
+        offset = list(self.offset)
+        shape = list(self.shape)
+        each = -(-self.shape[dimension] // chunks)
         skipped = min(index * each, shape[dimension])
         offset[dimension] += skipped
         shape[dimension] = min(each, shape[dimension] - skipped)
@@ -57,4 +59,5 @@ def boxes_of_range(shape: Sequence[int], first: int, count: int) -> Iterator[Box
         else:
             taken = count - count % row
             yield Box((index, *(0 for _ in shape[1:])), (count // row, *shape[1:]))
-        first, count = first + taken, count - taken
+        first = first + taken
+        count = count - taken

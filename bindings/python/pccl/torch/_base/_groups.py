@@ -25,7 +25,8 @@ def host_group(ranks: list[int] | None = None, timeout: datetime.timedelta | Non
     """All processes call it. If NCCL has a bound device, PyTorch lets those outside a new group call ncclCommSplit. That is a
     collective of all, which the members of a Gloo group never call."""
     default: Any = default_group()
-    device, default.bound_device_id = default.bound_device_id, None
+    device = default.bound_device_id
+    default.bound_device_id = None
     try:
         with waiting_for(OTHER_PROCESSES):
             return dist.new_group(ranks, backend="gloo", timeout=timeout)
@@ -36,7 +37,8 @@ def host_group(ranks: list[int] | None = None, timeout: datetime.timedelta | Non
 @contextlib.contextmanager
 def waiting_for(what: str, communicator: Communicator | None = None) -> Iterator[None]:
     """Logs a long wait. With an open communicator, the run's status shows it too."""
-    ended, wait = threading.Event(), None
+    ended = threading.Event()
+    wait = None
 
     def watch() -> None:
         waited_s = 0.0

@@ -30,7 +30,8 @@ def add_change(high: torch.Tensor, low: torch.Tensor) -> None:
     """Moves the master as far as its parameter has moved. It rounds to the parameter afterwards."""
     for first in range(0, high.numel(), _ELEMENTS_AT_ONCE):
         for box in boxes_of_range(high.shape, first, min(_ELEMENTS_AT_ONCE, high.numel() - first)):
-            master, new = box.of(high.detach()), box.of(low.detach()).to(high.device)
+            master = box.of(high.detach())
+            new = box.of(low.detach()).to(high.device)
             moved = (master - master.to(low.dtype)).add_(new)
             master.copy_(torch.where(moved.to(low.dtype) == new, moved, new))
 

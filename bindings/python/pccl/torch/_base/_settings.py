@@ -148,7 +148,8 @@ def with_documented_settings(method: _Class) -> _Class:
     """Adds the arguments, the errors and an example to the docstring of a training method."""
     if method.__doc__ is None:  # python -OO
         return method
-    name, parameters = method.__name__, inspect.signature(method).parameters
+    name = method.__name__
+    parameters = inspect.signature(method).parameters
     if name == "Local":
         other_type_error = "a tensor cannot be trained"
     elif "island" in parameters:

@@ -34,7 +34,8 @@ def is_persistent(module: torch.nn.Module, buffer: str) -> bool:
 
 def own_state_of(module: torch.nn.Module) -> dict[str, Any]:
     """The entries of `state_dict` without the children's. Empty if the module's class adds none."""
-    kind, state = type(module), dict[str, Any]()
+    kind = type(module)
+    state = dict[str, Any]()
     if any(getattr(kind, name) is not getattr(torch.nn.Module, name) for name in ("_save_to_state_dict", "get_extra_state")):
         module._save_to_state_dict(state, "", False)
     return state

@@ -44,7 +44,10 @@ class _Step:
 
 class BucketAverage:
     def __init__(self, average: Reduction, same_model: SameModel, group: dist.ProcessGroup | None, first_tag: int) -> None:
-        self._average, self._same_model, self._group, self._first_tag = average, same_model, group, first_tag
+        self._average = average
+        self._same_model = same_model
+        self._group = group
+        self._first_tag = first_tag
         self._launcher = ThreadPoolExecutor(max_workers=1, thread_name_prefix="pccl-ddp-launch")
         self._finisher = ThreadPoolExecutor(max_workers=1, thread_name_prefix="pccl-ddp")
         self._plans: dict[int, _Plan] = {}
@@ -53,7 +56,8 @@ class BucketAverage:
     def add(self, given: Any) -> torch.futures.Future[torch.Tensor]:
         if given.index() == 0:
             self._step = _Step()
-        step, bucket = self._step, Bucket(given)
+        step = self._step
+        bucket = Bucket(given)
         if (size := dist.get_world_size(self._group)) > 1:
             work: Any = dist.all_reduce(bucket.buffer.div_(size), group=self._group, async_op=True)
             bucket.reduced = work.get_future()
@@ -79,7 +83,8 @@ class BucketAverage:
         while step.launched < len(plan.parcels) and all(id(one) in step.places for one in plan.parcels[step.launched]):
             if step.launched == 0:
                 self._run(step, lambda: self._same_model.begin(plan.parameters, plan.identity))
-            places, tag = [step.places[id(one)] for one in plan.parcels[step.launched]], self._first_tag + step.launched
+            places = [step.places[id(one)] for one in plan.parcels[step.launched]]
+            tag = self._first_tag + step.launched
             self._run(step, lambda places=places, tag=tag: self._launch(places, tag))  # type: ignore[misc]
             step.launched += 1
 

@@ -15,7 +15,8 @@ import torch
 from .._base._streams import current_stream
 
 # The sizes of DDP's own buckets. The first is small, so that the path is busy early.
-_FIRST_BYTES, _BYTES = 1 << 20, 25 << 20
+_FIRST_BYTES = 1 << 20
+_BYTES = 25 << 20
 
 
 class Bucket:

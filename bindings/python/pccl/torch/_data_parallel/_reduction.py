@@ -17,7 +17,8 @@ ATTEMPTS = 10
 class Reduction:
     def __init__(self, communicator: Communicator, **options: Any) -> None:
         """`options` are those of `all_reduce_async`."""
-        self.communicator, self._options = communicator, options
+        self.communicator = communicator
+        self._options = options
 
     def launch(self, tensor: torch.Tensor, tag: int) -> AsyncReduceHandle | None:
         """None: this peer is alone."""

@@ -14,7 +14,8 @@ import torch
 
 from ._reduction import Reduction
 
-_STEPS, _SAMPLES = 2, 32
+_STEPS = 2
+_SAMPLES = 32
 _TOLERANCE = 1e-5
 """Relative to the largest value. Different processors may round an optimizer's step differently."""
 
@@ -36,7 +37,8 @@ def _summary(parameter: torch.Tensor) -> torch.Tensor:
 
 class SameModel:
     def __init__(self, reduction: Reduction, tag: int) -> None:
-        self._greatest, self._tag = reduction, tag
+        self._greatest = reduction
+        self._tag = tag
         self._asked: dict[tuple[uuid.UUID, int], int] = {}
 
     def begin(self, parameters: list[torch.Tensor], identity: int) -> Callable[[], None]:
@@ -63,7 +65,8 @@ class SameModel:
         own = torch.stack([_summary(parameter) for parameter in parameters]).nan_to_num()
         bounds = torch.stack([own, -own])
         self._greatest.finish(self._greatest.launch(bounds, self._tag), bounds, self._tag)
-        spreads, sizes = bounds.sum(0).amax(1).tolist(), bounds.amax((0, 2)).tolist()
+        spreads = bounds.sum(0).amax(1).tolist()
+        sizes = bounds.amax((0, 2)).tolist()
         for number, (parameter, spread, size) in enumerate(zip(parameters, spreads, sizes, strict=True)):
             if spread > size * max(_TOLERANCE, 4 * torch.finfo(parameter.dtype).eps):
                 raise RuntimeError(

@@ -25,7 +25,9 @@ from .._state._trained import held_by, outside
 from .._trainer import _is_connected
 from .._training import _entry
 
-_LAST_STEP, _RANKS, _ASK_AGAIN_S = 2**36, 2**24, 0.25
+_LAST_STEP = 2**36
+_RANKS = 2**24
+_ASK_AGAIN_S = 0.25
 
 
 @dataclass
@@ -60,7 +62,8 @@ def sync_training(
     """
     instance(communicator, Communicator, "communicator")
     step = integer(step, "step", 0, _LAST_STEP)
-    steps, was_connected = [step], _is_connected(communicator)
+    steps = [step]
+    was_connected = _is_connected(communicator)
     try:
         return _synchronize(communicator, model, optimizer, scheduler, steps)
     except PCCLError as error:
@@ -80,7 +83,9 @@ def _synchronize(communicator: Communicator, model: Any, optimizer: Any, schedul
                 "no island. Pass pccl.torch.Island(master).communicator"
             )
         communicator.connect()
-    known, island, has_told = _memberships.get(communicator), communicator._arguments["island"], False
+    known = _memberships.get(communicator)
+    island = communicator._arguments["island"]
+    has_told = False
     joins_with_island = (known is None or known.peer != communicator.peer_id()) and island and 1 < island[1] == _entry.processes()
     while True:
         step, wait = _hand_over(communicator, _Training(model, optimizer, scheduler), steps[-1])
@@ -102,10 +107,13 @@ def _synchronize(communicator: Communicator, model: Any, optimizer: Any, schedul
 
 def _hand_over(communicator: Communicator, training: _Training, step: int) -> tuple[int, str]:
     """Returns the step, and the reason why the run cannot begin yet or ""."""
-    own, known, island = communicator.peer_id(), _memberships.get(communicator), communicator._arguments["island"]
+    own = communicator.peer_id()
+    known = _memberships.get(communicator)
+    island = communicator._arguments["island"]
     was_member = known is not None and known.peer == own
     origin = known.origin if known is not None and was_member else _origins.get(training.key(), [0, 0, 0])
-    holding, wait = [*origin, step, int(was_member)], ""
+    holding = [*origin, step, int(was_member)]
+    wait = ""
     rank = -island[0] % _RANKS if island else 0  # all groups must choose the same island
     try:
         with Hooks() as hooks:
@@ -132,7 +140,8 @@ class _Training:
     """A newcomer receives the model in place, and keeps a copy until it has everything. Only then do its other parts change."""
 
     def __init__(self, model: Any, optimizer: Any, scheduler: Any) -> None:
-        self._model, self._optimizer = model, optimizer
+        self._model = model
+        self._optimizer = optimizer
         self.program = ProgramState()
         self.program.add("optimizer", Scope.RUN, lambda: encode(_split(optimizer)[0], {}))
         self.program.add("settings", Scope.RUN, lambda: encode(_split(optimizer)[1]))
@@ -176,7 +185,8 @@ class _Training:
 
         numbered = {str(number): one for number, one in enumerate(parameters)}
         self._state = decode(record.parts["optimizer"], None, make)
-        self.is_refused, self._record = False, record
+        self.is_refused = False
+        self._record = record
 
     def tensors(self) -> list[tuple[str, Any, bool]]:
         reshard(self._model)
@@ -195,7 +205,10 @@ class _Training:
         for mirror, copy in self._copies:
             mirror.memory.copy_(copy)
             mirror.put()
-        self._record, self._state, self._mirrors, self._copies = None, {}, [], []
+        self._record = None
+        self._state = {}
+        self._mirrors = []
+        self._copies = []
 
     def complete(self) -> None:
         for mirror in self._mirrors:
@@ -230,7 +243,8 @@ def _parameters_of(optimizer: Any) -> list[torch.Tensor]:
 
 def _load(optimizer: Any, state: dict[int, Any], groups: list[dict[str, Any]]) -> None:
     """Peers that average gradients must make the same step, so the settings of the groups are the run's too."""
-    parameters, before = _parameters_of(optimizer), [dict(group) for group in optimizer.param_groups]
+    parameters = _parameters_of(optimizer)
+    before = [dict(group) for group in optimizer.param_groups]
     # load_state_dict() casts tensors to the type of their parameter, but the members can have float32 state for 16-bit ones.
     exact = [(number, key, one) for number, entry in state.items() for key, one in entry.items() if torch.is_tensor(one)]
     optimizer.load_state_dict({"state": state, "param_groups": groups})

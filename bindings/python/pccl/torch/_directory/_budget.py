@@ -62,7 +62,8 @@ def growth_of(module: object, optimizers: list[Any], has_outer: bool) -> int:
     with_state = {id(one) for optimizer in optimizers for one in getattr(optimizer, "state", ())}
 
     def growth(tensor: torch.Tensor) -> int:
-        local, copies = local_part(tensor), (tensor.is_leaf and tensor.grad is None) + 2 * (id(tensor) not in with_state)
+        local = local_part(tensor)
+        copies = (tensor.is_leaf and tensor.grad is None) + 2 * (id(tensor) not in with_state)
         return (
             _OUTER_BYTES * local.numel() * (has_outer and (is_first or hasattr(tensor, "to_local")))
             + copies * local.nbytes * local.is_cpu
@@ -73,8 +74,10 @@ def growth_of(module: object, optimizers: list[Any], has_outer: bool) -> int:
 
 class Budget:
     def __init__(self, growth: int) -> None:
-        own, self._growth = _size_of("self"), growth
-        self._base, self._taken = own[1] if own else 0, 0
+        own = _size_of("self")
+        self._growth = growth
+        self._base = own[1] if own else 0
+        self._taken = 0
         self._file: pathlib.Path | None = None
         if own and growth > SMALL_BYTES and (folder := _folder()):
             self._file = folder / f"{os.getpid()}-{own[0]}-{secrets.token_hex(4)}"

@@ -15,7 +15,8 @@ from ._reading import Readers
 from ._store import Store
 from ._tensor_file import Damaged
 
-_KEPT_STEPS, OLDER_STEPS = 3, 6
+_KEPT_STEPS = 3
+OLDER_STEPS = 6
 _SAVES_PER_TRIAL = 16
 """After a refusal, a peer keeps one more of the older checkpoints after each this many saves."""
 Layout = TypeVar("Layout", bound=Saved)
@@ -32,7 +33,11 @@ def thinned(steps: list[int], oldest_recent: int, newest: int, most: int) -> lis
 
 class Catalogue(Generic[Layout]):
     def __init__(self, store: Store, claim: Claim, layout: type[Layout]) -> None:
-        self.store, self.claim, self._layout, self._readers, self._has_given_way = store, claim, layout, Readers(store), False
+        self.store = store
+        self.claim = claim
+        self._layout = layout
+        self._readers = Readers(store)
+        self._has_given_way = False
         self._older_left: int | None = None
         """The older checkpoints with which a store has accepted a write that it had refused."""
         self._saves_since_refusal = 0
@@ -103,7 +108,8 @@ class Catalogue(Generic[Layout]):
     def begin(self) -> list[Layout]:
         """As `scan`, for a peer that starts."""
         whole = self.scan()
-        self.leftovers, self.own = self.incomplete(), {one.folder for one in whole}
+        self.leftovers = self.incomplete()
+        self.own = {one.folder for one in whole}
         return whole
 
     def incomplete(self) -> set[str]:
@@ -187,7 +193,8 @@ class Catalogue(Generic[Layout]):
     def note_full(self) -> None:
         """After `give_way` has made room for a write."""
         steps = {one.position.count for one in self._found.values() if one and not one.head.get("is_ordered")}
-        self._older_left, self._saves_since_refusal = max(0, len(steps) - _KEPT_STEPS), 0
+        self._older_left = max(0, len(steps) - _KEPT_STEPS)
+        self._saves_since_refusal = 0
 
     def give_way(self, with_ordered: bool, is_full: bool = True) -> bool:
         """Removes the oldest checkpoint that the layout can do without, an ordered one last. False: there is none.

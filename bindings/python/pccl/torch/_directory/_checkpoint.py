@@ -115,13 +115,18 @@ class Checkpoint(Saved):
     FOLDER = re.compile(r"step-(\d{9,})-[0-9a-f]{16}")
 
     def __init__(self, store: Store, folder: str, processes: int) -> None:
-        self._store, self.folder, self.processes = store, folder, processes
+        self._store = store
+        self.folder = folder
+        self.processes = processes
         self._size = functools.cache(store.size)
         self.manifest = functools.cache(lambda rank: _read_manifest(store, f"{stem(folder, rank, processes)}.json"))
         self.head = self.manifest(0)
-        self.progress, self.parts = tuple(self.head["progress"]), int(self.head["parts"])
-        self.position, self.stage = Position(self.progress[0], self.progress[1]), Stage(self.progress[2])
-        self.lineage, self.rollbacks = self.head["record"]["lineage"], self.head["record"].get("rollbacks", 0)
+        self.progress = tuple(self.head["progress"])
+        self.parts = int(self.head["parts"])
+        self.position = Position(self.progress[0], self.progress[1])
+        self.stage = Stage(self.progress[2])
+        self.lineage = self.head["record"]["lineage"]
+        self.rollbacks = self.head["record"].get("rollbacks", 0)
         self._read_range: Callable[[str, int, int], bytes] = store.read
         self._held: Held | None = None
         self.in_memory: dict[str, Shard] = {}
@@ -159,7 +164,8 @@ class Checkpoint(Saved):
         try:
             yield
         finally:
-            self._read_range, self._held = self._store.read, None
+            self._read_range = self._store.read
+            self._held = None
 
     def is_final(self, length: int | None) -> bool:
         """For a program of this length."""
@@ -175,7 +181,8 @@ class Checkpoint(Saved):
 
     def fill(self, name: str, wanted: Shard, rank: int = 0) -> bool:
         """Writes the elements that the checkpoint has. True if those are all."""
-        entries, count = self.entries(name, rank), 0
+        entries = self.entries(name, rank)
+        count = 0
         for index, source, target in overlaps(wanted, [entry for _, entry in entries]) if entries else ():
             count += wanted.values[target].copy_(self._read(name, *entries[index])[source]).numel()
         return count == wanted.values.numel()
@@ -188,7 +195,8 @@ class Checkpoint(Saved):
         `start` gives the elements that the checkpoint lacks, or None for zeros. Without it, a lack is damage."""
         if not (entries := self.entries(name, rank)) and start:
             return start()
-        shape, origin = list(like.values.shape), [0] * len(like.whole)
+        shape = list(like.values.shape)
+        origin = [0] * len(like.whole)
         for source, entry in entries:
             if entry["shape"] == shape and (entry["offset"] or origin) == (like.offset or origin):
                 return self._read(name, source, entry)

@@ -47,4 +47,5 @@ class Claim:
         if found.rollbacks > max(self.rollbacks, rollbacks):
             raise ValueError(f"an operator has rolled {store.url} back while this peer ran. End all peers, and start them again")
         if found.rollbacks > self.rollbacks:
-            self.rollbacks, self.kept = found.rollbacks, found.kept
+            self.rollbacks = found.rollbacks
+            self.kept = found.kept

@@ -28,7 +28,8 @@ def _row(checkpoint: Saved, marks: dict[str, bool]) -> str:
 
 def _trainings_in(store: Store) -> dict[Catalogue[Any], list[Any]]:
     """With their checkpoints that count. The autosaves of each training have a folder below _pccl."""
-    is_top, is_training = os.path.basename(store.root) == TOP, os.path.basename(os.path.dirname(store.root)) == TOP
+    is_top = os.path.basename(store.root) == TOP
+    is_training = os.path.basename(os.path.dirname(store.root)) == TOP
     top = store if is_top else store.at(f"{store.root}/{TOP}")
     runs = [store] if is_training else [top.at(f"{top.root}/{name}") for name in sorted(top.names()) if top.is_folder(name)]
     layouts: list[tuple[Store, type[Saved]]] = [(store, Checkpoint), *((run, Entry) for run in runs)]
@@ -53,7 +54,8 @@ def _chosen(trainings: dict[Catalogue[Any], list[Any]], words: str) -> tuple[Cat
 
 def roll_back(catalogue: Catalogue[Any], to: Saved) -> None:
     """The claim comes last, so a damaged checkpoint changes nothing."""
-    store, earlier = catalogue.store, [one.folder for one in catalogue.scan() if one.progress < to.progress]
+    store = catalogue.store
+    earlier = [one.folder for one in catalogue.scan() if one.progress < to.progress]
     if isinstance(to, Checkpoint):
         if present := present_model(store):
             print("the current model stays as", keep_model(store, present, "", f"-{present['pccl.step']}"))

@@ -42,7 +42,8 @@ class DiskSpace:
 
     def write(self, what: str, work: Callable[[], object]) -> None:
         """Each store reports its quota in another way, so older checkpoints give way after any refusal."""
-        refusals, can_have_been_freed = 0, self._processes > 1
+        refusals = 0
+        can_have_been_freed = self._processes > 1
         while True:
             try:
                 work()

@@ -16,22 +16,29 @@ from ._tensor_file import Damaged
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-FORMAT, TOP, MARKER = 2, "_pccl", "whole.json"
+FORMAT = 2
+TOP = "_pccl"
+MARKER = "whole.json"
 _REQUIRED = {"is_final": bool, "position": int, "target": str, "is_ordered": bool, "identity": str, "sizes": dict}
 
 
 class Entry(Saved):
     """docs/internals/formats.md lists the keys of `head`."""
 
-    FOLDER, KEEPS_OLDER = re.compile(r"(\d{12})-[0-9a-f]{8}"), False
+    FOLDER = re.compile(r"(\d{12})-[0-9a-f]{8}")
+    KEEPS_OLDER = False
     FEWEST_STEPS = 1
 
     def __init__(self, folder: str, content: dict[str, Any]) -> None:
-        self.folder, self.head = folder, {"origin": "", "earlier": [], "facts": None} | content | {"name": ""}
-        count, is_final = content["position"], content["is_final"]
-        self.progress, self.position = (is_final, count), Position(count, count)
+        self.folder = folder
+        self.head = {"origin": "", "earlier": [], "facts": None} | content | {"name": ""}
+        count = content["position"]
+        is_final = content["is_final"]
+        self.progress = (is_final, count)
+        self.position = Position(count, count)
         self.stage = Stage.FINISHED if is_final else Stage.TRAINING
-        self.lineage, self.rollbacks = content.get("lineage", 0), content.get("rollbacks", 0)
+        self.lineage = content.get("lineage", 0)
+        self.rollbacks = content.get("rollbacks", 0)
 
     @classmethod
     def can_be_named(cls, name: str) -> bool:

@@ -57,7 +57,8 @@ def model_file(checkpoint: Checkpoint) -> TensorFile:
     entries = {name: checkpoint.head["tensors"][f"model.{name}"] for name in outer_names}
 
     def get(name: str) -> torch.Tensor:
-        like, outer = Shard.of(torch.empty(entries[name]["whole"], device="meta")), f"outer.parameters.{outer_names[name]}"
+        like = Shard.of(torch.empty(entries[name]["whole"], device="meta"))
+        outer = f"outer.parameters.{outer_names[name]}"
         stored = sum(math.prod(entry["shape"]) for _, entry in checkpoint.entries(outer))
         values: Any = checkpoint.values(outer if stored >= max(1, like.values.numel()) else f"model.{name}", like, 0)
         return checkpoint.converted(values, TYPES[entries[name]["dtype"]])
@@ -67,7 +68,8 @@ def model_file(checkpoint: Checkpoint) -> TensorFile:
 
 def keep_model(store: Store, metadata: dict[str, str], scratch: str, suffix: str = "") -> str:
     """Copies the model's file, if it still has this metadata. Returns the copy's name."""
-    name, size = _own_name(metadata).replace(".", f"{suffix}."), store.size(MODEL_FILE)
+    name = _own_name(metadata).replace(".", f"{suffix}.")
+    size = store.size(MODEL_FILE)
 
     def content() -> Iterator[bytes]:
         return (store.read(MODEL_FILE, at, min(size, at + PIECE_BYTES)) for at in range(0, size, PIECE_BYTES))
@@ -92,7 +94,8 @@ def verdict(
     `is_orphan`: an operator has removed the file's checkpoint. `resumed`: the founding of the one that this peer loaded."""
     if not present:
         return "replaces"
-    is_foreign, (_, stage) = present.get("pccl.lineage") != new["pccl.lineage"], order_of(new)
+    is_foreign = present.get("pccl.lineage") != new["pccl.lineage"]
+    (_, stage) = order_of(new)
     if order_of(present) < order_of(new):
         is_rival = present.get("pccl.founding", "0") not in ("0", new["pccl.founding"], str(resumed))
         return "displaces" if is_foreign or (is_rival and order_of(present)[1] is Stage.FINISHED) else "replaces"
@@ -116,7 +119,9 @@ def export(
     set_aside: Iterable[Checkpoint] = (),
 ) -> dict[str, str]:
     """Returns the metadata that the file has afterwards. The model of a checkpoint in `set_aside` gives way."""
-    new, file, folder = _metadata_of(checkpoint), model_file(checkpoint), checkpoint.folder
+    new = _metadata_of(checkpoint)
+    file = model_file(checkpoint)
+    folder = checkpoint.folder
     discarded = {one.folder for one in set_aside}
 
     def is_source(one: Checkpoint) -> bool:
@@ -140,9 +145,11 @@ def export(
             if action == "stands apart":
                 store.write(_own_name(new), file.content, file.size, folder)
                 if is_other_end(present, checkpoint.lineage, checkpoint.head.get("founding", 0)):
-                    origin, advice = "has the model with which other peers have finished this run", "Use theirs"
+                    origin = "has the model with which other peers have finished this run"
+                    advice = "Use theirs"
                 else:
-                    origin, advice = "is of another run or master", _ADVICE
+                    origin = "is of another run or master"
+                    advice = _ADVICE
                 _tell(f"{MODEL_FILE} in {store.url} {origin}, so this one's is {_own_name(new)}. {advice}")
                 break
             if store.write(MODEL_FILE, file.content, file.size, folder, is_unopposed):

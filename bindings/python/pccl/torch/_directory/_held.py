@@ -25,7 +25,9 @@ _NO_RESERVE = getattr(mmap, "MAP_NORESERVE", 0x4000)
 
 class Held:
     def __init__(self, store: Store, staging: Staging) -> None:
-        self._store, self._staging, self._numbers = store, staging, itertools.count()
+        self._store = store
+        self._staging = staging
+        self._numbers = itertools.count()
         self._files: dict[str, mmap.mmap | None] = {}
         self._tensors: dict[tuple[str, int, int], torch.Tensor] = {}
 
@@ -42,7 +44,9 @@ class Held:
 
     def tensor(self, file: str, entry: dict[str, Any], read: Callable[[str, int, int], bytes]) -> torch.Tensor:
         """Raises `Damaged`. The caller has checked that the file has room for the entry."""
-        shape, dtype, count = entry["shape"], TYPES[entry["dtype"]], math.prod(entry["shape"])
+        shape = entry["shape"]
+        dtype = TYPES[entry["dtype"]]
+        count = math.prod(entry["shape"])
         if file not in self._files:
             self._files[file] = self._map(file)
         if (key := (file, entry["begin"], count)) not in self._tensors:

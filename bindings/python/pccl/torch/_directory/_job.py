@@ -20,7 +20,8 @@ class Job(threading.Thread):
     def __init__(self, work: Callable[[], Any], beside: int = 1) -> None:
         """`beside`: the number of jobs that share the link."""
         super().__init__(name="pccl-checkpoint", daemon=True)
-        self._work, self._limit_s = work, STALL_S * beside
+        self._work = work
+        self._limit_s = STALL_S * beside
         self._value: Any = None
         self._ended = threading.Event()  # an interrupted `join` can mark a running thread as ended
         self.error: Exception | None = None

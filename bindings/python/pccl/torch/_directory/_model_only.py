@@ -35,7 +35,8 @@ def model_only(whole: Snapshot) -> Snapshot:
         tensors |= {f"method.{name}": whole.tensors[f"method.{name}"] for name in opaque}
         aliases |= {f"outer.own.{name.removeprefix(_OUTER)}": name for name in tensors if has_account and name.startswith(_OUTER)}
     for key, parameter in manifest["export"].items():
-        own, common = tensors.get(name := f"model.{key}"), tensors.get(_OUTER + parameter)
+        own = tensors.get(name := f"model.{key}")
+        common = tensors.get(_OUTER + parameter)
         if own and common and own.values.dtype == common.values.dtype:
             del tensors[name]
             aliases = {one: _OUTER + parameter if first == name else first for one, first in (aliases | {name: name}).items()}

@@ -20,7 +20,9 @@ class Notice:
     def __init__(self, reserve_s: Callable[[float], float], on_overdue: Callable[[], None]) -> None:
         """`reserve_s` gets the length of the notice. `on_overdue` is called once, in another thread, if the program has not begun
         to end by its deadline. Both can be of a weak proxy."""
-        self._file, self._reserve_s, self._on_overdue = os.environ.get("PCCL_LEAVE_FILE", ""), reserve_s, on_overdue
+        self._file = os.environ.get("PCCL_LEAVE_FILE", "")
+        self._reserve_s = reserve_s
+        self._on_overdue = on_overdue
         self._stops = threading.Event()
         if self._file:
             threading.Thread(target=self._watch, name="pccl-notice", daemon=True).start()
@@ -50,7 +52,8 @@ class Notice:
             new.replace(self._file)
 
     def _watch(self) -> None:
-        known_end = latest = math.inf
+        known_end = math.inf
+        latest = known_end
         with contextlib.suppress(ReferenceError):
             while not self._stops.wait(_LOOK_EVERY_S):
                 by, end = self._read()

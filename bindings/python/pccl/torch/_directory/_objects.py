@@ -48,7 +48,8 @@ class _NamedOptimizer:
     def __init__(self, optimizer: Any, schedulers: list[Any]) -> None:
         stepped = [getattr(one, "optimizer", optimizer) for one in map(unwrapped, schedulers) if steps_by_itself(one)]
         is_scheduled = any(layer in layers_of(one) for one in stepped for layer in layers_of(optimizer))
-        self._optimizer, self._scheduled = optimizer, _SCHEDULED if is_scheduled else ()
+        self._optimizer = optimizer
+        self._scheduled = _SCHEDULED if is_scheduled else ()
         self._first = dict(enumerate(map(_settings_of, optimizer.param_groups)))
         self.kind = type(list(layers_of(optimizer))[-1]).__name__
         self.names: dict[int, str] = {}
@@ -62,7 +63,8 @@ class _NamedOptimizer:
         state: dict[str, Any] = self._optimizer.state_dict()
         if not {"state", "param_groups"} <= state.keys():
             return state
-        names, groups = {number: name for name, number in self._numbers(state).items()}, []
+        names = {number: name for name, number in self._numbers(state).items()}
+        groups = []
         for number, group in enumerate(state["param_groups"]):
             changed = [key for key, one in _settings_of(group).items() if one != self._first.get(number, {}).get(key)]
             groups.append({key: group[key] for key in changed if key not in self._scheduled})
@@ -87,7 +89,9 @@ class _NamedOptimizer:
 
 class Objects:
     def __init__(self, module: torch.nn.Module, optimizers: list[Any], schedulers: list[Any], program: ProgramState) -> None:
-        self._module, self._held, self.program = module, optimizers, program
+        self._module = module
+        self._held = optimizers
+        self.program = program
         self._optimizers = {f"optimizer{n}": _NamedOptimizer(one, schedulers) for n, one in enumerate(optimizers)}
         self.changing: set[str] = set()
         """Frozen parameters that the program writes, such as those of a teacher."""
@@ -115,7 +119,8 @@ class Objects:
 
     def describe(self, loop: dict[str, Any], with_model: bool) -> Snapshot:
         """Copies no tensor. Replicas have the same module and optimizers, so only the first one saves `with_model`."""
-        snapshot, aside = Snapshot(), Aside()
+        snapshot = Snapshot()
+        aside = Aside()
         inside, outside = self._parameters()
         names = {id(one): name for name, one in inside.items()}
         states = {"loop": loop} | self.program.save(Scope.OBJECT)
@@ -172,7 +177,8 @@ class Loading:
     def _differences(self, head: dict[str, Any]) -> Iterator[str]:
         saved = {name: entry["whole"] for name, entry in head["tensors"].items() if name.startswith(("model.", "outside."))}
         for name in self._model | saved:
-            what, own = f"'{name.removeprefix('model.')}'", self._model.get(name)
+            what = f"'{name.removeprefix('model.')}'"
+            own = self._model.get(name)
             if own is None or name not in saved:
                 yield f"only {'the checkpoint' if own is None else 'this program'} has {what}"
             elif isinstance(own, torch.nn.Parameter) and list(own.shape) != saved[name]:  # a module can resize its buffers
@@ -218,7 +224,8 @@ class Loading:
         """A module copies the tensors that it loads, so one of the same form can get its values in place."""
         if name not in self._stored:
             return self._model[name]
-        own, (values, shape, _) = self._model[name], self._stored[name]
+        own = self._model[name]
+        (values, shape, _) = self._stored[name]
         is_plain = isinstance(own, torch.nn.Parameter) and (type(own) is torch.nn.Parameter or hasattr(own, "to_local"))
         if not is_plain or own.shape != shape:
             return self._placed(name, is_on_device=False)

@@ -48,7 +48,8 @@ def outer_sizes(role: Role) -> dict[str, int]:
 def read_outer(role: Role, checkpoint: Checkpoint, part: int | None, loaded: dict[int, str]) -> Callable[[], None]:
     """Returns the function that gives the state to the library. `part` is None if the number of parts has changed. `loaded` has
     the checkpoint's names by the id of each parameter."""
-    model, source = role.model, part or 0
+    model = role.model
+    source = part or 0
     manifest = checkpoint.manifest(source)
     outers = [checkpoint.manifest(one)["outer"] for one in (range(checkpoint.parts) if part is None else [part])]
     parts = {name for outer in outers for name in outer["dense"]}

@@ -15,12 +15,14 @@ class ReadAhead:
     """For files that do not change."""
 
     def __init__(self, store: Store, size_of: Callable[[str], int]) -> None:
-        self._store, self._size_of = store, size_of
+        self._store = store
+        self._size_of = size_of
         self._blocks: dict[tuple[str, int], Job] = {}
         """The last one was used last."""
 
     def _block(self, name: str, first: int) -> bytes:
-        size, store = self._size_of(name), self._store
+        size = self._size_of(name)
+        store = self._store
         for at in range(first, size, PIECE_BYTES)[: store.lanes]:
             read = functools.partial(store.read, name, at, min(at + PIECE_BYTES, size))
             self._blocks[name, at] = self._blocks.pop((name, at)) if (name, at) in self._blocks else Job(read, store.lanes)

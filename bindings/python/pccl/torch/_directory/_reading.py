@@ -13,7 +13,8 @@ from ._job import Job
 from ._store import Store
 
 _MARK = re.compile(r"\.pccl-reading-[0-9a-f]{16}-(.+)")
-_RENEW_S, VALID_S = 60.0, 600.0
+_RENEW_S = 60.0
+VALID_S = 600.0
 """A reader renames its mark at the first interval. One that a killed reader has left counts for the second."""
 
 
@@ -47,7 +48,8 @@ def marked(store: Store, folder: str) -> Iterator[None]:
 
 class Readers:
     def __init__(self, store: Store) -> None:
-        self._store, self._seen_at = store, dict[str, float]()
+        self._store = store
+        self._seen_at = dict[str, float]()
 
     def note(self, names: Iterable[str]) -> None:
         """With a listing of the store."""

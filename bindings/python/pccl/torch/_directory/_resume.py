@@ -31,7 +31,8 @@ from ._snapshot import Staging
 from ._team import Team
 from ._tensor_file import Damaged
 
-_PROBE_S, _MOST_FOREIGN = 5.0, 100
+_PROBE_S = 5.0
+_MOST_FOREIGN = 100
 _FOREIGN = re.compile(r"checkpoint[-_]?\d*|.*\.(pt|pth|ckpt|safetensors|bin)")
 _LASTING = errno.EROFS, errno.ENOSYS, errno.ENOTSUP, errno.ENOTDIR, errno.EINVAL, errno.EXDEV
 Resumed = tuple[Checkpoint, dict[str, Any]]
@@ -42,10 +43,16 @@ class Resumer:
     def __init__(
         self, catalogue: Catalogue[Checkpoint], team: Team, role: Role, objects: Objects, exports: bool, budget: Budget
     ) -> None:
-        self._url, self._catalogue, self._store, self._exports = catalogue.store.url, catalogue, catalogue.store, exports
+        self._url = catalogue.store.url
+        self._catalogue = catalogue
+        self._store = catalogue.store
+        self._exports = exports
         self._tried: set[str] = set()
-        self._budget, self._reading = budget, contextlib.ExitStack()
-        self._team, self._role, self._objects = team, role, objects
+        self._budget = budget
+        self._reading = contextlib.ExitStack()
+        self._team = team
+        self._role = role
+        self._objects = objects
 
     def _job(self, work: Callable[[], Any]) -> Any:
         try:
@@ -114,7 +121,8 @@ class Resumer:
 
     def _check_is_shared(self) -> None:
         """Otherwise no checkpoint would ever be whole."""
-        team, store = self._team, self._store
+        team = self._team
+        store = self._store
         if len(set(team.each(lambda: (socket.gethostname(), store._root)))) == 1:
             return
 
@@ -142,7 +150,8 @@ class Resumer:
 
     def _choose(self) -> str | None:
         has_model = MODEL_FILE in (names := self._store.names())  # first, because another peer writes it after its checkpoint
-        whole, damaged = self._catalogue.begin(), self._catalogue.damaged
+        whole = self._catalogue.begin()
+        damaged = self._catalogue.damaged
         for one in whole[:1]:
             self._catalogue.claim.check_name(one.head["name"], self._store)
         if not whole and (damaged or has_model):
@@ -182,7 +191,9 @@ class Resumer:
 
     def _load(self, folder: str, with_outer: bool) -> Resumed | None:
         """None: a process has found damage, and nothing has changed."""
-        team, role, loading = self._team, self._role, Loading(self._objects)
+        team = self._team
+        role = self._role
+        loading = Loading(self._objects)
         self._tried.add(folder)
         rollbacks = team.first(lambda: self._catalogue.rollbacks_of(folder))  # only that process has scanned the directory
         found: list[tuple[Resumed, Callable[[], None]]] = []

@@ -9,7 +9,8 @@ from typing import Literal, NamedTuple
 
 from .._training._record import Outcome
 
-_LONG_VALIDATION_S, _SLOW_FAILURE_S = 5.0, 10.0
+_LONG_VALIDATION_S = 5.0
+_SLOW_FAILURE_S = 10.0
 
 
 def interval_s(age_s: float, blocked_s: float, writing_s: float) -> float:
@@ -94,14 +95,21 @@ class State(enum.Enum):
 
 class SaveSchedule:
     def __init__(self, now: float, interval: Callable[[float, float, float], float] = interval_s) -> None:
-        self.pace, self._interval, self._began_at = PACE, interval, now
-        self.state, self.pause_s, self.due_at = State.WAITING, 0.0, now
+        self.pace = PACE
+        self._interval = interval
+        self._began_at = now
+        self.state = State.WAITING
+        self.pause_s = 0.0
+        self.due_at = now
         self.is_ordered = False
         """An operator waits for a save."""
-        self.blocked_s = self.writing_s = 0.0
+        self.blocked_s = 0.0
+        self.writing_s = 0.0
         """Of the last copy, and of the last save that has succeeded."""
-        self._copied_at, self._has_turn = now, True
-        self._validation_s, self._validates_since = math.inf, math.inf
+        self._copied_at = now
+        self._has_turn = True
+        self._validation_s = math.inf
+        self._validates_since = math.inf
         """The longest one so far. The first counts as long."""
         self._plan(now, 0.0, 0.0)
 
@@ -118,13 +126,16 @@ class SaveSchedule:
                 self._validates_since = now
                 return Effect.HOLD if self._is_worth_holding(now, event) else Effect.NONE
             case Requested(by_operator):
-                self.state, self.is_ordered = State.URGENT, self.is_ordered or by_operator
+                self.state = State.URGENT
+                self.is_ordered = self.is_ordered or by_operator
             case TurnAnswered(is_granted) if self.state is State.ASKING:
-                self.state, self._has_turn = State.GRANTED, is_granted
+                self.state = State.GRANTED
+                self._has_turn = is_granted
                 if not is_granted:
                     self._plan(now, 0.0, 0.0)
             case Copied(blocked_s, is_written):
-                self.blocked_s, self._copied_at = blocked_s, now
+                self.blocked_s = blocked_s
+                self._copied_at = now
                 self.state = State.SAVING if is_written else self.state
             case Ended(writing_s, has_failed, least_s):
                 self.writing_s = self.writing_s if has_failed else writing_s
@@ -136,7 +147,8 @@ class SaveSchedule:
     def _after_step(self, now: float, event: Stepped) -> Effect:
         if self._validates_since <= now:
             longest_s = 0.0 if self._validation_s == math.inf else self._validation_s
-            self._validation_s, self._validates_since = max(longest_s, now - self._validates_since), math.inf
+            self._validation_s = max(longest_s, now - self._validates_since)
+            self._validates_since = math.inf
         if self.state is State.URGENT:
             return Effect.SAVE
         if self.state in (State.ASKING, State.SAVING) or now < self.due_at or not event.is_idle:
@@ -236,7 +248,8 @@ class End(NamedTuple):
 
 def plan_end(outcome: Outcome, stay: Stay, is_ordered: bool = False, has_shards: bool = False) -> End:
     """For an orderly end, in either layout. The other shards of an island need this one's files in any case."""
-    is_final, has_last_model = outcome.model == "final", outcome.model != "behind"
+    is_final = outcome.model == "final"
+    has_last_model = outcome.model != "behind"
     is_behind = not has_last_model and not outcome.owes_save and not has_shards
     return End(
         save="none" if is_behind else "final" if is_final else "last",

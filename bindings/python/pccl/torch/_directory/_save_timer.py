@@ -32,7 +32,8 @@ from ._store import Store
 from ._team import Processes
 from ._turn import Turn
 
-_VOTE_EVERY_S, _MOST_STEPS_PER_VOTE = 0.25, 16
+_VOTE_EVERY_S = 0.25
+_MOST_STEPS_PER_VOTE = 16
 _HOPELESS = FloatingPointError, FileExistsError, ValueError
 
 
@@ -40,10 +41,16 @@ class SaveTimer:
     def __init__(
         self, store: Store, team: Processes, role: Role, interval: Callable[[float, float, float], float] = interval_s
     ) -> None:
-        self._url, self._team, self._role, self._interval = store.url, team, role, interval
-        self.schedule, self.turn = SaveSchedule(time.monotonic(), interval), Turn(store, secrets.randbits(63))
+        self._url = store.url
+        self._team = team
+        self._role = role
+        self._interval = interval
+        self.schedule = SaveSchedule(time.monotonic(), interval)
+        self.turn = Turn(store, secrets.randbits(63))
         self._asking: Job | None = None
-        self._members = self._vote_in = self._steps_since_vote = 0
+        self._members = 0
+        self._vote_in = 0
+        self._steps_since_vote = 0
         self._voted_at = time.monotonic()
         self.notice: Notice | None = None
 
@@ -94,18 +101,22 @@ class SaveTimer:
     def after_step(self, is_idle: bool, has_failed: bool) -> Effect:
         """The answer is the same in all processes, which vote some times a second. A peer whose saves fail takes no turn, which
         would hold the others back."""
-        self._vote_in, self._steps_since_vote = self._vote_in - 1, self._steps_since_vote + 1
+        self._vote_in = self._vote_in - 1
+        self._steps_since_vote = self._steps_since_vote + 1
         if self._vote_in > 0 and self._team.size > 1:
             return Effect.NONE
-        now, is_first = time.monotonic(), self._team.rank == 0
+        now = time.monotonic()
+        is_first = self._team.rank == 0
         step_s = max(now - self._voted_at, 1e-6) / self._steps_since_vote
-        self._voted_at, self._steps_since_vote = now, 0
+        self._voted_at = now
+        self._steps_since_vote = 0
         if (asking := self._asking) is not None and asking.is_over():
             self._asking = None
             self.tell(TurnAnswered(bool(asking.error or asking.result())))
         takes_turns = is_first and self._members > 1 and self._role.context.traits.has_common_model and not has_failed
         if (effect := self.tell(Stepped(takes_turns, is_idle))) is Effect.ASK_TURN:
-            turn, founding = self.turn, self._role.run.founding
+            turn = self.turn
+            founding = self._role.run.founding
             self._asking = Job(lambda: turn.take(founding))
         if not is_first and self.schedule.state is not State.URGENT:  # the first process has the longest job
             effect = Effect.NONE
@@ -128,12 +139,17 @@ class SaveTimer:
         self, attempt: Callable[[], Exception | None], is_needed: Callable[[], bool], report: Callable[[Exception], None]
     ) -> Exception | None:
         """Makes a last save. Returns the error of its last attempt. `report` gets one earlier error if the wait is long."""
-        began, failures, has_reported = time.monotonic(), 0, False
+        began = time.monotonic()
+        failures = 0
+        has_reported = False
         while True:
-            attempt_began, error = time.monotonic(), attempt()
+            attempt_began = time.monotonic()
+            error = attempt()
             if error is None or isinstance(error.__cause__ or error, _HOPELESS):
                 return error
-            now, failures, pace = time.monotonic(), failures + 1, self.schedule.pace
+            now = time.monotonic()
+            failures = failures + 1
+            pace = self.schedule.pace
             retry = plan_retry(pace, failures, now - attempt_began, now - began, is_needed())
             if retry.pause_s is None:
                 return error

@@ -71,15 +71,29 @@ class Saver:
         if isinstance(entry, Communicator) and (group := entry._arguments.get("peer_group")):  # each has its own model
             url = f"{url.rstrip('/')}/group-{group}"
         check_is_no_url(url)
-        self._store, self._role, self._objects, self._loop, self._exports = open_store(url), role, objects, loop, exports
+        self._store = open_store(url)
+        self._role = role
+        self._objects = objects
+        self._loop = loop
+        self._exports = exports
         claim = Claim(role.context.settings.get("name") or "")
-        self.url, self.catalogue = self._store.url, Catalogue(self._store, claim, Checkpoint)
-        self.team = team = Team(objects._module, entry)
-        self._budget, self._looked_at = budget, 0.0
+        self.url = self._store.url
+        self.catalogue = Catalogue(self._store, claim, Checkpoint)
+        team = Team(objects._module, entry)
+        self.team = team
+        self._budget = budget
+        self._looked_at = 0.0
         self.resumer = Resumer(self.catalogue, team, role, objects, exports is not False, self._budget)
-        self._writer, self.timer = Writer(self.catalogue, team.rank, team.size), SaveTimer(self._store, team, role, interval_s)
+        self._writer = Writer(self.catalogue, team.rank, team.size)
+        self.timer = SaveTimer(self._store, team, role, interval_s)
         self._token: int = team.first(lambda: secrets.randbits(63))
-        self._members = self._lineage = self._founding = self._saved_lineage = self._bytes = self._written = self.data = 0
+        self._members = 0
+        self._lineage = 0
+        self._founding = 0
+        self._saved_lineage = 0
+        self._bytes = 0
+        self._written = 0
+        self.data = 0
         self._has_told_of_budget = False
         self.error: Exception | None = None
         self._staging = Staging()
@@ -89,9 +103,17 @@ class Saver:
         self._held: Taken | None = None
         """Only the end of the peer or a notice would write it."""
         self._departure: tuple[list[Mirror], State | None] | None = None
-        self._step = self._model_step = self._outer_steps = self._length = self._local_lineage = self._local_rollbacks = 0
-        self.steps_made, self._taken, self._saved_model_step = 0, (0, 0), -1
-        self._whole_s, self._model_only_share = 0.0, 1.0
+        self._step = 0
+        self._model_step = 0
+        self._outer_steps = 0
+        self._length = 0
+        self._local_lineage = 0
+        self._local_rollbacks = 0
+        self.steps_made = 0
+        self._taken = (0, 0)
+        self._saved_model_step = -1
+        self._whole_s = 0.0
+        self._model_only_share = 1.0
         """The time in which the last checkpoint became whole, and the share of its bytes that the model alone has."""
         self._repeated_after: int | None = None
         """`steps_made` when the program last began to repeat the body of an epoch."""
@@ -107,9 +129,11 @@ class Saver:
     def begin(self, status: TrainerStatus, total_steps: int | None, loaded: Checkpoint | None) -> None:
         """The peer has joined."""
         self._step = self._model_step = status.inner_steps
-        self._outer_steps, self._length = status.outer_steps, total_steps or 0
+        self._outer_steps = status.outer_steps
+        self._length = total_steps or 0
         if loaded and loaded.position.count == self._step:
-            self._local_lineage, self._local_rollbacks = loaded.lineage, loaded.rollbacks
+            self._local_lineage = loaded.lineage
+            self._local_rollbacks = loaded.rollbacks
             self._model_step = loaded.position.model if status.world_size <= 1 else self._step
         self._saved_model_step = loaded.position.model if loaded else -1
         self._founding, self._writer.resumed = self._role.run.founding, loaded.head.get("founding", 0) if loaded else 0
@@ -141,7 +165,8 @@ class Saver:
 
     def show(self, lineage: int = 0, bytes_per_s: float = 0.0) -> None:
         """Gives the library the facts of the directory. `lineage` is that of a checkpoint there."""
-        self._saved_lineage, is_remote = lineage or self._saved_lineage, self._store.is_remote
+        self._saved_lineage = lineage or self._saved_lineage
+        is_remote = self._store.is_remote
         uploaded = self._store.written * is_remote
         upload_rate = bytes_per_s * is_remote
         facts = DirectoryFacts(lineage=self._saved_lineage, data=self.data, uploaded=uploaded, bytes_per_s=upload_rate)
@@ -149,10 +174,12 @@ class Saver:
 
     def _follow(self, status: TrainerStatus) -> None:
         self.timer.follow(status)
-        self._step, self._members = status.inner_steps, status.world_size
+        self._step = status.inner_steps
+        self._members = status.world_size
         has_met = status.world_grew or status.state_received  # a newcomer counts its model from this step
         if status.outer_steps != self._outer_steps or has_met or not self._role.context.traits.has_common_model:
-            self._outer_steps, self._model_step = status.outer_steps, self._step
+            self._outer_steps = status.outer_steps
+            self._model_step = self._step
 
     # ---------------------------------------------------------------------------------------------------------------- in the loop
 
@@ -224,7 +251,8 @@ class Saver:
 
     def _prepare(self) -> None:
         """The optimizers have their states now."""
-        snapshot, writer = self.describe(), self._writer
+        snapshot = self.describe()
+        writer = self._writer
         sizes = {name: shard.values.nbytes for name, shard in snapshot.tensors.items()}
         sizes |= outer_sizes(self._role) if self.team.is_first_replica else {}
         if not self._budget.take(needed := sum(sizes.values())):
@@ -237,7 +265,8 @@ class Saver:
             writer.note_frozen(snapshot)
             staging.prepare(sizes)
 
-        self._job, self._writing = Job(prepare), None
+        self._job = Job(prepare)
+        self._writing = None
 
     def _use_file(self, needed: int) -> None:
         self._staging = Staging(is_in_file=True, last_resort="" if self._store.is_remote else self._store.root)
@@ -284,7 +313,8 @@ class Saver:
 
     def _needs_running_job(self) -> bool:
         """The time is too short for any later save."""
-        costs, left_s = self.costs(), self.timer.left_s()
+        costs = self.costs()
+        left_s = self.timer.left_s()
         return self.team.size == 1 and self._is_storing() and costs.copy_s + costs.model_s >= left_s and not self._stops_job()
 
     def _room_at_departure(self, name: str, size: int, is_dense: bool) -> torch.Tensor | None:
@@ -307,7 +337,8 @@ class Saver:
         self._token += 2  # the odd one is for the model alone
         try:
             # The library comes first: during a long copy, it can begin a round without the program.
-            record, (mirrors, outer) = role.run.record, self._departure or ([], None)
+            record = role.run.record
+            (mirrors, outer) = self._departure or ([], None)
             if outer is None or "whole" not in outer.opaque:
                 mirrors, outer = role.model.trained, State("own".__ne__, staging.room)  # the module has that part
                 if self.team.is_first_replica:
@@ -333,17 +364,20 @@ class Saver:
         head |= {"time": time.time(), "loss": role.program.loss, "is_ordered": self.timer.schedule.is_ordered}
         head |= {"founding": self._founding}
         head |= {"has_repeated": True} if self.has_repeated else {}
-        head["rollbacks"], self._lineage = max(self.catalogue.claim.rollbacks, record.rollbacks), record.lineage
+        head["rollbacks"] = max(self.catalogue.claim.rollbacks, record.rollbacks)
+        self._lineage = record.lineage
         snapshot.manifest = head | {"record": dataclasses.asdict(record)} | snapshot.manifest
         return Taken(self._step, self._token, snapshot, is_end)
 
     def _start(self, taken: Taken, with_model_only: bool = False) -> Job:
         self._model_only_share = model_only(taken.snapshot).size / max(1, taken.snapshot.size) if self.timer.can_get_notice else 1.0
-        self._job, self._writing = (job := Job(functools.partial(self._write, taken, with_model_only))), taken
+        self._job = (job := Job(functools.partial(self._write, taken, with_model_only)))
+        self._writing = taken
         return job
 
     def _write(self, taken: Taken, with_model_only: bool) -> None:
-        folder, snapshot = folder_name(taken.step, taken.token), taken.snapshot
+        folder = folder_name(taken.step, taken.token)
+        snapshot = taken.snapshot
         try:
             if with_model_only:
                 self._writer.write(folder_name(taken.step, taken.token + 1), model_only(snapshot), exports=False)
@@ -369,7 +403,9 @@ class Saver:
     def _collect(self) -> None:
         if (job := self._job) is None or not job.is_over():
             return
-        (taken, self._writing), self._job = (self._writing, None), None
+        taken = self._writing
+        self._writing = None
+        self._job = None
         if isinstance(job.error, FrozenChanged):
             self._objects.changing.update(job.error.args)
             self.timer.tell(Requested(by_operator=False))
@@ -387,7 +423,9 @@ class Saver:
             _tell(f"the checkpoint of {self.unit} {step} is not saved in {self.url}: {type(error).__name__}: {error}")
         elif self.failure:
             _tell(f"{self.unit} {step} is saved in {self.url}, which works again")
-        self.error, self._bytes, self._written = error, self._store.written - self._written, self._store.written
+        self.error = error
+        self._bytes = self._store.written - self._written
+        self._written = self._store.written
         if error is None:
             self._saved_lineage = self._lineage
             excuse(self.url)
@@ -436,10 +474,12 @@ class Saver:
     def _make_way(self, can_vote: bool) -> None:
         """For the last save. Only some processes of an island can have begun a rescue, which would then never be whole."""
         token = self._writing.token if self._writing else 0
-        stops, self._whole_s = self._stops_job(), self.costs().whole_s
+        stops = self._stops_job()
+        self._whole_s = self.costs().whole_s
         if can_vote:
             keeps, tokens = zip(*self.team.each(lambda: (not stops, (self._token, token))), strict=True)
-            stops, self._token = not all(keeps) or (len({*tokens}) > 1 and self.timer.left_s() < math.inf), max(tokens)[0]
+            stops = not all(keeps) or (len({*tokens}) > 1 and self.timer.left_s() < math.inf)
+            self._token = max(tokens)[0]
         if self._job is not None and stops and (can_vote or self.team.size == 1):
             self._job.cancel()
         if self._job is not None:
@@ -467,7 +507,8 @@ class Saver:
 
     def end(self, taken: Taken | None, is_needed: Callable[[], bool] = lambda: False) -> None:
         """After `begin_last`. It keeps trying while the save `is_needed`. An operator learns of the third failure."""
-        begun, is_cancelled = [self._job] if self._job else [], bool(self._job and isinstance(self._job.error, Cancelled))
+        begun = [self._job] if self._job else []
+        is_cancelled = bool(self._job and isinstance(self._job.error, Cancelled))
 
         def attempt() -> Exception | None:
             assert taken is not None

@@ -24,7 +24,8 @@ class Shard:
     @classmethod
     def of(cls, tensor: torch.Tensor, values: torch.Tensor | None = None) -> Shard:
         """`values` are other ones for the elements that this process has of `tensor`."""
-        local, offset = local_part(tensor), offset_of_shard(tensor) if hasattr(tensor, "to_local") else None
+        local = local_part(tensor)
+        offset = offset_of_shard(tensor) if hasattr(tensor, "to_local") else None
         return cls(local if values is None else values.view(local.shape), list(tensor.shape), offset)
 
 

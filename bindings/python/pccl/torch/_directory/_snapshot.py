@@ -20,8 +20,10 @@ from ._budget import SMALL_BYTES
 from ._job import Job, note_progress
 from ._shards import Shard
 
-_HUGE_PAGE_BYTES, _FILE_BYTES = 2 << 20, 256 << 20
-_PIECE_BYTES, _MOST_THREADS = 16 << 20, 8
+_HUGE_PAGE_BYTES = 2 << 20
+_FILE_BYTES = 256 << 20
+_PIECE_BYTES = 16 << 20
+_MOST_THREADS = 8
 
 _mappings: weakref.WeakValueDictionary[int, mmap.mmap] = weakref.WeakValueDictionary()
 """By address."""
@@ -35,7 +37,8 @@ class Staging:
 
         The file goes into the folder `last_resort` if no temporary folder is on a disk with room."""
         self.last_resort = last_resort
-        self.is_in_file, self._file_bytes = is_in_file and hasattr(os, "posix_fallocate"), min(total, _FILE_BYTES)
+        self.is_in_file = is_in_file and hasattr(os, "posix_fallocate")
+        self._file_bytes = min(total, _FILE_BYTES)
         self._buffers: dict[str, torch.Tensor] = {}
         self._rest = torch.empty(0, dtype=torch.uint8, device="cpu")
 
@@ -67,7 +70,8 @@ class Staging:
                 if (_pccl.available_memory() or 0) < size + _FILE_BYTES:
                     raise
                 return _allocate(size)
-        room, self._rest = self._rest[:size], self._rest[size + -size % 64 :]
+        room = self._rest[:size]
+        self._rest = self._rest[size + -size % 64 :]
         return room
 
     def prepare(self, sizes: dict[str, int]) -> None:

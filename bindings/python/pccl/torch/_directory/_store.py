@@ -20,7 +20,8 @@ from ._job import in_parallel, note_progress
 
 PIECE_BYTES = 5 << 20
 """The smallest part of an upload to S3."""
-_MOST_UPLOAD_PARTS, _LANES = 9000, 8
+_MOST_UPLOAD_PARTS = 9000
+_LANES = 8
 _LOCK_S = 30
 _UNSYNCED_BYTES = 256 << 20
 """More could make one fsync look like a store that hangs."""
@@ -35,7 +36,10 @@ class Store:
     is_remote = True
 
     def __init__(self, connect: Callable[[], Any], fs: Any, root: str, url: str) -> None:
-        self._connect, self._fs, self._root, self.url = connect, fs, root, url
+        self._connect = connect
+        self._fs = fs
+        self._root = root
+        self.url = url
         self.lanes = _LANES if fs.async_impl else 1
         """The requests that it can make at a time."""
         self.written = 0
@@ -229,7 +233,8 @@ class _Bucket(Store):
         """The parts have one size, as Cloudflare's R2 requires."""
         bucket, key, _ = self._fs.split_path(self._path(name))
         call = functools.partial(self._fs.call_s3, Bucket=bucket, Key=key)
-        parts, sent = _in_parts(content, max(PIECE_BYTES, size // _MOST_UPLOAD_PARTS)), condition if self._has_conditions else {}
+        parts = _in_parts(content, max(PIECE_BYTES, size // _MOST_UPLOAD_PARTS))
+        sent = condition if self._has_conditions else {}
 
         def commit(method: str, **named: Any) -> None:
             if condition and size > 1 and self._unchanged(name) != condition:  # a store can ignore the condition

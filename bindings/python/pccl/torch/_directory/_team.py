@@ -15,7 +15,9 @@ from .._training import _entry
 
 class Processes:
     def __init__(self, size: int, island: Island | None = None) -> None:
-        self.size, self.rank, self._island = size, dist.get_rank() if size > 1 else 0, island
+        self.size = size
+        self.rank = dist.get_rank() if size > 1 else 0
+        self._island = island
         # The island's own groups are also used by the library's threads.
         self._group = host_group() if size > 1 else None
 
@@ -62,7 +64,8 @@ class Team(Processes):
         is_sharded = bool(_distributed(module))
         self.parts = 1
         if self._island:
-            self.rank, self.parts = self._island.replica * self._island.parts + self._island.part, self._island.parts
+            self.rank = self._island.replica * self._island.parts + self._island.part
+            self.parts = self._island.parts
         elif self.size > 1:
             self.parts = self.size if is_sharded or _entry._mesh_of(module) is None else 1
         forms = self.each(lambda: [(name, list(one.shape)) for name, one in module.named_parameters()])

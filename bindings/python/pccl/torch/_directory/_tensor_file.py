@@ -56,13 +56,16 @@ class TensorFile:
         metadata: dict[str, str],
         keeps_checksums: bool = False,
     ) -> None:
-        self._get, self._keeps_checksums, end = get, keeps_checksums, 0
+        self._get = get
+        self._keeps_checksums = keeps_checksums
+        end = 0
         self.checksums: dict[str, int] = {}
         """After `content`."""
         header: dict[str, Any] = {}
         for name in sorted(forms, key=lambda name: -TYPES[forms[name][0]].itemsize):  # this order aligns all of them
             dtype, shape = forms[name]
-            begin, end = end, end + math.prod(shape) * TYPES[dtype].itemsize
+            begin = end
+            end = end + math.prod(shape) * TYPES[dtype].itemsize
             header[name] = {"dtype": dtype, "shape": list(shape), "data_offsets": [begin, end]}
         text = json.dumps({"__metadata__": {"format": "pt", **metadata}, **header}).encode()
         text += b" " * (-len(text) % 8)

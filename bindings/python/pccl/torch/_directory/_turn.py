@@ -10,14 +10,17 @@ from typing import Any
 from ._store import Store
 
 _FILE = ".pccl-turn"
-_SETTLE_S, _LEAST_VALID_S = 0.5, 60.0
+_SETTLE_S = 0.5
+_LEAST_VALID_S = 60.0
 
 
 class Turn:
     """Compares no clocks of different machines."""
 
     def __init__(self, store: Store, token: int) -> None:
-        self._store, self._token, self._asked_at = store, token, time.monotonic()
+        self._store = store
+        self._token = token
+        self._asked_at = time.monotonic()
         self._seen: tuple[dict[str, Any], float] = {}, 0.0
         self._doubted: int | None = None
 
@@ -32,9 +35,12 @@ class Turn:
 
     def take(self, founding: int) -> bool:
         """Whether this peer saves now. Only the turn of its own group holds it back."""
-        found, now = self._read(), time.monotonic()
-        valid_s, self._asked_at = max(_LEAST_VALID_S, 3 * (now - self._asked_at)), now
-        doubted, self._doubted = self._doubted, None
+        found = self._read()
+        now = time.monotonic()
+        valid_s = max(_LEAST_VALID_S, 3 * (now - self._asked_at))
+        self._asked_at = now
+        doubted = self._doubted
+        self._doubted = None
         if found != self._seen[0]:
             self._seen = found, now
         is_valid = found.get("founding") == founding and now < self._seen[1] + found["valid_s"]

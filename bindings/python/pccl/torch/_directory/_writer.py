@@ -51,7 +51,10 @@ def _file_of(shards: dict[str, Shard], keeps_checksums: bool) -> tuple[TensorFil
 
 class Writer:
     def __init__(self, catalogue: Catalogue[Checkpoint], rank: int, processes: int) -> None:
-        self._catalogue, self._store, self._rank, self._processes = catalogue, catalogue.store, rank, processes
+        self._catalogue = catalogue
+        self._store = catalogue.store
+        self._rank = rank
+        self._processes = processes
         self._failed = ""
         """The folder of the last save, unless that has succeeded."""
         self.written = ""
@@ -59,7 +62,8 @@ class Writer:
         self.written_at = 0.0
         """When that was so. The export comes later."""
         self._others: tuple[int | None, set[str]] = None, set()
-        self._sightings = self.resumed = 0
+        self._sightings = 0
+        self.resumed = 0
         """`resumed` is the founding of the checkpoint that this peer has loaded."""
         self._disk_space = DiskSpace(catalogue, processes)
         self._frozen: dict[str, int] = {}
@@ -96,7 +100,8 @@ class Writer:
 
     def _complete(self, checkpoint: Checkpoint, snapshot: Snapshot, exports: bool) -> None:
         """The removal comes first, because it makes room for the export."""
-        catalogue, size = self._catalogue, self._processes * snapshot.size
+        catalogue = self._catalogue
+        size = self._processes * snapshot.size
         checkpoint.in_memory = snapshot.tensors | snapshot.frozen
         checkpoint.in_memory |= {name: checkpoint.in_memory[first] for name, first in snapshot.aliases.items()}
         try:
@@ -119,7 +124,8 @@ class Writer:
         """One late save can be that of a peer that has slept."""
         own = new.head["founding"]
         others = {one.folder for one in whole if one.head.get("founding", own) != own}
-        (before, known), self._others = self._others, (own, others)
+        (before, known) = self._others
+        self._others = (own, others)
         if before == own and others - known:
             self._sightings += 1
             if self._sightings == 2:

@@ -48,8 +48,12 @@ class Turn:
     """The state of one collective in the order. The lock of the order guards it."""
 
     def __init__(self, inputs: list[torch.Tensor], outputs: list[torch.Tensor], is_barrier: bool) -> None:
-        self._inputs, self._outputs, self.is_barrier = inputs, outputs, is_barrier
-        self.stage, self.place, self.has_callbacks = Stage.HELD, 0, False
+        self._inputs = inputs
+        self._outputs = outputs
+        self.is_barrier = is_barrier
+        self.stage = Stage.HELD
+        self.place = 0
+        self.has_callbacks = False
         self.fence = 0
         """The place of the first call that was made after the future got a callback; 0: none."""
 
@@ -62,7 +66,9 @@ class Turn:
         return self._writes if self._inputs is self._outputs else self._writes + [span(tensor) for tensor in self._inputs]
 
     def retire(self) -> None:
-        self.stage, self._inputs, self._outputs = Stage.RETIRED, [], []
+        self.stage = Stage.RETIRED
+        self._inputs = []
+        self._outputs = []
 
     def conflicts_with(self, other: Turn) -> bool:
         """True if one of the two writes memory that the other one uses."""
@@ -123,7 +129,8 @@ class Order:
 
     def _obstacle(self, work: Work, ignored: list[Work]) -> Work | None:
         """A collective that this one must wait for."""
-        earlier, own = True, work.turn
+        earlier = True
+        own = work.turn
         for other in self._pending:
             turn = other.turn
             if other is work:

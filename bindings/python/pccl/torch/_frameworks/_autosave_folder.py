@@ -91,7 +91,8 @@ def found_for_command(root: str) -> Found | None:
 
     def fits(one: Found) -> bool:
         """A launcher can give each process its own arguments, and all must find the same."""
-        stored, program = one.autosave.training, own.facts[PROGRAM]
+        stored = one.autosave.training
+        program = own.facts[PROGRAM]
         if is_one_of_several and program[LAUNCHED] == stored.facts.get(PROGRAM, {}).get(LAUNCHED) != "":
             stored = dataclasses.replace(stored, facts=stored.facts | {PROGRAM: program})
         elif not stored.has_command_of(own):
@@ -217,7 +218,8 @@ class AutosaveFolder:
 
     def _explain(self, aside: Found, verdict: Verdict) -> None:
         assert verdict.obstacle is not None
-        url, why = self._top.at(aside.run).url, _OBSTACLES.get(verdict.obstacle) or listed(verdict.differences)
+        url = self._top.at(aside.run).url
+        why = _OBSTACLES.get(verdict.obstacle) or listed(verdict.differences)
         if aside.autosave.is_final:
             return _tell(f"the program starts as it would without the checkpoint {url}: {why}")
         steps = ["its own command"] if verdict.obstacle is Obstacle.COMMAND else []
@@ -232,7 +234,8 @@ class AutosaveFolder:
 
     def _open(self, changed: str) -> None:
         assert self._chosen is not None
-        store, folder = self.catalogue.store, self._chosen.entry.folder
+        store = self.catalogue.store
+        folder = self._chosen.entry.folder
         self._own_folder()
         self.catalogue.claim = Job(lambda: Claim.read(store)).result() or Claim("")
         Job(self.catalogue.begin).result()
@@ -252,7 +255,8 @@ class AutosaveFolder:
 
     def _earlier_stages(self) -> list[str]:
         """A restart can skip a stage. If it has replaced one, the checkpoint would discard that stage's new model."""
-        now, saved = stages.settings, set(self.newest.head["earlier"] if self.newest else ())
+        now = stages.settings
+        saved = set(self.newest.head["earlier"] if self.newest else ())
         if now - saved and saved - now:
             self.has_loaded()
             refuse(
@@ -308,7 +312,8 @@ class AutosaveFolder:
         _launcher.write("model", text) if _launcher.read("settings") else _tell(text)
 
     def _facts_to_store(self) -> Facts:
-        own, saved = self._training.facts, self._chosen.autosave.training.facts if self._chosen else {}
+        own = self._training.facts
+        saved = self._chosen.autosave.training.facts if self._chosen else {}
         kept = {OPTIMIZER: saved[OPTIMIZER]} if OPTIMIZER in saved else {}
         return own | kept | {EARLIER: own[EARLIER] | saved.get(EARLIER, {}), BASE: saved.get(BASE, {}) | own[BASE]}
 
@@ -326,9 +331,11 @@ class AutosaveFolder:
 
     def add(self, write: Callable[[str], str], position: int, is_final: bool, **more: Any) -> str:
         """`write` fills a folder, and returns the name there that the framework loads. Returns the checkpoint's folder."""
-        folder, store = self.team.first(lambda: f"{position:012d}-{secrets.token_hex(4)}"), self.catalogue.store
+        folder = self.team.first(lambda: f"{position:012d}-{secrets.token_hex(4)}")
+        store = self.catalogue.store
         head = self._head() | {"is_final": is_final, "position": position} | more
-        self._last_path, kept = None, ""
+        self._last_path = None
+        kept = ""
 
         def attempt() -> None:
             nonlocal kept
@@ -357,7 +364,8 @@ class AutosaveFolder:
         catalogue = self.catalogue
         if Claim.read(catalogue.store):
             catalogue.claim.check(catalogue.store, head.get("rollbacks", 0))
-        kept = new = Entry.seal(catalogue.store, folder, head | {"time": time.time()})
+        kept = Entry.seal(catalogue.store, folder, head | {"time": time.time()})
+        new = kept
         self._last_bytes = sum(new.head["sizes"].values())
         try:
             kept = catalogue.remove_twins(new, catalogue.prune(new), lambda one: one.head["facts"] == head["facts"])

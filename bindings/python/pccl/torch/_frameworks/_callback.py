@@ -25,7 +25,8 @@ class Callback:
     _framework = Framework(shares_early_stop=True)
     _HOW_TO_SAVE = "Use those"
     _saves: Saves | None = None
-    _autosaves = _is_launched = False
+    _autosaves = False
+    _is_launched = False
     _autosave_folder: AutosaveFolder | None = None
     _join_stage: Literal["before", "checking", "joining"] = "before"
 
@@ -41,7 +42,8 @@ class Callback:
         self._autosaves = flag(settings.pop("autosave", False), "autosave")
         if settings.get("scale_lr") is not None and flag(settings["scale_lr"], "scale_lr") and not self._shares_epochs:
             raise ValueError("invalid argument: scale_lr needs shared epochs. Pass share_epochs=True, or leave scale_lr out")
-        self._method, self.settings = check_method(method, self._shares_epochs or bool(settings.get("different_data"))), settings
+        self._method = check_method(method, self._shares_epochs or bool(settings.get("different_data")))
+        self.settings = settings
         shield_forked_workers()  # a framework can start them before the participant exists
         self.participant: Participant | None = None
         """The part in the present run, or in the last one."""

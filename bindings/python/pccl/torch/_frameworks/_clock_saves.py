@@ -35,7 +35,9 @@ class ClockSaves(Saves):
         self._loaded_lineage = 0
         """That of the checkpoint which the program has loaded, be it an autosave or its own."""
         self._ending = End("none", False, False)
-        self._autosave_folder, self._write, self._timer = autosave_folder, write, SaveTimer(autosave_folder.catalogue.store, autosave_folder.team, role)
+        self._autosave_folder = autosave_folder
+        self._write = write
+        self._timer = SaveTimer(autosave_folder.catalogue.store, autosave_folder.team, role)
         self._next: Literal["regular", "last", "final", "none"] = "none"
         self._saved_step = 0
         self._error: Exception | None = None
@@ -59,7 +61,8 @@ class ClockSaves(Saves):
         if (lineage := self._role.run.record.lineage) != self._loaded_lineage:
             self._autosave_folder.check_is_other_run(lineage)
         self._show_experiment()
-        self._next, self._saved_step = "regular", self._loop.position.step
+        self._next = "regular"
+        self._saved_step = self._loop.position.step
         self._timer.begin()
         schedule = self._timer.schedule
         self._timer.watch_notice(lambda: Costs(schedule.blocked_s, 0.0, 0.0), lambda: None)
@@ -76,10 +79,12 @@ class ClockSaves(Saves):
     def end(self, ending: Ending) -> None:
         self._timer.stop_watching()
         stay = Stay(is_shorter=ending.is_shorter)  # a newcomer's directory lacks the run's model even before its first step
-        self._ending = end = self._end(ending, stay, self._timer.schedule.is_ordered, saves_final=True)
+        end = self._end(ending, stay, self._timer.schedule.is_ordered, saves_final=True)
+        self._ending = end
         if end.is_owed:
             self._timer.order()
-        self.is_owed, self._next = False, end.save
+        self.is_owed = False
+        self._next = end.save
 
     def writing(self, flaw: str = "") -> Any:
         return contextlib.nullcontext()
@@ -127,9 +132,11 @@ class ClockSaves(Saves):
         return {"lineage": record.lineage, "rollbacks": max(record.rollbacks, self._autosave_folder.catalogue.claim.rollbacks)}
 
     def _save(self, kind: str) -> Exception | None:
-        status, autosave_folder = self._role.status, self._autosave_folder
+        status = self._role.status
+        autosave_folder = self._autosave_folder
         head = {"is_ordered": self._timer.schedule.is_ordered, "loss": self._role.program.loss, "epoch": status.epoch or None}
-        self._saved_step, self._error = self._loop.position.step, None
+        self._saved_step = self._loop.position.step
+        self._error = None
         try:
             folder = autosave_folder.add(self._write, status.inner_steps, kind == "final", **head, **self._lineage())
         except Exception as error:

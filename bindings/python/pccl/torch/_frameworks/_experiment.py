@@ -98,7 +98,8 @@ def without_drawn(found: list[Difference], stored: Training, own: Training) -> l
 
 def experiment_of(training: Training, other_arguments: frozenset[str], has_own_data: bool = False) -> list[tuple[str, str]]:
     """The facts on which all machines and starts of one experiment agree."""
-    drawn, bases = training.drawn or [], training.facts.get(groups.BASE, {})
+    drawn = training.drawn or []
+    bases = training.facts.get(groups.BASE, {})
     has_drawn_seed = CONTENT in drawn or any(map(is_seed, drawn))
 
     def counts(group: str, name: str, text: str) -> bool:

@@ -27,7 +27,9 @@ _OF_LAUNCH = re.compile(
     r"|\0(\w+_VISIBLE_DEVICES|MASTER_\w+|(NCCL|GLOO|OMP|PCCL)_\w+)=[^\0]*"
 )
 """Words that say where a program runs."""
-_SMALL_BYTES, _MOST_DEPTH, _LONGEST_TEXT = 1 << 20, 6, 200
+_SMALL_BYTES = 1 << 20
+_MOST_DEPTH = 6
+_LONGEST_TEXT = 200
 _CONFIGURATIONS = ".yaml", ".yml", ".toml"
 _NAMED_FILES = *_CONFIGURATIONS, ".json", ".sh", ".py"
 _SET_BY_PROGRAMS = "PL_GLOBAL_SEED", "PYTHONHASHSEED"
@@ -137,7 +139,8 @@ def written_text() -> str:
 
 def of_program() -> Facts:
     """A command line can have a token, so only its hash is stored."""
-    words, sources = _typed_words(), _sources()
+    words = _typed_words()
+    sources = _sources()
     named: dict[str, Any] = {}
     for word in (*words, *_arguments()):
         name = os.path.basename(path := word.rpartition("=")[2])

@@ -41,7 +41,8 @@ def _has_own(callbacks: list[Any]) -> bool:
 @contextlib.contextmanager
 def _attached(make: Callable[..., Any], owner: Any, at: int) -> Iterator[Any]:
     """Before the join, an error in the arguments would come again at each start."""
-    callback, settings = None, _settings()
+    callback = None
+    settings = _settings()
     try:
         callback = make(AutoDiLoCo, **settings)
         callback._is_launched = True

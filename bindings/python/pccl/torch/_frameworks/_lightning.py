@@ -177,7 +177,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         """The optimizers exist now. Some strategies always load the module at this point."""
         assert self._autosave_folder is not None
         self._autosave_folder.learn(of_optimizers(trainer.optimizers))
-        deferred, self._deferred_restore = self._deferred_restore, None
+        deferred = self._deferred_restore
+        self._deferred_restore = None
         if deferred:
             saving.learn_data(trainer, self._autosave_folder)
             deferred()
@@ -239,7 +240,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             save(*arguments, **named)
 
     def _on_new_loaders(self, trainer: Any, load_states: Callable[[], None]) -> None:
-        loaders, orders = [] if self._shares_epochs else private.loaders_of(trainer), []
+        loaders = [] if self._shares_epochs else private.loaders_of(trainer)
+        orders = []
         if self.participant is not None and self.participant.in_run:
             self._loop_parts.data.arrange(loaders, self.participant.steps)
             orders = self._loop_parts.data.orders
@@ -258,7 +260,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._saved_pace = self._run_follower.pace.per_step
         if self._averages:
             self._averages.close()
-        self._run_follower = self._run_best = self._averages = None
+        self._run_follower = None
+        self._run_best = None
+        self._averages = None
         while self._early_orders:
             self._early_orders.pop().close()
         if self._is_behind:
@@ -298,7 +302,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _join(self, trainer: Any, pl_module: Any) -> Join:
         self._join_stage = "checking"
-        per_step, total = optimizer_steps(trainer), _total_steps(trainer)
+        per_step = optimizer_steps(trainer)
+        total = _total_steps(trainer)
         pace = UpdatePace(self._saved_pace if self._loaded and self._saved_pace else Fraction(per_step))
         if self._shares_epochs and self._loaded and total and 0 <= trainer.max_steps and pace.per_step != per_step:
             total = steps_until_end(trainer, pace, self._loaded[0]["steps"], trainer.global_step)
@@ -313,17 +318,17 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self._autosave_folder:
             self._autosave_folder.learn(saving.facts_of_data(loaders))
         length = {"epochs": epochs_of(trainer, total)} if self._shares_epochs else {"total_steps": total}
-        self.participant = peer = self.make_participant(pl_module, optimizer=trainer.optimizers, loader=loaders, **length)
-        parts, self._run_best = (
-            self._loop_parts,
-            None if self.settings.get("different_data") else Best(trainer, self._is_sharded) or None,
-        )
+        peer = self.make_participant(pl_module, optimizer=trainer.optimizers, loader=loaders, **length)
+        self.participant = peer
+        parts = self._loop_parts
+        self._run_best = None if self.settings.get("different_data") else Best(trainer, self._is_sharded) or None
         facts = trainer, peer, self._loop, parts, self._missed_epochs, pace
         self._run_follower = Feed(*facts, lambda: self._finish_if_over(trainer)) if parts.shared else Follower(*facts)
         self._loop.use_framework(self._run_follower.stepping(self._run_best))
         self._patches += PATCHES.apply("checkpoints and stops", trainer, self)
         self._patches += self._run_follower.patch()
-        loaded, self._loaded = self._loaded, []
+        loaded = self._loaded
+        self._loaded = []
         if loaded:
             self._load_state(loaded[trainer.global_rank % len(loaded)])
         step = loaded[0]["steps"] if loaded else trainer.global_step // per_step
@@ -358,11 +363,13 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             optimizer.zero_grad()
 
     def on_train_batch_end(self, trainer: Any, pl_module: Any, outputs: Any, *batch: Any) -> None:
-        peer, follower = self.participant, self._run_follower
+        peer = self.participant
+        follower = self._run_follower
         if peer is None or follower is None or not peer.in_run or not follower.has_stepped():
             return
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
-        own_step, skips_in_epochs = trainer.global_step, peer.method._role.context.traits.skips_in_epochs
+        own_step = trainer.global_step
+        skips_in_epochs = peer.method._role.context.traits.skips_in_epochs
         follower.before_step()
         peer.step(None if loss is None else loss * trainer.accumulate_grad_batches)
         if (skipped := follower.after_step()).steps > 0 and skips_in_epochs:
@@ -417,12 +424,14 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._loaded = []  # `validate` and `test` load checkpoints too
         self._remove_hook(trainer)
         if self._least is not None:
-            (trainer.fit_loop.min_epochs, trainer.fit_loop.epoch_loop.min_steps), self._least = self._least, None
+            (trainer.fit_loop.min_epochs, trainer.fit_loop.epoch_loop.min_steps) = self._least
+            self._least = None
 
     def _stop(self, trainer: Any) -> None:
         assert self.participant is not None
         self.participant.finish(keep_state=bool(trainer.checkpoint_callbacks))
         self._least = trainer.fit_loop.min_epochs, trainer.fit_loop.epoch_loop.min_steps
-        trainer.fit_loop.min_epochs = trainer.fit_loop.epoch_loop.min_steps = None
+        trainer.fit_loop.min_epochs = None
+        trainer.fit_loop.epoch_loop.min_steps = None
         trainer.should_stop = True
         self._save_if_due("last")  # later, Lightning counts the epoch as complete

@@ -33,7 +33,8 @@ def _seed() -> int | None:
 
 
 def _facts_of(trainer: Any) -> Facts:
-    module, root = trainer.lightning_module, str(trainer.default_root_dir)
+    module = trainer.lightning_module
+    root = str(trainer.default_root_dir)
     settings = {name: getattr(trainer, name, None) for name in _OF_TRAINER}
     settings["seed"] = _seed()
     return {
@@ -56,7 +57,8 @@ def _leaves(loaders: Any) -> Iterator[Any]:
 
 def facts_of_data(loaders: Any) -> Facts:
     """Of the program's loaders, or of those that Lightning has made of them."""
-    described, subsets = [], []
+    described = []
+    subsets = []
     for loader in _leaves(loaders):
         data = describe_data(loader)
         size = getattr(loader, "batch_size", None)
@@ -118,7 +120,8 @@ def learn_data(trainer: Any, autosave_folder: AutosaveFolder) -> None:
 
 def open_autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
     """Unrelated programs share the working directory, and a configuration of LightningCLI has settings that no fact shows."""
-    module, root = trainer.lightning_module, trainer.default_root_dir
+    module = trainer.lightning_module
+    root = trainer.default_root_dir
     numbers = [(key, one) for key, one in module.hparams.items() if isinstance(one, int | float) and "seed" not in str(key)]
     settings = digest(name, type(module).__name__, sorted(numbers), shapes_of(module), trainer.max_epochs, trainer.max_steps)
     configurations = [one for one in trainer.callbacks if hasattr(one, "config_filename")]

@@ -37,7 +37,8 @@ def _weights_in(path: str, room: int) -> bytes:
 
 class Best:
     def __init__(self, trainer: Any, is_sharded: bool) -> None:
-        self._trainer, self._stoppers = trainer, _watchers(trainer, "EarlyStopping")
+        self._trainer = trainer
+        self._stoppers = _watchers(trainer, "EarlyStopping")
         self._savers = {key: one for key, one in _watchers(trainer, "ModelCheckpoint").items() if one.save_top_k}
         self._can_save = not is_sharded and not trainer.strategy.handles_gradient_accumulation
         self.lacking: dict[str, float] = {}
@@ -81,7 +82,8 @@ class Best:
                         self._save(key, score, torch.load(io.BytesIO(offered.files[key]), "cpu", weights_only=True))
 
     def _save(self, key: str, score: float, received: dict[str, Any]) -> None:
-        trainer, saver = self._trainer, self._savers[key]
+        trainer = self._trainer
+        saver = self._savers[key]
         name = f"best-of-run-{list(self._savers).index(key)}-step={int(received['global_step'])}{saver.FILE_EXTENSION}"
         path = os.path.join(saver.dirpath, name)
         trainer.strategy.save_checkpoint(private.without_training_state(trainer) | received, path)

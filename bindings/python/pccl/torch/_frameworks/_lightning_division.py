@@ -67,7 +67,8 @@ class DividedStep:
 
     def before_zero_grad(self, trainer: Any, call_hooks: Callable[..., None], /, *arguments: Any) -> None:
         """Lightning clears the gradients after the first `training_step` of a step, which is a larger share of a divided one."""
-        before, self._versions = self._versions, None
+        before = self._versions
+        self._versions = None
         if before is not None and not self._gradient_versions().items() <= before.items():
             self._accumulation.keep("its training_step calls backward, and Lightning drops that gradient once in each step")
         call_hooks(*arguments)

@@ -82,14 +82,23 @@ class Feed(Follower):
     ) -> None:
         super().__init__(trainer, peer, loop, parts, missed_epochs, pace)
         assert parts.shared is not None
-        self._shared, self._accumulation, self._after_empty_epoch = parts.shared, parts.shared.accumulation, after_empty_epoch
-        self.fetched, self.done = 0, False
-        self._closed_epoch = self._index = self._validated = self._validated_step = -1
-        self._had_last = self._is_validation_due = self._has_stayed = False
+        self._shared = parts.shared
+        self._accumulation = parts.shared.accumulation
+        self._after_empty_epoch = after_empty_epoch
+        self.fetched = 0
+        self.done = False
+        self._closed_epoch = -1
+        self._index = -1
+        self._validated = -1
+        self._validated_step = -1
+        self._had_last = False
+        self._is_validation_due = False
+        self._has_stayed = False
         self._division = DividedStep(trainer, self._accumulation, lambda: peer.in_run)
         self._step_index = 0
         """The index that `training_step` has received for the first batch of the present step."""
-        self._passed = self._first = 0
+        self._passed = 0
+        self._first = 0
         """The batches that the count has passed in the present step, and the count before that step."""
 
     def stepping(self, best: Best | None) -> Stepping:
@@ -126,13 +135,15 @@ class Feed(Follower):
                 stacklevel=2,
             )
         if join.run_step or join.own_step:
-            epoch, batch = self._shared.epoch, 0 if self._loop.life.awaits_validation else self.batch
+            epoch = self._shared.epoch
+            batch = 0 if self._loop.life.awaits_validation else self.batch
             if self.pace.per_step == optimizer_steps(trainer):  # a checkpoint's steps can have had another size
                 join = dataclasses.replace(join, own_step=trainer.global_step // optimizer_steps(trainer))
             self._move_steps(join, epoch)
             private.move_to(trainer, epoch, batch, epoch * trainer.num_training_batches + batch)
             warnings.filterwarnings("ignore", MID_EPOCH)
-        self._skips, self._global_step = Skips(self._peer.steps), trainer.global_step
+        self._skips = Skips(self._peer.steps)
+        self._global_step = trainer.global_step
         return self._peer.done
 
     def has_stepped(self) -> bool:
@@ -142,7 +153,8 @@ class Feed(Follower):
     def before_step(self) -> None:
         """The run gets longer if the module makes fewer updates than expected. The measurement improves until half of the run."""
         super().before_step()
-        shared, steps = self._shared, self._peer.steps + 1
+        shared = self._shared
+        steps = self._peer.steps + 1
         if shared.is_length_estimated and 2 * steps >= shared.total_steps:
             made = (steps, self._trainer.global_step) if self.missed_epochs is None else ()  # only a lone count is exact
             shared.lengthen(shared.length_for(steps_until_end(self._trainer, self.pace, *made)))
@@ -181,7 +193,8 @@ class Feed(Follower):
 
     def _next_index(self) -> int:
         """The index for `training_step`. Each step of a run that can divide them begins at a multiple of the accumulation."""
-        own, stated = self._accumulation, self._accumulation.stated
+        own = self._accumulation
+        stated = self._accumulation.stated
         if not own.timer or self._trainer.accumulate_grad_batches != stated:
             return self._index + 1
         if own.given == 1:
@@ -200,7 +213,8 @@ class Feed(Follower):
             return run(fetcher)
         if self._closed_epoch == self._shared.epoch:
             self._loop.report(Event.NEXT_EPOCH)
-        self._index, self._had_last = self.batch - 1, False
+        self._index = self.batch - 1
+        self._had_last = False
         self._loop.report(Event.BEFORE_BATCHES)
         run(self)
         if self._closed_epoch != self._shared.epoch and (self._shared.has_epoch_ended or not self._peer.in_run):
@@ -220,8 +234,10 @@ class Feed(Follower):
             update(interval, **named)
 
     def should_validate(self, trainer: Any, should: Callable[[Any], bool], fetcher: Any) -> bool:
-        is_due, self._is_validation_due = self._is_validation_due, False
-        has_stayed, self._has_stayed = self._has_stayed, False
+        is_due = self._is_validation_due
+        self._is_validation_due = False
+        has_stayed = self._has_stayed
+        self._has_stayed = False
         if (number := private.validations_by_count(self._trainer)) is None:
             return should(fetcher) or is_due
         # Within a divided step, the model can still be the one that was validated after a skip.
@@ -236,14 +252,17 @@ class Feed(Follower):
         if self._peer.in_run and (epochs := self._shared.epoch - self._trainer.current_epoch):  # the peer has returned
             self._unfreeze_until(self._shared.epoch + 1)
             private.skip_epochs(self._trainer, self._shared.epoch, epochs)
-            self._validated = self._first = -1
+            self._validated = -1
+            self._first = -1
             if not self._shared.has_epoch_ended:
                 private.announce_epoch(self._trainer)
         if self._shared.has_epoch_ended:
             self._closed_epoch = self._shared.epoch
         progress = self._trainer.fit_loop.epoch_loop.batch_progress
-        batches, progress.is_last_batch = self.batch - progress.current.ready, False
+        batches = self.batch - progress.current.ready
+        progress.is_last_batch = False
         self._is_validation_due = private.skips_validation(self._trainer, batches, self._passed)
-        self._has_stayed, self._passed = self.batch == self._first and not self._shared.has_epoch_ended, 0
+        self._has_stayed = self.batch == self._first and not self._shared.has_epoch_ended
+        self._passed = 0
         self._validated = -1 if self.batch < self._first else self._validated
         private.skip_batches(self._trainer, batches)

@@ -8,8 +8,11 @@ from typing import Any
 from . import _lightning_private as private
 from ._patches import Patch, Table
 
-_EPOCH, _STEP = "fit_loop.epoch_loop", "fit_loop.epoch_loop.automatic_optimization"
-_CHECK_STOP, _SAVE_BEST, _SAVE_LAST = "_run_early_stopping_check", "_save_topk_checkpoint", "_save_last_checkpoint"
+_EPOCH = "fit_loop.epoch_loop"
+_STEP = "fit_loop.epoch_loop.automatic_optimization"
+_CHECK_STOP = "_run_early_stopping_check"
+_SAVE_BEST = "_save_topk_checkpoint"
+_SAVE_LAST = "_save_last_checkpoint"
 
 
 def _callbacks(kind: str, name: str, trainer: Any) -> list[Any]:

@@ -22,7 +22,8 @@ class Epochs:
         """The epoch after `step` steps, and the batches that it has had."""
         epoch = 0
         while self.batches != math.inf and step >= self.steps_of(epoch):
-            step, epoch = step - self.steps_of(epoch), epoch + 1
+            step = step - self.steps_of(epoch)
+            epoch = epoch + 1
         return epoch, step * self.accumulation(epoch)
 
 
@@ -110,9 +111,12 @@ def position_after_join(epochs: Epochs, progress: Progress, join: Join) -> Posit
     if join.has_state and progress.restarting and not any(join.stateful_loaders) and not progress.has_made_last_batch:
         rewind = progress.batches_processed % epochs.accumulation(progress.epochs_completed)
     if rewind:
-        ready, processed = progress.batches_ready - rewind, progress.batches_processed - rewind
+        ready = progress.batches_ready - rewind
+        processed = progress.batches_processed - rewind
         progress = replace(progress, batches_ready=ready, batches_processed=processed, is_last_batch=False)
-    epoch, batch, move = progress.epochs_processed, progress.batches_processed if progress.restarting else 0, None
+    epoch = progress.epochs_processed
+    batch = progress.batches_processed if progress.restarting else 0
+    move = None
     # At max_steps, Lightning counts the epoch as ended although it will continue after its last batch.
     is_cut = join.has_state and progress.open_epochs == 0 and 0 < batch < epochs.batches
     was_last = batch == epochs.batches or (batch > 0 and progress.has_made_last_batch)
@@ -124,7 +128,8 @@ def position_after_join(epochs: Epochs, progress: Progress, join: Join) -> Posit
 
 
 def _at_run_step(epochs: Epochs, progress: Progress, join: Join) -> tuple[int, int, Move]:
-    is_endless, stays = epochs.batches == math.inf, join.run_step == join.own_step
+    is_endless = epochs.batches == math.inf
+    stays = join.run_step == join.own_step
     if join.member_batch is not None and not stays and (is_endless or join.has_uneven_epochs):
         epoch, batch = join.member_batch
         batch -= batch % epochs.accumulation(epoch)

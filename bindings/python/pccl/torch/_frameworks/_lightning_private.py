@@ -82,7 +82,8 @@ def has_restart_stages(loop: Any) -> bool:
 
 def progress_of(trainer: Any) -> Progress:
     loop = trainer.fit_loop
-    epochs, batches = loop.epoch_progress, loop.epoch_loop.batch_progress
+    epochs = loop.epoch_progress
+    batches = loop.epoch_loop.batch_progress
     return Progress(
         epochs_completed=trainer.current_epoch,
         epochs_processed=epochs.current.processed,
@@ -165,7 +166,8 @@ def skip_epochs(trainer: Any, epoch: int, epochs: int) -> None:
 def save_skipped(trainer: Any, first_step: int) -> None:
     """Writes the checkpoints that were due from `first_step` on, before the present step."""
     for callback in trainer.checkpoint_callbacks:
-        every, step = getattr(callback, "_every_n_train_steps", 0), trainer.global_step
+        every = getattr(callback, "_every_n_train_steps", 0)
+        step = trainer.global_step
         if every and step % every and step // every > (first_step - 1) // every:
             candidates = callback._monitor_candidates(trainer)
             callback._save_topk_checkpoint(trainer, candidates)
@@ -212,7 +214,8 @@ def move_to(trainer: Any, epoch: int, batch: int, batches_in_all: int) -> None:
 
 def log_skipped(trainer: Any, steps: int) -> None:
     """Writes the last row of the log that was due in the last `steps` steps, with the metrics of the present batch."""
-    every, step = trainer.log_every_n_steps, trainer.fit_loop.epoch_loop._batches_that_stepped
+    every = trainer.log_every_n_steps
+    step = trainer.fit_loop.epoch_loop._batches_that_stepped
     if every and step % every < steps:
         connector = trainer._logger_connector
         metrics = {"epoch": trainer.current_epoch, **connector.metrics["log"]}
@@ -226,7 +229,9 @@ def _counted_batches(trainer: Any) -> int:
 
 def skips_validation(trainer: Any, batches: int, passed: int) -> bool:
     """Whether a validation is due after the present batch, within the next `batches`, or within the `passed` ones before it."""
-    loop, every, ready = trainer.fit_loop.epoch_loop, trainer.val_check_batch, _counted_batches(trainer)
+    loop = trainer.fit_loop.epoch_loop
+    every = trainer.val_check_batch
+    ready = _counted_batches(trainer)
     span = batches + passed
     return isinstance(every, int) and span > 0 and (ready + batches) % every <= span and loop._should_check_val_epoch()
 
@@ -240,7 +245,8 @@ def validations_by_count(trainer: Any) -> int | None:
 
 def pass_to_last_batch(trainer: Any) -> int:
     """Before a batch: makes it the last one of its step. Returns the batches that the loop's count has passed."""
-    progress, size = trainer.fit_loop.epoch_loop.batch_progress, trainer.accumulate_grad_batches
+    progress = trainer.fit_loop.epoch_loop.batch_progress
+    size = trainer.accumulate_grad_batches
     ready = progress.current.ready
     _add_batches(progress, batches := max(0, min(size - ready % size, int(trainer.num_training_batches) - ready) - 1))
     return batches

@@ -48,7 +48,10 @@ class SharedAverages:
 
     def __init__(self, trainer: Any, loop: Loop, role: Role, missed: int) -> None:
         self._models = [private.average_of(one) for one in trainer.callbacks if "WeightAveraging" in private.kinds_of(one)]
-        self._loop, self._role, self._offers_from, self._buffers = loop, role, 2 * missed, role.buffers
+        self._loop = loop
+        self._role = role
+        self._offers_from = 2 * missed
+        self._buffers = role.buffers
         if self._buffers is None or not all(self._models) or sum(one.numel() for one in self._tensors()) > _MOST_SHARED:
             self._models = []
         elif self._models:

@@ -54,8 +54,13 @@ class Follower:
         self, trainer: Any, peer: Participant, loop: Loop, parts: Parts, missed_epochs: Fraction | None, pace: UpdatePace
     ) -> None:
         self.pace = pace
-        self._trainer, self._peer, self._loop, self._parts = trainer, peer, loop, parts
-        self._skips, self._global_step, self._has_warned = Skips(0), 0, False
+        self._trainer = trainer
+        self._peer = peer
+        self._loop = loop
+        self._parts = parts
+        self._skips = Skips(0)
+        self._global_step = 0
+        self._has_warned = False
         self.missed_epochs = missed_epochs
         """Those of the skipped steps. None: the peer has skipped no step since its loop had the run's position."""
 
@@ -95,7 +100,8 @@ class Follower:
     def begin(self, join: Join, has_finished_epochs: bool) -> bool:
         """Moves the loop to the run's position. Returns whether the run has ended, and the loop has not."""
         self._move(join)
-        self._skips, self._global_step = Skips(self._peer.steps), self._trainer.global_step
+        self._skips = Skips(self._peer.steps)
+        self._global_step = self._trainer.global_step
         has_jumped = join.run_step != join.own_step or self.missed_epochs is not None
         was_finished = has_finished_epochs or self._loop.joined.was_finished_by_order
         return (self._is_over() and has_jumped) or (was_finished and self._peer.done)
@@ -134,10 +140,12 @@ class Follower:
 
     def _unfreeze_until(self, epoch: int) -> None:
         """Unfreezes what the epochs before `epoch` have unfrozen in the run. The new groups of parameters get the run's rates."""
-        trainer, joined = self._trainer, self._loop.joined
+        trainer = self._trainer
+        joined = self._loop.joined
         if not unfreezers(trainer):
             return
-        progress, groups = trainer.fit_loop.epoch_progress.current, sum(len(one.param_groups) for one in trainer.optimizers)
+        progress = trainer.fit_loop.epoch_progress.current
+        groups = sum(len(one.param_groups) for one in trainer.optimizers)
         for missed in range(progress.started, epoch):
             private.set_tracker(progress, missed)
             for callback in unfreezers(trainer):

@@ -65,7 +65,8 @@ def _can_have_shuffled(autosave: Autosave, own: Training) -> bool:
 
 
 def match(autosave: Autosave, program: Program) -> Verdict:
-    stored, own = autosave.training, program.training
+    stored = autosave.training
+    own = program.training
     found = differences(stored, own)
     chosen = without_drawn(found, stored, own)
     if not autosave.is_final:

@@ -12,7 +12,8 @@ from collections.abc import Iterator
 
 from .._base._locks import Attempt, Lock
 
-_PREFIX, _TURN_S = "_pccl-needs-", 120
+_PREFIX = "_pccl-needs-"
+_TURN_S = 120
 """Transformers uploads no file that begins with an underscore. A machine can sleep in its turn."""
 
 
@@ -28,7 +29,8 @@ def _remove(path: pathlib.Path) -> None:
 
 class Neighbours:
     def __init__(self, folder: str) -> None:
-        self._own, self._turn = pathlib.Path(folder, _PREFIX + secrets.token_hex(8)), pathlib.Path(folder, "_pccl-turn")
+        self._own = pathlib.Path(folder, _PREFIX + secrets.token_hex(8))
+        self._turn = pathlib.Path(folder, "_pccl-turn")
         self._alive = _lock(self._own)
         self.were_seen = False
 

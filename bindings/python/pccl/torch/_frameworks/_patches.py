@@ -103,7 +103,8 @@ class Table:
 @contextlib.contextmanager
 def replaced(thing: Any, name: str, value: Any) -> Iterator[None]:
     """For a setting. A function needs a row in a table."""
-    had_own, own = name in vars(thing), vars(thing).get(name)
+    had_own = name in vars(thing)
+    own = vars(thing).get(name)
     setattr(thing, name, value)
     try:
         yield

@@ -38,7 +38,8 @@ class Skips:
 
     def take(self, run_step: int, own_steps: int = 1) -> Skipped:
         """After each step of the framework's loop, with every method."""
-        skipped, self._step = Skipped(self._step + own_steps, run_step), run_step
+        skipped = Skipped(self._step + own_steps, run_step)
+        self._step = run_step
         return skipped
 
 
@@ -49,7 +50,8 @@ def _is_modulo(instruction: dis.Instruction) -> bool:
 @functools.lru_cache(256)
 def _words(kind: type, hook: Any) -> set[str]:
     words: set[str] = set()
-    seen, functions = set(), [hook]
+    seen = set()
+    functions = [hook]
     while functions:
         function = inspect.unwrap(functions.pop())
         if function in seen or not inspect.isfunction(function):

@@ -25,7 +25,8 @@ class Saves(Checkpointer):
 
     def __init__(self, loop: Loop, role: Role, tally: Tally | None) -> None:
         self._loop: Loop = weakref.proxy(loop)
-        self._role, self.tally = role, tally
+        self._role = role
+        self.tally = tally
         self.is_owed = False
         """An operator waits for a checkpoint. After a pause or a finish, the peer stays connected until it has reported that."""
         self.is_behind = False
@@ -58,7 +59,9 @@ class Saves(Checkpointer):
         self._loop.report(Event.STOP)
         island = self._role.context.island
         end = plan_end(self._role.run.outcome, stay, is_ordered, has_shards=bool(island and island.parts > 1))
-        self._disconnect, self.is_behind, self.is_owed = ending.close, end.is_behind, end.is_owed
+        self._disconnect = ending.close
+        self.is_behind = end.is_behind
+        self.is_owed = end.is_owed
         if not (end.stays_connected if saves_final else end.is_owed):
             self.close()
         return end
@@ -96,7 +99,8 @@ class Saves(Checkpointer):
         self.close()
 
     def close(self) -> None:
-        disconnect, self._disconnect = self._disconnect, None
+        disconnect = self._disconnect
+        self._disconnect = None
         if disconnect is not None:
             disconnect()
 

@@ -97,7 +97,8 @@ def found_in(top: Store, runs: list[str], own: Training, identity: Identity | No
     """This process is no other owner of the `held` folders."""
     found = []
     for run in runs:
-        store, (parent, name) = top.at(run), run.rsplit("/", 1)
+        store = top.at(run)
+        (parent, name) = run.rsplit("/", 1)
         has_owner = parent != top.root and run not in held and _has_owner(run)
         for entry in _candidates(Catalogue(store, Claim.read(store) or Claim(""), Entry).scan()):
             stored = identity if identity and name == str(identity) and not entry.head["facts"] else identity_in(entry.head)

@@ -64,7 +64,8 @@ def _bases_in(facts: Facts) -> dict[str, str]:
 
 
 def _drawn_in(facts: Facts) -> list[str]:
-    written, drawn = written_text(), []
+    written = written_text()
+    drawn = []
     for group in (ARGUMENT, TRAINER, HYPERPARAMETER, DATA_MODULE):
         for name, text in facts.get(group, {}).items():
             can_be_drawn = (is_seed(name) and text.isdecimal() and text != _DEFAULT_SEED) or (

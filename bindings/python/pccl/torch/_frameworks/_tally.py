@@ -70,7 +70,8 @@ class Tally:
             self._announce_division()
 
     def _announce_machines(self, machines: int) -> None:
-        before, self._machines = self._machines, machines
+        before = self._machines
+        self._machines = machines
         if machines == max(before, 1):
             return
         _announce(_change_text(before, machines) if before else f"this machine is one of {machines} that train together")
@@ -90,7 +91,8 @@ class Tally:
     def _saved_s(self) -> float:
         """The time that the other machines' samples would have taken at this machine's usual speed, less its waits."""
         assert self._first is not None
-        first, last = self._first, self._last[-1]
+        first = self._first
+        last = self._last[-1]
         times_s = [
             (after.busy_s - before.busy_s) / (after.own_samples - before.own_samples)
             for before, after in itertools.pairwise(self._last)

@@ -67,7 +67,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._run_best: Best | None = None
         self._neighbours: Neighbours | None = None
         self._training = contextlib.ExitStack()
-        self._has_missed_evaluation = self._is_between_steps = False
+        self._has_missed_evaluation = False
+        self._is_between_steps = False
         self._is_save_due = False
         """By the program's own settings."""
         self._lock = threading.Lock()
@@ -76,11 +77,13 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def on_train_begin(self, args: Any, state: Any, control: Any, model: Any = None, **parts: Any) -> None:
         self._end(self._training)  # auto_find_batch_size begins again at once after a failure
-        frame, self._join_stage = private.training_frame(), "checking"
+        frame = private.training_frame()
+        self._join_stage = "checking"
         if self._autosaves and not self._autosave_folder:
             raise TypeError("invalid argument: autosave needs a trainer that calls Trainer.train. Leave it out")
         private.check(frame, resumes=state.global_step > 0)
-        self._trainer = trainer = frame and frame.f_locals["self"]
+        trainer = frame and frame.f_locals["self"]
+        self._trainer = trainer
         args = self._arguments(args)
         model = model if trainer is None or isinstance(model, torch.nn.Module) else trainer.model
         epoch_steps = math.ceil((length_of(parts.get("train_dataloader")) or 0) / args.gradient_accumulation_steps)
@@ -88,17 +91,20 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if self._shares_epochs:
             private.check_sharing(trainer)
             length = {"epochs": state.max_steps / max(1, epoch_steps) if args.max_steps > 0 else args.num_train_epochs}
-        self.participant = peer = self.make_participant(
+        peer = self.make_participant(
             model,
             optimizer=parts.get("optimizer"),
             scheduler=parts.get("lr_scheduler"),
             loader=parts.get("train_dataloader"),
             **length,
         )
+        self.participant = peer
         kind = Feed if self._loop_parts.shared else Follower
-        self._run_follower = follower = kind(self, trainer, peer, self._loop, self._loop_parts, epoch_steps)
+        follower = kind(self, trainer, peer, self._loop, self._loop_parts, epoch_steps)
+        self._run_follower = follower
         has_best = trainer and args.metric_for_best_model and not self.settings.get("different_data")
-        self._run_best = best = Best(trainer, self._is_sharded) if has_best else None
+        best = Best(trainer, self._is_sharded) if has_best else None
+        self._run_best = best
         if best and self._autosave_folder and self._autosave_folder.checkpoint:
             best.restore_patience()
         self._loop.use_framework(follower.stepping(args, state, best))
@@ -113,7 +119,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             training.callback(saves.close)
             training.callback(peer.leave)
             self._has_missed_evaluation = follower.begin(args, state, best.evaluated_at if best and best.is_of_run else None)
-            self._training = training = training.pop_all()
+            training = training.pop_all()
+            self._training = training
         if frame is not None:
             training.enter_context(private.when_gone(id(frame), lambda: self._end(training)))
         if peer.done:
@@ -130,7 +137,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         for stage in ["logs and checkpoints", *["autosave"] * bool(self._autosave_folder)]:
             training.callback(PATCHES.apply(stage, self._trainer, self).undo)
         training.callback(follower.patch().undo)
-        args, self._neighbours = self._trainer.args, None
+        args = self._trainer.args
+        self._neighbours = None
         if args.should_save:
             self._neighbours = Neighbours(args.output_dir)
             training.callback(self._neighbours.close)
@@ -138,7 +146,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     def _save_after(self, trainer: Any, flow: Callable[..., None], /, *arguments: Any, **named: Any) -> None:
         self._save_if_due("last")  # a machine that must leave has no time for an evaluation
         if self._has_saved_last:
-            trainer.control.should_evaluate = trainer.control.should_save = False
+            trainer.control.should_evaluate = False
+            trainer.control.should_save = False
         with replaced(self, "_is_between_steps", True), contextlib.suppress(_HasLeft):
             flow(*arguments, **named)
         self._save_if_due("regular")
@@ -263,7 +272,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         assert self._saves is not None
         if self._is_behind:
             return
-        args, is_extra = trainer.args, self._owes_save and not self._is_save_due
+        args = trainer.args
+        is_extra = self._owes_save and not self._is_save_due
         folder = os.path.join(args.output_dir, f"checkpoint-{trainer.state.global_step}")
         is_new = not os.path.exists(folder)
         optional = self._saves.optional(lambda: _remove_incomplete(folder) if is_new else None)
@@ -274,7 +284,9 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     @contextlib.contextmanager
     def _among_neighbours(self, folder: str) -> Iterator[None]:
         """With other machines in `output_dir`, the Trainer would remove their checkpoints. An autosave has no strategy."""
-        args, state, neighbours = self._trainer.args, self._trainer.state, self._neighbours
+        args = self._trainer.args
+        state = self._trainer.state
+        neighbours = self._neighbours
         if neighbours is None or args.save_strategy == "no":
             yield
             return

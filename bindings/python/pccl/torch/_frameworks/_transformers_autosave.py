@@ -92,10 +92,8 @@ def skip_epoch(*_: Any, **__: Any) -> None:
 def _autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
     settings = [str(getattr(trainer.args, one, None)) for one in _SETTINGS]
     model = (origin := _origin(trainer.model)), shapes_of(trainer.model)
-    workers, context = (
-        min(1, trainer.args.dataloader_num_workers),
-        getattr(trainer.args, "dataloader_multiprocessing_context", None),
-    )
+    workers = min(1, trainer.args.dataloader_num_workers)
+    context = getattr(trainer.args, "dataloader_multiprocessing_context", None)
     rows = DataLoader(trainer.train_dataset, num_workers=workers, multiprocessing_context=context if workers else None)
     known = digest(data) if any((data := read_data(rows))["samples"]) else ""
     facts = _facts_of(trainer, origin) | {DATA: {"length": str(length_of(rows.dataset)), "content": known}}
@@ -106,7 +104,8 @@ def _autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
 
 
 def _facts_of(trainer: Any, origin: str) -> Facts:
-    args, model = trainer.args, trainer.model
+    args = trainer.args
+    model = trainer.model
     arguments = {field.name: getattr(args, field.name, None) for field in dataclasses.fields(args)}
     if isinstance(file := arguments.get("deepspeed"), str) and os.path.isfile(file):
         arguments["deepspeed"] = digest(pathlib.Path(file).read_bytes())
@@ -168,12 +167,14 @@ def _report_unused(root: str) -> None:
 
 
 def resume(trainer: Any, train: Callable[..., Any], /, resume_from_checkpoint: Any = None, *rest: Any, **named: Any) -> Any:
-    root, handler = str(trainer.args.output_dir), trainer.callback_handler
+    root = str(trainer.args.output_dir)
+    handler = trainer.callback_handler
     shown = _shown.get(os.path.realpath(root), {})
     resume_from_checkpoint = _own_checkpoint(root, resume_from_checkpoint, shown)
     with contextlib.ExitStack() as stack:
         for callback in [one for one in handler.callbacks if isinstance(one, Callback) and one._autosaves]:
-            callback._autosave_folder = autosave_folder = _autosave_folder(trainer, callback.settings.get("name"))
+            autosave_folder = _autosave_folder(trainer, callback.settings.get("name"))
+            callback._autosave_folder = autosave_folder
             _choose(trainer, autosave_folder, stack)
             if not (resume_from_checkpoint := autosave_folder.checkpoint or resume_from_checkpoint):
                 _refuse_trained_start(trainer.model, shown)
@@ -187,7 +188,8 @@ def resume(trainer: Any, train: Callable[..., Any], /, resume_from_checkpoint: A
 
 def write(trainer: Any, folder: str) -> str:
     """The Trainer's own save, which neither rotates nor uploads checkpoints, and whose path it does not remember."""
-    args, state = trainer.args, vars(trainer.state)
+    args = trainer.args
+    state = vars(trainer.state)
     paths = {name: path for name, path in state.items() if name.endswith("_checkpoint")}
     changes = {"output_dir": folder, "save_only_model": False, "push_to_hub": False, "save_total_limit": 0, "save_strategy": "no"}
     with contextlib.ExitStack() as stack:

@@ -41,7 +41,8 @@ def _has_metric(checkpoint: pathlib.Path, metric: float) -> bool:
 
 class Best:
     def __init__(self, trainer: Any, is_sharded: bool) -> None:
-        self._trainer, self._args = trainer, trainer.args
+        self._trainer = trainer
+        self._args = trainer.args
         self._can_load = not is_sharded and not trainer.is_deepspeed_enabled and not trainer.is_fsdp_enabled
         datasets = trainer.eval_dataset
         self._data = describe_validation(list(datasets.values()) if isinstance(datasets, dict) else [datasets])
@@ -77,7 +78,8 @@ class Best:
                 stopper.early_stopping_patience_counter = attributes.get("early_stopping_patience_counter", 0)
 
     def offer(self) -> Attached:
-        state, lacked = self._trainer.state, self.lacked_metric
+        state = self._trainer.state
+        lacked = self.lacked_metric
         metric = state.best_metric if lacked is None else lacked
         value = {
             "of": self._args.metric_for_best_model,
@@ -95,7 +97,8 @@ class Best:
         value = offered.value
         if value.get("of") != self._args.metric_for_best_model or not validate_alike(self._data, value["data"]):
             return
-        self.evaluated_at, self.is_of_run = value["evaluated_at"], True
+        self.evaluated_at = value["evaluated_at"]
+        self.is_of_run = True
         if self._is_better(value["metric"]):
             if self._args.load_best_model_at_end and not self._take_weights(offered):
                 self.lacking["metric"] = value["metric"]
@@ -112,5 +115,6 @@ class Best:
             return False
         for name, content in files.items() if self._args.should_save else ():
             _write(folder, name, content)
-        self._trainer.state.best_model_checkpoint, self._trainer.state.best_global_step = str(folder), None
+        self._trainer.state.best_model_checkpoint = str(folder)
+        self._trainer.state.best_global_step = None
         return True

@@ -52,9 +52,11 @@ class Feed(Follower):
     def __init__(self, callback: Any, trainer: Any, peer: Participant, loop: Loop, parts: Parts, epoch_steps: int) -> None:
         super().__init__(callback, trainer, peer, loop, parts, epoch_steps)
         assert parts.shared is not None
-        self._shared, self._accumulation = parts.shared, parts.shared.accumulation
+        self._shared = parts.shared
+        self._accumulation = parts.shared.accumulation
         self._waiting: collections.deque[Any] = collections.deque()
-        self._size = self._whole = 0
+        self._size = 0
+        self._whole = 0
         """The batches of each step since the Trainer's count began, and the program's number during a step."""
         self._divisor = 1.0
         """How many times more batches the present step would have on one machine."""
@@ -85,7 +87,8 @@ class Feed(Follower):
         return PATCHES.apply("share_epochs", self._trainer, self)
 
     def begin(self, args: Any, state: Any, evaluated_at: int | None) -> bool:
-        epoch, first = self._loop.position.epoch, state.global_step // self._epoch_steps
+        epoch = self._loop.position.epoch
+        first = state.global_step // self._epoch_steps
         if not self._peer.done and first > max(epoch, math.floor(state.epoch or 0)):
             raise ValueError(
                 f"the checkpoint cannot be resumed: its steps had fewer samples, so Transformers would begin in epoch {first} "
@@ -134,7 +137,8 @@ class Feed(Follower):
         return self._waiting.popleft()
 
     def _begin_step(self) -> None:
-        shared, args = self._shared, self._trainer.args
+        shared = self._shared
+        args = self._trainer.args
         whole = args.gradient_accumulation_steps  # a callback can change it
         if not self._waiting and shared.take():
             wanted = self._accumulation.planned if whole == self._accumulation.stated else whole
@@ -233,7 +237,9 @@ class Feed(Follower):
     def end_step(self, trainer: Any, end: Callable[..., Any], args: Any, state: Any, control: Any, **named: Any) -> Any:
         """Makes the step before any callback sees the Trainer's own count, which can be ahead of the run."""
         self._restore_accumulation()
-        skipped, handler, own = self._step(state), trainer.callback_handler, self._callback
+        skipped = self._step(state)
+        handler = trainer.callback_handler
+        own = self._callback
         others = [one for one in handler.callbacks if one is not own]
         self._replay([own, *others], skipped, args, state, control)
         control.should_epoch_stop |= self._shared.has_epoch_ended

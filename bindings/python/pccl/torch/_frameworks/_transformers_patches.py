@@ -7,7 +7,9 @@ from typing import Any
 
 from ._patches import Patch, Table
 
-RUN_EPOCH, AFTER_STEP, SAVE = "_run_epoch", "_maybe_log_save_evaluate", "_save_checkpoint"
+RUN_EPOCH = "_run_epoch"
+AFTER_STEP = "_maybe_log_save_evaluate"
+SAVE = "_save_checkpoint"
 
 
 def _signal_managers(trainer: Any) -> list[Any]:

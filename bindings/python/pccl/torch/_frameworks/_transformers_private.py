@@ -18,9 +18,12 @@ from ._transformers_patches import AFTER_STEP, PATCHES
 
 _transformers: Any = importlib.import_module("transformers")
 _LOOK_EVERY_S = 0.1
-_CHECKPOINT, _EPOCH = "resume_from_checkpoint", "epoch"
+_CHECKPOINT = "resume_from_checkpoint"
+_EPOCH = "epoch"
 """Local variables of the training loop."""
-_LAST_LOGGED, _FIRST_STEP, _LOSS = "_globalstep_last_logged", "_initial_global_step", "_tr_loss"
+_LAST_LOGGED = "_globalstep_last_logged"
+_FIRST_STEP = "_initial_global_step"
+_LOSS = "_tr_loss"
 """Attributes of the Trainer. Only later releases have the last two."""
 
 
@@ -76,7 +79,8 @@ def divides_by_all_steps(trainer: Any) -> bool:
 @contextlib.contextmanager
 def when_gone(frame_id: int, action: Callable[[], None]) -> Iterator[None]:
     """Calls `action` on another thread if the frame leaves this thread's stack. A reference would keep its tensors alive."""
-    thread, ended = threading.get_ident(), threading.Event()
+    thread = threading.get_ident()
+    ended = threading.Event()
 
     def is_running() -> bool:
         top = sys._current_frames().get(thread)
@@ -113,7 +117,8 @@ def end_empty_epoch(trainer: Any, named: dict[str, Any]) -> None:
 
 def evaluate_now(trainer: Any, named: dict[str, Any]) -> None:
     """As after a step. `named` has the arguments of `RUN_EPOCH`."""
-    trainer.control.should_evaluate, trainer.control.should_save = True, trainer.args.load_best_model_at_end
+    trainer.control.should_evaluate = True
+    trainer.control.should_save = trainer.args.load_best_model_at_end
     _follow_control(trainer, named)
 
 

@@ -23,9 +23,15 @@ def make_pacer(optimizers: list[Any], schedulers: list[Any]) -> Pacer:
 class Follower:
     def __init__(self, callback: Any, trainer: Any, peer: Participant, loop: Loop, parts: Parts, epoch_steps: int) -> None:
         """`trainer` is None if another loop calls the callback."""
-        self._callback, self._trainer, self._peer, self._loop, self._parts = callback, trainer, peer, loop, parts
-        self._epoch_steps, self._skips = epoch_steps, Skips(0)
-        self._steps_in_epoch = self.missed = 0
+        self._callback = callback
+        self._trainer = trainer
+        self._peer = peer
+        self._loop = loop
+        self._parts = parts
+        self._epoch_steps = epoch_steps
+        self._skips = Skips(0)
+        self._steps_in_epoch = 0
+        self.missed = 0
         """`missed`: the run's steps that other peers have made."""
 
     def stepping(self, args: Any, state: Any, best: Best | None) -> Stepping:

@@ -17,7 +17,8 @@ from .._base._torch_private import offset_of_shard
 from .._island import Island, IslandError
 from .._model import Mirror, Model, _overlaps
 
-_HEAD_BYTES, _ALIGNMENT = 4096, 16
+_HEAD_BYTES = 4096
+_ALIGNMENT = 16
 MODEL = "model"
 
 Region = tuple[str, Box, torch.Tensor]
@@ -181,7 +182,8 @@ class Holders:
 
     def _copy_here(self, regions: list[Region], writes: bool, store: str) -> None:
         for name, box, host in regions if store == MODEL or store in self.stores else ():
-            mirror, held = self.mirrors[name], self.boxes[self.rank][name]
+            mirror = self.mirrors[name]
+            held = self.boxes[self.rank][name]
             if writes and store == MODEL:
                 if _overlaps(mirror.values):
                     mirror.update()

@@ -21,14 +21,21 @@ class PartMirror(Mirror):
     def __init__(self, whole: Mirror, box: Box, holders: Holders | None) -> None:
         """Without `holders`, the copy is all that exists."""
         vars(self).update(vars(whole))
-        self._whole, self.box, self._holders = whole, box, holders
+        self._whole = whole
+        self.box = box
+        self._holders = holders
         self.local = torch.empty(box.shape, dtype=self.dtype, device="meta")
-        self.staged, self.detached, self.dormant, self.is_stale, self.is_resident = True, False, False, True, False
+        self.staged = True
+        self.detached = False
+        self.dormant = False
+        self.is_stale = True
+        self.is_resident = False
         self.memory = self._staging()
 
     def fetch(self, relocate: Callable[[str, _pccl.View], None], by_ranges: bool = False) -> None:
         if self.kind == "trained" and self.dtype != self._whole.dtype:
-            self.dtype, self.is_resident = self._whole.dtype, True
+            self.dtype = self._whole.dtype
+            self.is_resident = True
             self.release(relocate)
         self.is_stale = True
         if self.kind == "trained" and not by_ranges:
@@ -37,7 +44,8 @@ class PartMirror(Mirror):
     def update(self) -> None:
         if self.is_stale and self._holders:
             self._holders.copy([(self.name, self.box, self.memory)], writes=False)
-        self.is_stale, self.is_resident = False, True
+        self.is_stale = False
+        self.is_resident = True
 
     def put(self) -> None:
         if not self.is_stale and self._holders:
@@ -52,7 +60,9 @@ class PartMirror(Mirror):
 
 def model_with(model: Model, boxes: dict[str, Box], holders: Holders | None, by_ranges: bool) -> Model:
     part = copy.copy(model)
-    part.by_ranges, part.trained, part.thawing = by_ranges, [], {}
+    part.by_ranges = by_ranges
+    part.trained = []
+    part.thawing = {}
     part._all = {name: PartMirror(one, boxes[name], holders) for name, one in model._all.items()}
     part.outside = [PartMirror(one, boxes[one.name], holders) for one in model.outside]
     part._nothing = Mirror("nothing", "trained", torch.zeros(1, device="cpu"))

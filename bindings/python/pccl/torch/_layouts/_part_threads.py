@@ -14,7 +14,8 @@ _OTHERS_FAIL_S = 5.0
 
 class PartThreads:
     def __init__(self, size: int) -> None:
-        self._size, self._pool = size, futures.ThreadPoolExecutor(size, "pccl-part")
+        self._size = size
+        self._pool = futures.ThreadPoolExecutor(size, "pccl-part")
         self._changed = threading.Condition()
         self._votes: list[tuple[int, int]] = []
         self._has_ended = False

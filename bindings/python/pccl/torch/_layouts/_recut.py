@@ -33,7 +33,9 @@ from ._part import model_with, part_of
 from ._part_threads import PartThreads
 from ._transfer import Allocator, State, for_library
 
-_EVENTS, _SENT, _RECEIVED = 0, 5, 6
+_EVENTS = 0
+_SENT = 5
+_RECEIVED = 6
 """Places in the library's status."""
 _SNAPSHOT_ATTEMPTS = 8
 _OF_LAST_CALL = "record", "outcome", "is_stopped"
@@ -43,7 +45,10 @@ _Facts = dict[str, Any]
 
 class _Part:
     def __init__(self, model: Model, holders: Holders, communicator: Communicator, method: Method, settings: Any) -> None:
-        self.model, self.communicator, self.hooks, self.departure = model, communicator, Hooks(), State()
+        self.model = model
+        self.communicator = communicator
+        self.hooks = Hooks()
+        self.departure = State()
         self.library = open_library(model, communicator._communicator, method, settings)
         self.copies = Copies(
             model,
@@ -57,9 +62,14 @@ class Recut:
         self, model: Model, holders: Holders, cut: Cut, communicator: Communicator, method: Method, settings: dict[str, Any]
     ) -> None:
         """All holders call it, after `model.fetch`."""
-        self._model, self._holders, self._method, self._communicator = model, holders, method, communicator
+        self._model = model
+        self._holders = holders
+        self._method = method
+        self._communicator = communicator
         self._settings = {name: value for name, value in settings.items() if name not in ("outer_state_device", "state_file")}
-        self._threads, self._is_due, self._is_closed = PartThreads(cut.parts), True, False
+        self._threads = PartThreads(cut.parts)
+        self._is_due = True
+        self._is_closed = False
         weakref.finalize(self, self._threads.end)
         self._parts: list[_Part] = []
         self._deferred: list[StepReport] = []
@@ -95,7 +105,8 @@ class Recut:
 
     def _call(self, name: str, call: Callable[[Any], Any], uses_tensors: bool = True) -> Any:
         """Returns the result of the first part."""
-        deferred, self._deferred = self._deferred, []
+        deferred = self._deferred
+        self._deferred = []
 
         def of_part(part: _Part) -> tuple[Any, _Facts]:
             library = part.library
@@ -127,12 +138,14 @@ class Recut:
             raise
         self._facts: _Facts = facts
         if facts["has_departure"] and self._departure_room:
-            room, self._departure_room = self._departure_room, None
+            room = self._departure_room
+            self._departure_room = None
             self._scatter(room, lambda: [part.departure for part in self._parts])
         return result
 
     def _merged(self, of_parts: list[_Facts]) -> _Facts:
-        first, status = of_parts[0], list(of_parts[0]["status"])
+        first = of_parts[0]
+        status = list(of_parts[0]["status"])
         status[_EVENTS] = functools.reduce(operator.or_, (one["status"][_EVENTS] for one in of_parts))
         for place in (_SENT, _RECEIVED):
             status[place] = sum(one["status"][place] for one in of_parts)
@@ -310,11 +323,13 @@ class Recut:
         self._each(lambda part: part.library.thaw([i for i, one in enumerate(part.model.catalogue) if one.name in names]))
 
     def take_thawed(self) -> list[str]:
-        names, self._facts["thawed"] = set(self._facts["thawed"]), []
+        names = set(self._facts["thawed"])
+        self._facts["thawed"] = []
         return ([one.name for one in self._model.catalogue if one.name in names] or ["nothing"]) if names else []
 
     def take_written(self) -> list[tuple[str, int, int]]:
-        written, self._holders.written = self._holders.written, set()
+        written = self._holders.written
+        self._holders.written = set()
         trained = set(self._model.names())
         return sorted(one for one in written if one[0] in trained)
 

@@ -27,7 +27,8 @@ def for_library(room: Allocator) -> Callable[[str, int, bool], _pccl.View | None
 
 class State:
     def __init__(self, wants: Callable[[str], bool] = lambda _: True, allocate: Callable[[str, int], Any] | None = None) -> None:
-        self.wants, self._allocate = wants, allocate or (lambda _, size: torch.zeros(size, dtype=torch.uint8, device="cpu"))
+        self.wants = wants
+        self._allocate = allocate or (lambda _, size: torch.zeros(size, dtype=torch.uint8, device="cpu"))
         self.dense: dict[str, Any] = {}
         """None for a part that was not wanted."""
         self.opaque: dict[str, torch.Tensor] = {}

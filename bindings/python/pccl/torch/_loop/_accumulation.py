@@ -67,7 +67,9 @@ class Accumulation:
         """Before the join. With an `obstacle`, the program keeps its accumulation for that reason.
 
         A divided step has at least `fewest` batches."""
-        self.stated = self.planned = self.size = batches
+        self.stated = batches
+        self.planned = batches
+        self.size = batches
         self._obstacle = obstacle or self._obstacle or (f"it is above {MOST_BATCHES}" if batches > MOST_BATCHES else None)
         if self._wants_division and not self._obstacle and batches > 1:
             traits = StepTraits(fewest_batches=fewest, is_adaptive=self._is_adaptive)
@@ -134,7 +136,8 @@ class Accumulation:
     def note_batch(self, is_last: bool, size: int | None = None) -> None:
         """The program gets a batch. With `is_last`, no other one can follow before a step."""
         if self.ends_step:
-            self.size, self.given = size or self.planned, 0
+            self.size = size or self.planned
+            self.given = 0
         self.given += 1
         self.ends_step = is_last or self.given >= self.size
         if self._accelerator is not None:  # its `accumulate` counts one more, and ends the step at a multiple
@@ -161,4 +164,5 @@ class Accumulation:
         while self._accelerator_clips:
             setattr(self._accelerator, *self._accelerator_clips.popitem())
         if self._accelerator is not None:
-            self._accelerator.gradient_accumulation_steps, self._accelerator.step = self.stated, 0
+            self._accelerator.gradient_accumulation_steps = self.stated
+            self._accelerator.step = 0

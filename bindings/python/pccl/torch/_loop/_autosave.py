@@ -41,8 +41,12 @@ class Autosave(Checkpointer):
     def __init__(self, loop: Loop, parts: Parts, entry: object, options: Options, budget: Budget) -> None:
         assert options.checkpoint_dir
         self._loop: Loop = weakref.proxy(loop)
-        self._method, self._role, self._data, self._optimizers = parts.method, parts.method._role, parts.data, parts.optimizers
-        role, me = self._role, weakref.proxy(self)
+        self._method = parts.method
+        self._role = parts.method._role
+        self._data = parts.data
+        self._optimizers = parts.optimizers
+        role = self._role
+        me = weakref.proxy(self)
         if (module := role.model.root) is None:
             raise TypeError("invalid argument: checkpoint_dir needs the names of a module. Pass the module, not its tensors")
         for number, loader in enumerate(self._data.loaders):
@@ -92,7 +96,8 @@ class Autosave(Checkpointer):
     def resume(self, data_hash: int, again: bool = False) -> None:
         if self._loaded and not again:  # the first join has failed
             return
-        loop, saver = self._loop, self.saver
+        loop = self._loop
+        saver = self.saver
         (team := saver.team).each(lambda: bool(saver.describe()))
         saver.data = data_hash
         if resumed := saver.resumer.resume():
@@ -115,7 +120,8 @@ class Autosave(Checkpointer):
         self.saver.resumer.release()
 
     def _check_store(self, received: dict[str, Any], has_state: bool) -> None:
-        saver, (why, is_lasting) = self.saver, self._unwritable
+        saver = self.saver
+        (why, is_lasting) = self._unwritable
         has_helper = self._method.status.world_size > 1 and received.get("can save", True)
         if saver.team.first(lambda: is_lasting and not has_state and not has_helper and not self._method.status.outer_steps):
             raise OSError(
@@ -129,7 +135,8 @@ class Autosave(Checkpointer):
 
     def _check_rollback(self, received: dict[str, Any]) -> None:
         """Equally many roll-backs in two directories count as the same ones, although the operator can have meant a new one."""
-        loaded, aim = self._loaded, self.saver.catalogue.claim.kept[:1]
+        loaded = self._loaded
+        aim = self.saver.catalogue.claim.kept[:1]
         if not loaded or aim != [loaded.folder] or list(received.get("rolled back to", ())) == aim:
             return
         count = self._method.status.inner_steps
@@ -140,7 +147,9 @@ class Autosave(Checkpointer):
             )
 
     def look_for_end(self) -> None:
-        loop, saver, final = self._loop, self.saver, self._loaded if self._role.context.is_local else None
+        loop = self._loop
+        saver = self.saver
+        final = self._loaded if self._role.context.is_local else None
         if any(saver.team.each(lambda: self._method.status.left)):
             final, _ = saver.resumer.load_final_model(loop.length) or (None, None)
         saver.resumer.release()
@@ -148,7 +157,8 @@ class Autosave(Checkpointer):
             self._role.take_final_model(final.position.count)
 
     def begin(self, received: dict[str, Any], has_state: bool) -> None:
-        loop, me = self._loop, weakref.ref(self)
+        loop = self._loop
+        me = weakref.ref(self)
         self._check_store(received, has_state)
         self._check_rollback(received)
         self.saver.begin(self._method.status, loop.length, self._loaded)
@@ -181,7 +191,8 @@ class Autosave(Checkpointer):
         self._loop.report(Event.UPDATE)
 
     def after_step(self, status: TrainerStatus) -> None:
-        loop, self._position = self._loop, self._data.position
+        loop = self._loop
+        self._position = self._data.position
         if not self.saver.steps_made and self._data.saved and not all(map(restores_place, self._data.loaders)):
             warnings.warn(
                 "this peer can repeat its data: the loop has not continued at the checkpoint's place in the loader. "
@@ -236,7 +247,9 @@ class Autosave(Checkpointer):
 
     def _finish(self, ending: Ending) -> None:
         """After the last average or the departure. A finisher stays connected during its save, so newcomers wait."""
-        loop, saver, status = self._loop, self.saver, self._method.status
+        loop = self._loop
+        saver = self.saver
+        status = self._method.status
         length = self._loaded.head["record"]["length"] if self._loaded else 0
         has_worked = saver.steps_made or saver.has_repeated or loop.life.repeats  # it can stop early in a repeated validation
         end = plan_end(self._role.run.outcome, Stay(bool(has_worked), loop.position.count >= max(length, 1), ending.is_shorter))
@@ -275,7 +288,8 @@ class Autosave(Checkpointer):
 
     def _confirm_end(self, is_final: bool, has_saved: bool) -> None:
         """The peer can have slept during its save. The directory can also know of an end that the master has forgotten."""
-        loop, saver = self._loop, self.saver
+        loop = self._loop
+        saver = self.saver
 
         def look() -> tuple[bool, bool]:
             is_refuted = is_final and loop.life.in_run and not self._role.confirm_end()
@@ -289,7 +303,8 @@ class Autosave(Checkpointer):
 
     def _leave(self, ending: Ending) -> None:
         """The snapshot comes first, because closing aborts the averages in flight."""
-        saver, is_success = self.saver, isinstance(cause := sys.exc_info()[1], SystemExit) and not cause.code
+        saver = self.saver
+        is_success = isinstance(cause := sys.exc_info()[1], SystemExit) and not cause.code
         try:
             write, departure = None, departure_by(cause)
             has_repeated = saver.has_repeated and not (self._loop.life.repeats and departure is Departure.CTRL_C)

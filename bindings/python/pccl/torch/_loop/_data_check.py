@@ -24,7 +24,10 @@ from .._directory._tensor_file import checksum
 from ._data_order import length_of
 from ._epoch_order import process_seeded
 
-_SAMPLES, _MOST_FIELDS, _MOST_WRAPPERS, _LIMIT_S = 6, 64, 4, 60
+_SAMPLES = 6
+_MOST_FIELDS = 64
+_MOST_WRAPPERS = 4
+_LIMIT_S = 60
 
 
 def _checksums_of(indices: Any) -> list[int]:
@@ -153,7 +156,8 @@ def read_data(loader: Any) -> dict[str, Any]:
         return described
     workers = {"num_workers": 1, "timeout": _LIMIT_S, "multiprocessing_context": loader.multiprocessing_context}
     with contextlib.suppress(Exception), process_seeded(0), torch.device("cpu"):
-        dataset, settings = _stand_in(_base_of(loader)), workers if loader.num_workers else {}
+        dataset = _stand_in(_base_of(loader))
+        settings = workers if loader.num_workers else {}
         read = list(DataLoader(dataset, None, sampler=2 * _places(len(dataset)), collate_fn=_fields_of, **settings))
         described["samples"] = [one[:_SAMPLES] if one[:_SAMPLES] == one[_SAMPLES:] else [] for one in _by_field(read)]
     return described
@@ -191,6 +195,7 @@ def validate_alike(own: list[Any], other: list[Any]) -> bool:
 
 def change_since(own: dict[str, Any], saved: dict[str, Any]) -> str:
     """As `difference`, for a checkpoint. Peers do not compare their numbers, which can include a rank or a seed of their own."""
-    now, then = own.get("numbers", {}), saved.get("numbers", {})
+    now = own.get("numbers", {})
+    then = saved.get("numbers", {})
     changes = [f"{name} is {now[name]} instead of {then[name]}" for name in now if now[name] != then.get(name, now[name])]
     return difference(own, saved) or (f"its attribute {changes[0]}. Restore it if the samples depend on it" if changes else "")

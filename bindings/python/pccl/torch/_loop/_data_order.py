@@ -20,7 +20,8 @@ from .._base._torch_private import forget_workers, new_iterator, set_iterator_fa
 from . import _random
 
 # Multiples of the golden ratio are evenly spread, however many there are. Five of them are an eighth apart.
-_GOLDEN, _SPREAD = (5**0.5 - 1) / 2, 8
+_GOLDEN = (5**0.5 - 1) / 2
+_SPREAD = 8
 _SEEDS_PER_STEP = 1_000_003
 _MOST_SKIPPED = 20_000
 """An iterable dataset can only be skipped by reading it, and the members wait for a peer that reads."""
@@ -52,7 +53,8 @@ def batch_samples(loader: Any) -> float:
     parts = getattr(source, "num_processes", 1)
     if isinstance(size := getattr(loader, "batch_size", None) or getattr(source, "batch_size", None), int):
         return size / parts if getattr(source, "split_batches", False) else size
-    samples, batches = length_of(getattr(loader, "dataset", None)), length_of(source)
+    samples = length_of(getattr(loader, "dataset", None))
+    batches = length_of(source)
     return samples / (batches * parts * getattr(source, "num_replicas", 1)) if samples and batches else 0
 
 
@@ -75,7 +77,8 @@ class _Turn:
         self.inner = inner
         self.start = 0.0
         """The peer's place in the window, from 0 to 1."""
-        self.window, self.per_step = 0, 1
+        self.window = 0
+        self.per_step = 1
         """The batches over which the peers' places are spread, and those of one step."""
         self.epoch: int | None = None
         self.skip = 0
@@ -85,7 +88,8 @@ class _Turn:
 
     def begin(self) -> None:
         self.was_read = True
-        action, self.when_begun = self.when_begun, None
+        action = self.when_begun
+        self.when_begun = None
         if action is not None:
             action()
 
@@ -103,7 +107,8 @@ class _SamplerTurn(_Turn):
 
     def __init__(self, inner: Any) -> None:
         super().__init__(inner)
-        self.most_indices, self.per_batch = _MOST_INDICES, 0
+        self.most_indices = _MOST_INDICES
+        self.per_batch = 0
         """`per_batch` is 0 if the source does not state it."""
         self.ahead = (0, 0)
         """Epochs and batches by which the data is ahead of the epoch that the program sets."""
@@ -133,7 +138,10 @@ class _SamplerTurn(_Turn):
 
     def items(self) -> Iterator[Any]:
         self.begin()
-        replays, self.replays, skip, self.skip = self.replays, False, self.skip, 0
+        replays = self.replays
+        self.replays = False
+        skip = self.skip
+        self.skip = 0
         order = itertools.islice(self._order(), skip, None)
         if replays and self.drawn is not None and self.drawn[0] == self.epoch:
             present = self.exchange(self.drawn[1])
@@ -170,12 +178,14 @@ class _SamplerTurn(_Turn):
 
         A source without a length can follow the program's state, so the peer draws only what it skips. It skips nothing if the
         source uses the process's random numbers, which differ between the peers."""
-        is_endless, before = length_of(self.inner) is None, _random.mark()
+        is_endless = length_of(self.inner) is None
+        before = _random.mark()
         head = _kept(batches, 1)
         if not head or (is_endless and _random.has_drawn_since(before)):
             return head, 0
         window = self.most_indices // (self.per_batch or length_of(head[0]) or 1) + 1
-        wanted, indices = self.first_of(window) if is_endless else window, 0
+        wanted = self.first_of(window) if is_endless else window
+        indices = 0
         while len(head) < wanted and indices <= self.most_indices and (more := _kept(batches, 1)):
             head += more
             indices += length_of(more[0]) or 1
@@ -195,8 +205,10 @@ class _StreamTurn(_Turn):
         self.begin()
         worker = torch.utils.data.get_worker_info()
         workers = worker.num_workers if worker else 1
-        skip, self.skip = self.skip, 0
-        has_own_place, self.has_own_place = self.has_own_place, False
+        skip = self.skip
+        self.skip = 0
+        has_own_place = self.has_own_place
+        self.has_own_place = False
         first = 0 if has_own_place else self.first_of(self.window // workers) * self.per_batch
         return itertools.islice(self._turned(first) if first else self.inner, skip * self.per_batch, None)
 
@@ -220,7 +232,8 @@ def _resume_workers(loader: Any, order: _StreamTurn) -> Iterator[Any]:
 
     This process also skips the batches. Shards can differ in length, so a worker cannot know how many of them were its own."""
     set_iterator_factory(loader, None)
-    skip, order.skip = order.skip, 0
+    skip = order.skip
+    order.skip = 0
     batches: Iterator[Any] = new_iterator(loader)
     order.has_own_place = False
     for _ in itertools.islice(batches, skip):
@@ -282,7 +295,9 @@ class DataOrder:
     `step` gives a loader that is made again other random numbers. A loader that has an order keeps what it has drawn."""
 
     def __init__(self, loader: Any, stream: int, batches: int | None = None, per_step: int = 1, step: int = 0) -> None:
-        self._loader = loader = getattr(loader, "base_dataloader", loader)  # Accelerate's wrapper
+        # Accelerate's wrapper
+        loader = getattr(loader, "base_dataloader", loader)
+        self._loader = loader
         self.turn: _Turn | None = None
         self._states: list[torch.Tensor] = []
         self._last_state: dict[str, Any] = {}
@@ -298,17 +313,22 @@ class DataOrder:
         source = getattr(loader, self._name)
         per_batch = loader.batch_size or (1 if is_stream else getattr(source, "batch_size", None) or 0)
         if issubclass(type(source), _Proxy):
-            self.turn = turn = source._pccl_turn
+            turn = source._pccl_turn
+            self.turn = turn
         else:
-            self.turn = turn = _StreamTurn(source, per_batch) if is_stream else _SamplerTurn(source)
+            turn = _StreamTurn(source, per_batch) if is_stream else _SamplerTurn(source)
+            self.turn = turn
             self._install(_proxy_of(turn))
-        turn.start, turn.per_step, turn.was_read = stream * _GOLDEN % 1, per_step, False
+        turn.start = stream * _GOLDEN % 1
+        turn.per_step = per_step
+        turn.was_read = False
         if not isinstance(turn, _SamplerTurn):
             turn.window = self._window(stream, batches, per_batch)
             if stream:
                 forget_workers(loader)  # persistent workers have a copy of the turn
             return
-        turn.most_indices, turn.per_batch = max(_MOST_INDICES, length_of(loader.dataset) or 0), per_batch
+        turn.most_indices = max(_MOST_INDICES, length_of(loader.dataset) or 0)
+        turn.per_batch = per_batch
         if stream and loader.generator is None:
             # Each iterator draws a seed. A newcomer's epochs begin at other steps than they do after it has resumed, so that
             # draw must not change the numbers of dropout.
@@ -330,7 +350,8 @@ class DataOrder:
     def move_to(self, epoch: int, batch: int = 0) -> None:
         """The next iteration continues this epoch after `batch` batches."""
         if self.turn is not None:
-            self.turn.epoch, self.turn.skip = epoch, batch
+            self.turn.epoch = epoch
+            self.turn.skip = batch
             for source in _with_epochs(self.turn.inner):
                 source.set_epoch(epoch)
             if batch:
@@ -381,7 +402,8 @@ class DataOrder:
             self.turn.has_own_place = restores_place(self._loader) and hasattr(self.turn.inner, "load_state_dict")
             self._prepare_workers()
         elif state and isinstance(self.turn, _SamplerTurn):
-            self.turn.drawn, self.turn.replays = state["drawn"], True
+            self.turn.drawn = state["drawn"]
+            self.turn.replays = True
             self._states = state["present"]
             self.restore_generators()
 
@@ -392,7 +414,8 @@ class DataOrder:
     def close(self) -> None:
         self._last_state = self.state_dict()
         if isinstance(self.turn, _SamplerTurn) and self.turn.private:
-            self._loader.generator, self.turn.private = None, []
+            self._loader.generator = None
+            self.turn.private = []
         if self.turn is not None:
             set_iterator_factory(self._loader, None)
             self._install(self.turn.inner)

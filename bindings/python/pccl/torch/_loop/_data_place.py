@@ -24,7 +24,8 @@ _Result = TypeVar("_Result")
 
 class DataPlace:
     def __init__(self, loaders: list[Any], varies: bool) -> None:
-        self.loaders, self.varies = loaders, varies
+        self.loaders = loaders
+        self.varies = varies
         self.is_redrawn = False
         """To resume, a framework draws the epoch's earlier batches again, and restores the random numbers only then."""
         self.orders: list[DataOrder] = []
@@ -32,7 +33,8 @@ class DataPlace:
         """The parts of a checkpoint, until its epoch begins."""
         self.stream = 0
         """The peer's, from the join on."""
-        self._stream, self.per_step = 0, 1
+        self._stream = 0
+        self.per_step = 1
         self._batches: int | None = None
         self.position = (0, 0)
         self._epoch_random: dict[str, Any] | None = None
@@ -58,7 +60,8 @@ class DataPlace:
 
     def begin(self, stream: int, steps: int | None, resumes: bool) -> None:
         """The peer has joined. `resumes`: with the stream of its checkpoint."""
-        self._stream, self._batches = stream if self.varies else 0, steps and steps * self.per_step
+        self._stream = stream if self.varies else 0
+        self._batches = steps and steps * self.per_step
         self.stream, self._was_loaded = stream, bool(self.saved)
         if not resumes:
             self.saved = {}
@@ -98,7 +101,8 @@ class DataPlace:
         return (batches * self._batch_samples, WeightUnit.SAMPLES) if self._batch_samples else (batches, WeightUnit.BATCHES)
 
     def note_step(self, skipped: int) -> None:
-        batches, self._given = self._given or self.per_step, 0
+        batches = self._given or self.per_step
+        self._given = 0
         self._counts["read"] += batches
         self._counts["skipped"] += skipped * batches
 
@@ -133,7 +137,8 @@ class DataPlace:
 
     def check_use(self) -> None:
         """At a step. The first one shows whether the program reads its loaders in this peer's order."""
-        orders, self._unchecked = self._unchecked, []
+        orders = self._unchecked
+        self._unchecked = []
         if orders and all(order.is_bypassed() for order in orders):
             warn_of_same_data("the first step has not begun an iteration of the loader, so an earlier iterator may be in use")
 
@@ -169,7 +174,8 @@ class DataPlace:
         if self.orders or (restores_place(loader) and self._was_loaded):
             return self.begin_epoch(epoch, first, lambda: iter(loader))
         # The loader stays untouched, so the batches of the epoch so far are drawn again, and read.
-        saved, self.saved = self.saved, {}
+        saved = self.saved
+        self.saved = {}
         owners = loader, getattr(loader, "sampler", None), getattr(getattr(loader, "batch_sampler", None), "sampler", None)
         generators = [one for owner in owners if isinstance(one := getattr(owner, "generator", None), torch.Generator)]
         if first and saved.get("epoch_random"):
@@ -189,7 +195,8 @@ class DataPlace:
     def begin_epoch(self, epoch: int, batch: int, begin: Callable[[], _Result]) -> _Result:
         if batch and not all(map(restores_place, self.loaders)):
             self.need_orders()
-        saved, self.saved = self.saved, {}
+        saved = self.saved
+        self.saved = {}
         for loader, order in zip(self.loaders, self.orders, strict=False):
             order.move_to(epoch, 0 if saved and restores_place(loader) else batch)
         if not saved:

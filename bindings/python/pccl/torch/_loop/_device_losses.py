@@ -8,13 +8,15 @@ from typing import Any
 
 import torch
 
-_MOST_KEPT, _LONGEST_KEPT_S = 256, 10.0
+_MOST_KEPT = 256
+_LONGEST_KEPT_S = 10.0
 
 
 class DeviceLosses:
     def __init__(self) -> None:
         self._kept: torch.Tensor | None = None
-        self._count, self._due_at = 0, 0.0
+        self._count = 0
+        self._due_at = 0.0
         self._sent: collections.deque[tuple[Any, torch.Tensor]] = collections.deque()
         """Each copy, after the event that marks its end."""
 
@@ -23,7 +25,8 @@ class DeviceLosses:
         is_kept = type(loss) is torch.Tensor and loss.is_cuda and loss.numel() == 1
         if is_kept:
             if self._kept is None:
-                self._kept, self._count = torch.empty(_MOST_KEPT, dtype=torch.float32, device=loss.device), 0
+                self._kept = torch.empty(_MOST_KEPT, dtype=torch.float32, device=loss.device)
+                self._count = 0
                 self._due_at = time.monotonic() + _LONGEST_KEPT_S
             self._kept[self._count].copy_(loss.detach().reshape(()))
             self._count += 1

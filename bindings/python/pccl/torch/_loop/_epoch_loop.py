@@ -31,7 +31,9 @@ class EpochLoop(Loop):
 
     def __init__(self, parts: Parts, total: int | None, owns_island: bool, on_end: Callable[[], None]) -> None:
         assert parts.shared is not None
-        self._shared, me, program = parts.shared, weakref.proxy(self), parts.method._role.program
+        self._shared = parts.shared
+        me = weakref.proxy(self)
+        program = parts.method._role.program
         program.add("run's epochs", Scope.RUN, lambda: me._describe_for_newcomer())
         program.add("epochs", Scope.PEER, lambda: json.dumps(me._describe_own()))
         super().__init__(parts, total, owns_island, on_end)
@@ -97,7 +99,8 @@ class EpochLoop(Loop):
         self._shared.stops = list(stepping.stops)
 
     def _load(self, parts: dict[str, Any]) -> None:
-        self._saved = saved = json.loads(parts["epochs"]) | {"schedule": json.loads(parts.get("schedule", "null"))}
+        saved = json.loads(parts["epochs"]) | {"schedule": json.loads(parts.get("schedule", "null"))}
+        self._saved = saved
         self._shared.assume(saved)
         self._shared.position, self._shared.epoch, self._total_steps = saved["position"], saved["epoch"], self._shared.total_steps
         self.report(Event.OWE if saved.get("is_open") else Event.ENTER)
@@ -154,14 +157,17 @@ class EpochLoop(Loop):
         return run, Position(count, count, sent["step"], sent["epoch"], sent["is_open"] and validates)
 
     def _seek(self, count: int, plan: Plan) -> None:
-        shared, source = self._shared, self._saved
+        shared = self._shared
+        source = self._saved
         self._pacer.recount(source["counts"] if source and shared.fits_schedule(source) else None)
         if "run's epochs" in self._received.parts and plan.source == "member":
             shared.assume(sent := self._received.parts["run's epochs"])
             if sent["has_other_rate"] and not self._schedules.has_other_rate():
                 self._pacer.expect_other_rate()
             source = self._take_schedule()
-        shared.position, shared.seed, shared.before_first_batch = count, self._method.status.seed, self._data.set_random
+        shared.position = count
+        shared.seed = self._method.status.seed
+        shared.before_first_batch = self._data.set_random
         self._enter(plan.epoch, source or self._describe(self._steps))
         self.report(Event.OWE if plan.epoch < shared.run_epoch else Event.ENTER)
         self._pacer.begin(None)
@@ -215,7 +221,8 @@ class EpochLoop(Loop):
         """The run is in another epoch, as after an outage or a roll-back. The peer continues there.
 
         The body of a loop over the epochs can have set its rate by its number. So that body ends first if batches are left."""
-        shared, own = self._shared, self._describe(self._scheduled_at)
+        shared = self._shared
+        own = self._describe(self._scheduled_at)
         if "run's epochs" in (record := self._role.introduction()[0]).parts:  # a peer without members has loaded its parts
             self._received = record
         sent = self._received.parts.get("run's epochs")
@@ -287,7 +294,8 @@ class EpochLoop(Loop):
         return self._shared.note_step(), WeightUnit.SAMPLES
 
     def _after_step(self, status: TrainerStatus) -> tuple[TrainerStatus, int]:
-        epoch, status = self._shared.epoch, self._wait(status)
+        epoch = self._shared.epoch
+        status = self._wait(status)
         self._total_steps = self._shared.total_steps
         self._steps -= self._shared.epoch != epoch  # the schedulers are at the run's step, and the caller counts one more
         if self._shared.has_epoch_ended:
@@ -335,7 +343,8 @@ class EpochLoop(Loop):
     def _begin_next_epoch(self) -> None:
         if self._life.has_stepped_late and not self.done:
             self._swap_parameters()
-        self._other_parameters, self._repetition = [], None
+        self._other_parameters = []
+        self._repetition = None
         if self._shared.has_open_step and not self._shared.has_stepped:
             warnings.warn("this peer has made no step in an epoch. Call peer.step, or accumulate fewer batches", stacklevel=4)
         self._pacer.between_epochs()

@@ -79,7 +79,9 @@ def _seeded(sampler: Any, seed: int, epoch: int, cursor: dict[str, int] | None =
     sampler = wrapped if is_whole and wrapped is not None else sampler
     if not hasattr(sampler, "__dict__"):
         return sampler
-    made, numpy, number = copy.copy(sampler), sys.modules.get("numpy"), _hash((seed, epoch), 4)
+    made = copy.copy(sampler)
+    numpy = sys.modules.get("numpy")
+    number = _hash((seed, epoch), 4)
     integers = {"seed": seed % 2**31, "initial_seed": seed % 2**31, "epoch": epoch}
     integers |= {"num_replicas": 1, "rank": 0} if is_whole and hasattr(made, "num_replicas") else {}
     inner = {"sampler"} if is_whole else {"sampler", "_sampler", "batch_sampler"}
@@ -148,7 +150,8 @@ class EpochOrder:
         self.is_of_samples = base.batch_sampler is not None and type(source) is BatchSampler
         self._source = source.sampler if self.is_of_samples else source
         self._drops = self.is_of_samples and source.drop_last
-        self.batches, self.length = len(loader), length_of(base.dataset) or 0
+        self.batches = len(loader)
+        self.length = length_of(base.dataset) or 0
         if not self.batches:
             raise ValueError("invalid argument: loader has no batches. Pass one with at least one batch")
         self._cursors: list[dict[str, int]] = [{}]
@@ -158,7 +161,9 @@ class EpochOrder:
         generator = getattr(self._source, "generator", None)
         self.own_seed = generator.initial_seed() if isinstance(generator, torch.Generator) else torch.initial_seed()
         self._drawn: dict[tuple[int, int], Sequence[Any]] = {}
-        self.fingerprint = self.shuffle = self._used_shuffle = 0
+        self.fingerprint = 0
+        self.shuffle = 0
+        self._used_shuffle = 0
         """`shuffle` is the one of _SHUFFLES whose order the sampler draws, or 0."""
         self.shuffle = self._used_shuffle = _shuffle_of(self._source, self.places) or self._observe_shuffle()
         if self.shuffle:  # this shows a PyTorch that draws otherwise
@@ -166,7 +171,8 @@ class EpochOrder:
         self._rank, self.ranks, parts = self._observe_division(loader, given, rank, of_readers) if ranks > 1 else (0, 1, 1)
         is_split = getattr(given, "split_batches", False) or getattr(loader, "split_batches", False)
         size = source.batch_size // (parts if is_split else 1) if self.is_of_samples else 1
-        self.per_take, self.per_batch = size * self.ranks, size * parts
+        self.per_take = size * self.ranks
+        self.per_batch = size * parts
         """The places of one batch in each process, and those that `len(loader)` counts as a batch."""
         if self.places > max(len(given) + 1, 1.5 * len(given)) * self.per_batch:  # a length can depend on the seed
             among = round(self.places / (len(given) * size))
@@ -188,7 +194,8 @@ class EpochOrder:
         with process_seeded(0):
             own = _fingerprint([_plain(one) for one in itertools.islice(_seeded(given, 0, 0, is_whole=False), _COMPARED)])
         firsts, orders = zip(*of_readers((own, (self.places, self.fingerprint))), strict=True)
-        parts, ranks = list(dict.fromkeys(firsts)), len(firsts)
+        parts = list(dict.fromkeys(firsts))
+        ranks = len(firsts)
         if len(parts) == 1:
             is_prepared = hasattr(loader, "base_dataloader")
             if is_prepared and (len(loader) < len(given) or getattr(loader, "split_batches", False)):  # the first one dispatches
@@ -210,7 +217,8 @@ class EpochOrder:
     def use_shuffle(self, number: int) -> None:
         """That of the run."""
         if self.shuffle and number not in (0, self._used_shuffle):
-            self._used_shuffle, self._drawn = number, {}
+            self._used_shuffle = number
+            self._drawn = {}
 
     def _draw(self, seed: int, epoch: int, most: int | None = None) -> Any:
         if self._used_shuffle != self.shuffle:

@@ -102,7 +102,9 @@ class FinalModel:
         self.forget()
 
     def forget(self) -> None:
-        self._final, self._kept, self._iterates = {}, {}, []
+        self._final = {}
+        self._kept = {}
+        self._iterates = []
 
     # ---- States without the final values
 

@@ -54,15 +54,23 @@ class Loop:
     def __init__(self, parts: Parts, total: int | None, owns_island: bool, on_end: Callable[[], None]) -> None:
         """`on_end` is called when the run has ended between two steps."""
         self._method, self._optimizers, self._schedulers, self._data, _, self._registered, self._final_model = parts
-        self._role, self._total_steps, self._owns_island, self._on_end = parts.method._role, total, owns_island, on_end
+        self._role = parts.method._role
+        self._total_steps = total
+        self._owns_island = owns_island
+        self._on_end = on_end
         self._schedules = Schedules(self._optimizers, self._schedulers.copy, total)
-        self._pacer, self._rates = Pacer(self._optimizers, self._schedulers), StepRates([], 0)
-        self._frozen, self._checkpointer, self._life = ChangedFrozen(self._role.model), Checkpointer(), Life()
+        self._pacer = Pacer(self._optimizers, self._schedulers)
+        self._rates = StepRates([], 0)
+        self._frozen = ChangedFrozen(self._role.model)
+        self._checkpointer = Checkpointer()
+        self._life = Life()
         self._stepping: Stepping | None = None
-        self._steps = self._non_finite_rounds = 0
+        self._steps = 0
+        self._non_finite_rounds = 0
         self._scheduled_at = 0
         """The step that the schedulers have, during a call of the method and at the end of `join`."""
-        self._span, self._due = (0, 0), set[int]()
+        self._span = (0, 0)
+        self._due = set[int]()
         """The run's step at the end of the last two steps, and the intervals that `every` has found in that span."""
         self._loaded: dict[str, Any] = {}
         self._received = Record()
@@ -72,7 +80,8 @@ class Loop:
 
     def _add_parts(self, me: Loop) -> None:
         """The names of the peer's parts are those of format 1."""
-        program, model = self._role.program, self._role.model
+        program = self._role.program
+        model = self._role.model
         program.add("step", Scope.RUN, lambda: me._scheduled_at)
         program.add("length", Scope.RUN, lambda: me.length, lambda total: me._compare_length(total))
         program.add("schedule", Scope.RUN, lambda: me._schedules.save())
@@ -181,7 +190,8 @@ class Loop:
     def use_framework(self, stepping: Stepping) -> None:
         """The framework also loads the module of each checkpoint whose state it gives to the participant."""
         self._stepping, self._pacer = stepping, stepping.make_pacer(self._optimizers, self._schedulers)
-        self._data.is_redrawn, self._final_model.is_always_loaded = stepping.redraws, True
+        self._data.is_redrawn = stepping.redraws
+        self._final_model.is_always_loaded = True
         if stepping.schedulers:
             self._schedules = self._schedules.with_schedulers(stepping.schedulers)
         if counters := stepping.counters:
@@ -231,7 +241,8 @@ class Loop:
         self.report(Event.JOIN)
         self._report_outside()
         self._restore(warmup_steps)
-        has_state, self._loaded = bool(self._loaded), {}
+        has_state = bool(self._loaded)
+        self._loaded = {}
         self.report(Event.SETTLE)
         self._checkpointer.begin(self._received.parts, has_state)
         self._await_work()
@@ -255,7 +266,8 @@ class Loop:
         return True
 
     def _offer(self, step: int) -> None:
-        loaded, role = self._loaded, self._role
+        loaded = self._loaded
+        role = self._role
         self._steps = self._scheduled_at = loaded.get("steps", step)
         role.set_up(Setup(driver=self._checkpointer.driver))
         if self._steps and not loaded:
@@ -301,7 +313,8 @@ class Loop:
         return Position(count, count), None
 
     def _restore(self, warmup_steps: int) -> None:
-        count, (self._received, stream) = self._method.status.inner_steps, self._role.introduction()
+        count = self._method.status.inner_steps
+        (self._received, stream) = self._role.introduction()
         plan = plan_restore(self.position, self._loaded, *self._positions_in_run(count), stream)
         if plan.source == "member":
             self._final_model.forget()
@@ -340,7 +353,8 @@ class Loop:
 
     def _take_introduction(self) -> None:
         """After a return to the run."""
-        before, (self._received, _) = self._received, self._role.introduction()
+        before = self._received
+        (self._received, _) = self._role.introduction()
         if self._received.parts != before.parts:
             self._take_objects()
             self._take_best()
@@ -364,7 +378,8 @@ class Loop:
 
     def _repair_optimizers(self, status: TrainerStatus) -> None:
         """When the library has replaced parameters that were not finite."""
-        before, self._non_finite_rounds = self._non_finite_rounds, status.non_finite_rounds
+        before = self._non_finite_rounds
+        self._non_finite_rounds = status.non_finite_rounds
         if (before != status.non_finite_rounds or status.state_received) and reset_poisoned_moments(self._optimizers):
             warnings.warn("this peer has reset the moments of its optimizer that were infinite or not a number", stacklevel=1)
 
@@ -425,7 +440,8 @@ class Loop:
         """After an exception, the caller must `leave`."""
         self._rates.restore()
         self.report(Event.UPDATE)
-        role, status = self._role, self._method.status
+        role = self._role
+        status = self._method.status
         if not status.left and not (role.phase is Phase.FINISHED and status.run_finished):
             before_average()
             length = max(self.length or 0, self._received.parts.get("length") or 0)

@@ -18,7 +18,8 @@ class MeanLoss:
         self._losses.append(loss.detach().clone() if torch.is_tensor(loss) else loss)
 
     def take(self, is_shown: bool) -> float:
-        losses, self._losses = self._losses, []
+        losses = self._losses
+        self._losses = []
         values = [loss() if callable(loss) else loss for loss in losses]
         if not is_shown:
             return 0.0

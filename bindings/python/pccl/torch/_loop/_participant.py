@@ -318,7 +318,8 @@ class Participant:
         With `epochs`, the call also waits until this peer has its next batch or the epoch has ended."""
         if samples is not None and not 0 < number(samples, "samples") < float("inf"):
             raise ValueError(f"invalid argument: samples is {samples}. Pass a positive number")
-        repeats, losses = self._loop.life.repeats, [] if loss is None else [loss]
+        repeats = self._loop.life.repeats
+        losses = [] if loss is None else [loss]
         if not self.in_run and not repeats:
             if self._loop_autosave and (self.status.run_finished or self.status.left):
                 raise RuntimeError(

@@ -25,8 +25,12 @@ _NOT_BY_PROCESS = ("method", "run", "final_values", "by_process")
 
 class PeerState:
     def __init__(self, loop: Loop, parts: Parts) -> None:
-        self._loop, self._method, self._role = loop, parts.method, parts.method._role
-        self._final, self._registered, self._shares_epochs = parts.final_model, parts.registered, parts.shared is not None
+        self._loop = loop
+        self._method = parts.method
+        self._role = parts.method._role
+        self._final = parts.final_model
+        self._registered = parts.registered
+        self._shares_epochs = parts.shared is not None
         self._kept: dict[str, Any] | None = None
         """The state before the last average."""
         self._loaded_run: dict[str, Any] = {}
@@ -56,7 +60,8 @@ class PeerState:
         return stored if len(stored) == 1 else stored & {self._method._owner}
 
     def load(self, state: dict[str, Any]) -> None:
-        loop, state = self._loop, _of_this_process(state)
+        loop = self._loop
+        state = _of_this_process(state)
         if state.get("format") != _FORMAT:
             raise ValueError(
                 f"the state cannot be loaded: it has format {state.get('format')}, and this release reads format {_FORMAT}. "
@@ -68,7 +73,8 @@ class PeerState:
         # Release 2.2.0 gave frozen tensors an outer state, with the values that they had at first.
         dormant = set(state.get("dormant", self._role.model.expected if state.get("covers_optimizers") else ()))
         self._role.model.dormant_in_checkpoint = frozenset(dormant)
-        self._loaded_run = run = dict(state.get("run", {}))
+        run = dict(state.get("run", {}))
+        self._loaded_run = run
         was_finished = (loop.length or 0) <= run.get("finished_for", -1)
         self._final.forget()
         if was_finished or (loop.length is not None and position >= loop.length):
@@ -90,7 +96,8 @@ class PeerState:
         )
 
     def _keep_final_model(self, state: dict[str, Any]) -> None:
-        final, values = self._final, state.get("final_values", {})
+        final = self._final
+        values = state.get("final_values", {})
         for owner in self._own_values(set(values)):
             final.load(self._loaded_run["final_tensors"][owner], values[owner])
         if "iterates" in state and not self._loaded_run.get("has_ended"):  # only `finish` adds either key
@@ -105,7 +112,8 @@ class PeerState:
 
     def after_finish(self) -> None:
         loop = self._loop
-        final, island = self._final, self._method._island
+        final = self._final
+        island = self._method._island
         earlier = self._loaded_run if final else {}
         final.restore()
         if not self._kept:

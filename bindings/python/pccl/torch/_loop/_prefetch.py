@@ -35,8 +35,11 @@ class _Requests:
 
 class Prefetcher:
     def __init__(self, loader: Any) -> None:
-        self._given, self._requests = loader, _Requests()
-        self._base = base = getattr(loader, "base_dataloader", loader)  # Accelerate's wrapper
+        self._given = loader
+        self._requests = _Requests()
+        # Accelerate's wrapper
+        base = getattr(loader, "base_dataloader", loader)
+        self._base = base
         self._loader = object.__new__(type(base))
         self._batches: Iterator[Any] | None = None
         self.depth: int = base.num_workers * (base.prefetch_factor or 0)
@@ -65,9 +68,11 @@ class Prefetcher:
             matched += matched < len(plan) and sent == plan[matched]
         requests.wanted = collections.deque(plan[matched:])
         while True:
-            refusals, requests.refusals = requests.refusals, 0
+            refusals = requests.refusals
+            requests.refusals = 0
             if self._batches is not None and refusals and not resume_prefetching(self._batches, refusals):
-                self._batches, requests.refusals = self._batches if requests.sent else None, refusals
+                self._batches = self._batches if requests.sent else None
+                requests.refusals = refusals
             if self._batches is None:
                 self._batches = self._begin()
             if (batch := next(self._batches, requests)) is requests or not requests.sent:

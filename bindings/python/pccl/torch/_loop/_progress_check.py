@@ -9,7 +9,8 @@ from .._state._schedule_pace import Pacer
 from .._training._role import Role
 from ._shared_epochs import SharedEpochs, warn_of_count
 
-_FEWEST_STEPS, _ENOUGH_STEPS = 12, 256
+_FEWEST_STEPS = 12
+_ENOUGH_STEPS = 256
 _TOLERANCE = 0.25
 """A loop can read ahead, and the run's position between two averages is an estimate."""
 
@@ -20,8 +21,11 @@ def _differ(one: float, other: float) -> bool:
 
 class ProgressCheck:
     def __init__(self, shared: SharedEpochs, pacer: Pacer, role: Role) -> None:
-        self._shared, self._pacer, self._role = shared, pacer, role
-        self._steps = self._batches = 0
+        self._shared = shared
+        self._pacer = pacer
+        self._role = role
+        self._steps = 0
+        self._batches = 0
         self._first = shared.position, pacer.own_counts()
         self._counts = self._first[1]
         self._moves = [float("inf")] * len(self._counts)
@@ -30,13 +34,15 @@ class ProgressCheck:
     def before_step(self) -> None:
         """The last step of a peer's samples can be short."""
         if self._shared.has_more:
-            self._steps, self._batches = self._steps + 1, self._batches + self._shared.batches_of_step
+            self._steps = self._steps + 1
+            self._batches = self._batches + self._shared.batches_of_step
             made = [now - before for now, before in zip(self._pacer.own_counts(), self._counts, strict=True)]
             self._moves = list(map(min, self._moves, made))
 
     def after_step(self) -> bool:
         """Returns whether the check is over."""
-        shared, self._counts = self._shared, self._pacer.own_counts()
+        shared = self._shared
+        self._counts = self._pacer.own_counts()
         if self._steps < (_FEWEST_STEPS if shared.has_epoch_ended else _ENOUGH_STEPS) or not self._batches:
             return False
         alone = shared.epoch_steps if shared.accumulation.stated else shared.epoch_batches * self._steps / self._batches

@@ -11,7 +11,8 @@ import torch
 
 from .._base._streams import accelerator
 
-_TWISTER_WORDS, _MOST_TWISTS = 624, 4096
+_TWISTER_WORDS = 624
+_MOST_TWISTS = 4096
 
 
 def vary(stream: int) -> None:
@@ -54,7 +55,8 @@ def mark() -> dict[str, Any]:
 
 def _continues(now: Any, before: Any) -> bool:
     """Whether the Mersenne Twister of Python or NumPy reaches one state from the other within some million numbers."""
-    twister, wanted = random.Random(), tuple(now[1][:_TWISTER_WORDS])
+    twister = random.Random()
+    wanted = tuple(now[1][:_TWISTER_WORDS])
     twister.setstate((3, (*before[1][:_TWISTER_WORDS], _TWISTER_WORDS), None))
     for _ in range(_MOST_TWISTS):
         if twister.getstate()[1][:_TWISTER_WORDS] == wanted:

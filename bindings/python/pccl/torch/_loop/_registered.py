@@ -85,7 +85,8 @@ def _own_part(values: torch.Tensor, offset: list[int] | None, own: torch.Tensor 
 
 class Registered:
     def __init__(self, role: Role) -> None:
-        self._role, me = role, weakref.proxy(self)
+        self._role = role
+        me = weakref.proxy(self)
         self.things: dict[str, Any] = {}
         self.shared: set[str] = set()
         self._waiting: dict[str, Packed] = {}
@@ -109,7 +110,8 @@ class Registered:
                 self._role.carry(lambda: _split(name, thing)[1])
             self.shared.add(name)
         self.things[name] = thing
-        save, load = functools.partial(_state_of, thing), functools.partial(_load_into, self._role.model, thing)
+        save = functools.partial(_state_of, thing)
+        load = functools.partial(_load_into, self._role.model, thing)
         self._role.program.add(f"registered.{name}", Scope.OBJECT, save, load)
         self.load(self._waiting)
 
@@ -118,7 +120,8 @@ class Registered:
         _, present = _split(name, thing)
 
         def make(path: str, *_: Any) -> torch.Tensor:
-            values, own = values_of(path), present.get(path)
+            values = values_of(path)
+            own = present.get(path)
             if own is not None and hasattr(own, "to_local"):
                 local_part(whole := own.detach().clone()).copy_(values)
                 return whole

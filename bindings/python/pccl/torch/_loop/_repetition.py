@@ -48,7 +48,8 @@ def departure_by(error: BaseException | None) -> Departure:
 class Repetition:
     def __init__(self, role: Role, registered: Registered, changed_frozen: list[str]) -> None:
         """Before the top of the body, which can reset sums in the registered objects."""
-        self._role, self._registered = role, registered
+        self._role = role
+        self._registered = registered
         self._frozen = set(changed_frozen) | role.model.thawing.keys()
         self._values = set_aside(self._tensors())
         self._objects = registered.save()

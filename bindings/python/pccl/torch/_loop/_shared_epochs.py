@@ -41,8 +41,10 @@ class SharedEpochs:
         self._wrapper = WrappedLoader(options.loaders[0])
         self._epochs = options.epochs
         self.accumulation = accumulation
-        self.loader = loader = self._wrapper.inner
-        self._order = order = EpochOrder(loader, *role.readers.place(), role.readers.gather)
+        loader = self._wrapper.inner
+        self.loader = loader
+        order = EpochOrder(loader, *role.readers.place(), role.readers.gather)
+        self._order = order
         self._prefetcher = Prefetcher(loader)
         self.length = max(1, round(options.epochs * order.places))
         shared = Epochs(
@@ -55,7 +57,9 @@ class SharedEpochs:
             shuffle=order.shuffle,
         )
         role.set_up(Setup(epochs=shared))
-        self.position = self.epoch = self.seed = 0
+        self.position = 0
+        self.epoch = 0
+        self.seed = 0
         """`epoch` is the program's, which is behind the position until the program has ended it."""
         self._reached_epoch = 0
         """The run's, when the program began its own."""
@@ -65,9 +69,12 @@ class SharedEpochs:
         """The places of these two."""
         self._has_loaded = False
         self.before_first_batch: Callable[[], None] = lambda: None
-        self.per_step, self._has_short_step, self._is_step_known = 1, False, False
+        self.per_step = 1
+        self._has_short_step = False
+        self._is_step_known = False
         self._sizes: collections.Counter[int] = collections.Counter()
-        self.batches_of_step = self._samples = 0
+        self.batches_of_step = 0
+        self._samples = 0
         """Those that the program has got since its last step."""
         self.places_read = 0
         """By this peer, since its start."""
@@ -146,7 +153,8 @@ class SharedEpochs:
 
     def step_after(self, before: int) -> int:
         """Only the end of the epoch gives its last step. So a schedule does not end while batches are left."""
-        first, end = self.epoch * self.epoch_steps, min((self.epoch + 1) * self.epoch_steps, self.total_steps)
+        first = self.epoch * self.epoch_steps
+        end = min((self.epoch + 1) * self.epoch_steps, self.total_steps)
         if self.has_epoch_ended:
             return end
         within = max(0, self.position - self.epoch * self._order.places) // (self._order.per_batch * self.per_step)
@@ -155,8 +163,11 @@ class SharedEpochs:
 
     def state_accumulation(self, batches: int, schedulers: Sequence[Any] = ()) -> None:
         """The short last step of an epoch counts, unless the length of a schedule leaves it out."""
-        self.per_step, self._has_short_step, self._is_step_known = batches, True, True
-        with_short, self._has_short_step = self.total_steps, False
+        self.per_step = batches
+        self._has_short_step = True
+        self._is_step_known = True
+        with_short = self.total_steps
+        self._has_short_step = False
         self._has_short_step = not any(
             has_length(one, self.total_steps) and not has_length(one, with_short) for one in schedulers
         )
@@ -167,7 +178,10 @@ class SharedEpochs:
 
     def note_step(self) -> float:
         """Learns the most frequent number of batches in a step. Returns the samples of this one."""
-        batches, samples, self.batches_of_step, self._samples = self.batches_of_step, self._samples, 0, 0
+        batches = self.batches_of_step
+        samples = self._samples
+        self.batches_of_step = 0
+        self._samples = 0
         if not batches and not self.has_stepped and not self.has_epoch_ended:
             raise RuntimeError("this participant cannot step: it has given the program no batch. Iterate over peer.batches()")
         self.accumulation.note_step()
@@ -234,7 +248,8 @@ class SharedEpochs:
 
     def end_at(self, position: int) -> None:
         """The run is finished there."""
-        self.position = self.length = position
+        self.position = position
+        self.length = position
         self._epochs = position / self._order.places
         self.is_length_estimated = False
 
@@ -243,7 +258,8 @@ class SharedEpochs:
     def begin_epoch(self, epoch: int) -> None:
         if not self.has_gone_back:  # or these batches are of the earlier epoch already
             self._taken.clear()
-        self.epoch, self._reached_epoch = epoch, self.run_epoch
+        self.epoch = epoch
+        self._reached_epoch = self.run_epoch
         self.is_overtaken = False
         self._prefetcher.end_epoch()
         self._wrapper.begin_epoch()
@@ -279,7 +295,8 @@ class SharedEpochs:
         self._order.use_shuffle(shuffle)
         self.position = position
         if taken:
-            self._ranges, self.accumulation.planned = (taken, upcoming), batches or self.per_step
+            self._ranges = (taken, upcoming)
+            self.accumulation.planned = batches or self.per_step
             self._taken += self._order.indices(self.seed, taken)
             self._upcoming = self._order.indices(self.seed, upcoming)
         return bool(taken)
@@ -313,7 +330,8 @@ class SharedEpochs:
             warn_of_count(self._role, "samples in an epoch", order.batches * order.per_batch, order.places, remedy)
         self._order.forget()
         taken, self._upcoming = (self._order.indices(self.seed, one) for one in self._ranges)
-        self._taken, self._has_loaded = collections.deque(taken or self._taken), True
+        self._taken = collections.deque(taken or self._taken)
+        self._has_loaded = True
 
     def spare_batches(self) -> Iterator[Any]:
         """Those of one step of this epoch. The run does not count them."""

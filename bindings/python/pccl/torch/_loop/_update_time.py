@@ -35,7 +35,8 @@ class UpdateTime:
 
     def end(self) -> float:
         """Returns the usual time, or 0 until it is known."""
-        start, self._start = self._start, None
+        start = self._start
+        self._start = None
         if start is not None:
             self._on_device.append((time.perf_counter() - start[0], start[1], self._event()))
         while self._on_device and (self._on_device[0][2] is None or self._on_device[0][2].query()):

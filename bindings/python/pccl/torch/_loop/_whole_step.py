@@ -19,7 +19,8 @@ Clip = Callable[[list[torch.Tensor], float], Any]
 """Clips the gradients of the parameters to a norm, and returns the norm that they had before."""
 _NO_LIMIT = 1e30
 """A clipping function only measures with this limit. Infinity would turn a norm that overflows into gradients of NaN."""
-_SAMPLED, _FEWEST_OF_TENSOR = 65536, 256
+_SAMPLED = 65536
+_FEWEST_OF_TENSOR = 256
 """The elements in the sample of a whole gradient, and the fewest from each of its tensors."""
 
 
@@ -37,7 +38,8 @@ class _Window:
 
     def add(self, part: _Part, divisor: float) -> list[_Part]:
         """Returns the earlier parts that complete a whole step. A second value for one step replaces the first."""
-        missing, parts = part.batches * (divisor - 1), self._parts
+        missing = part.batches * (divisor - 1)
+        parts = self._parts
         if parts and parts[-1].step == part.step:
             parts.pop()
         while parts and sum(one.batches for one in parts) - parts[0].batches >= missing:

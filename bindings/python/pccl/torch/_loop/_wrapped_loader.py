@@ -29,7 +29,8 @@ class _StandIn:
     """Its iteration ends when it has no batch, so a wrapper that reads ahead gives up the one that it holds."""
 
     def __init__(self, loader: Any, waiting: list[Any]) -> None:
-        self._loader, self._waiting = loader, waiting
+        self._loader = loader
+        self._waiting = waiting
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._loader, name)

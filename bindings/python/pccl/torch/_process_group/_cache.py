@@ -21,7 +21,8 @@ def private_folder(name: str) -> pathlib.Path | None:
     If all places are below folders that others can change, as Kubernetes' emptyDir volumes are, the path leads through
     a descriptor of this process. A child process needs `descriptors_of()` to use it.
     """
-    found, unsafe = None, {}
+    found = None
+    unsafe = {}
     for place in _places():
         try:
             # Without links in the path, nobody can redirect it after the check.

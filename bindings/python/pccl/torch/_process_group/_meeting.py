@@ -19,9 +19,13 @@ import torch.distributed as dist
 from ..._messages import without_secrets, word_variable
 from . import _job_master
 
-_TICKETS, _ANSWER, _GROUPS = "pccl/tickets", "pccl/answer", "pccl/groups"
-_SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.1
-_LEAST_SILENCE_S, _USUAL_SILENCE_S = 10, 60
+_TICKETS = "pccl/tickets"
+_ANSWER = "pccl/answer"
+_GROUPS = "pccl/groups"
+_SHORTEST_PAUSE_S = 0.002
+_LONGEST_PAUSE_S = 0.1
+_LEAST_SILENCE_S = 10
+_USUAL_SILENCE_S = 60
 _RANKS_NAMED = 8
 _WITHOUT_STORE_S = 10
 """The store's process can have formed the group and ended. This rank's part of the formation then ends soon."""
@@ -55,10 +59,14 @@ class Meeting:
         timeout: datetime.timedelta,
         hopeless: Callable[[], bool],
     ) -> None:
-        self._store, self._rank, self._size, self._hopeless = store, rank, size, hopeless
+        self._store = store
+        self._rank = rank
+        self._size = size
+        self._hopeless = hopeless
         self._ranks = None if ranks is None else ranks or list(range(size))
         self._global_rank = dist.get_rank() if self._ranks is None else self._ranks[rank]
-        self._timeout, self._begin = timeout, time.monotonic()
+        self._timeout = timeout
+        self._begin = time.monotonic()
         self._number = 0
         """Of the group; 0 until it is known, and if the ranks do not meet in the store."""
         self._predecessors = 0
@@ -68,7 +76,8 @@ class Meeting:
     def hold(self, master: str, reconfigures: bool, in_use: list[str], program: str, join: Join) -> int:
         """Returns the number of earlier groups with these keys. `master` is that of the options; see also `_job_master.offer`."""
         try:
-            silence_ms, advice = round(1000 * silence_s(self._timeout, reconfigures)), ""
+            silence_ms = round(1000 * silence_s(self._timeout, reconfigures))
+            advice = ""
             if not master:  # otherwise the ranks need no common store
                 if reconfigures and self._rank == 0:  # a group with a longer limit may not have noticed its master's loss yet
                     in_use = _job_master.that_answer(in_use)
@@ -118,7 +127,8 @@ class Meeting:
         return offer
 
     def _accept(self) -> _job_master.Offer | None:
-        ticket, self._has_ticket = self._store.add(_TICKETS, 1), True
+        ticket = self._store.add(_TICKETS, 1)
+        self._has_ticket = True
         for _ in self._looks():
             if self._store.check([_ANSWER]) and (answer := json.loads(self._store.get(_ANSWER)))[0] >= ticket:
                 break

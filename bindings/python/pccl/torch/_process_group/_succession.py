@@ -155,7 +155,9 @@ class Succession:
     """The chain of successors of one group, as one process sees it. `membership` is the last group that the process was in."""
 
     def __init__(self, store: Any, membership: Any, size: int, own: str, limit_s: float) -> None:
-        self._store, self._membership, self._own = store, membership, own
+        self._store = store
+        self._membership = membership
+        self._own = own
         self._deadline = time.monotonic() + limit_s
         self._silence_s = max(min(SILENCE_SECONDS, limit_s / 4), 5 * _SIGN_SECONDS)
         self.name: str = membership.name
@@ -180,7 +182,8 @@ class Succession:
         return bool(self._store.check([f"pccl/{outcome}/{self.name}/{handle}"]))
 
     def _gives_signs(self, handle: str) -> bool | None:
-        now, signs = time.monotonic(), self._store.add(f"pccl/alive/{handle}", 0)
+        now = time.monotonic()
+        signs = self._store.add(f"pccl/alive/{handle}", 0)
         before, since, changed = self._heard.setdefault(handle, (signs, now, False))
         if signs != before:
             self._heard[handle] = signs, time.monotonic(), True
@@ -189,7 +192,8 @@ class Succession:
 
     def _verdicts(self) -> dict[str, bool | None]:
         """Whether each member is alive; None: not known yet."""
-        listed, verdicts = self._listed(), dict[str, bool | None]()
+        listed = self._listed()
+        verdicts = dict[str, bool | None]()
         for handle in self.members:
             if handle == self._own or handle in (listed or ()):
                 verdicts[handle] = True
@@ -208,7 +212,8 @@ class Succession:
         _require_answer(self._store, 3 * self._silence_s)
         begin = time.monotonic()
         while not self._is_decided():
-            verdicts, now = self._verdicts(), time.monotonic()
+            verdicts = self._verdicts()
+            now = time.monotonic()
             if None not in verdicts.values() and (self._unlisted or not all(verdicts.values()) or now - begin >= wait_s):
                 return [handle for handle in self.members if verdicts[handle]]
             if now > self._deadline and None in verdicts.values():

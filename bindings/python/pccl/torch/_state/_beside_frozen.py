@@ -49,7 +49,8 @@ class BesideFrozen:
 
     def compare(self, record: Record, replaced: list[str]) -> str:
         """After the join, which has `replaced` these parameters. Returns why the peer cannot train, or ""."""
-        own, other = self._entries, record.parts.get(_PART, self._entries)
+        own = self._entries
+        other = record.parts.get(_PART, self._entries)
         names = sorted(own.keys() ^ other.keys()) or [name for name in own if not _are_equal(own[name], other[name])]
         words = f"this peer's frozen layers differ from the run's in '{names[0]}'" if names else ""
         remedy = "Load the base model with the same quantization at all peers"

@@ -35,7 +35,8 @@ def pack(tensors: list[torch.Tensor], is_sent: Callable[[int, bytes], bool] = la
 
 def unpack(saved: bytes, own: list[torch.Tensor]) -> None:
     """Does nothing if a tensor was removed at one peer, because the places then differ."""
-    found, end = [], 0
+    found = []
+    end = 0
     while end < len(saved):
         place, count, size = _HEAD.unpack_from(saved, end)
         end += _HEAD.size + size
@@ -64,7 +65,8 @@ class ChangedBuffers:
         return place not in self._constant
 
     def save(self) -> bytes:
-        buffers, further = pack(self._model.persistent_buffers(), self._has_changed), self._further()
+        buffers = pack(self._model.persistent_buffers(), self._has_changed)
+        further = self._further()
         return len(buffers).to_bytes(8, "little") + buffers + further if buffers or further else b""
 
     def load(self, saved: bytes) -> None:
@@ -74,5 +76,6 @@ class ChangedBuffers:
             self._received = saved[end:]
 
     def take_further(self) -> bytes:
-        received, self._received = self._received, b""
+        received = self._received
+        self._received = b""
         return received

@@ -9,7 +9,8 @@ import torch
 from .._model import _AVERAGED, Model, local_part
 from ._encoding import bytes_of
 
-_SAMPLED, _FEW_ELEMENTS = 4099, 1 << 25
+_SAMPLED = 4099
+_FEW_ELEMENTS = 1 << 25
 
 
 def _sample(tensor: torch.Tensor) -> torch.Tensor:
@@ -43,7 +44,8 @@ class ChangedFrozen:
     def tensors(self) -> list[torch.Tensor]:
         """All frozen ones if those are few, because a slow change can show at only some peers. Far more than the trained ones are
         a base model into which the program merges an adapter."""
-        frozen, most = self._frozen(), max(_FEW_ELEMENTS, 3 * sum(one.local.numel() for one in self._model.trained))
+        frozen = self._frozen()
+        most = max(_FEW_ELEMENTS, 3 * sum(one.local.numel() for one in self._model.trained))
         if not (changed := [name for name in self.names() if name in frozen]):
             return []
         for names in (list(frozen), changed):

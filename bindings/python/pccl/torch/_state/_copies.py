@@ -56,7 +56,9 @@ def open_library(model: Model, communicator: Any, method: Method, settings: dict
 
 class Copies:
     def __init__(self, model: Model, hooks: Hooks, copy: Callable[[list[Piece], bool], None] = copy_pieces) -> None:
-        self._model, self._copy, self._slot = model, copy, torch.empty(0, device="cpu")
+        self._model = model
+        self._copy = copy
+        self._slot = torch.empty(0, device="cpu")
         me = weakref.proxy(self)  # Python's collector cannot see the references that the library holds
         self._hook = hooks.of(lambda runs, to_model: me._move(runs, to_model))
         self._library: Any = None
@@ -80,7 +82,8 @@ class Copies:
             if not len(self._slot):
                 self._slot = torch.empty(_SLOT_BYTES, dtype=torch.uint8, device="cpu", pin_memory=model.trained[0].tensor.is_cuda)
             library.move_by_ranges(list(moved), view(self._slot, "slot", writable=True), self._hook)
-        self._library, self._moved = library, moved
+        self._library = library
+        self._moved = moved
 
     def _move(self, runs: list[tuple[str, int, int, int]], to_model: bool) -> None:
         pieces = []

@@ -110,7 +110,8 @@ class _WithAliases(Template):
 
 def with_owner(state: dict[str, Any], owner: str | None, can_load: bool) -> dict[str, Any]:
     """`owner` names the processes that have this content. None: all of them."""
-    common, own = set(state), [f"{key}/{owner}" for key in state] if owner else []
+    common = set(state)
+    own = [f"{key}/{owner}" for key in state] if owner else []
 
     def select(stored: set[str]) -> Iterable[str] | None:
         if own and stored.issuperset(own):

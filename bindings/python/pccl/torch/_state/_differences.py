@@ -26,7 +26,8 @@ def _words(tensor: torch.Tensor) -> torch.Tensor:
 
 def checksums(tensor: torch.Tensor) -> torch.Tensor:
     """One int64 for each block of a contiguous tensor of floating-point numbers, on the tensor's device."""
-    words, weights = _words(tensor), _weights(tensor.device)
+    words = _words(tensor)
+    weights = _weights(tensor.device)
     whole = len(words) - len(words) % _BLOCK_WORDS
     rows = words[:whole].view(-1, _BLOCK_WORDS)
     slabs = [rows[first : first + _SLAB_BLOCKS] for first in range(0, len(rows), _SLAB_BLOCKS)]

@@ -18,7 +18,8 @@ def _place_of(tensor: torch.Tensor) -> tuple[Any, ...]:
 
 class Places:
     def __init__(self, model: Model) -> None:
-        self._model, self._calls_left = model, 0
+        self._model = model
+        self._calls_left = 0
         self._places: list[tuple[Any, str, torch.Tensor, tuple[Any, ...]]] = []
         self._one_per_device: list[torch.Tensor] = []
 
@@ -27,7 +28,8 @@ class Places:
 
     def remember(self) -> None:
         """After a call for which the model was searched and fetched."""
-        mirrors, plain = self._model.trained + self._model.given, (torch.Tensor, torch.nn.Parameter)
+        mirrors = self._model.trained + self._model.given
+        plain = (torch.Tensor, torch.nn.Parameter)
         if self._model.thawing or any(one.staged or one.detached or type(one.tensor) not in plain for one in mirrors):
             return
         self._places = [(one.holder, one.attribute, one.tensor, _place_of(one.tensor)) for one in mirrors]

@@ -53,14 +53,16 @@ class Record:
         self._files: dict[str, dict[str, memoryview]] = {}
         rest = memoryview(reader.unused_data)
         for part, name, size in content.get("files", ()):
-            self._files.setdefault(part, {})[name], rest = rest[:size], rest[size:]
+            self._files.setdefault(part, {})[name] = rest[:size]
+            rest = rest[size:]
         self.parts: dict[str, Any] = content.get("parts", {})
         self.failures: dict[str, str] = content.get("failures", {})
         """The parts that the sender could not save, with the reasons."""
 
     def take_attached(self, part: str) -> Attached | None:
         """Frees all files."""
-        files, self._files = self._files.get(part, {}), {}
+        files = self._files.get(part, {})
+        self._files = {}
         return Attached(self.parts[part], files) if part in self.parts else None
 
 
@@ -88,7 +90,8 @@ class ProgramState:
 
     def add(self, name: str, scope: Scope, save: Callable[[], Any], load: Callable[[Any], object] = lambda _: None) -> None:
         """Parts are loaded in the order in which they were added."""
-        self._saves[scope][name], self.loads[name] = save, load
+        self._saves[scope][name] = save
+        self.loads[name] = load
 
     def parts(self, scope: Scope) -> dict[str, Callable[[], Any]]:
         return self._saves[scope]
@@ -103,7 +106,9 @@ class ProgramState:
 
     def record(self) -> bytes:
         """Empty if a receiver would refuse its size."""
-        parts, failures, files = {}, {}, []
+        parts = {}
+        failures = {}
+        files = []
         for name, save in self.parts(Scope.RUN).items():
             try:
                 value, attached = saved if isinstance(saved := save(), Attached) else (saved, {})

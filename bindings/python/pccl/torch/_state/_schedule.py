@@ -31,7 +31,8 @@ def steps_per_step(scheduler: Any) -> int:
     """How often a wrapper of Accelerate steps its scheduler: a copy of it makes a step. If it makes none, an engine makes one."""
     if unwrapped(scheduler) is scheduler:
         return 1
-    probe, calls = object.__new__(type(scheduler)), _Calls()
+    probe = object.__new__(type(scheduler))
+    calls = _Calls()
     vars(probe).update(vars(scheduler), scheduler=calls, optimizers=[], gradient_state=SimpleNamespace(sync_gradients=True))
     probe.step()
     return max(1, calls.count)
@@ -52,7 +53,8 @@ def steps_by_itself(scheduler: Any) -> bool:
 
 def has_length(scheduler: Any, steps: int) -> bool:
     """Whether its settings show a schedule that ends after this many steps, or that is constant until then."""
-    own, steps = unwrapped(scheduler), steps * steps_per_step(scheduler)
+    own = unwrapped(scheduler)
+    steps = steps * steps_per_step(scheduler)
     if not type(own).__module__.startswith("torch."):
         return False
     if not isinstance(own, torch.optim.lr_scheduler.LambdaLR):
@@ -81,7 +83,8 @@ def other_schedulers(optimizers: list[Any], known: list[Any]) -> list[Any]:
     while derived := {one for kind in kinds for one in kind.__subclasses__()} - kinds:
         kinds |= derived
     layers = {id(layer) for optimizer in optimizers for layer in layers_of(optimizer)}
-    passed, ids = {id(one) for thing in known for one in _with_inner(thing)}, set(map(id, kinds))
+    passed = {id(one) for thing in known for one in _with_inner(thing)}
+    ids = set(map(id, kinds))
     found = all_objects(lambda kind: id(kind) in ids) if layers else []
     return [one for one in found if id(getattr(one, "optimizer", None)) in layers and id(one) not in passed]
 

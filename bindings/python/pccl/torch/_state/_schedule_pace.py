@@ -85,7 +85,8 @@ class _Followed:
 
     def look(self) -> int:
         """Returns the steps that it has made since the last look."""
-        before, self.marks = self.marks, _counters(unwrapped(self.scheduler))
+        before = self.marks
+        self.marks = _counters(unwrapped(self.scheduler))
         counted = self.marks.get("last_epoch", 0) - before.get("last_epoch", 0)
         if "last_epoch" in self.marks and not any("." in name for name in self.marks):
             made = counted // self.unit
@@ -102,10 +103,13 @@ class _Followed:
 
     def note_step(self, span: tuple[int, int], due: set[int], updates: Updates) -> None:
         """The program's last step has moved the run over `span`, and `every` was true for `due` afterwards."""
-        made, self.carried = self.carried + self.look() if self.marks else 1, 0  # one without a counter is taken to step
+        # one without a counter is taken to step
+        made = self.carried + self.look() if self.marks else 1
+        self.carried = 0
         self.count += 0 if self.marks else 1
         if made <= 0:
-            self.rests, self.has_rested = self.rests + 1, True
+            self.rests = self.rests + 1
+            self.has_rested = True
             self.intervals = self.intervals and self.intervals - due
             self.idle_updates += self.idle_updates <= _MOST_RESTS and (self.rests > _MOST_OVERFLOWS or updates.were_made())
             if self._omits_step():
@@ -113,11 +117,13 @@ class _Followed:
             elif self.pace * self.rests >= 1:
                 self.pace = Fraction(0)
             return
-        gap, self.rests = self.rests + 1, 0
+        gap = self.rests + 1
+        self.rests = 0
         self.gaps, self.made = [*self.gaps[-2:], gap], [*self.made[-2:], made]
         self.intervals = due if self.intervals is None else self.intervals & due
         if self.events:
-            least, most = (span[0] - self.first_event[1]) / self.events, (span[1] - self.first_event[0]) / self.events
+            least = (span[0] - self.first_event[1]) / self.events
+            most = (span[1] - self.first_event[0]) / self.events
             self.periods = max(self.periods[0], least), min(self.periods[1], most)
         else:
             self.first_event = span
@@ -136,7 +142,8 @@ class _Followed:
             counts_own_steps = self.gaps == [gap] * 3 and self.periods[0] > self.periods[1]
             self.pace = Fraction(made, gap) if counts_own_steps else Fraction(0)
         self.was_paced |= bool(self.pace)
-        self.has_waited, self.idle_updates = self.idle_updates > _MOST_RESTS, 0
+        self.has_waited = self.idle_updates > _MOST_RESTS
+        self.idle_updates = 0
 
     @functools.cached_property
     def _is_of_steps(self) -> bool:
@@ -144,7 +151,8 @@ class _Followed:
 
     def has_length_of_batches(self, total: int, per_step: int) -> bool:
         """Asked once, because it calls the schedule's function."""
-        is_first, self.was_asked = not self.was_asked, True
+        is_first = not self.was_asked
+        self.was_asked = True
         return is_first and has_length(self.scheduler, total) and not has_length(self.scheduler, total // per_step)
 
     def _omits_step(self) -> bool:
@@ -165,7 +173,9 @@ class _Snapshot:
 class Pacer:
     def __init__(self, optimizers: list[Any], schedulers: list[Any], stated: list[Fraction] | None = None) -> None:
         """`stated` has the paces, if a framework steps the schedulers."""
-        self._optimizers, self._is_stated, self._watches_rates = optimizers, stated is not None, not schedulers and stated is None
+        self._optimizers = optimizers
+        self._is_stated = stated is not None
+        self._watches_rates = not schedulers and stated is None
         self._followed = [
             _Followed(one, _counters(unwrapped(one)), pace=pace)
             for one, pace in zip(schedulers, stated or [Fraction(0)] * len(schedulers), strict=True)
@@ -193,7 +203,8 @@ class Pacer:
     def recount(self, counts: list[int] | None = None) -> None:
         """The schedulers have got another state, whose `counts` can be known."""
         for number, one in enumerate(self._followed):
-            one.marks = marks = _counters(unwrapped(one.scheduler))
+            marks = _counters(unwrapped(one.scheduler))
+            one.marks = marks
             own = marks.get("last_epoch", next((marks[name] for name in marks if "." in name), None))
             if own is not None:
                 one.count = own // one.unit
@@ -216,7 +227,8 @@ class Pacer:
         for one in self._followed:
             one.note_stated_step() if self._is_stated else one.note_step(span, due, self.updates)
         self.updates.forget()
-        stale, self._stale_rate = self._stale_rate, None
+        stale = self._stale_rate
+        self._stale_rate = None
         if stale is not None and stale == self.groups()[0]["lr"]:
             self.warn(
                 "a member has changed its learning rate without a scheduler",
@@ -226,7 +238,8 @@ class Pacer:
     def complete_step(self, batches: int, stated: int, total: int) -> None:
         """Before `note_step`, if the run has divided the step. A schedule of `total` batches gets those of a whole one."""
         for one in [] if self._is_stated else self._followed:
-            made, own = copy.copy(one).look(), one.scheduler
+            made = copy.copy(one).look()
+            own = one.scheduler
             if made == batches and (batches > 1 or one.most or one.has_length_of_batches(total, stated)):
                 one.most = total - stated
                 advance(own, max(0, min(stated - batches, total - one.count - made)))
@@ -283,7 +296,8 @@ class Pacer:
         def steps_of(one: _Followed) -> int:
             if self._is_stated:
                 return math.floor(last * one.pace) - math.floor(first * one.pace)
-            missed, one.missed = one.missed, 0
+            missed = one.missed
+            one.missed = 0
             one.owed += last - first - missed
             steps = math.trunc(one.owed * one.pace)
             one.owed -= math.trunc(steps / one.pace) if steps else 0
@@ -299,7 +313,8 @@ class Pacer:
 
     def align(self, counts: list[int], there: tuple[int, int], here: tuple[int, int]) -> None:
         """Schedulers had `counts` at the epoch and step `there`, of a program whose steps can have another size."""
-        (epoch, step), (own_epoch, own_step) = there, here
+        (epoch, step) = there
+        (own_epoch, own_step) = here
 
         def target(count: int) -> int:
             if step > epoch and count and abs(count - step) <= 1:
@@ -330,14 +345,16 @@ class Pacer:
             if target != one.count:
                 unseen = copy.copy(one).look()
                 advance(one.scheduler, target - one.count)
-                one.marks, one.count = _counters(unwrapped(one.scheduler)), target + unseen
+                one.marks = _counters(unwrapped(one.scheduler))
+                one.count = target + unseen
 
     def _restore(self, targets: list[int]) -> None:
         for snapshot in reversed(self._snapshots):
             if all(count <= target for count, target in zip(snapshot.counts, targets, strict=True)):
                 for one, count, state in zip(self._followed, snapshot.counts, snapshot.states, strict=True):
                     unwrapped(one.scheduler).load_state_dict(state)
-                    one.marks, one.count = _counters(unwrapped(one.scheduler)), count
+                    one.marks = _counters(unwrapped(one.scheduler))
+                    one.count = count
                 for group, entries in zip(self.groups(), snapshot.groups, strict=False):
                     for key, value in entries.items():
                         set_entry(group, key, value)

@@ -63,7 +63,9 @@ def _rate(value: Any) -> float | None:
 
 class Schedules:
     def __init__(self, optimizers: list[Any], schedulers: Callable[[], list[Any]], total_steps: int | None) -> None:
-        self._optimizers, self._wrapped, self._total_steps = optimizers, schedulers, total_steps
+        self._optimizers = optimizers
+        self._wrapped = schedulers
+        self._total_steps = total_steps
         try:
             state = self._state()
         except Exception:  # `save` fails too, and a newcomer reports that
@@ -94,7 +96,8 @@ class Schedules:
         return [_rate(group.get("initial_lr", first.get(number))) for number, group in enumerate(self._groups())]
 
     def save(self) -> dict[str, Any]:
-        state, schedulers = self._state(), self._schedulers()
+        state = self._state()
+        schedulers = self._schedulers()
         progress = _progress(state, self.first["state"])
         counters = [_counter_of(one, items_of(progress).get(str(number))) for number, one in enumerate(schedulers)]
         counts = [[name, int(getattr(one, name, 0)), _count(one, name)] for one, name in zip(schedulers, counters, strict=True)]
@@ -104,7 +107,8 @@ class Schedules:
         """Moves the schedulers to a member's, which are at `step`. False: the caller must repeat their steps."""
         if run["kinds"] != self._kinds() or not run["kinds"]:
             return False
-        schedulers, missing = self._schedulers(), list(unsent(run["state"], "scheduler"))
+        schedulers = self._schedulers()
+        missing = list(unsent(run["state"], "scheduler"))
         pairs = list(zip(self._base_rates(), run["base_rates"], strict=False))
         if (different := [pair for pair in pairs if all(pair) and pair[0] != pair[1]]) and is_of_member:
             _tell(
@@ -154,7 +158,8 @@ class Schedules:
     def load_groups(self, run: dict[str, Any], first: int) -> None:
         """Gives the groups from number `first` on, which the program has added after `load`, the run's rates."""
         if run["kinds"] == self._kinds() and run["kinds"] and first:
-            own, theirs = self._base_rates()[0], run["base_rates"][0]
+            own = self._base_rates()[0]
+            theirs = run["base_rates"][0]
             scales = dict.fromkeys(range(first, len(self._groups())), own / theirs if own and theirs else 1.0)
             self._take_rates(items_of(run["progress"]), scales)
 
@@ -184,7 +189,8 @@ class Schedules:
                     advance(scheduler, 1)
 
     def _repeat(self, wrapped: Any, step: int, counter: str, own_count: int, whole_count: int) -> None:
-        scheduler, per_step = unwrapped(wrapped), steps_per_step(wrapped)
+        scheduler = unwrapped(wrapped)
+        per_step = steps_per_step(wrapped)
         if own_count == step * per_step:  # a schedule can end at this peer's last step
             own_count = min(step, self._total_steps or step) * per_step
         elif own_count != whole_count and whole_count >= _count(scheduler, counter):

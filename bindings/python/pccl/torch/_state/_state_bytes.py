@@ -108,7 +108,8 @@ def group_on_hosts(_world: Any) -> Any:
 @waiting_for(OTHER_PROCESSES)
 def gather(state: dict[str, Any]) -> list[dict[str, Any]]:
     """Gives the first process the `Participant` states of all, and the others an empty list. The bytes move in pieces."""
-    group, is_first = group_on_hosts(dist.group.WORLD), dist.get_rank() == 0
+    group = group_on_hosts(dist.group.WORLD)
+    is_first = dist.get_rank() == 0
     state = state | {"method": _dcp.of_owner(state["method"], None), "by_process": {}}
     places = [("method", "pccl"), *(("final_values", owner) for owner in state.get("final_values", {}))]
     small = state | {key: dict(state[key]) for key, _ in places}

@@ -18,7 +18,8 @@ from .._base._torch_private import call_first_after_step
 from ._optimizer_kinds import chooses_own_rate, shorter_momentum, takes_tensor_rate
 from ._schedule import hooked_layer
 
-_JUMP, _HARMLESS = 2, 1.25
+_JUMP = 2
+_HARMLESS = 1.25
 """A warm-up begins with such jumps, and with at most such a factor."""
 _UNSEEN_STEPS = 50
 """A GradScaler leaves fewer out in a row."""
@@ -47,9 +48,12 @@ class StepRates:
     has no estimate of the gradients' size yet."""
 
     def __init__(self, optimizers: Iterable[Any], steps: int, done: int = 0) -> None:
-        self.steps, self.done = steps, done
-        self._factor = self._exponent = 1.0
-        self._is_idle, self._scales = done >= steps, False
+        self.steps = steps
+        self.done = done
+        self._factor = 1.0
+        self._exponent = 1.0
+        self._is_idle = done >= steps
+        self._scales = False
         """torch.compile reads only these while nothing changes, so it needs no break in its graph."""
         self.has_jumped = False
         """The program's rate has jumped, as at a restart of its schedule. No factor applies until the run's is back at 1."""
@@ -73,7 +77,9 @@ class StepRates:
 
     def follow(self, factor: float, exponent: float) -> None:
         """Sets the values of the next steps."""
-        self._factor, self._exponent, self._scales = factor, exponent, factor != 1 or exponent != 1
+        self._factor = factor
+        self._exponent = exponent
+        self._scales = factor != 1 or exponent != 1
         self.has_jumped &= factor > 1
         self._is_idle = self.done >= self.steps and not self._scales
 
@@ -121,9 +127,11 @@ class StepRates:
     def _replace(self, optimizer: Any, is_compiled: bool) -> None:
         self.restore()  # the last step can have raised an error, and a step can call that of its base class
         for group in optimizer.param_groups:
-            entries, rate = {}, group.get("lr")
+            entries = {}
+            rate = group.get("lr")
             if rate is not None and self.done < self.steps:
-                entries["lr"] = rate = rate * (self.done + 1) / self.steps
+                rate = rate * (self.done + 1) / self.steps
+                entries["lr"] = rate
             if self._scales and id(optimizer) not in self._writers and not chooses_own_rate(optimizer, group):
                 entries = {"lr": rate * self._factor_for(group)} | shorter_momentum(
                     optimizer, group, self._exponent, self.for_sgd
@@ -137,9 +145,11 @@ class StepRates:
         """The run's evidence would come a round too late. A rate on a device is not read, because that would stop each step."""
         self.for_sgd = 1.0
         if getattr(group["lr"], "is_cpu", True):
-            last, self._last_rates[id(group)] = self._last_rates.get(id(group), math.inf), float(group["lr"])
+            last = self._last_rates.get(id(group), math.inf)
+            self._last_rates[id(group)] = float(group["lr"])
             self.has_jumped |= self._factor > _HARMLESS and float(group["lr"]) > _JUMP * last
-            peak = self._peak_rates[id(group)] = max(self._peak_rates.get(id(group), 0.0), rate := float(group["lr"]))
+            peak = max(self._peak_rates.get(id(group), 0.0), rate := float(group["lr"]))
+            self._peak_rates[id(group)] = peak
             self.for_sgd = 2.0 if peak >= 2 * rate else 1.5 if peak >= 1.5 * rate else 1.0  # few values, for torch.compile
         return 1.0 if self.has_jumped else self._factor
 

@@ -28,7 +28,8 @@ def of_program(model: object, optimizers: list[Any]) -> list[torch.Tensor]:
 
 def outside(model: torch.nn.Module, optimizers: list[Any]) -> list[tuple[str, torch.Tensor]]:
     """The parameters of the optimizers that the module does not have. Masters of the module's parameters are not among them."""
-    own, held = {id(one): one for one in model.parameters()}, held_by([one for one in optimizers if masters_of(one) is None])
+    own = {id(one): one for one in model.parameters()}
+    held = held_by([one for one in optimizers if masters_of(one) is None])
     stepped = {id(one) for one in held}
     unheld = Counter(one.numel() for key, one in own.items() if one.requires_grad and key not in stepped)
     others = [one for one in held if id(one) not in own and one.requires_grad]
@@ -62,7 +63,8 @@ def _floats_in(state: dict[Any, Any]) -> list[torch.Tensor]:
 
 def _reset(tensor: torch.Tensor, parameter: Any) -> None:
     """Some optimizers keep a master or an iterate in their state, which must stay near its parameter."""
-    own, is_finite = local_part(parameter).detach().to(tensor) if torch.is_tensor(parameter) else None, tensor.isfinite()
+    own = local_part(parameter).detach().to(tensor) if torch.is_tensor(parameter) else None
+    is_finite = tensor.isfinite()
     if own is not None and own.shape == tensor.shape and (tensor - own)[is_finite].norm() < own[is_finite].norm() / 2:
         tensor.copy_(torch.where(is_finite, tensor, own))
     else:
@@ -117,7 +119,8 @@ class Iterates:
             )
 
     def carry(self) -> None:
-        before, self._before = self._before, []
+        before = self._before
+        self._before = []
         for parameter, old, z in before:
             moved = z + (parameter - old).to(z.dtype)
             z.copy_(torch.where(moved.isfinite(), moved, parameter.to(z.dtype)))

@@ -19,7 +19,10 @@ from ._status import TrainerStatus
 
 PLAIN = 10**9
 """With this inner memory, the outer step is the plain average."""
-_USUAL_MEMORY, _WINDOW, _RISES, _FIRST_PAUSE = 25, 32, 3, 16
+_USUAL_MEMORY = 25
+_WINDOW = 32
+_RISES = 3
+_FIRST_PAUSE = 16
 
 
 def inner_memory(optimizers: list[Any], exponent: float = 1, for_sgd: float = 1) -> int:
@@ -64,7 +67,8 @@ class LossWatch:
         self.losses.append(loss.detach().clone() if torch.is_tensor(loss) else loss)
         if len(self.losses) < _WINDOW:
             return
-        values, self.losses = [float(one) for one in self.losses], []
+        values = [float(one) for one in self.losses]
+        self.losses = []
         if float(rate) > self.rate or peers > self.most_peers:
             self.best = None
         self.rate, self.most_peers = float(rate), max(peers, self.most_peers)
@@ -74,14 +78,16 @@ class LossWatch:
     def _judge(self, mean: float, error: float) -> None:
         self.first = mean if self.first is None else self.first
         if self.plain_windows == 1 and mean > self.risen_to:
-            self.slack, self.pauses = 2 * self.slack, self.pauses - 1
+            self.slack = 2 * self.slack
+            self.pauses = self.pauses - 1
         if self.best is None or mean < self.best[0] or self.plain_windows:  # the data can have become harder
             self.best, self.plain_windows = (mean, error), max(0, self.plain_windows - 1)
         best = self.best[0]
         margin = max(4 * math.hypot(error, self.best[1]), 0.15 * abs(best), 0.02 * (self.first - best))
         self.rises = self.rises + 1 if mean > best + self.slack * margin else 0
         if self.rises == _RISES:
-            self.plain_windows, self.pauses = _FIRST_PAUSE << self.pauses, self.pauses + 1
+            self.plain_windows = _FIRST_PAUSE << self.pauses
+            self.pauses = self.pauses + 1
             self.risen_to = mean
             _tell(
                 f'this peer\'s loss has risen from {best:.3g} to {mean:.3g}. The momentum of "auto" can be the cause, so the run '

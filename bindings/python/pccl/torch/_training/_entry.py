@@ -53,14 +53,17 @@ def _stages_of(model: torch.nn.Module) -> tuple[int, ...]:
     """The numbers of the stages of torch.distributed.pipelining that run modules of this model. No module knows its stage."""
     if (pipelining := sys.modules.get("torch.distributed.pipelining")) is None:
         return ()
-    own, base = set(model.modules()), pipelining.PipelineStage.__mro__[1]
+    own = set(model.modules())
+    base = pipelining.PipelineStage.__mro__[1]
     stages = [one for one in all_objects(lambda kind: type.__subclasscheck__(base, kind)) if hasattr(one, "stage_index")]
     return tuple(sorted({one.stage_index for one in stages if not own.isdisjoint(one.submod.modules())}))
 
 
 def _island_of(model: torch.nn.Module, arguments: dict[str, Any]) -> Island:
     """Processes with plain tensors are replicas only if nothing tells them apart, and must then prove it by their steps."""
-    mesh, stages, doubt = _mesh_of(model), _stages_of(model), ""
+    mesh = _mesh_of(model)
+    stages = _stages_of(model)
+    doubt = ""
     if isinstance(mesh, SimpleNamespace):
         wrappers = [one for one in model.modules() if isinstance(one, torch.nn.parallel.DistributedDataParallel)]
         group = tuple(dist.get_process_group_ranks(wrappers[0].process_group)) if wrappers else ()
@@ -73,7 +76,8 @@ def _island_of(model: torch.nn.Module, arguments: dict[str, Any]) -> Island:
         if is_grid and len(columns[0]) > 1 and not wrappers:
             doubt = "names" if all(samples[rank] == samples[column[0]] for column in columns for rank in column) else "values"
     island = Island(arguments.pop("address"), mesh=mesh, **arguments)
-    island._stage, island._doubt = stages, doubt
+    island._stage = stages
+    island._doubt = doubt
     return island
 
 

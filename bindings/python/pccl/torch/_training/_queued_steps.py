@@ -12,7 +12,8 @@ from .._model import Model, _await_devices
 
 class QueuedSteps:
     def __init__(self, model: Model) -> None:
-        self._model, self.was_refused = model, False
+        self._model = model
+        self.was_refused = False
 
     def are_possible(self) -> bool:
         return self._model.trained[0].memory.is_cuda
@@ -20,7 +21,8 @@ class QueuedSteps:
     @contextlib.contextmanager
     def around_call(self, library: _pccl.Trainer) -> Iterator[None]:
         """Waits for the GPUs instead if the tensors are on several, the outer state is on one, or the GPU is slow."""
-        model, self._model.is_queued = self._model, False
+        model = self._model
+        self._model.is_queued = False
         on_gpus = list({one.memory.device: one.memory for one in model.trained + model.given if one.memory.is_cuda}.values())
         try:
             self.was_refused = len(on_gpus) != 1 or not library.queue_on(_current_stream(on_gpus[0]))

@@ -58,10 +58,12 @@ class _Replica(Role):
             return
         own = (self.context.masters.watch.sample() - self._sample).nan_to_num(0.0, 0.0, 0.0)
         bounds = torch.stack([own, -own])
-        least, most = island._least_of_replicas(bounds)[0], -bounds[1]
+        least = island._least_of_replicas(bounds)[0]
+        most = -bounds[1]
         if not bounds.any():
             return
-        doubt, island._doubt = island._doubt, ""
+        doubt = island._doubt
+        island._doubt = ""
         if (most - least).norm() > 0.25 * max(most.norm(), least.norm()):
             words = (
                 "the processes of torch.distributed are not replicas of one model: they make different steps, and only those of "
@@ -91,13 +93,15 @@ class _Replica(Role):
         ranges = self._tensors.written
         if ranges is None:
             ranges = [(name, 0, one.numel()) for name, one in values.items()]
-        batch, size = [], 0
+        batch = []
+        size = 0
         for name, first, count in ranges:
             for box in boxes_of_range(values[name].shape, first, count):
                 batch.append(box.of(values[name]))
                 if (size := size + batch[-1].nbytes) > _BATCH_BYTES:
                     self._share_views(batch)
-                    batch, size = [], 0
+                    batch = []
+                    size = 0
         self._share_views(batch)
 
     def _share_views(self, views: list[torch.Tensor]) -> None:
@@ -110,7 +114,8 @@ class _Replica(Role):
 
     def introduction(self) -> tuple[Record, int]:
         """The first process's stream counts for all."""
-        island, (record, stream) = self._island, self._library.introduction()
+        island = self._island
+        (record, stream) = self._library.introduction()
         chosen = torch.tensor([stream if (island.replica, island.part) == (0, 0) else 0], device="cpu")
         island._settle(dist.all_reduce(chosen, group=island._all, async_op=True))
         return Record(self._of_first_replica(record)), int(chosen)
@@ -141,7 +146,8 @@ class FirstReplica(_Replica):
             raise
 
     def _call(self, call: Call, access: Access) -> TrainerStatus:
-        status, rests = super()._call(call, access), access is Access.NONE
+        status = super()._call(call, access)
+        rests = access is Access.NONE
         if status.left or (status.run_finished and not status.world_size):  # no wait may take this end for a removal
             self._island._joined = False
         if self._island.replicas > 1:
@@ -259,7 +265,8 @@ class FollowingReplica(_Replica):
     def step(self, limit: float | None, ends_round: bool) -> TrainerStatus:
         self.model.reshard()
         self._check_replicas()
-        outcome, status = self._follow(), self._status
+        outcome = self._follow()
+        status = self._status
         if status.left or ((status.outer_step or status.state_received) and not self._keeps_own_steps):
             self._remember_parameters()
         if outcome == _Outcome.CHANGED:

@@ -129,7 +129,8 @@ class Role:
     @contextlib.contextmanager
     def _rearranged(self, names: list[str]) -> Iterator[None]:
         """Before the first join: replaces the library's trainer by one for these tensors, unless the block raises."""
-        library, before = self._library, set(self.model.names())
+        library = self._library
+        before = set(self.model.names())
         self._tensors.forget_requests()
         try:
             self.model.arrange(names)
@@ -210,7 +211,8 @@ class Role:
 
     def _enter(self, limit: float | None) -> tuple[Any, ...]:
         # Python's collector cannot see the references that the library's trainer holds.
-        model, program = weakref.proxy(self.model), weakref.proxy(self.program)
+        model = weakref.proxy(self.model)
+        program = weakref.proxy(self.program)
         record = self._hooks.of(lambda: program.record()) if program.parts(Scope.RUN) else None
         has_further = self._hooks.of(self.program.directory.is_ahead) if self.program.directory else None
         self._library.set_program(self._hooks.of(lambda: model.update_frozen()), record, program.stream, has_further)
@@ -425,7 +427,8 @@ class Role:
             raise PCCLError(
                 Result.INVALID_USAGE, "pcclTrainerLoad", "the trainer has joined already. Load checkpoints before join"
             )
-        model, is_new = self.model, self.phase is Phase.MADE and not self._library.closed
+        model = self.model
+        is_new = self.phase is Phase.MADE and not self._library.closed
         model.reshard()
         self.fetch()
         names = [name.decode(errors="replace") for name in _pccl.names_in_checkpoint(file)] if is_new else []

@@ -22,7 +22,8 @@ from ._queued_steps import QueuedSteps
 from ._record import Phase
 from ._status import TrainerStatus
 
-_WATCHED_STEPS, _WATCHED_CHANGES = 1024, 8
+_WATCHED_STEPS = 1024
+_WATCHED_CHANGES = 8
 """With `Traits.measures_cost`, only the first changes in each run of this many steps are checked.
 A check waits for a GPU, so there the time between checks doubles."""
 
@@ -148,7 +149,8 @@ class Tensors:
             if mirror.name in copied and mirror.name not in model.restored:
                 out[mirror.name] = copied[mirror.name].to("cpu", torch.float32, copy=True).contiguous()
             elif mirror.name in numbers and mirror.name not in model.restored:
-                out[mirror.name] = tensor = torch.empty(mirror.memory.shape, dtype=torch.float32, device="cpu")
+                tensor = torch.empty(mirror.memory.shape, dtype=torch.float32, device="cpu")
+                out[mirror.name] = tensor
                 self.library().outer_parameters(numbers[mirror.name], view(tensor, mirror.name, writable=True))
             elif mirror.name in numbers or mirror.name in model.expected or mirror.name in model.thawing:
                 out[mirror.name] = local_part(mirror.tensor).to("cpu", torch.float32, copy=True).contiguous()
@@ -193,7 +195,8 @@ class Steps:
         """Tells the planner the time of the copies and checks around the library's call."""
         library = self._tensors.library()
         self._context.masters.watch.forget()
-        self._model.is_queued = queues = due and not self._tensors.is_recut and self._queued.are_possible()
+        queues = due and not self._tensors.is_recut and self._queued.are_possible()
+        self._model.is_queued = queues
         waits = due and (not queues or self._queued.was_refused)
         if waits and not (first := local_part(self._model.trained[0].tensor)).is_cpu and first.numel():
             first[(0,) * first.ndim].cpu()  # the device's own step is no cost of the trainer
@@ -233,7 +236,8 @@ class Steps:
         return before
 
     def _watched_step(self, call: Call, due: bool) -> TrainerStatus:
-        watch, trained = self._context.masters.watch, len(self._model.trained)
+        watch = self._context.masters.watch
+        trained = len(self._model.trained)
         before = self._look_at_model(due, samples=watch.is_armed or due)
         status = self._call(call, Access.COPIES if due else Access.NONE)
         if not due:
