@@ -54,10 +54,12 @@ class Callback:
 
     def _join_run(self, step: int, batches_per_step: int, write: Callable[[str], str]) -> Saves:
         assert self.participant is not None
-        self._join_stage, (loop, parts) = "joining", loop_of(self.participant, self._framework)
+        loop, parts = loop_of(self.participant, self._framework)
+        self._join_stage = "joining"
         facts = loop, parts.method._role, Tally(parts) if self._is_launched else None
         has_own_data = bool(self.settings.get("different_data"))
-        loop.use_checkpointer(saves := ClockSaves(*facts, self._autosave_folder, write, has_own_data) if self._autosave_folder else Saves(*facts))
+        saves = ClockSaves(*facts, self._autosave_folder, write, has_own_data) if self._autosave_folder else Saves(*facts)
+        loop.use_checkpointer(saves)
         self.participant.join(step, batches_per_step=batches_per_step)
         self._saves = saves
         return saves

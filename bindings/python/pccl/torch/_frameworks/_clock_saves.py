@@ -28,7 +28,13 @@ class ClockSaves(Saves):
     driver = Driver.DIRECTORY
 
     def __init__(
-        self, loop: Loop, role: Role, tally: Tally | None, autosave_folder: AutosaveFolder, write: Callable[[str], str], has_own_data: bool
+        self,
+        loop: Loop,
+        role: Role,
+        tally: Tally | None,
+        autosave_folder: AutosaveFolder,
+        write: Callable[[str], str],
+        has_own_data: bool,
     ) -> None:
         super().__init__(loop, role, tally)
         self._experiment = autosave_folder.experiment_hash(has_own_data)

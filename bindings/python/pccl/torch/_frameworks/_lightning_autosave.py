@@ -125,7 +125,9 @@ def open_autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
     numbers = [(key, one) for key, one in module.hparams.items() if isinstance(one, int | float) and "seed" not in str(key)]
     settings = digest(name, type(module).__name__, sorted(numbers), shapes_of(module), trainer.max_epochs, trainer.max_steps)
     configurations = [one for one in trainer.callbacks if hasattr(one, "config_filename")]
-    autosave_folder = AutosaveFolder(root, settings, "" if configurations or root == os.getcwd() else "own", _facts_of(trainer), name=name)
+    autosave_folder = AutosaveFolder(
+        root, settings, "" if configurations or root == os.getcwd() else "own", _facts_of(trainer), name=name
+    )
     for one in configurations:  # LightningCLI would refuse each restart with a fixed directory
         one.overwrite = True
     return autosave_folder
@@ -145,7 +147,12 @@ def _load(load: Callable[..., None], path: str, forbids_code: bool) -> None:
 
 
 def restore(
-    trainer: Any, autosave_folder: AutosaveFolder, load: Callable[..., None], arguments: tuple[Any, ...], named: dict[str, Any], previewed: Facts
+    trainer: Any,
+    autosave_folder: AutosaveFolder,
+    load: Callable[..., None],
+    arguments: tuple[Any, ...],
+    named: dict[str, Any],
+    previewed: Facts,
 ) -> None:
     """`load` is Lightning's own function, with the `arguments` and the `named` ones of its call."""
     autosave_folder.choose(previewed)

@@ -73,7 +73,8 @@ class Best:
             return
         for key, (waited, score) in offered.value.get("stoppers", {}).items():
             if stopper := self._stoppers.get(key):
-                stopper.wait_count, stopper.best_score = waited, torch.tensor(score)
+                stopper.best_score = torch.tensor(score)
+                stopper.wait_count = waited
         for key, score in offered.value.get("scores", {}).items():
             if key in self._savers and self._is_better(key, score):
                 self.lacking[key] = score
@@ -90,8 +91,11 @@ class Best:
         scores = saver.best_k_models | {path: torch.tensor(score, device=trainer.strategy.root_device)}
         kept = sorted(scores, key=lambda one: float(scores[one]), reverse=saver.mode == "max")
         kept = kept[: saver.save_top_k] if saver.save_top_k > 0 else kept
-        saver.best_k_models, saver.kth_best_model_path = {one: scores[one] for one in kept}, kept[-1]
-        saver.best_model_path, saver.best_model_score, saver.kth_value = path, scores[path], scores[kept[-1]]
+        saver.best_k_models = {one: scores[one] for one in kept}
+        saver.kth_best_model_path = kept[-1]
+        saver.best_model_path = path
+        saver.best_model_score = scores[path]
+        saver.kth_value = scores[kept[-1]]
 
     def warn_of_lack(self) -> None:
         """At the end."""

@@ -138,7 +138,8 @@ def _at_run_step(epochs: Epochs, progress: Progress, join: Join) -> tuple[int, i
         epoch, batch = progress.next_batch
         scheduled_epoch = epoch  # the schedulers step before a checkpoint at the last batch
     else:
-        (epoch, batch), (scheduled_epoch, _) = epochs.after(join.run_step), epochs.after(join.scheduled_at)
+        epoch, batch = epochs.after(join.run_step)
+        scheduled_epoch, _ = epochs.after(join.scheduled_at)
     total = join.run_step * epochs.accumulation(epoch) if is_endless else epoch * int(epochs.batches) + batch
     return epoch, batch, Move(scheduled_epoch, total)
 

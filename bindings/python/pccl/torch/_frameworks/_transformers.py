@@ -291,7 +291,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             yield
             return
         with neighbours.turn():
-            limit, needed = args.save_total_limit, neighbours.needed()
+            limit = args.save_total_limit
+            needed = neighbours.needed()
             with replaced(args, "save_total_limit", None if needed else limit):
                 yield
             neighbours.claim(own := [os.path.basename(one) for one in (folder, state.best_model_checkpoint) if one])

@@ -44,7 +44,7 @@ _OF_FILES = (
 """Entries of a model's configuration that change when it is trained, saved or loaded."""
 _trained: weakref.WeakSet[Any] = weakref.WeakSet()
 _shown: dict[str, dict[str, str]] = {}
-"""By directory: the results of `last_checkpoint`, with their origins. Only the autosave_folder decides whether one of them fits."""
+"""By directory: the results of `last_checkpoint`, with their origins. Only `AutosaveFolder` decides whether one of them fits."""
 
 
 def last_checkpoint(root: str) -> str | None:
@@ -100,7 +100,9 @@ def _autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
     fields = dataclasses.fields(importlib.import_module("transformers").TrainingArguments)
     others = frozenset(field.name for field in fields).difference(ARGUMENTS)
     of_settings = digest(name, settings, model, length_of(rows.dataset))
-    return AutosaveFolder(trainer.args.output_dir, of_settings, known, facts, origin, name, others, is_unseeded=first_seed() is None)
+    return AutosaveFolder(
+        trainer.args.output_dir, of_settings, known, facts, origin, name, others, is_unseeded=first_seed() is None
+    )
 
 
 def _facts_of(trainer: Any, origin: str) -> Facts:

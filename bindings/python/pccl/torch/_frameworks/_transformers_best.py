@@ -109,7 +109,8 @@ class Best:
 
     def _take_weights(self, offered: Attached) -> bool:
         """Only the first process of a machine has to see its `output_dir`, so the others must not depend on it."""
-        (value, files), root = offered, pathlib.Path(self._args.output_dir)
+        root = pathlib.Path(self._args.output_dir)
+        value, files = offered
         folder = root / (f"_best-of-run-{int(value['step'])}" if files else f"checkpoint-{int(value['step'])}")
         if not self._can_load or not (files or (self._args.world_size == 1 and _has_metric(folder, value["metric"]))):
             return False

@@ -149,7 +149,8 @@ class Feed(Follower):
             raise _Restart
         self._whole = whole
         self._trained = 0
-        self._size = args.gradient_accumulation_steps = len(self._waiting)
+        self._size = len(self._waiting)
+        args.gradient_accumulation_steps = self._size
 
     def _restore_accumulation(self) -> None:
         if self._whole and self._trainer.args.gradient_accumulation_steps == self._size:

@@ -43,7 +43,8 @@ class Follower:
     def begin(self, args: Any, state: Any, evaluated_at: int | None) -> bool:
         """After the join. `evaluated_at` is the step of the members' last evaluation if this peer has their best model.
         Returns whether it has missed an evaluation."""
-        self._steps_in_epoch, self._skips = state.global_step % max(1, self._epoch_steps), Skips(self._peer.steps)
+        self._steps_in_epoch = state.global_step % max(1, self._epoch_steps)
+        self._skips = Skips(self._peer.steps)
         has_missed = self._has_evaluation_since(args, state, state.global_step if evaluated_at is None else evaluated_at)
         self._peer.run_ahead((self._peer.steps - state.global_step) * args.gradient_accumulation_steps)
         self._take_step(state)
