@@ -25,7 +25,8 @@ class Job(threading.Thread):
         self._value: Any = None
         self._ended = threading.Event()  # an interrupted `join` can mark a running thread as ended
         self.error: Exception | None = None
-        self.began_at = self.active_at = time.monotonic()
+        self.began_at = time.monotonic()
+        self.active_at = self.began_at
         self.start()
 
     def run(self) -> None:

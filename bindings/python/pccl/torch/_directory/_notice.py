@@ -58,7 +58,8 @@ class Notice:
             while not self._stops.wait(_LOOK_EVERY_S):
                 by, end = self._read()
                 if end < known_end:
-                    known_end, latest = end, end - self._reserve_s(max(0.0, end - time.time()))
+                    known_end = end
+                    latest = end - self._reserve_s(max(0.0, end - time.time()))
                 if latest + _LOOK_EVERY_S < by < math.inf:
                     self._bring_forward(latest, known_end)
                 if time.time() > min(by, latest) + _TO_LEAVE_S:

@@ -211,7 +211,8 @@ class Loading:
 
     def _placed(self, name: str, is_on_device: bool) -> torch.Tensor:
         """A copy that its object can keep."""
-        (values, shape, dtype), pattern = self._stored[name], self._patterns.get(name)
+        values, shape, dtype = self._stored[name]
+        pattern = self._patterns.get(name)
         made = empty_as(pattern, shape, dtype, pattern.device if is_on_device and pattern is not None else "cpu")
         local_part(made).copy_(values)
         return made

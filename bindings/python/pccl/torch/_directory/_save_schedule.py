@@ -115,7 +115,8 @@ class SaveSchedule:
 
     def _plan(self, now: float, writing_s: float, least_s: float) -> None:
         wanted_s = max(self._interval(now - self._began_at, self.blocked_s, writing_s), least_s, self.pace.shortest_s)
-        self.state, self.pause_s = State.WAITING, min(wanted_s, self.pace.longest_s)
+        self.state = State.WAITING
+        self.pause_s = min(wanted_s, self.pace.longest_s)
         self.due_at = now + self.pause_s
 
     def step(self, now: float, event: Event) -> Effect:

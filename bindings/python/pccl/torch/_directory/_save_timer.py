@@ -56,7 +56,8 @@ class SaveTimer:
 
     def begin(self) -> None:
         """The peer has joined."""
-        self.schedule, self._voted_at = SaveSchedule(time.monotonic(), self._interval), time.monotonic()
+        self.schedule = SaveSchedule(time.monotonic(), self._interval)
+        self._voted_at = time.monotonic()
 
     @property
     def can_get_notice(self) -> bool:

@@ -128,7 +128,8 @@ class Saver:
 
     def begin(self, status: TrainerStatus, total_steps: int | None, loaded: Checkpoint | None) -> None:
         """The peer has joined."""
-        self._step = self._model_step = status.inner_steps
+        self._step = status.inner_steps
+        self._model_step = self._step
         self._outer_steps = status.outer_steps
         self._length = total_steps or 0
         if loaded and loaded.position.count == self._step:
@@ -136,7 +137,8 @@ class Saver:
             self._local_rollbacks = loaded.rollbacks
             self._model_step = loaded.position.model if status.world_size <= 1 else self._step
         self._saved_model_step = loaded.position.model if loaded else -1
-        self._founding, self._writer.resumed = self._role.run.founding, loaded.head.get("founding", 0) if loaded else 0
+        self._founding = self._role.run.founding
+        self._writer.resumed = loaded.head.get("founding", 0) if loaded else 0
         self.timer.begin()
         self._budget.take(0 if self._staging.is_in_file else self._staging.size)
         self.show()
@@ -333,14 +335,17 @@ class Saver:
 
     def _take(self, stage: Stage, is_end: bool = False, is_last: bool = False) -> Taken | None:
         """Copies the state. The program waits for the save of an orderly end, so that reads the program's own tensors."""
-        self._taken, role, staging = (self._step, self.steps_made), self._role, self._free_staging()
+        role = self._role
+        staging = self._free_staging()
+        self._taken = (self._step, self.steps_made)
         self._token += 2  # the odd one is for the model alone
         try:
             # The library comes first: during a long copy, it can begin a round without the program.
             record = role.run.record
             (mirrors, outer) = self._departure or ([], None)
             if outer is None or "whole" not in outer.opaque:
-                mirrors, outer = role.model.trained, State("own".__ne__, staging.room)  # the module has that part
+                mirrors = role.model.trained
+                outer = State("own".__ne__, staging.room)  # the module has that part
                 if self.team.is_first_replica:
                     role.snapshot(outer.room, outer.wants)
             with torch.no_grad():
@@ -370,7 +375,9 @@ class Saver:
         return Taken(self._step, self._token, snapshot, is_end)
 
     def _start(self, taken: Taken, with_model_only: bool = False) -> Job:
-        self._model_only_share = model_only(taken.snapshot).size / max(1, taken.snapshot.size) if self.timer.can_get_notice else 1.0
+        self._model_only_share = (
+            model_only(taken.snapshot).size / max(1, taken.snapshot.size) if self.timer.can_get_notice else 1.0
+        )
         self._job = (job := Job(functools.partial(self._write, taken, with_model_only)))
         self._writing = taken
         return job
@@ -512,7 +519,8 @@ class Saver:
 
         def attempt() -> Exception | None:
             assert taken is not None
-            self._await(job := begun.pop() if begun else self._start(taken, self.team.size == 1 and self._needs_model_only(taken)))
+            job = begun.pop() if begun else self._start(taken, self.team.size == 1 and self._needs_model_only(taken))
+            self._await(job)
             return job.error
 
         if taken is not None:
@@ -521,7 +529,11 @@ class Saver:
             self._report(self._writing.step, self._job.error)
         if self.team.rank == 0 and not self._writer.written and not self._saved_lineage:
             Job(self._release).wait(5.0)
-        self._job, self._writing, self._staging, self._departure, self._held = None, None, Staging(), None, None
+        self._job = None
+        self._writing = None
+        self._staging = Staging()
+        self._departure = None
+        self._held = None
         self._budget.close()
 
     def _release(self) -> None:

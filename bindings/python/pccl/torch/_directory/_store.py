@@ -53,7 +53,9 @@ class Store:
     def at(self, root: str) -> Store:
         """Another folder of the same file system."""
         other = copy.copy(self)
-        other._root, other.written, other.damaged = root, 0, set()
+        other._root = root
+        other.written = 0
+        other.damaged = set()
         other.url = self.url + root.removeprefix(self._root) if self.is_remote else root
         return other
 

@@ -81,7 +81,8 @@ class Writer:
             with contextlib.suppress(OSError, Damaged):
                 if catalogue.open(self._failed) is None:
                     catalogue.remove(self._failed)
-        self._failed, began = folder, time.monotonic()
+        self._failed = folder
+        began = time.monotonic()
         try:
             _check_finite(snapshot)
             self._disk_space.write("claim", lambda: catalogue.claim.check(self._store, snapshot.manifest["rollbacks"]))
@@ -133,7 +134,8 @@ class Writer:
 
     def _write_own(self, folder: str, snapshot: Snapshot) -> None:
         entries = self._write_frozen(folder, snapshot) if snapshot.frozen else {}
-        (file, own), name = _file_of(snapshot.tensors, keeps_checksums=True), stem(folder, self._rank, self._processes)
+        file, own = _file_of(snapshot.tensors, keeps_checksums=True)
+        name = stem(folder, self._rank, self._processes)
         self._store.write(f"{name}.safetensors", file.content, file.size, folder)
         entries |= {tensor: entry | {"crc32": file.checksums[tensor]} for tensor, entry in own.items()}
         entries |= {alias: entries[first] for alias, first in snapshot.aliases.items()}

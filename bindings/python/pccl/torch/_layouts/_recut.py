@@ -149,7 +149,8 @@ class Recut:
         status[_EVENTS] = functools.reduce(operator.or_, (one["status"][_EVENTS] for one in of_parts))
         for place in (_SENT, _RECEIVED):
             status[place] = sum(one["status"][place] for one in of_parts)
-        first["status"], first["has_departure"] = tuple(status), all(one["has_departure"] for one in of_parts)
+        first["status"] = tuple(status)
+        first["has_departure"] = all(one["has_departure"] for one in of_parts)
         if any(one["thawed"] for one in of_parts):
             first["thawed"] = list({name for part in self._parts for name in part.model.names()})
         return first
