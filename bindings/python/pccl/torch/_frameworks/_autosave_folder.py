@@ -1,4 +1,7 @@
-"""The checkpoints of `autosave=True`. Each training has a `Catalogue` in ROOT/_pccl. All processes make each call."""
+"""Chooses, loads and writes the checkpoints of `autosave=True`.
+
+A training is one call of a framework's `train` or `fit`, and has its own `Catalogue` of checkpoints in ROOT/_pccl. All processes
+of a machine must make each call of an `AutosaveFolder`."""
 
 from __future__ import annotations
 
@@ -55,42 +58,56 @@ _OBSTACLES = {
 
 
 class Stages:
-    """The trainings of this process."""
+    """Records the trainings (stages) that this process has run so far, such as a pretraining and then a fine-tuning."""
 
     def __init__(self) -> None:
         self.folders: list[str] = []
+        """The resolved path of each training's autosave folder, in the order in which the trainings began."""
         self.counts: collections.Counter[tuple[str, str]] = collections.Counter()
-        """The finished ones, by root and settings. The folds of a cross-validation can differ in nothing else."""
+        """The number of finished trainings for each root directory and hash of settings.
+
+        This count can be the only difference between the folds of a cross-validation."""
         self.settings: set[str] = set()
-        """The hashes of the finished ones' settings, as at their first start."""
+        """The hashes of the settings of the finished trainings, each as it was when its run first started."""
         self.hashes: dict[str, str] = {}
-        """Of the runs of the finished ones. A later stage continues their model."""
+        """Maps each finished training's hash of settings to a hash of its run's id.
+
+        A later training continues from the model of those runs, so its autosaves record them."""
         self.locks: dict[str, Lock] = {}
-        """By folder. They show other programs that its owner lives."""
+        """This process's file lock for each autosave folder. A held lock shows other programs that the folder is in use."""
 
 
 stages = Stages()
 
 
 def refuse(cause: str) -> NoReturn:
+    """Raises an error because the training cannot begin, and gives `pccl-run` the cause."""
     _launcher.write("refused", text := f"this training cannot begin: {cause}")
     raise FileExistsError(text)
 
 
 def stage_of(path: str) -> int:
-    """The number of this process's training that has this local path, counted from 1. It is 0 for any other path."""
+    """Returns the number, counted from 1, of this process's training whose autosave folder contains the local `path`.
+
+    Returns 0 if there is no such training."""
     real = pathlib.Path(path).resolve()
     return max((number for number, folder in enumerate(stages.folders, 1) if real.is_relative_to(folder)), default=0)
 
 
 def found_for_command(root: str) -> Found | None:
-    """In a local directory, before the settings and the data are known. This process's own goes first."""
+    """Returns an autosave in the local directory `root` that was written by the same command line, or None.
+
+    This works before the training's settings and data are known. It prefers this process's own trainings, and then the most
+    progress."""
     top = open_store(f"{root}/{TOP}")
     own = _start.describe(os.path.dirname(top.root), {})
     is_one_of_several = int(os.environ.get("WORLD_SIZE", 1)) > 1
 
     def fits(one: Found) -> bool:
-        """A launcher can give each process its own arguments, and all must find the same."""
+        """Returns whether an autosave belongs to this program's command.
+
+        A launcher can give each process other arguments, and all processes must find the same autosave. So with several
+        processes, an equal command under `pccl-run` is enough."""
         stored = one.autosave.training
         program = own.facts[PROGRAM]
         if is_one_of_several and program[LAUNCHED] == stored.facts.get(PROGRAM, {}).get(LAUNCHED) != "":
@@ -104,7 +121,9 @@ def found_for_command(root: str) -> Found | None:
 
 
 class AutosaveFolder:
-    """Call `choose` before the framework loads a checkpoint."""
+    """The folder with the autosaves of one training: it picks the checkpoint to resume from, and adds new ones.
+
+    Call `choose` before the framework loads a checkpoint."""
 
     def __init__(
         self,
@@ -117,14 +136,17 @@ class AutosaveFolder:
         other_arguments: frozenset[str] = frozenset(),
         is_unseeded: bool = False,
     ) -> None:
-        """`settings` and `data` are hashes for `Identity`. `origin` is the name of the model with which the training began."""
+        """Searches for the existing autosaves of the directory `root`.
+
+        `settings` and `data` are the hashes that go into the folder's name (see `Identity`). `origin` is the name of the model
+        with which the training began."""
         self._top = open_store(f"{root}/{TOP}")
         self.team = Processes(_entry.processes())
         self._origin = origin
         self._other_arguments = other_arguments
         self._key = self._top.root, settings
         self._settings = settings
-        """That hash as at the first start of the run."""
+        """The hash of the training's settings when its run first started. A resumed run takes it from the autosave."""
 
         def describe() -> tuple[Identity, Training]:
             count = stages.counts[self._key]
@@ -137,16 +159,20 @@ class AutosaveFolder:
         self._identity, self._training = self.team.first(describe)
         self._found: list[Found] = self.team.first(lambda: Job(self._find).result())
         self._chosen: Found | None = None
+        """The autosave that this training resumes from, or None if it starts anew."""
         self._last_path: str | None = None
-        """The checkpoint that this training has loaded or saved last."""
+        """The path of the checkpoint that this training has loaded or saved last."""
         self._last_bytes = 0
         self._reading = contextlib.ExitStack()
+        """Holds the mark that protects the chosen checkpoint from removal until the framework has loaded it."""
         self._earlier: list[str] = []
         self.catalogue: Catalogue[Entry]
         self._disk_space: DiskSpace
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """A callback can be pickled after its training. The next one opens a new autosave_folder."""
+        """Pickles this object as None, so that a callback can be pickled after its training.
+
+        The next training opens a new `AutosaveFolder`."""
         return type(None), ()
 
     # ---- The choice
@@ -156,7 +182,7 @@ class AutosaveFolder:
         return _search.found_in(self._top, runs, self._training, self._identity, set(stages.locks))
 
     def _verdicts(self, previewed: Facts) -> list[tuple[Found, Verdict]]:
-        """The furthest comes first."""
+        """Returns each found autosave with the decision whether this program can load it, the most advanced one first."""
         facts = previewed | self._training.facts | {HASH: self._identity._asdict()}
         is_hidden = any(text.strip('"') in (NO_SAMPLES, "") for text in facts.get(DATA, {}).values())
         training = dataclasses.replace(self._training, facts=facts)
@@ -165,21 +191,29 @@ class AutosaveFolder:
         return [(one, match(one.autosave, program)) for one in ordered]
 
     def _fitting(self) -> list[Found]:
-        """Those that have facts, and fit as far as the program's are known."""
+        """Returns the autosaves that store a description of their training which matches all that is known of this one so far."""
         return [one for one, verdict in self._verdicts({}) if not verdict.obstacle and one.entry.head["facts"]]
 
     @property
     def needs_all_facts(self) -> bool:
-        """A finished run fits so far, so `learn` must precede `choose`."""
+        """Whether the autosave of a finished run matches so far.
+
+        Such an autosave must match in every detail, so the caller must pass the remaining facts to `learn` before it calls
+        `choose`."""
         return any(one.autosave.is_final for one in self._fitting())
 
     @property
     def has_candidate(self) -> bool:
-        """The data and the optimizer can still show that it belongs to another experiment."""
+        """Whether some autosave matches this training so far.
+
+        The data and the optimizer can still show that it belongs to another experiment."""
         return bool(self._fitting())
 
     def learn(self, facts: Facts) -> None:
-        """Those that a framework knows only later. It replaces an optimizer's settings by those of the checkpoint."""
+        """Adds facts that the framework knows only later, such as those of the data or the optimizer.
+
+        Logs how they differ from the chosen checkpoint's, since the framework replaces an optimizer's settings by the saved
+        ones."""
         facts = {group: one for group, one in self.team.first(lambda: facts).items() if group not in self._training.facts}
         self._training.facts.update(facts)
         if self._chosen and (found := changes(self._chosen.autosave.training.facts, facts)) and self.team.rank == 0:
@@ -187,7 +221,9 @@ class AutosaveFolder:
             _tell(f"since this training's checkpoint was saved, {listed(found)}{kept}")
 
     def choose(self, previewed: Facts | None = None) -> None:
-        """`previewed` are facts from a trial, which `learn` will get again."""
+        """Picks the most advanced autosave that this program can load, or else names a new folder for the training.
+
+        `previewed` has facts from a trial creation of the loaders and optimizers; `learn` will get the real ones later."""
         previewed = self.team.first(lambda: previewed or {})
         verdicts = self._verdicts(previewed)
         self._chosen, verdict = next((one for one in verdicts if not one[1].obstacle), (None, Verdict(None, [])))
@@ -209,7 +245,9 @@ class AutosaveFolder:
             _runner.note_run_is_over()
 
     def _new_folder(self) -> str:
-        """The machines of one experiment find the same name. The folder of a run that is left aside stays as it is."""
+        """Returns the path of a new autosave folder, whose name is the same on all machines of one experiment.
+
+        It avoids the folders of existing runs, so a run that is not resumed stays untouched."""
         name = digest(experiment_of(self._training, self._other_arguments))
         start = f"{self._top.root}/{self._identity}-{self._training.recipe}"
         while any(one.run == f"{start}-{name}" for one in self._found):
@@ -217,6 +255,7 @@ class AutosaveFolder:
         return f"{start}-{name}"
 
     def _explain(self, aside: Found, verdict: Verdict) -> None:
+        """Logs why the program does not load the autosave `aside`, and how to resume it if its run is unfinished."""
         assert verdict.obstacle is not None
         url = self._top.at(aside.run).url
         why = _OBSTACLES.get(verdict.obstacle) or listed(verdict.differences)
@@ -251,10 +290,14 @@ class AutosaveFolder:
             stages.locks.setdefault(store.root, Lock(_search.owner_file(store.root))).take(_search.LOOK_S, is_shared=True)
 
     def has_loaded(self) -> None:
+        """Notes that the framework has read the chosen checkpoint, which can be removed from now on."""
         self._reading.close()
 
     def _earlier_stages(self) -> list[str]:
-        """A restart can skip a stage. If it has replaced one, the checkpoint would discard that stage's new model."""
+        """Returns the hashes of the settings of the trainings that came before this one in the program.
+
+        A restarted program may skip such a training. If it has run one with other settings instead, this raises, because loading
+        the checkpoint would discard that training's new model."""
         now = stages.settings
         saved = set(self.newest.head["earlier"] if self.newest else ())
         if now - saved and saved - now:
@@ -281,12 +324,16 @@ class AutosaveFolder:
     # ---- In the run
 
     def experiment_hash(self, has_own_data: bool) -> int:
-        """It is never 0. The run refuses a peer with another hash whose autosave is not of that run."""
+        """Returns a hash, never 0, of the settings and data that define this experiment.
+
+        The run refuses a peer with another hash, unless that peer has loaded an autosave of this very run."""
         training = dataclasses.replace(self._training, facts=self._facts_to_store())
         return int(digest(experiment_of(training, self._other_arguments, has_own_data)), 16) + 1
 
     def check_is_other_run(self, lineage: int) -> None:
-        """With a member's lineage. A machine that has left the last experiment early resumes it, and wins over a new one."""
+        """Raises if this program starts anew, but has joined a run (`lineage` is its id) that has already finished in this
+        directory. That happens if a machine that left the last experiment early resumes it, because its state wins over a new
+        model."""
         for one in () if self._chosen else self._found:
             if one.autosave.is_final and one.entry.lineage == lineage != 0:
                 refuse(
@@ -295,7 +342,9 @@ class AutosaveFolder:
                 )
 
     def note_end(self, head: dict[str, Any]) -> None:
-        """This training has finished. `head` has its lineage, unless release 2.5 has saved it."""
+        """Records that this training has finished, for the later trainings of this process.
+
+        `head` is the metadata of its final checkpoint, and has the run's id (`lineage`) unless release 2.5 has saved it."""
         if self._last_path and self.team.rank == 0:
             self._report_model()
         stages.counts[self._key] += 1
@@ -330,7 +379,9 @@ class AutosaveFolder:
         }
 
     def add(self, write: Callable[[str], str], position: int, is_final: bool, **more: Any) -> str:
-        """`write` fills a folder, and returns the name there that the framework loads. Returns the checkpoint's folder."""
+        """Saves a checkpoint, and returns the address of its folder.
+
+        `write` fills the folder that it is given, and returns the name of the file or subfolder that the framework loads."""
         folder = self.team.first(lambda: f"{position:012d}-{secrets.token_hex(4)}")
         store = self.catalogue.store
         head = self._head() | {"is_final": is_final, "position": position} | more
@@ -343,7 +394,8 @@ class AutosaveFolder:
                 store.make_folder(folder)
                 self.team.first(self._prepare)
                 head["target"] = write(store.address(folder))
-                self.team.least(0)  # all have written
+                # This is a barrier: after it, all processes have written their files.
+                self.team.least(0)
                 kept, target = self.team.first(lambda: Job(lambda: self._complete(folder, head)).result())
             except Exception:
                 Job(lambda: Entry.remove(store, folder)).wait()
@@ -351,7 +403,7 @@ class AutosaveFolder:
                 raise
             self._last_path = store.address(f"{kept}/{target}")
 
-        # After a failure in one of several processes, the others wait in the framework's barrier.
+        # Only a single process can retry a write. If one of several fails, the others still wait in the framework's barrier.
         self._disk_space.write("checkpoint", attempt) if self.team.size == 1 else attempt()
         return f"{store.url}/{kept}"
 
@@ -360,7 +412,10 @@ class AutosaveFolder:
         Job(lambda: self._disk_space.make_for(self._last_bytes)).wait()
 
     def _complete(self, folder: str, head: dict[str, Any]) -> tuple[str, str]:
-        """Returns the folder that has this step, and its target."""
+        """Marks the checkpoint in `folder` as complete, and removes old ones.
+
+        Returns the folder that is kept for this step, which can be another machine's, and the name in it that the framework
+        loads."""
         catalogue = self.catalogue
         if Claim.read(catalogue.store):
             catalogue.claim.check(catalogue.store, head.get("rollbacks", 0))
@@ -369,7 +424,8 @@ class AutosaveFolder:
         self._last_bytes = sum(new.head["sizes"].values())
         try:
             kept = catalogue.remove_twins(new, catalogue.prune(new), lambda one: one.head["facts"] == head["facts"])
-            self._disk_space.make_for(2 * self._last_bytes)  # the program writes files too
+            # Free the space for two checkpoints, because the program writes its own files too.
+            self._disk_space.make_for(2 * self._last_bytes)
         except OSError as error:
             _tell(f"old checkpoints cannot be removed: {error}. The next save tries again")
         return kept.folder, kept.head["target"]

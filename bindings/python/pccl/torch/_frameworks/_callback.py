@@ -20,15 +20,17 @@ from ._tally import Tally
 
 
 class Callback:
-    """The part that the callbacks of all frameworks share."""
+    """The base class of the Lightning and Transformers callbacks. It creates the `Participant`, joins the run, and saves."""
 
     _framework = Framework(shares_early_stop=True)
     _HOW_TO_SAVE = "Use those"
     _saves: Saves | None = None
     _autosaves = False
     _is_launched = False
+    """Whether `pccl-run --share` has attached this callback, and not the program itself."""
     _autosave_folder: AutosaveFolder | None = None
     _join_stage: Literal["before", "checking", "joining"] = "before"
+    """How far the start of the training has come. A built-in error while "checking" the arguments would recur at each restart."""
 
     def __init__(self, method: type[Trainer] | None = None, **settings: Any) -> None:
         if settings.get("checkpoint_dir") is not None:
@@ -44,12 +46,15 @@ class Callback:
             raise ValueError("invalid argument: scale_lr needs shared epochs. Pass share_epochs=True, or leave scale_lr out")
         self._method = check_method(method, self._shares_epochs or bool(settings.get("different_data")))
         self.settings = settings
-        shield_forked_workers()  # a framework can start them before the participant exists
+        # A framework can start its data loader workers before the participant exists, so they are shielded from signals now.
+        shield_forked_workers()
         self.participant: Participant | None = None
-        """The part in the present run, or in the last one."""
+        """The `Participant` of the present training, or of the last one. It is None before the first training."""
 
     def make_participant(self, model: Any, **program: Any) -> Participant:
-        """Called whenever training begins. `program` has the arguments of `Participant` that come from the framework."""
+        """Creates the `Participant` whenever training begins.
+
+        `program` has the arguments of `Participant` that come from the framework."""
         return Participant(self._method, model, _framework=self._framework, **{**program, **self.settings})
 
     def _join_run(self, step: int, batches_per_step: int, write: Callable[[str], str]) -> Saves:
@@ -65,7 +70,7 @@ class Callback:
         return saves
 
     def _begin_update(self) -> None:
-        """Before the optimizer's step."""
+        """Starts the timer of the optimizer's step if the run can divide the gradient accumulation. Call it before that step."""
         if self.participant and (shared := self._loop_parts.shared) and shared.accumulation.timer:
             shared.accumulation.timer.begin()
 
@@ -74,16 +79,19 @@ class Callback:
             self._saves.save_if_due(*kinds)
 
     def _report_to_launcher(self) -> None:
-        """Before the framework's last hooks, which can export the model."""
+        """Gives `pccl-run --share` a summary of the training, and ends the program if the peer has left the run early.
+
+        Call it before the framework's last hooks, which could export the unfinished model."""
         if self._saves is not None and self._saves.tally:
             _launcher.write("summary", self._saves.tally.summary())
             if self._loop_parts.method.status.left:
                 _launcher.write("left")
-                if multiprocessing.parent_process() is None:  # Lightning would wait for the result of such a child
+                # Only a main process may end here: Lightning would wait for the result of a child process that it has started.
+                if multiprocessing.parent_process() is None:
                     _launcher.end_without_export()
 
     def _load_state(self, state: dict[str, Any]) -> None:
-        """As `Participant.load_state_dict`, after the framework has loaded the model of the same checkpoint."""
+        """Passes `state` to `Participant.load_state_dict`. The framework must have loaded the model of the same checkpoint."""
         assert self.participant is not None
         self._join_stage = "joining"
         self.participant.load_state_dict(state)
@@ -116,7 +124,7 @@ class Callback:
 
     @property
     def method(self) -> Trainer | None:
-        """The method's trainer. None before training begins."""
+        """The object of the training method, such as `AutoDiLoCo`. It is None before training begins."""
         return self.participant.method if self.participant else None
 
     @property

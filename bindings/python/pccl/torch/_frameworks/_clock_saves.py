@@ -1,4 +1,6 @@
-"""`autosave=True`: saves by the clock, for an operator, and at the end. The run finishes only after its last save."""
+"""Schedules the saves of `autosave=True`: at intervals of time, on an operator's command, and at the end.
+
+The run counts as finished only after its last save."""
 
 from __future__ import annotations
 
@@ -23,7 +25,9 @@ from ._tally import Tally
 
 
 class ClockSaves(Saves):
-    """The program's own checkpoints are neither owed nor reported, because a restart does not use them."""
+    """Writes a framework's autosaves when they are due, and reports them to the run.
+
+    The checkpoints that the program writes itself are neither requested nor reported, because a restart does not use them."""
 
     driver = Driver.DIRECTORY
 
@@ -39,15 +43,20 @@ class ClockSaves(Saves):
         super().__init__(loop, role, tally)
         self._experiment = autosave_folder.experiment_hash(has_own_data)
         self._loaded_lineage = 0
-        """That of the checkpoint which the program has loaded, be it an autosave or its own."""
+        """The run id in the checkpoint that the program has loaded, whether that is an autosave or one of its own."""
         self._ending = End("none", False, False)
         self._autosave_folder = autosave_folder
         self._write = write
         self._timer = SaveTimer(autosave_folder.catalogue.store, autosave_folder.team, role)
         self._next: Literal["regular", "last", "final", "none"] = "none"
+        """The kind of the next save.
+
+        It is "regular" during training, "final" for the run's final model, "last" if this peer ends without that model, and
+        "none" if no save is to come."""
         self._saved_step = 0
         self._error: Exception | None = None
-        role.program.directory = Directory(lambda *_: False, lambda: None)  # a framework loads only at its start
+        # A framework loads checkpoints only at its start, so these functions never load one during the run.
+        role.program.directory = Directory(lambda *_: False, lambda: None)
 
     def resume(self, data_hash: int, again: bool = False) -> None:
         self._autosave_folder.has_loaded()
@@ -84,7 +93,8 @@ class ClockSaves(Saves):
 
     def end(self, ending: Ending) -> None:
         self._timer.stop_watching()
-        stay = Stay(is_shorter=ending.is_shorter)  # a newcomer's directory lacks the run's model even before its first step
+        # `has_worked` stays True: even a newcomer that has made no step must save, because its directory lacks the run's model.
+        stay = Stay(is_shorter=ending.is_shorter)
         end = self._end(ending, stay, self._timer.schedule.is_ordered, saves_final=True)
         self._ending = end
         if end.is_owed:
@@ -98,7 +108,8 @@ class ClockSaves(Saves):
     def save_before_validation(self) -> None:
         is_new = self._saved_step != self._loop.position.step
         if self._next in ("regular", "final") and self._timer.holds(is_new, is_idle=True, writes=True):
-            self._save_regularly() if self._next == "regular" else self._save("regular")  # a report would end the connection
+            # Before the final save, a regular one is not reported to the run, because the report would close the connection.
+            self._save_regularly() if self._next == "regular" else self._save("regular")
         self.save_if_due("last")
 
     def save_if_due(self, *kinds: str) -> None:
@@ -109,7 +120,9 @@ class ClockSaves(Saves):
         self._next = "none"
 
         def is_needed() -> bool:
-            """The program exports a final model itself."""
+            """Returns whether the model could be lost without this save.
+
+            A final model cannot be lost, because the program exports it itself."""
             return kind == "last" and self._ending.is_needed(self._role.run.is_finished)
 
         self._timer.keep_trying(lambda: self._save(kind), is_needed, lambda error: self._note_saved(str(error)))
@@ -146,7 +159,8 @@ class ClockSaves(Saves):
         try:
             folder = autosave_folder.add(self._write, status.inner_steps, kind == "final", **head, **self._lineage())
         except Exception as error:
-            if autosave_folder.team.size > 1:  # the others wait in the framework's barrier
+            # One of several processes cannot continue after a failed save, because the others wait in the framework's barrier.
+            if autosave_folder.team.size > 1:
                 raise
             self._error = error.with_traceback(None)
         else:

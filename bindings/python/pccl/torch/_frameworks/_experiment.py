@@ -1,4 +1,6 @@
-"""Says which facts of a training make up its experiment. An unfinished run resumes after a change of any other fact. Pure."""
+"""Decides which settings and properties (facts) of a training define its experiment.
+
+An unfinished run still resumes after a change of any other fact. The functions are pure."""
 
 from __future__ import annotations
 
@@ -16,32 +18,37 @@ _OF_OPERATION = re.compile(
     r"|tags|notes|run_name|project|wandb\w*|job_id|resume\w*|ckpt_path|(\w+_)?(dir|directory|folder|root)"
     r"|(data|train|val|test|log|out|save|cache)\w*_(path|file)|(hub|auth|access|api|hf)_?(token|key))"
 )
-"""Settings that say where a program runs and what it reports. Other data in another folder show in the facts of the data."""
+"""Matches the names of settings that only say where a program runs and what it reports.
+
+That includes data folders: if another folder has other data, the description of the data shows it."""
 _PATH = re.compile(r"(?i)(.*[._])?(dir|directory|folder|root|path|file)")
 _PATH_OF_DATA = re.compile(r"(?i)(.*\.)?(root|(data|train)\w*_(dir|directory|folder|root|path|file))")
 _SMALL_SEED = 10**6
+"""A seed of at least this size is taken for a random one."""
 _OF_MEMORY = re.compile(r"(.*\.)?((\w+_)?batch_size|accumulate_grad_batches|precision|strategy)")
-"""Settings that another GPU can need."""
+"""Matches the names of settings that a user may have to change for another GPU, such as the batch size."""
 _OF_OPTIMIZER = re.compile(r"(\d+\.)?(class|lr|betas|eps|momentum|nesterov|weight_decay)( of group \d+)?")
 _OF_TRAINER = "class seed max_epochs max_steps gradient_clip_val limit_train_batches overfit_batches".split()
 ARGUMENTS = (
     "learning_rate num_train_epochs max_steps lr_scheduler_type lr_scheduler_kwargs warmup_steps warmup_ratio weight_decay optim "
     "optim_args adam_beta1 adam_beta2 adam_epsilon max_grad_norm seed data_seed label_smoothing_factor neftune_noise_alpha"
 ).split()
-"""Those of `TrainingArguments`. The fields that a subclass adds count too."""
+"""The fields of `TrainingArguments` that define an experiment. All fields that a subclass adds define it too."""
 CONTENT = f"{groups.DATA} content"
 _OF_LIBRARIES = groups.ARGUMENT, groups.CONFIGURATION, groups.ADAPTER
-"""Another version of the library has other entries in these groups."""
+"""The groups of facts whose set of entries changes with the version of Transformers or PEFT."""
 
 
 def is_id(name: str, text: str) -> bool:
-    """Whether a fact looks like the random name of a run."""
+    """Returns whether the setting `name` with the value `text` looks like a randomly generated name of a run."""
     is_named = re.fullmatch(r"(?i)(.*\.)?((run|exp|experiment|job|wandb|trial)_?(id|name)|uu?id)", name)
     return bool((is_named and text.startswith('"')) or re.fullmatch(r'"[0-9a-f-]{8,}"', text))
 
 
 def is_of_experiment(group: str, name: str, other_arguments: frozenset[str]) -> bool:
-    """`other_arguments` are the fields of `TrainingArguments` that `ARGUMENTS` lacks."""
+    """Returns whether the fact `name` in `group` helps to define the experiment.
+
+    `other_arguments` are the fields of `TrainingArguments` that do not, because they are not in `ARGUMENTS`."""
     match group:
         case groups.MODEL | groups.TRAINING | groups.SPLIT | groups.BASE:
             return True
@@ -63,7 +70,10 @@ def is_of_experiment(group: str, name: str, other_arguments: frozenset[str]) -> 
 
 
 def changes_experiment(one: Difference, other_arguments: frozenset[str], are_samples_hidden: bool) -> bool:
-    """A job can copy its data to a path with its own number. Any other path counts if the samples cannot be compared."""
+    """Returns whether this difference from an autosave makes the training another experiment.
+
+    A path that differs only in a date or a job's number does not, because a job can copy its data there. Any other change of a
+    data path does if the samples themselves cannot be compared."""
     if one.group != groups.BASE and _PATH.fullmatch(one.name) and groups.differs_only_in_stamp(one):
         return False
     if are_samples_hidden and _PATH_OF_DATA.fullmatch(one.name):
@@ -77,7 +87,9 @@ def is_of_samples(group: str, name: str) -> bool:
 
 
 def _can_be_drawn(one: Difference) -> bool:
-    """Small seeds that are close, or a round number apart, are computed from the number of a job."""
+    """Returns whether a value can differ only because each start generates it anew, such as a seed, an id or a time stamp.
+
+    Small seeds that are close, or a multiple of 100 apart, are not random: they are computed from the number of a job."""
     if not is_seed(one.name):
         return is_id(one.name, one.now) or groups.differs_only_in_stamp(one)
     if not (one.then.isdecimal() and one.now.isdecimal()):
@@ -87,7 +99,9 @@ def _can_be_drawn(one: Difference) -> bool:
 
 
 def without_drawn(found: list[Difference], stored: Training, own: Training) -> list[Difference]:
-    """Leaves out the values that one command draws anew at each start. A drawn seed can also choose the samples."""
+    """Returns the differences without those in values that the same command generates anew at each start.
+
+    If a random seed is among those, differences in the samples are dropped too, because the seed can choose them."""
     if not stored.has_command_of(own) or not stored.has_index_of(own):
         return found
     subjects = {one for one in own.drawn or () if stored.drawn is None or one in stored.drawn}
@@ -97,7 +111,7 @@ def without_drawn(found: list[Difference], stored: Training, own: Training) -> l
 
 
 def experiment_of(training: Training, other_arguments: frozenset[str], has_own_data: bool = False) -> list[tuple[str, str]]:
-    """The facts on which all machines and starts of one experiment agree."""
+    """Returns the sorted names and values of the facts on which all machines and all starts of one experiment agree."""
     drawn = training.drawn or []
     bases = training.facts.get(groups.BASE, {})
     has_drawn_seed = CONTENT in drawn or any(map(is_seed, drawn))

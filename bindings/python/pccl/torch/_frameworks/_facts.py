@@ -1,4 +1,5 @@
-"""Describes a training as text, for `_match`. Equal trainings must give equal texts in every process."""
+"""Describes a training's command, source files, model and optimizers as texts (facts), which `_match` compares with an
+autosave's. Equal trainings must give equal texts in every process."""
 
 from __future__ import annotations
 
@@ -26,14 +27,14 @@ _OF_LAUNCH = re.compile(
     r"\0--(master.(port|addr)|rdzv.\w+|(node|machine).rank|main_process_(port|ip)|local.addr|gpu_ids|include)[=\0][^\0]*"
     r"|\0(\w+_VISIBLE_DEVICES|MASTER_\w+|(NCCL|GLOO|OMP|PCCL)_\w+)=[^\0]*"
 )
-"""Words that say where a program runs."""
+"""Matches the options and variables of a command that only say where it runs. A NUL precedes each word of the command."""
 _SMALL_BYTES = 1 << 20
 _MOST_DEPTH = 6
 _LONGEST_TEXT = 200
 _CONFIGURATIONS = ".yaml", ".yml", ".toml"
 _NAMED_FILES = *_CONFIGURATIONS, ".json", ".sh", ".py"
 _SET_BY_PROGRAMS = "PL_GLOBAL_SEED", "PYTHONHASHSEED"
-"""Variables into which a program writes the seed that it has drawn."""
+"""The environment variables into which a program writes its random seed. Their values do not come from the user."""
 _SECRET = re.compile(r"(?i)(hub|auth|access|api|hf)_?(token|key)|secret|password|^token$")
 
 
@@ -42,12 +43,14 @@ def digest(*facts: Any) -> str:
 
 
 NO_SAMPLES = digest(0)
-"""The content of a data set in which `describe_data` finds no sample."""
+"""The hash that stands for a data set's content if `describe_data` finds no sample in it."""
 
 
 @functools.cache
 def first_seed() -> int | None:
-    """PyTorch's seed at the first call. Without a seed of the program, it has drawn one of 64 bits."""
+    """Returns the seed that PyTorch had at the first call, or None if the program has set none.
+
+    A seed of more than 32 bits is taken for the random one of 64 bits with which PyTorch starts."""
     return seed if (seed := torch.initial_seed()) < 1 << 32 else None
 
 
@@ -63,25 +66,28 @@ def _content(path: str, suffixes: tuple[str, ...]) -> bytes | None:
 
 
 def _arguments() -> list[str]:
-    """Those of the first process."""
+    """Returns the command-line arguments with the local rank set to 0, so that they are equal in all processes."""
     return [re.sub(r"^(--local[-_]rank)=\d+$", r"\1=0", word) for word in sys.argv[1:]]
 
 
 def command_hash() -> str:
-    """With the content of each configuration file in place of its name. It is part of the name of a training's folder."""
+    """Returns a hash of the command line, with the content of each configuration file in place of its name.
+
+    The hash is part of the name of a training's autosave folder."""
     contents = ((word, _content(word.rpartition("=")[2], _CONFIGURATIONS)) for word in _arguments())
     return digest(os.path.basename(sys.argv[0]), *(word if content is None else content for word, content in contents))
 
 
 def _hydra_configuration() -> dict[str, str]:
-    """Hydra composes it from files that the command does not name."""
+    """Returns the program's Hydra configuration, if it has one. Hydra composes that from files that the command does not name."""
     if not (module := sys.modules.get("hydra.core.hydra_config")) or not module.HydraConfig.initialized():
         return {}
     hydra = module.HydraConfig.get()
     content = _content(f"{hydra.runtime.output_dir}/{hydra.output_subdir}/config.yaml", _CONFIGURATIONS)
     if content:
         return flat(importlib.import_module("yaml").safe_load(content))
-    folders = [one.path for one in hydra.runtime.config_sources if one.schema == "file"]  # with output_subdir=null
+    # With output_subdir=null, Hydra writes no composed configuration, so its source files are hashed instead.
+    folders = [one.path for one in hydra.runtime.config_sources if one.schema == "file"]
     files = sorted(
         file for folder in folders for pattern in ("*.yaml", "*/*.yaml") for file in pathlib.Path(folder).glob(pattern)
     )
@@ -90,12 +96,12 @@ def _hydra_configuration() -> dict[str, str]:
 
 @functools.cache
 def _source_digest(path: str) -> str | None:
-    """A later edit does not change the running program."""
+    """Returns a hash of a source file. The result is cached, because a later edit does not change the running program."""
     return digest(content) if (content := _content(path, ("",))) is not None else None
 
 
 def _source_paths() -> dict[str, str]:
-    """The main script, and the modules that the program has imported from its folder. The keys are relative to that folder."""
+    """Returns the paths of the main script and of the modules imported from its folder. The keys are relative to that folder."""
     if not (script := getattr(sys.modules["__main__"], "__file__", None)):
         return {}
     folder = os.path.join(os.path.dirname(script := os.path.abspath(script)), "")
@@ -111,7 +117,7 @@ def _sources() -> dict[str, str]:
 
 
 def _typed_words() -> list[str]:
-    """The command that `pccl-run --share` has started."""
+    """Returns the words of the command that `pccl-run --share` has started, or an empty list without that launcher."""
     return list(json.loads(_launcher.read("command") or "[]"))
 
 
@@ -121,14 +127,16 @@ def _launched() -> str:
 
 
 def command_words() -> list[str]:
-    """Those of the program and of `pccl-run`, with the content of each configuration file in place of its name."""
+    """Returns the words of the program's command line, followed by those of the command that `pccl-run --share` has started.
+
+    The content of each configuration file replaces its name."""
     words = [os.path.basename(sys.argv[0]), *_arguments(), *_launched().split("\0")]
     contents = (_content(word.rpartition("=")[2], _CONFIGURATIONS) for word in words)
     return [word if one is None else one.decode(errors="replace") for word, one in zip(words, contents, strict=True)]
 
 
 def written_text() -> str:
-    """All text that the user has given the program: its command, its files and its environment."""
+    """Returns all text that the user has given the program: its command, its files and its environment."""
     words = [*sys.orig_argv, *sys.argv, *_typed_words()]
     named = [_content(word.rpartition("=")[2], _NAMED_FILES) for word in words]
     files = [*named, *(_content(path, ("",)) for path in _source_paths().values())]
@@ -138,7 +146,9 @@ def written_text() -> str:
 
 
 def of_program() -> Facts:
-    """A command line can have a token, so only its hash is stored."""
+    """Returns the facts of the program itself: its command, its source files and its configuration files.
+
+    Only a hash of the command line is included, because it can contain an access token."""
     words = _typed_words()
     sources = _sources()
     named: dict[str, Any] = {}
@@ -172,7 +182,10 @@ def _plain(value: Any, depth: int = 0) -> Any:
 
 
 def flat(settings: Any, left_out: str = r"(?!)", directory: str = "") -> dict[str, str]:
-    """Nested settings get dotted names. `left_out` is a pattern for those. The `directory` can change with each start."""
+    """Flattens nested settings into a dictionary from dotted names to texts, in which long or secret values are hashed.
+
+    Names that match the pattern `left_out` are dropped. A placeholder replaces the path `directory`, which can change with each
+    start."""
 
     def walk(name: str, value: Any) -> Iterable[tuple[str, str]]:
         if re.fullmatch(left_out, name):
@@ -188,19 +201,25 @@ def flat(settings: Any, left_out: str = r"(?!)", directory: str = "") -> dict[st
 
     try:
         return dict(walk("", _plain(settings)))
-    except Exception as error:  # such as a configuration with a missing value
+    # Reading the settings can raise, for example if a configuration has a missing value.
+    except Exception as error:
         return {"settings": type(error).__name__}
 
 
 def of_model(model: torch.nn.Module) -> dict[str, str]:
-    """A module shows its settings, such as the rate of a dropout, in `extra_repr`."""
+    """Returns hashes of a model's shapes, layers and set of frozen parameters.
+
+    The layers include `extra_repr`, where a module shows settings such as the rate of a dropout."""
     layers = [re.sub(r"0x[0-9a-f]+", "", f"{type(one).__name__}({one.extra_repr()})") for one in model.modules()]
     frozen = sorted(name for name, one in model.named_parameters() if not one.requires_grad)
     return {"shapes": digest(shapes_of(model)), "layers": digest(layers), "choice of frozen parameters": digest(frozen)}
 
 
 def of_optimizers(optimizers: list[Any]) -> Facts:
-    """Before a checkpoint is loaded. A scheduler has moved the learning rate to `initial_lr`."""
+    """Returns the classes and hyperparameters of the optimizers.
+
+    Call it before a checkpoint is loaded into them. If a scheduler is attached, the configured learning rate is read from
+    `initial_lr`."""
     facts: dict[str, str] = {}
     for number, optimizer in enumerate(optimizers):
         settings: dict[str, Any] = {"class": type(list(layers_of(optimizer))[-1]).__name__}

@@ -31,6 +31,7 @@ def _settings() -> dict[str, Any]:
 
 
 def _has_own(callbacks: list[Any]) -> bool:
+    """Returns whether the program has its own PCCL callback or `Participant`, and tells the launcher if so."""
     if has_own := _launcher.has_participant or any(isinstance(one, Callback) for one in callbacks):
         _launcher.write("attached")
         if _launcher.read("settings") != "[]":
@@ -40,7 +41,9 @@ def _has_own(callbacks: list[Any]) -> bool:
 
 @contextlib.contextmanager
 def _attached(make: Callable[..., Any], owner: Any, at: int) -> Iterator[Any]:
-    """Before the join, an error in the arguments would come again at each start."""
+    """Adds a PCCL callback to `owner.callbacks` at index `at` for the duration of the block.
+
+    An error in the arguments before the join is reported to the launcher as a refusal, because it would recur at each restart."""
     callback = None
     settings = _settings()
     try:
@@ -57,7 +60,8 @@ def _attached(make: Callable[..., Any], owner: Any, at: int) -> Iterator[Any]:
         raise
     finally:
         owner.callbacks[:] = [one for one in owner.callbacks if one is not callback]
-    if (callback.status and callback.status.left) or _launcher.read("left"):  # Lightning can train in other processes
+    # Lightning can train in child processes, so the launcher's note is checked as well as this process's status.
+    if (callback.status and callback.status.left) or _launcher.read("left"):
         _launcher.end_without_export()
 
 
@@ -74,6 +78,7 @@ def fit(original: Callable[..., Any], trainer: Any, /, *arguments: Any, **named:
     is_tuner = any(getattr(one, "_early_exit", False) for one in trainer.callbacks)
     if is_tuner or _has_own(trainer.callbacks):
         return original(trainer, *arguments, **named)
-    warnings.filterwarnings("ignore", r".*Please add the following callbacks: \['pccl'\]")  # from a later `test`
+    # A later `trainer.test` would warn that the checkpoint has the state of a callback that the Trainer no longer has.
+    warnings.filterwarnings("ignore", r".*Please add the following callbacks: \['pccl'\]")
     with _attached(lightning_callback, trainer, 0):
         return original(trainer, *arguments, **named)

@@ -1,4 +1,6 @@
-"""The callback for the Trainer of Lightning. A newcomer's counters are set as a checkpoint at the run's step would set them."""
+"""The callback for the Trainer of Lightning.
+
+When a peer joins a run late, the callback sets Lightning's counters as if it had loaded a checkpoint of the run's step."""
 
 from __future__ import annotations
 
@@ -34,8 +36,9 @@ from ._lightning_steps import Follower, accumulation, epochs_in, optimizer_steps
 from ._patches import Applied
 from ._saves import warn_of_kept
 
-# Imported by name, because a type checker needs minutes to read Lightning.
-# A Trainer before 2.6 refuses the callbacks of the other package, so the class derives from those that the program has imported.
+# Lightning is imported through `importlib`, because a type checker would need minutes to read it.
+# Lightning has two package names, and a Trainer before 2.6 refuses callbacks of the other package. So the base class derives from
+# the `Callback` of each package that the program has imported.
 _NAMES = [name for name in ("lightning.pytorch", "pytorch_lightning") if name in sys.modules]
 _NAMES = _NAMES or ["lightning.pytorch" if importlib.util.find_spec("lightning") else "pytorch_lightning"]
 _PACKAGES: list[Any] = [importlib.import_module(name) for name in _NAMES]
@@ -54,13 +57,16 @@ def _total_steps(trainer: Any) -> int | None:
 
 
 def _is_last_epoch(trainer: Any) -> bool:
-    """StochasticWeightAveraging adds an epoch in which the model has its average, which must get no outer step."""
+    """Returns whether the present epoch is the last one that trains.
+
+    StochasticWeightAveraging can add an epoch in which the model holds the averaged weights. That one does not count, because no
+    outer step may change those weights."""
     added = any(map(private.adds_epoch, trainer.callbacks))
     return bool(trainer.current_epoch + 1 + added == trainer.max_epochs)
 
 
 def _is_out_of_time(trainer: Any) -> bool:
-    """`max_time` limits this machine, and not the run."""
+    """Returns whether the Trainer's `max_time` has passed. That limit stops only this machine, and not the whole run."""
     left_s = [one.time_remaining() for one in trainer.callbacks if hasattr(one, "time_remaining")]
     return any(one is not None and one <= 0 for one in left_s)
 
@@ -74,8 +80,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         scale_lr: With `share_epochs`, the run divides `accumulate_grad_batches`, and raises the learning rate for the rest.
         divide_accumulation: False keeps the Trainer's accumulation, so that `scale_lr` only raises the learning rate.
         autosave: The callback saves by the clock in `default_root_dir`, and `fit` resumes.
-        settings: Those of `Participant` and of the method, such as `master` and `sync_every`. The common ones have names, so
-            that LightningCLI accepts them under `init_args`; None stands for the default.
+        settings: The arguments of `Participant` and of the method, such as `master` and `sync_every`. The common ones are named
+            parameters, so that LightningCLI accepts them under `init_args`; None stands for the default.
 
     Example:
         trainer = lightning.Trainer(..., callbacks=[pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo)])
@@ -111,16 +117,20 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     ) -> None:
         named = {name: value for name, value in keywords_of(locals()).items() if name not in ("method", "settings")}
         _versions.require("Lightning", private.version())
-        if isinstance(method, str):  # from a configuration file
+        # A configuration file gives the method's class by name.
+        if isinstance(method, str):
             method = getattr(sys.modules["pccl.torch"], method.removeprefix("pccl.torch."), method)
         super().__init__(method, **{name: value for name, value in named.items() if value is not None} | settings)
         self._loaded: list[dict[str, Any]] = []
+        """The state of each process's `Participant` from a loaded checkpoint. It is kept until the join."""
         self._missed_epochs: Fraction | None = None
         self._saved_pace: Fraction | None = None
-        """How far `global_step` has moved in one step of the loaded checkpoint's run."""
+        """The mean increase of Lightning's `global_step` per training step, as measured in the run of the loaded checkpoint."""
         self._finished_epochs = 0
-        """`max_epochs` if that limit or an operator has ended the run before a known number of steps did; otherwise 0."""
+        """The Trainer's `max_epochs` if the run has ended by that limit or by an operator's command, and not by reaching a known
+        number of steps. Otherwise it is 0."""
         self._least: tuple[Any, Any] | None = None
+        """The Trainer's `min_epochs` and `min_steps`, which `_stop` clears to end the training, and `teardown` restores."""
         self._early_orders: list[DataOrder] = []
         self._patches = Applied()
         self._deferred_restore: Callable[[], None] | None = None
@@ -133,7 +143,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         return "pccl"
 
     def state_dict(self) -> dict[str, Any]:
-        """Lightning calls this in every process, and saves the result of the first one."""
+        """Returns the PCCL state of all processes of this machine for a checkpoint.
+
+        Lightning calls this in every process, but saves only the result of the first one, so the states are gathered."""
         if self.participant is None:
             return {}
         own = self.participant.state_dict()
@@ -174,7 +186,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             restore(saving.preview(trainer) if self._autosave_folder.has_candidate else {})
 
     def _restore_training(self, trainer: Any, restore: Callable[[], None]) -> None:
-        """The optimizers exist now. Some strategies always load the module at this point."""
+        """Wraps Lightning's restore of the training state, and records the settings of the optimizers, which exist by now.
+
+        If the choice of an autosave had to wait for them, the module is loaded here too, as some strategies always do."""
         assert self._autosave_folder is not None
         self._autosave_folder.learn(of_optimizers(trainer.optimizers))
         deferred = self._deferred_restore
@@ -186,20 +200,25 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._autosave_folder.has_loaded()
 
     def _run_unless_final(self, trainer: Any, run: Callable[[], None]) -> None:
-        """The final checkpoint comes after `on_train_end`, so a restart repeats an export that has failed there."""
+        """Runs the fit loop and then saves the final autosave, unless the loaded autosave is already the final one.
+
+        That save comes after `on_train_end`, so a restart repeats an export that has failed in that hook."""
         if not (self._autosave_folder and self._autosave_folder.is_final):
             run()
             self._save_if_due("final")
 
     def _validate(self, trainer: Any, validate: Callable[[], Any]) -> Any:
-        self._synchronize(trainer)  # before other callbacks can swap the parameters for their own average
+        # Synchronize with the run first: in a validation, other callbacks can swap the parameters for their own average.
+        self._synchronize(trainer)
         self._take_averages()
         if self._saves is not None:
             self._saves.save_before_validation()
         return [] if self._has_saved_last else self._watch_stop(trainer, validate)
 
     def _end_epoch(self, trainer: Any, end: Callable[[], None]) -> None:
-        """The hooks at the end of an epoch would look for the metrics of a validation."""
+        """Runs Lightning's end of an epoch, unless the peer has left the run and made its last save.
+
+        In that case the validation was skipped, and the hooks would look for its metrics."""
         if not self._has_saved_last:
             end()
 
@@ -246,7 +265,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             self._loop_parts.data.arrange(loaders, self.participant.steps)
             orders = self._loop_parts.data.orders
         elif self.settings.get("vary_data", True) or all(map(is_plain, loaders)):
-            # These only note what is drawn, so that a first peer keeps the iterators that Lightning makes now.
+            # These orders only record what the loaders draw, so that a run's first peer can keep the iterators that Lightning
+            # makes now.
             orders = [DataOrder(loader, 0) for loader in loaders]
             self._early_orders += orders
         for order in orders:
@@ -279,9 +299,11 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     def _finish(self, trainer: Any) -> None:
         if self.participant is None:
             return
-        if trainer.received_sigterm:  # Lightning usually raises instead
+        # Lightning usually raises an exception after SIGTERM, and then does not get here.
+        if trainer.received_sigterm:
             self._loop.report(StopCause.SIGNAL)
-        elif not trainer.should_stop:  # the epochs have ended, whatever number of steps was estimated
+        # The loop has run all its epochs, so the run ends here even if more steps were estimated.
+        elif not trainer.should_stop:
             self._loop.report(StopCause.EARLY_STOP)
         elif self._loop.life.stop_cause is StopCause.HALT and _is_out_of_time(trainer):
             self._loop.report(None)
@@ -310,7 +332,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self._loaded and 0 < trainer.max_epochs <= self._finished_epochs:
             total = self._loaded[0]["steps"]
         else:
-            for state in self._loaded if self._finished_epochs else ():  # more epochs continue what an operator has finished
+            # A higher `max_epochs` continues a run that an operator has finished, so the mark of that finish is removed.
+            for state in self._loaded if self._finished_epochs else ():
                 state.get("run", {}).pop("finished_for", None)
             self._finished_epochs = 0
         self._framework = replace(self._framework, unfreezes=bool(unfreezers(trainer)))
@@ -354,12 +377,13 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def on_train_batch_start(self, trainer: Any, pl_module: Any, *_: Any) -> None:
         self._take_averages()
-        # A GradientAccumulationScheduler acts at the start of an epoch, which a newcomer can have missed.
+        # A GradientAccumulationScheduler sets this value at the start of an epoch, which a peer that joins late can have missed.
         trainer.accumulate_grad_batches = accumulation(trainer, trainer.current_epoch)
 
     def on_before_optimizer_step(self, trainer: Any, pl_module: Any, optimizer: Any) -> None:
         self._begin_update()
-        if self.participant is not None and not self.participant.in_run:  # a later step must not change the run's final model
+        # After the peer's run has ended, the gradients are cleared, so that a further step does not change the final model.
+        if self.participant is not None and not self.participant.in_run:
             optimizer.zero_grad()
 
     def on_train_batch_end(self, trainer: Any, pl_module: Any, outputs: Any, *batch: Any) -> None:
@@ -382,7 +406,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             pl_module.log(name, float(value), is_shown, bool(trainer.loggers), on_step=True, on_epoch=False, batch_size=1)
         if skips_in_epochs:
             counts_epochs = trainer.enable_validation or any(one.interval == "epoch" for one in trainer.lr_scheduler_configs)
-            if trainer.is_last_batch and counts_epochs:  # the loop of a slower peer cannot skip across the end of an epoch
+            # The peers synchronize at the end of each epoch, because a slower peer's loop cannot skip steps across that end.
+            if trainer.is_last_batch and counts_epochs:
                 self._synchronize(trainer)
             if skipped.steps > 0:
                 private.log_skipped(trainer, skipped.steps)
@@ -391,11 +416,15 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._save_if_due("regular", "last")
 
     def _finish_if_over(self, trainer: Any) -> None:
-        """The last validation and the last checkpoint follow, and must have the final model."""
+        """Ends this peer's part in the run if Lightning's loop or the run has reached its end.
+
+        This cannot wait for `on_train_end`: the last validation and the last checkpoint come first, and must have the final
+        model."""
         peer = self.participant
         assert peer is not None
         if 0 <= trainer.max_steps <= trainer.global_step or _is_last_epoch(trainer) and trainer.is_last_batch:
-            ends_epochs = trainer.is_last_batch and trainer.current_epoch + 1 == trainer.max_epochs  # no added epoch follows
+            # This is false if StochasticWeightAveraging has added an epoch that is still to come.
+            ends_epochs = trainer.is_last_batch and trainer.current_epoch + 1 == trainer.max_epochs
             has_steps_left = peer.total_steps is None or peer.steps < peer.total_steps
             self._finished_epochs = trainer.max_epochs if ends_epochs and has_steps_left else 0
             self._loop.report(StopCause.EARLY_STOP)
@@ -421,7 +450,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._remove_hook(trainer)
 
     def teardown(self, trainer: Any, pl_module: Any, stage: str) -> None:
-        self._loaded = []  # `validate` and `test` load checkpoints too
+        # `validate` and `test` load checkpoints too, and a later `fit` must not use that state.
+        self._loaded = []
         self._remove_hook(trainer)
         if self._least is not None:
             (trainer.fit_loop.min_epochs, trainer.fit_loop.epoch_loop.min_steps) = self._least
@@ -434,4 +464,5 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         trainer.fit_loop.min_epochs = None
         trainer.fit_loop.epoch_loop.min_steps = None
         trainer.should_stop = True
-        self._save_if_due("last")  # later, Lightning counts the epoch as complete
+        # Save now, because a later checkpoint would record the interrupted epoch as complete.
+        self._save_if_due("last")

@@ -1,4 +1,4 @@
-"""`autosave=True` for Lightning."""
+"""Implements `autosave=True` for Lightning: describes the training, and loads and writes its autosaves."""
 
 from __future__ import annotations
 
@@ -56,14 +56,16 @@ def _leaves(loaders: Any) -> Iterator[Any]:
 
 
 def facts_of_data(loaders: Any) -> Facts:
-    """Of the program's loaders, or of those that Lightning has made of them."""
+    """Returns the length, the batch size and hashes of the content and the split of the training data.
+
+    `loaders` can be the program's own loaders, or those that Lightning has made of them."""
     described = []
     subsets = []
     for loader in _leaves(loaders):
         data = describe_data(loader)
         size = getattr(loader, "batch_size", None)
         described.append({"length": length_of(loader.dataset), "batch size": size, "content": digest(hash_of(data))})
-        # Without a seed, each start draws a shuffled subset anew. The indices of a fold are in order.
+        # Without a seed, each start draws a shuffled subset anew, so only subsets with sorted indices count, such as folds.
         subsets += [
             when_sorted for when_sorted, in_order, *_ in data["subsets"] if _seed() is not None or when_sorted == in_order
         ]
@@ -77,7 +79,7 @@ def _overrides(thing: Any, hook: str) -> bool:
 
 
 def _with_own_containers(value: Any) -> Any:
-    """Copies nested settings, and shares all other objects."""
+    """Returns a copy of nested dictionaries, lists and configurations. All other objects are shared with the original."""
     if type(value).__name__ in ("DictConfig", "ListConfig") or isinstance(value, argparse.Namespace):
         return copy.deepcopy(value)
     if isinstance(value, dict):
@@ -87,7 +89,8 @@ def _with_own_containers(value: Any) -> Any:
 
 
 def _trial_optimizers(trainer: Any) -> Facts:
-    """A copy of the module makes them, because `configure_optimizers` can take entries out of its settings."""
+    """Returns the settings of the module's optimizers from a trial call of `configure_optimizers`, or nothing if that is
+    unreliable. The call is made on a copy of the module, because it can remove entries from the module's settings."""
     module = trainer.lightning_module
     has_finder = any({"LearningRateFinder", "BatchSizeFinder"}.intersection(private.kinds_of(one)) for one in trainer.callbacks)
     is_wrapped = trainer.strategy.handles_gradient_accumulation or trainer.strategy.restore_checkpoint_after_setup
@@ -99,12 +102,15 @@ def _trial_optimizers(trainer: Any) -> Facts:
 
 
 def preview(trainer: Any) -> Facts:
-    """The facts that Lightning asks for only after it has loaded a checkpoint. There are none if they can depend on that."""
+    """Returns the facts of the data and the optimizers early; Lightning creates those only after it has loaded a checkpoint.
+
+    The result is empty if the program has hooks through which a checkpoint can change them."""
     facts: Facts = {}
     if _overrides(trainer.lightning_module, "on_load_checkpoint") or _overrides(trainer.datamodule, "load_state_dict"):
         return facts
     before = _random.state()
-    with contextlib.suppress(Exception):  # the real call reports it
+    # An error in this trial is ignored: Lightning's own call of the same hook will raise it again.
+    with contextlib.suppress(Exception):
         facts |= facts_of_data(private.ask_for_loaders(trainer))
         facts |= _trial_optimizers(trainer)
     _random.restore(before)
@@ -112,14 +118,17 @@ def preview(trainer: Any) -> Facts:
 
 
 def learn_data(trainer: Any, autosave_folder: AutosaveFolder) -> None:
-    """Before Lightning has asked the program for its loaders."""
+    """Records the facts of the data before Lightning has asked the program for its loaders, and keeps the random state."""
     before = _random.state()
     autosave_folder.learn(facts_of_data(private.ask_for_loaders(trainer)))
     _random.restore(before)
 
 
 def open_autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
-    """Unrelated programs share the working directory, and a configuration of LightningCLI has settings that no fact shows."""
+    """Returns the `AutosaveFolder` for this call of `fit`.
+
+    In two cases an autosave must also have the same command line: in the working directory, which unrelated programs share, and
+    with LightningCLI, whose configuration has settings that no fact shows."""
     module = trainer.lightning_module
     root = trainer.default_root_dir
     numbers = [(key, one) for key, one in module.hparams.items() if isinstance(one, int | float) and "seed" not in str(key)]
@@ -128,13 +137,16 @@ def open_autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
     autosave_folder = AutosaveFolder(
         root, settings, "" if configurations or root == os.getcwd() else "own", _facts_of(trainer), name=name
     )
-    for one in configurations:  # LightningCLI would refuse each restart with a fixed directory
+    # Without `overwrite`, LightningCLI refuses a restart in a fixed directory, because its configuration file exists there.
+    for one in configurations:
         one.overwrite = True
     return autosave_folder
 
 
 def _load(load: Callable[..., None], path: str, forbids_code: bool) -> None:
-    """Lightning pickles the hyperparameters and the states of callbacks, which can be of any class."""
+    """Loads a checkpoint with `weights_only`, and falls back to full unpickling unless `forbids_code` is set.
+
+    The fallback is needed because Lightning pickles hyperparameters and callback states, which can be of any class."""
     if "weights_only" not in inspect.signature(load).parameters:
         return load(path)
     try:
@@ -154,14 +166,18 @@ def restore(
     named: dict[str, Any],
     previewed: Facts,
 ) -> None:
-    """`load` is Lightning's own function, with the `arguments` and the `named` ones of its call."""
+    """Chooses an autosave and loads it in place of the checkpoint that the program has asked for.
+
+    `load` is Lightning's own function. If no autosave fits, it is called with its original `arguments` and `named` arguments."""
     autosave_folder.choose(previewed)
     if not autosave_folder.checkpoint:
         return load(*arguments, **named)
     warnings.filterwarnings("ignore", "The dirpath has changed")
     _load(load, autosave_folder.checkpoint, forbids_code=any(arguments[1:2]) or bool(named.get("weights_only")))
     states = trainer._checkpoint_connector._loaded_checkpoint.get("callbacks", {})
-    for saver in trainer.checkpoint_callbacks:  # in the folder of a logger's next version, it would forget the best model
+    # A restart gets a new version folder from the logger, in which a ModelCheckpoint would forget its best model. So each one
+    # returns to its earlier folder.
+    for saver in trainer.checkpoint_callbacks:
         if (before := states.get(saver.state_key, {}).get("dirpath")) and saver.monitor and os.path.isdir(before):
             saver.dirpath = before
             saver.load_state_dict(states[saver.state_key])

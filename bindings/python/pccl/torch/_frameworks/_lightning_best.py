@@ -1,4 +1,4 @@
-"""Gives a newcomer the states of the run's EarlyStopping, and the best score and weights of each ModelCheckpoint."""
+"""Gives a joining peer the run's EarlyStopping states, and the best score and weights of each ModelCheckpoint."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .._state._program_state import MOST_ATTACHED, Attached
 from . import _lightning_private as private
 
 _OWN = ("optimizer_states", "lr_schedulers", "callbacks", "loops", "hparams", "hyper_parameters", "datamodule_")
-"""The entries of a checkpoint that begin like this do not travel."""
+"""The prefixes of the checkpoint entries that are not sent to a joining peer."""
 
 
 def _watchers(trainer: Any, kind: str) -> dict[str, Any]:
@@ -25,7 +25,10 @@ def _watchers(trainer: Any, kind: str) -> dict[str, Any]:
 
 
 def _weights_in(path: str, room: int) -> bytes:
-    """Empty if they are larger, or in shards. The file is this program's own, and can have its pickled objects."""
+    """Returns the checkpoint at `path` without its training state, serialized for another peer.
+
+    The result is empty if it exceeds `room` bytes, or if the checkpoint is sharded. This program has written the file itself, so
+    pickled objects in it are trusted."""
     files, place = importlib.import_module("fsspec.core").url_to_fs(path)
     if not files.isfile(place) or files.size(place) > 8 * room:
         return b""
@@ -36,12 +39,17 @@ def _weights_in(path: str, room: int) -> bytes:
 
 
 class Best:
+    """Exchanges Lightning's best models and early-stopping states: a member calls `offer`, and a joining peer `take`."""
+
     def __init__(self, trainer: Any, is_sharded: bool) -> None:
         self._trainer = trainer
         self._stoppers = _watchers(trainer, "EarlyStopping")
         self._savers = {key: one for key, one in _watchers(trainer, "ModelCheckpoint").items() if one.save_top_k}
         self._can_save = not is_sharded and not trainer.strategy.handles_gradient_accumulation
         self.lacking: dict[str, float] = {}
+        """For each ModelCheckpoint, the run's best score if it was better than this peer's at the join.
+
+        This peer lacks those weights as long as its own best score is still worse."""
 
     def __bool__(self) -> bool:
         return bool(self._stoppers or self._savers)
@@ -79,7 +87,8 @@ class Best:
             if key in self._savers and self._is_better(key, score):
                 self.lacking[key] = score
                 if self._can_save and offered.files.get(key):
-                    with contextlib.suppress(pickle.UnpicklingError):  # a member must not run code here
+                    # The bytes come from another peer, so only plain weights are loaded. A pickle that could run code is ignored.
+                    with contextlib.suppress(pickle.UnpicklingError):
                         self._save(key, score, torch.load(io.BytesIO(offered.files[key]), "cpu", weights_only=True))
 
     def _save(self, key: str, score: float, received: dict[str, Any]) -> None:
@@ -98,7 +107,7 @@ class Best:
         saver.kth_value = scores[kept[-1]]
 
     def warn_of_lack(self) -> None:
-        """At the end."""
+        """Warns at the end of the training if the run has a better model than the best one that this peer has."""
         for key, score in self._still_lacking().items():
             warnings.warn(
                 f"this peer lacks the run's best model, whose {self._savers[key].monitor} is {score:.4g}: it is too large, in "

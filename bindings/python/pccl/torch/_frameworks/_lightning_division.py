@@ -1,7 +1,7 @@
-"""Makes a divided step of Lightning act as a whole one. Lightning keeps the program's `accumulate_grad_batches`.
+"""Makes a divided step look like a whole one to Lightning, which keeps the program's `accumulate_grad_batches`.
 
-Guarantee: a divided step has the first and the last index of a whole one, so a hook that tests for either fires once.
-"""
+In a divided step, the peers split the gradient accumulation, so each computes fewer batches. Guarantee: a divided step has the
+first and the last batch index of a whole one, so a hook that tests for either fires once."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CLIPPING_REMEDY = "Set gradient_clip_val, or call self.clip_gradients in configu
 
 
 def obstacle_in(trainer: Any) -> str | None:
-    """Why the Trainer must keep its accumulation."""
+    """Returns why the peers cannot split this Trainer's gradient accumulation among them, or None if they can."""
     if trainer.strategy.handles_gradient_accumulation:
         return DEEPSPEED if "DeepSpeed" in (name := type(trainer.strategy).__name__) else f"{name} counts the batches itself"
     if trainer.accumulate_grad_batches == FEWEST_BATCHES:
@@ -32,29 +32,36 @@ def obstacle_in(trainer: Any) -> str | None:
 
 
 def place_in_step(given: int, size: int, stated: int, is_last: bool, step: int) -> int:
-    """The index within a whole step that batch number `given` of a divided step stands for. `given` counts from 1.
+    """Returns the index that a batch of a shortened accumulation would have within the program's full accumulation.
 
-    The batches in the middle take early and late places in turn, so odd indices are as frequent as even ones."""
+    The batch is number `given`, counted from 1, of `size` batches; a full step has `stated` batches. The batches in the middle
+    get early and late indices in alternate steps, so odd indices are as frequent as even ones."""
     if given == 1 or size == stated:
         return given - 1
     return stated - 1 if is_last else given - 1 + step % 2 * (stated - size)
 
 
 class DividedStep:
-    """The handler of the patches for a divided accumulation."""
+    """Wraps Lightning's optimizer step and gradient clipping for steps whose gradient accumulation the peers split."""
 
     def __init__(self, trainer: Any, accumulation: Accumulation, is_in_run: Callable[[], bool]) -> None:
         self._trainer = trainer
         self._accumulation = accumulation
         self._is_in_run = is_in_run
         self._versions: dict[int, tuple[int, int]] | None = None
-        """Identifies the gradients from before the `training_step` of a step's first batch."""
+        """The id and version of each gradient before the `training_step` of a step's first batch.
+
+        A change shows that `training_step` has called `backward` itself."""
         self._has_loss_scale = False
-        """The step's last batch had no loss, so Lightning leaves the GradScaler's scale in the gradient, and makes no update."""
+        """Whether the gradient still has the GradScaler's scale.
+
+        If a step's last batch has no loss, Lightning leaves that scale in, and makes no update."""
 
     @property
     def divisor(self) -> float:
-        """The program's own accumulation counts if a callback has changed it."""
+        """The ratio of the program's number of batches per step to the number that this peer computes in the present step.
+
+        It is 1 outside the run, or if a callback has changed `accumulate_grad_batches`."""
         is_stated = self._trainer.accumulate_grad_batches == self._accumulation.stated
         return self._accumulation.divisor if is_stated and self._is_in_run() else 1.0
 
@@ -66,7 +73,10 @@ class DividedStep:
         self._versions = self._gradient_versions() if self.divisor > 1 and self._accumulation.given == 1 else None
 
     def before_zero_grad(self, trainer: Any, call_hooks: Callable[..., None], /, *arguments: Any) -> None:
-        """Lightning clears the gradients after the first `training_step` of a step, which is a larger share of a divided one."""
+        """Stops the splitting of the accumulation if `training_step` calls `backward` itself.
+
+        Lightning clears the gradients after the first `training_step` of each step, and a shortened step would lose a larger
+        share of them."""
         before = self._versions
         self._versions = None
         if before is not None and not self._gradient_versions().items() <= before.items():
@@ -74,7 +84,9 @@ class DividedStep:
         call_hooks(*arguments)
 
     def optimizer_step(self, trainer: Any, step: Callable[..., None], /, index: int, closure: Callable[[], Any]) -> None:
-        """The closure computes the last batch's gradient. Lightning has divided each loss by the program's accumulation."""
+        """Makes the optimizer's step, and scales the gradient up once `closure` has computed the last batch.
+
+        Lightning has divided each loss by the program's full accumulation, although this peer has computed fewer batches."""
         step(index, closure if self.divisor == 1 else functools.partial(self._with_scale, closure))
 
     def _with_scale(self, closure: Callable[[], Any]) -> Any:
@@ -84,7 +96,9 @@ class DividedStep:
         return loss
 
     def clip_norm(self, trainer: Any, clip: Callable[..., None], /, *arguments: Any, **named: Any) -> None:
-        """Lightning's own function takes `optimizer` and `clip_val`."""
+        """Clips the gradient's norm, with a correction if this peer has computed only a part of the step's batches.
+
+        `clip` is Lightning's own function, which takes `optimizer` and `clip_val`."""
         plugin = trainer.precision_plugin
         if self.divisor > 1 and self._has_loss_scale:
             return clip(*arguments, **named)

@@ -1,4 +1,6 @@
-"""Feeds Lightning's loop with the batches of shared epochs, and sets its counters to the share of the work that is done."""
+"""Feeds Lightning's loop with this peer's batches when the peers split each epoch (`share_epochs`).
+
+It sets Lightning's counters to the progress of the whole run."""
 
 from __future__ import annotations
 
@@ -26,10 +28,11 @@ from ._replay import Skipped, Skips
 
 
 def epochs_of(trainer: Any, total_steps: int | None) -> float:
-    """The length of the run. Raises for the settings with which peers cannot share an epoch."""
+    """Returns the length of the run in epochs. Raises for Trainer settings with which peers cannot share an epoch."""
     loaders = private.loaders_of(trainer)
     if len(loaders) != 1 or trainer.num_training_batches == math.inf:
-        return 1  # Participant names the cause
+        # Any value will do: `Participant` refuses these loaders, with an error that names the cause.
+        return 1
     for is_used, what, instead in [
         (total_steps is None, "a run without an end", "Set max_epochs"),
         (trainer.num_training_batches != length_of(loaders[0]), "limit_train_batches", "Give the sampler that length instead"),
@@ -50,25 +53,31 @@ def epochs_of(trainer: Any, total_steps: int | None) -> float:
 
 
 def _counts_own_updates(trainer: Any) -> bool:
-    """Whether the length of the run depends on how often the module calls its optimizers."""
+    """Returns whether the length of the run depends on how often the module itself steps its optimizers."""
     return bool(trainer.max_steps >= 0 and not trainer.lightning_module.automatic_optimization)
 
 
 def steps_until_end(trainer: Any, pace: UpdatePace, steps: int = 0, updates: int = 0) -> int:
-    """With manual optimization, each batch is a step. Returns the length of a run whose first `steps` have made `updates`."""
+    """Returns the total steps that the run needs to reach `max_steps` optimizer updates, limited by `max_epochs`.
+
+    Its first `steps` have made `updates`. This is for manual optimization, where each batch is a step."""
     total = steps + pace.steps_for(max(0, trainer.max_steps - updates))
     return min(total, int(trainer.max_epochs * trainer.num_training_batches)) if trainer.max_epochs > 0 else total
 
 
 def _validation_interval(trainer: Any) -> float:
-    """In epochs, if the program has given a number of batches, and keeps a best model."""
+    """Returns the interval between validations in epochs.
+
+    Returns 0 unless the program has given that interval as a number of batches, and keeps a best model."""
     keeps_best = any(getattr(one, "monitor", None) for one in trainer.checkpoint_callbacks)
     is_counted = isinstance(trainer.val_check_interval, int)
     return float(trainer.val_check_interval / trainer.num_training_batches) if keeps_best and is_counted else 0.0
 
 
 class Feed(Follower):
-    """Stands in for the loop's data fetcher. In a divided step, the loop's count passes the batches that other peers have."""
+    """Replaces the data fetcher of Lightning's loop, and yields this peer's batches of a shared epoch.
+
+    If the peers split a step's accumulation, Lightning's batch count jumps over the batches that the other peers compute."""
 
     def __init__(
         self,
@@ -88,18 +97,23 @@ class Feed(Follower):
         self.fetched = 0
         self.done = False
         self._closed_epoch = -1
+        """The last epoch whose end Lightning's counters have followed."""
         self._index = -1
+        """The `batch_idx` that `training_step` receives for the present batch."""
         self._validated = -1
+        """How many validation intervals the batch count had completed at the last validation, or -1."""
         self._validated_step = -1
         self._had_last = False
         self._is_validation_due = False
         self._has_stayed = False
+        """Whether Lightning's batch count is the same after the last step as before it."""
         self._division = DividedStep(trainer, self._accumulation, lambda: peer.in_run)
         self._step_index = 0
-        """The index that `training_step` has received for the first batch of the present step."""
+        """The `batch_idx` that `training_step` has received for the first batch of the present step."""
         self._passed = 0
+        """How many batches of other peers Lightning's batch count has jumped over in the present step."""
         self._first = 0
-        """The batches that the count has passed in the present step, and the count before that step."""
+        """Lightning's batch count within the epoch before the present step."""
 
     def stepping(self, best: Best | None) -> Stepping:
         stops = [every for one in self._trainer.checkpoint_callbacks if (every := getattr(one, "_every_n_train_steps", 0))]
@@ -124,7 +138,7 @@ class Feed(Follower):
         return list(self._trainer.lr_scheduler_configs)
 
     def _skip_schedules(self, first: int, last: int) -> None:
-        """The loop's pacer has moved them."""
+        """Does nothing: with shared epochs, the participant's `Pacer` has already advanced the learning-rate schedulers."""
 
     def begin(self, join: Join, has_finished_epochs: bool) -> bool:
         private.drop_iterators(trainer := self._trainer)
@@ -137,7 +151,8 @@ class Feed(Follower):
         if join.run_step or join.own_step:
             epoch = self._shared.epoch
             batch = 0 if self._loop.life.awaits_validation else self.batch
-            if self.pace.per_step == optimizer_steps(trainer):  # a checkpoint's steps can have had another size
+            # The own step is taken from `global_step`, because the steps in a checkpoint can have had another size.
+            if self.pace.per_step == optimizer_steps(trainer):
                 join = dataclasses.replace(join, own_step=trainer.global_step // optimizer_steps(trainer))
             self._move_steps(join, epoch)
             private.move_to(trainer, epoch, batch, epoch * trainer.num_training_batches + batch)
@@ -147,20 +162,29 @@ class Feed(Follower):
         return self._peer.done
 
     def has_stepped(self) -> bool:
-        """If the module accumulates gradients itself, Lightning counts its epochs as if each batch was a step."""
+        """Returns whether the last batch has ended a step.
+
+        With manual optimization each batch does, because Lightning counts its epochs that way even if the module accumulates
+        gradients itself."""
         return super().has_stepped() or not self._trainer.lightning_module.automatic_optimization
 
     def before_step(self) -> None:
-        """The run gets longer if the module makes fewer updates than expected. The measurement improves until half of the run."""
+        """Measures the optimizer updates per step, and lengthens the run if it would otherwise end before `max_steps`.
+
+        The run is lengthened only from its middle on, so that the measurement has had time to improve."""
         super().before_step()
         shared = self._shared
         steps = self._peer.steps + 1
         if shared.is_length_estimated and 2 * steps >= shared.total_steps:
-            made = (steps, self._trainer.global_step) if self.missed_epochs is None else ()  # only a lone count is exact
+            # `global_step` is exact only if this peer has skipped no step. Otherwise the length comes from the mean rate alone.
+            made = (steps, self._trainer.global_step) if self.missed_epochs is None else ()
             shared.lengthen(shared.length_for(steps_until_end(self._trainer, self.pace, *made)))
 
     def _follow(self, skipped: Skipped) -> None:
-        """The peers' counts of updates can differ a little, so only the end of a lengthened run reaches `max_steps`."""
+        """Moves Lightning's counters to the run's position.
+
+        The peers' counts of optimizer updates can differ a little, so in a lengthened run `global_step` is kept below `max_steps`
+        until the run ends."""
         super()._follow(skipped)
         trainer = self._trainer
         is_estimated = self._shared.is_length_estimated and self.missed_epochs is not None
@@ -171,7 +195,9 @@ class Feed(Follower):
             private.set_global_step(trainer, self._global_step)
 
     def has_outrun_loop(self) -> bool:
-        """Lightning would wait for `max_steps` in empty epochs."""
+        """Returns whether the run has ended.
+
+        Lightning must then be stopped, or it would run empty epochs to reach `max_steps`."""
         return self._peer.done
 
     def __iter__(self) -> Feed:
@@ -181,7 +207,8 @@ class Feed(Follower):
         if not self._loop.has_batch():
             raise StopIteration
         batch = self._shared.load()
-        # Lightning then makes a step with the gradients that it has. A module that optimizes itself expects one last batch.
+        # When `done` is set, Lightning makes a step with the gradients that it has. A module with manual optimization expects
+        # only one last batch in each epoch.
         self.done = not self._shared.has_more and (self._trainer.lightning_module.automatic_optimization or not self._had_last)
         self._had_last |= self.done
         if self._accumulation.given == 1:
@@ -192,7 +219,9 @@ class Feed(Follower):
         return private.as_combined(self._trainer, batch), 0, 0
 
     def _next_index(self) -> int:
-        """The index for `training_step`. Each step of a run that can divide them begins at a multiple of the accumulation."""
+        """Returns the next `batch_idx` for `training_step`.
+
+        If the peers can split the accumulation, each step begins at a multiple of `accumulate_grad_batches`."""
         own = self._accumulation
         stated = self._accumulation.stated
         if not own.timer or self._trainer.accumulate_grad_batches != stated:
@@ -203,13 +232,14 @@ class Feed(Follower):
 
     @property
     def batch(self) -> int:
-        """The number of batches that one machine would have had in this epoch."""
+        """The number of batches that a single machine would have read in this epoch to reach the run's step."""
         steps = self._peer.steps - self._shared.epoch * self._shared.epoch_steps
         return max(0, min(steps * self._shared.per_step, int(self._trainer.num_training_batches)))
 
     def run_epoch(self, trainer: Any, run: Callable[[Any], None], fetcher: Any) -> None:
         self._validated = -1
-        if not self._peer.in_run:  # StochasticWeightAveraging adds an epoch
+        # An epoch after the end of the run, which StochasticWeightAveraging adds, uses Lightning's own data fetcher.
+        if not self._peer.in_run:
             return run(fetcher)
         if self._closed_epoch == self._shared.epoch:
             self._loop.report(Event.NEXT_EPOCH)
@@ -224,12 +254,16 @@ class Feed(Follower):
             private.end_empty_epoch(self._trainer, self)
 
     def with_own_index(self, trainer: Any, build: Callable[..., Any], named: Any, batch: Any, index: int) -> Any:
-        """`training_step` counts this peer's batches, because modules alternate or accumulate by that number."""
+        """Builds the arguments of `training_step` with a `batch_idx` that counts this peer's own batches.
+
+        Lightning's index jumps with the run, which would break modules that alternate or accumulate by that number."""
         self._division.before_training_step()
         return build(named, batch, self._index if self._peer.in_run else index)
 
     def update_schedulers(self, trainer: Any, update: Callable[..., None], interval: str, **named: Any) -> None:
-        """The loop cannot know the last batch of an epoch before its step."""
+        """Steps the schedulers, but holds back those that step once per epoch until the shared epoch has ended.
+
+        Lightning's loop cannot know that a batch is the epoch's last one before its step is made."""
         if interval != "epoch" or self._closed_epoch == self._shared.epoch:
             update(interval, **named)
 
@@ -240,16 +274,18 @@ class Feed(Follower):
         self._has_stayed = False
         if (number := private.validations_by_count(self._trainer)) is None:
             return should(fetcher) or is_due
-        # Within a divided step, the model can still be the one that was validated after a skip.
+        # In the middle of a split accumulation, the model can be unchanged since the validation that followed skipped steps.
         is_within_step = self._division.divisor > 1 and not self._accumulation.ends_step
         has_stayed |= is_within_step and trainer.global_step == self._validated_step
         if is_due := not has_stayed and number > self._validated and (should(fetcher) or is_due):
-            self._validated = number  # the count can return to the beginning of the step
+            # Remember this interval, because the batch count can go back to the beginning of the step and pass it again.
+            self._validated = number
             self._validated_step = trainer.global_step
         return is_due
 
     def _follow_epoch(self, skipped: Skipped) -> None:
-        if self._peer.in_run and (epochs := self._shared.epoch - self._trainer.current_epoch):  # the peer has returned
+        # The epochs differ if the peer has rejoined the run in another epoch than the one that Lightning is in.
+        if self._peer.in_run and (epochs := self._shared.epoch - self._trainer.current_epoch):
             self._unfreeze_until(self._shared.epoch + 1)
             private.skip_epochs(self._trainer, self._shared.epoch, epochs)
             self._validated = -1

@@ -10,30 +10,40 @@ from fractions import Fraction
 
 
 class UpdatePace:
+    """Measures the mean number of optimizer updates (increments of Lightning's `global_step`) in one training step."""
+
     def __init__(self, expected: Fraction) -> None:
-        """`expected` applies until this peer has made an update."""
+        """Starts with the `expected` number of optimizer updates per step, which applies until this peer has made an update."""
         self.per_step = expected
         self._steps = 0
+        """The number of steps that the measurement covers."""
         self._updates = 0
-        """These count the measured steps, and the updates in them."""
+        """The number of optimizer updates in the measured steps."""
         self._skipped = 0
+        """The number of steps that this peer has skipped because other peers have made them."""
         self._credited = 0
-        """These count the steps of other peers, and the updates that `global_step` has received for them."""
+        """The number of updates that have been added to `global_step` for the skipped steps."""
 
     def inherit(self, steps: int) -> None:
-        """`per_step` was measured over these steps, by a member or before a checkpoint. They outweigh a few own steps."""
+        """Treats `per_step` as already measured over `steps` steps, by another peer or before a checkpoint.
+
+        A few steps of this peer then change it only a little."""
         self._steps = steps
         self._updates = round(steps * self.per_step)
 
     def note_step(self, updates: int) -> None:
-        """A measurement ends with an update, so that the batches of an open accumulation do not lower it."""
+        """Counts one step with this number of optimizer updates.
+
+        `per_step` changes only at a step with an update, so that the batches of an unfinished accumulation do not lower it."""
         self._steps += 1
         self._updates += updates
         if updates > 0:
             self.per_step = Fraction(self._updates, self._steps)
 
     def skip(self, steps: int) -> int:
-        """Returns the updates that `global_step` must add for these steps. It goes back only if the run does."""
+        """Returns how much `global_step` must grow for these skipped steps.
+
+        The result is negative only if the run has gone back."""
         self._skipped += steps
         due = math.floor(self._skipped * self.per_step) - self._credited if self._updates else 0
         due = due if steps < 0 else max(due, 0)
@@ -41,7 +51,7 @@ class UpdatePace:
         return due
 
     def steps_for(self, updates: int) -> int:
-        """The steps that these updates need. Before the first update, the result is a lower bound."""
+        """Returns how many steps are needed for `updates` optimizer updates. Before the first update, this is a lower bound."""
         if not self._updates and self._steps:
             return updates * (self._steps + 1) - self._steps
         return math.ceil(updates / self.per_step)

@@ -1,4 +1,4 @@
-"""All functions of Lightning that the callback replaces."""
+"""Lists all functions of Lightning that the callback replaces."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ PATCHES = Table(
     "Lightning",
     private.version,
     [
-        # Lightning calls this when it has new loaders, and before it makes their iterators.
+        # Lightning calls this method when it has new data loaders, before it makes their iterators.
         Patch("the training loop", "fit_loop", "_load_combined_loader_states", "_on_new_loaders", True),
-        # This calls `on_train_end` of all callbacks, which can replace the model.
+        # `on_run_end` calls `on_train_end` of all callbacks, which can replace the model, so the peer finishes its run first.
         Patch("the training loop", "fit_loop", "on_run_end", "_before_end", True),
         Patch("checkpoints and stops", "", "save_checkpoint", "_save_checkpoint", True),
         Patch("checkpoints and stops", f"{_EPOCH}.val_loop", "run", "_validate", True),
         _of_callbacks("EarlyStopping", _CHECK_STOP, "_watch_stop"),
-        # These write a file and remove older ones.
+        # These two methods write a checkpoint and remove older ones, which a peer with an outdated model must not do.
         _of_callbacks("ModelCheckpoint", _SAVE_BEST, "_save_unless_behind"),
         _of_callbacks("ModelCheckpoint", _SAVE_LAST, "_save_unless_behind"),
         Patch("share_epochs", _EPOCH, "run", "run_epoch", True),
@@ -49,7 +49,7 @@ PATCHES = Table(
         Patch("autosave", "_checkpoint_connector", "restore_training_state", "_restore_training", True),
         Patch("autosave", "fit_loop", "run", "_run_unless_final", True),
         Patch("autosave", "fit_loop", "on_advance_end", "_end_epoch", True),
-        # Lightning's handler ends the program without a save. The connector also calls the program's.
+        # Lightning's SIGTERM handler would end the program without a save. The connector still calls the program's own handler.
         Patch("save after SIGTERM", "_signal_connector", "_sigterm_notifier_fn", "_on_sigterm", True),
         Patch("export after the end", "", "save_checkpoint", "_save_unless_present"),
     ],

@@ -1,4 +1,4 @@
-"""The private names of Lightning that the callback uses. A new release can change each of them, so `check` looks for them."""
+"""Wraps the private names of Lightning that the callback uses. A new release can change them, so `check` looks for them."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ def check(trainer: Any) -> None:
 
 
 def kinds_of(callback: Any) -> set[str]:
-    """Lightning's classes from which it derives."""
+    """Returns the names of the Lightning classes from which `callback` derives."""
     return {kind.__name__ for kind in type(callback).__mro__ if kind.__module__.startswith(("lightning.", "pytorch_lightning."))}
 
 
 def without_training_state(trainer: Any) -> dict[str, Any]:
-    """A checkpoint for `load_from_checkpoint`."""
+    """Returns a checkpoint without the training state, which is enough for `load_from_checkpoint`."""
     return dict(trainer._checkpoint_connector.dump_checkpoint(weights_only=True))
 
 
@@ -61,13 +61,13 @@ def ask_for_loaders(trainer: Any) -> Any:
 
 
 def optimizers_in(trainer: Any, configured: Any) -> list[Any]:
-    """Takes the result of `configure_optimizers`, which has several forms."""
+    """Returns the optimizers in `configured`, a result of `configure_optimizers` in any of its forms."""
     package = type(trainer.fit_loop).__module__.partition(".loops")[0]
     return list(importlib.import_module(f"{package}.core.optimizer")._configure_optimizers(configured)[0])
 
 
 def validation_loaders_of(trainer: Any) -> list[Any]:
-    """Empty until Lightning has made them."""
+    """Returns the validation loaders, or an empty list if Lightning has not made them yet."""
     return list(getattr(trainer.fit_loop.epoch_loop.val_loop._combined_loader, "flattened", ()))
 
 
@@ -76,7 +76,7 @@ def make_iterators(trainer: Any) -> None:
 
 
 def has_restart_stages(loop: Any) -> bool:
-    """From Lightning 2.5 on, the loop knows at which point of an epoch its checkpoint was written."""
+    """Returns whether the loop knows at which point of an epoch its checkpoint was written, as it does from Lightning 2.5 on."""
     return hasattr(loop, "reset_restart_stage")
 
 
@@ -102,9 +102,11 @@ def resume_epoch(trainer: Any) -> None:
     progress.is_last_batch = progress_of(trainer).has_made_last_batch
     if progress.is_last_batch:
         return
-    if progress.current.completed < progress.current.processed:  # the loader continues after the batch of the checkpoint
+    # The batch in which the checkpoint was written counts as completed, because the loader continues after it.
+    if progress.current.completed < progress.current.processed:
         progress.increment_completed()
-    trainer.fit_loop._restarting = False  # otherwise the schedulers make a second step
+    # A loop that is still marked as restarting would step the schedulers a second time.
+    trainer.fit_loop._restarting = False
 
 
 def rewind(trainer: Any, batches: int) -> None:
@@ -120,6 +122,7 @@ def _add_batches(progress: Any, batches: int) -> None:
 
 
 def adds_epoch(callback: Any) -> bool:
+    """Returns whether `callback` is a StochasticWeightAveraging that adds an epoch to update the batch norm statistics."""
     return bool(getattr(callback, "_model_contains_batch_norm", False))
 
 
@@ -145,7 +148,10 @@ def skip_logged_steps(trainer: Any, steps: int) -> None:
 
 
 def skip_batches(trainer: Any, batches: int) -> None:
-    """At the end of a batch. The loop has stepped its schedulers already, without knowing that the epoch ends."""
+    """Adds `batches` to Lightning's batch counters at the end of a batch.
+
+    If that ends the epoch, this also steps the per-epoch schedulers, because the loop has already passed that point without
+    knowing of the end."""
     loop = trainer.fit_loop.epoch_loop
     progress = loop.batch_progress
     _add_batches(progress, batches)
@@ -155,7 +161,7 @@ def skip_batches(trainer: Any, batches: int) -> None:
 
 
 def skip_epochs(trainer: Any, epoch: int, epochs: int) -> None:
-    """Within an epoch, which continues as number `epoch`."""
+    """Moves Lightning's counters forward by `epochs` in the middle of an epoch, which continues as number `epoch`."""
     loop = trainer.fit_loop
     for tracker in (loop.epoch_progress.total, loop.epoch_progress.current):
         vars(tracker).update(ready=epoch + 1, started=epoch + 1, processed=epoch, completed=epoch)
@@ -164,7 +170,8 @@ def skip_epochs(trainer: Any, epoch: int, epochs: int) -> None:
 
 
 def save_skipped(trainer: Any, first_step: int) -> None:
-    """Writes the checkpoints that were due from `first_step` on, before the present step."""
+    """Writes a checkpoint for each ModelCheckpoint whose interval fell on a skipped step, from `first_step` up to the present
+    one."""
     for callback in trainer.checkpoint_callbacks:
         every = getattr(callback, "_every_n_train_steps", 0)
         step = trainer.global_step
@@ -175,7 +182,9 @@ def save_skipped(trainer: Any, first_step: int) -> None:
 
 
 def await_writes(trainer: Any) -> None:
-    """AsyncCheckpointIO writes on one other thread."""
+    """Waits for the pending writes of an AsyncCheckpointIO, and raises their error if one has failed.
+
+    The plugin has a single thread, so an empty job ends after all earlier writes."""
     plugin = getattr(trainer.strategy, "_checkpoint_io", None)
     if executor := getattr(plugin, "_executor", None):
         executor.submit(int).result()
@@ -190,7 +199,8 @@ def save_last(trainer: Any) -> str:
         if saver.save_last is True and not saver.save_weights_only:
             before = {name: vars(saver)[name] for name in ("_last_global_step_saved", "_last_checkpoint_saved")}
             saver._save_last_checkpoint(trainer, saver._monitor_candidates(trainer))
-            vars(saver).update(before)  # or it would skip a checkpoint that is due at this step or at the end
+            # Restore the ModelCheckpoint's record of its last save, or it would skip a checkpoint due at this step or at the end.
+            vars(saver).update(before)
             return str(saver.last_model_path)
     name = "last-whole.ckpt" if any(one.save_last for one in savers) else "last.ckpt"
     trainer.save_checkpoint(path := os.path.join(savers[0].dirpath if savers else trainer.default_root_dir, name))
@@ -205,7 +215,7 @@ def move_to(trainer: Any, epoch: int, batch: int, batches_in_all: int) -> None:
     set_tracker(progress.total, batches_in_all)
     set_tracker(progress.current, batch)
     progress.is_last_batch = False
-    # Only a loop that restarts keeps its place in the epoch, and in Lightning 2.4 its iterators.
+    # Only a loop that is marked as restarting keeps its position in the epoch, and in Lightning 2.4 also its iterators.
     loop.epoch_loop._restarting = batch > 0 or not has_restart_stages(loop)
     if has_restart_stages(loop):
         loop.reset_restart_stage()
@@ -228,7 +238,9 @@ def _counted_batches(trainer: Any) -> int:
 
 
 def skips_validation(trainer: Any, batches: int, passed: int) -> bool:
-    """Whether a validation is due after the present batch, within the next `batches`, or within the `passed` ones before it."""
+    """Returns whether a validation falls on the present batch or on a batch that the count jumps over.
+
+    The count jumps over the next `batches`, and has jumped over `passed` batches before the present one."""
     loop = trainer.fit_loop.epoch_loop
     every = trainer.val_check_batch
     ready = _counted_batches(trainer)
@@ -237,14 +249,18 @@ def skips_validation(trainer: Any, batches: int, passed: int) -> bool:
 
 
 def validations_by_count(trainer: Any) -> int | None:
-    """The number that the count of batches has passed. None if the clock or a stop decides."""
+    """Returns how many validation intervals the batch count has completed.
+
+    Returns None if a time interval or a stop decides when Lightning validates."""
     if trainer.should_stop or getattr(trainer, "_val_check_time_interval", None) is not None:
         return None
     return int(_counted_batches(trainer) // trainer.val_check_batch)
 
 
 def pass_to_last_batch(trainer: Any) -> int:
-    """Before a batch: makes it the last one of its step. Returns the batches that the loop's count has passed."""
+    """Advances Lightning's batch count so that the next batch is the last one of its gradient accumulation.
+
+    Returns the number of batches that the count has jumped over."""
     progress = trainer.fit_loop.epoch_loop.batch_progress
     size = trainer.accumulate_grad_batches
     ready = progress.current.ready
@@ -253,13 +269,15 @@ def pass_to_last_batch(trainer: Any) -> int:
 
 
 def clips_as_pytorch(plugin: Any) -> bool:
-    """Whether a precision plugin has the `clip_grad_by_norm` of Lightning's base class."""
+    """Returns whether a precision plugin uses the `clip_grad_by_norm` of Lightning's base class."""
     owner = next(kind for kind in type(plugin).__mro__ if "clip_grad_by_norm" in vars(kind))
     return owner.__name__ == "Precision" and owner.__module__.startswith(("lightning.", "pytorch_lightning."))
 
 
 def announce_epoch(trainer: Any) -> None:
-    """Calls the program's hooks for the start of the present epoch. Lightning's own callbacks expect one start for each end."""
+    """Calls `on_train_epoch_start` of the module and of the program's own callbacks.
+
+    Lightning's built-in callbacks are left out, because they expect exactly one start for each end of an epoch."""
     call = sys.modules[type(trainer._logger_connector).__module__.partition(".connectors.")[0] + ".call"]
     own = [one for one in trainer.callbacks if kinds_of(one) <= {"Callback", "LambdaCallback"}]
     with replaced(trainer, "callbacks", own):
@@ -272,16 +290,16 @@ def passes_iterator(trainer: Any) -> bool:
 
 
 def drop_iterators(trainer: Any) -> None:
-    """Ends their workers."""
+    """Discards the iterators of the training loaders, which ends their worker processes."""
     trainer.fit_loop._combined_loader._iterator.reset()
 
 
 def as_combined(trainer: Any, batch: Any) -> Any:
-    """A program can pass its only loader in a list or a dictionary."""
+    """Wraps `batch` in the structure in which the program has passed its only loader, such as a list or a dictionary."""
     return tree_unflatten([batch], trainer.fit_loop._combined_loader._spec)
 
 
 def end_empty_epoch(trainer: Any, fetcher: Any) -> None:
-    """Validates as after a last batch."""
+    """Runs Lightning's end-of-batch logic, including a due validation, for an epoch that ends without a further batch."""
     skip_logged_steps(trainer, -1)
     trainer.fit_loop.epoch_loop.on_advance_end(fetcher)

@@ -1,4 +1,5 @@
-"""Gives Lightning's callbacks the steps that their peer has skipped, and all peers one moving average of the weights."""
+"""Calls Lightning's callbacks for the steps that this peer has skipped, and shares a moving average of the weights among
+peers."""
 
 from __future__ import annotations
 
@@ -16,9 +17,13 @@ from . import _lightning_private as private
 from ._replay import Skipped, counts_steps, replay_steps
 
 _REPLAYED = {"Callback", "LambdaCallback"}
-"""Lightning's other callbacks measure or save, which a skipped step must not do again."""
+"""The Lightning base classes of a program's own callbacks, which can be called for skipped steps.
+
+Lightning's built-in callbacks, except WeightAveraging, measure or save, which a skipped step must not repeat."""
 _MOST_SHARED = 8_000_000
-"""Elements of an average. It travels without quantization, which would make each validation of a larger model slow."""
+"""The largest number of elements of a weight average that the peers share.
+
+The average is sent without quantization, which would make each validation of a larger model slow."""
 
 
 def _is_replayed(callback: Any) -> bool:
@@ -29,7 +34,9 @@ def _is_replayed(callback: Any) -> bool:
 
 
 def replay(trainer: Any, own: Any, skipped: Skipped, per_step: Fraction, module: Any, outputs: Any, *batch: Any) -> None:
-    """The trainer has the run's step. One step adds `per_step` to its `global_step`."""
+    """Calls `on_train_batch_end` for each skipped step on the callbacks that act every N steps.
+
+    The trainer must already be at the run's step. One step adds `per_step` to its `global_step`."""
     counting = [one for one in trainer.callbacks if one is own or _is_replayed(one)]
     present = trainer.global_step
 
@@ -44,7 +51,9 @@ def replay(trainer: Any, own: Any, skipped: Skipped, per_step: Fraction, module:
 
 
 class SharedAverages:
-    """The models of WeightAveraging accompany the run's model. A peer offers its own once it has seen half of the run."""
+    """Sends the averaged models of WeightAveraging callbacks along with the run's model, so that all peers have the same ones.
+
+    A peer offers its own only once it has taken part in half of the run's steps so far."""
 
     def __init__(self, trainer: Any, loop: Loop, role: Role, missed: int) -> None:
         self._models = [private.average_of(one) for one in trainer.callbacks if "WeightAveraging" in private.kinds_of(one)]
@@ -68,7 +77,7 @@ class SharedAverages:
         return pack(list(map(local_part, self._tensors()))) if offers else b""
 
     def take(self) -> None:
-        """After all callbacks have had the last step."""
+        """Copies a received average into the WeightAveraging callbacks. Call it after all callbacks have seen the last step."""
         if self._buffers is not None and (received := self._buffers.take_further()):
             unpack(received, list(map(local_part, self._tensors())))
 

@@ -1,4 +1,4 @@
-"""Makes Lightning's loop follow a run of steps. `Feed` has the same interface for shared epochs."""
+"""Keeps Lightning's loop at the run's step if the peers do not share epochs. With shared epochs, `Feed` does this instead."""
 
 from __future__ import annotations
 
@@ -23,12 +23,14 @@ MID_EPOCH = "You're resuming from a checkpoint that ended before the epoch ended
 
 
 def optimizer_steps(trainer: Any) -> int:
-    """The number that one training step adds to `global_step` if it calls each optimizer once. `UpdatePace` measures it."""
+    """Returns how much one training step adds to `global_step` if it steps each optimizer once.
+
+    `UpdatePace` measures the real number."""
     return 1 if trainer.lightning_module.automatic_optimization else max(1, len(trainer.optimizers))
 
 
 def accumulation(trainer: Any, epoch: int) -> int:
-    """The batches of one step in an epoch, which a GradientAccumulationScheduler changes."""
+    """Returns the number of batches per optimizer step in `epoch`, which a GradientAccumulationScheduler can change."""
     planned = [one.get_accumulate_grad_batches(epoch) for one in trainer.callbacks if hasattr(one, "get_accumulate_grad_batches")]
     return int(planned[-1] if planned else trainer.accumulate_grad_batches)
 
@@ -42,7 +44,7 @@ def unfreezers(trainer: Any) -> list[Any]:
 
 
 def _advance(trainer: Any, interval: str, first: int, last: int) -> None:
-    """Moves the schedulers that Lightning steps at this interval."""
+    """Advances the schedulers that Lightning steps at `interval` ("step" or "epoch") from count `first` to count `last`."""
     for config in trainer.lr_scheduler_configs if trainer.lightning_module.automatic_optimization else ():
         if config.interval == interval:
             step = functools.partial(trainer.lightning_module.lr_scheduler_step, config.scheduler, None)
@@ -50,6 +52,8 @@ def _advance(trainer: Any, interval: str, first: int, last: int) -> None:
 
 
 class Follower:
+    """Moves Lightning's counters and schedulers to the run's step after a join, and whenever this peer skips steps."""
+
     def __init__(
         self, trainer: Any, peer: Participant, loop: Loop, parts: Parts, missed_epochs: Fraction | None, pace: UpdatePace
     ) -> None:
@@ -62,7 +66,9 @@ class Follower:
         self._global_step = 0
         self._has_warned = False
         self.missed_epochs = missed_epochs
-        """Those of the skipped steps. None: the peer has skipped no step since its loop had the run's position."""
+        """The steps that this peer has skipped, measured in epochs.
+
+        It is None if the peer has skipped no step since its loop was last at the run's position."""
 
     def stepping(self, best: Best | None) -> Stepping:
         trainer = self._trainer
@@ -78,7 +84,9 @@ class Follower:
         return Applied()
 
     def _paced(self) -> list[Any]:
-        """`_skip_steps` moves the schedulers that Lightning steps."""
+        """Returns the configurations of the schedulers that the participant's `Pacer` advances.
+
+        There are none here, because `_skip_schedules` advances the schedulers that Lightning steps."""
         return []
 
     def _make_pacer(self, *_: Any) -> Pacer:
@@ -89,7 +97,10 @@ class Follower:
         return Pacer(trainer.optimizers, [one.scheduler for one in self._paced()], paces)
 
     def _counters(self, scheduled_at: int) -> dict[str, Any]:
-        """`is_uneven`: the member's epochs have had different numbers of steps, so a newcomer cannot compute its place."""
+        """Returns Lightning's counters for a peer that joins later.
+
+        "place" is the epoch and the index of the next batch. "is_uneven" says that the epochs have had different numbers of
+        steps, so the joining peer cannot compute that position from the step."""
         place = private.progress_of(self._trainer).next_batch
         is_uneven = self.missed_epochs is None and place != epochs_in(self._trainer).after(scheduled_at)
         steps = {"global_step": self._trainer.global_step, "max_steps": self._trainer.max_steps, "pace": str(self.pace.per_step)}
@@ -98,7 +109,9 @@ class Follower:
     # ---- After the join
 
     def begin(self, join: Join, has_finished_epochs: bool) -> bool:
-        """Moves the loop to the run's position. Returns whether the run has ended, and the loop has not."""
+        """Moves Lightning's loop to the run's position.
+
+        Returns True if the run has ended, but the loop would not stop by itself."""
         self._move(join)
         self._skips = Skips(self._peer.steps)
         self._global_step = self._trainer.global_step
@@ -131,7 +144,7 @@ class Follower:
             self._peer.begin_epoch(position.epoch, batch, lambda: None)
 
     def _move_steps(self, join: Join, epoch: int) -> None:
-        """Moves the optimizers, the schedulers of steps and the counters of steps to the run's step."""
+        """Moves the optimizers' parameter groups, the per-step schedulers and Lightning's step counters to the run's step."""
         if join.run_step > join.own_step:
             self._unfreeze_until(epoch)
         self._skip_schedules(join.scheduled_at, join.run_step)
@@ -139,7 +152,9 @@ class Follower:
         self._skip_counters(steps, round(steps * self.pace.per_step))
 
     def _unfreeze_until(self, epoch: int) -> None:
-        """Unfreezes what the epochs before `epoch` have unfrozen in the run. The new groups of parameters get the run's rates."""
+        """Lets the fine-tuning callbacks unfreeze the parameters that the run has unfrozen before `epoch`.
+
+        The new parameter groups get the run's learning rates."""
         trainer = self._trainer
         joined = self._loop.joined
         if not unfreezers(trainer):
@@ -154,7 +169,8 @@ class Follower:
             joined.schedules.load_groups(joined.received["schedule"], groups)
 
     def _skip_schedules(self, first: int, last: int) -> None:
-        """A schedule can end with the run."""
+        """Advances the per-step schedulers from step `first` to step `last`, but not past the run's end, where a schedule can end
+        too."""
         total = self._peer.total_steps
         _advance(self._trainer, "step", first, last if total is None else min(last, max(total, first)))
 
@@ -165,11 +181,13 @@ class Follower:
     # ---- Steps
 
     def has_stepped(self) -> bool:
-        """After a batch. Gradients can be accumulated."""
+        """Returns whether the batch that has just ended made an optimizer step, and did not only accumulate gradients."""
         return bool(self._trainer.global_step != self._global_step)
 
     def before_step(self) -> None:
-        """Call this after a batch for which `has_stepped` is true, before the peer's step."""
+        """Counts the optimizer updates of this step.
+
+        Call it after a batch for which `has_stepped` is true, before `Participant.step`."""
         self.pace.note_step(self._trainer.global_step - self._global_step)
 
     def after_step(self) -> Skipped:
@@ -200,7 +218,8 @@ class Follower:
         if self.missed_epochs is not None and self._parts.method._role.context.traits.skips_in_epochs:
             self._skip_batches(skipped)
         elif not self._peer.done and skipped.steps > 0 and self._trainer.num_training_batches != math.inf:
-            # The loop keeps its own epochs, and their schedulers make a step for each whole epoch of skipped steps.
+            # Lightning's epoch count stays as it is, but the per-epoch schedulers advance once for each whole epoch of skipped
+            # steps.
             before = self.missed_epochs or Fraction()
             self.missed_epochs = before + Fraction(skipped.steps, epochs_in(self._trainer).steps_of(self._trainer.current_epoch))
             _advance(self._trainer, "epoch", math.floor(before), math.floor(self.missed_epochs))
@@ -218,12 +237,14 @@ class Follower:
             self._parts.data.cut_epoch(batches if trainer.num_training_batches != math.inf else 0)
 
     def _is_over(self) -> bool:
-        """With several optimizers, only Lightning's own count shows whether `max_steps` is reached."""
+        """Returns whether the training has reached its length.
+
+        With several optimizers, only Lightning's own `global_step` shows whether `max_steps` is reached."""
         trainer = self._trainer
         if optimizer_steps(trainer) > 1 and trainer.estimated_stepping_batches == trainer.max_steps:
             return bool(0 <= trainer.max_steps <= trainer.global_step)
         return self._peer.done
 
     def has_outrun_loop(self) -> bool:
-        """The run has ended, although Lightning has epochs left."""
+        """Returns whether the run has ended while Lightning's loop still has epochs left, because this peer has skipped steps."""
         return self._is_over() and self.missed_epochs is not None

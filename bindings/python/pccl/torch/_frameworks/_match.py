@@ -1,4 +1,4 @@
-"""Decides whether a program takes an autosave. Pure. docs/reference/callbacks.md has the rule as a table."""
+"""Decides with pure functions whether a program loads an autosave. docs/reference/callbacks.md has the rule as a table."""
 
 from __future__ import annotations
 
@@ -10,27 +10,35 @@ from ._training import SOURCE, Difference, Training, differences
 
 
 class Autosave(NamedTuple):
+    """Describes a stored autosave, as far as the decision to load it needs that."""
+
     training: Training
     is_final: bool
+    """Whether the autosave has the final model of a finished run."""
     is_in_own_directory: bool
+    """Whether the autosave is in the program's present directory, and not in that of an earlier start."""
     has_owner: bool = False
-    """A living process saves in its folder, or has loaded it."""
+    """Whether another running process saves in this autosave's folder, or has loaded the autosave."""
     is_stage: bool = False
-    """A later training of the same program is unfinished, and within this program's reach."""
+    """Whether this autosave's run is an earlier stage of an unfinished training that this program could resume."""
 
 
 class Program(NamedTuple):
+    """Describes the starting program that looks for an autosave to load."""
+
     training: Training
     needs_command: bool = False
-    """Its data cannot be compared, or it shares its directory with unrelated programs. The command then tells them apart."""
+    """Whether an autosave must also have the same command line.
+
+    That is needed if the program's data cannot be compared, or if it shares its directory with unrelated programs."""
     other_arguments: frozenset[str] = frozenset()
-    """The arguments of its framework that are no facts of the experiment."""
+    """The names of the framework's arguments that can change without making the training another experiment."""
     are_samples_hidden: bool = False
-    """Its data set shows no sample without a call of the program's code."""
+    """Whether the data set's samples cannot be compared, because reading one would run the program's code."""
 
 
 class Obstacle(enum.Enum):
-    """Why a program leaves an autosave aside."""
+    """The reason why a program does not load an autosave."""
 
     FACTS = enum.auto()
     COMMAND = enum.auto()
@@ -40,14 +48,18 @@ class Obstacle(enum.Enum):
 
 
 class Verdict(NamedTuple):
+    """The decision whether a program loads an autosave, with the differences between their trainings."""
+
     obstacle: Obstacle | None
-    """None: the program takes the autosave."""
+    """The reason why the program does not load the autosave, or None if it does."""
     differences: list[Difference]
-    """Those that are the obstacle, and otherwise all."""
+    """The differences that prevent the loading if the obstacle is `FACTS`. Otherwise these are all differences."""
 
 
 def obstacle_of_place(autosave: Autosave, own: Training) -> Obstacle | None:
-    """Whether an unfinished run is within the program's reach. That needs no fact of its experiment."""
+    """Returns why the program must not resume an unfinished run from another directory, or None if it may.
+
+    The check uses only the command, the job array index and the folder's lock, and no settings or data."""
     if autosave.is_in_own_directory:
         return None
     if not autosave.training.has_launch_of(own):
@@ -58,7 +70,8 @@ def obstacle_of_place(autosave: Autosave, own: Training) -> Obstacle | None:
 
 
 def _can_have_shuffled(autosave: Autosave, own: Training) -> bool:
-    """Whether this is the same job, whose script can shuffle or split its samples without a seed."""
+    """Returns whether the same job has written the autosave, and its script can have shuffled or split the samples without a
+    seed."""
     stored = autosave.training
     is_unseeded = autosave.is_in_own_directory and CONTENT in (own.drawn or ())
     return (is_unseeded or own.is_restart_of(stored)) and stored.has_launch_of(own) and stored.has_index_of(own)

@@ -17,15 +17,22 @@ from .._base import _versions
 
 
 class Patch(NamedTuple):
+    """Describes one function of a framework that the callback replaces by a wrapper."""
+
     stage: str
-    """The patches of a stage are applied together."""
+    """The name of the group of patches that are applied together with this one."""
     owner: str
-    """The attributes that lead there from the trainer, or a name for the results of `find`."""
+    """The dotted path from the trainer to the object that has the function; it is empty for the trainer itself.
+
+    If `find` is set, this is only a name for messages."""
     name: str
     wrapper: str
-    """A function of the handler. It gets the trainer, the original function, and the arguments of each call."""
+    """The name of the replacing function on the handler that `Table.apply` receives.
+
+    It is called with the trainer, the original function, and the arguments of each call."""
     is_required: bool = False
     find: Callable[[Any], list[Any]] | None = None
+    """An optional function that returns the objects to patch for a trainer, in place of the path in `owner`."""
 
     def __str__(self) -> str:
         return ".".join(filter(None, ["" if self.find else "Trainer", self.owner, self.name]))
@@ -41,8 +48,12 @@ class Patch(NamedTuple):
 
 @dataclass(eq=False)
 class _Wrapped:
+    """The callable that replaces a patched function on one object."""
+
     wrapper: Callable[..., Any] | None
-    """None after the undoing, if the program has wrapped this function in turn."""
+    """The replacing function, or None once the patch is undone.
+
+    Calls then go straight to the original, which matters if the program has put its own wrapper around this object."""
     original: Callable[..., Any]
 
     def __call__(self, *arguments: Any, **named: Any) -> Any:
@@ -57,6 +68,8 @@ class _Wrapped:
 
 
 class Applied(list[tuple[_Wrapped, Any, str]]):
+    """The patches that are in place, each with its object and its attribute name, so that they can be undone."""
+
     def undo(self) -> None:
         while self:
             wrapped, owner, name = self.pop()
@@ -69,6 +82,8 @@ def _as_method(wrapper: Callable[..., Any], original: Callable[..., Any]) -> Cal
 
 @dataclass(frozen=True)
 class Table:
+    """All patches of one framework."""
+
     framework: str
     version: Callable[[], str]
     rows: Sequence[Patch]
@@ -78,7 +93,10 @@ class Table:
         return [row for row in rows if not all(hasattr(owner, row.name) for owner in row.owners_in(trainer))]
 
     def apply(self, stage: str, trainer: Any, handler: Any) -> Applied:
-        """Replaces an earlier patch of the same function. Those of a class stay for the life of the process."""
+        """Applies the patches of `stage` with the functions of `handler`, and returns an object that undoes them.
+
+        On an instance, a patch replaces an earlier one of the same function. A patch of a class stays for the life of the
+        process."""
         if missing := self.missing(stage, trainer):
             is_fatal = any(row.is_required for row in missing)
             effect = f"The callback needs that for {stage}" if is_fatal else f"The callback's {stage} may be wrong"
@@ -102,7 +120,9 @@ class Table:
 
 @contextlib.contextmanager
 def replaced(thing: Any, name: str, value: Any) -> Iterator[None]:
-    """For a setting. A function needs a row in a table."""
+    """Sets an attribute of `thing` to `value` for the duration of the block.
+
+    Use this only for settings: to replace a framework's function, add a `Patch` to its table."""
     had_own = name in vars(thing)
     own = vars(thing).get(name)
     setattr(thing, name, value)

@@ -1,7 +1,7 @@
-"""Finds the callbacks that act "every N steps", so that they get the steps which their peer has skipped.
+"""Finds the callbacks that act "every N steps", and calls them for the steps that this peer has skipped.
 
-A callback states that in its attribute `pccl_replay`. The rest of this module serves programs of 2.3.0 and 2.4.0, which lack it.
-"""
+A callback asks for that with its attribute `pccl_replay`. Programs written for PCCL 2.3.0 and 2.4.0 lack the attribute, so the
+rest of this module guesses it from the bytecode of their hooks."""
 
 from __future__ import annotations
 
@@ -21,23 +21,27 @@ _WRITES = {"STORE_ATTR", "STORE_SUBSCR", "STORE_GLOBAL", "STORE_DEREF", "append"
 
 
 class Skipped(NamedTuple):
-    """The loop has counted to `own_step`, and must continue from `run_step`."""
+    """A jump in the step count: the framework's loop has counted to `own_step`, and must continue from the run's `run_step`."""
 
     own_step: int
     run_step: int
 
     @property
     def steps(self) -> int:
-        """Negative if the run has gone back, for example to a checkpoint."""
+        """The number of skipped steps. It is negative if the run has gone back, for example to a checkpoint."""
         return self.run_step - self.own_step
 
 
 class Skips:
+    """Detects the steps that this peer skips, by comparing the run's step with the one after the previous call."""
+
     def __init__(self, step: int) -> None:
         self._step = step
 
     def take(self, run_step: int, own_steps: int = 1) -> Skipped:
-        """After each step of the framework's loop, with every method."""
+        """Returns the jump since the last call, given that the framework's loop has made `own_steps` itself.
+
+        Call it after each step of that loop, whatever the training method."""
         skipped = Skipped(self._step + own_steps, run_step)
         self._step = run_step
         return skipped
@@ -73,12 +77,16 @@ def _function_of(owner: Any, hook: str) -> Any:
 
 
 def words_of(owner: Any, hook: str) -> set[str]:
-    """The names in a hook and in the methods and functions that it names, and "%" if they use that operator."""
+    """Returns the names used in the method `hook` of `owner`, and in the methods and functions that it refers to.
+
+    The set also has "%" if any of them uses that operator."""
     return _words(type(owner), _function_of(owner, hook))  # type: ignore[arg-type]
 
 
 def _outside_test(hook: Any) -> list[dis.Instruction]:
-    """The instructions before the first `%`, and those after all branches unless one returns."""
+    """Returns the instructions of a hook that run whatever the result of its `step % N` test is.
+
+    They are those before the first `%`, and those after all branches unless a branch returns."""
     code = list(dis.get_instructions(inspect.unwrap(hook)))
     joined = max((one.argval for one in code if "JUMP" in one.opname), default=0)
     returns = any(one.opname.startswith("RETURN") and one.offset < joined for one in code)
@@ -92,7 +100,9 @@ def _is_of_program(hook: Any) -> bool:
 
 @functools.lru_cache(256)
 def _works_on_each_batch(name: str, hook: Any) -> bool:
-    """It writes something outside its test."""
+    """Returns whether a hook changes some state outside its `step % N` test, and warns if so.
+
+    Such a hook works on every batch, so it is not called for skipped steps."""
     if works := any(_WRITES & {one.opname, str(one.argval)} for one in _outside_test(hook)):
         warnings.warn(
             f"{name} can miss a multiple of global_step: it gets each batch once, and this peer skips steps. "
@@ -103,7 +113,9 @@ def _works_on_each_batch(name: str, hook: Any) -> bool:
 
 
 def counts_steps(callback: Any, hook: str) -> bool:
-    """Any other hook works on the batch, and must see each one once."""
+    """Returns whether this hook of `callback` acts every N steps, and so must be called for skipped steps too.
+
+    Any other hook works on the batch, and must see each batch exactly once."""
     if hasattr(callback, "pccl_replay"):
         return bool(callback.pccl_replay)
     if not words_of(callback, hook) >= {"global_step", "%"}:
@@ -113,14 +125,18 @@ def counts_steps(callback: Any, hook: str) -> bool:
 
 
 def is_paired(callback: Any, hook: str) -> bool:
-    """For a callback that `counts_steps`: whether its hook can need a call of the opening hook before each of its own."""
+    """Returns whether each call of the step-end `hook` can need a call of the matching step-begin hook before it.
+
+    This applies only to a callback for which `counts_steps` is true."""
     hooks = _function_of(callback, hook), _function_of(callback, _OPENING_HOOKS[hook])
     return not hasattr(callback, "pccl_replay") and all(map(_is_of_program, hooks))
 
 
 @contextlib.contextmanager
 def _keeping_numbers(callback: Any) -> Iterator[None]:
-    """A skipped step has no batch and takes no time, so it changes no count or time that the opening hook has noted."""
+    """Restores the callback's int and float attributes after the block.
+
+    A skipped step has no batch and takes no time, so its step-begin hook must not change a count or a start time."""
     attributes = getattr(callback, "__dict__", {})
     numbers = {name: value for name, value in attributes.items() if type(value) in (int, float)}
     yield
@@ -130,8 +146,10 @@ def _keeping_numbers(callback: Any) -> Iterator[None]:
 def replay_steps(
     callbacks: list[Any], own: Any, hook: str, own_step: int, run_step: int, call: Callable[[Any, str, int], None]
 ) -> None:
-    """Makes `call(callback, hook, global_step)` for the steps that `own` has skipped. The framework calls the earlier callbacks
-    with `own_step`, and the later ones with `run_step`. The two hooks of a pair keep alternating."""
+    """Calls `call(callback, hook, global_step)` on the callbacks for each step that this peer has skipped.
+
+    `own` is PCCL's callback. The framework itself calls the callbacks before `own` with `own_step`, and those after it with
+    `run_step`, so these calls are left out. A callback's step-begin and step-end hooks keep alternating."""
     place = next((number for number, one in enumerate(callbacks) if one is own), len(callbacks))
 
     def open_step(callback: Any, steps_before: int) -> None:

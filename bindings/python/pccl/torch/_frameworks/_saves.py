@@ -21,18 +21,24 @@ from ._tally import Tally
 
 
 class Saves(Checkpointer):
-    """The join follows the rules for a program that has chosen its checkpoint itself."""
+    """Tracks which checkpoints a framework must write or must not write, and reports its saves to the run.
+
+    The peer joins by the rules for a program that has chosen and loaded its checkpoint itself."""
 
     def __init__(self, loop: Loop, role: Role, tally: Tally | None) -> None:
         self._loop: Loop = weakref.proxy(loop)
         self._role = role
         self.tally = tally
         self.is_owed = False
-        """An operator waits for a checkpoint. After a pause or a finish, the peer stays connected until it has reported that."""
+        """Whether an operator waits for a checkpoint from this peer.
+
+        After a command to pause or finish, the peer stays connected until it has reported that checkpoint."""
         self.is_behind = False
-        """The run has ended without this peer. Its files could replace better ones."""
+        """Whether the run has ended without this peer. Its model is then outdated, and its files could replace better ones."""
         self.has_saved_last = False
-        """The peer has left and saved. A new best checkpoint would now delete the one that its autosave names."""
+        """Whether the peer has left the run and written its last autosave.
+
+        A new best checkpoint must not be written then, because that would delete the one to which the autosave refers."""
         self._disconnect: Callable[[], None] | None = None
 
     def begin(self, received: dict[str, Any], has_state: bool) -> None:
@@ -44,10 +50,10 @@ class Saves(Checkpointer):
             self.tally.note_step()
 
     def save_if_due(self, *kinds: str) -> None:
-        """The framework can write these kinds of `ClockSaves` now."""
+        """Writes an autosave if one of these `kinds` ("regular", "last", "final") is due. Only `ClockSaves` implements this."""
 
     def save_before_validation(self) -> None:
-        """The program has the run's model, and the framework can write a checkpoint."""
+        """Gives `ClockSaves` a chance to save before a validation, when the model is the run's and the framework can write."""
 
     def end(self, ending: Ending) -> None:
         self._end(ending, Stay(), self.is_owed, saves_final=False)
@@ -68,7 +74,9 @@ class Saves(Checkpointer):
 
     @contextlib.contextmanager
     def writing(self, flaw: str = "") -> Iterator[None]:
-        """Around each checkpoint. `flaw` says why the run cannot continue from it."""
+        """Wraps the writing of a checkpoint, and reports its success or failure to the run.
+
+        A non-empty `flaw` says why the run could not resume from this checkpoint."""
         try:
             yield
         except Exception as error:
@@ -79,7 +87,10 @@ class Saves(Checkpointer):
 
     @contextlib.contextmanager
     def optional(self, clean_up: Callable[[], None] = lambda: None) -> Iterator[None]:
-        """Around a checkpoint that only an operator has asked for. One of several processes would miss their barrier."""
+        """Wraps a checkpoint that only an operator has asked for, and turns a failure into a warning, so that training continues.
+
+        The error is raised if the peer is no longer in the run, or if it has several processes, because the failed one would miss
+        the barrier in which the others wait."""
         try:
             yield
         except Exception as error:

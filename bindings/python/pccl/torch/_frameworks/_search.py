@@ -20,11 +20,13 @@ from ._training import DATA, EARLIER, HASH, OPTIMIZER, SPLIT, STAMP, Training, c
 
 _STAMPED = re.compile(rf"[^/]*{STAMP.pattern}[^/]*")
 LOOK_S = 0.1
-"""Another program holds an owner's lock for less than this while it looks for the owner."""
+"""How many seconds to wait for the lock of an autosave folder.
+
+A program that only tests whether the folder is in use holds that lock for less than this."""
 
 
 class Identity(NamedTuple):
-    """Three hashes, with which the name of a training's folder begins. `data` is empty if it is not known."""
+    """The three hashes with which the name of a training's autosave folder begins. `data` is empty if it is not known."""
 
     settings: str
     command: str
@@ -35,8 +37,10 @@ class Identity(NamedTuple):
 
 
 class Found(NamedTuple):
+    """An autosave that the search has found."""
+
     run: str
-    """The folder of its training."""
+    """The path of the folder that holds all autosaves of this autosave's training."""
     entry: Entry
     autosave: Autosave
 
@@ -54,7 +58,7 @@ def name_of_run(head: dict[str, Any]) -> str:
 
 
 def owner_file(run: str) -> str:
-    """Each process that uses the training's folder holds a shared lock on this file."""
+    """Returns the path of the file on which each process that uses the autosave folder `run` holds a shared lock."""
     parent, name = run.rsplit("/", 1)
     return f"{parent}/.pccl-owner-{name}"
 
@@ -71,8 +75,11 @@ def _training_in(head: dict[str, Any], identity: Identity, directory: str) -> Tr
 
 
 def _candidates(whole: list[Entry]) -> list[Entry]:
-    """A finished run is never resumed from before its end. Two experiments that begin together can share a folder, if they
-    differ only in facts that are not known when it gets its name."""
+    """Returns the checkpoints of one folder that a program may load.
+
+    A finished run is never resumed from before its end, so only its final checkpoints count. Unfinished checkpoints of another
+    experiment count too: two experiments that begin together can share a folder if they differ only in data or optimizer, which
+    are not known when the folder is named."""
 
     def is_apart(one: Entry, final: Entry) -> bool:
         late = {group: texts for group, texts in (one.head["facts"] or {}).items() if group in (DATA, SPLIT, OPTIMIZER)}
@@ -87,14 +94,18 @@ def runs_in(top: Store) -> list[str]:
 
 
 def runs_of_earlier_starts(top: Store, own: Training) -> list[str]:
-    """Some trainers put the time of each start, or the number of its job, into the name of their directory."""
+    """Returns the autosave folders of the same command in directories whose names differ only in a time stamp or a job number.
+
+    Some trainers put the time of each start, or the number of its job, into the name of their directory."""
     pattern = _STAMPED.sub(lambda found: re.sub(r"\d+", "[0-9]*", found[0]), glob.escape(top.root))
     hashes = () if top.is_remote else (own.command, own.recipe)
     return [run.replace(os.sep, "/") for one in hashes for run in glob.glob(f"{pattern}/*-{one}-*") if os.path.isdir(run)]
 
 
 def found_in(top: Store, runs: list[str], own: Training, identity: Identity | None, held: set[str]) -> list[Found]:
-    """This process is no other owner of the `held` folders."""
+    """Returns the autosaves in the folders `runs` that a program may load.
+
+    `held` names the folders that this process has locked itself, which do not count as in use by another program."""
     found = []
     for run in runs:
         store = top.at(run)

@@ -1,4 +1,4 @@
-"""Observes the circumstances of this start of a program: its job, its base models, and the values that it has drawn."""
+"""Describes this start of a program: its cluster job, its pretrained models, and the values that it has generated at random."""
 
 from __future__ import annotations
 
@@ -25,18 +25,20 @@ _ARRAY_INDICES = (
     "BATCH_TASK_INDEX",
 )
 _WORKERS = re.compile(r"(?m)(^|\0)[ \t+]*[\w.-]*workers[ \t]*[=:\0][ \t]*\d+(?=$|\0)")
-"""An option of a command, or a line of a configuration file."""
+"""Matches a setting of the number of workers, as an option of a command or as a line of a configuration file."""
 _WEIGHT_FILES = ".safetensors", ".bin", ".pt", ".pth", ".ckpt"
 _OF_OUTPUT = re.compile(r"(?i)(.*\.)?(out|log|save|cache|work|resume|ckpt_path|checkpoint_dir)\w*")
-"""Settings that name files which the training itself writes."""
+"""Matches the names of settings for files that the training itself writes."""
 _PIECES = 512
 _PIECE_BYTES = 16 << 10
 _DEFAULT_SEED = "42"
-"""That of Transformers, which the user need not write."""
+"""The default seed of Transformers. It is not random, although it appears in none of the user's files."""
 
 
 def weights_at(path: str) -> str:
-    """A hash of a local model's files. It reads 8 MiB of each, evenly spread. It is empty if the path has no weights."""
+    """Returns a hash of the weight files at the local `path`, or an empty string if there are none.
+
+    It reads about 8 MiB of each file, in evenly spread pieces."""
     with contextlib.suppress(OSError, ValueError):
         place = pathlib.Path(path)
         found = [place] if place.suffix in _WEIGHT_FILES else sorted(place.glob("*model*")) if path.strip("./") else []
@@ -53,7 +55,8 @@ def weights_at(path: str) -> str:
 
 
 def _bases_in(facts: Facts) -> dict[str, str]:
-    """Maps the facts that name a local model to those paths."""
+    """Returns the settings whose values can be the path of a local pretrained model, as a map from their names to those
+    values."""
     paths = {ORIGIN: facts.get(MODEL, {}).get("name", "")}
     for group in (HYPERPARAMETER, DATA_MODULE, HYDRA):
         texts = facts.get(group, {}).items()
@@ -64,6 +67,9 @@ def _bases_in(facts: Facts) -> dict[str, str]:
 
 
 def _drawn_in(facts: Facts) -> list[str]:
+    """Returns the names of the seeds, ids and time stamps that seem to be generated at each start.
+
+    Their values appear nowhere in the user's command, files or environment."""
     written = written_text()
     drawn = []
     for group in (ARGUMENT, TRAINER, HYPERPARAMETER, DATA_MODULE):
@@ -79,7 +85,9 @@ def _drawn_in(facts: Facts) -> list[str]:
 
 
 def recipe_hash(directory: str) -> str:
-    """As `Training.recipe`. The program's own `directory` can hold an export."""
+    """Returns a hash of the command without its numbers of workers, and with a pretrained model's weights in place of its path.
+
+    A path inside the program's own `directory` stays as it is, because the program can export its model there."""
 
     def without_base(word: str) -> str:
         option, _, path = word.rpartition("=")
@@ -90,7 +98,9 @@ def recipe_hash(directory: str) -> str:
 
 
 def describe(directory: str, facts: Facts, is_unseeded: bool = False) -> Training:
-    """Adds the facts of the program to those that its framework knows. `is_unseeded`: it has made its data without a seed."""
+    """Returns the description of this training, made of the framework's `facts` and those of the program and its job.
+
+    `is_unseeded` says that the program has made its data without a seed."""
     facts = of_program() | facts
     bases = {subject: weights for subject, path in _bases_in(facts).items() if (weights := weights_at(path))}
     return Training(

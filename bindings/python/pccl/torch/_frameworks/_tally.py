@@ -1,4 +1,4 @@
-"""Follows this machine's work under `pccl-run --share`: it announces other machines, and writes the launcher's last line."""
+"""Tracks this machine's work under `pccl-run --share`: announces machines that join or leave, and writes the final summary."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ..._serving import _tell
 from .._loop._parts import Parts
 
 _SETTLED_STEPS = 3
-"""A division is announced when this many steps in a row have had the same number of batches."""
+"""This machine's share of the gradient accumulation is announced once it has been the same for this many steps in a row."""
 
 
 def _duration(seconds: float) -> str:
@@ -22,7 +22,7 @@ def _duration(seconds: float) -> str:
 
 
 def _announce(text: str) -> None:
-    """A progress bar is cleared first, and drawn again below the line."""
+    """Prints a message. A tqdm progress bar is cleared first, and drawn again below the message."""
     bars = getattr(sys.modules.get("tqdm"), "tqdm", None)
     with bars.external_write_mode(sys.stderr) if bars else contextlib.nullcontext():
         _tell(text)
@@ -36,16 +36,18 @@ def _change_text(before: int, now: int) -> str:
 
 
 class _Mark(NamedTuple):
-    """The counters after one step."""
+    """A snapshot of this machine's times and sample counts after one step."""
 
     busy_s: float
-    """A clock that stands still within PCCL's calls."""
+    """A monotonic time in seconds that excludes the time for which PCCL's calls have blocked the program."""
     blocked_s: float
     own_samples: int
     run_samples: int
 
 
 class Tally:
+    """Counts this machine's steps and samples, to announce changes of the run and to estimate the time that sharing has saved."""
+
     def __init__(self, parts: Parts) -> None:
         self._method = parts.method
         self._shared = parts.shared
@@ -55,7 +57,9 @@ class Tally:
         self._first: _Mark | None = None
         self._last: collections.deque[_Mark] = collections.deque(maxlen=256)
         self._sizes: collections.deque[int] | None = None
-        """The batches of the last steps, while the division for the present machines is not announced."""
+        """This machine's number of batches in each of the last steps, collected after the number of machines has changed.
+
+        It is None while no announcement of the new share is pending."""
 
     def note_step(self) -> None:
         status = self._method.status
@@ -89,7 +93,10 @@ class Tally:
             )
 
     def _saved_s(self) -> float:
-        """The time that the other machines' samples would have taken at this machine's usual speed, less its waits."""
+        """Returns the seconds that the other machines have saved this one.
+
+        That is the time that their samples would have taken at this machine's median speed, minus the time that it has waited in
+        PCCL's calls."""
         assert self._first is not None
         first = self._first
         last = self._last[-1]

@@ -1,4 +1,4 @@
-"""A training as its autosaves describe it, and the differences between two trainings. Pure."""
+"""Defines the description of a training that autosaves store, and compares two such descriptions. The functions are pure."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 Facts = dict[str, dict[str, str]]
-"""Texts by group and name. A group is absent until the program knows it."""
+"""The settings and properties (facts) of a training as texts, by group and name. A group is absent until it is known."""
 
-# The groups. Autosaves store these words, and messages put them before the name of a fact.
+# These constants name the groups of facts. Autosaves store these words, and messages put them before the name of a fact.
 PROGRAM = "the program's"
 SOURCE = "the file"
 NAMED = "the command's file"
@@ -29,14 +29,14 @@ DATA = "the data's"
 SPLIT = "the split's"
 BASE = "the weights at"
 HASH = "the hash of the"
-"""Autosaves of the releases 2.5 and 2.6 lack some facts, and have hashes of them in their identity."""
+"""The group for the hashes in a folder's name. They replace the facts that autosaves of the releases 2.5 and 2.6 lack."""
 
 ORIGIN = f"{MODEL} name"
-"""The fact that names the base model of Transformers."""
+"""The full name of the fact that holds the name or path of the pretrained model in Transformers."""
 LAUNCHED = "command under pccl-run"
-"""A fact of the group `PROGRAM`."""
+"""The name of the fact, in the group `PROGRAM`, that holds a hash of the command which `pccl-run --share` has started."""
 STAMP = re.compile(r"\d\d[-_:]?\d\d[-_:]?\d\d")
-"""A date, a time, or the number of a job."""
+"""Matches six digits that look like a date, a time, or the number of a job."""
 _DIGEST = re.compile(r"[0-9a-f]{10}")
 _LONGEST_VALUE = 60
 _MOST_NAMED = 6
@@ -45,28 +45,34 @@ _ABSENT = "absent"
 
 @dataclasses.dataclass(frozen=True)
 class Training:
-    """docs/internals/formats.md describes how an autosave stores it."""
+    """Describes one training and the program start that ran it. docs/internals/formats.md says how an autosave stores this."""
 
     facts: Facts
     command: str
     """A hash of the command line."""
     recipe: str = ""
-    """The same without the options for a loader's workers, and with the weights of a base model in place of its path."""
+    """A hash of the command line without the options for a loader's workers, and with the weights of a pretrained model in place
+    of its path."""
     directory: str = ""
     array_index: str | None = None
-    """It is empty outside a job array, and None if the autosave does not tell."""
+    """The task's index in a cluster's job array. It is empty outside an array, and None if the autosave has not stored it."""
     launcher: str = ""
     """A hash that identifies the `pccl-run` that has started the program."""
     start: int = 0
-    """How often that `pccl-run` had started the program before."""
+    """How many times the same `pccl-run` process had started the program before this start."""
     drawn: list[str] | None = None
-    """The facts that the program seems to draw at each start. None: the autosave does not tell."""
+    """The names of the facts that the program seems to generate anew at each start, such as a random seed.
+
+    It is None if the autosave has not stored them."""
 
     def has_command_of(self, other: Training) -> bool:
         return self.command == other.command or self.recipe == other.recipe != ""
 
     def has_launch_of(self, other: Training) -> bool:
-        """The words that `pccl-run --share` has started count too, such as the arguments of a shell script."""
+        """Returns whether both trainings were started by the same command.
+
+        Unlike `has_command_of`, this also compares the command that `pccl-run --share` has started, such as the arguments of a
+        shell script."""
         launched = {one.facts.get(PROGRAM, {}).get(LAUNCHED) or None for one in (self, other)} - {None}
         return self.recipe == other.recipe != "" or (self.command == other.command and len(launched) < 2)
 
@@ -78,6 +84,8 @@ class Training:
 
 
 class Difference(NamedTuple):
+    """One fact whose value in an autosave (`then`) differs from its value in this program (`now`)."""
+
     group: str
     name: str
     then: str
@@ -102,14 +110,17 @@ def listed(found: list[Difference]) -> str:
 
 
 def _names(group: str, then: dict[str, str], now: dict[str, str]) -> Iterable[str]:
-    """A program need not import all its files at each start, can write one that its command names, and can skip a stage."""
+    """Returns the names of the facts in `group` to compare.
+
+    Some groups ignore a fact that one side lacks: a program need not import all its files at each start, can write a file that
+    its command names, and can skip an earlier training."""
     if group in (SOURCE, NAMED, BASE):
         return then.keys() & now.keys()
     return now if group == EARLIER else then.keys() | now.keys()
 
 
 def changes(stored: Facts, own: Facts) -> list[Difference]:
-    """Compares the groups that both know."""
+    """Returns the facts that differ between `stored` and `own`, in the groups that both have."""
     return [
         Difference(group, name, stored[group].get(name, _ABSENT), own[group].get(name, _ABSENT))
         for group in own
@@ -129,7 +140,9 @@ def _other_numbers(then: str, now: str) -> set[tuple[str, str]]:
 
 
 def differs_only_in_stamp(one: Difference) -> bool:
-    """A number is a stamp only if it is long and not round, and neither a seed nor a setting of the framework."""
+    """Returns whether two values differ only in a date, a time or a job's number.
+
+    A bare number counts as such only if it is long and not round, and is neither a seed nor a setting of the framework."""
     if one.now.startswith('"'):
         return bool(STAMP.search(one.now)) and re.sub(r"\d+", "0", one.then) == re.sub(r"\d+", "0", one.now)
     is_free = one.group in (HYPERPARAMETER, DATA_MODULE, HYDRA) and not is_seed(one.name)
@@ -137,7 +150,9 @@ def differs_only_in_stamp(one: Difference) -> bool:
 
 
 def differences(stored: Training, own: Training) -> list[Difference]:
-    """Leaves out what only says where a training runs: the path of an equal base, and values that repeat the directory's name."""
+    """Returns the facts that differ between two trainings, except those that only say where a training runs.
+
+    Those are the path of a pretrained model with equal weights, and values that repeat the time stamp in the directory's name."""
     bases = {name for name, _ in stored.facts.get(BASE, {}).items() & own.facts.get(BASE, {}).items()}
     found = changes(stored.facts, own.facts)
     of_directory = _other_numbers(stored.directory, own.directory)
@@ -145,7 +160,9 @@ def differences(stored: Training, own: Training) -> list[Difference]:
     def is_of_place(one: Difference) -> bool:
         if one.group == PROGRAM:
             return stored.recipe == own.recipe != ""
-        if one.group == BASE:  # a hyperparameter can name a file that the training itself writes
+        # Other weights at an unchanged path are ignored, except for the pretrained model of Transformers, because a
+        # hyperparameter can name a file that the training itself writes.
+        if one.group == BASE:
             return one.name != ORIGIN and one.name not in (other.subject for other in found)
         return one.subject in bases or (differs_only_in_stamp(one) and _other_numbers(one.then, one.now) <= of_directory)
 

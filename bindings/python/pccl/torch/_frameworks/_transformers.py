@@ -36,12 +36,14 @@ from ._transformers_epochs import Feed
 from ._transformers_patches import PATCHES
 from ._transformers_steps import Follower
 
-# Imported by name, because a type checker needs minutes to read Transformers.
+# Transformers is imported through `importlib`, because a type checker would need minutes to read it.
 _transformers: Any = importlib.import_module("transformers")
 
 
 class _HasLeft(Exception):
-    """Ends the Trainer's work after a step, which would use the metrics of an evaluation that has not taken place."""
+    """Aborts the Trainer's evaluation and save after a step, once this peer has left the run and made its last save.
+
+    The Trainer would otherwise use the metrics of an evaluation that has not taken place."""
 
 
 class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ignore[misc]
@@ -49,9 +51,9 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     Args:
         method: The class of a training method, best `AutoDiLoCo`. Default: DiLoCo with `outer_optimizer="auto"`.
-        settings: Those of `Participant` and of the method, such as `master` and `min_peers`. With `share_epochs=True`, the
-            peers divide the samples of `num_train_epochs`, and the default method is AutoDiLoCo. With `autosave=True`, the
-            callback saves by the clock in `output_dir`, and `train` resumes.
+        settings: The arguments of `Participant` and of the method, such as `master` and `min_peers`. With `share_epochs=True`,
+            the peers divide the samples of `num_train_epochs`, and the default method is AutoDiLoCo. With `autosave=True`,
+            the callback saves by the clock in `output_dir`, and `train` resumes.
 
     Example:
         trainer = transformers.Trainer(..., callbacks=[pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo)])
@@ -69,14 +71,16 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._training = contextlib.ExitStack()
         self._has_missed_evaluation = False
         self._is_between_steps = False
+        """Whether the Trainer is in its logging, evaluation and saving after a step, where an autosave can be written."""
         self._is_save_due = False
-        """By the program's own settings."""
+        """Whether the program's own settings ask for a checkpoint at this step, apart from any request of an operator."""
         self._lock = threading.Lock()
         if self._autosaves:
             autosave.install(_transformers.Trainer)
 
     def on_train_begin(self, args: Any, state: Any, control: Any, model: Any = None, **parts: Any) -> None:
-        self._end(self._training)  # auto_find_batch_size begins again at once after a failure
+        # Clean up the previous attempt, because auto_find_batch_size begins a new training at once after a failure.
+        self._end(self._training)
         frame = private.training_frame()
         self._join_stage = "checking"
         if self._autosaves and not self._autosave_folder:
@@ -124,12 +128,14 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if frame is not None:
             training.enter_context(private.when_gone(id(frame), lambda: self._end(training)))
         if peer.done:
-            # Transformers makes one step even so. It must not change the run's final model.
+            # The run is already over, but Transformers still makes one step. That step must not change the run's final model.
             peer.finish()
             control.should_training_stop = True
 
     def _arguments(self, given: Any) -> Any:
-        """SetFit shows callbacks a model and arguments of its own."""
+        """Returns the Trainer's `TrainingArguments`.
+
+        `given` is not always that: SetFit passes callbacks its own model and arguments."""
         is_own = self._trainer is None or isinstance(given, _transformers.TrainingArguments)
         return given if is_own else self._trainer.args
 
@@ -144,7 +150,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             training.callback(self._neighbours.close)
 
     def _save_after(self, trainer: Any, flow: Callable[..., None], /, *arguments: Any, **named: Any) -> None:
-        self._save_if_due("last")  # a machine that must leave has no time for an evaluation
+        # The last save comes first, because a machine that must leave has no time for an evaluation.
+        self._save_if_due("last")
         if self._has_saved_last:
             trainer.control.should_evaluate = False
             trainer.control.should_save = False
@@ -169,7 +176,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._note_evaluations()
         if self.participant is not None and not self.participant.in_run:
             (model if isinstance(model, torch.nn.Module) else self._trainer.model).zero_grad(set_to_none=True)
-            for group in getattr(parts.get("optimizer"), "param_groups", ()):  # it can have parameters outside the model
+            # The optimizer can have parameters outside the model, whose gradients must be cleared too.
+            for group in getattr(parts.get("optimizer"), "param_groups", ()):
                 for parameter in group["params"]:
                     parameter.grad = None
 
@@ -177,13 +185,15 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         assert self.participant is not None and self._run_follower is not None
         self._run_follower.after_step(args := self._arguments(args), state, control)
         self._finish_if_done(args, control)
-        if self.participant.in_run or args.save_strategy != "epoch":  # or the epoch's end would write the reported files again
+        # After the run, a program that saves by epoch waits for `on_epoch_end`. Otherwise the end of the epoch would overwrite a
+        # checkpoint that has already been reported to the run.
+        if self.participant.in_run or args.save_strategy != "epoch":
             self._follow_duty(control)
 
     def _finish_if_done(self, args: Any, control: Any) -> None:
         peer = self.participant
         assert peer is not None
-        # The last evaluation and the last checkpoint follow, and must have the final model.
+        # Finish the run now, because the last evaluation and the last checkpoint follow, and must have the final model.
         if not peer.in_run or (peer.done and peer.steps >= (peer.total_steps or 0)) or control.should_training_stop:
             peer.finish(keep_state=args.save_strategy != "no")
             control.should_training_stop = True
@@ -194,12 +204,15 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._follow_duty(control)
 
     def _follow_duty(self, control: Any) -> None:
+        """Makes the Trainer save if an operator waits for a checkpoint, and keeps it from saving if the run has ended without
+        this peer."""
         self._is_save_due = control.should_save
         if self._owes_save or self._is_behind:
             control.should_save = self._owes_save
 
     def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        if self._saves is not None and self._owes_save:  # the loop has saved by a method that is not wrapped
+        # A save that is still owed here was made by a method that the callback has not wrapped, so it is not reported yet.
+        if self._saves is not None and self._owes_save:
             self._saves.report()
 
     def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
@@ -210,7 +223,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def _finish(self, control: Any) -> None:
         assert self.participant is not None
-        if not control.should_training_stop:  # the epochs have had fewer steps than Transformers has estimated
+        # The loop has ended without a stop, so its epochs have had fewer steps than Transformers has estimated.
+        if not control.should_training_stop:
             self._loop.report(StopCause.EARLY_STOP)
         self.participant.finish()
         self._save_if_due("last", "final")
@@ -218,7 +232,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         status = self.participant.status
         keeps = status.left or status.run_finished or (self._neighbours and self._neighbours.were_seen)
         if keeps and self._trainer is not None and self._trainer.args.save_total_limit == 1:
-            # Transformers would now remove all checkpoints except the best one.
+            # With a limit of 1, Transformers would now remove all checkpoints except the best one, including the latest.
             self._training.enter_context(replaced(self._trainer.args, "save_total_limit", 2))
 
     def _end(self, training: contextlib.ExitStack) -> None:
@@ -228,7 +242,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     def _evaluate(self, trainer: Any, evaluate: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
         assert self._run_follower is not None
         self._run_follower.synchronize()
-        if self._saves is not None and self._is_between_steps:  # a program can evaluate at any other moment too
+        # Save only between two steps. A program can also call `evaluate` at any other moment.
+        if self._saves is not None and self._is_between_steps:
             self._saves.save_before_validation()
             if self._has_saved_last:
                 trainer.control.should_training_stop = True
@@ -251,7 +266,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def _log(self, trainer: Any, log: Callable[..., None], /, logs: dict[str, float], *arguments: Any, **named: Any) -> None:
         assert self.participant is not None and self._run_follower is not None
-        if "train_runtime" in logs:  # training has ended
+        # Only the log entry at the end of the training has "train_runtime".
+        if "train_runtime" in logs:
             self._finish(trainer.control)
             if self._run_best and (metric := self._run_best.lacked_metric) is not None:
                 warnings.warn(
@@ -283,7 +299,9 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     @contextlib.contextmanager
     def _among_neighbours(self, folder: str) -> Iterator[None]:
-        """With other machines in `output_dir`, the Trainer would remove their checkpoints. An autosave has no strategy."""
+        """Wraps a save so that it keeps the checkpoints that other machines with the same `output_dir` need.
+
+        The Trainer's own rotation would remove them. An autosave is not affected, because it sets `save_strategy` to "no"."""
         args = self._trainer.args
         state = self._trainer.state
         neighbours = self._neighbours
@@ -313,7 +331,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     ) -> None:
         if self._is_behind:
             return self._save_unless_present(trainer, save_model, output_dir, _internal_call)
-        # First, so that a checkpoint that the Trainer has completed always has the state.
+        # PCCL's state is written before the model, so that every checkpoint that the Trainer has completed contains it.
         if _internal_call and output_dir and not self._trainer.args.save_only_model:
             assert self.participant is not None
             os.makedirs(output_dir, exist_ok=True)
@@ -337,7 +355,9 @@ def _rotate(root: str, limit: int, kept: set[str]) -> None:
 
 
 def _remove_incomplete(checkpoint: str) -> None:
-    """Another peer with the same `output_dir` can have completed it. Transformers writes this file last."""
+    """Removes a checkpoint after a failed save, unless another peer with the same `output_dir` has completed it.
+
+    A valid trainer_state.json shows that, because Transformers writes this file last."""
     try:
         with open(os.path.join(checkpoint, "trainer_state.json"), encoding="utf-8") as file:
             json.load(file)

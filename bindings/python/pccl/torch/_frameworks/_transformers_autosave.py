@@ -1,4 +1,6 @@
-"""`autosave=True` for Transformers, whose `train` loads a checkpoint before it calls any callback."""
+"""Implements `autosave=True` for Transformers.
+
+It wraps `Trainer.train`, which loads a checkpoint before it calls any callback."""
 
 from __future__ import annotations
 
@@ -36,19 +38,24 @@ _OF_MACHINE = (
     r"|resume_from_checkpoint|local_rank|ddp_timeout|dataloader_(num_workers|pin_memory|persistent_workers|prefetch_factor)"
     r"|dataset_num_proc|save_(steps|total_limit)"
 )
-"""Arguments that do not change the model, and that can differ between two starts or machines."""
+"""Matches the training arguments that do not change the model, and that can differ between two starts or machines."""
 _OF_FILES = (
     r"(.*\.)?(_name_or_path|architectures|(torch_)?dtype|transformers_version|use_cache|problem_type|(pad|bos|eos)_token_id"
     r"|inference_mode|base_model_name_or_path|auto_mapping|peft_version)"
 )
-"""Entries of a model's configuration that change when it is trained, saved or loaded."""
+"""Matches the entries of a model's configuration that change when the model is trained, saved or loaded."""
 _trained: weakref.WeakSet[Any] = weakref.WeakSet()
 _shown: dict[str, dict[str, str]] = {}
-"""By directory: the results of `last_checkpoint`, with their origins. Only `AutosaveFolder` decides whether one of them fits."""
+"""The autosaves that `last_checkpoint` has returned to the script, by output directory.
+
+Each path maps to the name of the model with which its training began. Only `AutosaveFolder` decides later whether one of them
+fits."""
 
 
 def last_checkpoint(root: str) -> str | None:
-    """For `get_last_checkpoint`. Many scripts refuse a directory with files in which that function finds nothing."""
+    """Returns the path of this command's autosave in `root` for the patched `get_last_checkpoint` of Transformers, or None.
+
+    Many scripts refuse a non-empty output directory in which that function finds nothing."""
     if not (found := found_for_command(root)):
         return None
     _shown.setdefault(os.path.realpath(root), {})[os.path.realpath(found.path)] = found.entry.head["origin"]
@@ -56,20 +63,29 @@ def last_checkpoint(root: str) -> str | None:
 
 
 def _own_checkpoint(root: str, asked: Any, shown: Collection[str]) -> Any:
-    """The script's argument without the autosaves. `True` asks for the last checkpoint, and fails if there is none."""
+    """Returns the script's `resume_from_checkpoint` (`asked`), or None if that is one of the autosaves in `shown`.
+
+    `True` asks for the last checkpoint and fails if there is none, so beside autosaves it becomes the last ordinary checkpoint,
+    or None."""
     if asked is True and shown:
         return inspect.unwrap(importlib.import_module("transformers.trainer_utils").get_last_checkpoint)(root)
     return None if isinstance(asked, str | os.PathLike) and os.path.realpath(asked) in shown else asked
 
 
 def _origin(model: Any) -> str:
-    """A script can load its model from an autosave, also from one in the directory of an earlier start or stage."""
+    """Returns the name of the pretrained model with which the training began.
+
+    If the script has loaded its model from an autosave, even one of an earlier start or training, this is the name that the
+    autosave has stored."""
     name = str(getattr(model, "name_or_path", ""))
     return collections.ChainMap(*_shown.values()).get(os.path.realpath(name), name)
 
 
 def _refuse_trained_start(model: Any, shown: Collection[str]) -> None:
-    """Without a checkpoint that fits, the whole schedule would train those weights again. An adapter does not know its source."""
+    """Raises if the model can have been loaded from an autosave that this training does not resume.
+
+    The whole schedule would then train those weights a second time. A PEFT adapter does not record its source, so it is always
+    suspected."""
     for path in [one for one in shown if not stage_of(one)]:
         if hasattr(model, "peft_config") or os.path.realpath(str(getattr(model, "name_or_path", ""))) == path:
             refuse(
@@ -80,13 +96,16 @@ def _refuse_trained_start(model: Any, shown: Collection[str]) -> None:
 
 @functools.cache
 def install(kind: Any) -> None:
-    """A Trainer without such a callback behaves as before. The callback is made before its Trainer, which sets a seed."""
+    """Patches `train` of the Trainer class `kind`, once, so that it resumes from autosaves.
+
+    A Trainer without an autosaving callback behaves as before. This also notes PyTorch's seed: the callback is made before its
+    Trainer, which sets a seed itself."""
     first_seed()
     PATCHES.apply("resumption", kind, sys.modules[__name__])
 
 
 def skip_epoch(*_: Any, **__: Any) -> None:
-    """The run has finished."""
+    """Replaces the Trainer's epoch by nothing, because the loaded autosave belongs to a run that has finished."""
 
 
 def _autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
@@ -116,7 +135,8 @@ def _facts_of(trainer: Any, origin: str) -> Facts:
         MODEL: {"name": origin} | of_model(model),
         TRAINER: {"class": type(trainer).__name__},
     }
-    # A training changes the configuration. So a later stage's, or one from an autosave, can differ between equal starts.
+    # Training changes a model's configuration, so that of a model which is already trained or comes from an autosave can differ
+    # between equal starts. It is left out then.
     if model not in _trained and origin == str(getattr(model, "name_or_path", "")):
         facts[CONFIGURATION] = flat(getattr(getattr(model, "config", None), "to_dict", dict)(), _OF_FILES)
     _trained.add(model)
@@ -124,6 +144,8 @@ def _facts_of(trainer: Any, origin: str) -> Facts:
 
 
 class _OptimizerFacts(NamedTuple):
+    """Wraps `Trainer.create_optimizer`, to pass the new optimizer's settings to the `AutosaveFolder`."""
+
     autosave_folder: AutosaveFolder
 
     def note_optimizer(self, trainer: Any, create: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
@@ -133,7 +155,10 @@ class _OptimizerFacts(NamedTuple):
 
 
 def _make_optimizer(trainer: Any) -> None:
-    """The training keeps it, unless that will have other parameters. The Trainer takes entries out of the program's settings."""
+    """Makes the Trainer create its optimizer early, so that its settings can be compared with an autosave's.
+
+    The training keeps this optimizer, unless FSDP or `model_init` will replace the parameters. In that case it is made from a
+    copy of the program's settings, because the Trainer removes entries from them."""
     with contextlib.ExitStack() as trial:
         if getattr(trainer, "is_fsdp_enabled", False) or trainer.model_init is not None:
             trial.enter_context(replaced(trainer, "optimizer", trainer.optimizer))
@@ -143,7 +168,9 @@ def _make_optimizer(trainer: Any) -> None:
 
 
 def _has_own_optimizer(trainer: Any) -> bool:
-    """Whether the arguments do not describe it. A Trainer that makes it in another method cannot be asked early."""
+    """Returns whether the program has an optimizer that `TrainingArguments` does not describe, and that can be created early.
+
+    A Trainer that overrides `create_optimizer_and_scheduler` cannot be asked for it early."""
 
     def overrides(name: str) -> bool:
         return not getattr(type(trainer), name).__module__.startswith("transformers.")
@@ -153,7 +180,10 @@ def _has_own_optimizer(trainer: Any) -> bool:
 
 
 def _choose(trainer: Any, autosave_folder: AutosaveFolder, stack: contextlib.ExitStack) -> None:
-    """The Trainer makes its optimizer only after it has loaded a checkpoint. DeepSpeed's is in its configuration."""
+    """Chooses the autosave, and first creates the optimizer if the choice depends on its settings.
+
+    The Trainer itself creates it only after it has loaded a checkpoint. DeepSpeed's optimizer is described by its configuration
+    instead."""
     if not getattr(trainer, "is_deepspeed_enabled", False):
         stack.callback(PATCHES.apply("facts of a training", trainer, _OptimizerFacts(autosave_folder)).undo)
         if autosave_folder.needs_all_facts or (autosave_folder.has_candidate and _has_own_optimizer(trainer)):
@@ -169,6 +199,7 @@ def _report_unused(root: str) -> None:
 
 
 def resume(trainer: Any, train: Callable[..., Any], /, resume_from_checkpoint: Any = None, *rest: Any, **named: Any) -> Any:
+    """Wraps `Trainer.train`, and passes it the autosave that fits, if there is one, as `resume_from_checkpoint`."""
     root = str(trainer.args.output_dir)
     handler = trainer.callback_handler
     shown = _shown.get(os.path.realpath(root), {})
@@ -189,7 +220,9 @@ def resume(trainer: Any, train: Callable[..., Any], /, resume_from_checkpoint: A
 
 
 def write(trainer: Any, folder: str) -> str:
-    """The Trainer's own save, which neither rotates nor uploads checkpoints, and whose path it does not remember."""
+    """Writes an autosave into `folder` with the Trainer's own save, and returns the name of the checkpoint's subfolder.
+
+    During this save, the Trainer neither rotates nor uploads checkpoints, and it does not remember the path afterwards."""
     args = trainer.args
     state = vars(trainer.state)
     paths = {name: path for name, path in state.items() if name.endswith("_checkpoint")}

@@ -1,4 +1,4 @@
-"""Gives a newcomer the run's best metric, the patience of its early stopping, and the files of its best model."""
+"""Gives a joining peer the run's best metric, its early-stopping counters, and the files of its best model."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .._loop._data_check import describe_validation, validate_alike
 from .._state._program_state import MOST_ATTACHED, Attached
 
 _SUFFIXES = (".safetensors", ".json", ".txt", ".jinja", ".model")
-"""None of these is a pickle."""
+"""The kinds of checkpoint files that peers send to each other. None of them is a pickle, which could run code."""
 
 
 def _files_in(checkpoint: str | None) -> dict[str, bytes]:
@@ -24,7 +24,9 @@ def _files_in(checkpoint: str | None) -> dict[str, bytes]:
 
 
 def _write(folder: pathlib.Path, name: str, content: Any) -> None:
-    """Another newcomer can write the same folder."""
+    """Writes a received file into `folder`, unless its name leads outside or has a forbidden suffix.
+
+    The write is atomic, because another joining peer can write into the same folder."""
     if (path := (folder / name).resolve()).is_relative_to(folder.resolve()) and path.suffix in _SUFFIXES:
         path.parent.mkdir(parents=True, exist_ok=True)
         (unfinished := path.with_name(f"{path.name}.{secrets.token_hex(4)}")).write_bytes(content)
@@ -32,7 +34,7 @@ def _write(folder: pathlib.Path, name: str, content: Any) -> None:
 
 
 def _has_metric(checkpoint: pathlib.Path, metric: float) -> bool:
-    """A member with the same `output_dir` has written it."""
+    """Returns whether `checkpoint` exists with this best metric. It does if a peer with the same `output_dir` has written it."""
     try:
         return bool(json.loads((checkpoint / "trainer_state.json").read_bytes())["best_metric"] == metric)
     except (OSError, ValueError, KeyError):
@@ -40,6 +42,8 @@ def _has_metric(checkpoint: pathlib.Path, metric: float) -> bool:
 
 
 class Best:
+    """Exchanges the Trainer's best model and early-stopping counters: a member calls `offer`, and a joining peer `take`."""
+
     def __init__(self, trainer: Any, is_sharded: bool) -> None:
         self._trainer = trainer
         self._args = trainer.args
@@ -47,10 +51,11 @@ class Best:
         datasets = trainer.eval_dataset
         self._data = describe_validation(list(datasets.values()) if isinstance(datasets, dict) else [datasets])
         self.evaluated_at: int = trainer.state.global_step
-        """The metric and the patience contain all evaluations up to this step."""
+        """The step up to which the best metric and the early-stopping counters include all evaluations."""
         self.is_of_run = False
-        """A member has sent them."""
+        """Whether this peer has received the best metric and the early-stopping counters from a peer of the run."""
         self.lacking: dict[str, float] = {}
+        """Holds the run's best metric under the key "metric" if this peer could not get the weights that belong to it."""
 
     def _is_better(self, metric: float | None) -> bool:
         if metric is None or (own := self._trainer.state.best_metric) is None:
@@ -68,12 +73,15 @@ class Best:
         return [one for one in self._trainer.callback_handler.callbacks if hasattr(one, "early_stopping_patience_counter")]
 
     def restore_patience(self) -> None:
-        """After an autosave was loaded. The Trainer saves the patience, and loads it only if an argument asks for that."""
+        """Restores the counters of the early-stopping callbacks after an autosave was loaded.
+
+        The Trainer always saves them, but loads them only if one of its arguments asks for that."""
         for stopper in (stoppers := self._stoppers()):
             saved = getattr(self._trainer.state, "stateful_callbacks", {}).get(type(stopper).__name__) or []
             same = [one for one in stoppers if type(one) is type(stopper)]
             states = saved if isinstance(saved, list) else [saved]
-            if len(states) >= len(same):  # each save appends the states of callbacks of one class
+            # Each save appends to the list of states of a callback class, so the latest states are at its end.
+            if len(states) >= len(same):
                 attributes = states[same.index(stopper) - len(same)].get("attributes", {})
                 stopper.early_stopping_patience_counter = attributes.get("early_stopping_patience_counter", 0)
 
@@ -93,7 +101,9 @@ class Best:
         return Attached(value, _files_in(state.best_model_checkpoint) if sends else {})
 
     def take(self, offered: Attached) -> None:
-        """Without the run's best weights, the peer keeps its own best model and patience."""
+        """Adopts the run's best metric and early-stopping counters from another peer's offer.
+
+        If this peer needs the run's best weights and cannot get them, it keeps its own best model and counters."""
         value = offered.value
         if value.get("of") != self._args.metric_for_best_model or not validate_alike(self._data, value["data"]):
             return
@@ -108,7 +118,10 @@ class Best:
             stopper.early_stopping_patience_counter = patience
 
     def _take_weights(self, offered: Attached) -> bool:
-        """Only the first process of a machine has to see its `output_dir`, so the others must not depend on it."""
+        """Makes the offered weights the Trainer's best checkpoint, and returns whether that was possible.
+
+        Only a machine's first process is sure to see `output_dir`, so with several processes the result must not depend on the
+        files there."""
         root = pathlib.Path(self._args.output_dir)
         value, files = offered
         folder = root / (f"_best-of-run-{int(value['step'])}" if files else f"checkpoint-{int(value['step'])}")

@@ -1,4 +1,6 @@
-"""Feeds the Trainer of Transformers with the batches of shared epochs. The run decides when an epoch ends, and not a count."""
+"""Feeds the Trainer of Transformers with this peer's batches when the peers split each epoch (`share_epochs`).
+
+The run decides when an epoch ends, and not the Trainer's count of batches."""
 
 from __future__ import annotations
 
@@ -30,11 +32,14 @@ _UPDATES_ITSELF = "its training_step calls the optimizer"
 
 
 class _Restart(Exception):
-    """The Trainer finds the ends of its steps by a count of batches, which must begin again for a step of another size."""
+    """Leaves the Trainer's loop over batches, so that the loop can be started again.
+
+    The Trainer finds the end of each step by counting batches, and that count must restart when the number of batches per step
+    changes."""
 
 
 def _obstacle_in(trainer: Any) -> str | None:
-    """Why the Trainer must keep its accumulation."""
+    """Returns why the peers cannot split this Trainer's gradient accumulation among them, or None if they can."""
     if getattr(trainer, "is_deepspeed_enabled", False):
         return DEEPSPEED
     if private.generates_for_steps(trainer):
@@ -47,7 +52,10 @@ def _obstacle_in(trainer: Any) -> str | None:
 
 
 class Feed(Follower):
-    """During a short or divided step, the Trainer's arguments have its number of batches, by which the loop ends it."""
+    """Replaces the Trainer's data loader, and yields this peer's batches of a shared epoch.
+
+    A step can have fewer batches than the program has set, at an epoch's end or if the peers split the accumulation. During such
+    a step, `gradient_accumulation_steps` is set to the real number, by which the Trainer ends the step."""
 
     def __init__(self, callback: Any, trainer: Any, peer: Participant, loop: Loop, parts: Parts, epoch_steps: int) -> None:
         super().__init__(callback, trainer, peer, loop, parts, epoch_steps)
@@ -55,19 +63,22 @@ class Feed(Follower):
         self._shared = parts.shared
         self._accumulation = parts.shared.accumulation
         self._waiting: collections.deque[Any] = collections.deque()
+        """The batches of the present step that are loaded, and that the Trainer has not fetched yet."""
         self._size = 0
+        """The number of batches in each step since the Trainer's loop over batches last started, or 0 before its first step."""
         self._whole = 0
-        """The batches of each step since the Trainer's count began, and the program's number during a step."""
+        """The program's own `gradient_accumulation_steps` while a step is in progress, and 0 between steps."""
         self._divisor = 1.0
-        """How many times more batches the present step would have on one machine."""
+        """The ratio of the program's number of batches per step to the number that this peer is to compute in the present
+        step."""
         self._trained = 0
-        """The batches of the present step for which `training_step` has returned."""
+        """The number of batches in the present step for which `training_step` has returned."""
         self._tokens: Any = None
-        """The estimate of `num_items_in_batch` for the whole of the present step."""
+        """The estimated `num_items_in_batch` of the present step, including the batches that other peers compute."""
         self._begun_epoch = 0
-        """The epoch whose beginning the callbacks have seen last."""
+        """The last epoch for which the callbacks have received `on_epoch_begin`."""
         self._evaluates_at: int | None = None
-        """The step of the join, if the members have yet to evaluate it."""
+        """The step at which this peer has joined, if the run has yet to evaluate that step. Otherwise it is None."""
 
     def stepping(self, args: Any, state: Any, best: Best | None) -> Stepping:
         flows = (args.eval_strategy, state.eval_steps), (args.save_strategy, state.save_steps)
@@ -110,7 +121,7 @@ class Feed(Follower):
         self._begun_epoch = self._shared.epoch
 
     def after_step(self, args: Any, state: Any, control: Any) -> None:
-        """`end_step` has made it."""
+        """Does nothing: with shared epochs, `end_step` has already made the participant's step."""
 
     def end_epoch(self, state: Any, control: Any) -> bool:
         if not control.should_training_stop:
@@ -119,7 +130,9 @@ class Feed(Follower):
         return not control.should_training_stop
 
     def synchronize(self) -> None:
-        """A peer that joins at the end of an epoch has that model already."""
+        """Synchronizes the model with the run before an evaluation.
+
+        A peer that has just joined at the end of an epoch skips this, because it has the run's model already."""
         if self._evaluates_at is None or self._evaluates_at % self._epoch_steps:
             super().synchronize()
 
@@ -139,7 +152,8 @@ class Feed(Follower):
     def _begin_step(self) -> None:
         shared = self._shared
         args = self._trainer.args
-        whole = args.gradient_accumulation_steps  # a callback can change it
+        # The number is read again for each step, because a callback can change it.
+        whole = args.gradient_accumulation_steps
         if not self._waiting and shared.take():
             wanted = self._accumulation.planned if whole == self._accumulation.stated else whole
             self._divisor = whole / wanted
@@ -160,7 +174,9 @@ class Feed(Follower):
     # ---- The patches
 
     def run_epoch(self, trainer: Any, run: Callable[..., None], **named: Any) -> None:
-        """The Trainer's range of epochs can end before the run's."""
+        """Runs one epoch of the Trainer on this peer's batches.
+
+        The Trainer's range of epochs can end before the run's does, so its last epoch repeats until the run has ended."""
         if self._evaluates_at is not None:
             private.evaluate_now(trainer, named)
             self._evaluates_at = None
@@ -183,8 +199,10 @@ class Feed(Follower):
         private.end_empty_epoch(self._trainer, named)
 
     def training_step(self, trainer: Any, step: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
-        """A trainer divides its losses by the step's batches, by its tokens, or not at all. So it gets the numbers of a whole
-        step, and the accumulated gradient then stands for those of the other machines too."""
+        """Runs `training_step` for one batch, and corrects the gradient's scale if this peer computes only a part of the step.
+
+        A trainer can divide its loss by the step's batches, by its tokens, or not at all. So it is given the numbers of a whole
+        step, and the accumulated gradient is then scaled up to make up for the batches of the other machines."""
         if self._whole in (0, self._size):
             return step(*arguments, **named)
         with replaced(trainer.args, "gradient_accumulation_steps", self._whole):
@@ -192,7 +210,8 @@ class Feed(Follower):
                 return step(*arguments, **named)
             if self._trained == 0:
                 self._tokens = self._whole_tokens(arguments[2] if len(arguments) > 2 else named.get(_TOKENS))
-                self._multiply_gradients(1 / self._divisor)  # a gradient from before the first batch must keep its weight
+                # A gradient from before the first batch is scaled down now, so that the scaling after the last batch cancels out.
+                self._multiply_gradients(1 / self._divisor)
             if len(arguments) > 2:
                 arguments = (*arguments[:2], self._tokens, *arguments[3:])
             elif _TOKENS in named:
@@ -218,7 +237,9 @@ class Feed(Follower):
 
     @contextlib.contextmanager
     def _without_update(self) -> Iterator[None]:
-        """An update within `training_step` comes before the gradient has its scale."""
+        """Stops the splitting of the accumulation if an optimizer steps inside this block.
+
+        An update within `training_step` would use the gradient before it has been scaled up."""
         with contextlib.ExitStack() as hooks:
             for optimizer in filter(None, map(hooked_layer, self._parts.optimizers)):
                 hooks.enter_context(optimizer.register_step_pre_hook(lambda *_: self._accumulation.keep(_UPDATES_ITSELF)))
@@ -236,7 +257,9 @@ class Feed(Follower):
         return self._accumulation.clipping.clip_value(clip, *arguments, **named)
 
     def end_step(self, trainer: Any, end: Callable[..., Any], args: Any, state: Any, control: Any, **named: Any) -> Any:
-        """Makes the step before any callback sees the Trainer's own count, which can be ahead of the run."""
+        """Wraps `on_step_end` of all callbacks, and makes the participant's step first.
+
+        No callback then sees the Trainer's own step count, which can be ahead of the run's."""
         self._restore_accumulation()
         skipped = self._step(state)
         handler = trainer.callback_handler
@@ -245,12 +268,14 @@ class Feed(Follower):
         self._replay([own, *others], skipped, args, state, control)
         control.should_epoch_stop |= self._shared.has_epoch_ended
         if self._begun_epoch != self._shared.epoch and not self._shared.has_epoch_ended:
-            handler.call_event("on_epoch_begin", args, state, control)  # the peer has returned in another epoch
+            # The peer has rejoined the run in another epoch, whose beginning the callbacks have not seen.
+            handler.call_event("on_epoch_begin", args, state, control)
         for bar in (one.training_bar for one in others if hasattr(getattr(one, "training_bar", None), "set_postfix_str")):
             bar.set_postfix_str(f"epoch {state.epoch:.2f}, {self._peer.status.samples_per_s:.0f} samples/s", refresh=False)
         if skipped.steps >= 0:
             return end(args, state, control, **named)
-        # The others have had this step. A pair of hooks has opened it again.
+        # The run has gone back, so the callbacks that act every N steps have seen this step already, and are left out. One with a
+        # step-begin hook is still called, because that hook has opened the step again.
         due = [one for one in handler.callbacks if one is own or not counts_steps(one, STEP_END) or is_paired(one, STEP_END)]
         with replaced(handler, "callbacks", due):
             return end(args, state, control, **named)

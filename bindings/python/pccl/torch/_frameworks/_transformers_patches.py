@@ -1,4 +1,6 @@
-"""All functions of Transformers and Accelerate that the callback replaces. A subclass with its own loop can lack most of them."""
+"""Lists all functions of Transformers and Accelerate that the callback replaces.
+
+A subclass of the Trainer with its own loop can lack most of them."""
 
 from __future__ import annotations
 

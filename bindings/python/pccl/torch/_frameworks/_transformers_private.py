@@ -1,4 +1,4 @@
-"""The private names of Transformers that the callback uses. A new release can change each of them, so `check` looks for them."""
+"""Wraps the private names of Transformers that the callback uses. A new release can change them, so `check` looks for them."""
 
 from __future__ import annotations
 
@@ -19,16 +19,21 @@ from ._transformers_patches import AFTER_STEP, PATCHES
 _transformers: Any = importlib.import_module("transformers")
 _LOOK_EVERY_S = 0.1
 _CHECKPOINT = "resume_from_checkpoint"
+"""The name of the local variable in the Trainer's training loop that holds the checkpoint to resume from."""
 _EPOCH = "epoch"
-"""Local variables of the training loop."""
+"""The name of the local variable in the Trainer's training loop that holds the present epoch."""
 _LAST_LOGGED = "_globalstep_last_logged"
+"""The name of the Trainer's attribute for the step of its last log entry."""
 _FIRST_STEP = "_initial_global_step"
+"""The name of the Trainer's attribute for the step at which this training began. Older releases lack it."""
 _LOSS = "_tr_loss"
-"""Attributes of the Trainer. Only later releases have the last two."""
+"""The name of the Trainer's attribute for the sum of the losses since its last log entry. Older releases lack it."""
 
 
 def training_frame() -> FrameType | None:
-    """The training loop of the innermost Trainer on this thread's stack. SetFit calls callbacks through a further method."""
+    """Returns the stack frame of the training loop of the innermost Trainer on this thread, or None.
+
+    That is not always the Trainer's innermost frame, because SetFit calls callbacks through a further method."""
     frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
     calls = [frame for frame in frames if isinstance(frame.f_locals.get("self"), _transformers.Trainer)]
     own = [frame for frame in calls if frame.f_locals["self"] is calls[0].f_locals["self"]]
@@ -36,7 +41,9 @@ def training_frame() -> FrameType | None:
 
 
 def check(frame: FrameType | None, resumes: bool) -> None:
-    """Names what is missing. A subclass with a loop of its own can train without it, so this is a warning."""
+    """Warns if the Trainer lacks a private name that the callback uses.
+
+    This is no error, because a subclass with a loop of its own can train without those names."""
     if frame is None:
         missing = ["a Trainer that calls the callback"]
     else:
@@ -58,27 +65,33 @@ def present_epoch() -> int | None:
 
 
 def loss_of(trainer: Any) -> Callable[[], Any] | None:
-    """A function for the mean since the last line of the log."""
+    """Returns a function that computes the mean loss since the Trainer's last log entry, or None if the Trainer lacks that
+    sum."""
     if not hasattr(trainer, _LOSS) or not hasattr(trainer, _LAST_LOGGED):
         return None
     return lambda: getattr(trainer, _LOSS) / max(1, trainer.state.global_step - getattr(trainer, _LAST_LOGGED))
 
 
 def skip_steps(trainer: Any, steps: int) -> None:
-    """The Trainer divides its sums of losses by the steps since two marks."""
+    """Keeps skipped steps out of the Trainer's mean losses.
+
+    The Trainer divides its sums of losses by the steps since its last log entry and since its start, so both marks move forward
+    by `steps`."""
     for mark in (_LAST_LOGGED, _FIRST_STEP):
         if steps and hasattr(trainer, mark):
             setattr(trainer, mark, getattr(trainer, mark) + steps)
 
 
 def divides_by_all_steps(trainer: Any) -> bool:
-    """Version 4 divides the final loss by the run's step."""
+    """Returns whether the Trainer divides its final loss by `global_step`, skipped steps included, as Transformers 4 does."""
     return not hasattr(trainer, _FIRST_STEP)
 
 
 @contextlib.contextmanager
 def when_gone(frame_id: int, action: Callable[[], None]) -> Iterator[None]:
-    """Calls `action` on another thread if the frame leaves this thread's stack. A reference would keep its tensors alive."""
+    """Calls `action` on another thread if the frame with the id `frame_id` leaves this thread's stack during the block.
+
+    Only the id is kept, because a reference to the frame would keep its tensors alive."""
     thread = threading.get_ident()
     ended = threading.Event()
 
@@ -105,18 +118,22 @@ def check_sharing(trainer: Any) -> None:
 
 
 def generates_for_steps(trainer: Any) -> bool:
-    """As GRPO and the distillations of TRL do. Their samplers repeat each prompt for a fixed number of batches."""
+    """Returns whether the trainer generates completions for several batches at once, as TRL's GRPO and distillation trainers do.
+
+    Their samplers repeat each prompt for a fixed number of batches."""
     return hasattr(trainer.args, "steps_per_generation") or hasattr(trainer, "_buffered_inputs")
 
 
 def end_empty_epoch(trainer: Any, named: dict[str, Any]) -> None:
-    """The end of `RUN_EPOCH`, which would take an epoch without a batch for the end of the data."""
+    """Runs the Trainer's end of an epoch (callbacks, log, evaluation, save) when this peer has no batch left in it.
+
+    The Trainer's own `_run_epoch` would take an epoch without a batch for the end of the data."""
     trainer.control = trainer.callback_handler.on_epoch_end(trainer.args, trainer.state, trainer.control)
     _follow_control(trainer, named)
 
 
 def evaluate_now(trainer: Any, named: dict[str, Any]) -> None:
-    """As after a step. `named` has the arguments of `RUN_EPOCH`."""
+    """Makes the Trainer evaluate now, as it would after a step. `named` has the arguments of the Trainer's `_run_epoch`."""
     trainer.control.should_evaluate = True
     trainer.control.should_save = trainer.args.load_best_model_at_end
     _follow_control(trainer, named)

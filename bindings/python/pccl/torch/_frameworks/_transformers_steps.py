@@ -1,4 +1,4 @@
-"""Makes the Trainer of Transformers follow a run of steps. `Feed` has the same interface for shared epochs."""
+"""Keeps the Trainer of Transformers at the run's step if the peers do not share epochs. Otherwise `Feed` does this."""
 
 from __future__ import annotations
 
@@ -21,8 +21,10 @@ def make_pacer(optimizers: list[Any], schedulers: list[Any]) -> Pacer:
 
 
 class Follower:
+    """Makes the participant's step after each step of the Trainer, and moves the Trainer's counters to the run's step."""
+
     def __init__(self, callback: Any, trainer: Any, peer: Participant, loop: Loop, parts: Parts, epoch_steps: int) -> None:
-        """`trainer` is None if another loop calls the callback."""
+        """`trainer` is None if the callback is called by a loop that does not belong to a `transformers.Trainer`."""
         self._callback = callback
         self._trainer = trainer
         self._peer = peer
@@ -32,7 +34,7 @@ class Follower:
         self._skips = Skips(0)
         self._steps_in_epoch = 0
         self.missed = 0
-        """`missed`: the run's steps that other peers have made."""
+        """The number of the run's steps that this peer has skipped because other peers have made them."""
 
     def stepping(self, args: Any, state: Any, best: Best | None) -> Stepping:
         return Stepping(make_pacer, args.gradient_accumulation_steps, redraws=True, best=best)
@@ -41,8 +43,10 @@ class Follower:
         return Applied()
 
     def begin(self, args: Any, state: Any, evaluated_at: int | None) -> bool:
-        """After the join. `evaluated_at` is the step of the members' last evaluation if this peer has their best model.
-        Returns whether it has missed an evaluation."""
+        """Moves the Trainer to the run's step after the join, and returns whether this peer has missed an evaluation.
+
+        `evaluated_at` is the step of the run's last evaluation if this peer has received the run's best model, and otherwise
+        None."""
         self._steps_in_epoch = state.global_step % max(1, self._epoch_steps)
         self._skips = Skips(self._peer.steps)
         has_missed = self._has_evaluation_since(args, state, state.global_step if evaluated_at is None else evaluated_at)
@@ -60,7 +64,9 @@ class Follower:
             self._parts.data.note_epoch(epoch)
 
     def after_step(self, args: Any, state: Any, control: Any) -> None:
-        """Logs, evaluates, saves and ends the epoch if a skipped step would have done so."""
+        """Makes the participant's step.
+
+        The Trainer then logs, evaluates, saves or ends its epoch if a skipped step would have done so."""
         skipped = self._step(state)
         if not self._parts.method._role.context.traits.skips_in_epochs:
             return
@@ -73,12 +79,14 @@ class Follower:
                 self._parts.data.cut_epoch(max(0, self._epoch_steps - self._steps_in_epoch) * args.gradient_accumulation_steps)
 
     def end_epoch(self, state: Any, control: Any) -> bool:
-        """Returns whether the run can have ended without a step."""
+        """Notes the end of an epoch.
+
+        Returns whether the run can have ended since the last step, so that the caller must check that."""
         self._steps_in_epoch = 0
         return False
 
     def synchronize(self) -> None:
-        """Before an evaluation."""
+        """Synchronizes this peer's model with the run. Call it before an evaluation."""
         self._peer.synchronize()
 
     def _step(self, state: Any) -> Skipped:
