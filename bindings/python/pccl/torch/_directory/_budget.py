@@ -1,7 +1,7 @@
-"""The host memory that a peer may take for copies of its state. A copy that does not fit goes to a temporary file.
+"""Limits the host memory that a peer takes for a copy of its training state. A copy that does not fit goes to a temporary file.
 
-Memory is taken only when it is first written, so the processes of a host publish the sizes to which they will grow.
-"""
+The system allocates memory only when it is first written. So the processes of a host publish the sizes to which they will
+grow."""
 
 from __future__ import annotations
 
@@ -22,16 +22,18 @@ from .._model import local_part
 from .._state._trained import of_program
 
 SMALL_BYTES = 16 << 20
-"""A copy of this size needs no budget."""
+"""A copy of the training state up to this size is always kept in memory, without a check of the memory budget."""
 _SHARE = 0.8
-"""Of the spare memory. The rest is for the program's batches and activations."""
+"""The fraction of the spare host memory that a copy of the state may take. The rest is for batches and activations."""
 _WAIT_S = 60.0
 _OUTER_BYTES = 16
-"""For each trained parameter, with the averages in flight."""
+"""The bytes that the outer optimizer's state needs for each trained element, including the averages in flight."""
 
 
 def _size_of(process: str) -> tuple[str, int] | None:
-    """The time of its start, and its bytes that are no files. None: it has ended, or the system does not tell."""
+    """Returns the start time of a process, and its resident bytes that no file backs.
+
+    Returns None if the process has ended, or if the system does not provide these values."""
     with contextlib.suppress(OSError, TypeError):
         began = pathlib.Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()[19].decode()
         found: Any = re.search(rb"RssAnon:\s*(\d+)", pathlib.Path(f"/proc/{process}/status").read_bytes())
@@ -40,6 +42,7 @@ def _size_of(process: str) -> tuple[str, int] | None:
 
 
 def _folder() -> pathlib.Path | None:
+    """Returns the folder in which this user's processes publish their memory needs, or None if it cannot be used."""
     with contextlib.suppress(OSError, AttributeError):
         folder = pathlib.Path(f"/dev/shm/pccl-memory-{os.getuid()}-{os.stat('/proc/self/ns/pid').st_ino}")
         folder.mkdir(0o700, exist_ok=True)
@@ -48,15 +51,18 @@ def _folder() -> pathlib.Path | None:
 
 
 def _withdraw(file: pathlib.Path, process: int) -> None:
+    """Deletes the file in which `process` has published its memory needs."""
     with contextlib.suppress(OSError):
-        if process == os.getpid():  # or it is a fork
+        # A forked child must not delete its parent's file.
+        if process == os.getpid():
             file.unlink()
 
 
 def growth_of(module: object, optimizers: list[Any], has_outer: bool) -> int:
-    """The bytes that training will still fill: the outer state, and on the host the gradients and two moments.
+    """Returns the bytes of host memory that training will still allocate.
 
-    Among processes with copies of a parameter, only the first has its outer state."""
+    They hold the outer optimizer's state, and the gradient and two moments of each parameter on the CPU. If several processes
+    have copies of a parameter, only the first has its outer state."""
     tensors = of_program(module, optimizers)
     is_first = not (dist.is_available() and dist.is_initialized()) or dist.get_rank() == 0
     with_state = {id(one) for optimizer in optimizers for one in getattr(optimizer, "state", ())}
@@ -73,11 +79,16 @@ def growth_of(module: object, optimizers: list[Any], has_outer: bool) -> int:
 
 
 class Budget:
+    """Decides whether a copy of the training state fits into host memory once all peers of this host have reached full size."""
+
     def __init__(self, growth: int) -> None:
         own = _size_of("self")
         self._growth = growth
+        """The bytes that training will allocate in addition to `_base`."""
         self._base = own[1] if own else 0
+        """The resident bytes of this process when the budget was created."""
         self._taken = 0
+        """The bytes that are reserved for this process's copy of the training state."""
         self._file: pathlib.Path | None = None
         if own and growth > SMALL_BYTES and (folder := _folder()):
             self._file = folder / f"{os.getpid()}-{own[0]}-{secrets.token_hex(4)}"
@@ -96,7 +107,8 @@ class Budget:
                 new.replace(self._file)
 
     def _others(self) -> list[tuple[int, int]]:
-        """The bytes that each will still fill, and those of its copy."""
+        """Returns a pair for each other peer of this host: the bytes that it will still allocate, and the bytes that it has
+        reserved for a copy of its state. Deletes the files of processes that have ended."""
         others = []
         for file in self._file.parent.glob("*-*-*") if self._file else ():
             with contextlib.suppress(OSError, ValueError):
@@ -109,20 +121,24 @@ class Budget:
         return others
 
     def await_room(self) -> None:
-        """For a peer that starts. The others give up their copies between two steps."""
+        """Makes a starting peer wait, for at most a minute, while memory is short and other peers of this host hold copies of
+        their states. Those peers free their copies between two steps."""
         until = time.monotonic() + _WAIT_S
         while any(taken > SMALL_BYTES for _, taken in self._others()) and self.spare() < 0 and time.monotonic() < until:
             time.sleep(0.1)
 
     def spare(self) -> float:
-        """After all peers of this host have grown. It is negative if they do not fit."""
+        """Returns the bytes that will be free once all peers of this host have reached full size. The result is negative if the
+        peers do not fit into memory."""
         if (free := _pccl.available_memory()) is None:
             return float("inf")
         own = self._base + self._growth + self._taken - (found[1] if (found := _size_of("self")) else self._base)
         return free - max(0, own) - sum(growth for growth, _ in self._others())
 
     def take(self, size: int) -> bool:
-        """Replaces the earlier copy. It publishes the size first, so two processes never count on the same memory."""
+        """Reserves `size` bytes for a copy of the state, in place of the earlier reservation. Returns whether they fit.
+
+        It publishes the size before it checks, so two processes never count on the same memory."""
         self._taken = size
         self._publish()
         if not (fits := self.spare() >= size * (1 / _SHARE - 1)):
@@ -134,5 +150,5 @@ class Budget:
         self._publish()
 
     def limit(self) -> float:
-        """For a copy, while there is none."""
+        """Returns the most bytes that a copy of the state may take. Call it only while no memory is reserved for a copy."""
         return max(0.0, _SHARE * self.spare())

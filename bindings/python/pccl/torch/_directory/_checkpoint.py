@@ -1,4 +1,4 @@
-"""One checkpoint in a store: a folder with a manifest and a file of tensors for each process. Reading runs no code from them."""
+"""Reads one checkpoint: a folder with a manifest and a tensor file for each process. Reading runs no code from these files."""
 
 from __future__ import annotations
 
@@ -30,10 +30,13 @@ MODEL_FILE = "model.safetensors"
 FROZEN_FILE = re.compile(r"frozen-[0-9a-f]{32}\.safetensors")
 MANIFEST = re.compile(r"\d+-of-(\d+)\.json")
 _OURS = re.compile(r"\d+-of-\d+\.(json|safetensors)|[0-9a-f]{16}\.partial|probe")
+"""Matches the files that PCCL writes into a checkpoint's folder. PCCL removes no other files."""
 
 
 class Stage(enum.IntEnum):
-    """When a peer has saved: in its loop, after it, or after a loop that has finished the run. Manifests store these numbers."""
+    """The moment at which a peer has saved: during its training loop, after the loop, or after a loop that has finished the run.
+
+    Manifests store these numbers."""
 
     TRAINING, ENDED, FINISHED = range(3)
 
@@ -68,24 +71,27 @@ def _read_manifest(store: Store, file: str) -> dict[str, Any]:
 
 
 class Saved:
-    """A whole checkpoint, as far as `Catalogue` knows it. Each subclass is a layout."""
+    """A complete checkpoint, with the facts that `Catalogue` needs to order and remove it. Each subclass is one file layout."""
 
     FOLDER: ClassVar[re.Pattern[str]]
-    """The names that PCCL gives, and that it can remove. The first group is the position."""
+    """Matches the folder names that PCCL gives to checkpoints, and which it may remove. The first group is the step, or the
+    number of samples if the peers share their epochs."""
     KEEPS_OLDER: ClassVar[bool] = True
-    """Some checkpoints before the last three stay too."""
+    """Whether pruning keeps some older checkpoints in addition to those of the last three steps."""
     FEWEST_STEPS: ClassVar[int] = 3
-    """The checkpoints of this many steps stay on a full disk."""
+    """The checkpoints of this many most recent steps stay even if the disk is full."""
 
     folder: str
     head: dict[str, Any]
+    """The checkpoint's metadata, from its first manifest or its marker file."""
     progress: tuple[int, ...]
-    """The greatest is the latest."""
+    """The key by which checkpoints are sorted. The checkpoint with the greatest key has the most training."""
     position: Position
     stage: Stage
     lineage: int
+    """The id of the run that has saved this checkpoint."""
     rollbacks: int
-    """Those of its run. `Catalogue` adds a later one that has returned to this checkpoint."""
+    """How often an operator had rolled the run back. `Catalogue` also counts a later roll-back that has kept this checkpoint."""
 
     @classmethod
     def can_be_named(cls, name: str) -> bool:
@@ -93,7 +99,8 @@ class Saved:
 
     @classmethod
     def open(cls, store: Store, folder: str) -> Self | None:
-        """None: the file that is written last is missing. Raises `Damaged`."""
+        """Returns the checkpoint in `folder`, or None if it is incomplete because the file that is written last is missing.
+        Raises `Damaged` if its metadata is invalid."""
         raise NotImplementedError
 
     @classmethod
@@ -101,16 +108,17 @@ class Saved:
         raise NotImplementedError
 
     def where(self) -> str:
-        """Its position, for people."""
+        """Returns the checkpoint's position in the training as text for people, such as "step 1200" or "epoch 1.50"."""
         raise NotImplementedError
 
     def frozen_files(self) -> set[str]:
-        """Those that it shares with other checkpoints."""
+        """Returns the names of the files of frozen parameters that this checkpoint uses. Other checkpoints share these files."""
         return set()
 
 
 class Checkpoint(Saved):
-    """PCCL's own layout. The ranks of the first replica are the numbers of its parts."""
+    """A checkpoint in PCCL's own file layout. The model has `parts` shards, and the process with rank N has saved shard N. Any
+    further processes are replicas."""
 
     FOLDER = re.compile(r"step-(\d{9,})-[0-9a-f]{16}")
 
@@ -130,7 +138,8 @@ class Checkpoint(Saved):
         self._read_range: Callable[[str, int, int], bytes] = store.read
         self._held: Held | None = None
         self.in_memory: dict[str, Shard] = {}
-        """The tensors of rank 0, which its writer need not read."""
+        """The tensors of rank 0 that are still in memory after their save, so that the export need not read them from the
+        store."""
 
     @classmethod
     def open(cls, store: Store, folder: str) -> Self | None:
@@ -148,7 +157,8 @@ class Checkpoint(Saved):
         return f"epoch {epochs['step'] / epochs['epoch_steps']:.2f}" if epochs else f"step {self.position.count}"
 
     def revoke_end(self) -> None:
-        """Makes the last checkpoint of a finished run an ordinary one. Readers take the stage from the first manifest."""
+        """Turns the final checkpoint of a run into an ordinary one by rewriting its manifests. Readers take the stage from the
+        manifest of rank 0, which changes first."""
         for rank in range(self.processes):
             content = self.manifest(rank)
             record = content["record"] | {"state": min(content["record"]["state"], RunState.RUNNING)}
@@ -158,7 +168,9 @@ class Checkpoint(Saved):
 
     @contextlib.contextmanager
     def reading(self, held: Held | None = None) -> Iterator[None]:
-        """Around the reading of many tensors. With `held`, each is read and checked once, and then stays in reach."""
+        """Prepares for reading many tensors within the `with` block. A remote store is read ahead in large blocks.
+
+        With `held`, each tensor is read and checked only once, and `held` keeps it for later use."""
         self._held = held
         self._read_range = ReadAhead(self._store, self._size).read if self._store.is_remote else self._store.read
         try:
@@ -168,11 +180,12 @@ class Checkpoint(Saved):
             self._held = None
 
     def is_final(self, length: int | None) -> bool:
-        """For a program of this length."""
+        """Returns whether this checkpoint has the final model for a program that wants to train for `length` steps or samples."""
         return self.stage is Stage.FINISHED and (length or 0) <= (self.head["record"]["length"] or self.position.count)
 
     def entries(self, name: str, rank: int = 0) -> list[tuple[int, dict[str, Any]]]:
-        """The different shards of a tensor, with their ranks. Among copies, that of `rank` is preferred."""
+        """Returns the rank and the manifest entry of each distinct shard of a tensor. If several processes have saved the same
+        shard, it prefers the copy of `rank`."""
         found: dict[str, tuple[int, dict[str, Any]]] = {}
         for one in dict.fromkeys((rank, rank % self.parts, *range(self.parts))):
             if entry := self.manifest(one)["tensors"].get(name):
@@ -180,7 +193,7 @@ class Checkpoint(Saved):
         return list(found.values())
 
     def fill(self, name: str, wanted: Shard, rank: int = 0) -> bool:
-        """Writes the elements that the checkpoint has. True if those are all."""
+        """Copies the stored elements of the tensor `name` into `wanted`. Returns whether the checkpoint had all its elements."""
         entries = self.entries(name, rank)
         count = 0
         for index, source, target in overlaps(wanted, [entry for _, entry in entries]) if entries else ():
@@ -190,9 +203,11 @@ class Checkpoint(Saved):
     def values(
         self, name: str, like: Shard, rank: int, start: Callable[[], torch.Tensor | None] | None = None
     ) -> torch.Tensor | None:
-        """The elements of a process's shard, in their stored type, and without a copy if one file has just those.
+        """Returns the elements of the tensor `name` that belong to the shard `like`, in their stored type. It makes no further
+        copy if one file has exactly that shard.
 
-        `start` gives the elements that the checkpoint lacks, or None for zeros. Without it, a lack is damage."""
+        `start` returns the values for elements that the checkpoint lacks, or None for zeros. Without `start`, a missing element
+        raises `Damaged`."""
         if not (entries := self.entries(name, rank)) and start:
             return start()
         shape = list(like.values.shape)
@@ -214,7 +229,7 @@ class Checkpoint(Saved):
         return values if values.dtype == dtype else self._room(values.shape, dtype).copy_(values)
 
     def is_frozen_as(self, name: str, own: Shard, rank: int) -> bool:
-        """Whether the program has the values of a frozen tensor already."""
+        """Returns whether the tensor was saved as frozen and `own` has the saved values already, so that it need not be read."""
         entry = self.manifest(rank % self.parts)["tensors"].get(name, {})
         form = TYPE_NAMES[own.values.dtype], list(own.values.shape), own.offset
         is_alike = "frozen" in entry and (entry["dtype"], entry["shape"], entry["offset"]) == form
@@ -231,7 +246,8 @@ class Checkpoint(Saved):
             return self._read_from(f"{stem(self.folder, rank, self.processes)}.safetensors", entry)
         try:
             return self._read_from(entry["frozen"], entry)
-        except Damaged:  # the earlier checkpoints have the same file, but the exported model has another copy
+        except Damaged:
+            # Earlier checkpoints share the damaged file, but the exported model has another copy of the frozen tensor.
             self._store.damaged.add(entry["frozen"])
             with contextlib.suppress(FileNotFoundError, Damaged, KeyError):
                 whole = self._read_from(MODEL_FILE, read_header(self._store, MODEL_FILE)[1][name.removeprefix("model.")])

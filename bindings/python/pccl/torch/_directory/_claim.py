@@ -1,4 +1,4 @@
-"""The file that gives a directory to one training, and that records an operator's roll-backs."""
+"""The claim file, which reserves a checkpoint directory for one training and records an operator's roll-backs."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ CLAIM_FILE = "pccl-run.json"
 
 @dataclasses.dataclass
 class Claim:
+    """The content of a directory's claim file: the name of the training that owns the directory, and its roll-backs."""
+
     name: str
     rollbacks: int = 0
     kept: list[str] = dataclasses.field(default_factory=list)
-    """The checkpoints from before the last roll-back that still count. It has returned to the first of them."""
+    """The folders of the checkpoints from before the last roll-back that are still valid. The first is the roll-back's target."""
 
     @classmethod
     def read(cls, store: Store) -> Claim | None:
@@ -39,7 +41,10 @@ class Claim:
             )
 
     def check(self, store: Store, rollbacks: int) -> None:
-        """Takes a directory that has no claim. `rollbacks` are those of the peer's state, which can be from another peer."""
+        """Raises if the directory belongs to another training, or was rolled back while this peer ran. Writes the claim file if
+        there is none.
+
+        `rollbacks` is the roll-back count of this peer's training state, which it can have received from another peer."""
         if (found := Claim.read(store)) is None:
             self.write(store, replaces=False)
             found = Claim.read(store) or self

@@ -27,7 +27,8 @@ def _row(checkpoint: Saved, marks: dict[str, bool]) -> str:
 
 
 def _trainings_in(store: Store) -> dict[Catalogue[Any], list[Any]]:
-    """With their checkpoints that count. The autosaves of each training have a folder below _pccl."""
+    """Returns the catalogue of each training in a directory, with its checkpoints that no roll-back has discarded. The autosaves
+    of each training have their own folder below _pccl."""
     is_top = os.path.basename(store.root) == TOP
     is_training = os.path.basename(os.path.dirname(store.root)) == TOP
     top = store if is_top else store.at(f"{store.root}/{TOP}")
@@ -53,7 +54,8 @@ def _chosen(trainings: dict[Catalogue[Any], list[Any]], words: str) -> tuple[Cat
 
 
 def roll_back(catalogue: Catalogue[Any], to: Saved) -> None:
-    """The claim comes last, so a damaged checkpoint changes nothing."""
+    """Makes the run continue from the checkpoint `to`. The claim file, which records the roll-back, is written last, so a damaged
+    checkpoint leaves the run as it was."""
     store = catalogue.store
     earlier = [one.folder for one in catalogue.scan() if one.progress < to.progress]
     if isinstance(to, Checkpoint):
@@ -109,5 +111,6 @@ def main(arguments: list[str] | None = None) -> None:
     export.add_argument("checkpoint", nargs="?", help="default: the latest one")
     try:
         _run(parser.parse_args(arguments))
-    except Exception as error:  # each file system of fsspec has its own
+    except Exception as error:
+        # Each file system of fsspec raises its own types of exceptions.
         parser.exit(1, f"pccl-checkpoints: {error}\n")

@@ -1,4 +1,5 @@
-"""The layout of the callbacks' autosaves: a folder with a framework's own checkpoint, and then whole.json."""
+"""The file layout of the callbacks' autosaves: a folder with a framework's own checkpoint, and whole.json, which is written
+last."""
 
 from __future__ import annotations
 
@@ -23,7 +24,7 @@ _REQUIRED = {"is_final": bool, "position": int, "target": str, "is_ordered": boo
 
 
 class Entry(Saved):
-    """docs/internals/formats.md lists the keys of `head`."""
+    """One autosave of Transformers or Lightning. `head` is its whole.json, whose keys docs/internals/formats.md lists."""
 
     FOLDER = re.compile(r"(\d{12})-[0-9a-f]{8}")
     KEEPS_OLDER = False
@@ -42,7 +43,7 @@ class Entry(Saved):
 
     @classmethod
     def can_be_named(cls, name: str) -> bool:
-        """A user can have renamed one."""
+        """Returns whether an autosave's folder can have this name. Most names can, because a user can rename the folder."""
         return not name.startswith(".") and not name.endswith((".json", ".partial"))
 
     @classmethod
@@ -67,7 +68,8 @@ class Entry(Saved):
 
     @classmethod
     def seal(cls, store: Store, folder: str, content: dict[str, Any]) -> Entry:
-        """After the framework has filled the folder."""
+        """Completes an autosave after the framework has written its files: flushes them to the disk, and then writes
+        whole.json."""
         sizes = store.sizes(folder)
         for name in sizes:
             store.make_durable(folder + name)

@@ -12,7 +12,7 @@ from ... import _pccl
 from ..._serving import _tell
 
 _failures: dict[tuple[int, str], str] = {}
-"""By process and directory."""
+"""The reason why a model is not saved, by process id and URL of the checkpoint directory."""
 
 
 def _report() -> bool:
@@ -25,7 +25,7 @@ def _report() -> bool:
 
 
 def _end_child() -> None:
-    """A child of multiprocessing can end without the handlers of `atexit`."""
+    """Ends a child of multiprocessing with status 1 if its model is not saved. Such a child can skip the handlers of `atexit`."""
     if _report():
         sys.stdout.flush()
         sys.stderr.flush()
@@ -33,12 +33,14 @@ def _end_child() -> None:
 
 
 def note_unsaved(url: str, why: str) -> None:
+    """Records that the model is not saved in `url`, so that this process will exit with status 1."""
     _failures[os.getpid(), url] = why
     if multiprocessing.parent_process():
         multiprocessing.util.Finalize(None, _end_child, exitpriority=-1000)
 
 
 def excuse(url: str) -> None:
+    """Forgets a failed save to `url`, so that it no longer changes this process's exit status."""
     _failures.pop((os.getpid(), url), None)
 
 

@@ -1,4 +1,6 @@
-"""`model.safetensors`: the outer model of the furthest checkpoint, with the names and types of the module's `state_dict`."""
+"""Writes `model.safetensors`, which has the outer (averaged) model of the most advanced checkpoint.
+
+Its tensors have the names and types of the module's `state_dict`."""
 
 from __future__ import annotations
 
@@ -19,11 +21,13 @@ _ADVICE = "Give each run its own checkpoint_dir"
 
 
 def _exported(store: Store) -> dict[str, str]:
-    """The metadata of the file, if it exists."""
+    """Returns the metadata of the store's `model.safetensors`, or an empty dict if there is no such file. Raises FileExistsError
+    if PCCL has not written the file."""
     try:
         try:
             metadata, _ = read_header(store, MODEL_FILE)
-        except Damaged:  # another peer can have replaced it between two reads
+        except Damaged:
+            # Another peer can have replaced the file while it was being read, so read it once more.
             metadata, _ = read_header(store, MODEL_FILE)
     except FileNotFoundError:
         return {}
@@ -37,6 +41,7 @@ def _exported(store: Store) -> dict[str, str]:
 
 
 def order_of(metadata: dict[str, str]) -> tuple[int, Stage]:
+    """Returns the step and the stage of an exported model. A model with a greater pair is more advanced."""
     return int(metadata["pccl.step"]), Stage.__members__.get(metadata.get("pccl.stage", "").upper(), Stage.TRAINING)
 
 
@@ -47,12 +52,14 @@ def _metadata_of(checkpoint: Checkpoint) -> dict[str, str]:
 
 
 def _own_name(metadata: dict[str, str]) -> str:
-    """A group has one such file, which its later models replace."""
+    """Returns the file name for a model that cannot be `model.safetensors`.
+
+    The name depends on the run and on the group of peers, so a later model of the same group replaces the file."""
     return re.sub(r"[^\w.-]", "", f"model-{metadata.get('pccl.lineage')}-{metadata.get('pccl.founding', '0')[-6:]}.safetensors")
 
 
 def model_file(checkpoint: Checkpoint) -> TensorFile:
-    """It has one tensor in memory at a time."""
+    """Returns the exported model of a checkpoint as a file to be streamed, which holds only one tensor in memory at a time."""
     outer_names = checkpoint.head["export"]
     entries = {name: checkpoint.head["tensors"][f"model.{name}"] for name in outer_names}
 
@@ -67,7 +74,7 @@ def model_file(checkpoint: Checkpoint) -> TensorFile:
 
 
 def keep_model(store: Store, metadata: dict[str, str], scratch: str, suffix: str = "") -> str:
-    """Copies the model's file, if it still has this metadata. Returns the copy's name."""
+    """Copies `model.safetensors` to another name, if the file still has this metadata. Returns the name of the copy."""
     name = _own_name(metadata).replace(".", f"{suffix}.")
     size = store.size(MODEL_FILE)
 
@@ -79,7 +86,8 @@ def keep_model(store: Store, metadata: dict[str, str], scratch: str, suffix: str
 
 
 def present_model(store: Store) -> dict[str, str]:
-    """Empty for a damaged file too, which any model replaces."""
+    """Returns the metadata of the store's `model.safetensors`. Returns an empty dict if the file is absent or damaged, so that
+    any model replaces it."""
     try:
         return _exported(store)
     except Damaged:
@@ -89,9 +97,13 @@ def present_model(store: Store) -> dict[str, str]:
 def verdict(
     present: dict[str, str], new: dict[str, str], is_orphan: bool, resumed: int
 ) -> Literal["replaces", "displaces", "yields", "stands apart"]:
-    """What a new model does to the file. A displaced one gets a name of its own, as does one that stands apart. Pure.
+    """Decides what happens when a model with the metadata `new` meets a `model.safetensors` with the metadata `present`.
 
-    `is_orphan`: an operator has removed the file's checkpoint. `resumed`: the founding of the one that this peer loaded."""
+    With "replaces", the new model overwrites the file. With "displaces", the present model is first copied to another name. With
+    "yields", the new model is not written. With "stands apart", it is written under another name.
+
+    `is_orphan` says that an operator has removed the checkpoint of the present model. `resumed` is the founding of the checkpoint
+    that this peer has loaded: the id of the group of peers that saved it. This function is pure."""
     if not present:
         return "replaces"
     is_foreign = present.get("pccl.lineage") != new["pccl.lineage"]
@@ -106,7 +118,8 @@ def verdict(
 
 
 def is_other_end(present: dict[str, str], lineage: int, founding: int) -> bool:
-    """Whether the file has a final model of this run from another group of peers."""
+    """Returns whether the metadata `present` describes a final model of the run `lineage` that another group of peers has saved.
+    `founding` is the id of this peer's group."""
     is_final = bool(present) and order_of(present)[1] is Stage.FINISHED
     return is_final and present.get("pccl.lineage") == f"{lineage:07x}" and present.get("pccl.founding") != str(founding)
 
@@ -118,7 +131,9 @@ def export(
     resumed: int = 0,
     set_aside: Iterable[Checkpoint] = (),
 ) -> dict[str, str]:
-    """Returns the metadata that the file has afterwards. The model of a checkpoint in `set_aside` gives way."""
+    """Writes the checkpoint's model to the store as `verdict` decides. Returns the metadata of `model.safetensors` afterwards.
+
+    `set_aside` has the checkpoints that a roll-back has discarded. A present model from one of them moves to another name."""
     new = _metadata_of(checkpoint)
     file = model_file(checkpoint)
     folder = checkpoint.folder

@@ -1,7 +1,7 @@
-"""The tensors of a checkpoint between their check and their loading, where they take no memory that the system cannot reclaim.
+"""Keeps a checkpoint's tensors between their check and their loading, without exhausting the host's memory.
 
-The files of a disk are mapped. Those of a remote store are read once, into memory or a temporary file as the budget allows.
-"""
+Files on a disk are mapped, so the system can reclaim their pages. Files of a remote store are read once, into memory if the
+budget allows that, and otherwise into a temporary file."""
 
 from __future__ import annotations
 
@@ -20,10 +20,12 @@ from ._store import Store
 from ._tensor_file import TYPES, checked, read_tensor
 
 _NO_RESERVE = getattr(mmap, "MAP_NORESERVE", 0x4000)
-"""Linux refuses other private mappings that are larger than its memory."""
+"""Without this flag, Linux refuses a private mapping that is larger than its memory."""
 
 
 class Held:
+    """A cache of the tensors that were read from a checkpoint and have passed their checksums."""
+
     def __init__(self, store: Store, staging: Staging) -> None:
         self._store = store
         self._staging = staging
@@ -32,6 +34,7 @@ class Held:
         self._tensors: dict[tuple[str, int, int], torch.Tensor] = {}
 
     def room(self, shape: Sequence[int], dtype: torch.dtype) -> torch.Tensor:
+        """Returns a new, uninitialized host tensor in the staging memory."""
         if not (size := math.prod(shape) * dtype.itemsize):
             return torch.empty(list(shape), dtype=dtype, device="cpu")
         return self._staging.room(str(next(self._numbers)), size).view(dtype).view(list(shape))
@@ -43,7 +46,8 @@ class Held:
         return None
 
     def tensor(self, file: str, entry: dict[str, Any], read: Callable[[str, int, int], bytes]) -> torch.Tensor:
-        """Raises `Damaged`. The caller has checked that the file has room for the entry."""
+        """Returns the tensor of a manifest entry, which is read and checked only once. Raises `Damaged` if its checksum is wrong.
+        The caller must have checked that the file is long enough for the entry."""
         shape = entry["shape"]
         dtype = TYPES[entry["dtype"]]
         count = math.prod(entry["shape"])

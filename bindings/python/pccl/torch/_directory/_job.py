@@ -1,4 +1,4 @@
-"""Work on a store, in a thread that the program can abandon. No call of a file system can be relied on to return."""
+"""Runs work on a checkpoint store in a thread that the program can abandon, because any call of a file system can hang."""
 
 from __future__ import annotations
 
@@ -9,21 +9,24 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 STALL_S = 60.0
-"""A job without progress for this time has failed."""
+"""A job that makes no progress for this many seconds counts as failed."""
 
 
 class Cancelled(TimeoutError):
-    """The time of the job is needed for another one."""
+    """The error of a job that was cancelled because a later save needs its time or its memory."""
 
 
 class Job(threading.Thread):
+    """A thread that starts at once and calls one function. The caller stops waiting for it if it makes no progress."""
+
     def __init__(self, work: Callable[[], Any], beside: int = 1) -> None:
-        """`beside`: the number of jobs that share the link."""
+        """Starts `work`. The time limit for a stall is multiplied by `beside`, the number of jobs that share the network."""
         super().__init__(name="pccl-checkpoint", daemon=True)
         self._work = work
         self._limit_s = STALL_S * beside
         self._value: Any = None
-        self._ended = threading.Event()  # an interrupted `join` can mark a running thread as ended
+        # This event replaces `Thread.join`, which can mark a running thread as ended if it is interrupted.
+        self._ended = threading.Event()
         self.error: Exception | None = None
         self.began_at = time.monotonic()
         self.active_at = self.began_at
@@ -39,7 +42,7 @@ class Job(threading.Thread):
             self._ended.set()
 
     def cancel(self) -> None:
-        """Its thread ends at its next piece of work, and completes no file."""
+        """Cancels the job. Its thread ends at its next call of `note_progress`, and completes no further file."""
         if not self._ended.is_set():
             self.error = self.error or Cancelled("a later save has replaced it")
 
@@ -62,7 +65,9 @@ class Job(threading.Thread):
 
 
 def note_progress() -> None:
-    """Ends an abandoned job. It must precede each commit, because the next save reuses the memory of such a job."""
+    """Records that the calling job makes progress. Raises the job's error if it was cancelled or has timed out.
+
+    A job must call this before it completes a file, because the next save reuses the memory of an abandoned job."""
     if isinstance(job := threading.current_thread(), Job):
         if job.error is not None:
             raise job.error
@@ -70,7 +75,8 @@ def note_progress() -> None:
 
 
 def in_parallel(work: Callable[[Any], Any], items: Iterable[Any], lanes: int) -> list[Any]:
-    """As `map`. It takes an item only when a lane is about to be free."""
+    """Returns the result of `work` for each item, with at most `lanes` calls running at a time. It takes an item from the
+    iterable only shortly before that item's call can start."""
     if lanes == 1:
         return list(map(work, items))
     jobs: list[Job] = []

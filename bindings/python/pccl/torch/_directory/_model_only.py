@@ -1,4 +1,6 @@
-"""A checkpoint with the outer model alone, for a notice that is too short for everything. It resumes as any other one."""
+"""Reduces a snapshot to the outer (averaged) model, for a preemption notice that is too short to save everything.
+
+A run resumes from such a checkpoint as from any other one."""
 
 from __future__ import annotations
 
@@ -10,13 +12,15 @@ _OUTER = "outer.parameters."
 
 
 def _without_state(tree: Any) -> Any:
-    """An optimizer's changed settings stay. None: it has tensors outside its `state`."""
+    """Returns an optimizer's encoded `state_dict` with an empty `state`, so only its changed settings remain. Returns None if the
+    optimizer has no `state` entry, or has tensors outside it."""
     rest = tree | {"items": tree["items"] | {'"state"': {"kind": "dict", "items": {}}}}
     return rest if '"state"' in tree["items"] and "'path'" not in repr(rest) else None
 
 
 def model_only(whole: Snapshot) -> Snapshot:
-    """Copies no tensor. It lacks the optimizers' states, the outer momentum, and the steps since the last average."""
+    """Returns a snapshot without the optimizers' states, the outer momentum, and the local steps since the last average. It
+    copies no tensor."""
     manifest: dict[str, Any] = whole.manifest | {"is_brief": True, "is_ordered": False}
     trees = {name: _without_state(tree) if name.startswith("optimizer") else tree for name, tree in manifest["trees"].items()}
     manifest["trees"] = {name: tree for name, tree in trees.items() if tree is not None}
@@ -28,7 +32,8 @@ def model_only(whole: Snapshot) -> Snapshot:
     aliases = {name: first for name, first in whole.aliases.items() if is_kept(name)}
     tensors |= {first: whole.tensors[first] for first in aliases.values() if first in whole.tensors}
     if outer := manifest.get("outer"):
-        has_account = "samples" in outer["opaque"]  # the library loads that only beside the program's parameters
+        # The C++ trainer loads its record of used samples only together with "own", the program's parameters.
+        has_account = "samples" in outer["opaque"]
         opaque = [name for name in outer["opaque"] if name == "counters" or (has_account and name in ("samples", "settings"))]
         dense = ["parameters", *["own"] * has_account] if "parameters" in outer["dense"] else outer["dense"]
         manifest["outer"] = outer | {"dense": dense, "opaque": opaque}

@@ -1,4 +1,6 @@
-"""Watches the time that is left after `pccl-run` has asked the program to leave. src/base/leave_file.h has the file's format."""
+"""Watches the time that is left after a notice, which is the request of `pccl-run` that the program leave the run.
+
+The request is a file, whose format src/base/leave_file.h describes."""
 
 from __future__ import annotations
 
@@ -13,13 +15,19 @@ from collections.abc import Callable
 
 _LOOK_EVERY_S = 0.05
 _TO_LEAVE_S = 0.5
-"""A program that waits in the library at the deadline returns within this time."""
+"""A program that is waiting in a call of libpccl at its deadline for leaving returns within this many seconds."""
 
 
 class Notice:
+    """Watches the file with which `pccl-run` announces the program's end, and moves the deadline forward to leave time for a
+    save."""
+
     def __init__(self, reserve_s: Callable[[float], float], on_overdue: Callable[[], None]) -> None:
-        """`reserve_s` gets the length of the notice. `on_overdue` is called once, in another thread, if the program has not begun
-        to end by its deadline. Both can be of a weak proxy."""
+        """Starts a thread that watches for a request to leave, if the program runs under `pccl-run`.
+
+        `reserve_s` gets the seconds until the program is killed, and returns how many of them the last save needs. `on_overdue`
+        is called once, in that thread, if the program has not begun to end by its deadline. Both functions can use a weak proxy:
+        a ReferenceError ends the thread."""
         self._file = os.environ.get("PCCL_LEAVE_FILE", "")
         self._reserve_s = reserve_s
         self._on_overdue = on_overdue
@@ -32,7 +40,8 @@ class Notice:
         return bool(self._file)
 
     def _read(self) -> tuple[float, float]:
-        """The Unix times by which the peer must have left, and at which the program is killed."""
+        """Returns two Unix times: the one by which the peer must have left the run, and the one at which the program is killed.
+        Both are infinite if there is no deadline."""
         with contextlib.suppress(OSError):
             if found := re.match(rb"\w+\s+by (\d{1,15})\s+(?:end (\d{1,15})\s)?", pathlib.Path(self._file).read_bytes()):
                 return int(found[1]) / 1000, int(found[2] or found[1]) / 1000
@@ -45,7 +54,7 @@ class Notice:
         self._stops.set()
 
     def _bring_forward(self, by: float, end: float) -> None:
-        """The library and the other processes of the island read the same file."""
+        """Writes the earlier deadline `by` into the notice's file, where libpccl and the island's other processes read it too."""
         with contextlib.suppress(OSError):
             new = pathlib.Path(f"{self._file}.{os.getpid()}-{threading.get_ident()}")
             new.write_bytes(b"leave\nby %d\nend %d\n" % (1000 * by, round(1000 * end)))

@@ -1,7 +1,7 @@
-"""The program's objects by name: its module, its optimizers, and others with a `state_dict`.
+"""Saves and loads the program's objects by name: its module, its optimizers, and other objects with a `state_dict`.
 
-Each has a tree of `_encoding` in the manifest. All tensors are read and checked before any object changes.
-"""
+The manifest has each object's state as a tree that `_encoding` makes. A load reads and checks all tensors before it changes any
+object."""
 
 from __future__ import annotations
 
@@ -25,12 +25,13 @@ from ._snapshot import Snapshot
 from ._tensor_file import TYPE_NAMES, checksum
 
 FROZEN_BYTES = 16 << 20
-"""Fewer frozen parameters are saved like the others."""
+"""Frozen parameters with at least this total size go into one file that all checkpoints share. Smaller ones are saved in each
+checkpoint, like trained parameters."""
 _REPLICATORS = torch.nn.parallel.DistributedDataParallel, torch.nn.DataParallel
 
 
 def _stored(tree: Any) -> Iterator[dict[str, Any]]:
-    """The tensors that a tree has set aside."""
+    """Yields the nodes of an encoded state that refer to tensors in the checkpoint's tensor file."""
     if isinstance(tree, dict) and "path" in tree:
         yield tree
     for one in items_of(tree).values():
@@ -42,8 +43,10 @@ def _settings_of(group: dict[str, Any]) -> dict[str, Any]:
 
 
 class _NamedOptimizer:
-    """An optimizer whose state has the names of the parameters. Of its groups, it has only the entries that have changed since
-    the program began. DCP's helper would make a step to create the state, and knows only the module's parameters."""
+    """Wraps an optimizer so that its `state_dict` identifies parameters by name instead of by index.
+
+    Its parameter groups contain only the entries that have changed since the program began. The helper of
+    torch.distributed.checkpoint does not fit: it makes a step to create the state, and knows only the module's parameters."""
 
     def __init__(self, optimizer: Any, schedulers: list[Any]) -> None:
         stepped = [getattr(one, "optimizer", optimizer) for one in map(unwrapped, schedulers) if steps_by_itself(one)]
@@ -88,16 +91,19 @@ class _NamedOptimizer:
 
 
 class Objects:
+    """The program's module, optimizers and registered objects, whose states a checkpoint contains."""
+
     def __init__(self, module: torch.nn.Module, optimizers: list[Any], schedulers: list[Any], program: ProgramState) -> None:
         self._module = module
         self._held = optimizers
         self.program = program
         self._optimizers = {f"optimizer{n}": _NamedOptimizer(one, schedulers) for n, one in enumerate(optimizers)}
         self.changing: set[str] = set()
-        """Frozen parameters that the program writes, such as those of a teacher."""
+        """The names of frozen parameters that the program changes nevertheless, such as a teacher's. Each save copies them."""
 
     def _parameters(self) -> tuple[dict[str, torch.Tensor], dict[str, torch.Tensor]]:
-        """Those in the module, by the library's names, and those outside it."""
+        """Returns the module's parameters by the names that the C++ trainer uses, and the optimizers' parameters that are outside
+        the module. Also gives these names to the optimizers' wrappers."""
         inside = {one.name: one.tensor for one in _tensors_of(self._module) if one.kind != "buffer"}
         known = set(map(id, inside.values()))
         outside = {f"outside.{n}": one for n, one in enumerate(one for one in held_by(self._held) if id(one) not in known)}
@@ -106,7 +112,7 @@ class Objects:
         return inside, outside
 
     def _module_state(self) -> tuple[dict[str, Any], dict[str, str]]:
-        """The module's state, and its keys by their names without wrappers."""
+        """Returns the module's `state_dict`, and a map from each name without the prefixes of wrappers such as DDP to its key."""
         state = self._module.state_dict(keep_vars=True)
         wrappers = [f"{name}.".lstrip(".") for name, one in self._module.named_modules() if isinstance(one, _REPLICATORS)]
 
@@ -118,7 +124,10 @@ class Objects:
         return state, {plain(key): key for key in state}
 
     def describe(self, loop: dict[str, Any], with_model: bool) -> Snapshot:
-        """Copies no tensor. Replicas have the same module and optimizers, so only the first one saves `with_model`."""
+        """Returns a snapshot that refers to the objects' tensors without copying them.
+
+        The module and the optimizers are included only if `with_model` is set. Only the first replica sets it, because all
+        replicas have the same ones."""
         snapshot = Snapshot()
         aside = Aside()
         inside, outside = self._parameters()
@@ -157,7 +166,8 @@ class Objects:
 
 
 class Loading:
-    """Loads the objects of one process. Only `read` uses the store, and only the other functions call the objects."""
+    """Loads the objects of one process from a checkpoint. Only `read` uses the store, and only the other methods call the
+    objects."""
 
     def __init__(self, objects: Objects) -> None:
         self._objects = objects
@@ -167,12 +177,14 @@ class Loading:
         named = {f"model.{name}": self._state[key] for name, key in self._keys.items()}
         self._model = {name: one for name, one in named.items() if torch.is_tensor(one)} | self._outside
         self._patterns = dict(self._model)
+        """For each stored tensor's name, the program's tensor whose sharding and device it will get."""
         self._others = objects.program.save(Scope.OBJECT)
         for name, state in self._others.items():
             encode(state, self._patterns, (name,))
         self._trees: dict[str, Any] = {}
         self._stored: dict[str, tuple[Any, torch.Size, torch.dtype]] = {}
-        """This process's checked values, and the whole shape and the type that they get."""
+        """For each tensor's name: the checked values of this process's shard, the full tensor's shape, and its type after
+        loading."""
 
     def _differences(self, head: dict[str, Any]) -> Iterator[str]:
         saved = {name: entry["whole"] for name, entry in head["tensors"].items() if name.startswith(("model.", "outside."))}
@@ -181,13 +193,17 @@ class Loading:
             own = self._model.get(name)
             if own is None or name not in saved:
                 yield f"only {'the checkpoint' if own is None else 'this program'} has {what}"
-            elif isinstance(own, torch.nn.Parameter) and list(own.shape) != saved[name]:  # a module can resize its buffers
+            elif isinstance(own, torch.nn.Parameter) and list(own.shape) != saved[name]:
+                # Only the shapes of parameters must match, because a module can resize its buffers.
                 yield f"{what} has the shape {saved[name]} there and {list(own.shape)} here"
         if (kinds := [one.kind for one in self._objects._optimizers.values()]) and head["optimizers"] not in ([], kinds):
             yield f"its optimizers are {head['optimizers']}, and this program's are {kinds}"
 
     def read(self, checkpoint: Checkpoint, rank: int) -> dict[int, str]:
-        """Returns the names of the parameters that have other values there, by their ids."""
+        """Reads and checks all tensors that this process needs, and changes no object.
+
+        Returns the stored name of each model tensor that it has read, by the tensor's `id`. It does not read frozen tensors that
+        have the saved values already."""
         if differences := list(self._differences(checkpoint.head)):
             raise ValueError(
                 f"checkpoint {checkpoint.folder} is of another model: {'; '.join(differences[:3])}. "
@@ -210,7 +226,8 @@ class Loading:
         return {id(own): name for name, own in self._model.items() if name in self._stored}
 
     def _placed(self, name: str, is_on_device: bool) -> torch.Tensor:
-        """A copy that its object can keep."""
+        """Returns a new tensor with the stored values of `name`, sharded like the program's tensor. The loading object can keep
+        it."""
         values, shape, dtype = self._stored[name]
         pattern = self._patterns.get(name)
         made = empty_as(pattern, shape, dtype, pattern.device if is_on_device and pattern is not None else "cpu")
@@ -222,7 +239,10 @@ class Loading:
         return drop_unsaved(decode(tree, own, lambda path, *_: self._placed(path, name not in ("loop", "extra"))), tree)
 
     def _for_model(self, name: str) -> torch.Tensor:
-        """A module copies the tensors that it loads, so one of the same form can get its values in place."""
+        """Returns the tensor that the module's `load_state_dict` gets for `name`.
+
+        A plain parameter of the same shape is overwritten in place and returned. That spares a copy, and is safe because a module
+        copies the tensors that it loads."""
         if name not in self._stored:
             return self._model[name]
         own = self._model[name]
@@ -249,7 +269,8 @@ class Loading:
             parameter.detach().copy_(self._for_model(name))
 
     def _write_in_place(self, keys: list[str]) -> None:
-        """A module can save tensors that it does not load, such as the scales of a 4-bit layer of bitsandbytes."""
+        """Overwrites the tensors that the module saves but does not load, such as the scales of a 4-bit layer of bitsandbytes.
+        Raises if they still differ from the checkpoint afterwards."""
         own = self._objects._module.state_dict()
         for key in keys:
             if own[key].shape == self._state[key].shape:

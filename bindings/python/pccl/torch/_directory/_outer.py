@@ -1,4 +1,6 @@
-"""The library's state by tensor name. See src/train/checkpoint/snapshot.h."""
+"""Converts between the C++ trainer's outer state and the named tensors of a checkpoint.
+
+That state has dense parts, with one float for each parameter element, and opaque parts. See src/train/checkpoint/snapshot.h."""
 
 from __future__ import annotations
 
@@ -19,7 +21,8 @@ from ._shards import Shard
 from ._snapshot import Snapshot
 
 _STARTS = {"own": "model", "parameters": "model", "left": "parameters", "start": "parameters"}
-"""The values of a dense part where a checkpoint has none. All other parts are zero there."""
+"""Maps a buffer of the outer state to the one that provides its values where a checkpoint has none. Buffers that are not listed
+get zeros there."""
 
 
 def _shards(mirrors: list[Mirror], dense: torch.Tensor) -> dict[str, Shard]:
@@ -40,21 +43,25 @@ def add_outer(snapshot: Snapshot, mirrors: list[Mirror], state: State) -> None:
 def outer_sizes(role: Role) -> dict[str, int]:
     sizes: dict[str, int] = {}
     role.snapshot(lambda name, size, _: sizes.update({} if name == "own" else {f"outer.{name}": size}), lambda _: False)
-    if role.context.traits.applies_on_arrival:  # only some snapshots have this part
+    # Reserve memory for the buffer "left" too, which only some snapshots have.
+    if role.context.traits.applies_on_arrival:
         sizes["outer.left"] = sizes["outer.parameters"]
     return sizes
 
 
 def read_outer(role: Role, checkpoint: Checkpoint, part: int | None, loaded: dict[int, str]) -> Callable[[], None]:
-    """Returns the function that gives the state to the library. `part` is None if the number of parts has changed. `loaded` has
-    the checkpoint's names by the id of each parameter."""
+    """Reads the outer state from a checkpoint, and returns a function that loads it into the C++ trainer.
+
+    `part` is this process's shard, or None if the number of shards has changed since the save. `loaded` maps the `id` of each
+    parameter to its name in the checkpoint."""
     model = role.model
     source = part or 0
     manifest = checkpoint.manifest(source)
     outers = [checkpoint.manifest(one)["outer"] for one in (range(checkpoint.parts) if part is None else [part])]
     parts = {name for outer in outers for name in outer["dense"]}
     mirrors = list(model.trained)
-    if "parameters" in parts and role.context.method != Method.LOCAL:  # the checkpoint decides which parameters have thawed
+    # The checkpoint decides which parameters are trained, because the program can have unfrozen some during the run.
+    if "parameters" in parts and role.context.method != Method.LOCAL:
         saved = {name for outer in outers for name in outer["trained"]}
         mirrors = [one for one in (*model._all.values(), *model.outside) if one.name in saved and one.local.numel()]
         mirrors = mirrors or [model._nothing]
@@ -66,7 +73,7 @@ def read_outer(role: Role, checkpoint: Checkpoint, part: int | None, loaded: dic
         )
 
     def read(name: str, mirror: Mirror) -> torch.Tensor | None:
-        """None: zeros."""
+        """Returns one parameter's values in the buffer `name` of the outer state, or None if they are all zero."""
         if name == "model":
             own = Shard.of(mirror.tensor)
             values = checkpoint.values(loaded.get(id(mirror.tensor), ""), own, source, lambda: own.values.to("cpu", copy=True))

@@ -12,13 +12,13 @@ _MOST_BLOCKS = 24
 
 
 class ReadAhead:
-    """For files that do not change."""
+    """A cache that fetches the following blocks of a remote file in parallel. The files must not change while it is in use."""
 
     def __init__(self, store: Store, size_of: Callable[[str], int]) -> None:
         self._store = store
         self._size_of = size_of
         self._blocks: dict[tuple[str, int], Job] = {}
-        """The last one was used last."""
+        """The download of each block, by file name and offset. The most recently used block is last."""
 
     def _block(self, name: str, first: int) -> bytes:
         size = self._size_of(name)

@@ -1,4 +1,6 @@
-"""The marks with which a reader keeps other peers from removing its checkpoint. They compare no clocks of different machines."""
+"""Marker files with which a peer keeps other peers from removing the checkpoint that it reads.
+
+Their expiry does not compare the clocks of different machines."""
 
 from __future__ import annotations
 
@@ -14,13 +16,15 @@ from ._store import Store
 
 _MARK = re.compile(r"\.pccl-reading-[0-9a-f]{16}-(.+)")
 _RENEW_S = 60.0
+"""A reader replaces its marker file by one with a new name at this interval, to show that it is alive."""
 VALID_S = 600.0
-"""A reader renames its mark at the first interval. One that a killed reader has left counts for the second."""
+"""A marker file expires when a peer has seen it for this many seconds, because its reader must have been killed."""
 
 
 @contextlib.contextmanager
 def marked(store: Store, folder: str) -> Iterator[None]:
-    """A reader that cannot write has no mark."""
+    """Keeps a marker file in the store during the `with` block, so that no peer removes the checkpoint in `folder`. A reader that
+    cannot write to the store continues without a marker."""
     names: list[str] = []
     ends = threading.Event()
 
@@ -47,16 +51,18 @@ def marked(store: Store, folder: str) -> Iterator[None]:
 
 
 class Readers:
+    """Tracks the marker files of the peers that are reading checkpoints."""
+
     def __init__(self, store: Store) -> None:
         self._store = store
         self._seen_at = dict[str, float]()
 
     def note(self, names: Iterable[str]) -> None:
-        """With a listing of the store."""
+        """Records when each marker file was first seen. `names` is a listing of the store's top folder."""
         self._seen_at = {name: self._seen_at.get(name, time.monotonic()) for name in filter(_MARK.fullmatch, names)}
 
     def folders(self) -> set[str]:
-        """Those that somebody reads. It removes the marks that have expired."""
+        """Returns the checkpoint folders that some peer is reading. Also removes the marker files that have expired."""
         for name in [name for name, at in self._seen_at.items() if time.monotonic() - at > VALID_S]:
             del self._seen_at[name]
             with contextlib.suppress(OSError):

@@ -1,4 +1,4 @@
-"""Loads the furthest whole checkpoint. All processes of an island load the same one, or all raise."""
+"""Loads the most advanced complete checkpoint. All processes of an island load the same one, or all raise."""
 
 from __future__ import annotations
 
@@ -35,11 +35,14 @@ _PROBE_S = 5.0
 _MOST_FOREIGN = 100
 _FOREIGN = re.compile(r"checkpoint[-_]?\d*|.*\.(pt|pth|ckpt|safetensors|bin)")
 _LASTING = errno.EROFS, errno.ENOSYS, errno.ENOTSUP, errno.ENOTDIR, errno.EINVAL, errno.EXDEV
+"""The error numbers of a failed write that a later attempt would get again."""
 Resumed = tuple[Checkpoint, dict[str, Any]]
-"""With the loop's parts."""
+"""A loaded checkpoint, and the state of the training loop that it contains."""
 
 
 class Resumer:
+    """Chooses the checkpoint from which a peer continues, and loads it into the program's objects and the C++ trainer."""
+
     def __init__(
         self, catalogue: Catalogue[Checkpoint], team: Team, role: Role, objects: Objects, exports: bool, budget: Budget
     ) -> None:
@@ -59,13 +62,14 @@ class Resumer:
             return Job(work).result()
         except (ValueError, Damaged):
             raise
-        except Exception as error:  # each file system of fsspec has its own
+        except Exception as error:
+            # Each file system of fsspec raises its own types of exceptions.
             raise OSError(
                 f"checkpoint_dir {self._url} cannot be used: {type(error).__name__}: {error}. Correct that, or use another one"
             ) from error
 
     def resume(self) -> Resumed | None:
-        """None: the directory has no run yet."""
+        """Loads the most advanced checkpoint that is not damaged, and returns it. Returns None if the directory has none yet."""
         self._team.first(lambda: self._job(self._store.check))
         self._check_is_shared()
         if claim := self._team.first(lambda: self._job(lambda: Claim.read(self._store))):
@@ -78,7 +82,7 @@ class Resumer:
         return None
 
     def try_writing(self) -> tuple[str, bool]:
-        """Why the store takes no file, and whether that will last."""
+        """Writes a test file. Returns the reason of a failure, or "" after a success, and whether the failure is permanent."""
         try:
             Job(self._store.try_writing).result()
         except Exception as error:
@@ -87,11 +91,15 @@ class Resumer:
         return "", False
 
     def claim(self) -> None:
-        with contextlib.suppress(OSError):  # each save tries again
+        """Reserves the directory for this training by writing its claim file."""
+        # A failure is harmless here, because each save tries to write the claim file again.
+        with contextlib.suppress(OSError):
             self._job(functools.partial(self._catalogue.claim.check, self._store, self._role.run.record.rollbacks))
 
     def has_further(self, lineage: int, rollbacks: int, outer_step: int) -> bool:
-        """For a peer that would lead the run with this state. The aim of a later roll-back is further too."""
+        """Returns whether the directory has a more advanced checkpoint than the state that the arguments describe.
+
+        A peer asks this before it leads the run with that state. The target of a later roll-back counts as more advanced too."""
         try:
             claim = self._job(lambda: Claim.read(self._store))
             if claim and claim.rollbacks > max(self._catalogue.claim.rollbacks, rollbacks):
@@ -108,26 +116,30 @@ class Resumer:
         )
 
     def find_final(self, total_steps: int | None, rollbacks: int) -> str | None:
-        """The folder of the final model, unless one of the run's `rollbacks` has discarded it."""
+        """Returns the folder of the checkpoint with the run's final model. Returns None if there is none, or if one of the run's
+        `rollbacks` has discarded it."""
         with contextlib.suppress(OSError):
             latest = self._job(self._catalogue.scan)[:1]
             return next((one.folder for one in latest if one.is_final(total_steps) and one.rollbacks >= rollbacks), None)
         return None
 
     def load_final_model(self, total_steps: int | None) -> Resumed | None:
-        """For a peer whose run has finished while it joined."""
+        """Loads the final checkpoint without its outer state, for a peer whose run has finished while it was joining. Returns
+        None if there is no usable one."""
         folder = self._team.first(lambda: self.find_final(total_steps, self._role.run.rollbacks))
         return self._load(folder, with_outer=False) if folder else None
 
     def _check_is_shared(self) -> None:
-        """Otherwise no checkpoint would ever be whole."""
+        """Raises unless all processes that save together see the same directory. Otherwise no checkpoint would ever be
+        complete."""
         team = self._team
         store = self._store
         if len(set(team.each(lambda: (socket.gethostname(), store._root)))) == 1:
             return
 
         def write() -> str | None:
-            with contextlib.suppress(OSError):  # a full disk ends no training
+            # Skip the check if the probe cannot be written, because a full disk must not end the training.
+            with contextlib.suppress(OSError):
                 folder = folder_name(0, secrets.randbits(64))
                 store.write(f"{folder}/probe", lambda: [b"\n"], 1, folder)
                 return folder
@@ -149,7 +161,9 @@ class Resumer:
                 )
 
     def _choose(self) -> str | None:
-        has_model = MODEL_FILE in (names := self._store.names())  # first, because another peer writes it after its checkpoint
+        """Returns the folder of the checkpoint to load, or None if the run starts from the beginning."""
+        # Look for the exported model before the checkpoints, because another peer writes it after its checkpoint.
+        has_model = MODEL_FILE in (names := self._store.names())
         whole = self._catalogue.begin()
         damaged = self._catalogue.damaged
         for one in whole[:1]:
@@ -168,16 +182,19 @@ class Resumer:
         self._tried.update(equals)
         equals = [one.folder for one in whole if one.folder in equals and not one.head.get("is_brief")] or equals
         equals = [one.folder for one in whole if one.folder in equals and one.head.get("has_repeated")] or equals
-        with contextlib.suppress(FileExistsError):  # two fleets can have two final models
+        # Two separate groups of peers can each have saved a final model. Prefer the checkpoint of the exported one.
+        with contextlib.suppress(FileExistsError):
             if len(equals) > 1 and (exported := present_model(self._store).get("pccl.checkpoint")) in equals:
                 return exported
         return equals[0] if equals else None
 
     def release(self) -> None:
-        """After the join, until which the library can read the loaded checkpoint again."""
+        """Lets other peers remove the loaded checkpoint. Call it after the join, during which that checkpoint can be read
+        again."""
         self._reading.close()
 
     def _report_foreign(self, names: list[str]) -> None:
+        """Tells the user about a renamed checkpoint or a file of another tool in the directory, which this peer will not load."""
         others = sorted(name for name in names if not Checkpoint.can_be_named(name))[:_MOST_FOREIGN]
         for name in others:
             with contextlib.suppress(OSError, Damaged, ValueError):
@@ -190,12 +207,14 @@ class Resumer:
             _tell(f"PCCL has not written {self._url}/{file}, so this peer starts without it. To use it, load it before the join")
 
     def _load(self, folder: str, with_outer: bool) -> Resumed | None:
-        """None: a process has found damage, and nothing has changed."""
+        """Loads the checkpoint in `folder` in all processes. Returns None, and changes no object, if any process finds it
+        damaged."""
         team = self._team
         role = self._role
         loading = Loading(self._objects)
         self._tried.add(folder)
-        rollbacks = team.first(lambda: self._catalogue.rollbacks_of(folder))  # only that process has scanned the directory
+        # Only the first process has scanned the directory, so the others get the count from it.
+        rollbacks = team.first(lambda: self._catalogue.rollbacks_of(folder))
         found: list[tuple[Resumed, Callable[[], None]]] = []
 
         def read() -> None:
@@ -246,7 +265,7 @@ class Resumer:
         return resumed
 
     def _report(self, checkpoint: Checkpoint, loop: dict[str, Any]) -> None:
-        """Also completes a save that was killed before its export."""
+        """Logs which checkpoint was loaded, and exports its model in case the save was killed before its export."""
         unit = "sample" if "epochs" in loop else "step"
         _tell(f"this peer has loaded the checkpoint of {unit} {checkpoint.position.count} from {self._url}")
         if checkpoint.head.get("is_brief"):

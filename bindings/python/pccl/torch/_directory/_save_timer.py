@@ -1,4 +1,5 @@
-"""Runs a `SaveSchedule` with the clock, the turns of a shared store, and the votes of an island's processes."""
+"""Runs a `SaveSchedule`: gives it the time, asks whose turn it is to save, and makes an island's processes agree on the
+result."""
 
 from __future__ import annotations
 
@@ -35,9 +36,12 @@ from ._turn import Turn
 _VOTE_EVERY_S = 0.25
 _MOST_STEPS_PER_VOTE = 16
 _HOPELESS = FloatingPointError, FileExistsError, ValueError
+"""The errors of a save that another attempt would get again."""
 
 
 class SaveTimer:
+    """Tells all processes that save a checkpoint together when to save, and watches for a preemption notice."""
+
     def __init__(
         self, store: Store, team: Processes, role: Role, interval: Callable[[float, float, float], float] = interval_s
     ) -> None:
@@ -50,12 +54,13 @@ class SaveTimer:
         self._asking: Job | None = None
         self._members = 0
         self._vote_in = 0
+        """The number of steps until the processes next agree, in an all-reduce, on whether to save."""
         self._steps_since_vote = 0
         self._voted_at = time.monotonic()
         self.notice: Notice | None = None
 
     def begin(self) -> None:
-        """The peer has joined."""
+        """Restarts the schedule of saves. Call it when the peer has joined the run."""
         self.schedule = SaveSchedule(time.monotonic(), self._interval)
         self._voted_at = time.monotonic()
 
@@ -64,7 +69,8 @@ class SaveTimer:
         return bool(self.notice and self.notice.can_come)
 
     def watch_notice(self, costs: Callable[[], Costs], on_overdue: Callable[[], None]) -> None:
-        """The functions must not keep their owner alive."""
+        """Starts to watch for a preemption notice. The two functions must not hold strong references to their owner, because the
+        watching thread would keep it alive."""
         self.notice = Notice(lambda notice_s: reserve_s(costs(), notice_s), on_overdue)
         weakref.finalize(self, self.notice.stop)
 
@@ -73,7 +79,7 @@ class SaveTimer:
             self.notice.stop()
 
     def left_s(self) -> float:
-        """Until the program is killed."""
+        """Returns the seconds until the program is killed, or infinity if no preemption was announced."""
         return self.notice.left_s() if self.notice else float("inf")
 
     def tell(self, event: Event) -> Effect:
@@ -91,17 +97,19 @@ class SaveTimer:
         self._members = status.world_size
 
     def give_turn_up(self) -> None:
-        """After a failure. It does not wait."""
+        """Lets another peer make the regular saves, after a save of this peer has failed. It does not wait for the store."""
         Job(self.turn.give_up)
 
     def order(self) -> None:
-        """All processes call it after the same step."""
+        """Records an operator's request for a save. All processes must call it after the same step."""
         self.tell(Requested(by_operator=True))
         self._vote_in = 0
 
     def after_step(self, is_idle: bool, has_failed: bool) -> Effect:
-        """The answer is the same in all processes, which vote some times a second. A peer whose saves fail takes no turn, which
-        would hold the others back."""
+        """Returns whether to save after this step. All processes get the same answer, on which they vote a few times a second.
+
+        A peer whose last save has failed does not ask for the turn to save, because that would keep the other peers from
+        saving."""
         self._vote_in = self._vote_in - 1
         self._steps_since_vote = self._steps_since_vote + 1
         if self._vote_in > 0 and self._team.size > 1:
@@ -119,7 +127,8 @@ class SaveTimer:
             turn = self.turn
             founding = self._role.run.founding
             self._asking = Job(lambda: turn.take(founding))
-        if not is_first and self.schedule.state is not State.URGENT:  # the first process has the longest job
+        # Only the first process times the regular saves, because its part of a save takes longest.
+        if not is_first and self.schedule.state is not State.URGENT:
             effect = Effect.NONE
         steps = 1 if now >= self.schedule.due_at else min(int(_VOTE_EVERY_S / step_s), _MOST_STEPS_PER_VOTE)
         are_idle, is_early, can_wait, self._vote_in = self._team.least(
@@ -131,15 +140,19 @@ class SaveTimer:
         return Effect.NONE if is_early or not are_idle else Effect.SAVE_SOON if can_wait else Effect.SAVE
 
     def holds(self, is_new: bool, is_idle: bool, writes: bool) -> bool:
-        """Before a validation, in all processes."""
+        """Returns whether to keep a copy of the state before a validation. All processes must call it, and get the same
+        answer."""
         effect = self.tell(Validates(is_idle, self.can_get_notice, writes))
-        self._vote_in = 0  # the next step ends the validation
+        # Vote after the next step, so that the schedule learns at once that the validation has ended.
+        self._vote_in = 0
         return bool(self._team.least(is_new and effect is Effect.HOLD)[0])
 
     def keep_trying(
         self, attempt: Callable[[], Exception | None], is_needed: Callable[[], bool], report: Callable[[Exception], None]
     ) -> Exception | None:
-        """Makes a last save. Returns the error of its last attempt. `report` gets one earlier error if the wait is long."""
+        """Calls `attempt` until a peer's last save succeeds or is given up. Returns the error of the last attempt, or None.
+
+        If the retries take long, `report` is called once with an earlier error."""
         began = time.monotonic()
         failures = 0
         has_reported = False

@@ -1,8 +1,7 @@
-"""Takes the snapshots of `checkpoint_dir`, has them written, and reports each outcome.
+"""Takes the snapshots for `checkpoint_dir`, writes them in a background job, and reports the outcome of each save.
 
-At most one job runs at a time. A failure of the store or of a snapshot is reported, and never raised.
-The program's thread calls everything, except `rescue`.
-"""
+At most one job runs at a time. A failure of the store or of a snapshot is reported, and never raised. The program's thread calls
+every method except `rescue`."""
 
 from __future__ import annotations
 
@@ -49,15 +48,18 @@ from ._writer import FrozenChanged, NotExported, Writer
 
 
 class Taken(NamedTuple):
-    """A snapshot in the staging memory."""
+    """A snapshot that is ready to be written, with the step and the token that name its folder."""
 
     step: int
     token: int
     snapshot: Snapshot
     is_end: bool
+    """Whether the training loop has ended normally, and the peer has not left the run early. Such a save exports the model."""
 
 
 class Saver:
+    """Saves the checkpoints of one process in `checkpoint_dir`: during the training loop, before a preemption, and at the end."""
+
     def __init__(
         self,
         url: str,
@@ -68,7 +70,8 @@ class Saver:
         exports: bool | None,
         budget: Budget,
     ) -> None:
-        if isinstance(entry, Communicator) and (group := entry._arguments.get("peer_group")):  # each has its own model
+        # Each peer group trains its own model, so it gets its own folder.
+        if isinstance(entry, Communicator) and (group := entry._arguments.get("peer_group")):
             url = f"{url.rstrip('/')}/group-{group}"
         check_is_no_url(url)
         self._store = open_store(url)
@@ -87,47 +90,59 @@ class Saver:
         self._writer = Writer(self.catalogue, team.rank, team.size)
         self.timer = SaveTimer(self._store, team, role, interval_s)
         self._token: int = team.first(lambda: secrets.randbits(63))
+        """The number that makes a checkpoint's folder name unique. All processes that save together have the same one."""
         self._members = 0
         self._lineage = 0
+        """The run id in the last snapshot."""
         self._founding = 0
+        """The id of this peer's group. It changes when a group is formed again, so it tells separate groups of one run apart."""
         self._saved_lineage = 0
+        """The run id of the checkpoint that this peer has last loaded or saved, or 0 if there is none."""
         self._bytes = 0
+        """The bytes that the last save has written."""
         self._written = 0
         self.data = 0
+        """A hash that identifies the program's training data."""
         self._has_told_of_budget = False
         self.error: Exception | None = None
         self._staging = Staging()
         self._job: Job | None = None
         self._writing: Taken | None = None
-        """None: the job prepares the first save."""
+        """The snapshot that `_job` writes. It is None if there is no job, or if the job only prepares the first save."""
         self._held: Taken | None = None
-        """Only the end of the peer or a notice would write it."""
+        """A snapshot that is kept in memory. It is written only if the peer ends, or is about to be preempted."""
         self._departure: tuple[list[Mirror], State | None] | None = None
+        """The trained parameters and the outer state that the C++ trainer has copied just before this peer left the run."""
         self._step = 0
         self._model_step = 0
+        """The step up to which the outer (averaged) model contains the training."""
         self._outer_steps = 0
         self._length = 0
         self._local_lineage = 0
         self._local_rollbacks = 0
         self.steps_made = 0
         self._taken = (0, 0)
+        """The values of `_step` and `steps_made` at the last snapshot."""
         self._saved_model_step = -1
         self._whole_s = 0.0
+        """The seconds that the last save took until its checkpoint was complete."""
         self._model_only_share = 1.0
-        """The time in which the last checkpoint became whole, and the share of its bytes that the model alone has."""
+        """The size of a checkpoint with only the model, as a fraction of the last full checkpoint."""
         self._repeated_after: int | None = None
-        """`steps_made` when the program last began to repeat the body of an epoch."""
+        """The value of `steps_made` when the program last began to run a finished epoch's code again, to repeat its
+        validation."""
         self.guard = threading.RLock()
-        """Keeps `rescue` and the program apart."""
+        """The lock that keeps `rescue`, which runs in another thread, from overlapping with the calls of the program's thread."""
         self.unit = "step"
         self.failure: str | None = None
 
     def describe(self) -> Snapshot:
-        """Raises if an object cannot be stored."""
+        """Returns a snapshot that refers to the program's tensors without copying them. Raises if an object cannot be stored."""
         return self._objects.describe(self._loop(), self.team.is_first_replica)
 
     def begin(self, status: TrainerStatus, total_steps: int | None, loaded: Checkpoint | None) -> None:
-        """The peer has joined."""
+        """Starts the schedule of saves after the peer has joined the run. `loaded` is the checkpoint from which it has
+        resumed."""
         self._step = status.inner_steps
         self._model_step = self._step
         self._outer_steps = status.outer_steps
@@ -146,13 +161,14 @@ class Saver:
         self._role.set_departure_room(lambda *part: me._room_at_departure(*part))
 
     def costs(self) -> Costs:
-        """A save that takes longer than the last one shows that the store has become slower."""
+        """Returns the expected durations of a save. If the running save has taken longer than the last one already, its time is
+        used, because the store has become slower."""
         running_s = time.monotonic() - job.began_at if (job := self._job) and self._is_storing() else 0.0
         whole_s = max(self._whole_s, running_s)
         return Costs(self.timer.schedule.blocked_s, whole_s, self._model_only_share * whole_s)
 
     def _is_storing(self) -> bool:
-        """The job's checkpoint is not whole yet."""
+        """Returns whether a save is running that has not yet written all checkpoint files of this process."""
         job = self._job
         return job is not None and self._writing is not None and not job.is_over() and self._writer.written_at < job.began_at
 
@@ -166,7 +182,8 @@ class Saver:
         self.show(bytes_per_s=0.0 if has_failed else self._bytes / max(1.0, pause_s + writing_s))
 
     def show(self, lineage: int = 0, bytes_per_s: float = 0.0) -> None:
-        """Gives the library the facts of the directory. `lineage` is that of a checkpoint there."""
+        """Tells the C++ trainer the directory's run id and upload traffic. `lineage` is the run id of a checkpoint in the
+        directory."""
         self._saved_lineage = lineage or self._saved_lineage
         is_remote = self._store.is_remote
         uploaded = self._store.written * is_remote
@@ -178,7 +195,8 @@ class Saver:
         self.timer.follow(status)
         self._step = status.inner_steps
         self._members = status.world_size
-        has_met = status.world_grew or status.state_received  # a newcomer counts its model from this step
+        # A peer that joins counts its outer model from this step, so both sides of a join do the same.
+        has_met = status.world_grew or status.state_received
         if status.outer_steps != self._outer_steps or has_met or not self._role.context.traits.has_common_model:
             self._outer_steps = status.outer_steps
             self._model_step = self._step
@@ -206,7 +224,8 @@ class Saver:
                 self._plan(0.0, has_failed=True)
 
     def hold(self, status: TrainerStatus) -> None:
-        """Before a validation. If a copy is too dear, an earlier one stands in."""
+        """Copies the state before a validation, so that it can be saved if the peer must end during the validation. If a copy
+        would take too long, the peer relies on an earlier snapshot."""
         self._follow(status)
         self._collect()
         is_new = self.steps_made > 0 and self._taken != (self._step, self.steps_made)
@@ -216,7 +235,10 @@ class Saver:
                 self._held = self._take(Stage.TRAINING)
 
     def hold_for_repetition(self, status: TrainerStatus) -> None:
-        """The loaded checkpoint asks for the repetition. This snapshot of the same step does not, and takes precedence."""
+        """Takes a snapshot before a resumed program repeats the validation that was interrupted.
+
+        A resume from the loaded checkpoint would repeat the validation again. This snapshot of the same step records the
+        repetition, and a resume prefers it."""
         self._follow(status)
         if not self.steps_made and self._repeated_after is None:
             self._prepare()
@@ -226,15 +248,17 @@ class Saver:
 
     @property
     def has_repeated(self) -> bool:
-        """Since its last step, the program has begun to repeat the body of an epoch."""
+        """Whether the program has begun to run a finished epoch's code again since its last step, to repeat a validation."""
         return self._repeated_after == self.steps_made
 
     def take_held(self) -> Taken | None:
         return self._held
 
     def rescue(self, is_sound: Callable[[], bool]) -> None:
-        """In another thread, with `guard`: the machine is about to go away, and the program is busy elsewhere. Only a single
-        process can take a new snapshot then."""
+        """Saves when the machine is about to be preempted and the program is too busy to do so. Another thread calls it while it
+        holds `guard`.
+
+        Only a peer with a single process can take a new snapshot then. Otherwise the snapshot that `hold` has kept is written."""
         self._collect()
         is_new = self.steps_made > 0 and self._taken != (self._step, self.steps_made)
         takes = is_new and self.team.size == 1 and is_sound()
@@ -252,7 +276,8 @@ class Saver:
             self._start(taken, self.team.size == 1 and self._needs_model_only(taken))
 
     def _prepare(self) -> None:
-        """The optimizers have their states now."""
+        """Allocates the memory for snapshots and computes the checksums of frozen parameters, in a background job. Call it after
+        the first step, when the optimizers have created their states."""
         snapshot = self.describe()
         writer = self._writer
         sizes = {name: shard.values.nbytes for name, shard in snapshot.tensors.items()}
@@ -279,7 +304,8 @@ class Saver:
         )
 
     def _yield_memory(self) -> None:
-        """To a peer that has started on this host since."""
+        """Moves later snapshots from memory to a temporary file if memory has become short, as when another peer starts on this
+        host."""
         if self._job is None and not self._staging.is_in_file and (now := time.monotonic()) > self._looked_at + 1:
             self._looked_at = now
             if (size := self._staging.size) > SMALL_BYTES and self._budget.spare() < 0:
@@ -287,20 +313,21 @@ class Saver:
                 self._use_file(size)
 
     def _is_time(self, status: TrainerStatus) -> bool:
-        """The answer is the same in all processes."""
+        """Returns whether to save after this step. All processes that save together get the same answer."""
         if (effect := self.timer.after_step(self._job is None, bool(self.error))) is Effect.NONE:
             return False
         can_wait = effect is Effect.SAVE_SOON
         if can_wait and self._role.context.traits.applies_on_arrival:
-            # Right after an outer step the model is new, and no average competes with the copy for the cores.
+            # Save right after an outer step: the model is new then, and no average competes with the copy for the cores.
             return bool(self.team.least(self.team.rank != 0 or status.outer_step)[0])
         if not can_wait or not self._role.context.traits.awaits_average:
             return True
-        # The next step would wait for the average in flight anyway.
+        # A save waits for the average in flight, so save when the next step would wait for that average anyway.
         return bool(self.team.least(not self.team.is_first_replica or self._role.is_due())[0])
 
     def _free_staging(self) -> Staging:
-        """There is one copy of a large state, so a later snapshot cancels the job that writes it."""
+        """Returns the buffers for the next snapshot. A large state has only one set of buffers, so this cancels a job that is
+        still writing from them."""
         self._held = None
         if (job := self._job) is None or job.is_over():
             return self._staging
@@ -314,38 +341,49 @@ class Saver:
         return self._staging
 
     def _needs_running_job(self) -> bool:
-        """The time is too short for any later save."""
+        """Returns whether the running save must continue because no later save could finish before the preemption."""
         costs = self.costs()
         left_s = self.timer.left_s()
         return self.team.size == 1 and self._is_storing() and costs.copy_s + costs.model_s >= left_s and not self._stops_job()
 
     def _room_at_departure(self, name: str, size: int, is_dense: bool) -> torch.Tensor | None:
-        """For the snapshot that the library makes before it discards a round's steps. Its last part is "whole"."""
+        """Returns a buffer for one part of the snapshot that the C++ trainer takes when this peer leaves the run, or None to skip
+        it.
+
+        The trainer takes that snapshot before it discards the steps of the unfinished round. Its last part, "whole", marks it as
+        complete."""
         if self._departure is None and self._needs_running_job():
             self._departure = [], None
         elif self._departure is None:
-            (staging := self._free_staging()).drop_except("outer.")  # the last save reads the program's own tensors
+            # Free the other buffers, because the last save reads the program's own tensors without a copy.
+            (staging := self._free_staging()).drop_except("outer.")
             self._departure = list(self._role.model.trained), State(allocate=staging.room)
         _, state = self._departure
         try:
             return None if state is None or "whole" in state.opaque else state.room(name, size, is_dense)
-        except (MemoryError, RuntimeError, OSError):  # PyTorch has no memory; the last save then has only the outer state
+        except (MemoryError, RuntimeError, OSError):
+            # There is no memory for this snapshot. The last save then has only the outer state from after the departure.
             self._departure = [], None
             return None
 
     def _take(self, stage: Stage, is_end: bool = False, is_last: bool = False) -> Taken | None:
-        """Copies the state. The program waits for the save of an orderly end, so that reads the program's own tensors."""
+        """Takes a snapshot of the state. Returns None, and reports the error, if that fails.
+
+        With `is_last`, the program waits until the save is done, so the snapshot refers to the program's tensors without a
+        copy."""
         role = self._role
         staging = self._free_staging()
         self._taken = (self._step, self.steps_made)
-        self._token += 2  # the odd one is for the model alone
+        # Each snapshot takes two tokens. The second names the folder of a checkpoint with only the model.
+        self._token += 2
         try:
-            # The library comes first: during a long copy, it can begin a round without the program.
+            # Copy the C++ trainer's state first. During a long copy of the program's tensors, it can begin a new round by itself.
             record = role.run.record
             (mirrors, outer) = self._departure or ([], None)
             if outer is None or "whole" not in outer.opaque:
                 mirrors = role.model.trained
-                outer = State("own".__ne__, staging.room)  # the module has that part
+                # Skip the part "own", which has the program's parameters. They are saved with the module.
+                outer = State("own".__ne__, staging.room)
                 if self.team.is_first_replica:
                     role.snapshot(outer.room, outer.wants)
             with torch.no_grad():
@@ -357,11 +395,13 @@ class Saver:
         except Exception as error:
             self._report(self._step, error)
             return None
-        if role.context.is_local:  # it has no run that would keep a record
+        # Local training has no run that would keep the record, so these fields are filled here.
+        if role.context.is_local:
             record = dataclasses.replace(record, lineage=self._local_lineage, length=self._length, step=self._step)
             record = dataclasses.replace(record, rollbacks=self._local_rollbacks)
         if role.context.traits.applies_on_arrival and self.team.is_first_replica:
-            # The model lags behind its last change, and a departure applies one more average after its snapshot.
+            # Take the step from the snapshot itself. The outer model contains fewer steps than were made when it last changed,
+            # and a peer that leaves applies one more average after its snapshot.
             record = dataclasses.replace(record, outer_step=_pccl.model_step_of(bytes(outer.opaque["counters"].tolist())))
             self._model_step = min(self._step, record.outer_step)
         head = {"name": self.catalogue.claim.name, "progress": (self._model_step, self._step, stage), "parts": self.team.parts}
@@ -390,7 +430,9 @@ class Saver:
                 self._writer.write(folder_name(taken.step, taken.token + 1), model_only(snapshot), exports=False)
                 _tell(f"the time is short, so this peer has first saved the model of {self.unit} {taken.step} alone")
             if taken.is_end and self._exports is False and self._members > 1 and self._store.is_remote and self.team.rank == 0:
-                if self._saved_lineage:  # or each peer would upload the frozen parameters with it
+                # Write the checkpoint before the wait only if there is an earlier one. A first save always exports the model, so
+                # each peer would upload the frozen parameters within it.
+                if self._saved_lineage:
                     self._writer.write(folder, snapshot, exports=False)
                 self._await_other_export(snapshot)
             self._writer.write(folder, snapshot, exports=taken.is_end or self._exports is not False)
@@ -400,7 +442,8 @@ class Saver:
             raise
 
     def _await_other_export(self, snapshot: Snapshot) -> None:
-        """The peer with the turn uploads the frozen parameters, at 5 MB/s or more."""
+        """Waits for another peer's export of the model, if that peer has the turn to save. Only one peer then uploads the frozen
+        parameters. The time limit assumes an upload rate of at least 5 MB/s."""
         until = time.monotonic() + 10 + sum(one.values.nbytes for one in snapshot.frozen.values()) / 5e6
         step, _, stage = snapshot.manifest["progress"]
         if snapshot.frozen and not self.timer.turn.take(self._founding):
@@ -408,6 +451,7 @@ class Saver:
                 time.sleep(0.5)
 
     def _collect(self) -> None:
+        """Handles the result of the background job if it has ended, and plans the next save."""
         if (job := self._job) is None or not job.is_over():
             return
         taken = self._writing
@@ -449,7 +493,8 @@ class Saver:
 
     @contextlib.contextmanager
     def cancelled_by_errors(self) -> Iterator[None]:
-        """After an exception, the program can change the tensors that the last save reads."""
+        """Cancels the running save if the `with` block raises. After an exception, the program can change the tensors that the
+        last save is still reading."""
         try:
             yield
         except BaseException:
@@ -463,7 +508,9 @@ class Saver:
         return self._job is None or (self._job.is_over() and not (only_if_saved and self._job.error))
 
     def _stops_job(self) -> bool:
-        """Whether the running job must give way to the last save. An export can, because the next resume completes it."""
+        """Returns whether to cancel the running job so that the last save can finish before a preemption.
+
+        A job that only has its export left can be cancelled safely, because the next resume completes the export."""
         if (job := self._job) is None or job.is_over() or (left_s := self.timer.left_s()) == math.inf:
             return False
         costs = self.costs()
@@ -479,7 +526,10 @@ class Saver:
         return writes_model_first(self.costs(), self.timer.left_s())
 
     def _make_way(self, can_vote: bool) -> None:
-        """For the last save. Only some processes of an island can have begun a rescue, which would then never be whole."""
+        """Cancels the running job or waits for it, so that the last save can begin. With `can_vote`, all processes decide
+        together.
+
+        They also cancel if only some of them have begun a save in `rescue`, because that checkpoint would never be complete."""
         token = self._writing.token if self._writing else 0
         stops = self._stops_job()
         self._whole_s = self.costs().whole_s
@@ -493,7 +543,10 @@ class Saver:
             self._await(self._job)
 
     def take_last(self, status: TrainerStatus, stage: Stage, is_orderly: bool, is_ordered: bool = False) -> Taken | None:
-        """It waits for a running job whose memory it needs, because the new snapshot may be unsound or fail."""
+        """Takes the snapshot for this peer's last save.
+
+        If it needs the memory of a running save, it lets that save finish while time allows, because the new snapshot can fail or
+        be inconsistent."""
         if is_orderly or self._staging.size > SMALL_BYTES:
             self._make_way(can_vote=is_orderly)
         self._follow(status)
@@ -502,7 +555,8 @@ class Saver:
         return self._take(stage, is_end=is_orderly and not status.left, is_last=is_orderly)
 
     def begin_last(self, taken: Taken | None, is_orderly: bool) -> None:
-        """All processes call it after an orderly end."""
+        """Starts to write the last snapshot. If the loop has ended without an error (`is_orderly`), all processes must call
+        it."""
         if taken is not None:
             self._make_way(can_vote=False)
         elif self._job is not None:
@@ -513,7 +567,9 @@ class Saver:
             self._start(taken, with_model_only)
 
     def end(self, taken: Taken | None, is_needed: Callable[[], bool] = lambda: False) -> None:
-        """After `begin_last`. It keeps trying while the save `is_needed`. An operator learns of the third failure."""
+        """Waits for the save that `begin_last` has started, and frees the snapshot memory.
+
+        It retries a failed save for longer while `is_needed` returns True. The third failure is reported to the operator."""
         begun = [self._job] if self._job else []
         is_cancelled = bool(self._job and isinstance(self._job.error, Cancelled))
 
@@ -537,19 +593,22 @@ class Saver:
         self._budget.close()
 
     def _release(self) -> None:
-        """A start that has saved nothing leaves no claim."""
+        """Removes the claim file of a directory without checkpoints, so that a start that has saved nothing does not reserve
+        it."""
         if not any(name.startswith("step-") for name in self._store.names()) and Claim.read(self._store) == self.catalogue.claim:
             self._store.remove(CLAIM_FILE)
 
     def finds_other_end(self) -> bool:
-        """After the save of a final model: the directory has another one of this run, which stays."""
+        """Returns whether `model.safetensors` has a final model of this run from another group of peers, which stays in place.
+        Call it after this peer has saved its own final model."""
         if self.team.rank != 0 or not self._founding:
             return False
         (job := Job(lambda: present_model(self._store))).wait()
         return not job.error and is_other_end(job.result(), self._lineage, self._founding)
 
     def withdraw_last(self) -> None:
-        """The run has another end, so no restart must take the last checkpoint for the final one. Its exported model stays."""
+        """Marks the last checkpoint as not final, because the run has another final model. A restart must not take this
+        checkpoint for the final one. Its exported model stays."""
         if self.team.rank == 0 and (folder := self._writer.written):
             (job := Job(lambda: found.revoke_end() if (found := self.catalogue.open(folder)) else None)).wait()
             self.catalogue.forget(folder)
@@ -557,8 +616,10 @@ class Saver:
             _tell(f"the model that this peer has saved in {self.url} is not the run's final one. Its checkpoint {folder} {fate}")
 
     def await_team(self) -> bool:
-        """After `end`, in all processes. One that returned earlier would wait in the program's next collective, whose timeout
-        ends them all within the save. Returns whether the checkpoint is whole."""
+        """Waits until all processes have ended their last save, and returns whether the checkpoint is complete.
+
+        All processes call it after `end`. A process that returned earlier would wait in the program's next collective, whose
+        timeout would end all processes during the save."""
         own = self.failure, self.error is None or isinstance(self.error, NotExported)
         try:
             outcomes = self.team.each(lambda: own, "the last save of the other processes")

@@ -1,4 +1,4 @@
-"""A process's share of a tensor, and the copy between two shares. torch.distributed.checkpoint computes both."""
+"""Describes a process's shard of a tensor, and the overlap of two shards. torch.distributed.checkpoint computes both."""
 
 from __future__ import annotations
 
@@ -16,22 +16,28 @@ Region = tuple[slice, ...]
 
 @dataclass(frozen=True)
 class Shard:
+    """The elements of a tensor that one process holds, with their position in the full tensor."""
+
     values: torch.Tensor
     whole: list[int]
+    """The shape of the full tensor."""
     offset: list[int] | None
-    """None: the tensor is not distributed, so each process has its own."""
+    """The shard's first index in each dimension of the full tensor. It is None if each process has its own, undistributed
+    tensor."""
 
     @classmethod
     def of(cls, tensor: torch.Tensor, values: torch.Tensor | None = None) -> Shard:
-        """`values` are other ones for the elements that this process has of `tensor`."""
+        """Returns this process's shard of `tensor`. If `values` is given, the shard has those values instead of the tensor's."""
         local = local_part(tensor)
         offset = offset_of_shard(tensor) if hasattr(tensor, "to_local") else None
         return cls(local if values is None else values.view(local.shape), list(tensor.shape), offset)
 
 
 def overlaps(wanted: Shard, entries: list[dict[str, Any]]) -> Iterator[tuple[int, Region, Region]]:
-    """For each stored shard with wanted elements: its index, their region in it, and their region in `wanted`."""
-    if wanted.offset is None and entries[0]["offset"] is None:  # the import below takes a second
+    """Yields a triple for each stored shard that overlaps `wanted`: its index in `entries`, the overlap's region in that shard,
+    and the overlap's region in `wanted`."""
+    # Undistributed tensors skip the import below, which takes a second.
+    if wanted.offset is None and entries[0]["offset"] is None:
         yield 0, (), ()
         return
     from torch.distributed.checkpoint import metadata, planner_helpers
@@ -55,8 +61,9 @@ def _is_distributed_as(pattern: Any, shape: torch.Size) -> bool:
 
 
 def empty_as(pattern: Any, shape: torch.Size, dtype: torch.dtype, device: torch.device | str = "cpu") -> torch.Tensor:
-    """A tensor with the distribution of `pattern`, or else on `device`. A reduced dimension, as in Adafactor's state, is
-    replicated."""
+    """Returns an empty tensor that is sharded like the DTensor `pattern`, or else a plain tensor on `device`.
+
+    A dimension whose size differs from the pattern's, as in Adafactor's state, is replicated instead of sharded."""
     if not _is_distributed_as(pattern, shape):
         return torch.empty(shape, dtype=dtype, device=device)
     if pattern.shape == shape:
@@ -68,6 +75,7 @@ def empty_as(pattern: Any, shape: torch.Size, dtype: torch.dtype, device: torch.
 
 
 def shard_as(pattern: Any, shape: torch.Size) -> Shard:
-    """The place of this process's part of `empty_as`. Its values have no meaning."""
+    """Returns the shape and offset that this process's shard of `empty_as(pattern, shape)` has. The shard's values are
+    meaningless."""
     is_alike = _is_distributed_as(pattern, shape) and pattern.shape == shape
     return Shard.of(pattern if is_alike else empty_as(pattern, shape, torch.uint8, "meta"))

@@ -1,4 +1,4 @@
-"""The content of one process's checkpoint, and the memory that keeps it unchanged while a job writes it."""
+"""The content of one process's checkpoint, and the buffers that keep it unchanged while a background job writes it."""
 
 from __future__ import annotations
 
@@ -26,16 +26,18 @@ _PIECE_BYTES = 16 << 20
 _MOST_THREADS = 8
 
 _mappings: weakref.WeakValueDictionary[int, mmap.mmap] = weakref.WeakValueDictionary()
-"""By address."""
+"""The memory mappings behind large snapshot buffers, by their address, so that their pages can be freed early."""
 
 
 class Staging:
-    """Buffers that each save reuses. The first write to new memory takes several times as long as a copy."""
+    """Host buffers for snapshots. Each save reuses them, because the first write to new memory takes several times as long as a
+    copy."""
 
     def __init__(self, is_in_file: bool = False, total: int = _FILE_BYTES, last_resort: str = "") -> None:
-        """The system can take back the memory of a file. `total` is the size of all buffers, if it is known.
+        """With `is_in_file`, the buffers are mapped from temporary files, whose pages the system can reclaim.
 
-        The file goes into the folder `last_resort` if no temporary folder is on a disk with room."""
+        `total` is the size of all buffers, if it is known. The files go into the folder `last_resort` if no temporary folder is
+        on a disk with enough space."""
         self.last_resort = last_resort
         self.is_in_file = is_in_file and hasattr(os, "posix_fallocate")
         self._file_bytes = min(total, _FILE_BYTES)
@@ -43,6 +45,7 @@ class Staging:
         self._rest = torch.empty(0, dtype=torch.uint8, device="cpu")
 
     def room(self, name: str, size: int) -> torch.Tensor:
+        """Returns the buffer with this name as `size` bytes. It is allocated if it does not exist or has another size."""
         if name not in self._buffers or len(self._buffers[name]) != size:
             with torch.inference_mode(False), torch.device("cpu"):
                 self._buffers[name] = self._from_file(size) if self.is_in_file else _allocate(size)
@@ -53,7 +56,8 @@ class Staging:
         return sum(map(len, self._buffers.values()))
 
     def drop_except(self, prefix: str) -> None:
-        """The system takes the memory back at once, although a cancelled job still has the tensors."""
+        """Frees the buffers in memory whose names do not begin with `prefix`. The system gets their pages back at once, even if a
+        cancelled job still refers to the tensors."""
         for name in [name for name in self._buffers if not self.is_in_file and not name.startswith(prefix)]:
             if memory := _mappings.get(self._buffers.pop(name).data_ptr()):
                 memory.madvise(mmap.MADV_DONTNEED)
@@ -81,7 +85,8 @@ class Staging:
 
 
 def set_aside(tensors: list[torch.Tensor]) -> list[torch.Tensor]:
-    """Copies on the host. Large ones are in a temporary file, because the budget has room for one copy, which is for saves."""
+    """Returns host copies of the tensors. Large copies go into a temporary file, because the memory budget allows only one copy
+    of the state, and saves use that."""
     if (total := sum(one.nbytes + 64 for one in tensors)) <= SMALL_BYTES:
         return [one.detach().to("cpu", copy=True) for one in tensors]
     staging = Staging(True, total)
@@ -94,7 +99,8 @@ def _allocate(size: int) -> torch.Tensor:
         return torch.empty(size, dtype=torch.uint8)
     memory = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE)
     with contextlib.suppress(OSError):
-        memory.madvise(mmap.MADV_DONTFORK)  # after a loader has forked its workers, each page would be copied on write
+        # Otherwise each page would be copied on its next write after a DataLoader has forked its workers.
+        memory.madvise(mmap.MADV_DONTFORK)
         memory.madvise(mmap.MADV_HUGEPAGE)
     _mappings[(tensor := torch.frombuffer(memory, dtype=torch.uint8)).data_ptr()] = memory
     return tensor
@@ -105,7 +111,8 @@ def _is_plain_memory(tensor: torch.Tensor) -> bool:
 
 
 def _with_memory(tensor: torch.Tensor) -> torch.Tensor:
-    """A subclass, such as the state of a low-bit optimizer, can lack memory of its own."""
+    """Returns the values as a plain tensor. It copies a tensor subclass, such as the state of a low-bit optimizer, because that
+    can lack memory of its own."""
     if type(plain := tensor.detach()) is torch.Tensor:
         return plain.resolve_conj().resolve_neg()
     (copy := torch.empty(tensor.shape, dtype=tensor.dtype, device="cpu")).copy_(plain)
@@ -113,7 +120,9 @@ def _with_memory(tensor: torch.Tensor) -> torch.Tensor:
 
 
 def _copy_all(pairs: list[tuple[torch.Tensor, torch.Tensor]]) -> None:
-    """Copies to the first of each pair. PyTorch's threads would meet after each tensor, and wait while an average has a core."""
+    """Copies the second tensor of each pair into the first, in several independent threads.
+
+    PyTorch's own threads would synchronize after each tensor, so all would wait while an all-reduce occupies one core."""
     pieces = collections.deque((*pair, at) for pair in pairs for at in range(0, pair[0].nbytes, _PIECE_BYTES))
 
     def work() -> None:
@@ -134,21 +143,26 @@ def _copy_all(pairs: list[tuple[torch.Tensor, torch.Tensor]]) -> None:
 
 @dataclass
 class Snapshot:
+    """The manifest and the tensors that one process writes to a checkpoint."""
+
     manifest: dict[str, Any] = field(default_factory=dict)
     tensors: dict[str, Shard] = field(default_factory=dict)
     frozen: dict[str, Shard] = field(default_factory=dict)
-    """The program's own memory, which is not copied. The writer checks that it has not changed."""
+    """The frozen parameters, which stay in the program's memory and are not copied. The writer checks that they have not
+    changed."""
     aliases: dict[str, str] = field(default_factory=dict)
-    """The further names of tied tensors, with the first."""
+    """Maps each further name of a tied tensor to the first name, under which the tensor is stored."""
     finite: list[str] = field(default_factory=list)
-    """The tensors that a sound state has only finite values in."""
+    """The names of the tensors that must have only finite values. A save fails if one has an infinity or a NaN."""
 
     @property
     def size(self) -> int:
         return sum(one.values.nbytes for one in self.tensors.values())
 
     def read_in_place(self) -> None:
-        """Instead of `copy_to`, if the program waits until the snapshot is written. Another thread must not overtake a device."""
+        """Prepares to write the program's own tensors without a copy. It replaces `copy_to` if the program waits for the save.
+
+        It waits for the queued work of each device, so that the writing thread does not read values that are not computed yet."""
         for values in {one.values.device: one.values for one in self.tensors.values() if one.values.numel()}.values():
             values[(0,) * values.ndim].cpu()
         self.tensors = {name: replace(one, values=_with_memory(one.values)) for name, one in self.tensors.items()}

@@ -1,4 +1,6 @@
-"""Files below a path or a URL of fsspec. A file appears whole or not at all. Jobs make all calls."""
+"""Reads and writes files below a local path or an fsspec URL. A file appears completely or not at all.
+
+Any call can hang, so callers make them in a `Job`."""
 
 from __future__ import annotations
 
@@ -19,19 +21,21 @@ from .._base._locks import Attempt, Lock
 from ._job import in_parallel, note_progress
 
 PIECE_BYTES = 5 << 20
-"""The smallest part of an upload to S3."""
+"""The size of the pieces in which files are read and written. It is the smallest part that S3 accepts in a multipart upload."""
 _MOST_UPLOAD_PARTS = 9000
 _LANES = 8
 _LOCK_S = 30
 _UNSYNCED_BYTES = 256 << 20
-"""More could make one fsync look like a store that hangs."""
+"""A file is flushed to the disk after this many bytes. With more, one fsync could take so long that the store seems to hang."""
 
 Content = Callable[[], Iterable[bytes | memoryview]]
 Condition = Callable[[], bool]
 
 
 class Store:
-    """Any file system of fsspec. It has no lock, so another writer can come between a condition and the move of a file."""
+    """A folder on any file system of fsspec.
+
+    This base class has no lock, so another writer can replace a file between the check of a write's condition and its rename."""
 
     is_remote = True
 
@@ -41,17 +45,19 @@ class Store:
         self._root = root
         self.url = url
         self.lanes = _LANES if fs.async_impl else 1
-        """The requests that it can make at a time."""
+        """The number of requests that this store can make in parallel."""
         self.written = 0
+        """The total bytes that this object has written."""
         self.damaged: set[str] = set()
-        """Shared files that a reader has found damaged, and that the next save writes again."""
+        """The files of frozen parameters that a reader has found damaged. Checkpoints share them, so the next save writes them
+        again."""
 
     @property
     def root(self) -> str:
         return self._root
 
     def at(self, root: str) -> Store:
-        """Another folder of the same file system."""
+        """Returns a store for the folder `root` on the same file system."""
         other = copy.copy(self)
         other._root = root
         other.written = 0
@@ -60,17 +66,18 @@ class Store:
         return other
 
     def address(self, name: str) -> str:
-        """For another library."""
+        """Returns the full path or URL of a file, in the form that another library can open."""
         return str(self._fs.unstrip_protocol(self._path(name))) if self.is_remote else self._path(name)
 
     def reconnect(self) -> None:
-        """After a failure. A client with one connection, as for SFTP, does not do that itself."""
+        """Connects again after a failure. A client with a single connection, such as that for SFTP, does not do so by itself."""
         if self.lanes == 1:
             self._fs = self._connect()
 
     def try_writing(self) -> None:
         self.write(name := f".pccl-trial-{secrets.token_hex(8)}", lambda: [b"\n"], 1, "", lambda: True)
-        with contextlib.suppress(OSError):  # saves work without the right to remove
+        # A failed removal is ignored, because saves work without the permission to delete.
+        with contextlib.suppress(OSError):
             self.remove(name)
 
     def has_room(self, size: int) -> bool:
@@ -81,7 +88,8 @@ class Store:
         return posixpath.join(self._root, name) if name else self._root
 
     def check(self) -> None:
-        """Raises if the store is absent, which its listing does not tell from an empty one."""
+        """Raises if the store cannot be reached. A listing does not show that, because an absent store looks like an empty
+        one."""
 
     def names(self, folder: str = "") -> list[str]:
         try:
@@ -96,7 +104,7 @@ class Store:
         return bool(self._fs.isdir(self._path(name)))
 
     def sizes(self, folder: str) -> dict[str, int]:
-        """Of all files below it, by their paths from there with a leading slash."""
+        """Returns the size of each file below `folder`, by its path relative to that folder with a leading slash."""
         path = self._path(folder)
         return {name.removeprefix(path): one["size"] for name, one in self._fs.find(path, detail=True).items()}
 
@@ -104,7 +112,7 @@ class Store:
         self._fs.makedirs(self._path(name), exist_ok=True)
 
     def make_durable(self, name: str) -> None:
-        """For a file that another library has written and closed."""
+        """Flushes a file that another library has written and closed to the disk. A remote store does nothing."""
 
     def remove_tree(self, folder: str) -> None:
         self._fs.rm(self._path(folder), recursive=True)
@@ -122,7 +130,9 @@ class Store:
                 self._fs.rmdir(self._path(folder))
 
     def write(self, name: str, content: Content, size: int, scratch: str, only_if: Condition | None = None) -> bool:
-        """`only_if` looks at the old file. False: it has refused. A kill leaves a partial file in `scratch`."""
+        """Writes a file atomically. Returns False, and leaves the old file, if the condition `only_if` returns False.
+
+        If the process is killed meanwhile, a partial file stays in the folder `scratch`."""
         if only_if is not None and not only_if():
             return False
         partial = self._path(posixpath.join(scratch, f"{secrets.token_hex(8)}.partial"))
@@ -151,7 +161,7 @@ class Store:
 
 
 def make_durable(path: str) -> None:
-    """A file or a folder. Windows needs the right to write for that, and cannot open a folder."""
+    """Flushes a file or a folder to the disk. Windows needs write access to the file for that, and cannot open a folder."""
     try:
         with open(path, "rb+") as file:
             os.fsync(file.fileno())
@@ -168,7 +178,8 @@ class _Disk(Store):
         make_durable(self._path(name))
 
     def has_room(self, size: int) -> bool:
-        return (usage := shutil.disk_usage(self._root)).free >= size or not usage.total  # some mounts report no size
+        # Some mounts report a size of zero, and count as having enough space.
+        return (usage := shutil.disk_usage(self._root)).free >= size or not usage.total
 
     def check(self) -> None:
         with contextlib.suppress(FileNotFoundError):
@@ -198,7 +209,8 @@ class _Disk(Store):
 
 
 class _Bucket(Store):
-    """S3 shows an upload when it is complete, and can refuse it if the file has changed meanwhile."""
+    """A store in an S3 bucket. It needs no rename and no lock: S3 shows an upload only when it is complete, and can refuse the
+    upload if the file has changed meanwhile."""
 
     _has_conditions = True
 
@@ -207,9 +219,10 @@ class _Bucket(Store):
         self._fs.call_s3("list_objects_v2", Bucket=bucket, Prefix=f"{prefix}/", MaxKeys=1)
 
     def remove_if_empty(self, folder: str) -> None:
-        """A bucket has no folders."""
+        """Does nothing, because a bucket has no folders."""
 
     def _unchanged(self, name: str) -> dict[str, str]:
+        """Returns the arguments that make S3 refuse an upload if the file changes from now on."""
         bucket, key, _ = self._fs.split_path(self._path(name))
         try:
             return {"IfMatch": self._fs.call_s3("head_object", Bucket=bucket, Key=key)["ETag"]}
@@ -232,14 +245,16 @@ class _Bucket(Store):
         return False
 
     def _upload(self, name: str, content: Content, size: int, condition: dict[str, str]) -> None:
-        """The parts have one size, as Cloudflare's R2 requires."""
+        """Uploads a file, in several parts if it is large. All parts but the last have the same size, as Cloudflare's R2
+        requires."""
         bucket, key, _ = self._fs.split_path(self._path(name))
         call = functools.partial(self._fs.call_s3, Bucket=bucket, Key=key)
         parts = _in_parts(content, max(PIECE_BYTES, size // _MOST_UPLOAD_PARTS))
         sent = condition if self._has_conditions else {}
 
         def commit(method: str, **named: Any) -> None:
-            if condition and size > 1 and self._unchanged(name) != condition:  # a store can ignore the condition
+            # Check the condition here too, because some S3 servers ignore it.
+            if condition and size > 1 and self._unchanged(name) != condition:
                 raise FileExistsError(name)
             note_progress()
             call(method, **named, **sent)
@@ -278,7 +293,9 @@ def _without_password(url: str) -> str:
 
 
 def check_is_no_url(given: str) -> None:
-    """`Path` and `os.path.abspath` make a local folder of a URL, which is lost with the machine."""
+    """Raises or warns if the path is a URL that has lost a slash, such as "s3:/bucket".
+
+    `Path` and `os.path.abspath` do that. The checkpoints would then go into a local folder, and be lost with the machine."""
     import fsspec  # type: ignore[import-untyped]
 
     for slip in re.finditer(r"(?:^|/)(\w{2,}):/(?!/)", url := _without_password(given)):
@@ -294,7 +311,8 @@ def open_store(given: str) -> Store:
 
     def connect() -> Any:
         fs, root = fsspec.core.url_to_fs(given, skip_instance_cache=True)
-        fs.dircache.use_listings_cache = False  # as an argument, it would reach the client of SFTP
+        # This option is set afterwards, because fsspec would pass it on to the SFTP client if it were an argument.
+        fs.dircache.use_listings_cache = False
         return fs, root
 
     try:

@@ -1,4 +1,6 @@
-"""The processes that write one checkpoint together: an island, those of torch.distributed with `Local`, or a single one."""
+"""Coordinates the processes that write one checkpoint together.
+
+They are the processes of an island, all processes of torch.distributed with the method `Local`, or a single process."""
 
 from __future__ import annotations
 
@@ -14,15 +16,17 @@ from .._training import _entry
 
 
 class Processes:
+    """Runs collectives on the host among the processes that write one checkpoint together."""
+
     def __init__(self, size: int, island: Island | None = None) -> None:
         self.size = size
         self.rank = dist.get_rank() if size > 1 else 0
         self._island = island
-        # The island's own groups are also used by the library's threads.
+        # Checkpoints get their own process group, because the threads of the C++ trainer use the island's groups.
         self._group = host_group() if size > 1 else None
 
     def each(self, work: Callable[[], Any], waits_for: str = OTHER_PROCESSES) -> list[Any]:
-        """The results of all processes, by rank. If one raises, all do."""
+        """Calls `work` in every process, and returns all results by rank. If it raises in one process, all processes raise."""
         if self._group is None:
             return [work()]
         outcomes: list[Any] = [None] * self.size
@@ -43,10 +47,11 @@ class Processes:
         return [result for _, result, _ in sorted(outcomes)]
 
     def first(self, work: Callable[[], Any]) -> Any:
-        """The result of rank 0, which alone does the work."""
+        """Calls `work` only in rank 0, and returns its result in every process."""
         return self.each(work if self.rank == 0 else lambda: None, "the first process, which reads or writes a checkpoint")[0]
 
     def least(self, *values: int) -> list[int]:
+        """Returns the minimum of each value over all processes."""
         if self._group is None:
             return list(values)
         tensor = torch.tensor(values, dtype=torch.int64, device="cpu")
@@ -56,13 +61,14 @@ class Processes:
 
 
 class Team(Processes):
-    """Also knows which processes have copies, and which have shards."""
+    """The processes that write one checkpoint together, and the division of the model among them into shards and replicas."""
 
     def __init__(self, module: torch.nn.Module, entry: object) -> None:
         island = entry if isinstance(entry, Island) else None
         super().__init__(_entry.processes() if island or entry is None else 1, island)
         is_sharded = bool(_distributed(module))
         self.parts = 1
+        """The number of shards of the model. The processes with the lowest `parts` ranks form the first replica."""
         if self._island:
             self.rank = self._island.replica * self._island.parts + self._island.part
             self.parts = self._island.parts

@@ -32,7 +32,9 @@ class Damaged(Exception):
 
 
 def _pieces(tensor: torch.Tensor) -> Iterator[memoryview]:
-    """A piece is valid until the next is taken. It is the memory of a contiguous tensor on the host. NumPy is optional."""
+    """Yields a tensor's bytes in pieces, without NumPy, which is optional. A piece is valid only until the next one is taken.
+
+    For a contiguous tensor on the host, the pieces are views of its own memory, so writing to them fills the tensor."""
     for part in torch.split(tensor.contiguous().view(-1), PIECE_BYTES // tensor.element_size()) if tensor.numel() else ():
         note_progress()
         host = part.cpu()
@@ -47,7 +49,7 @@ def checksum(tensor: torch.Tensor) -> int:
 
 
 class TensorFile:
-    """`get` returns the tensor of a name when its turn has come."""
+    """A safetensors file that is produced as a stream. It calls `get` for each tensor only when that tensor is written."""
 
     def __init__(
         self,
@@ -60,9 +62,10 @@ class TensorFile:
         self._keeps_checksums = keeps_checksums
         end = 0
         self.checksums: dict[str, int] = {}
-        """After `content`."""
+        """The CRC-32 of each tensor. The values are valid after `content` was consumed, and only with `keeps_checksums`."""
         header: dict[str, Any] = {}
-        for name in sorted(forms, key=lambda name: -TYPES[forms[name][0]].itemsize):  # this order aligns all of them
+        # Tensors with larger elements come first, so that every tensor is aligned to its element size.
+        for name in sorted(forms, key=lambda name: -TYPES[forms[name][0]].itemsize):
             dtype, shape = forms[name]
             begin = end
             end = end + math.prod(shape) * TYPES[dtype].itemsize
@@ -78,13 +81,15 @@ class TensorFile:
         for name in self.begins:
             self.checksums[name] = 0
             for piece in _pieces(self._get(name)):
-                if self._keeps_checksums:  # the writer then finds the piece in the cache
+                # Compute the checksum just before the write, which then finds the piece in the CPU's cache.
+                if self._keeps_checksums:
                     self.checksums[name] = zlib.crc32(piece, self.checksums[name])
                 yield piece
 
 
 def read_tensor(read: Callable[[str, int, int], bytes], file: str, entry: dict[str, Any], tensor: torch.Tensor) -> torch.Tensor:
-    """Fills `tensor`. The caller has checked that the file has room for the entry."""
+    """Reads a stored tensor into `tensor`, checks its checksum, and returns it. The caller must have checked that the file is
+    long enough for the entry."""
     at = entry["begin"]
     for piece in _pieces(tensor):
         if len(content := read(file, at, at + len(piece))) != len(piece):
@@ -101,7 +106,7 @@ def checked(tensor: torch.Tensor, file: str, entry: dict[str, Any]) -> torch.Ten
 
 
 def read_header(store: Store, file: str) -> tuple[dict[str, str], dict[str, Any]]:
-    """The metadata, and the entries for `read_tensor`."""
+    """Returns the metadata of a safetensors file, and each tensor's entry in the form that `read_tensor` takes."""
     size = store.size(file)
     try:
         head = store.read(file, 0, min(size, 1 << 16)) if size > 8 else b""

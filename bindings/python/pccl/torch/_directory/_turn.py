@@ -1,4 +1,4 @@
-"""Lets one of the peers that share a store in the network make the regular saves. A race only costs a further upload."""
+"""Chooses which of the peers that share a store makes the regular saves. If two peers race, that only costs one more upload."""
 
 from __future__ import annotations
 
@@ -15,13 +15,15 @@ _LEAST_VALID_S = 60.0
 
 
 class Turn:
-    """Compares no clocks of different machines."""
+    """A lease on making the regular saves, kept in a file of the store. Its expiry does not compare the clocks of different
+    machines."""
 
     def __init__(self, store: Store, token: int) -> None:
         self._store = store
         self._token = token
         self._asked_at = time.monotonic()
         self._seen: tuple[dict[str, Any], float] = {}, 0.0
+        """The last content of the lease file that this peer has read, and the local time at which it first saw that content."""
         self._doubted: int | None = None
 
     def _read(self) -> dict[str, Any]:
@@ -30,11 +32,14 @@ class Turn:
         return {}
 
     def doubt(self) -> None:
-        """A member has gone, which can be the one with the turn."""
+        """Lets the next `take` override the current holder of the lease. Call it when a peer has left the run, because that peer
+        can be the holder."""
         self._doubted = self._seen[0].get("token")
 
     def take(self, founding: int) -> bool:
-        """Whether this peer saves now. Only the turn of its own group holds it back."""
+        """Tries to take or renew the lease on saving, and returns whether this peer saves now.
+
+        `founding` is the id of this peer's group. A lease that a peer of another group holds is ignored."""
         found = self._read()
         now = time.monotonic()
         valid_s = max(_LEAST_VALID_S, 3 * (now - self._asked_at))

@@ -1,4 +1,4 @@
-"""Writes a snapshot to the store, in a job. No earlier checkpoint changes before the new one is whole."""
+"""Writes a snapshot to the store, in a background job. No earlier checkpoint changes before the new one is complete."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from ._tensor_file import TYPE_NAMES, Damaged, TensorFile, checksum
 
 
 class FrozenChanged(NoRefusal):
-    """The program has written frozen parameters that the snapshot has no copy of. The arguments are their names."""
+    """The program has changed frozen parameters, which the snapshot has not copied. The exception's arguments are their names."""
 
 
 class NotExported(Exception):
-    """The checkpoint is whole, and the model's file is not up to date."""
+    """The checkpoint is complete, but `model.safetensors` could not be updated."""
 
 
 def _check_finite(snapshot: Snapshot) -> None:
@@ -39,7 +39,7 @@ def _check_finite(snapshot: Snapshot) -> None:
 
 
 def _file_of(shards: dict[str, Shard], keeps_checksums: bool) -> tuple[TensorFile, dict[str, Any]]:
-    """The file, and the manifest's entries for it without their checksums."""
+    """Returns the safetensors file for these shards, and their manifest entries, which still lack the checksums."""
     entries: dict[str, Any] = {
         name: {"dtype": TYPE_NAMES[one.values.dtype], "shape": list(one.values.shape), "whole": one.whole, "offset": one.offset}
         for name, one in shards.items()
@@ -50,34 +50,41 @@ def _file_of(shards: dict[str, Shard], keeps_checksums: bool) -> tuple[TensorFil
 
 
 class Writer:
+    """Writes one process's files of each checkpoint. Rank 0 also removes old checkpoints and exports the model."""
+
     def __init__(self, catalogue: Catalogue[Checkpoint], rank: int, processes: int) -> None:
         self._catalogue = catalogue
         self._store = catalogue.store
         self._rank = rank
         self._processes = processes
         self._failed = ""
-        """The folder of the last save, unless that has succeeded."""
+        """The folder of the last save if that has not succeeded, and otherwise empty."""
         self.written = ""
-        """The last folder that has this process's files."""
+        """The last checkpoint folder into which this process has written all its files."""
         self.written_at = 0.0
-        """When that was so. The export comes later."""
+        """The monotonic time at which this process last completed its files of a checkpoint, which is before the model's
+        export."""
         self._others: tuple[int | None, set[str]] = None, set()
+        """The id of this peer's group at the last save, and the checkpoint folders of other groups that existed then."""
         self._sightings = 0
         self.resumed = 0
-        """`resumed` is the founding of the checkpoint that this peer has loaded."""
+        """The id of the group of peers (the "founding") that saved the checkpoint from which this peer has resumed."""
         self._disk_space = DiskSpace(catalogue, processes)
         self._frozen: dict[str, int] = {}
-        """Checksums from before the snapshot. If they still hold after it, it has the values of its own moment."""
+        """The checksums of the frozen parameters from before the snapshot. If they are still the same afterwards, the parameters
+        have not changed, and belong to the snapshot's step."""
 
     def note_frozen(self, snapshot: Snapshot) -> None:
         self._frozen = {name: checksum(shard.values) for name, shard in snapshot.frozen.items()}
 
     def write(self, folder: str, snapshot: Snapshot, exports: bool) -> None:
-        """The first save `exports` in any case."""
+        """Writes a snapshot to `folder`. Rank 0 then exports the model if `exports` is set, or if the store has no exported model
+        yet."""
         catalogue = self._catalogue
         if self._failed:
             self._store.reconnect()
-        if self._rank == 0 and self._failed not in ("", folder):  # no process writes there any more
+        # Remove the incomplete folder of the failed save, to which no process writes any more.
+        if self._rank == 0 and self._failed not in ("", folder):
             with contextlib.suppress(OSError, Damaged):
                 if catalogue.open(self._failed) is None:
                     catalogue.remove(self._failed)
@@ -94,13 +101,14 @@ class Writer:
                 whole = self._await_others(folder, _job.STALL_S / 2 + 2 * (time.monotonic() - began))
                 self._complete(whole, snapshot, exports)
             self._failed = ""
-        except (FileNotFoundError, Damaged):  # a peer with a further checkpoint can have removed the folder
+        except (FileNotFoundError, Damaged):
+            # Another peer with a more advanced checkpoint can have removed the folder. That is no failure.
             self.written = ""
             if not any(one.folder != folder and one.progress >= snapshot.manifest["progress"] for one in catalogue.scan()):
                 raise
 
     def _complete(self, checkpoint: Checkpoint, snapshot: Snapshot, exports: bool) -> None:
-        """The removal comes first, because it makes room for the export."""
+        """Removes old checkpoints, and then exports the model. The removal comes first because it frees space for the export."""
         catalogue = self._catalogue
         size = self._processes * snapshot.size
         checkpoint.in_memory = snapshot.tensors | snapshot.frozen
@@ -108,7 +116,8 @@ class Writer:
         try:
             self._look_for_other_fleet(checkpoint, whole := catalogue.prune(checkpoint))
             catalogue.remove_model_only(checkpoint, whole)
-            self._disk_space.make_for(3 * size)  # the program writes files too
+            # Keep space for several checkpoints free, because the program writes its own files too.
+            self._disk_space.make_for(3 * size)
         except OSError as error:
             _tell(f"old checkpoints cannot be removed: {error}. The next save tries again")
         try:
@@ -122,7 +131,10 @@ class Writer:
             raise NotExported(f"{MODEL_FILE} is not updated: {error}") from error
 
     def _look_for_other_fleet(self, new: Checkpoint, whole: list[Checkpoint]) -> None:
-        """One late save can be that of a peer that has slept."""
+        """Warns if a separate group of peers saves in the same directory.
+
+        It warns only when it finds new checkpoints of others for the second time, because a single one can be the late save of a
+        peer that was asleep."""
         own = new.head["founding"]
         others = {one.folder for one in whole if one.head.get("founding", own) != own}
         (before, known) = self._others
@@ -143,7 +155,8 @@ class Writer:
         self._store.write(f"{name}.json", lambda: [text], len(text), folder)
 
     def _write_frozen(self, folder: str, snapshot: Snapshot) -> dict[str, Any]:
-        """The name of the file follows from its content, so all checkpoints and peers share it."""
+        """Writes the file of frozen parameters unless the store has it, and returns their manifest entries. The file's name is a
+        hash of its content, so all checkpoints and peers share it."""
         file, entries = _file_of(snapshot.frozen, keeps_checksums=False)
         entries = {name: entry | {"crc32": checksum(snapshot.frozen[name].values)} for name, entry in entries.items()}
         name = f"frozen-{hashlib.sha256(json.dumps(entries).encode()).hexdigest()[:32]}.safetensors"
@@ -166,7 +179,8 @@ class Writer:
         return {tensor: entry | {"frozen": name} for tensor, entry in entries.items()}
 
     def _await_others(self, folder: str, limit_s: float) -> Checkpoint:
-        """Asks the store instead of the processes, which can have ended."""
+        """Waits until all processes have written their files, and returns the checkpoint. It polls the store instead of asking
+        the processes, because they can have ended."""
         began = time.monotonic()
         while (checkpoint := self._catalogue.open(folder)) is None:
             if self._processes == 1 or (waited_s := time.monotonic() - began) > limit_s:
