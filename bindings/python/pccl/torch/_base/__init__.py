@@ -1,1 +1,2 @@
-"""Private names of PyTorch, versions, device streams and the table of settings. All other folders can use these."""
+"""Wraps the private names of PyTorch, and has the version checks, device streams and settings. All other folders can import
+it."""

@@ -10,6 +10,8 @@ import torch
 
 
 class Box(NamedTuple):
+    """A rectangular region of a tensor, given by its first index and its length in each dimension."""
+
     offset: tuple[int, ...]
     shape: tuple[int, ...]
 
@@ -30,12 +32,14 @@ class Box(NamedTuple):
         return Box(tuple(own + sign * more for own, more in zip(self.offset, by.offset, strict=True)), self.shape)
 
     def of(self, tensor: torch.Tensor, holds: Box | None = None) -> torch.Tensor:
-        """A view of this region. `tensor` has the region `holds`, or else everything."""
+        """Returns a view of this region. `tensor` contains only the region `holds` of the full tensor, or all of it if that is
+        None."""
         box = self if holds is None else self.moved(holds, -1)
         return tensor[tuple(slice(first, first + count) for first, count in zip(*box, strict=True))]
 
     def chunk(self, dimension: int, chunks: int, index: int) -> Box:
-        """As torch.chunk, with empty chunks at the end."""
+        """Splits this region along a dimension as torch.chunk does, and returns the chunk `index`. The last chunks can be
+        empty."""
         offset = list(self.offset)
         shape = list(self.shape)
         each = -(-self.shape[dimension] // chunks)
@@ -46,7 +50,7 @@ class Box(NamedTuple):
 
 
 def boxes_of_range(shape: Sequence[int], first: int, count: int) -> Iterator[Box]:
-    """The regions that hold `count` elements from the `first` on, in row-major order."""
+    """Yields the rectangular regions that cover `count` consecutive elements of a tensor, from the row-major index `first` on."""
     if not shape:
         yield Box((), ())
         return

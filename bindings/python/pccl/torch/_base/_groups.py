@@ -1,4 +1,4 @@
-"""The groups in which the processes of one machine meet on the host, and their waits."""
+"""Creates the Gloo groups in which the processes of one island communicate on the host, and reports long waits."""
 
 from __future__ import annotations
 
@@ -16,14 +16,17 @@ from ..._serving import _tell
 from ._torch_private import default_group
 
 LONG_WAIT_S = 60.0
-"""As in src/base/open_waits.h."""
+"""A wait is logged after this many seconds. src/base/open_waits.h has the same value."""
 OTHER_PROCESSES = "the other processes of its island, which must all make the same calls"
-_FOR_EVER = datetime.timedelta(days=30)  # a process may wait for another while that one waits for other islands
+# The timeout is very long, because a process can wait for another one that is itself waiting for other machines.
+_FOR_EVER = datetime.timedelta(days=30)
 
 
 def host_group(ranks: list[int] | None = None, timeout: datetime.timedelta | None = _FOR_EVER) -> Any:
-    """All processes call it. If NCCL has a bound device, PyTorch lets those outside a new group call ncclCommSplit. That is a
-    collective of all, which the members of a Gloo group never call."""
+    """Returns a new Gloo group of `ranks`. All processes must call it, including those outside the group.
+
+    It hides the default group's bound device meanwhile. With such a device, PyTorch makes the processes outside a new group call
+    ncclCommSplit. That collective needs all processes, and the members of a Gloo group never call it."""
     default: Any = default_group()
     device = default.bound_device_id
     default.bound_device_id = None
@@ -36,7 +39,8 @@ def host_group(ranks: list[int] | None = None, timeout: datetime.timedelta | Non
 
 @contextlib.contextmanager
 def waiting_for(what: str, communicator: Communicator | None = None) -> Iterator[None]:
-    """Logs a long wait. With an open communicator, the run's status shows it too."""
+    """Logs a message if the `with` block waits long for `what`. With an open communicator, the run's status shows the wait
+    too."""
     ended = threading.Event()
     wait = None
 

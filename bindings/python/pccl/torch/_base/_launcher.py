@@ -1,4 +1,5 @@
-"""The notes in the folder of `pccl-run --share`. Without that launcher, there are none."""
+"""Exchanges notes with the launcher `pccl-run --share`, as small files in its folder. Without that launcher, there are no
+notes."""
 
 from __future__ import annotations
 
@@ -10,10 +11,10 @@ from typing import Literal, NoReturn, TypeVar
 from ..._serving import _tell
 
 Note = Literal["settings", "command", "attached", "refused", "left", "model", "summary"]
-"""The launcher writes the first two, and the program the others."""
+"""The names of the files in the launcher's folder. The launcher writes the first two, and the program writes the others."""
 _Error = TypeVar("_Error", bound=Exception)
 has_participant = False
-"""This process has made one without a callback."""
+"""Whether the program has created a `Participant` itself in this process, and not through a framework's callback."""
 
 
 def write(note: Note, text: str = "yes") -> None:
@@ -30,10 +31,12 @@ def read(note: Note) -> str:
 
 def end_without_export() -> NoReturn:
     _tell("the program ends before its export, because this machine has left the run and lacks the final model")
-    raise SystemExit(0)  # pccl/_runner.py replaces this by the status of --unfinished-status
+    # pccl/_runner.py replaces this exit status by the value of --unfinished-status.
+    raise SystemExit(0)
 
 
 def of_sharing(error: _Error) -> _Error:
-    """Marks a refusal that a program without shared epochs would not get."""
+    """Marks and returns an error that occurs only because the peers share their epochs, so that its report can suggest
+    share_epochs=false."""
     vars(error)["is_of_sharing"] = True
     return error

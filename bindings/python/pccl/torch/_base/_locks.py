@@ -1,4 +1,4 @@
-"""Locks on files, which end with their process. A file system without locks is never waited for."""
+"""File locks, which the system releases when their process ends. On a file system without locks, an attempt fails at once."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ _POLL_S = 0.02
 
 
 class Attempt(enum.Enum):
+    """The result of an attempt to take a file lock."""
+
     TAKEN = enum.auto()
     BUSY = enum.auto()
     """Another process has the lock."""
@@ -37,16 +39,21 @@ def _try_locking(file: IO[bytes], is_shared: bool) -> Attempt:
 
 
 class Lock:
+    """A lock on a file, which excludes other processes."""
+
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._path = path
         self._file: IO[bytes] | None = None
 
     def __del__(self) -> None:
-        if self._file:  # in a forked child, this leaves the parent's lock in place
+        # Close the file without unlocking it, so that a forked child leaves its parent's lock in place.
+        if self._file:
             self._file.close()
 
     def take(self, limit_s: float = 0.0, is_shared: bool = False) -> Attempt:
-        """Makes the file if it is absent. Windows has no shared locks, so only the first of their holders gets one."""
+        """Tries to take the lock for up to `limit_s` seconds, and creates its file if that is absent.
+
+        Windows has no shared locks, so there only the first process that asks for one gets it."""
         if self._file:
             return Attempt.TAKEN
         until = time.monotonic() + limit_s
@@ -63,7 +70,7 @@ class Lock:
         return attempt
 
     def release(self) -> None:
-        """A forked worker has the file too, so closing it would not end the lock."""
+        """Releases the lock explicitly. Closing the file would not do that while a forked worker has it open too."""
         if file := self._file:
             self._file = None
             with file:
@@ -73,7 +80,7 @@ class Lock:
                     fcntl.flock(file.fileno(), fcntl.LOCK_UN)
 
     def look(self, limit_s: float = 0.0) -> Attempt:
-        """As `take`, but it gives the lock back at once."""
+        """Tests whether the lock is free: takes it, releases it at once, and returns the result of the attempt."""
         attempt = self.take(limit_s)
         self.release()
         return attempt

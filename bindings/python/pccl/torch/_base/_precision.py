@@ -1,7 +1,7 @@
-"""Keeps the part of a float32 master that its 16-bit parameter lacks, when the parameter is copied to it.
+"""Preserves the extra precision of float32 master weights when their 16-bit parameters are copied to them.
 
-AutoDiLoCo changes parameters every few steps. A plain copy would erase all steps that are smaller than the parameter's rounding.
-"""
+AutoDiLoCo changes the parameters every few steps. A plain copy would erase all updates that are smaller than a parameter's
+rounding."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from ._boxes import boxes_of_range
 
 _ELEMENTS_AT_ONCE = 1 << 24
 keeps_rests = contextvars.ContextVar("keeps_rests", default=False)
+"""Whether a copy from a 16-bit parameter to its float32 master weight preserves the master's low-order bits."""
 
 
 def is_master_of(high: Any, low: Any) -> bool:
@@ -27,7 +28,8 @@ def is_master_of(high: Any, low: Any) -> bool:
 
 
 def add_change(high: torch.Tensor, low: torch.Tensor) -> None:
-    """Moves the master as far as its parameter has moved. It rounds to the parameter afterwards."""
+    """Adds the change of the 16-bit parameter `low` to its float32 master weight `high`, which keeps its low-order bits.
+    Afterwards `high` rounds to `low`."""
     for first in range(0, high.numel(), _ELEMENTS_AT_ONCE):
         for box in boxes_of_range(high.shape, first, min(_ELEMENTS_AT_ONCE, high.numel() - first)):
             master = box.of(high.detach())
@@ -43,6 +45,8 @@ def _shards(high: Any, low: Any) -> tuple[Any, Any]:
 
 
 class _Reload(TorchFunctionMode):
+    """A mode of PyTorch that replaces each copy from a 16-bit parameter to its float32 master weight by `add_change`."""
+
     def __torch_function__(self, call: Any, _: Any, arguments: Any = (), named: Any = None) -> Any:
         name = getattr(call, "__name__", "")
         if name not in ("copy_", "_foreach_copy_") or len(arguments) < 2:
@@ -57,7 +61,10 @@ class _Reload(TorchFunctionMode):
 
 
 def reload(function: Any) -> None:
-    """Calls a function of the program or its optimizer, which alone knows the masters and their shards."""
+    """Calls a function that copies the parameters to their master weights, and preserves their low-order bits if `keeps_rests` is
+    set.
+
+    The function belongs to the program or its optimizer, because only they know the master weights and their shards."""
     with _Reload() if keeps_rests.get() else contextlib.nullcontext():
         function()
 

@@ -14,8 +14,10 @@ _Class = TypeVar("_Class", bound=type)
 
 
 class Setting(NamedTuple):
+    """The description of one argument of the training methods."""
+
     c_name: str
-    """The field of pcclTrainerConfig_t. Empty if there is none."""
+    """The name of the setting's field in pcclTrainerConfig_t. It is empty if the C interface has no such field."""
     meaning: str
 
 
@@ -146,7 +148,8 @@ def _argument_line(method: str, parameter: inspect.Parameter) -> str:
 
 def with_documented_settings(method: _Class) -> _Class:
     """Adds the arguments, the errors and an example to the docstring of a training method."""
-    if method.__doc__ is None:  # python -OO
+    # Python drops all docstrings when it runs with -OO.
+    if method.__doc__ is None:
         return method
     name = method.__name__
     parameters = inspect.signature(method).parameters

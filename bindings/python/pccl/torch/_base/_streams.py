@@ -1,4 +1,5 @@
-"""Carries PyTorch's current streams to other threads. The current stream belongs to a thread, and a new one has the default."""
+"""Passes PyTorch's current GPU streams to other threads. Each thread has its own current stream, and starts with the default
+one."""
 
 from __future__ import annotations
 
@@ -6,41 +7,44 @@ from typing import Any
 
 import torch
 
-_GPUS: Any = getattr(torch, "accelerator", torch.cuda)  # PyTorch has the first one from 2.6 on
+# torch.accelerator exists from PyTorch 2.6 on.
+_GPUS: Any = getattr(torch, "accelerator", torch.cuda)
 
 
 def accelerator() -> str | None:
-    """The type of device for which this PyTorch was built, such as "cuda", "mps" or "xpu"."""
+    """Returns the type of accelerator for which this PyTorch was built, such as "cuda", "mps" or "xpu", or None."""
     try:
         return str(_GPUS.current_accelerator().type)
-    except (AttributeError, RuntimeError):  # it has none, or is older than 2.6
+    except (AttributeError, RuntimeError):
+        # This PyTorch has no accelerator, or is older than 2.6.
         return None
 
 
 def device_types() -> list[str]:
-    """Those that the backend serves."""
+    """Returns the device types that PCCL's backend of torch.distributed supports."""
     return list(dict.fromkeys(["cpu", "cuda", accelerator() or "cpu"]))
 
 
 def current_stream(tensor: torch.Tensor) -> Any:
-    """None: the device of the tensor has no streams."""
+    """Returns the calling thread's current stream on the tensor's device, or None if that device has no streams."""
     has_streams = not tensor.is_cpu and (tensor.is_cuda or tensor.device.type == accelerator())
     return _GPUS.current_stream(tensor.device) if has_streams else None
 
 
 class Streams:
-    """One stream for each GPU that was included."""
+    """Remembers one stream for each GPU that was passed to `include`, so that another thread can queue its work there."""
 
     def __init__(self) -> None:
         self._of: dict[torch.device, Any] = {}
 
     def include(self, tensor: torch.Tensor) -> None:
-        """Orders the later work of these streams behind the work that the calling thread has queued for `tensor`."""
+        """Remembers the current stream of the tensor's GPU. If another stream is remembered for that GPU already, it will wait
+        for the work that the calling thread has queued."""
         if (current := current_stream(tensor)) is not None:
             if (kept := self._of.setdefault(tensor.device, current)) != current:
                 kept.wait_stream(current)
 
     def make_current(self) -> None:
-        """Applies to the calling thread until it sets other streams."""
+        """Makes the remembered streams the calling thread's current ones, until it sets others."""
         for stream in list(self._of.values()):
             _GPUS.set_stream(stream)

@@ -1,4 +1,4 @@
-"""Keeps the last save of a job whose processes all get SIGTERM at once, as from Slurm or systemd."""
+"""Lets a job make its last save when all its processes get SIGTERM at once, as they do from Slurm or systemd."""
 
 from __future__ import annotations
 
@@ -19,29 +19,34 @@ _PR_SET_PDEATHSIG = 1
 
 
 def is_under_runner() -> bool:
-    """The library then takes SIGTERM for a request to leave."""
+    """Returns whether `pccl-run` has started this program on a POSIX system. libpccl then treats SIGTERM as a request to
+    leave."""
     return bool(os.environ.get("PCCL_LEAVE_FILE")) and os.name == "posix"
 
 
 def _shield() -> None:
-    """The program needs batches until it has left, so a worker of a loader obeys only the program's SIGTERM."""
+    """Makes this DataLoader worker ignore SIGTERM unless its parent sends it, because the parent needs batches until it has left
+    the run."""
     if (parent := multiprocessing.parent_process()) and parent.pid:
         _pccl.accept_termination_only_from(parent.pid)
 
 
 @functools.cache
 def shield_forked_workers() -> None:
-    """Those of all loaders, from now on."""
+    """Makes all DataLoader workers that are forked from now on ignore SIGTERM unless their parent sends it. Without `pccl-run`,
+    it does nothing."""
     if is_under_runner():
         call_in_forked_workers(_shield)
 
 
 def shield_process() -> None:
-    """A further process of DDP has no communicator, which would take the signal. The first one needs it until they have left.
+    """Keeps this process alive after SIGTERM, so that it can leave the run cleanly. Without `pccl-run`, it does nothing.
 
-    The signal ends the launcher of `torch.multiprocessing`, whose workers have asked Linux for SIGINT then. `pccl-run` ends
-    orphans itself.
-    """
+    A DDP process other than the first has no communicator that would handle the signal, but the first needs it until they have
+    left.
+
+    SIGTERM also ends the launcher of `torch.multiprocessing`, whose workers have asked Linux for SIGINT when their parent dies.
+    This function cancels that request. `pccl-run` ends orphaned processes itself."""
     if is_under_runner():
         _pccl.watch_leave_signal(os.environ["PCCL_LEAVE_FILE"])
         if sys.platform == "linux" and multiprocessing.parent_process():
@@ -49,25 +54,28 @@ def shield_process() -> None:
 
 
 def begin_worker(own: Callable[[int], None] | None, number: int) -> None:
-    """As `worker_init_fn`, this also reaches a spawned worker."""
+    """Protects a DataLoader worker from SIGTERM, and then calls the program's `own` initializer. It serves as `worker_init_fn`,
+    so it also runs in workers that are spawned instead of forked."""
     _shield()
     if own is not None:
         own(number)
 
 
 def leave_on_signal(*_: object) -> None:
-    """Takes the place of a framework's handler."""
+    """Asks the peer to leave the run. It replaces the signal handler of a framework such as Lightning."""
     _pccl.note_leave_signal()
 
 
 @contextlib.contextmanager
 def ignoring_dead_workers() -> Iterator[None]:
-    """PyTorch's handler of SIGCHLD raises an error for each dead worker, wherever the main thread is."""
+    """Disables PyTorch's SIGCHLD handler within the `with` block. That handler raises an error for each dead DataLoader worker,
+    at any point of the main thread."""
     with contextlib.ExitStack() as stack:
         is_main = threading.current_thread() is threading.main_thread()
         if is_main and hasattr(signal, "SIGCHLD") and callable(handler := signal.getsignal(signal.SIGCHLD)):
             stack.callback(signal.signal, signal.SIGCHLD, handler)
             while signal.getsignal(signal.SIGCHLD) is handler:
-                with contextlib.suppress(RuntimeError):  # this call first runs the handlers of pending signals
+                # signal.signal first runs the handlers of pending signals, which can raise. The loop then tries again.
+                with contextlib.suppress(RuntimeError):
                     signal.signal(signal.SIGCHLD, lambda *_: None)
         yield

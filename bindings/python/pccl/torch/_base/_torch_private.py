@@ -1,7 +1,6 @@
-"""The private names of PyTorch that this package uses. A new release of PyTorch can change each of them.
+"""Wraps the private names of PyTorch that this package uses. A new release of PyTorch can change each of them.
 
-Only the backends of torch.distributed (_backend/ and _fallback/) use others, because they derive from its internal classes.
-"""
+Only the backends of torch.distributed (_backend/ and _fallback/) use others, because they derive from its internal classes."""
 
 from __future__ import annotations
 
@@ -19,12 +18,12 @@ def children_of(module: torch.nn.Module) -> dict[str, Any]:
 
 
 def parameters_of(module: torch.nn.Module) -> dict[str, Any]:
-    """The module's own dictionary, which shows later changes."""
+    """Returns the dictionary of the module's direct parameters. It is not a copy, so it shows later changes."""
     return module._parameters
 
 
 def buffers_of(module: torch.nn.Module) -> dict[str, Any]:
-    """The module's own dictionary, which can be written."""
+    """Returns the dictionary of the module's direct buffers. It is not a copy, so writing to it changes the module."""
     return module._buffers
 
 
@@ -33,7 +32,8 @@ def is_persistent(module: torch.nn.Module, buffer: str) -> bool:
 
 
 def own_state_of(module: torch.nn.Module) -> dict[str, Any]:
-    """The entries of `state_dict` without the children's. Empty if the module's class adds none."""
+    """Returns the module's entries of `state_dict` without those of its children. The result is empty unless the module's class
+    customizes what it saves."""
     kind = type(module)
     state = dict[str, Any]()
     if any(getattr(kind, name) is not getattr(torch.nn.Module, name) for name in ("_save_to_state_dict", "get_extra_state")):
@@ -46,22 +46,22 @@ def has_overlap(tensor: torch.Tensor) -> bool:
 
 
 def version_of(tensor: torch.Tensor) -> int:
-    """A number that grows with each change in place."""
+    """Returns a counter that grows with each in-place change of the tensor."""
     return tensor._version
 
 
 def multiply_each(tensors: list[torch.Tensor], factor: float | torch.Tensor) -> None:
-    """Multiplies dense tensors of one device and type in place, with few launches."""
+    """Multiplies dense tensors in place, with few kernel launches. They must have the same device and type."""
     torch._foreach_mul_(tensors, factor)
 
 
 def norm_of_each(tensors: list[torch.Tensor], order: float) -> list[torch.Tensor]:
-    """The tensors must be dense, and have one device and type."""
+    """Returns the norm of each tensor. The tensors must be dense, and have the same device and type."""
     return list(torch._foreach_norm(tensors, order))
 
 
 def call_in_forked_workers(function: Callable[[], None]) -> None:
-    """Right after the worker of a DataLoader has set PyTorch's signal handlers."""
+    """Makes each forked DataLoader worker call `function` right after it has set PyTorch's signal handlers."""
     module: Any = torch.utils.data._utils.signal_handling
     set_handlers = module._set_worker_signal_handlers
 
@@ -73,24 +73,25 @@ def call_in_forked_workers(function: Callable[[], None]) -> None:
 
 
 def has_step_hooks(optimizer: Any) -> bool:
-    """A wrapper can derive from Optimizer without calling its constructor."""
+    """Returns whether step hooks can be registered on the optimizer. They cannot on a wrapper that derives from Optimizer without
+    calling its constructor."""
     return hasattr(optimizer, "_optimizer_step_post_hooks")
 
 
 def call_first_after_step(optimizer: Any, hook: Any) -> Any:
-    """As `register_step_post_hook`, before the program's hooks."""
+    """Registers a hook that runs after each optimizer step, before the program's own hooks. Returns its handle."""
     handle = optimizer.register_step_post_hook(hook)
     optimizer._optimizer_step_post_hooks.move_to_end(handle.id, last=False)
     return handle
 
 
 def forget_workers(loader: Any) -> None:
-    """The next iteration starts new workers. Persistent ones have a copy of the data set."""
+    """Drops a DataLoader's persistent workers, which have an old copy of the data set. The next iteration starts new ones."""
     loader._iterator = None
 
 
 def set_iterator_factory(loader: Any, make: Callable[[], Any] | None) -> None:
-    """The loader calls `make` when it needs new workers. None restores its own method."""
+    """Makes a DataLoader call `make` when it needs a new iterator with new workers. Passing None restores its own method."""
     if make is None:
         vars(loader).pop("_get_iterator", None)
     else:
@@ -103,7 +104,8 @@ def new_iterator(loader: Any) -> Any:
 
 
 def resume_prefetching(iterator: Any, batches: int) -> bool:
-    """Asks the sampler again for these batches, which it did not have. False: the iterator cannot do that."""
+    """Makes a DataLoader's iterator prefetch `batches` more batches, which its sampler could not provide earlier. Returns False
+    if the iterator does not prefetch."""
     if not hasattr(iterator, "_try_put_index"):
         return False
     for _ in range(batches):
@@ -120,12 +122,13 @@ def is_flat_fsdp(module: torch.nn.Module) -> bool:
 
 
 def is_fsdp(module: torch.nn.Module) -> bool:
-    """Whether `fully_shard` was applied to the module."""
+    """Returns whether `fully_shard` was applied to the module."""
     return any(kind.__name__ == "FSDPModule" for kind in type(module).__mro__)
 
 
 def shards_of(module: Any) -> dict[int, torch.nn.Parameter]:
-    """The shards of an FSDP module's parameters, by the id of what the model holds now. A forward pass can leave those whole."""
+    """Returns the shard of each parameter of an FSDP module that is unsharded now, by the `id` of the unsharded parameter. A
+    forward pass can leave parameters unsharded."""
     try:
         state = module._get_fsdp_state()
         groups = state._fsdp_param_groups if hasattr(state, "_fsdp_param_groups") else [state._fsdp_param_group]
@@ -139,7 +142,7 @@ def shards_of(module: Any) -> dict[int, torch.nn.Parameter]:
 
 
 def ranks_of_fsdp(model: Any) -> list[int]:
-    """The processes among which FSDP2 averages this one's gradients. Empty: they are not known."""
+    """Returns the ranks among which FSDP2 averages this process's gradients, or an empty list if they are not known."""
     for state in (module._get_fsdp_state() for module in model.modules() if is_fsdp(module)):
         for group in state._fsdp_param_groups if hasattr(state, "_fsdp_param_groups") else [state._fsdp_param_group]:
             if hasattr(group, "mesh_info"):
@@ -148,7 +151,8 @@ def ranks_of_fsdp(model: Any) -> list[int]:
 
 
 def reduced_by_fsdp() -> Any:
-    """The parameters whose gradients an all-reduce hook has got. FSDP does not pass them, so they are taken from its call."""
+    """Returns the parameters whose gradients FSDP has passed to the running all-reduce hook. FSDP does not tell the hook, so they
+    are read from a local variable in the call stack."""
     frames = (frame for frame, _ in traceback.walk_stack(sys._getframe(1)))
     return next((frame.f_locals["fsdp_params"] for frame in frames if "fsdp_params" in frame.f_code.co_varnames), [])
 
@@ -162,7 +166,7 @@ def default_group() -> dist.ProcessGroup:
 
 
 def group_tables() -> Any:
-    """The tables of all process groups: `group_count`, `pg_map` and `pg_group_ranks`."""
+    """Returns PyTorch's registry of all process groups, which has `group_count`, `pg_map` and `pg_group_ranks`."""
     return dist.distributed_c10d._world
 
 
@@ -171,7 +175,7 @@ def cxx11_abi() -> int:
 
 
 def offset_of_shard(tensor: Any) -> list[int]:
-    """The place of this process's part in a DTensor."""
+    """Returns the index at which this process's shard begins in each dimension of a DTensor."""
     from torch.distributed.checkpoint.planner_helpers import _create_chunk_list
 
     [chunk] = _create_chunk_list(tensor)

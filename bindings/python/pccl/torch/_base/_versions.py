@@ -1,4 +1,4 @@
-"""The oldest frameworks that `Participant` and the callbacks work with. docs/start/install.md has the table."""
+"""Checks that the frameworks are new enough for `Participant` and the callbacks. docs/start/install.md lists the versions."""
 
 from __future__ import annotations
 
@@ -19,5 +19,5 @@ def require(name: str, version: str) -> None:
 
 
 def lacks(name: str, version: str, missing: list[str], effect: str) -> str:
-    """The message about private names that a framework does not have."""
+    """Returns the message that this version of a framework lacks private names that PCCL uses."""
     return f"PCCL cannot find {', '.join(missing)} in {name} {version}. {effect}. Use a version that PCCL supports"
