@@ -1,4 +1,4 @@
-"""Which cut a machine proposes to a run."""
+"""Chooses the sharding plan (the "cut") that a machine proposes when it joins a run."""
 
 from __future__ import annotations
 
@@ -16,13 +16,16 @@ def _shards(tensor: Any) -> int:
 
 
 def _copied(trained: list[Mirror], parts: int) -> list[str]:
-    """The tensors of a sharded model of which several parts hold the same elements."""
+    """Returns the names of the tensors of a sharded model that have fewer shards than `parts`, so that some processes hold
+    copies."""
     is_sharded = any(_shards(mirror.tensor) > 1 for mirror in trained)
     return [mirror.name for mirror in trained if is_sharded and _shards(mirror.tensor) < parts]
 
 
 def check_parts_are_disjoint(trained: list[Mirror], parts: int) -> None:
-    """With "auto", each part of an island chooses its step from its own norms, so copies of one tensor would drift apart."""
+    """Raises if several shards of the model hold the same elements of a parameter.
+
+    With the outer optimizer "auto", each shard chooses its step from its own norms, so those copies would drift apart."""
     if copied := _copied(trained, parts):
         raise ValueError(
             f"invalid argument: several parts of the island hold the same elements of parameter '{copied[0]}', which the outer "
@@ -31,7 +34,9 @@ def check_parts_are_disjoint(trained: list[Mirror], parts: int) -> None:
 
 
 def choose_cut(model: Model, holders: Holders, moves_copies_apart: bool) -> tuple[Cut | None, bool]:
-    """The cut, and whether its parts are the holders' own shards. No cut: the whole model is not known, as in a pipeline."""
+    """Returns the sharding plan to propose, and whether its shards are the ones that this machine's processes hold.
+
+    The plan is None if no process knows the whole model, as in a pipeline, or if it has no short description."""
     if holders.count == 1:
         return Cut(1) if all(one.local.shape == one.shape for one in holders.mirrors.values()) else None, True
     mirrors: list[Any] = list(holders.mirrors.values())

@@ -1,4 +1,6 @@
-"""A *cut* says which region of each tensor belongs to which part of a run. Each part is averaged by a peer group of its own."""
+"""A *cut* is a sharding plan: it assigns each region of each tensor to a shard of the run, which the code calls a *part*.
+
+A separate peer group averages each part."""
 
 from __future__ import annotations
 
@@ -13,16 +15,18 @@ from .._base._boxes import Box
 from .._model import Mirror
 
 _MOST_TEXT = 320
-"""kMaxCut of src/wire/limits.h."""
+"""The most characters that the text of a sharding plan may have. It equals kMaxCut of src/wire/limits.h."""
 
 Splits = list[list[int]]
-"""Applied in order. Each is a dimension, its number of chunks, and the number of consecutive parts that have the same chunk."""
+"""The splits that divide one tensor into shards, applied in order. Each has three numbers: a dimension, its number of chunks, and
+how many consecutive shards get the same chunk."""
 
 
 def _box(mirror: Mirror, splits: Splits, part: int) -> Box:
     box = Box.whole(mirror.shape)
     for dimension, chunks, stride in splits:
-        if dimension < len(box.shape):  # otherwise the run has another model, and will name the difference
+        # A missing dimension means that the run has another model. The join will report that difference.
+        if dimension < len(box.shape):
             box = box.chunk(dimension, chunks, part // stride % chunks)
     return box
 
@@ -32,7 +36,7 @@ def _rows(mirror: Mirror, parts: int) -> Splits:
 
 
 def _splits_of(mirror: Mirror, boxes: list[Box]) -> Splits | None:
-    """Those that give the parts these regions."""
+    """Returns the splits of a tensor that give shard N the region `boxes[N]`, or None if it finds none."""
     tensor: Any = mirror.tensor
     found = []
     for axis, placement in enumerate(getattr(tensor, "placements", ())):
@@ -48,15 +52,20 @@ def _splits_of(mirror: Mirror, boxes: list[Box]) -> Splits | None:
 
 @dataclass(frozen=True)
 class Cut:
+    """A sharding plan, which divides every tensor of the model among `parts` shards."""
+
     parts: int
     splits: list[Splits] | None = None
-    """For each tensor of the run's definition. None: parameters are divided by rows, as FSDP2 does."""
+    """How each tensor is divided, in the order of the model's tensors. None means that parameters are divided by rows, as in
+    FSDP2."""
     packed: str = ""
-    """The run's own text for `splits`. Another zlib can give other bytes."""
+    """The compressed text of `splits` as the run has sent it. It is kept because another version of zlib can produce other
+    bytes."""
 
     @classmethod
     def of(cls, mirrors: list[Mirror], held: list[dict[str, Box]]) -> Cut | None:
-        """The cut that gives each process the regions that it holds. None: no short text describes it."""
+        """Returns the sharding plan that gives each process the regions that it holds, or None if no short text describes that
+        plan."""
         splits: list[Any] = [_splits_of(mirror, [boxes[mirror.name] for boxes in held]) for mirror in mirrors]
         cut = cls(len(held), None if splits == [_rows(mirror, len(held)) for mirror in mirrors] else splits)
         return cut if None not in splits and len(cut.text) <= _MOST_TEXT else None

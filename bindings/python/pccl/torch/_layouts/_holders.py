@@ -1,4 +1,6 @@
-"""The processes that hold one copy of the model. Within `together`, the first reads and writes any region of their tensors."""
+"""Gives one process access to a model that is sharded over several processes, which the code calls *holders*.
+
+Within `Holders.together`, the first process can read and write any region of the tensors of all."""
 
 from __future__ import annotations
 
@@ -22,7 +24,7 @@ _ALIGNMENT = 16
 MODEL = "model"
 
 Region = tuple[str, Box, torch.Tensor]
-"""A tensor's name, a region of the whole tensor, and host memory of that shape."""
+"""A region to copy: the tensor's name, the region within the full tensor, and a host tensor with the region's shape."""
 _Wanted = list[tuple[str, Box, torch.dtype]]
 
 
@@ -33,7 +35,7 @@ def box_of(mirror: Mirror) -> Box:
 
 
 def _message(wanted: _Wanted) -> tuple[torch.Tensor, list[torch.Tensor]]:
-    """Room for these regions, and a view of each."""
+    """Allocates one byte buffer for a message with these regions. Returns the buffer, and a view of each region in it."""
     sizes = [-(-box.size * dtype.itemsize // _ALIGNMENT) * _ALIGNMENT for _, box, dtype in wanted]
     raw = torch.empty(sum(sizes), dtype=torch.uint8, device="cpu")
     rooms = zip(torch.split(raw, sizes), wanted, strict=True)
@@ -42,6 +44,7 @@ def _message(wanted: _Wanted) -> tuple[torch.Tensor, list[torch.Tensor]]:
 
 @contextlib.contextmanager
 def _losses() -> Iterator[None]:
+    """Turns the error of a failed torch.distributed call into an IslandError that reports a lost process."""
     try:
         yield
     except RuntimeError as error:
@@ -49,8 +52,11 @@ def _losses() -> Iterator[None]:
 
 
 class Holders:
+    """The processes that together hold one copy of the model. The first can copy any region from and to the others."""
+
     def __init__(self, model: Model, island: Island | None) -> None:
-        """All of them call it."""
+        """Exchanges which regions of the tensors each process holds. All processes that share the copy of the model must call
+        it."""
         self._island: Any = island
         self.rank, self.count = (island.part, island.parts) if island else (0, 1)
         self.mirrors = {mirror.name: mirror for mirror in (*model._all.values(), *model.outside)}
@@ -59,16 +65,20 @@ class Holders:
         told = self._of_all((self.rank, dist.get_rank() if island else 0, own, form))
         _, self._ranks, self.boxes, forms = map(list, zip(*sorted(told), strict=True))
         self.in_stage = forms.count(form)
-        """The processes that have regions of the same tensors as this one."""
+        """The number of processes that hold regions of the same tensors as this one, which is the size of its pipeline stage."""
         self.stores: dict[str, dict[str, torch.Tensor]] = {}
-        """Other values than the model's, with the same regions. A process that lacks a store drops what is written to it."""
+        """Further sets of tensors that `copy` can access, such as the outer momentum, by name. They are sharded like the model. A
+        process that lacks a set ignores writes to it."""
         self.written: set[tuple[str, int, int]] = set()
-        """Ranges of this process's tensors that contain all writes."""
+        """The ranges of this process's model tensors that cover all writes of `copy`, as (name, first element, count)."""
         self.is_busy = False
         self._lock = threading.Lock()
 
     def together(self, name: str, work: Callable[[], Any], serve: Callable[[Any], object] = lambda _: None) -> Any:
-        """All call it. The first does the work, and all get its result or its error. `serve` gets the arguments of `tell`."""
+        """Runs `work` in the first process while the others serve its requests. All processes must call it with the same `name`,
+        and all get the result or the error.
+
+        In the other processes, `serve` is called with each object that the first passes to `tell`."""
         self.is_busy = True
         try:
             return self._together(name, work, serve)
@@ -96,7 +106,7 @@ class Holders:
         return result
 
     def check_equal(self, own: Any) -> None:
-        """`own` describes the state that this holder has loaded."""
+        """Raises unless all processes pass the same `own`, which describes the state that each has loaded."""
         if any(other != own for other in self._of_all(own)):
             raise IslandError(
                 "the parts of this island's model do not belong together: its processes have loaded different steps. "
@@ -111,10 +121,14 @@ class Holders:
         return things
 
     def tell(self, thing: Any) -> None:
+        """Sends an object from the first process to the `serve` function of the others, within `together`."""
         self._broadcast(("tell", thing))
 
     def meet(self, action: str) -> None:
-        """Before a call that a process with a part of its own can make alone."""
+        """Waits for all processes, and raises an error that names `action` if one does not come.
+
+        It precedes calls that a process can usually make alone, but that need all processes if the run has other shards than this
+        machine."""
         if self.count == 1:
             return
         work = dist.all_reduce(torch.zeros(1, device="cpu"), group=self._island._readers, async_op=True)
@@ -143,7 +157,10 @@ class Holders:
         return pickle.loads(got[8:])
 
     def copy(self, regions: list[Region], writes: bool, store: str = MODEL) -> None:
-        """Any thread of the first process. It reads one of the processes that hold the same region, and writes all."""
+        """Copies regions from the processes that hold them to host tensors, or in the other direction if `writes` is set.
+
+        Any thread of the first process can call it. If several processes hold the same region, it reads from one, and writes to
+        all."""
         shares: list[list[Region]] = [[] for _ in self.boxes]
         for name, box, host in regions:
             seen = set()

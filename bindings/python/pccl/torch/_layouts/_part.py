@@ -1,4 +1,5 @@
-"""One part of a run's cut, as a model that describes itself exactly as that of a process with those shards does."""
+"""Presents one shard of the run's sharding plan as a `Model`, which looks exactly like that of a process that holds this
+shard."""
 
 from __future__ import annotations
 
@@ -16,10 +17,11 @@ from ._holders import Holders
 
 
 class PartMirror(Mirror):
-    """A region of a tensor. Its memory is always a copy, and `local` has only a shape."""
+    """The region of one tensor that belongs to a shard of the run. Its `memory` is always a copy, and `local` has a shape but no
+    data."""
 
     def __init__(self, whole: Mirror, box: Box, holders: Holders | None) -> None:
-        """Without `holders`, the copy is all that exists."""
+        """Describes the region `box` of `whole`. If `holders` is None, the region's memory is never copied from or to a model."""
         vars(self).update(vars(whole))
         self._whole = whole
         self.box = box
@@ -78,6 +80,6 @@ def part_of(model: Model, cut: Cut, number: int, holders: Holders, by_ranges: bo
 
 
 def by_name(mirrors: list[Any], dense: torch.Tensor) -> dict[str, torch.Tensor]:
-    """Views of a snapshot's dense part."""
+    """Splits a flat float32 buffer of a snapshot into one view for each parameter, and returns the views by name."""
     values = torch.split(dense.view(torch.float32), [one.local.numel() for one in mirrors])
     return {one.name: own.view(one.local.shape) for one, own in zip(mirrors, values, strict=True)}

@@ -1,4 +1,4 @@
-"""The threads of a process that serves several parts. They agree as the processes of an island do."""
+"""Runs one thread for each shard of the run that this process serves. The threads vote as the processes of an island do."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ _OTHERS_FAIL_S = 5.0
 
 
 class PartThreads:
+    """A pool with one thread for each shard, in which that shard's trainer makes its calls."""
+
     def __init__(self, size: int) -> None:
         self._size = size
         self._pool = futures.ThreadPoolExecutor(size, "pccl-part")
@@ -21,7 +23,10 @@ class PartThreads:
         self._has_ended = False
 
     def agree(self, question: int, value: int) -> int:
-        """As Island.agree."""
+        """Waits until all threads have voted, and returns the smallest value, as `Island.agree` does for processes.
+
+        The value 0 means that a thread has failed. Returns -1 if the threads ask different questions, or if `end` was called
+        before all have voted."""
         with self._changed:
             (votes := self._votes).append((value, question))
             if len(votes) == self._size:
@@ -32,11 +37,14 @@ class PartThreads:
         return least if len(votes) == self._size and (least == 0 or all(asked == question for _, asked in votes)) else -1
 
     def each(self, work: Callable[[Any], Any], parts: Sequence[Any], interrupt: Callable[[], None]) -> list[Any]:
-        """Works on all parts at once. `interrupt` must end the calls that still wait after a failure or a signal."""
+        """Calls `work` for all shards in parallel, and returns the results.
+
+        After a failure or a signal, it calls `interrupt`, which must end the calls that are still waiting."""
         calls: list[futures.Future[Any]] = []
         try:
             calls.extend(self._pool.submit(work, part) for part in parts)
-            while futures.wait(calls, 0.2, futures.FIRST_EXCEPTION).not_done:  # Windows does not interrupt a wait
+            # Wait in short intervals, because a signal does not interrupt a wait on Windows.
+            while futures.wait(calls, 0.2, futures.FIRST_EXCEPTION).not_done:
                 if any(call.done() and call.exception() for call in calls):
                     futures.wait(calls, _OTHERS_FAIL_S)
                     break
@@ -45,7 +53,8 @@ class PartThreads:
             if not all(call.done() for call in calls):
                 interrupt()
                 futures.wait(calls)
-        if errors:  # the other parts only report that one has failed
+        # Raise the original error. The other shards report only a lost connection, which that error has caused.
+        if errors:
             raise min(errors, key=lambda error: getattr(error, "result", None) == Result.MASTER_CONNECTION_FAILED)
         return [call.result() for call in calls]
 

@@ -1,8 +1,8 @@
-"""Stands for the library's trainer on a machine whose own shards are not the run's parts.
+"""Replaces the C++ trainer on a machine whose own shards differ from the shards (*parts*) of the run's sharding plan.
 
-The first holder serves all parts, each with a trainer, a communicator and a thread. For the run, they are an island.
-The other holders serve none: during each call they copy the regions that the first asks for, and then get its result.
-"""
+The machine's first process serves all parts, each with a trainer, a communicator and a thread. To the run, they look like an
+island. The other processes that hold the model (*holders*) serve no part. During each call they copy the regions that the first
+asks for, and then get its result."""
 
 from __future__ import annotations
 
@@ -34,16 +34,21 @@ from ._part_threads import PartThreads
 from ._transfer import Allocator, State, for_library
 
 _EVENTS = 0
+"""The index of the event flags in the C++ trainer's status tuple."""
 _SENT = 5
+"""The index of the count of sent bytes in the C++ trainer's status tuple."""
 _RECEIVED = 6
-"""Places in the library's status."""
+"""The index of the count of received bytes in the C++ trainer's status tuple."""
 _SNAPSHOT_ATTEMPTS = 8
 _OF_LAST_CALL = "record", "outcome", "is_stopped"
-"""Every holder has these fields of the run from the first part. Only the first holder knows the master's news."""
+"""The fields of `RunFacts` that every process gets from the first shard's trainer after each call. Only the first process knows
+the other fields, which have the latest news from the master."""
 _Facts = dict[str, Any]
 
 
 class _Part:
+    """One shard of the run, with the C++ trainer and the communicator that average it."""
+
     def __init__(self, model: Model, holders: Holders, communicator: Communicator, method: Method, settings: Any) -> None:
         self.model = model
         self.communicator = communicator
@@ -58,10 +63,12 @@ class _Part:
 
 
 class Recut:
+    """Has the interface of the C++ trainer, and forwards each call to one trainer for each shard of the run's sharding plan."""
+
     def __init__(
         self, model: Model, holders: Holders, cut: Cut, communicator: Communicator, method: Method, settings: dict[str, Any]
     ) -> None:
-        """All holders call it, after `model.fetch`."""
+        """Creates a trainer for each shard of `cut`. All processes that hold the model must call it, after `model.fetch`."""
         self._model = model
         self._holders = holders
         self._method = method
@@ -73,7 +80,8 @@ class Recut:
         weakref.finalize(self, self._threads.end)
         self._parts: list[_Part] = []
         self._deferred: list[StepReport] = []
-        """The next call passes these reports on, which spares the parts' threads a turn."""
+        """The reports that the next call will pass to the shards' trainers. That avoids waking their threads only for a
+        report."""
         self._departure_room: Allocator | None = None
 
         def open_parts() -> None:
@@ -104,7 +112,7 @@ class Recut:
     # ---- Calls of all holders
 
     def _call(self, name: str, call: Callable[[Any], Any], uses_tensors: bool = True) -> Any:
-        """Returns the result of the first part."""
+        """Applies `call` to the trainer of every shard, and returns the first shard's result. All processes must call it."""
         deferred = self._deferred
         self._deferred = []
 
@@ -125,7 +133,8 @@ class Recut:
             return result, facts | {"run": {name: run[name] for name in _OF_LAST_CALL}}
 
         def work() -> tuple[Any, _Facts]:
-            if uses_tensors:  # before any part writes, because several can have the same region
+            # All shards read the model before any writes to it, because several can contain the same region.
+            if uses_tensors:
                 self._each(lambda part: part.copies.fetch(part.library))
             results, of_parts = zip(*self._each(of_part), strict=True)
             return results[0], self._merged(list(of_parts))
@@ -162,7 +171,8 @@ class Recut:
         return all(self._each(lambda part: part.library.confirm_end()))
 
     def note_other_end(self) -> None:
-        """The parts can be closed, so the holders do not exchange their new status."""
+        """Records that the run has another final model than this peer's. Each process changes its cached status itself, because
+        the shards' trainers can be closed already."""
         for part in self._parts:
             part.library.note_other_end()
         status = list(self._facts["status"])
@@ -195,7 +205,9 @@ class Recut:
         return self._call("take_samples", lambda library: library.take_samples(epoch, most, ahead, attachment), waits)
 
     def make_equal(self, values: torch.Tensor, averaged: int, patience_s: float, limit: float | None) -> None:
-        """The averaged values are shards, which only equal layouts can exchange."""
+        """Gives all peers the same bytes in `values`, except for the first `averaged` floats, which stay unchanged.
+
+        Those floats are shards of this machine, which only machines with equal layouts can average."""
         if averaged:
             words = "this machine's shards are not the run's parts, so it can end with its own buffers and optimizer's iterates"
             warnings.warn(words, RuntimeWarning, stacklevel=7)
@@ -229,7 +241,9 @@ class Recut:
             )
 
     def keep_held_steps(self) -> None:
-        """A lone member of one part adds them to its outer state when a program reads that."""
+        """Adds the steps that the run's only peer has not averaged yet to its outer state.
+
+        The C++ trainer does that when its outer parameters are read, but only if the run has a single shard."""
 
         def read(part: _Part) -> None:
             part.copies.fetch(part.library)
@@ -244,7 +258,9 @@ class Recut:
         _transfer.scatter(self._holders, self._model, room, [part.model for part in self._parts], take)
 
     def snapshot(self, room: Allocator, wants: Callable[[str], bool]) -> None:
-        """The parts can make a round in the background between their copies."""
+        """Copies the outer state into the buffers that `room` returns, divided like this machine's own shards.
+
+        The run's shards can complete a round in the background between their copies. It then copies them again."""
 
         def of_part(part: _Part) -> State:
             if wants("own"):
@@ -263,7 +279,7 @@ class Recut:
         self._scatter(room, take)
 
     def save(self, file: str, exact: bool, epochs: _pccl.Epochs | None) -> None:
-        """Writes the file that this process would write with a part of its own."""
+        """Writes the checkpoint file that this process would write if its own shard were one of the run's shards."""
         if not exact:
             self.keep_held_steps()
         self.snapshot((state := State()).room, lambda _: True)
@@ -285,7 +301,8 @@ class Recut:
         self._each(lambda part: part.library.set_up(setup))
 
     def report(self, report: StepReport) -> None:
-        """An operator can be waiting for the report of a save, and no further call need follow that."""
+        """Passes a report to the shards' trainers with the next call. The report of a save is passed at once, because an operator
+        can be waiting for it and there may be no next call."""
         if report.saved_step is None:
             self._deferred.append(report)
         else:
@@ -309,7 +326,7 @@ class Recut:
         self._each(lambda part: part.library.note_finished())
 
     def relocate(self, *_: object) -> None:
-        """The parts have memory of their own."""
+        """Does nothing when a parameter moves in memory, because the shards' trainers work on their own copies."""
 
     def set_program(self, _: object, record: Any, stream: int | None, has_further: Any) -> None:
         for part in self._parts:

@@ -1,4 +1,4 @@
-"""Moves a trainer's state between two cuts, as snapshots (src/train/checkpoint/snapshot.h)."""
+"""Converts snapshots of a trainer's state between this machine's shards and the run's. See src/train/checkpoint/snapshot.h."""
 
 from __future__ import annotations
 
@@ -14,10 +14,13 @@ from ._holders import Holders
 from ._part import PartMirror, by_name
 
 Allocator = Callable[[str, int, bool], "torch.Tensor | None"]
-"""Returns the bytes for a part with this name and size, or None to skip it. The last argument: the part is dense."""
+"""A function that returns a byte buffer for one part of a snapshot, or None to skip that part. Its arguments are the part's name,
+its size in bytes, and whether it is dense, which means that it has one float for each parameter element."""
 
 
 def for_library(room: Allocator) -> Callable[[str, int, bool], _pccl.View | None]:
+    """Wraps an allocator so that it returns the memory views that the C++ trainer takes, instead of tensors."""
+
     def viewed(name: str, size: int, is_dense: bool) -> _pccl.View | None:
         memory = room(name, size, is_dense)
         return view(memory, name, writable=True) if memory is not None and size else None
@@ -26,20 +29,26 @@ def for_library(room: Allocator) -> Callable[[str, int, bool], _pccl.View | None
 
 
 class State:
+    """A snapshot of the C++ trainer's state in host tensors, as named parts."""
+
     def __init__(self, wants: Callable[[str], bool] = lambda _: True, allocate: Callable[[str, int], Any] | None = None) -> None:
         self.wants = wants
         self._allocate = allocate or (lambda _, size: torch.zeros(size, dtype=torch.uint8, device="cpu"))
         self.dense: dict[str, Any] = {}
-        """None for a part that was not wanted."""
+        """The parts with one float for each parameter element, by name. The value is None for a part that `wants` has refused."""
         self.opaque: dict[str, torch.Tensor] = {}
+        """The parts whose bytes only the C++ trainer interprets, by name."""
 
     def room(self, name: str, size: int, is_dense: bool) -> torch.Tensor | None:
+        """Allocates, records and returns the buffer for one part of the snapshot. Returns None for a dense part that is not
+        wanted."""
         memory = self._allocate(f"outer.{name}", size) if self.wants(name) or not is_dense else None
         (self.dense if is_dense else self.opaque)[name] = memory  # type: ignore[assignment]
         return memory
 
     def load_into(self, library: _pccl.Trainer, is_resharded: bool = True) -> None:
-        """A dense part can be a list with the bytes of each parameter, or None for zeros."""
+        """Loads this snapshot into a C++ trainer. A dense part can be a list with the bytes of each parameter, where None means
+        zeros."""
 
         def viewed(name: str, part: Any) -> list[_pccl.View | None]:
             pieces = part if isinstance(part, list) else [part]
@@ -60,7 +69,9 @@ def _copy(holders: Holders, part: Model, name: str, dense: torch.Tensor, writes:
 
 
 def gather(holders: Holders, model: Model, state: State, parts: list[Model], load: Callable[[int, State], None]) -> None:
-    """All holders call it with their own states. The first calls `load` with the state of each part."""
+    """Converts the processes' own snapshots into one snapshot for each shard of the run. All processes must call it.
+
+    The first process calls `load` with the number and the snapshot of each shard."""
 
     def work() -> None:
         for number, part in enumerate(parts):
@@ -72,7 +83,8 @@ def gather(holders: Holders, model: Model, state: State, parts: list[Model], loa
             load(number, own)
 
     holders.stores = {name: by_name(model.trained, dense) for name, dense in state.dense.items()}
-    holders.stores.setdefault("left", holders.stores["parameters"])  # only some processes can have it
+    # Only some processes may have the buffer "left". In the others, it equals the outer parameters.
+    holders.stores.setdefault("left", holders.stores["parameters"])
     try:
         holders.together("load", work)
     finally:
@@ -80,7 +92,9 @@ def gather(holders: Holders, model: Model, state: State, parts: list[Model], loa
 
 
 def scatter(holders: Holders, model: Model, room: Allocator, parts: list[Model], take: Callable[[], list[State]]) -> None:
-    """The reverse of `gather`. A failure of `room` is raised at the end, so that the holders stay in step."""
+    """Converts the snapshots of the run's shards, which `take` returns, into each process's own snapshot. This reverses `gather`.
+
+    An error of the allocator `room` is raised only at the end, so that all processes still make the same collective calls."""
     failures = []
 
     def make_room(told: tuple[str, bytes | None]) -> None:
@@ -96,7 +110,8 @@ def scatter(holders: Holders, model: Model, room: Allocator, parts: list[Model],
 
     def work() -> None:
         states = take()
-        for name in sorted({name for state in states for name in state.dense}):  # "left" comes before "parameters"
+        # The sorted order handles "left" before "parameters" is removed, which a shard without "left" uses in its place.
+        for name in sorted({name for state in states for name in state.dense}):
             holders.tell((name, None))
             make_room((name, None))
             for part, state in zip(parts, states, strict=True):
