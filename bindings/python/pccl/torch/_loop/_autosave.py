@@ -87,7 +87,9 @@ class Autosave(Checkpointer):
 
     def _for_other_layout(self, state: dict[str, Any]) -> dict[str, Any]:
         """Continues after the same share of the epoch. The processes must not all get the random numbers of one."""
-        (epoch, batch), before, now = state["position"], state["epoch_batches"], self._epoch_batches()
+        epoch, batch = state["position"]
+        before = state["epoch_batches"]
+        now = self._epoch_batches()
         if self._data.varies:
             _random.vary(state["stream"] + state["steps"])
         position = epoch, batch * now // before if before and now else batch
@@ -121,7 +123,7 @@ class Autosave(Checkpointer):
 
     def _check_store(self, received: dict[str, Any], has_state: bool) -> None:
         saver = self.saver
-        (why, is_lasting) = self._unwritable
+        why, is_lasting = self._unwritable
         has_helper = self._method.status.world_size > 1 and received.get("can save", True)
         if saver.team.first(lambda: is_lasting and not has_state and not has_helper and not self._method.status.outer_steps):
             raise OSError(
@@ -166,7 +168,8 @@ class Autosave(Checkpointer):
         self._hooks = [
             layer.register_step_pre_hook(lambda *_: one._begin_update() if (one := me()) else None) for layer in layers
         ]
-        self._position, this = self._data.position, weakref.proxy(self)
+        self._position = self._data.position
+        this = weakref.proxy(self)
         self.saver.timer.watch_notice(lambda: this.saver.costs(), lambda: this._save_for_program())
 
     def _save_for_program(self) -> None:
@@ -306,7 +309,8 @@ class Autosave(Checkpointer):
         saver = self.saver
         is_success = isinstance(cause := sys.exc_info()[1], SystemExit) and not cause.code
         try:
-            write, departure = None, departure_by(cause)
+            write = None
+            departure = departure_by(cause)
             has_repeated = saver.has_repeated and not (self._loop.life.repeats and departure is Departure.CTRL_C)
             if (saver.steps_made or has_repeated) and (why := self._why_unsound(departure)):
                 write = saver.take_held()

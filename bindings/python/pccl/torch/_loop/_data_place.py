@@ -62,7 +62,8 @@ class DataPlace:
         """The peer has joined. `resumes`: with the stream of its checkpoint."""
         self._stream = stream if self.varies else 0
         self._batches = steps and steps * self.per_step
-        self.stream, self._was_loaded = stream, bool(self.saved)
+        self.stream = stream
+        self._was_loaded = bool(self.saved)
         if not resumes:
             self.saved = {}
             if self._stream or (self._was_loaded and not self.loaders):
@@ -70,7 +71,8 @@ class DataPlace:
         elif "random" in self.saved and not self.is_redrawn:
             self.set_random = functools.partial(_random.restore, self.saved["random"])
         if self.varies:
-            self.set_random, set_now = lambda: None, self.set_random
+            set_now = self.set_random
+            self.set_random = lambda: None
             set_now()
         self.arrange(self.loaders)
         self._unchecked = self.orders
@@ -78,7 +80,8 @@ class DataPlace:
     def arrange(self, loaders: list[Any], step: int = 0, needs_orders: bool = False) -> None:
         """Also for a program that has made its loaders again."""
         self.close()
-        self.loaders, states = loaders, self.saved.get("orders", [])
+        self.loaders = loaders
+        states = self.saved.get("orders", [])
         if self.varies or needs_orders or self.orders or states:
             self.orders = [DataOrder(loader, self._stream, self._batches, self.per_step, step) for loader in loaders]
         for order, state in zip(self.orders, states, strict=False):

@@ -102,7 +102,9 @@ class EpochLoop(Loop):
         saved = json.loads(parts["epochs"]) | {"schedule": json.loads(parts.get("schedule", "null"))}
         self._saved = saved
         self._shared.assume(saved)
-        self._shared.position, self._shared.epoch, self._total_steps = saved["position"], saved["epoch"], self._shared.total_steps
+        self._shared.epoch = saved["epoch"]
+        self._shared.position = saved["position"]
+        self._total_steps = self._shared.total_steps
         self.report(Event.OWE if saved.get("is_open") else Event.ENTER)
         super()._load(parts)
 
@@ -212,7 +214,8 @@ class EpochLoop(Loop):
         """Moves the schedulers, which `source` describes, to this peer's position."""
         shared = self._shared
         self._total_steps = shared.total_steps
-        self._steps = self._scheduled_at = shared.step_after(shared.total_steps)
+        self._steps = shared.step_after(shared.total_steps)
+        self._scheduled_at = self._steps
         self._pacer.align(source["counts"], (source["epoch"], source["step"]), (shared.epoch, self._steps))
         if source.get("schedule") and source["epoch"] == shared.epoch and not shared.fits_schedule(source):
             self._schedules.load_reductions(source["schedule"])

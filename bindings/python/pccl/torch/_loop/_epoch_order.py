@@ -102,7 +102,9 @@ def _seeded(sampler: Any, seed: int, epoch: int, cursor: dict[str, int] | None =
             value = _copied(value)
         vars(made)[name] = value
     if is_whole and isinstance(made, DistributedSampler):
-        made.num_samples = made.total_size = len(made.dataset)  # type: ignore[arg-type]
+        size = len(made.dataset)  # type: ignore[arg-type]
+        made.num_samples = size
+        made.total_size = size
     if hasattr(made, "set_epoch"):
         made.set_epoch(epoch)
     return made
@@ -165,7 +167,8 @@ class EpochOrder:
         self.shuffle = 0
         self._used_shuffle = 0
         """`shuffle` is the one of _SHUFFLES whose order the sampler draws, or 0."""
-        self.shuffle = self._used_shuffle = _shuffle_of(self._source, self.places) or self._observe_shuffle()
+        self.shuffle = _shuffle_of(self._source, self.places) or self._observe_shuffle()
+        self._used_shuffle = self.shuffle
         if self.shuffle:  # this shows a PyTorch that draws otherwise
             self.fingerprint = _fingerprint(_shuffled(1, min(self.places, 10 * _COMPARED), 0, 0, _COMPARED))
         self._rank, self.ranks, parts = self._observe_division(loader, given, rank, of_readers) if ranks > 1 else (0, 1, 1)

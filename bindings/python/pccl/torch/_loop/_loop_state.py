@@ -189,7 +189,8 @@ class Loop:
 
     def use_framework(self, stepping: Stepping) -> None:
         """The framework also loads the module of each checkpoint whose state it gives to the participant."""
-        self._stepping, self._pacer = stepping, stepping.make_pacer(self._optimizers, self._schedulers)
+        self._pacer = stepping.make_pacer(self._optimizers, self._schedulers)
+        self._stepping = stepping
         self._data.is_redrawn = stepping.redraws
         self._final_model.is_always_loaded = True
         if stepping.schedulers:
@@ -214,7 +215,8 @@ class Loop:
         self._take_objects()
 
     def _load(self, parts: dict[str, Any]) -> None:
-        self._loaded, self._was_finished_by_order = parts, parts.get("was_finished_by_order", self._was_finished_by_order)
+        self._loaded = parts
+        self._was_finished_by_order = parts.get("was_finished_by_order", self._was_finished_by_order)
         self._data.load(parts)
         self._role.program.load(Scope.PEER, parts)
         if "schedule" in parts:
@@ -268,7 +270,8 @@ class Loop:
     def _offer(self, step: int) -> None:
         loaded = self._loaded
         role = self._role
-        self._steps = self._scheduled_at = loaded.get("steps", step)
+        self._steps = loaded.get("steps", step)
+        self._scheduled_at = self._steps
         role.set_up(Setup(driver=self._checkpointer.driver))
         if self._steps and not loaded:
             self._start_at(self._steps)
@@ -314,7 +317,7 @@ class Loop:
 
     def _restore(self, warmup_steps: int) -> None:
         count = self._method.status.inner_steps
-        (self._received, stream) = self._role.introduction()
+        self._received, stream = self._role.introduction()
         plan = plan_restore(self.position, self._loaded, *self._positions_in_run(count), stream)
         if plan.source == "member":
             self._final_model.forget()
@@ -336,7 +339,8 @@ class Loop:
         if plan.source == "member":
             self._data.follow_run(count)
             if "schedule" in (run := self._received.parts) and self._schedules.load(run["schedule"], run["step"]):
-                self._steps = self._scheduled_at = run["step"]
+                self._steps = run["step"]
+                self._scheduled_at = self._steps
         self._pacer.jump(self._steps, self._last_scheduled(count))
         self._pacer.begin(self._total_steps if self._role.context.traits.skips_in_epochs else None)
         self._steps = count
@@ -354,7 +358,7 @@ class Loop:
     def _take_introduction(self) -> None:
         """After a return to the run."""
         before = self._received
-        (self._received, _) = self._role.introduction()
+        self._received, _ = self._role.introduction()
         if self._received.parts != before.parts:
             self._take_objects()
             self._take_best()
@@ -402,7 +406,8 @@ class Loop:
         self._rates.count_step()
         self._data.note_step(skipped=step - self._steps)
         self._follow(step)
-        self._span, self._due = (self._span[1], step), set()
+        self._span = self._span[1], step
+        self._due = set()
         return status
 
     def _weigh_step(self) -> tuple[float, WeightUnit]:

@@ -123,7 +123,8 @@ class PeerState:
             run["finished_for"] = loop.length or loop.position.step
         if not self._method.status.left and (island is None or island.replica == 0):
             owner = self._method._owner or "all"
-            run["final_tensors"], self._kept["final_values"] = {owner: final.describe()}, {owner: final.save()}
+            run["final_tensors"] = {owner: final.describe()}
+            self._kept["final_values"] = {owner: final.save()}
         self._kept["run"] = run
 
 

@@ -197,7 +197,8 @@ class SharedEpochs:
         A peer that has just started has seen no jump. A rate on a device is read once in an epoch, because reading waits for it.
         At an epoch's last step, a scheduler has set the next epoch's rate already.
         """
-        (epoch, peaks), given = self._peak_rates, [group.get("lr", 0) for group in groups]
+        epoch, peaks = self._peak_rates
+        given = [group.get("lr", 0) for group in groups]
         if epoch != self.epoch:
             self._peak_rates = self.epoch, (rates := [float(one or 0) for one in given])
             has_jumped = any(now > 2 * then for now, then in itertools.zip_longest(rates, peaks, fillvalue=0.0))
@@ -319,7 +320,8 @@ class SharedEpochs:
         return self._wrapper.wrap(batch)
 
     def _read(self, plan: list[Any]) -> Any:
-        self.before_first_batch, before = lambda: None, self.before_first_batch
+        before = self.before_first_batch
+        self.before_first_batch = lambda: None
         before()
         return self._prefetcher.load(plan)
 

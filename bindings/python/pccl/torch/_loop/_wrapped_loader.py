@@ -45,7 +45,8 @@ class _StandIn:
 
 class WrappedLoader:
     def __init__(self, given: Any) -> None:
-        self._given = self.inner = DataLoader(given, None) if isinstance(given, range) else given  # type: ignore[arg-type]
+        self._given = DataLoader(given, None) if isinstance(given, range) else given  # type: ignore[arg-type]
+        self.inner = self._given
         self._waiting: list[Any] = []
         self._batches: Iterator[Any] = iter(())
         self._places = [] if _is_loader(self.inner) else list(_holders(given, _MOST_LAYERS))
@@ -68,7 +69,8 @@ class WrappedLoader:
     def wrap(self, batch: Any) -> Any:
         if not self._places:
             return batch
-        self._waiting[:], nothing = [batch], object()
+        self._waiting[:] = [batch]
+        nothing = object()
         try:
             for place in self._places:
                 setattr(*place, _StandIn(self.inner, self._waiting))
