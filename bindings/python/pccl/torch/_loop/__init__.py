@@ -1,1 +1,1 @@
-"""`Participant`, which gives a training loop the run's step, data of its own and the final model."""
+"""Implements `Participant`, which gives a training loop the run's step count, its own batches and the run's final model."""

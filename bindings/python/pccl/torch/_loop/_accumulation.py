@@ -1,4 +1,6 @@
-"""A program's gradient accumulation, which the run divides among its members (src/train/epochs/division.h).
+"""Tracks a program's gradient accumulation, which the run can divide among its members (src/train/epochs/division.h).
+
+In a *divided* step, each machine accumulates only some of the batches that one machine alone would use for an optimizer step.
 
 Guarantee: the number of batches changes only between two steps. The size of a batch never changes.
 """
@@ -27,46 +29,51 @@ DEEPSPEED = "DeepSpeed's engine counts the batches of a step itself"
 
 
 def obstacle_in(accumulation: Any, model: Any) -> str | None:
-    """Why a program's own loop must keep its accumulation."""
+    """Returns the reason why the run must not divide the gradient accumulation of a hand-written loop, or None if it can."""
     has_engine = hasattr(model, "is_gradient_accumulation_boundary")
     return DEEPSPEED if has_engine or getattr(accumulation, "distributed_type", None) == "DEEPSPEED" else None
 
 
 class Accumulation:
+    """Counts the batches of each optimizer step. Their number can shrink when the run divides a step among its machines."""
+
     def __init__(self, role: Role, options: Options) -> None:
         self._role = role
         self._wants_division = options.divide_accumulation
         self._obstacle = None if options.scales_rate else "scale_lr leaves its optimizer alone"
+        """The reason why the run must not divide this program's accumulation, as a text for the log, or None."""
         self._is_adaptive = all(map(is_adaptive, options.optimizers))
         self.stated = 0
-        """The batches of a step on one machine. 0: the program has not stated them."""
+        """The number of batches per optimizer step on a single machine, or 0 if the program has not declared it."""
         self.planned = 1
-        """Those of the step to which the next batch belongs."""
+        """The number of batches that the run has planned for the optimizer step to which the next batch belongs."""
         self.size = 1
-        """The number of batches in the step of the last batch."""
+        """The number of batches in the current optimizer step, to which the most recent batch belongs."""
         self.given = 0
-        """How many batches of that step the program has received."""
+        """How many batches of the current optimizer step the program has received."""
         self.ends_step = True
-        """Whether the last batch is the last one of its step."""
+        """Whether the batch that the program received most recently is the last one of its optimizer step."""
         modules = role.model.root.modules() if role.model.root is not None else ()
         self.whole = WholeStep(any(map(is_flat_fsdp, modules)))
         self.clipping = Clipping(weakref.proxy(self))
         self.timer: UpdateTime | None = None
-        """Set if the run can divide the accumulation."""
+        """Measures the time of the optimizer's update. It is None unless the run can divide the accumulation."""
         self._accelerator: Any = None
         self._accelerator_clips: dict[str, Any] = {}
-        """The Accelerator's own functions for clipping, by name, while they are replaced."""
+        """The Accelerator's original gradient clipping functions by name, which `close` puts back."""
         self._has_unread_size = False
+        """Whether the program must scale its loss itself, but has not yet read `peer.accumulation` to do so."""
 
     @property
     def divisor(self) -> float:
-        """How many times more batches the present step would have on one machine."""
+        """Returns the factor by which the run has shortened the current step: the batches on a single machine, divided by those
+        of this peer. It is 1 for a step that is not divided."""
         return self.stated / self.size if self.timer else 1.0
 
     def state(self, batches: int, obstacle: str | None, fewest: int = 1) -> None:
-        """Before the join. With an `obstacle`, the program keeps its accumulation for that reason.
+        """Declares, before the join, that the program accumulates `batches` batches per optimizer step.
 
-        A divided step has at least `fewest` batches."""
+        An `obstacle` is a reason why the run must not divide that number. A divided step has at least `fewest` batches."""
         self.stated = batches
         self.planned = batches
         self.size = batches
@@ -77,7 +84,10 @@ class Accumulation:
             self.timer = UpdateTime(local_part(self._role.model.trained[0].tensor).device)
 
     def keep(self, reason: str) -> None:
-        """The program has done something that a divided step would change. It gets whole steps from the run's next plan on."""
+        """Stops the division of this peer's accumulation, and logs `reason`.
+
+        Call it when the program has done something whose result a divided step would change. The peer gets whole steps again from
+        the run's next plan on."""
         if self.timer and not self._obstacle:
             self._obstacle = reason
             self._role.set_up(Setup(step_traits=StepTraits(fewest_batches=self.stated, is_adaptive=self._is_adaptive)))
@@ -87,7 +97,7 @@ class Accumulation:
         return f"this peer keeps its gradient accumulation of {self.stated} batches, because {self._obstacle}"
 
     def attach(self, accumulation: Any, optimizers: list[Any]) -> None:
-        """For a program's own loop."""
+        """Installs the hooks that a divided step needs in a hand-written loop. `accumulation` is a number or an Accelerator."""
         if hasattr(accumulation, "sync_gradients") and self._obstacle != DEEPSPEED:
             self._accelerator = accumulation
         self._has_unread_size = self._accelerator is None
@@ -101,14 +111,17 @@ class Accumulation:
                 setattr(self._accelerator, name, functools.partial(stand_in, self._accelerator_clips[name]))
 
     def clip_norm(self, *arguments: Any, **named: Any) -> Any:
-        """An Accelerator's own function also undoes the scale of mixed precision."""
+        """Clips the gradient by the norm of the whole step, and returns that norm.
+
+        If the program has an Accelerator, the call goes through it, because it also undoes the loss scale of mixed precision."""
         if self._accelerator is not None:
             return self._accelerator.clip_grad_norm_(*arguments, **named)
         clip = self._clip_flat_shards if self.whole.has_flat_shards else torch.nn.utils.clip_grad_norm_
         return self.clipping.clip_norm(clip, *arguments, **named)
 
     def _clip_flat_shards(self, parameters: list[torch.Tensor], max_norm: float, norm_type: float) -> Any:
-        """Only the model of the older FSDP knows the norm of its gradient."""
+        """Clips the gradient through the FullyShardedDataParallel (FSDP1) wrapper, since only it knows the norm over all
+        shards."""
         model: Any = self._role.model.root
         if not hasattr(model, "clip_grad_norm_") or set(map(id, parameters)) != set(map(id, model.parameters())):
             raise ValueError(
@@ -118,11 +131,14 @@ class Accumulation:
         return model.clip_grad_norm_(max_norm, norm_type)
 
     def read_size(self) -> int:
+        """Returns the number of batches in the current step, and notes that the program has read it."""
         self._has_unread_size = False
         return self.size
 
     def advice(self, seen: int) -> str | None:
-        """For the log. `seen` is the number of batches that the program's steps have had."""
+        """Returns a hint for the log if the accumulation should be divided but is not, and otherwise None.
+
+        `seen` is the number of batches per step that was observed in the program."""
         if not self._wants_division or self.timer or max(self.stated, seen) == 1:
             return None
         if self.stated:
@@ -134,17 +150,22 @@ class Accumulation:
         )
 
     def note_batch(self, is_last: bool, size: int | None = None) -> None:
-        """The program gets a batch. With `is_last`, no other one can follow before a step."""
+        """Counts a batch that the program is about to receive.
+
+        `is_last` means that no further batch is available, so the optimizer step must follow this one. `size` overrides the
+        planned number of batches if this batch begins a step."""
         if self.ends_step:
             self.size = size or self.planned
             self.given = 0
         self.given += 1
         self.ends_step = is_last or self.given >= self.size
-        if self._accelerator is not None:  # its `accumulate` counts one more, and ends the step at a multiple
+        # `Accelerator.accumulate` adds 1 to `step`, and ends the optimizer step at a multiple of the accumulation.
+        if self._accelerator is not None:
             self._accelerator.gradient_accumulation_steps = self.size
             self._accelerator.step = (self.size if self.ends_step else self.given) - 1
 
     def note_step(self) -> None:
+        """Ends the current optimizer step, and reports the time of the update to the C++ trainer."""
         self.ends_step = True
         self.whole.end_step(was_divided=self.divisor > 1)
         if self.timer:

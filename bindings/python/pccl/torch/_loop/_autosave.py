@@ -1,4 +1,4 @@
-"""Connects a `Participant` to its `checkpoint_dir`: the loop's own state, and the moments at which the whole state is sound."""
+"""Connects a `Participant` to its `checkpoint_dir`: it resumes from there, and saves when the training state is consistent."""
 
 from __future__ import annotations
 
@@ -33,9 +33,12 @@ from ._parts import Parts
 from ._repetition import departure_by
 
 _HOLD_UP_S = 2.0
+"""How long a departing peer waits for a save before it disconnects, if other members are still training."""
 
 
 class Autosave(Checkpointer):
+    """The `Checkpointer` of a participant with `checkpoint_dir`. It decides what to save, and a `Saver` writes the files."""
+
     driver = Driver.DIRECTORY
 
     def __init__(self, loop: Loop, parts: Parts, entry: object, options: Options, budget: Budget) -> None:
@@ -55,30 +58,40 @@ class Autosave(Checkpointer):
         objects = Objects(module, parts.optimizers, parts.schedulers, role.program)
         self.saver = Saver(options.checkpoint_dir, role, entry, objects, lambda: me._parts(), options.export_each_save, budget)
         self._unwritable = "", False
+        """The reason why the directory cannot be written ("" if it can), and whether that failure is permanent."""
         role.program.add("can save", Scope.RUN, lambda: not me._unwritable[1])
         role.program.add("rolled back to", Scope.RUN, lambda: me.saver.catalogue.claim.kept[:1])
         role.program.directory = Directory(lambda *own: me.saver.resumer.has_further(*own), lambda: me._load_further())
         self.saver.unit = "sample" if parts.shared else "step"
         self._hooks: list[Any] = []
         self._weights: list[torch.Tensor] = []
+        """A few of the trained weights, copied after the last step. They reveal whether the program has swapped in others."""
         self._edited: list[torch.Tensor] = []
-        """Whether the program has trained on weights that it had changed after a step, as by clipping. That is no swap."""
+        """One flag for each tensor of `_weights`: whether the program has edited it after a step, as by clipping, and then
+        trained on. Such an edit must not be mistaken for weights that were swapped in for an evaluation."""
         self._position = (0, 0)
-        """In the data, after the last step."""
+        """The epoch, and the number of batches read in it, at the end of the last optimizer step."""
         self._loaded: Checkpoint | None = None
         self._warmup_steps = options.warmup_steps
         self._rescue: Literal["possible", "running", "over"] = "possible"
+        """The progress of the emergency save, which another thread makes at most once when the machine is about to be
+        preempted."""
 
     def take_failure(self) -> str | None:
-        """A program that asks deals with it."""
+        """Returns why the last save has failed, or None.
+
+        A program that asks is expected to handle the failure, so the process no longer exits with status 1 because of it."""
         excuse(self.saver.url)
         return self.saver.failure
 
     def _parts(self) -> dict[str, Any]:
+        """Returns the loop's own state for a checkpoint, such as its step, data position, random generators and schedulers."""
         state = self._role.program.save(Scope.PEER)
         epoch, _ = state["position"]
-        state["position"] = self._position if epoch == self._position[0] else (epoch, 0)  # without batches that no step has used
-        del state["first_schedule"]  # the next program has its own settings
+        # Batches that were read after the last optimizer step do not count, so a resumed program reads them again.
+        state["position"] = self._position if epoch == self._position[0] else (epoch, 0)
+        # The initial scheduler settings are not saved, because the program that resumes has its own.
+        del state["first_schedule"]
         schedule = self._role.program.parts(Scope.RUN)["schedule"]()
         return state | {"schedule": json.dumps(schedule), "epoch_batches": self._epoch_batches()}
 
@@ -86,7 +99,10 @@ class Autosave(Checkpointer):
         return next(map(length_of, self._data.loaders), None)
 
     def _for_other_layout(self, state: dict[str, Any]) -> dict[str, Any]:
-        """Continues after the same share of the epoch. The processes must not all get the random numbers of one."""
+        """Adapts a loaded loop state to a different number of processes or shards.
+
+        Reading continues after the same fraction of the epoch. The saved random state is dropped, or all processes would get the
+        random numbers of one."""
         epoch, batch = state["position"]
         before = state["epoch_batches"]
         now = self._epoch_batches()
@@ -96,7 +112,8 @@ class Autosave(Checkpointer):
         return state | {"position": position, "random": _random.state(), "epoch_random": None, "orders": []}
 
     def resume(self, data_hash: int, again: bool = False) -> None:
-        if self._loaded and not again:  # the first join has failed
+        # If an earlier attempt to join has failed, the checkpoint that it loaded is still in place.
+        if self._loaded and not again:
             return
         loop = self._loop
         saver = self.saver
@@ -111,7 +128,9 @@ class Autosave(Checkpointer):
         self._unwritable = max(team.each(saver.resumer.try_writing))
 
     def _load_further(self) -> None:
-        """Within the loop, into a new trainer of the library. The schedulers and the data follow as after any return."""
+        """Loads a later checkpoint from the directory during training, into a newly opened C++ trainer.
+
+        The schedulers and the data position catch up afterwards, as they do whenever a peer rejoins its run."""
         self.saver.is_done_within(float("inf"))
         if (resumed := self.saver.resumer.resume()) is None:
             raise OSError(f"checkpoint_dir {self.saver.url} has lost its checkpoints while this peer read them. Restore them")
@@ -122,6 +141,9 @@ class Autosave(Checkpointer):
         self.saver.resumer.release()
 
     def _check_store(self, received: dict[str, Any], has_state: bool) -> None:
+        """Raises if a new run could never be saved: the directory is permanently unwritable, and no other member can save.
+
+        Otherwise it logs a failure to write, or claims the directory for this training."""
         saver = self.saver
         why, is_lasting = self._unwritable
         has_helper = self._method.status.world_size > 1 and received.get("can save", True)
@@ -136,7 +158,10 @@ class Autosave(Checkpointer):
             saver.team.first(saver.resumer.claim)
 
     def _check_rollback(self, received: dict[str, Any]) -> None:
-        """Equally many roll-backs in two directories count as the same ones, although the operator can have meant a new one."""
+        """Logs a hint if the run has ignored a roll-back that an operator made in this directory.
+
+        Roll-backs are only counted. If two directories have equally many, the run takes them for the same ones, although the
+        operator can have meant a new one."""
         loaded = self._loaded
         aim = self.saver.catalogue.claim.kept[:1]
         if not loaded or aim != [loaded.folder] or list(received.get("rolled back to", ())) == aim:
@@ -173,7 +198,10 @@ class Autosave(Checkpointer):
         self.saver.timer.watch_notice(lambda: this.saver.costs(), lambda: this._save_for_program())
 
     def _save_for_program(self) -> None:
-        """In the notice's thread. `before_update` stops the program if it comes back meanwhile."""
+        """Makes an emergency save when a preemption notice arrives while the program is busy elsewhere.
+
+        It runs in the thread that watches for the notice. If the program reaches its next update meanwhile, `before_update`
+        blocks it."""
         with self.saver.guard:
             if self._rescue == "possible":
                 self._rescue = "running"
@@ -188,6 +216,7 @@ class Autosave(Checkpointer):
                 pass
 
     def _begin_update(self) -> None:
+        """Reports that an optimizer step begins. At every eighth step, it also checks for weights that the program has edited."""
         if not torch.compiler.is_compiling() and self._loop.life.phase is Phase.SOUND and self.saver.steps_made % 8 == 1:
             changes = self._changes()
             self._edited = [now | then.to(now) for now, then in zip(changes, self._edited + changes, strict=False)]
@@ -209,7 +238,7 @@ class Autosave(Checkpointer):
             self.before_validation()
 
     def _some_weights(self) -> list[torch.Tensor]:
-        """Waits for no device."""
+        """Returns copies of up to 256 values from each of three trained tensors, without waiting for a GPU."""
         trained = self._role.model.trained
         tensors = (local_part(trained[at].tensor)[None] for at in {0, len(trained) // 2, len(trained) - 1})
         return [one[(0,) * (one.ndim - 1)][:256].clone() for one in tensors]
@@ -231,12 +260,14 @@ class Autosave(Checkpointer):
             self.note_weights()
 
     def _why_unsound(self, departure: Departure) -> str:
+        """Returns why the current training state must not be saved, or "" if it is consistent."""
         if why := (life := self._loop.life).why_unsound(departure):
             return why
         is_swapped = any(self._changes()) and (life.is_past_batches or not any(self._edited))
         return "with other weights than after its last step" if is_swapped else ""
 
     def _changes(self) -> list[torch.Tensor]:
+        """Returns a flag for each sampled tensor: whether its values have changed since `note_weights`."""
         pairs = zip(self._weights, self._some_weights(), strict=False)
         return [(then != now.to(then)).any() for then, now in pairs if then.shape == now.shape]
 
@@ -249,17 +280,22 @@ class Autosave(Checkpointer):
         self._finish(ending) if ending.is_orderly else self._leave(ending)
 
     def _finish(self, ending: Ending) -> None:
-        """After the last average or the departure. A finisher stays connected during its save, so newcomers wait."""
+        """Writes the last checkpoint of an orderly end, after the final average or after this peer has left the run.
+
+        A peer that has the final model stays connected while it saves, so that newcomers wait."""
         loop = self._loop
         saver = self.saver
         status = self._method.status
         length = self._loaded.head["record"]["length"] if self._loaded else 0
-        has_worked = saver.steps_made or saver.has_repeated or loop.life.repeats  # it can stop early in a repeated validation
+        # A repeated validation counts as work, because the program can decide there to stop early.
+        has_worked = saver.steps_made or saver.has_repeated or loop.life.repeats
         end = plan_end(self._role.run.outcome, Stay(bool(has_worked), loop.position.count >= max(length, 1), ending.is_shorter))
         stage = Stage.FINISHED if end.save == "final" else Stage.ENDED
 
         def make_way(only_if_saved: bool) -> None:
-            """For members that train on."""
+            """Disconnects if the save is not done within `_HOLD_UP_S`, so that members that are still training do not wait.
+
+            With `only_if_saved`, a failed save counts as not done. The peer stays if an operator waits for this save."""
             if loop.life.in_run and not end.is_owed:
                 is_done = all(saver.team.each(lambda: saver.is_done_within(_HOLD_UP_S, only_if_saved)))
                 if not is_done and saver.team.first(lambda: self._role.run.has_trainers):
@@ -270,7 +306,8 @@ class Autosave(Checkpointer):
                 ending.close()
             writes = not end.has_nothing_to_save
             if end.is_behind and saver.team.size == 1 and writes:
-                saver.is_done_within(float("inf"))  # with more steps, its checkpoint would replace the final model
+                # The run has ended without this peer. If the peer has more steps, its checkpoint would replace the final model.
+                saver.is_done_within(float("inf"))
                 writes = not saver.resumer.find_final(loop.length, self._role.run.record.rollbacks)
             make_way(only_if_saved=False)
             write = saver.take_last(status, stage, True, end.is_owed) if writes else None
@@ -290,7 +327,10 @@ class Autosave(Checkpointer):
                 ending.close()
 
     def _confirm_end(self, is_final: bool, has_saved: bool) -> None:
-        """The peer can have slept during its save. The directory can also know of an end that the master has forgotten."""
+        """Checks, after the last save, that this peer's model is still the final one of the run.
+
+        The process can have been suspended during its save while the run continued. The directory can also hold another final
+        model, which the master has forgotten."""
         loop = self._loop
         saver = self.saver
 
@@ -305,7 +345,9 @@ class Autosave(Checkpointer):
             self._role.note_other_end()
 
     def _leave(self, ending: Ending) -> None:
-        """The snapshot comes first, because closing aborts the averages in flight."""
+        """Saves a checkpoint and disconnects when the program leaves abruptly, as after an exception or a signal.
+
+        The snapshot is taken first, because closing the connection aborts the averages in flight."""
         saver = self.saver
         is_success = isinstance(cause := sys.exc_info()[1], SystemExit) and not cause.code
         try:

@@ -1,4 +1,8 @@
-"""Clips the gradient of a divided step as that of the whole step, and reports a program that clips its part by itself."""
+"""Clips gradients correctly when the run divides the accumulated batches of an optimizer step among its machines.
+
+A machine's partial gradient is clipped by the estimated norm of the whole step. A program that clips with its own code is
+detected, and gets whole steps again.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ BY_VALUE = "it clips each value of its gradient, and a part of a step has larger
 
 
 class Division(Protocol):
-    """The part of `Accumulation` that clipping needs."""
+    """The interface of `Accumulation` that `Clipping` uses."""
 
     given: int
     whole: WholeStep
@@ -31,18 +35,22 @@ class Division(Protocol):
 
 
 class Clipping:
+    """Replaces a program's gradient clipping functions while the run divides each step's batches among its machines."""
+
     def __init__(self, division: Division) -> None:
         self._division = division
         self._remedy = ""
         self._optimizers: list[Any] = []
         self._watch: ClipWatch | None = ClipWatch()
-        """It is None after its finding."""
+        """The detector for clipping by the program's own code. It becomes None once it has given its verdict."""
         self._limit = math.inf
-        """The last finite one to which the program has clipped through this class."""
+        """The most recent finite `max_norm` to which the program has clipped a divided step through this class."""
         self._hooks: list[Any] = []
 
     def clip_norm(self, clip: Callable[..., Any], parameters: Any, max_norm: float, *rest: Any, **named: Any) -> Any:
-        """Stands in for `clip`, which has the arguments and the result of `torch.nn.utils.clip_grad_norm_`."""
+        """Clips the gradients by the estimated norm of the whole step, or just calls `clip` if the step is not divided.
+
+        `clip` has the arguments and the result of `torch.nn.utils.clip_grad_norm_`."""
         division = self._division
         listed: list[torch.Tensor] = [parameters] if isinstance(parameters, torch.Tensor) else list(parameters)
         if division.divisor == 1 or not listed:
@@ -54,19 +62,26 @@ class Clipping:
         )
 
     def clip_value(self, clip: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-        """Stands in for a function that clips each value, for which there is no estimate."""
+        """Calls `clip`, a function that clips each gradient value, and stops the division of this peer's steps.
+
+        Unlike the norm, the single values of the whole step's gradient cannot be estimated."""
         if self._division.divisor > 1:
             self._division.keep(BY_VALUE)
         return clip(*arguments, **named)
 
     def watch(self, optimizers: Iterable[Any], remedy: str) -> None:
-        """Looks at the gradients of their divided steps. `remedy` says how this program should clip."""
+        """Starts to check the gradients of `optimizers` in divided steps for clipping by the program's own code.
+
+        `remedy` is the advice that the log then gives on how this program should clip."""
         self._remedy = remedy
         self._optimizers = list(filter(None, map(hooked_layer, optimizers)))
         self._hooks = [one.register_step_pre_hook(self._before_step) for one in self._optimizers[:1]]
 
     def _before_step(self, optimizer: Any, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        """Lightning computes and clips the gradient in the step's closure."""
+        """Inspects the gradients before an optimizer step.
+
+        If the step has a closure, the inspection follows the closure, because Lightning computes and clips the gradients in
+        there."""
         if torch.compiler.is_compiling() or self._watch is None or self._division.divisor == 1 or is_captured():
             return None
         if callable(named.get("closure")):

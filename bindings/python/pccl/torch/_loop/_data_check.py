@@ -1,6 +1,7 @@
-"""Describes a data set, so that peers that share epochs can compare theirs. A difference or a failure never stops a peer.
+"""Computes fingerprints of a data set, so that peers that share epochs can check that they have the same data.
 
-`describe_data` runs no code of the program's data set, because a reading can have an effect, such as taking a record.
+A difference or a failure never stops a peer. `describe_data` runs no code of the program's data set, because reading a sample can
+have a side effect, such as consuming a record.
 """
 
 from __future__ import annotations
@@ -31,7 +32,9 @@ _LIMIT_S = 60
 
 
 def _checksums_of(indices: Any) -> list[int]:
-    """As for a small subset, from bytes. The third number shows that."""
+    """Returns two checksums of a large subset's indices: the first ignores their order, and the second depends on it.
+
+    They are computed from bytes, whereas those of a small subset come from text. A third number, 0, marks this format."""
     if not torch.is_tensor(indices):
         indices = torch.frombuffer(array.array("q", indices), dtype=torch.int64)
     values = indices.to("cpu", torch.int64) * 0x2545F4914F6CDD1D
@@ -39,7 +42,9 @@ def _checksums_of(indices: Any) -> list[int]:
 
 
 def _subsets_of(dataset: Any, most_printed: float) -> list[list[int]]:
-    """For each subset: checksums of its indices when they are sorted, and in their order."""
+    """Returns two checksums for each `Subset` in `dataset`: one ignores the order of its indices, and one depends on it.
+
+    The indices are hashed as text if there are at most `most_printed`, and otherwise as bytes."""
     if isinstance(dataset, ConcatDataset):
         return [found for one in dataset.datasets for found in _subsets_of(one, most_printed)]
     if not isinstance(dataset, Subset):
@@ -51,10 +56,13 @@ def _subsets_of(dataset: Any, most_printed: float) -> list[list[int]]:
 
 
 def _fields_of(sample: Any) -> list[float]:
-    """A number for each field. Another folder or another rounding must not change it much."""
+    """Reduces each field of a sample to one number.
+
+    The number must hardly change if the files are in another folder, or if floats are rounded differently."""
     if isinstance(sample, Mapping):
         sample = [sample[key] for key in sorted(sample, key=str)]
-    if isinstance(sample, list) and len(sample) > _SAMPLES and all(type(one) is int for one in sample):  # tokens
+    # A long list of integers is taken to be a sequence of token ids, and counts as one field.
+    if isinstance(sample, list) and len(sample) > _SAMPLES and all(type(one) is int for one in sample):
         return [zlib.crc32(repr(sample).encode())]
     if isinstance(sample, list | tuple):
         return [field for one in sample[:_MOST_FIELDS] for field in _fields_of(one)][:_MOST_FIELDS]
@@ -67,7 +75,7 @@ def _fields_of(sample: Any) -> list[float]:
 
 
 def _is_container(thing: Any) -> bool:
-    """Whether PyTorch or another library reads its items, without a function of the program."""
+    """Returns whether `thing` is a plain container, whose items can be read without running any of the user's code."""
     if type(thing) in (Subset, ConcatDataset):
         return all(map(_is_container, thing.datasets if type(thing) is ConcatDataset else [thing.dataset]))
     if type(thing) is TensorDataset:
@@ -78,6 +86,7 @@ def _is_container(thing: Any) -> bool:
 
 
 def _places(length: int) -> list[int]:
+    """Returns the evenly spaced indices of the samples that represent a data set of this length."""
     return [(2 * number + 1) * length // (2 * _SAMPLES) for number in range(_SAMPLES)]
 
 
@@ -87,7 +96,8 @@ def _by_field(samples: list[list[float]]) -> list[list[float]]:
 
 def _base_of(loader: Any) -> Any:
     dataset = loader.dataset
-    while type(dataset) is Subset and not loader.worker_init_fn:  # its indices are compared already
+    # A `Subset` is unwrapped, because its indices are compared separately.
+    while type(dataset) is Subset and not loader.worker_init_fn:
         dataset = dataset.dataset
     return dataset
 
@@ -98,7 +108,7 @@ def _samples_in(container: Any) -> list[list[float]]:
 
 
 def _tables_of(dataset: Any, depth: int = 0) -> Iterator[Any]:
-    """The containers in which a data set keeps an item for each sample, such as the names of its files."""
+    """Yields the containers in which a data set keeps one item per sample, such as its list of file names."""
     if _is_container(dataset):
         yield dataset
     elif isinstance(dataset, list):
@@ -111,7 +121,9 @@ def _tables_of(dataset: Any, depth: int = 0) -> Iterator[Any]:
 
 
 def _numbers_of(dataset: Any) -> dict[str, str]:
-    """The only trace of the samples that a data set computes. `set_epoch` changes its epoch."""
+    """Returns the numeric attributes of a data set, which are the only hint at the samples if it computes them on demand.
+
+    Attributes with "epoch" in their name are left out, because `set_epoch` changes them."""
     attributes = sorted(getattr(dataset, "__dict__", {}).items())
     return dict(
         [(name, repr(one)) for name, one in attributes if type(one) in (int, float) and "epoch" not in name][:_MOST_FIELDS]
@@ -119,9 +131,14 @@ def _numbers_of(dataset: Any) -> dict[str, str]:
 
 
 def describe_data(loader: Any, most_printed: float = 100_000) -> dict[str, Any]:
-    """The "samples" of a container, or the "tables" and "numbers" of any other data set. Each field has six numbers."""
+    """Returns a fingerprint of the loader's data set, without running the data set's own code.
+
+    "subsets" has checksums of the indices of each `Subset`. For a plain container, "samples" has six numbers per field, one from
+    each of six samples. Any other data set gets "tables", the same for its per-sample lists, and "numbers", its numeric
+    attributes."""
     described: dict[str, Any] = {"subsets": [], "samples": []}
-    with contextlib.suppress(Exception):  # such as a data set whose keys are not numbers
+    # The fingerprint stays incomplete if the data set cannot be read this way, for example if its keys are not numbers.
+    with contextlib.suppress(Exception):
         described["subsets"] = _subsets_of(loader.dataset, most_printed)
         if _is_container(dataset := _base_of(loader)):
             described["samples"] = _samples_in(dataset)
@@ -133,7 +150,10 @@ def describe_data(loader: Any, most_printed: float = 100_000) -> dict[str, Any]:
 
 
 def _stand_in(thing: Any) -> Any:
-    """A data set with attributes and lists of its own. Raises if it holds an iterator or a queue, which both would share."""
+    """Returns a copy of a data set with its own attributes and lists, so that reading the copy leaves the original unchanged.
+
+    An object that cannot be copied safely is returned itself. Raises ValueError if the data set holds an iterator or a queue,
+    which the copy and the original would share."""
     if isinstance(thing, Iterator) or hasattr(type(thing), "get_nowait"):
         raise ValueError("a reading would take samples from the program")
     if type(thing) in (list, collections.deque):
@@ -142,15 +162,19 @@ def _stand_in(thing: Any) -> Any:
     if _is_container(thing) or not is_of_python or not (isinstance(thing, Dataset) or type(thing).__base__ is object):
         return thing
     attributes = {name: _stand_in(value) for name, value in vars(thing).items()}
-    if hasattr(type(thing), "__del__") or isinstance(thing, list | dict):  # a copy would close files, or lack the items
+    # A copy would close the original's files in `__del__`. The copy of a list or a dictionary would lack its items.
+    if hasattr(type(thing), "__del__") or isinstance(thing, list | dict):
         return thing
     vars(made := object.__new__(type(thing))).update(attributes)
     return made
 
 
 def read_data(loader: Any) -> dict[str, Any]:
-    """As `describe_data`, with the "samples" of any data set, for the names of autosaves. A field is empty where two readings
-    differ. A worker reads them if the loader has any, because a data set can open files that later workers must not inherit."""
+    """Returns a fingerprint that identifies the loader's data set in the names of autosaves.
+
+    Unlike `describe_data`, it reads "samples" from any data set. It reads each sample twice, and leaves a field empty if the two
+    readings differ. If the loader has workers, a worker process reads the samples, because a data set can open files that later
+    workers must not inherit."""
     described = {name: one for name, one in describe_data(loader, math.inf).items() if name in ("subsets", "samples")}
     if _is_container(loader.dataset):
         return described
@@ -164,13 +188,15 @@ def read_data(loader: Any) -> dict[str, Any]:
 
 
 def hash_of(described: dict[str, Any]) -> int:
-    """0: no field is reproducible. It leaves the subsets out, which differ at each start of a script without a seed."""
+    """Returns a hash of a data set's fingerprint, or 0 if the fingerprint has no reproducible field.
+
+    The indices of subsets are left out, because they differ at each start of a script that sets no seed."""
     fields = described["samples"] + described.get("tables", [])
     return zlib.crc32(" ".join(f"{value:.2g}" for field in fields for value in field).encode())
 
 
 def difference(own: dict[str, Any], other: dict[str, Any]) -> str:
-    """The likely cause, and what to do. "": none is seen."""
+    """Compares the fingerprints of two data sets. Returns the likely cause of a difference with advice, or "" if none is seen."""
     for subset, theirs in zip(own["subsets"], other["subsets"], strict=False):
         if subset != theirs and len(subset) == len(theirs):
             effect = "so the run can train on this peer's validation data" if subset[0] != theirs[0] else "in their order"
@@ -188,13 +214,16 @@ def describe_validation(datasets: list[Any]) -> list[Any]:
 
 
 def validate_alike(own: list[Any], other: list[Any]) -> bool:
-    """Whether two peers' metrics can be compared, as far as their validation data show that."""
+    """Returns whether two peers appear to have the same validation data, so that their metrics can be compared."""
     pairs = zip(own, other, strict=False)
     return all(length == theirs and not difference(described, their) for (length, described), (theirs, their) in pairs)
 
 
 def change_since(own: dict[str, Any], saved: dict[str, Any]) -> str:
-    """As `difference`, for a checkpoint. Peers do not compare their numbers, which can include a rank or a seed of their own."""
+    """Returns how the data set has changed since a checkpoint saved its fingerprint, or "" if no change is seen.
+
+    Unlike `difference`, it also compares numeric attributes. Peers do not compare those with each other, because they can include
+    a rank or a peer's own seed."""
     now = own.get("numbers", {})
     then = saved.get("numbers", {})
     changes = [f"{name} is {now[name]} instead of {then[name]}" for name in now if now[name] != then.get(name, now[name])]

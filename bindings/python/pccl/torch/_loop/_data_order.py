@@ -1,8 +1,8 @@
-"""Gives each peer the program's own batches, from another place in their order.
+"""Gives each peer the program's own batches, but starting at a different offset in their order.
 
 A peer begins each epoch at a batch of its own, and wraps around. No batch is cut or changed, so this also suits subsets, weights,
-groups of related rows, and data that is divided already. A proxy stands in for the loader's source of batches. It has no
-attribute of its own except `set_epoch`, and passes reads and writes on.
+groups of related rows, and data that is divided already. A proxy replaces the loader's sampler or iterable dataset. The proxy has
+no public attribute of its own except `set_epoch`, and forwards all other reads and writes to the original.
 """
 
 from __future__ import annotations
@@ -19,18 +19,20 @@ from torch.utils.data import DataLoader, IterableDataset
 from .._base._torch_private import forget_workers, new_iterator, set_iterator_factory
 from . import _random
 
-# Multiples of the golden ratio are evenly spread, however many there are. Five of them are an eighth apart.
+# Peers start at multiples of the golden ratio modulo 1. Those are evenly spread for any number of peers: five of them are at
+# least an eighth apart.
 _GOLDEN = (5**0.5 - 1) / 2
 _SPREAD = 8
 _SEEDS_PER_STEP = 1_000_003
 _MOST_SKIPPED = 20_000
-"""An iterable dataset can only be skipped by reading it, and the members wait for a peer that reads."""
+"""The most samples that a peer skips in an iterable dataset. It can only skip by reading, and the members wait meanwhile."""
 _MOST_INDICES = 1_000_000
-"""A peer keeps the indices of the batches that it has postponed: at most this many, or one for each sample of the data set."""
+"""The most sample indices that a peer stores for the batches that it postpones to the end of the epoch. A larger data set raises
+the limit to one index per sample."""
 
 
 def _with_epochs(source: Any) -> list[Any]:
-    """The source and the samplers inside it, as far as they have `set_epoch`."""
+    """Returns those objects among `source` and its nested samplers that have a `set_epoch` method."""
     found = []
     while source is not None:
         found += [source] if hasattr(source, "set_epoch") else []
@@ -39,7 +41,9 @@ def _with_epochs(source: Any) -> list[Any]:
 
 
 def length_of(source: Any) -> int | None:
-    """None for an endless source. A BatchSampler or DataLoader has `__len__` even then."""
+    """Returns `len(source)`, or None if the source has no length.
+
+    The call must be tried, because a BatchSampler or a DataLoader has `__len__` even if its source is endless."""
     try:
         return len(source)
     except (TypeError, NotImplementedError, OverflowError):
@@ -47,7 +51,7 @@ def length_of(source: Any) -> int | None:
 
 
 def batch_samples(loader: Any) -> float:
-    """The mean samples of a batch in this process; 0 if the loader does not show them."""
+    """Returns the mean number of samples per batch in this process, or 0 if the loader does not reveal it."""
     loader = getattr(loader, "base_dataloader", loader)
     source = getattr(loader, "batch_sampler", None)
     parts = getattr(source, "num_processes", 1)
@@ -59,30 +63,33 @@ def batch_samples(loader: Any) -> float:
 
 
 def set_epoch(loader: Any, epoch: int) -> None:
-    """For a loader without a proxy."""
+    """Calls `set_epoch` on the samplers and the data set of a loader whose order PCCL has not replaced by a proxy."""
     sources = [one for name in ("sampler", "batch_sampler", "dataset") for one in _with_epochs(getattr(loader, name, None))]
     for source in {id(one): one for one in sources}.values():
         source.set_epoch(epoch)
 
 
 def _kept(batches: Iterator[Any], most: int) -> list[Any]:
-    """A batch sampler can fill one list again and again."""
+    """Returns the next `most` batches of indices.
+
+    Lists are copied, because a batch sampler can refill the same list each time."""
     return [one.copy() if type(one) is list else one for one in itertools.islice(batches, most)]
 
 
 class _Turn:
-    """The order in which one peer reads `inner`."""
+    """The rotated order in which one peer reads `inner`, a sampler or an iterable dataset: it starts midway and wraps around."""
 
     def __init__(self, inner: Any) -> None:
         self.inner = inner
         self.start = 0.0
-        """The peer's place in the window, from 0 to 1."""
+        """The offset at which this peer starts to read, as a fraction from 0 to 1 of the range over which peers are spread."""
         self.window = 0
+        """The number of batches at the beginning of an iterable dataset over which the peers' starting points are spread."""
         self.per_step = 1
-        """The batches over which the peers' places are spread, and those of one step."""
+        """The number of batches in one optimizer step."""
         self.epoch: int | None = None
         self.skip = 0
-        """Batches that the next iteration leaves out."""
+        """The number of batches that the next iteration skips, in order to resume in the middle of an epoch."""
         self.when_begun: Callable[[], None] | None = None
         self.was_read = False
 
@@ -94,7 +101,10 @@ class _Turn:
             action()
 
     def first_of(self, batches: int) -> int:
-        """The batches of a step stay together, if there are enough steps."""
+        """Returns the index of this peer's first batch among `batches` batches.
+
+        If there are enough steps, the index is rounded down to the beginning of an optimizer step, so that the batches of a step
+        stay together."""
         first = int(self.start * batches)
         return first - first % self.per_step if batches >= _SPREAD * self.per_step else first
 
@@ -103,26 +113,28 @@ class _Turn:
 
 
 class _SamplerTurn(_Turn):
-    """`inner` yields the indices of one batch at a time."""
+    """The rotated order of a sampler. `inner` yields the indices of one batch at a time."""
 
     def __init__(self, inner: Any) -> None:
         super().__init__(inner)
         self.most_indices = _MOST_INDICES
         self.per_batch = 0
-        """`per_batch` is 0 if the source does not state it."""
+        """The number of samples in a batch, or 0 if the sampler does not state it."""
         self.ahead = (0, 0)
-        """Epochs and batches by which the data is ahead of the epoch that the program sets."""
+        """The number of epochs and of further batches by which the data is ahead of the epoch that the program sets."""
         self.behind = 0
-        """Batches by which earlier epochs were cut. The next one begins where they have stopped."""
+        """The total number of batches that were cut from earlier epochs. The next epoch begins where those have stopped."""
         self.drawn: tuple[int | None, list[torch.Tensor]] | None = None
-        """The last epoch, and the states of the generators from which its order was drawn."""
+        """The most recent epoch, and the states that the random generators had before its order was drawn."""
         self.replays = False
+        """Whether the next iteration must reproduce the order of a checkpoint's epoch, from the generator states in `drawn`."""
         self.private: list[torch.Generator] = []
-        """The generator that the loader has got for its iterators, if it has got one."""
+        """The generator that PCCL has given the loader for the seeds of its iterators. The list is empty if there is none."""
 
     def generators(self) -> list[torch.Generator]:
         source = self.inner
-        while hasattr(source, "num_processes") and hasattr(source, "batch_sampler"):  # Accelerate deals batches to processes
+        # Unwrap Accelerate's BatchSamplerShard, which distributes the batches among processes.
+        while hasattr(source, "num_processes") and hasattr(source, "batch_sampler"):
             source = source.batch_sampler
         source = source.sampler if isinstance(source, torch.utils.data.BatchSampler) and hasattr(source, "sampler") else source
         own = getattr(source, "generator", None)
@@ -130,7 +142,7 @@ class _SamplerTurn(_Turn):
         return [torch.default_generator, *([own] if own and is_drawn_from else []), *self.private]
 
     def exchange(self, states: list[torch.Tensor]) -> list[torch.Tensor]:
-        """Sets the generators to `states`, and returns those that they had."""
+        """Sets the random generators to `states`, and returns their previous states. An empty list only reads the states."""
         before = [generator.get_state() for generator in self.generators()]
         for generator, state in zip(self.generators(), states, strict=False):
             generator.set_state(state.cpu())
@@ -146,7 +158,8 @@ class _SamplerTurn(_Turn):
         if replays and self.drawn is not None and self.drawn[0] == self.epoch:
             present = self.exchange(self.drawn[1])
             first = list(itertools.islice(order, 1))
-            # The sampler's own generator has now drawn as much as it had then, and possibly the rest of an epoch that was over.
+            # The sampler's own generator keeps its new state, and only the others are reset. It has now drawn as much as it had
+            # at the checkpoint, and possibly the rest of an epoch that was already over.
             own = slice(1, len(present) - len(self.private))
             present[own] = self.exchange([])[own]
             self.exchange(present)
@@ -170,14 +183,15 @@ class _SamplerTurn(_Turn):
         head, first = self._head(batches) if self.start else ([], 0)
         yield from itertools.islice(head, first, None)
         del head[first:]
-        yield from itertools.islice(batches, None)  # a bare iterator of the program would be closed with this one
+        # `islice` shields the program's iterator: a plain `yield from` would close it when this generator is closed.
+        yield from itertools.islice(batches, None)
         yield from head
 
     def _head(self, batches: Iterator[Any]) -> tuple[list[Any], int]:
-        """The batches that must be drawn to find this peer's first one, and its number.
+        """Draws the batches that are needed to find this peer's first one. Returns them, and the index of that first batch.
 
-        A source without a length can follow the program's state, so the peer draws only what it skips. It skips nothing if the
-        source uses the process's random numbers, which differ between the peers."""
+        A sampler without a length can depend on the program's current state, so the peer draws only the batches that it skips. It
+        skips nothing if such a sampler uses the process's random numbers, because those differ between the peers already."""
         is_endless = length_of(self.inner) is None
         before = _random.mark()
         head = _kept(batches, 1)
@@ -193,13 +207,13 @@ class _SamplerTurn(_Turn):
 
 
 class _StreamTurn(_Turn):
-    """`inner` yields samples, of which each worker of the loader joins `per_batch` to a batch."""
+    """The rotated order of an iterable dataset. `inner` yields samples, and each loader worker makes batches of `per_batch`."""
 
     def __init__(self, inner: Any, per_batch: int) -> None:
         super().__init__(inner)
         self.per_batch = per_batch
         self.has_own_place = False
-        """The next iteration continues at a place that the loader has restored."""
+        """Whether the loader has restored its own position from a checkpoint, so that the next iteration must not be rotated."""
 
     def items(self) -> Iterator[Any]:
         self.begin()
@@ -216,7 +230,8 @@ class _StreamTurn(_Turn):
         samples = iter(self.inner)
         length = sum(1 for _ in itertools.islice(samples, first))
         batch = list(itertools.islice(samples, self.per_batch))
-        if len(batch) < self.per_batch:  # the data set is shorter than the window
+        # If the data set has ended before the starting point, that point is chosen again from the real length.
+        if len(batch) < self.per_batch:
             first = self.first_of(length // self.per_batch) * self.per_batch
             samples = itertools.islice(self.inner, first, None)
             batch = list(itertools.islice(samples, self.per_batch))
@@ -224,13 +239,15 @@ class _StreamTurn(_Turn):
             yield from batch
             batch = list(itertools.islice(samples, self.per_batch))
         yield from itertools.islice(self.inner, first) if first else ()
-        yield from batch  # a short batch must be the last, or the loader would fill it from the next
+        # An incomplete batch must come last, or the loader would fill it with samples of the next batch.
+        yield from batch
 
 
 def _resume_workers(loader: Any, order: _StreamTurn) -> Iterator[Any]:
-    """Makes the one iterator that continues an epoch. Workers change only their copies of `order`, so this process resets it.
+    """Creates the iterator that resumes an epoch of an iterable dataset with worker processes. It is used only once.
 
-    This process also skips the batches. Shards can differ in length, so a worker cannot know how many of them were its own."""
+    Workers change only their own copies of `order`, so the main process resets it. The main process also skips the batches:
+    shards can differ in length, so a worker cannot know how many of the skipped batches were its own."""
     set_iterator_factory(loader, None)
     skip = order.skip
     order.skip = 0
@@ -242,6 +259,8 @@ def _resume_workers(loader: Any, order: _StreamTurn) -> Iterator[Any]:
 
 
 class _Proxy:
+    """Replaces a loader's sampler or iterable dataset. It looks like the original, but iterates in this peer's order."""
+
     _pccl_turn: _Turn
 
     def __init__(self, turn: _Turn) -> None:
@@ -280,28 +299,33 @@ def _proxy_of(turn: _Turn) -> _Proxy:
 
 
 def restores_place(loader: Any) -> bool:
-    """Whether the loader has a state of its own, as torchdata's StatefulDataLoader."""
+    """Returns whether the loader saves and restores its own position, as torchdata's StatefulDataLoader does."""
     return hasattr(getattr(loader, "base_dataloader", loader), "load_state_dict")
 
 
 def is_plain(loader: Any) -> bool:
-    """Whether the proxy would stand in for a batch sampler that the loader has made itself, and so for nothing of the program."""
+    """Returns whether `loader` is an ordinary DataLoader that has created its batch sampler itself.
+
+    A proxy can then replace that batch sampler without touching any object of the user's program."""
     loader = getattr(loader, "base_dataloader", loader)
     return type(loader) is DataLoader and loader.batch_size is not None and not isinstance(loader.dataset, IterableDataset)
 
 
 class DataOrder:
-    """Changes the order of a loader until `close`. `batches` is how many the peer will train on, if that is known.
-    `step` gives a loader that is made again other random numbers. A loader that has an order keeps what it has drawn."""
+    """Makes a loader start each epoch at this peer's own offset, until `close`.
+
+    `stream` is the peer's number that selects the offset, and 0 keeps the program's order. `batches` is how many batches the peer
+    will train on, if that is known. `step` enters the seed, so that a recreated loader gets new random numbers. A loader that has
+    a proxy already keeps the order that it has drawn."""
 
     def __init__(self, loader: Any, stream: int, batches: int | None = None, per_step: int = 1, step: int = 0) -> None:
-        # Accelerate's wrapper
+        # Accelerate wraps the real DataLoader in `base_dataloader`.
         loader = getattr(loader, "base_dataloader", loader)
         self._loader = loader
         self.turn: _Turn | None = None
         self._states: list[torch.Tensor] = []
         self._last_state: dict[str, Any] = {}
-        """For a checkpoint after `close`, such as one after an exception or a notice."""
+        """The result of `state_dict` at `close`. A checkpoint can still be saved later, as after an exception or a preemption."""
         if not isinstance(loader, DataLoader):
             if stream:
                 warn_of_same_data(f"the order of a {type(loader).__name__} cannot be changed")
@@ -325,13 +349,14 @@ class DataOrder:
         if not isinstance(turn, _SamplerTurn):
             turn.window = self._window(stream, batches, per_batch)
             if stream:
-                forget_workers(loader)  # persistent workers have a copy of the turn
+                # Persistent workers must be restarted, because they have a copy of the old order.
+                forget_workers(loader)
             return
         turn.most_indices = max(_MOST_INDICES, length_of(loader.dataset) or 0)
         turn.per_batch = per_batch
         if stream and loader.generator is None:
-            # Each iterator draws a seed. A newcomer's epochs begin at other steps than they do after it has resumed, so that
-            # draw must not change the numbers of dropout.
+            # Each iterator of a loader draws a seed, so the loader gets a generator of its own. A newcomer's epochs begin at
+            # other steps than they do after it has resumed, so that draw must not change the random numbers of dropout.
             loader.generator = torch.Generator().manual_seed((torch.initial_seed() + stream + step * _SEEDS_PER_STEP) % 2**63)
             turn.private = [loader.generator]
 
@@ -344,11 +369,13 @@ class DataOrder:
         return max(_MOST_SKIPPED // per_batch, _SPREAD)
 
     def _install(self, source: Any) -> None:
-        object.__setattr__(self._loader, self._name, source)  # DataLoader refuses a plain assignment
-        forget_workers(self._loader)  # persistent workers have a copy
+        # DataLoader refuses a plain assignment to these attributes after its construction.
+        object.__setattr__(self._loader, self._name, source)
+        # Persistent workers must be restarted, because they have a copy of the old source.
+        forget_workers(self._loader)
 
     def move_to(self, epoch: int, batch: int = 0) -> None:
-        """The next iteration continues this epoch after `batch` batches."""
+        """Makes the next iteration of the loader continue `epoch` after its first `batch` batches."""
         if self.turn is not None:
             self.turn.epoch = epoch
             self.turn.skip = batch
@@ -365,27 +392,30 @@ class DataOrder:
             set_iterator_factory(self._loader, functools.partial(_resume_workers, self._loader, self.turn))
 
     def is_bypassed(self) -> bool:
-        """Whether the loader should have another order, and has not read the proxy. Workers read copies of a data set."""
+        """Returns whether the loader should use this peer's order, but has never read from the proxy.
+
+        It returns False for an iterable dataset with workers, because they read copies that this process cannot observe."""
         if self.turn is None or (self._name == "dataset" and self._loader.num_workers):
             return False
         return bool(self.turn.start) and not self.turn.was_read
 
     def note_epoch(self, epoch: int) -> None:
-        """For a program that sets its samplers' epochs itself."""
+        """Records the current epoch without calling `set_epoch`, for a program that sets the epoch of its samplers itself."""
         if self.turn is not None:
             self.turn.epoch = epoch
 
     def when_begun(self, action: Callable[[], None]) -> None:
-        """Calls `action` when the next iteration reads its first item, if it does so in this process."""
+        """Arranges for `action` to be called when the next iteration reads its first item, unless worker processes read it."""
         if self.turn is not None and not (self._name == "dataset" and self._loader.num_workers):
             self.turn.when_begun = action
 
     def run_ahead(self, batches: int) -> None:
-        """For a program that counts its epochs from an earlier step than the run."""
+        """Shifts the data forward by `batches`, for a program that counts its epochs from an earlier step than the run does."""
         if isinstance(self.turn, _SamplerTurn):
             try:
                 self.turn.ahead = divmod(batches, len(self.turn.inner))
-            except TypeError:  # an endless sampler has no epochs
+            except TypeError:
+                # An endless sampler has no length, and so no epochs to shift.
                 return
 
     def stay_behind(self, batches: int) -> None:

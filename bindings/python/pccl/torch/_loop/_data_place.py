@@ -1,7 +1,7 @@
-"""A peer's place in its data, and its random numbers.
+"""Tracks how far a peer has read its data, and the state of its random number generators.
 
-A peer that varies its data reads its loaders through a `DataOrder`. Another peer's loaders get one only to reach a place that the
-program cannot reach itself. That order is the program's own.
+With `vary_data=True`, a peer reads its loaders through a `DataOrder`, which gives it an order of its own. Otherwise the loaders
+get a `DataOrder` only to skip to a position that the program cannot reach itself, and they keep the program's order.
 """
 
 from __future__ import annotations
@@ -23,30 +23,39 @@ _Result = TypeVar("_Result")
 
 
 class DataPlace:
+    """A peer's read position in its data loaders, and its random state. It saves and restores both for checkpoints."""
+
     def __init__(self, loaders: list[Any], varies: bool) -> None:
         self.loaders = loaders
         self.varies = varies
+        """Whether this peer gets a data order and random numbers of its own (`vary_data=True`)."""
         self.is_redrawn = False
-        """To resume, a framework draws the epoch's earlier batches again, and restores the random numbers only then."""
+        """Whether the framework resumes by drawing the epoch's earlier batches again, and restores the random state only then."""
         self.orders: list[DataOrder] = []
         self.saved: dict[str, Any] = {}
-        """The parts of a checkpoint, until its epoch begins."""
+        """The data order and the random states from a loaded checkpoint. They are kept until the resumed epoch begins."""
         self.stream = 0
-        """The peer's, from the join on."""
+        """The number that the run gives this peer at the join. It selects the peer's data order and random numbers."""
         self._stream = 0
+        """The number that actually selects the data order: `stream` if the peer varies its data, and otherwise 0."""
         self.per_step = 1
+        """The number of batches in one optimizer step."""
         self._batches: int | None = None
         self.position = (0, 0)
+        """The current epoch, and the number of batches that were read in it."""
         self._epoch_random: dict[str, Any] | None = None
+        """The states of the random generators at the start of the epoch, from which its order can be drawn again."""
         self._was_loaded = False
         self.set_random: Callable[[], None] = lambda: None
-        """With `vary_data=False`, shared epochs call this before their first batch. Until then the numbers are the program's."""
+        """A deferred call that seeds or restores the random generators. With `vary_data=False`, shared epochs make this call
+        before their first batch. Until then, the generators stay as the program has set them."""
         self._unchecked: list[DataOrder] = []
         self._batch_samples: float | None = None
         self._given = 0
-        """Batches since the last step."""
+        """The number of batches that the program has received since its last optimizer step."""
         self._counts = {"read": 0, "skipped": 0, "cut": 0}
-        """Batches of this peer's steps, of those that it has skipped, and by which a framework has cut its epochs."""
+        """Three totals of batches: those "read" in this peer's steps, those of the steps that it has "skipped", and those that a
+        framework has "cut" from the ends of its epochs."""
 
     def add_parts(self, program: ProgramState) -> None:
         program.add("position", Scope.PEER, lambda: self.position, lambda place: setattr(self, "position", tuple(place)))
@@ -59,7 +68,10 @@ class DataPlace:
         self.saved = {name: parts[name] for name in ("orders", "random", "epoch_random") if name in parts}
 
     def begin(self, stream: int, steps: int | None, resumes: bool) -> None:
-        """The peer has joined. `resumes`: with the stream of its checkpoint."""
+        """Sets up the data order and the random generators after the peer has joined.
+
+        `stream` is the number that selects both. `resumes` is true if it is the number from the peer's checkpoint, so that both
+        continue from there."""
         self._stream = stream if self.varies else 0
         self._batches = steps and steps * self.per_step
         self.stream = stream
@@ -78,7 +90,9 @@ class DataPlace:
         self._unchecked = self.orders
 
     def arrange(self, loaders: list[Any], step: int = 0, needs_orders: bool = False) -> None:
-        """Also for a program that has made its loaders again."""
+        """Applies this peer's data order to `loaders`.
+
+        It is called at the join, and whenever the program recreates its loaders."""
         self.close()
         self.loaders = loaders
         states = self.saved.get("orders", [])
@@ -90,7 +104,9 @@ class DataPlace:
         self.cut_epoch(0)
 
     def cut_epoch(self, unread: int) -> None:
-        """A framework ends its epoch with the run's, and leaves these batches for the next."""
+        """Records that a framework has ended its epoch early, together with the run.
+
+        The next epoch begins with the `unread` batches."""
         self._counts["cut"] += unread
         if unread:
             self.need_orders()
@@ -98,6 +114,7 @@ class DataPlace:
             order.stay_behind(self._counts["cut"])
 
     def step_weight(self) -> tuple[float, WeightUnit]:
+        """Returns the amount of data in the current step: in samples if the loaders show their batch size, or else in batches."""
         if self._batch_samples is None:
             self._batch_samples = sum(map(batch_samples, self.loaders))
         batches = self._given or self.per_step
@@ -110,7 +127,9 @@ class DataPlace:
         self._counts["skipped"] += skipped * batches
 
     def report_unread(self) -> None:
-        """At the run's end. Other peers have not read the data of one that keeps its own order."""
+        """Logs, at the end of the run, that this peer has left a noticeable part of its data unread because it skipped steps.
+
+        This matters only with `vary_data=False`, where no other peer has read that data."""
         length = 0 if self.varies or len(self.loaders) != 1 else length_of(self.loaders[0]) or 0
         unread = length - self._counts["read"]
         if length and min(unread, self._counts["skipped"]) > length / 50:
@@ -124,7 +143,9 @@ class DataPlace:
             self.arrange(self.loaders, needs_orders=True)
 
     def follow_run(self, step: int) -> None:
-        """Without a place of its own, a newcomer would repeat the batches of its machine's earlier steps."""
+        """Moves a newcomer with `vary_data=False` to the data position of the run's `step`.
+
+        Otherwise it would repeat the batches that its machine has trained on in earlier steps."""
         if not self.varies and len(self.loaders) == 1 and (length := length_of(self.loaders[0])):
             self.position = divmod(step * self.per_step, length)
 
@@ -139,7 +160,7 @@ class DataPlace:
             order.note_epoch(epoch)
 
     def check_use(self) -> None:
-        """At a step. The first one shows whether the program reads its loaders in this peer's order."""
+        """Warns if the program bypasses this peer's data order. It is called at each step, and checks only at the first."""
         orders = self._unchecked
         self._unchecked = []
         if orders and all(order.is_bypassed() for order in orders):
@@ -158,7 +179,8 @@ class DataPlace:
             if hasattr(loader, "set_epoch"):
                 loader.set_epoch(epoch)
             for count, batch in enumerate(self._epoch_of(loader, epoch, first), first + 1):
-                if batch is None and first and count == first + 1:  # Accelerate 1.1 yields this if nothing of the epoch is left
+                # Accelerate 1.1 yields None if a resumed epoch has no batches left.
+                if batch is None and first and count == first + 1:
                     break
                 self.position = epoch, count
                 self._given += 1
@@ -170,13 +192,15 @@ class DataPlace:
             self.position = epoch + 1, 0
 
     def _epoch_of(self, loader: Iterable[Any], epoch: int, first: int) -> Iterator[Any]:
-        if first and not self.saved and is_plain(loader):  # the members would wait for a newcomer that reads what it skips
+        """Returns an iterator over the batches of `epoch` that follow its `first` batches."""
+        # A `DataOrder` skips batches without loading them. Otherwise the members would wait while a newcomer loads them.
+        if first and not self.saved and is_plain(loader):
             self.need_orders()
         if not self.orders:
             set_epoch(loader, epoch)
         if self.orders or (restores_place(loader) and self._was_loaded):
             return self.begin_epoch(epoch, first, lambda: iter(loader))
-        # The loader stays untouched, so the batches of the epoch so far are drawn again, and read.
+        # This loader has no `DataOrder`. To reach the position, the epoch's earlier batches are loaded again and discarded.
         saved = self.saved
         self.saved = {}
         owners = loader, getattr(loader, "sampler", None), getattr(getattr(loader, "batch_sampler", None), "sampler", None)
@@ -213,7 +237,8 @@ class DataPlace:
         restore()
         if not batch:
             return begin()
-        # An iterator draws a number that the saved epoch had drawn already. Accelerate makes it only for the first batch.
+        # Creating an iterator draws a random number that the saved epoch had drawn already, so the generators are restored again
+        # afterwards. Accelerate creates the iterator only when the first batch is requested.
         for order in self.orders:
             order.when_begun(restore)
         made = begin()

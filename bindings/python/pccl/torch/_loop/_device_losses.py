@@ -1,4 +1,7 @@
-"""Brings losses from a GPU to the host without a wait. They arrive some steps later, in their order."""
+"""Copies loss values from a GPU to the host without waiting for the GPU.
+
+They arrive some steps later, in their original order.
+"""
 
 from __future__ import annotations
 
@@ -13,15 +16,19 @@ _LONGEST_KEPT_S = 10.0
 
 
 class DeviceLosses:
+    """Collects losses in a buffer on the GPU, and copies the buffer to the host asynchronously."""
+
     def __init__(self) -> None:
         self._kept: torch.Tensor | None = None
         self._count = 0
         self._due_at = 0.0
         self._sent: collections.deque[tuple[Any, torch.Tensor]] = collections.deque()
-        """Each copy, after the event that marks its end."""
+        """The copies to the host that are in flight. Each entry has the CUDA event that marks the copy's end, and its target."""
 
     def exchange(self, loss: Any, is_sync: bool) -> list[Any]:
-        """Returns the losses that have arrived. One that is not on a GPU arrives at once."""
+        """Queues `loss`, and returns the losses that have reached the host since the last call.
+
+        A loss that is not on a GPU is returned at once. `is_sync` starts the copy of the queued losses now."""
         is_kept = type(loss) is torch.Tensor and loss.is_cuda and loss.numel() == 1
         if is_kept:
             if self._kept is None:

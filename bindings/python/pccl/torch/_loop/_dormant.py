@@ -1,6 +1,7 @@
-"""Frozen parameters that have an outer state because the run comes from a checkpoint of 2.2.0 (`Mirror.dormant`).
+"""Sends newcomers the values of *dormant* parameters (`Mirror.dormant`).
 
-That state has the values with which they began. A newcomer gets those that the program has changed since from the run's record.
+A dormant parameter is frozen, but is part of the outer state because the run comes from a checkpoint of PCCL 2.2.0. The outer
+state has its initial values. If the program has changed them since, a newcomer gets the current ones from a member's record.
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ _MOST_BYTES = 4 << 20
 
 
 def save(role: Role) -> dict[str, str | None]:
-    """For each name: its values as float32, "" if they are unchanged, or None if they are too many."""
+    """Returns the current values of the frozen parameters that still have an outer state, by name, for a newcomer.
+
+    An entry is base64 of float32 values, "" if they equal the outer state, or None if they exceed the size limit."""
     saved: dict[str, str | None] = {}
     room = _MOST_BYTES
     for mirror in (one for one in role.model.trained if one.dormant):
@@ -30,7 +33,9 @@ def save(role: Role) -> dict[str, str | None]:
 
 
 def load(role: Role, saved: dict[str, str | None]) -> None:
-    """At a peer that has received the outer state."""
+    """Sets the frozen parameters to the values that `save` has returned at a member.
+
+    The peer must have received the outer state."""
     for mirror in role.model.trained:
         values = saved.get(mirror.name, "")
         if mirror.dormant and values == "":

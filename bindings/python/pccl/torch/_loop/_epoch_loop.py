@@ -1,4 +1,4 @@
-"""A loop with shared epochs: the join, the waits for batches, and the loops of the program."""
+"""Runs a training loop with shared epochs: the join, the waits for batches, and the iterators `epochs` and `batches`."""
 
 from __future__ import annotations
 
@@ -27,6 +27,8 @@ from ._restore import Plan, epoch_after_return
 
 
 class EpochLoop(Loop):
+    """A `Loop` in which the peers divide the samples of each epoch among themselves. It counts its progress in samples."""
+
     _UNIT = "sample"
 
     def __init__(self, parts: Parts, total: int | None, owns_island: bool, on_end: Callable[[], None]) -> None:
@@ -39,26 +41,37 @@ class EpochLoop(Loop):
         super().__init__(parts, total, owns_island, on_end)
         self._pacer.remember()
         self._saved: dict[str, Any] = {}
+        """The progress through the epochs and the schedulers' state from a loaded checkpoint. It is empty without a
+        checkpoint."""
         self._data_seen: dict[str, Any] = {}
+        """The fingerprint of this peer's data set, from `describe_data`."""
         program.add("data", Scope.RUN, lambda: me._data_seen, lambda other: me._compare_data(other))
         program.add("data_seen", Scope.PEER, lambda: json.dumps(me._data_seen))
         self._repetition: Repetition | None = None
         self._check: ProgressCheck | None = None
         self._objects_of_epoch: int | None = None
-        """A peer that has returned takes a member's objects when its loop has reached that member's epoch."""
+        """The epoch of the member whose shared objects this peer has received but not yet loaded, or None. A peer that has
+        rejoined loads them only when its own loop has reached that epoch."""
         self._other_parameters: list[torch.Tensor] = []
-        """After the batches of an epoch with accumulation: the run's, and after a last step the program's."""
+        """A spare copy of the parameters, for a program that can make one more optimizer step after an epoch's batches. It holds
+        the run's model until that late step, and afterwards the program's own result."""
 
     def _describe(self, step: int) -> dict[str, Any]:
         rates = {"counts": self._pacer.counts_for_newcomer(), "has_other_rate": self._schedules.has_other_rate()}
         return self._shared.describe() | rates | {"step": step, "is_open": self._life.is_open}
 
     def _describe_for_newcomer(self) -> dict[str, Any]:
-        """A framework validates after its last call in an epoch."""
+        """Returns this peer's progress through the epochs, for a newcomer.
+
+        Under a framework, the epoch always counts as not yet validated, because a framework validates after its last call to PCCL
+        in an epoch."""
         return self._describe(self._scheduled_at) | ({"is_open": True} if self._stepping else {})
 
     def _describe_own(self) -> dict[str, Any]:
-        """A program that saves and ends within a repetition would do so in each further one."""
+        """Returns this peer's progress through the epochs, for its checkpoint.
+
+        Under a framework, the epoch is saved as validated. That also holds during a repeated validation, or a program that saves
+        and exits within the repetition would do so again at each restart."""
         return self._describe(self._steps) | ({"is_open": False} if self._life.repeats or self._stepping else {})
 
     def _compare_data(self, other: dict[str, Any]) -> None:
@@ -81,8 +94,10 @@ class EpochLoop(Loop):
             self._shared.close()
         elif event is Event.BEFORE_BATCHES:
             self._pacer.between_epochs(is_top=not self._stepping)
-        elif event is Event.AFTER_BATCHES:  # the epoch can have ended without a step, or the program makes one more
+        elif event is Event.AFTER_BATCHES:
             self._pacer.end_batches()
+            # The step count catches up here, because the epoch can have ended without a step. If the program has batches
+            # that no step has used yet, it will make one more step instead.
             if self._life.in_run and not self._shared.has_open_step:
                 self._follow(self._shared.step_after(self._steps))
 
@@ -130,7 +145,8 @@ class EpochLoop(Loop):
         if (saved := json.loads(self._loaded.get("data_seen", "{}"))) and (cause := change_since(self._data_seen, saved)):
             warnings.warn(f"this peer's data set differs from that of its checkpoint: {cause}", stacklevel=6)
         super()._offer(step)
-        if self._loaded and not self._shared.fits_schedule(self._saved):  # newcomers get this peer's record within the join
+        # The loaded schedulers are realigned before the join, because newcomers can receive their state during the join.
+        if self._loaded and not self._shared.fits_schedule(self._saved):
             self._pacer.recount()
             self._align(self._saved)
 
@@ -150,7 +166,10 @@ class EpochLoop(Loop):
         self._steps = self._shared.step_after(self._shared.total_steps)
 
     def _positions_in_run(self, count: int) -> tuple[Position, Position | None]:
-        """A newcomer must run a member's coming validation only for the sake of the shared objects or the best model."""
+        """Returns the run's position, and the position of the program state that a member has sent, if there is one.
+
+        A validation that the member has yet to make counts only if the newcomer needs it for the shared objects or the best
+        model."""
         self._shared.lengthen(self._received.parts.get("length") or 0)
         run = Position(count, count, epoch=self._shared.epoch_at(count))
         if (sent := self._received.parts.get("run's epochs")) is None:
@@ -186,7 +205,7 @@ class EpochLoop(Loop):
             )
 
     def _take_schedule(self) -> dict[str, Any]:
-        """Loads the schedulers of the received record if they fit. Returns its description."""
+        """Loads the scheduler states that a member has sent, if they fit this program. Returns that member's progress."""
         run = self._received.parts
         source: dict[str, Any] = run["run's epochs"] | {"schedule": run.get("schedule")}
         if "schedule" in run and self._shared.fits_schedule(source) and self._schedules.load(run["schedule"], source["step"]):
@@ -194,7 +213,9 @@ class EpochLoop(Loop):
         return source
 
     def _await_work(self) -> None:
-        """An epoch that ends without a batch for a newcomer is not one of its program, unless that must validate it."""
+        """Waits until a newcomer has its first batch.
+
+        The program never sees an epoch that ends without a batch for it, unless it must take part in that epoch's validation."""
         shared = self._shared
         validates = bool(self._registered.shared or (self._stepping and self._stepping.best))
         while shared.position and not self._life.awaits_validation and not self.has_batch():
@@ -211,7 +232,7 @@ class EpochLoop(Loop):
         self._check = ProgressCheck(self._shared, self._pacer, self._role)
 
     def _align(self, source: dict[str, Any]) -> None:
-        """Moves the schedulers, which `source` describes, to this peer's position."""
+        """Moves the schedulers to this peer's position. `source` describes the epoch and the step at which they are now."""
         shared = self._shared
         self._total_steps = shared.total_steps
         self._steps = shared.step_after(shared.total_steps)
@@ -221,12 +242,14 @@ class EpochLoop(Loop):
             self._schedules.load_reductions(source["schedule"])
 
     def _return(self) -> None:
-        """The run is in another epoch, as after an outage or a roll-back. The peer continues there.
+        """Moves this peer to the run's epoch when the run is in another one, as after an outage or a roll-back.
 
-        The body of a loop over the epochs can have set its rate by its number. So that body ends first if batches are left."""
+        The body of a loop over `epochs` can have set the learning rate from its epoch number. So if the run's epoch has batches
+        left, the current body ends first, and the peer moves afterwards."""
         shared = self._shared
         own = self._describe(self._scheduled_at)
-        if "run's epochs" in (record := self._role.introduction()[0]).parts:  # a peer without members has loaded its parts
+        # A peer that is alone receives nothing. It keeps the state that it has loaded from its checkpoint.
+        if "run's epochs" in (record := self._role.introduction()[0]).parts:
             self._received = record
         sent = self._received.parts.get("run's epochs")
         is_present = bool(sent and (shared.has_gone_back or sent["epoch"] > shared.epoch))
@@ -278,8 +301,9 @@ class EpochLoop(Loop):
         return status
 
     def _step_late(self) -> TrainerStatus:
-        """The program makes a step with its last gradients, after the epoch's last average. It gets the run's model back for
-        its evaluation, and that step joins the next epoch."""
+        """Handles an optimizer step that the program makes with leftover gradients, after the epoch's last average.
+
+        The program gets the run's model back for its evaluation, and the step counts towards the next epoch."""
         self._swap_parameters()
         self.report(Event.LATE_STEP)
         self._shared.note_step()
@@ -300,7 +324,8 @@ class EpochLoop(Loop):
         epoch = self._shared.epoch
         status = self._wait(status)
         self._total_steps = self._shared.total_steps
-        self._steps -= self._shared.epoch != epoch  # the schedulers are at the run's step, and the caller counts one more
+        # After a move to another epoch, the schedulers are at the run's step already. This offsets the 1 that the caller adds.
+        self._steps -= self._shared.epoch != epoch
         if self._shared.has_epoch_ended:
             self.report(Event.EPOCH_ENDS)
         return status, self._shared.step_after(self._steps)
@@ -310,7 +335,7 @@ class EpochLoop(Loop):
         self._pacer.remember()
 
     def _wait(self, status: TrainerStatus) -> TrainerStatus:
-        """Until the program has a batch, the epoch has ended, or the peer must end. Returns the last status."""
+        """Blocks until the program has a batch, the epoch has ended, or the peer must end. Returns the latest status."""
         shared = self._shared
         while True:
             shared.seed = status.seed
@@ -374,12 +399,14 @@ class EpochLoop(Loop):
             )
         try:
             yield from self._spare_batches() if self._life.repeats else self._batches()
-        except BaseException:  # `break` closes this generator
+        except BaseException:
+            # A `break` in the program's loop also arrives here, as GeneratorExit.
             self.report(Event.BREAK)
             raise
         self.report(Event.RETURN)
 
     def _spare_batches(self) -> Iterator[Any]:
+        """Yields the batches of one step while a completed epoch is repeated for its validation, and then undoes that step."""
         assert self._repetition is not None
         with self._pacer.without_effect(self._shared.epoch), self._repetition.without_gradients(self._optimizers):
             yield from self._shared.spare_batches()

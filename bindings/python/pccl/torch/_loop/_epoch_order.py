@@ -1,6 +1,7 @@
-"""The order of a shared epoch. A copy of the loader's sampler draws it from the run's seed, so all peers get the same.
+"""Computes the sample order of a shared epoch. A copy of the loader's sampler draws it from the run's seed, so all peers agree.
 
-A *place* is a sample of that order. With a batch sampler of the program it is a batch, because such a batch must stay whole.
+A *place* is a position in that order, and normally holds one sample. If the program has its own batch sampler, a place holds a
+whole batch, because such a batch must not be split.
 """
 
 from __future__ import annotations
@@ -24,12 +25,14 @@ from . import _random
 from ._data_order import length_of
 
 _COMPARED = 1000
-"""The first places, in which peers compare their orders."""
+"""How many items at the beginning of an epoch's order enter the fingerprint by which peers compare their orders."""
 _SPARE_ITEMS = 100_000
+"""How many items a sampler can yield beyond a multiple of its length before it is considered endless."""
 _OF_PROCESS = threading.Lock()
+"""The lock that `process_seeded` holds while it has replaced the state of the process's global random generators."""
 _SHUFFLES = 1, 2
-"""A script shuffles as RandomSampler or as DistributedSampler, by its number of processes. A run keeps its founder's way.
-Checkpoints store these numbers."""
+"""The ids of the two standard shuffles: 1 for RandomSampler's and 2 for DistributedSampler's. A script can use either, depending
+on its number of processes, so a run keeps the shuffle of its first member. Checkpoints store these ids."""
 _OF_ACCELERATE = "accelerate.data_loader.SeedableRandomSampler"
 
 
@@ -46,13 +49,15 @@ def _fingerprint(order: Sequence[Any]) -> int:
 
 
 def _shuffled(number: int, places: int, seed: int, epoch: int, most: int | None) -> Any:
-    """The order of one of _SHUFFLES, as a tensor. Those samplers would make a list of it."""
+    """Returns the permutation of standard shuffle `number` (see `_SHUFFLES`) for an epoch, cut to `most` items.
+
+    The result is a tensor, whereas PyTorch's samplers would convert it to a large Python list."""
     generator = torch.Generator().manual_seed(_hash((seed, epoch), 4) if number == 1 else seed % 2**31 + epoch)
     return torch.randperm(places, generator=generator, device="cpu")[:most]
 
 
 def _shuffle_of(sampler: Any, places: int) -> int:
-    """The number in _SHUFFLES of a sampler that is known by its type, or 0."""
+    """Returns the id in `_SHUFFLES` of the standard shuffle that the sampler's type implies, or 0 for any other sampler."""
     wrapped = getattr(getattr(sampler, "dataset", None), "_sampler", None)
     sampler = sampler if wrapped is None else wrapped
     if (kind := type(sampler)) is DistributedSampler:
@@ -74,8 +79,12 @@ def _layers(sampler: Any) -> Iterator[Any]:
 
 
 def _seeded(sampler: Any, seed: int, epoch: int, cursor: dict[str, int] | None = None, is_whole: bool = True) -> Any:
-    """A copy with random numbers of its own, for all processes if it `is_whole`. It can change its lists without an effect."""
-    wrapped = getattr(getattr(sampler, "dataset", None), "_sampler", None)  # in Lightning's DistributedSamplerWrapper
+    """Returns a copy of `sampler` whose random generators are seeded from `seed` and `epoch`.
+
+    With `is_whole`, the copy yields the samples of all processes instead of one rank's share. `cursor` overrides integer
+    attributes. The copy has its own lists, so that it can change them without affecting the original."""
+    # Lightning's DistributedSamplerWrapper keeps the program's sampler in `dataset._sampler`.
+    wrapped = getattr(getattr(sampler, "dataset", None), "_sampler", None)
     sampler = wrapped if is_whole and wrapped is not None else sampler
     if not hasattr(sampler, "__dict__"):
         return sampler
@@ -125,6 +134,7 @@ def _copied(value: Any) -> Any:
 
 @contextlib.contextmanager
 def process_seeded(number: int) -> Iterator[None]:
+    """Seeds the global generators of PyTorch (CPU), Python and NumPy for a `with` block, and restores them afterwards."""
     with _OF_PROCESS:
         before = _random.state()
         torch.default_generator.manual_seed(number)
@@ -138,9 +148,15 @@ def process_seeded(number: int) -> Iterator[None]:
 
 
 class EpochOrder:
+    """The order of the samples in each shared epoch. It turns ranges of positions in that order into data set indices."""
+
     def __init__(self, loader: Any, rank: int, ranks: int, of_readers: Callable[[Any], list[Any]]) -> None:
-        """This process is number `rank` of the `ranks` that can read different batches. `of_readers` gathers their values."""
-        base = getattr(loader, "base_dataloader", loader)  # Accelerate's wrapper
+        """Inspects the loader's sampler, and raises ValueError if its epochs cannot be shared.
+
+        This process is number `rank` of the `ranks` processes that can read different batches. `of_readers` gathers one value
+        from each of those."""
+        # Accelerate wraps the real DataLoader in `base_dataloader`.
+        base = getattr(loader, "base_dataloader", loader)
         if isinstance(base.dataset, IterableDataset) or length_of(loader) is None:
             raise _refuse("a stream has no indices or no length", "Use total_steps instead, or max_steps without share_epochs")
         given: Any = base.sampler if base.batch_sampler is None else base.batch_sampler
@@ -148,8 +164,10 @@ class EpochOrder:
             raise _refuse(
                 f"the sampler of the {type(base).__name__} has no end", "Pass a DataLoader with persistent_workers=True"
             )
-        source = given.batch_sampler if hasattr(given, "num_processes") else given  # Accelerate deals batches to processes
+        # Unwrap Accelerate's BatchSamplerShard, which distributes the batches among processes.
+        source = given.batch_sampler if hasattr(given, "num_processes") else given
         self.is_of_samples = base.batch_sampler is not None and type(source) is BatchSampler
+        """Whether the order consists of single samples. Otherwise each of its items is a whole batch."""
         self._source = source.sampler if self.is_of_samples else source
         self._drops = self.is_of_samples and source.drop_last
         self.batches = len(loader)
@@ -157,31 +175,37 @@ class EpochOrder:
         if not self.batches:
             raise ValueError("invalid argument: loader has no batches. Pass one with at least one batch")
         self._cursors: list[dict[str, int]] = [{}]
-        """By epoch: the integers that the sampler has changed in itself while it drew the earlier ones."""
+        """The integer attributes, for each epoch, that the sampler has changed in itself while it drew the earlier epochs."""
         with process_seeded(0):
             self.places = len(_seeded(self._source, 0, 0))
         generator = getattr(self._source, "generator", None)
         self.own_seed = generator.initial_seed() if isinstance(generator, torch.Generator) else torch.initial_seed()
         self._drawn: dict[tuple[int, int], Sequence[Any]] = {}
         self.fingerprint = 0
+        """A hash of the beginning of the order for a fixed seed, by which peers check that their samplers agree."""
         self.shuffle = 0
+        """The id in `_SHUFFLES` of the standard shuffle that this program's sampler draws, or 0 if it draws another order."""
         self._used_shuffle = 0
-        """`shuffle` is the one of _SHUFFLES whose order the sampler draws, or 0."""
+        """The id of the shuffle that is actually used. It differs from `shuffle` if the run began with the other standard one."""
         self.shuffle = _shuffle_of(self._source, self.places) or self._observe_shuffle()
         self._used_shuffle = self.shuffle
-        if self.shuffle:  # this shows a PyTorch that draws otherwise
+        # Both standard shuffles get the same fingerprint. It only reveals a PyTorch version that permutes differently.
+        if self.shuffle:
             self.fingerprint = _fingerprint(_shuffled(1, min(self.places, 10 * _COMPARED), 0, 0, _COMPARED))
         self._rank, self.ranks, parts = self._observe_division(loader, given, rank, of_readers) if ranks > 1 else (0, 1, 1)
         is_split = getattr(given, "split_batches", False) or getattr(loader, "split_batches", False)
         size = source.batch_size // (parts if is_split else 1) if self.is_of_samples else 1
         self.per_take = size * self.ranks
+        """How many items of the order this machine takes at a time, so that each of its processes gets one batch."""
         self.per_batch = size * parts
-        """The places of one batch in each process, and those that `len(loader)` counts as a batch."""
-        if self.places > max(len(given) + 1, 1.5 * len(given)) * self.per_batch:  # a length can depend on the seed
+        """How many items of the order make up what `len(loader)` counts as one batch."""
+        # The comparison is generous, because a sampler's length can depend on its seed.
+        if self.places > max(len(given) + 1, 1.5 * len(given)) * self.per_batch:
             among = round(self.places / (len(given) * size))
             raise _refuse(f"the sampler divides the data among {among} ranks", "Give each machine the whole data set")
 
     def _observe_shuffle(self) -> int:
+        """Draws the order to compute `fingerprint`. Returns the id of the standard shuffle that it matches, or 0."""
         self.fingerprint, again = (_fingerprint(self._draw(0, 0, _COMPARED)) for _ in range(2))
         if self.fingerprint != again:
             raise _refuse(
@@ -193,7 +217,10 @@ class EpochOrder:
     def _observe_division(
         self, loader: Any, given: Any, rank: int, of_readers: Callable[[Any], list[Any]]
     ) -> tuple[int, int, int]:
-        """Returns this process's part of each step's places, their number, and the parts that the program itself makes."""
+        """Finds out how this machine's processes divide the data, by comparing the first batches of their samplers.
+
+        Returns the index of this process's share of each step, the number of shares, and the number of shares into which the
+        program's own loader divides the data."""
         with process_seeded(0):
             own = _fingerprint([_plain(one) for one in itertools.islice(_seeded(given, 0, 0, is_whole=False), _COMPARED)])
         firsts, orders = zip(*of_readers((own, (self.places, self.fingerprint))), strict=True)
@@ -201,9 +228,11 @@ class EpochOrder:
         ranks = len(firsts)
         if len(parts) == 1:
             is_prepared = hasattr(loader, "base_dataloader")
-            if is_prepared and (len(loader) < len(given) or getattr(loader, "split_batches", False)):  # the first one dispatches
+            # In this case, Accelerate's first process reads all batches, and dispatches them to the others.
+            if is_prepared and (len(loader) < len(given) or getattr(loader, "split_batches", False)):
                 return rank, ranks, ranks
-            if is_prepared or any(hasattr(one, "num_replicas") for one in _layers(given)):  # as in context parallelism
+            # In this case, all processes read the same batches on purpose, as in context parallelism.
+            if is_prepared or any(hasattr(one, "num_replicas") for one in _layers(given)):
                 return 0, 1, 1
         if len(set(orders)) > 1:
             raise _refuse(
@@ -213,12 +242,13 @@ class EpochOrder:
         return (parts.index(own), len(parts), len(parts)) if len(parts) > 1 else (rank, ranks, 1)
 
     def forget(self) -> None:
-        """The program can have changed its sampler."""
+        """Drops the cached order, because the program can have changed its sampler. A standard shuffle stays cached."""
         if not _shuffle_of(self._source, self.places):
             self._drawn = {}
 
     def use_shuffle(self, number: int) -> None:
-        """That of the run."""
+        """Switches to the run's standard shuffle, whose id is `number`, if this program's sampler draws the other standard
+        one."""
         if self.shuffle and number not in (0, self._used_shuffle):
             self._used_shuffle = number
             self._drawn = {}
@@ -248,7 +278,9 @@ class EpochOrder:
         return order
 
     def indices(self, seed: int, ranges: list[tuple[int, int]]) -> list[Any]:
-        """The indices of this process's batches for these places. A sampler can give more or fewer items than its length."""
+        """Returns the data set indices of this process's batches for `ranges`, which are (start, count) pairs in the run's order.
+
+        The ranges are scaled if the sampler yields more or fewer items than its length states."""
         items: list[Any] = []
         for place, count in ranges:
             epoch, first = divmod(place, self.places)
@@ -260,7 +292,8 @@ class EpochOrder:
         found = []
         for first in range(0, len(items), self.per_take):
             taken = items[first : first + self.per_take]
-            own = taken[self._rank :: self.ranks] or [taken[self._rank % len(taken)]]  # each process must make the step
+            # A process that would get no sample repeats one of another process, because all of them must make the step.
+            own = taken[self._rank :: self.ranks] or [taken[self._rank % len(taken)]]
             if not self._drops or len(taken) == self.per_take:
                 found.append(own if self.is_of_samples else own[0])
         return found

@@ -1,9 +1,10 @@
-"""Keeps the final model when a program starts again from the last checkpoint of a finished run.
+"""Preserves the final model when a program starts again from the last checkpoint of a finished run.
 
-That checkpoint has PCCL's state from before the last average, and the final values. Loading the state replaces the model, and the
-peer makes the last round again, usually without some of the members. The final values then replace the result.
+That checkpoint has PCCL's state from before the last average, and the final parameter values. Loading the state replaces the
+model, and the peer repeats the last round, usually without some of the members. The final values then replace the result.
 
-A state of a release before 2.4.0 has at most their checksums, so they are looked for in the model that the program has loaded.
+A state from a release before 2.4.0 has at most checksums of the final values. The values are then looked for in the model that
+the program has loaded.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ from .._training._role import Role
 
 
 def _memory(data: torch.Tensor) -> Any:
-    """Valid while `data` exists. NumPy is optional."""
+    """Returns a ctypes view of a byte tensor's memory, which is valid while `data` exists. It avoids NumPy, which is optional."""
     return (ctypes.c_char * data.numel()).from_address(data.data_ptr())
 
 
 def _checksums(mirror: Mirror) -> Iterator[int]:
-    """The checksum of the tensor, then those of its roundings to 16 bits, in which a model's file can store it."""
+    """Yields the checksum of a tensor, and then those of its float16 and bfloat16 roundings, which a model file can contain."""
     own = mirror.local.dtype
     for dtype in (own, torch.float16, torch.bfloat16) if own in (torch.float32, torch.float64) else (own,):
         data = bytes_of(mirror.local.to(dtype))
@@ -38,24 +39,35 @@ def _checksums(mirror: Mirror) -> Iterator[int]:
 
 
 class FinalModel:
+    """Holds the final parameter values of a finished run, and writes them back into the model after a restarted peer's end."""
+
     def __init__(self, role: Role) -> None:
         self._role = role
         self._final: dict[str, list[int]] = {}
+        """The checksums of the final values by tensor name. Only a state from a release before 2.4.0 has them."""
         self._kept: dict[str, torch.Tensor] = {}
+        """Host copies of the final values by tensor name."""
         self._iterates: list[torch.Tensor] = []
+        """The final values of the parameter copies that a schedule-free optimizer keeps."""
         self.is_always_loaded = False
-        """A framework loads the module of the same checkpoint. Another program can rely on PCCL's state alone."""
+        """Whether the model's weights are always loaded from the same checkpoint as PCCL's state, as a framework does. A
+        hand-written loop can load PCCL's state alone."""
 
     def __bool__(self) -> bool:
         return bool(self._kept)
 
     @property
     def is_whole(self) -> bool:
-        """One tensor is not enough, because its value may never have changed. A model's file need not have outside parameters."""
+        """Returns whether the final values of all trained tensors are known.
+
+        One matching tensor proves nothing, because it may never have changed. Parameters outside the module are not required,
+        because a model file need not have them."""
         return bool(self) and self._final.keys() <= self._kept.keys() | {one.name for one in self._role.model.outside}
 
     def _tensors(self) -> list[tuple[str | None, torch.Tensor]]:
-        """The copies of a schedule-free optimizer have no names."""
+        """Returns the tensors of the final model with their names.
+
+        The parameter copies of a schedule-free optimizer have None."""
         model = self._role.model
         names = {one.name for one in model.trained} | model.thawing.keys() | model.restored
         named = [(one.name, local_part(one.tensor)) for one in model.catalogue if one.name in names]
@@ -65,14 +77,15 @@ class FinalModel:
         return json.dumps([(name, str(one.dtype), one.shape) for name, one in self._tensors()])
 
     def save(self) -> torch.Tensor:
-        """The bytes of the tensors of `describe`, in a mapped file."""
+        """Returns the bytes of the tensors that `describe` lists, as one tensor that is backed by a memory-mapped file."""
 
         def fill(path: str) -> None:
             with open(path, "wb") as file:
                 for _, tensor in self._tensors():
                     data = bytes_of(tensor)
                     file.write(_memory(data))
-                file.write(b"\0")  # an empty file cannot be mapped
+                # One extra byte is written, because an empty file cannot be mapped.
+                file.write(b"\0")
 
         return _state_bytes.saved_by(fill)
 
@@ -87,7 +100,9 @@ class FinalModel:
                 self._kept[name] = values
 
     def share(self, island: Island) -> None:
-        """Only the state of the first replica has the values. All replicas call this."""
+        """Sends the final values from the first replica, whose checkpoint alone has them, to the others.
+
+        All replicas must call it."""
         self._kept, self._iterates = island.share_object((self._kept, self._iterates))
 
     def restore(self) -> None:
@@ -109,22 +124,30 @@ class FinalModel:
     # ---- States without the final values
 
     def guess(self, checksums: str) -> None:
-        """Before the state is loaded: copies the tensors of the model that have the final values."""
+        """Copies those tensors of the current model that appear to have the final values, for an old checkpoint that lacks them.
+
+        It must be called before PCCL's state is loaded, which overwrites the model."""
         self._final = json.loads(checksums)
         self.recognize()
         if self.is_always_loaded:
             self._recognize_roundings()
-        if self.is_always_loaded and not self._kept:  # the state has no checksums, or the file has yet another precision
+        # If nothing has matched, the state has no checksums, or the model file has yet another precision.
+        if self.is_always_loaded and not self._kept:
             model = self._fetched()
-            trained = [one for one in model.catalogue if one.kind == "trained" or one.name in self._final]  # some have thawed
+            # A tensor with a checksum counts even if it is frozen now, because it can have been unfrozen during the run.
+            trained = [one for one in model.catalogue if one.kind == "trained" or one.name in self._final]
             self._add([one for one in trained if one not in model.outside])
 
     def recognize(self) -> None:
-        """A program can load its model before or after PCCL's state, and its file can lack some trained tensors."""
+        """Copies the model's tensors whose checksums match those of the final values.
+
+        It can be called repeatedly, because a program can load its model before or after PCCL's state. The model file can also
+        lack some trained tensors."""
         self._add([one for one in self._missing() if next(_checksums(one)) == self._final[one.name][0]])
 
     def _recognize_roundings(self) -> None:
-        """Only if most of the file has 16 bits. Otherwise a match is the first value of a tensor that has moved little."""
+        """Copies the tensors that match the final values after rounding to 16 bits, but only if most of the model matches that
+        way. Otherwise the file does not have 16 bits, and a match is just the initial value of a tensor that has moved little."""
         rounded = [one for one in self._missing() if any(map(operator.eq, _checksums(one), self._final[one.name]))]
         if sum(one.local.numel() for one in rounded) > sum(tensor.numel() for tensor in self._kept.values()):
             self._add(rounded)
@@ -140,5 +163,6 @@ class FinalModel:
 
     def _add(self, mirrors: list[Mirror]) -> None:
         self._kept |= {mirror.name: mirror.local.to("cpu", copy=True) for mirror in mirrors}
-        if self._kept and not self._iterates:  # a program can load its optimizer last
+        # Each call tries this again, because a schedule-free optimizer has no copies until it is loaded, which can happen last.
+        if self._kept and not self._iterates:
             self._iterates = [one.to("cpu", copy=True) for one in self._role.context.iterates.copies()]

@@ -1,6 +1,6 @@
-"""Where a program is in its training loop. Pure: `Loop` reports the events, and acts on the result.
+"""Tracks where a program is in its training loop, as a pure state machine. `Loop` reports the events, and acts on the result.
 
-Guarantee: a `Life` changes only by `after`, which refuses each pair of a state and an event that its table lacks.
+Guarantee: a `Life` changes only through `after`, which refuses each pair of a state and an event that the table `_RULES` lacks.
 """
 
 from __future__ import annotations
@@ -13,90 +13,104 @@ from .._training._record import StopCause
 
 
 class Phase(enum.Enum):
+    """Whether the peer is in a run, and whether its training state is consistent enough for a checkpoint."""
+
     OUTSIDE = enum.auto()
-    """Before the join, and after the end."""
+    """The peer has not joined its run yet, or has ended its training."""
     SOUND = enum.auto()
-    """The model, the optimizers, the schedulers and the library are at one step."""
+    """The state is consistent: the model, the optimizers, the schedulers and the C++ trainer are all at the same step."""
     UPDATING = enum.auto()
+    """A step or the join is changing the training state, so the state must not be saved."""
 
 
 class Place(enum.Enum):
-    """How far the program has come in its present epoch."""
+    """How far the program has come in its current epoch."""
 
     BATCHES = enum.auto()
-    """The epoch has batches left, or a framework will end it."""
+    """The epoch has batches left, or a framework such as Lightning has yet to end it."""
     RUN_THROUGH = enum.auto()
-    """`batches` has made all epochs without a loop over `epochs`."""
+    """One call of `batches` has iterated through all epochs, because the program has no loop over `epochs`."""
     ENDED = enum.auto()
-    """The run has ended the epoch, and the program has yet to validate it."""
+    """The run has ended the current epoch, and the program has yet to validate its model."""
     CUT = enum.auto()
-    """`break` or an exception has come in place of the return of `batches`."""
+    """The epoch has ended, but the program has left its loop over `batches` through `break` or an exception."""
     TAIL = enum.auto()
-    """`batches` has returned."""
+    """The loop over `batches` has ended normally, and the program runs the rest of the epoch's body, such as a validation."""
     LATE = enum.auto()
-    """The program has made a step with the epoch's last gradients after that return."""
+    """The program has made an optimizer step with the epoch's leftover gradients, after its loop over `batches` ended."""
     REPEATING = enum.auto()
-    """The program repeats the batches of an epoch that has ended, in order to validate it. Its steps are undone."""
+    """The program runs the body of a completed epoch again, in order to validate it. Its optimizer steps are undone."""
     REPEATED = enum.auto()
-    """`batches` has returned in such a repetition."""
+    """The program runs the body of a completed epoch again, and its loop over `batches` in that body has ended."""
 
 
 class Owner(enum.Enum):
-    """The code that moves the program from one epoch to the next."""
+    """Which code moves the program from one epoch to the next."""
 
     BATCHES = enum.auto()
-    """`batches` or a framework does. The place stays when `break` or an exception ends a loop over `epochs`."""
+    """The iterator `batches` or a framework begins each next epoch. This also applies once `break` or an exception has ended a
+    loop over `epochs`, which leaves the `Place` unchanged."""
     EPOCHS = enum.auto()
-    """The program is in the body of a loop over `epochs`."""
+    """The program is in the body of a loop over `epochs`, so that iterator begins the next epoch."""
 
 
 class Event(enum.Enum):
+    """Something that happens in a training loop and can change its `Life`."""
+
     JOIN = enum.auto()
     UPDATE = enum.auto()
-    """An optimizer or the library begins to change the model."""
+    """An optimizer or the C++ trainer begins to change the model."""
     SETTLE = enum.auto()
+    """An update is complete, so the training state is consistent again."""
     STOP = enum.auto()
-    """The peer stays connected until it is closed."""
+    """The training loop ends. The peer stays connected until its trainer is closed."""
     OWE = enum.auto()
+    """The peer is in an epoch that the run has ended, and the program must still run that epoch's validation."""
     ENTER = enum.auto()
-    """The peer is in an epoch that has batches left, or that a framework will end."""
+    """The peer enters an epoch that has batches left, or that a framework will end."""
     BODY = enum.auto()
-    """`epochs` gives the program a number."""
+    """The iterator `epochs` yields an epoch's number, so the body of the program's loop begins."""
     EPOCH_ENDS = enum.auto()
     BREAK = enum.auto()
+    """The program leaves its loop over `batches` through `break` or an exception."""
     RETURN = enum.auto()
+    """The iterator `batches` ends normally."""
     LATE_STEP = enum.auto()
     RUN_THROUGH = enum.auto()
     LAST_BODY_RETURNS = enum.auto()
     LEAVE_EPOCHS = enum.auto()
     NEXT_EPOCH = enum.auto()
-    """This and the next two also come from a framework."""
+    """The program moves on to the next epoch. PCCL's iterators or a framework's callback report this event."""
     BEFORE_BATCHES = enum.auto()
+    """An epoch's first batch is about to be read. The iterator `batches` or a framework's callback reports this event."""
     AFTER_BATCHES = enum.auto()
+    """An epoch has no more batches for this peer. The iterator `batches` or a framework's callback reports this event."""
 
 
 class Departure(enum.Enum):
     """Why a program leaves its run within the body of an epoch."""
 
     PLANNED = enum.auto()
-    """It calls `sys.exit` or `leave`, or raises an exception of its own class. A repetition would end at the same line."""
+    """The program leaves on purpose: it calls `sys.exit` or `leave`, or raises an exception of a class that it defines. If the
+    epoch's body were repeated after a restart, it would end at the same line."""
     FAILURE = enum.auto()
-    """This includes `sys.exit` with the text of an error."""
+    """The program ends with an error. That includes `sys.exit` with an error message."""
     SIGNAL = enum.auto()
     CTRL_C = enum.auto()
 
 
 class _Rule(NamedTuple):
-    """The states in which an event can happen, and its effect."""
+    """One row of the transition table: the states in which an event can happen, and its effect."""
 
     phases: Container[Phase] = tuple(Phase)
     places: Container[Place] = tuple(Place)
     owners: Container[Owner] = tuple(Owner)
     changes: Mapping[Any, Any] = {}
-    """The new value of each phase, place and owner that the event changes."""
+    """Maps each phase, place and owner that the event changes to its new value."""
 
 
 def _to(value: Phase | Place | Owner) -> dict[Any, Any]:
+    """Returns the `changes` of a rule that sets `value`, whatever the previous member of its enumeration was."""
     return dict.fromkeys(type(value), value)
 
 
@@ -104,7 +118,7 @@ _IN_RUN = Phase.SOUND, Phase.UPDATING
 _OUTSIDE = (Phase.OUTSIDE,)
 _RULES: dict[Event, tuple[_Rule, ...]] = {
     Event.JOIN: (_Rule(_OUTSIDE, changes=_to(Phase.UPDATING)),),
-    # An optimizer's hook and a repetition can also report these two after the end.
+    # UPDATE and SETTLE are allowed in every phase: an optimizer's hook or a repeated epoch can report them after the end.
     Event.UPDATE: (_Rule(changes={Phase.SOUND: Phase.UPDATING}),),
     Event.SETTLE: (_Rule(changes={Phase.UPDATING: Phase.SOUND}),),
     Event.STOP: (_Rule(_IN_RUN, changes=_to(Phase.OUTSIDE)),),
@@ -124,7 +138,8 @@ _RULES: dict[Event, tuple[_Rule, ...]] = {
     ),
     Event.BEFORE_BATCHES: (_Rule(_IN_RUN),),
     Event.AFTER_BATCHES: (_Rule(),),
-    # Generators report the last three when they end. The program, or Python's collector, can end those in any state.
+    # Generators report BREAK, RETURN and LEAVE_EPOCHS when they end. These are allowed in every state, because the program or
+    # Python's garbage collector can end a generator at any time.
     Event.BREAK: (_Rule(owners=[Owner.EPOCHS], changes={Place.ENDED: Place.CUT}), _Rule()),
     Event.RETURN: (
         _Rule(owners=[Owner.EPOCHS], changes={Place.ENDED: Place.TAIL, Place.CUT: Place.TAIL, Place.REPEATING: Place.REPEATED}),
@@ -132,15 +147,17 @@ _RULES: dict[Event, tuple[_Rule, ...]] = {
     ),
     Event.LEAVE_EPOCHS: (_Rule(changes=_to(Owner.BATCHES)),),
 }
-"""The first rule that fits a state applies. An event that no rule fits cannot happen."""
+"""The transition table. The first rule of an event that fits the state applies. If no rule fits, the event is an error."""
 
 
 class Life(NamedTuple):
+    """The immutable state of a training loop. `after` returns the state that follows an event."""
+
     phase: Phase = Phase.OUTSIDE
     place: Place = Place.BATCHES
     owner: Owner = Owner.BATCHES
     stop_cause: StopCause | None = None
-    """Why the framework ends its loop early. None: as with `break`."""
+    """Why the framework ends its loop early. None means that an early end is treated like a `break` in a hand-written loop."""
 
     def after(self, event: Event | StopCause | None) -> Life:
         if not isinstance(event, Event):
@@ -161,12 +178,13 @@ class Life(NamedTuple):
 
     @property
     def is_open(self) -> bool:
-        """The program's parts lack the effects of its code after the batches of the epoch."""
+        """Returns whether the code that follows this epoch's batches, such as a validation, has yet to affect the program's
+        state."""
         return self.awaits_validation or (self.in_body and self.place is Place.BATCHES)
 
     @property
     def owes_epoch(self) -> bool:
-        """The next loop over `epochs` must repeat the body of an epoch that has ended."""
+        """Returns whether the next loop over `epochs` must first repeat the body of a completed epoch, to validate it."""
         return self.place is Place.ENDED and not self.in_body
 
     @property
@@ -175,7 +193,7 @@ class Life(NamedTuple):
 
     @property
     def is_past_batches(self) -> bool:
-        """The program can have changed its parts for a validation."""
+        """Returns whether the program is past the epoch's batches, where it can have changed its state for a validation."""
         return self.place in (Place.CUT, Place.TAIL, Place.LATE, Place.REPEATED)
 
     @property
@@ -191,7 +209,10 @@ class Life(NamedTuple):
         return self.place is Place.LATE
 
     def why_unsound(self, departure: Departure) -> str:
-        """For a checkpoint. A tail counts as done if its repetition would end the program again, or has done so."""
+        """Returns why the current state must not be saved in a checkpoint, or "" if it can be saved.
+
+        The code after an epoch's batches counts as done if repeating it would end the program again, or if its repetition has
+        just failed."""
         is_done = departure is Departure.PLANNED or (departure is Departure.FAILURE and self.repeats)
         if self.awaits_validation or self.place is Place.CUT or (self.is_past_batches and not is_done):
             return "before the body of its epoch has returned"

@@ -1,4 +1,7 @@
-"""A training loop's position and life. `Participant` drives it, and a callback reports its framework's events to it."""
+"""Holds the progress of a training loop, from the join to the end.
+
+`Participant` drives the loop, and a callback reports the events of its framework to it.
+"""
 
 from __future__ import annotations
 
@@ -33,26 +36,31 @@ from ._parts import Joined, Parts, Stepping
 from ._restore import Plan, count_of, plan_restore
 
 _WAIT_AT_END_S = 60.0
-"""How long a peer with buffers waits at the run's last step for the members to finish too."""
+"""How long a peer waits at the run's last step for the other members to finish, so that all get the same module buffers."""
 
 
 @dataclass(frozen=True)
 class Framework:
-    """The behaviour of the framework that runs the loop. The defaults describe a program's own loop."""
+    """Describes the behaviour of the framework that runs the loop, such as Lightning. The defaults fit a hand-written loop."""
 
     unfreezes: bool = False
-    """It will unfreeze parameters that no optimizer holds yet."""
+    """Whether the framework will later unfreeze parameters that no optimizer holds yet."""
     shares_early_stop: bool = False
-    """Its early stop ends a run that needs this peer for `min_peers`."""
+    """Whether the framework's early stop also ends the run for the others, if fewer than `min_peers` would be left."""
 
 
 class Loop:
-    """A run of steps. `EpochLoop` replaces the functions of the position."""
+    """The state of a training loop that counts its progress in steps.
+
+    `EpochLoop` overrides it to count the samples of shared epochs."""
 
     _UNIT = "step"
 
     def __init__(self, parts: Parts, total: int | None, owns_island: bool, on_end: Callable[[], None]) -> None:
-        """`on_end` is called when the run has ended between two steps."""
+        """Creates a loop that has not joined yet.
+
+        `total` is its number of steps, or None if it has no end. `on_end` is called if the run turns out to have ended between
+        two steps."""
         self._method, self._optimizers, self._schedulers, self._data, _, self._registered, self._final_model = parts
         self._role = parts.method._role
         self._total_steps = total
@@ -68,18 +76,24 @@ class Loop:
         self._steps = 0
         self._non_finite_rounds = 0
         self._scheduled_at = 0
-        """The step that the schedulers have, during a call of the method and at the end of `join`."""
+        """The step at which the schedulers are. It is valid during a call into the trainer, and at the end of `join`."""
         self._span = (0, 0)
+        """The run's step count before and after this peer's last step. They differ by more than 1 if the peer has skipped
+        steps."""
         self._due = set[int]()
-        """The run's step at the end of the last two steps, and the intervals that `every` has found in that span."""
+        """The intervals for which `every` has returned True since the last step."""
         self._loaded: dict[str, Any] = {}
+        """The entries of the checkpoint that was loaded, by name. They are kept until the join is complete."""
         self._received = Record()
-        """The parts of a checkpoint until the join, and those from a member."""
+        """The program state that a member has sent to this peer, such as its schedulers and counters."""
         self._was_finished_by_order = False
-        self._add_parts(weakref.proxy(self))  # a cycle of references would keep the outer state after the last use
+        # The proxy is weak, because a reference cycle would keep the large outer state in memory after the loop's last use.
+        self._add_parts(weakref.proxy(self))
 
     def _add_parts(self, me: Loop) -> None:
-        """The names of the peer's parts are those of format 1."""
+        """Registers the named pieces of the loop's state that checkpoints store and that newcomers receive.
+
+        The names with `Scope.PEER` are keys of checkpoint format 1."""
         program = self._role.program
         model = self._role.model
         program.add("step", Scope.RUN, lambda: me._scheduled_at)
@@ -113,7 +127,8 @@ class Loop:
 
     def _compare_end(self, is_finished: bool) -> None:
         has_no_steps = self.length is not None and self.length <= self._method.status.inner_steps
-        is_follower = isinstance(island := self._method._island, Island) and island.replica > 0  # it gets the model at the end
+        # A replica other than the first needs no warning, because it gets the final model from the first one at the end.
+        is_follower = isinstance(island := self._method._island, Island) and island.replica > 0
         if is_finished and has_no_steps and not is_follower and not self._final_model.is_whole:
             warnings.warn(
                 "this peer can end without the final model: the run has finished already, and this peer has not loaded its last "
@@ -133,7 +148,7 @@ class Loop:
 
     @property
     def length(self) -> int | None:
-        """As the library counts."""
+        """Returns the length of the run in the C++ trainer's unit: steps, or samples with shared epochs. None means no end."""
         return self._total_steps
 
     @property
@@ -149,7 +164,9 @@ class Loop:
         return Joined(self._scheduled_at, self._received.parts, self._schedules, self._was_finished_by_order)
 
     def report(self, event: Event | StopCause | None) -> None:
-        """Moves the loop's life, and does what the event needs."""
+        """Applies an event to the loop's state machine, and does the work that the event needs.
+
+        A `StopCause` or None only records why the loop would end early."""
         self._life = self._life.after(event)
         if event is Event.UPDATE:
             self._checkpointer.before_update()
@@ -158,7 +175,7 @@ class Loop:
                 one.close()
 
     def override(self, name: str, value: Any) -> None:
-        """A program has assigned an attribute of its participant."""
+        """Applies an assignment that the user's program has made to an attribute of its `Participant`, such as `steps`."""
         if name == "in_run":
             joined = self._life if self._life.in_run else self._life.after(Event.JOIN)
             self._life = joined.after(Event.SETTLE if value else Event.STOP)
@@ -173,7 +190,9 @@ class Loop:
         return is_due
 
     def has_batch(self) -> bool:
-        """With shared epochs, it waits for the next one or for the epoch's end."""
+        """Returns whether the program has another batch to train on.
+
+        With shared epochs, it waits for one or for the epoch's end."""
         return not self.done
 
     def batches(self, is_done: Callable[[], bool]) -> Iterator[Any]:
@@ -188,7 +207,9 @@ class Loop:
         self._checkpointer = checkpointer
 
     def use_framework(self, stepping: Stepping) -> None:
-        """The framework also loads the module of each checkpoint whose state it gives to the participant."""
+        """Adapts the loop to a framework such as Lightning, before the join.
+
+        A framework is assumed to load the model's weights from each checkpoint whose PCCL state it passes to the participant."""
         self._pacer = stepping.make_pacer(self._optimizers, self._schedulers)
         self._stepping = stepping
         self._data.is_redrawn = stepping.redraws
@@ -203,9 +224,11 @@ class Loop:
             self._role.program.add("lacking_best", Scope.PEER, lambda: tuple(best.lacking.items()), best.lacking.update)
 
     def load(self, parts: dict[str, Any]) -> None:
-        """Those of a checkpoint. Without the part "schedule", the program loads its schedulers itself.
+        """Loads the loop's state from `parts`, the entries of a checkpoint. If they lack "schedule", the program loads its
+        schedulers.
 
-        Within the loop, the peer is about to return to the run, and they stand in for a member's."""
+        A call during training means that the peer is about to rejoin the run from that checkpoint. The entries are then used in
+        place of the state that a member would send."""
         count_of(parts, self._UNIT == "sample")
         if not self._life.in_run:
             return self._load(parts)
@@ -230,14 +253,17 @@ class Loop:
     # ---- The join, as in _restore.py
 
     def join(self, step: int, batches_per_step: int, warmup_steps: int) -> None:
-        """After an exception, the caller must `leave`."""
+        """Resumes from a checkpoint if there is one, joins the run, and moves the schedulers and the data to the run's position.
+
+        If it raises, the caller must call `leave`."""
         self._accumulate(batches_per_step)
         if self._role.phase is Phase.MADE:
             self._checkpointer.resume(self._hash_data())
         while not self._try_to_enter(step):
             self._checkpointer.resume(self._hash_data(), again=True)
         self._checkpointer.look_for_end()
-        if self._role.phase is not Phase.TRAINING or self._method.status.run_finished:  # the run has ended
+        # If the run has ended already, this peer only takes over its final position and disconnects.
+        if self._role.phase is not Phase.TRAINING or self._method.status.run_finished:
             self._show(self._method.status.inner_steps)
             return self._close()
         self.report(Event.JOIN)
@@ -253,11 +279,14 @@ class Loop:
         self._data.per_step = batches
 
     def _hash_data(self) -> int:
-        """0: the data of the peers can differ."""
+        """Returns a hash of the data set, or 0 if the peers are allowed to have different data, as they are without shared
+        epochs."""
         return 0
 
     def _try_to_enter(self, step: int) -> bool:
-        """False: the directory has a further state."""
+        """Tries to join the run.
+
+        Returns False if `checkpoint_dir` has a later state, which the caller must load before it retries."""
         self._offer(step)
         try:
             self._method.__enter__()
@@ -268,6 +297,7 @@ class Loop:
         return True
 
     def _offer(self, step: int) -> None:
+        """Gives the trainer this peer's starting step and run length, which it presents to the run at the join."""
         loaded = self._loaded
         role = self._role
         self._steps = loaded.get("steps", step)
@@ -278,7 +308,8 @@ class Loop:
         if "first_schedule" in loaded:
             self._schedules.first = json.loads(loaded["first_schedule"])
         elif self._steps and "schedule" not in loaded:
-            self._schedules.first["rates"] = []  # a schedule may have changed them
+            # The initial learning rates are unknown, because a scheduler can have changed them by this step.
+            self._schedules.first["rates"] = []
         if self._was_finished_by_order:
             self._end_here()
         self._final_model.recognize()
@@ -294,11 +325,13 @@ class Loop:
         self._total_steps = self._steps
 
     def _show(self, count: int) -> None:
-        """For a peer that does not train."""
+        """Sets the loop's position to the run's `count`, for a peer that will not train because the run has ended."""
         self._steps = count
 
     def _report_outside(self) -> None:
-        """A run that has begun without the parameters outside the module never averages them."""
+        """Tells the user whether the optimizer's parameters outside the module are averaged.
+
+        A run that has begun without those parameters never averages them."""
         is_own = has_own_outside(model := self._role.model)
         if is_own and not self._loaded:
             warnings.warn(
@@ -312,10 +345,13 @@ class Loop:
             )
 
     def _positions_in_run(self, count: int) -> tuple[Position, Position | None]:
-        """The run's, and that of the parts that a member has sent."""
+        """Returns the run's position, and the position of the program state that a member has sent, which only shared epochs
+        have."""
         return Position(count, count), None
 
     def _restore(self, warmup_steps: int) -> None:
+        """Brings the schedulers, the data and the shared objects to the run's position after the join, as `plan_restore`
+        decides."""
         count = self._method.status.inner_steps
         self._received, stream = self._role.introduction()
         plan = plan_restore(self.position, self._loaded, *self._positions_in_run(count), stream)
@@ -330,7 +366,8 @@ class Loop:
         self._frozen.begin()
         self._seek(count, plan)
         self._warn_of_missing()
-        # The first steps of the run are as large as a newcomer's, and would be outliers beside smaller ones.
+        # If the run is younger than the warm-up, a newcomer skips a part of its warm-up. The members' first updates are as large
+        # as those of a fresh optimizer, and would be treated as outliers beside smaller ones.
         young = max(0, warmup_steps - self._steps) if self._role.context.traits.applies_on_arrival else 0
         self._rates = StepRates(self._optimizers, *self._loaded.get("warm_up", (warmup_steps * plan.warms_up, young)))
         self._rates.follow(self._role.caution.lr_factor, self._role.caution.momentum_exponent)
@@ -356,7 +393,7 @@ class Loop:
             self._stepping.best.take(offered)
 
     def _take_introduction(self) -> None:
-        """After a return to the run."""
+        """Loads the shared objects and the best model that a member has sent, after this peer has rejoined the run."""
         before = self._received
         self._received, _ = self._role.introduction()
         if self._received.parts != before.parts:
@@ -381,14 +418,18 @@ class Loop:
         self.report(Event.SETTLE)
 
     def _repair_optimizers(self, status: TrainerStatus) -> None:
-        """When the library has replaced parameters that were not finite."""
+        """Resets optimizer moments that are infinite or NaN, after the C++ trainer has replaced parameters that were not finite.
+
+        It also checks them whenever this peer has received the run's state."""
         before = self._non_finite_rounds
         self._non_finite_rounds = status.non_finite_rounds
         if (before != status.non_finite_rounds or status.state_received) and reset_poisoned_moments(self._optimizers):
             warnings.warn("this peer has reset the moments of its optimizer that were infinite or not a number", stacklevel=1)
 
     def step(self, samples: float | None, note: Callable[[TrainerStatus], None]) -> TrainerStatus:
-        """`note` is called before a checkpoint can be written."""
+        """Counts one optimizer step, lets the trainer synchronize, and returns its status.
+
+        `note` is called with that status before a checkpoint of this step can be written."""
         with self._updating(self._steps + 1):
             note(status := self._step(samples))
         self._checkpointer.after_step(status)
@@ -417,12 +458,14 @@ class Loop:
         return status, status.inner_steps
 
     def _follow(self, step: int) -> None:
-        """With AutoDiLoCo, `quorum`, `round_s` or after a lost connection, the run's step can grow by more than one."""
+        """Advances the step count and the schedulers to the run's `step`.
+
+        That step can be ahead by more than one with AutoDiLoCo, `quorum` or `round_s`, or after a lost connection."""
         self._pacer.skip(self._steps, self._last_scheduled(step))
         self._steps = step
 
     def _last_scheduled(self, step: int) -> int:
-        """A schedule can end with the run."""
+        """Returns `step`, limited to the length of the run, because a scheduler can be undefined beyond the run's last step."""
         return step if self._total_steps is None else min(step, max(self._total_steps, self._steps))
 
     def _between_steps(self, call: Callable[[], TrainerStatus]) -> None:
@@ -442,7 +485,9 @@ class Loop:
     # ---- The end
 
     def finish(self, is_early_stop: bool, before_average: Callable[[], None]) -> None:
-        """After an exception, the caller must `leave`."""
+        """Calls `before_average`, makes the last average with the other members, saves and disconnects.
+
+        If it raises, the caller must call `leave`."""
         self._rates.restore()
         self.report(Event.UPDATE)
         role = self._role
@@ -461,7 +506,8 @@ class Loop:
         self._end(is_orderly=True)
 
     def leave(self) -> None:
-        self._rates.restore()  # an error can have ended the optimizer's step
+        # An exception can have interrupted the optimizer's step while its learning rates were scaled.
+        self._rates.restore()
         if self._life.in_run:
             cause = sys.exc_info()[1]
             is_chosen = cause is None or (isinstance(cause, SystemExit) and not cause.code)

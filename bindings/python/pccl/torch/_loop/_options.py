@@ -1,4 +1,4 @@
-"""The arguments of a `Participant`, after their checks. Each part of the participant reads those that it needs."""
+"""Validates the arguments of a `Participant`, and holds them for the components that need them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .._base._launcher import of_sharing
 from .._state._step_rates import can_scale
 
 MOST_BATCHES = 65535
-"""The largest accumulation that a run can divide."""
+"""The largest number of accumulated batches per step that a run can divide among its machines."""
 
 
 def listed(things: Any) -> list[Any]:
@@ -19,7 +19,7 @@ def listed(things: Any) -> list[Any]:
 
 
 def batches_of(accumulation: Any) -> int:
-    """Checks the argument of `Participant`."""
+    """Validates the argument `accumulation` of `Participant`, a number or an Accelerator, and returns its batches per step."""
     if hasattr(accumulation, "sync_gradients"):
         return integer(accumulation.gradient_accumulation_steps, "gradient_accumulation_steps", 1, MOST_BATCHES)
     if not hasattr(type(accumulation), "__index__"):
@@ -52,7 +52,7 @@ def check_scaling(epochs: float | None, optimizers: list[Any]) -> None:
 
 @dataclass(frozen=True)
 class Options:
-    """`Participant` describes the fields under the same names."""
+    """The validated arguments of a `Participant`, whose docstring describes them."""
 
     optimizers: list[Any]
     schedulers: list[Any]
@@ -61,9 +61,9 @@ class Options:
     scale_lr: bool | None
     accumulation: Any
     stated_batches: int | None
-    """The number of batches that `accumulation` stands for."""
+    """The number of batches per optimizer step that the argument `accumulation` specifies, or None if it was not given."""
     divide_accumulation: bool
-    """This is true only together with `scale_lr`."""
+    """Whether the run may divide the batches of a step among its machines. It is true only if `scale_lr` is true as well."""
     total_steps: int | None
     checkpoint_dir: str | None
     export_each_save: bool | None
@@ -74,12 +74,14 @@ class Options:
 
     @property
     def scales_rate(self) -> bool:
-        """Whether the program asks for `scale_lr`, and has an optimizer to which it applies."""
+        """Returns whether the program asks for `scale_lr`, and has an optimizer whose learning rate PCCL can scale."""
         return bool(self.scale_lr) and any(map(can_scale, self.optimizers))
 
     @classmethod
     def checked(cls, given: dict[str, Any], is_of_framework: bool) -> Options:
-        """`given` has the arguments of `Participant` by name."""
+        """Validates `given`, the arguments of `Participant` by name, and returns them as `Options`.
+
+        `is_of_framework` is true if a callback for Lightning or Transformers creates the participant."""
         epochs = given["epochs"]
         optimizers = listed(given["optimizer"])
         loaders = listed(given["loader"])

@@ -1,4 +1,4 @@
-"""Everything that a training loop needs around a method to be a correct peer. The callbacks of other trainers are built on it."""
+"""Defines `Participant`, which makes a training loop a correct peer of a run. The callbacks for frameworks are built on it."""
 
 from __future__ import annotations
 
@@ -61,14 +61,18 @@ _recommended = functools.partial(DiLoCo, outer_optimizer="auto")
 def _make_trainer(
     make: Callable[..., Trainer], model: torch.nn.Module, additions: Additions, settings: dict[str, Any]
 ) -> Trainer:
-    call = functools.partial(make, model, **settings)  # this unwraps a `make` that is a partial itself
+    # If `make` is a partial itself, `functools.partial` flattens it, so `call.func` is the underlying class or function.
+    call = functools.partial(make, model, **settings)
     if isinstance(call.func, type) and issubclass(call.func, Trainer):
         return call.func._with_additions(additions, *call.args, **call.keywords)
     return call_with_additions(call, additions)
 
 
 def check_method(method: Any, counts_samples: bool = False) -> type[Trainer]:
-    """None stands for DiLoCo with `outer_optimizer="auto"`, or for AutoDiLoCo if the run needs its weights."""
+    """Validates and returns the class of the training method.
+
+    None selects DiLoCo with `outer_optimizer="auto"`, or AutoDiLoCo if `counts_samples` is true, which means that the run must
+    weight its peers by their samples."""
     if method is None:
         method = AutoDiLoCo if counts_samples else _recommended
     if not callable(method):
@@ -77,7 +81,10 @@ def check_method(method: Any, counts_samples: bool = False) -> type[Trainer]:
 
 
 def _of_loop(name: str, read: Callable[[Participant], Any]) -> Any:
-    """A subclass can set such an attribute before it calls the constructor."""
+    """Returns a property that forwards the attribute `name` of a `Participant` to its `Loop`.
+
+    Until the loop exists, the value is stored in the instance, because a subclass can set the attribute before it calls the
+    constructor."""
 
     def write(peer: Participant, value: Any) -> None:
         peer._loop.override(name, value) if "_loop" in vars(peer) else vars(peer).update({name: value})
@@ -86,7 +93,7 @@ def _of_loop(name: str, read: Callable[[Participant], Any]) -> Any:
 
 
 class _Computed:
-    """As `property`, and a subclass can still have an attribute of this name."""
+    """A computed attribute like `property`, except that a subclass can still assign an instance attribute of the same name."""
 
     def __init__(self, read: Callable[[Participant], Any]) -> None:
         self._read = read
@@ -102,33 +109,35 @@ def _stated_accumulation(peer: Participant) -> Accumulation:
 
 
 class Participant:
-    """A program's part in one run: it has the run's step, learning rate and final model, and batches of its own.
+    """Connects a training loop to a run. The loop gets the run's step, learning rate and final model, and batches of its own.
 
     Args:
-        method: The class of a training method, best `AutoDiLoCo`. It can be left out: AutoDiLoCo with `epochs`, and otherwise
-            DiLoCo with `outer_optimizer="auto"`.
-        model: The module. The processes of torch.distributed, if there are several, join as one island.
+        method: The class of a training method; `AutoDiLoCo` is recommended. The default is AutoDiLoCo if `epochs` is given, and
+            otherwise DiLoCo with `outer_optimizer="auto"`.
+        model: The module to train. If torch.distributed has several processes, they join together as one island.
         optimizer: The inner optimizer, or a list of them. Their parameters are averaged, including those outside `model`.
-        scheduler: A scheduler of learning rates, or a list. It keeps the pace at which the program steps it.
-        loader: A DataLoader, or a list of them. Without `epochs`, each peer reads all of it, from a place of its own.
+        scheduler: A learning rate scheduler, or a list of them. It keeps the pace at which the program steps it.
+        loader: A DataLoader, or a list of them. Without `epochs`, each peer reads all of it, starting at its own offset.
             With `epochs`, it can be wrapped, or be `range(steps)` for a program that draws its own batches.
-        epochs: The peers share this many epochs, and together train on each sample once in each.
-        scale_lr: With `epochs`, True makes up for each peer's fewer samples: the run divides `accumulation`, and multiplies the
-            learning rate by up to the number of machines that remain. False only drops the line in the log that suggests it.
-        accumulation: With `epochs`, the batches of one step on one machine, or the `Accelerator` that has this number. With a
-            number, divide each loss by `peer.accumulation`, and make a step if `peer.ends_step`. Clip with
+        epochs: The number of epochs that the peers share. Together they train on each sample once per epoch.
+        scale_lr: With `epochs`, True compensates for each peer seeing fewer samples: the run divides `accumulation` among the
+            machines, and multiplies the learning rate by up to the number of machines that remain after that division.
+            False only suppresses the line in the log that suggests this option.
+        accumulation: With `epochs`, the number of batches per optimizer step on a single machine, or the `Accelerator` that has
+            this number. With a number, divide each loss by `peer.accumulation`, and make a step if `peer.ends_step`. Clip with
             `peer.clip_grad_norm_`.
         divide_accumulation: False keeps the program's accumulation, so that `scale_lr` only raises the learning rate.
-        total_steps: Instead of `epochs`: the step of the fastest peer at which the run ends. None: it has no end.
+        total_steps: The step of the fastest peer at which the run ends. Use it instead of `epochs`. With None, it has no end.
         checkpoint_dir: A path, or a URL of fsspec. The peer saves there, resumes from there, and writes `model.safetensors`.
         export_each_save: False writes `model.safetensors` only at the first save and at the end, for a large frozen base.
-        master: The master's address or join string. Default: PCCL_MASTER, or the master on this machine.
-        communicator: Instead of `master`, for other options. If it is closed, a new one with its arguments is used.
-        island: Instead of `master`, for an island that the program has made.
+        master: The master's address or join string. The default is PCCL_MASTER, or the master on this machine.
+        communicator: A communicator to use instead of `master`, for other connection options. If it is closed, a new one with
+            the same arguments is used.
+        island: An island that the program has created, to use instead of `master`.
         vary_data: False keeps the program's order of the data and its random numbers. A newcomer continues at the run's step.
-        warmup_steps: Steps in which the rate of a newcomer's fresh optimizer rises to that of the schedule.
-        average_outside: False keeps the optimizer's parameters outside `model` this peer's own.
-        different_data: True at all sites: each counts by the size of its loader's data set, instead of its speed.
+        warmup_steps: The number of steps in which the learning rate of a newcomer's fresh optimizer rises to the scheduled one.
+        average_outside: False excludes the optimizer's parameters outside `model` from the averages, so they stay local.
+        different_data: Pass True at all sites to weight each one by the size of its loader's data set, instead of by its speed.
         settings: The settings of the method, such as `sync_every`.
 
     Example:
@@ -140,19 +149,21 @@ class Participant:
     """
 
     steps: int = _of_loop("steps", lambda peer: peer._loop.position.step)
-    """The run's step: the number of inner steps that it has made. With `epochs`, the steps that this program alone would need for
-    the work that is done."""
+    """The run's step: the number of inner steps that it has made. With `epochs`, it is the number of steps that this program
+    would need on its own for the work that the run has done."""
     stream: int = _of_loop("stream", lambda peer: peer._loop_parts.data.stream)
-    """A number that differs between the peers, and that a checkpoint keeps. It decides the order of the data."""
+    """A number that differs between the peers, and selects this peer's order of the data. A checkpoint preserves it."""
     total_steps: int | None = _of_loop("total_steps", lambda peer: peer._loop.total_steps)
     in_run: bool = _of_loop("in_run", lambda peer: peer._loop.life.in_run)
     accumulation = _Computed(lambda peer: _stated_accumulation(peer).read_size())
-    """The number of batches in the step of the last batch that `batches` has given. Divide that batch's loss by it."""
+    """The number of batches in the optimizer step to which the latest batch from `batches` belongs. Divide that batch's loss by
+    it."""
     ends_step = _Computed(lambda peer: _stated_accumulation(peer).ends_step)
-    """Whether the optimizer's step and `step` must follow the last batch that `batches` has given."""
+    """Whether the latest batch from `batches` completes an optimizer step, so that the optimizer's step and `step` must
+    follow."""
     missed_epoch = _Computed(lambda peer: bool((shared := peer._loop_parts.shared) and shared.has_missed_epoch))
-    """Whether the run has left the epoch of the loop over `epochs` without this peer, as during an outage. The model is then not
-    that of this epoch's end, so do not save or report it under that number."""
+    """Whether the run has moved past the current epoch of the loop over `epochs` without this peer, as during an outage. The
+    model is then not the one from the end of this epoch, so do not save or report it under this epoch's number."""
 
     def __init__(
         self,
@@ -195,12 +206,13 @@ class Participant:
         _launcher.write("attached")
         shield_forked_workers()
         self._outside = _trained.outside(model, self._loop_options.optimizers) if self._loop_options.average_outside else []
+        """The optimizers' parameters that are not part of the module, and that the run averages too."""
         self._expects_unfreezing = "share_frozen" not in settings
         self._entry = None if make is Local else _entry.way_in(model, master, communicator, island)
         budget = self._reserve_memory(model, settings, has_outer_state=make is not Local)
         way: dict[str, Any] = {"island" if isinstance(self._entry, Island) else "communicator": self._entry}
         self.method: Trainer = _make_trainer(make, model, self._additions(model), way | settings)
-        """The method's trainer."""
+        """The trainer object of the training method, such as a `DiLoCo`."""
         self.method._masters.optimizers += self._loop_options.optimizers
         if self._entry is not None:
             shield_process()
@@ -213,6 +225,8 @@ class Participant:
         self._device_losses = DeviceLosses()
         self._division = Accumulation(self._role, self._loop_options)
         self._owes_advice = self._role.readers.place()[0] == 0
+        """Whether this process has yet to log the hints for a run of several members. Only a machine's first process logs
+        them."""
         self._begin_loop(data, None if epochs is None else self._share(model), budget, owns_island=self._entry is not island)
 
     def _reserve_memory(self, model: torch.nn.Module, settings: dict[str, Any], has_outer_state: bool) -> Budget:
@@ -242,7 +256,7 @@ class Participant:
         if not self._role.context.traits.counts_samples:
             raise ValueError(f"invalid argument: {type(self.method).__name__} has no different_data. Use AutoDiLoCo")
         sizes = [length_of(getattr(loader, "dataset", loader)) or 0 for loader in loaders]
-        # The run refuses a peer whose weights have another unit.
+        # The unit becomes a part of the model's definition, so that the run refuses a peer that weights its data in another unit.
         unit = "with a data set of known size" if all(sizes) and sizes else "without a data set of known size"
         self._role.model.options = [f"options: different_data=True, {unit}"]
         self._role.set_up(Setup(definition=self._role.model.definition(), data_weight=sum(sizes) if all(sizes) and sizes else 1))
@@ -264,21 +278,25 @@ class Participant:
         return shared
 
     def register(self, **objects: Any) -> None:
-        """Before `join`: checkpoints also have these objects of this peer, such as `scaler=scaler`. Each is a dictionary, or has
-        `state_dict` and `load_state_dict`."""
+        """Adds objects of this peer to its checkpoints, such as `scaler=scaler`.
+
+        Call it before `join`. Each object is a dictionary, or has `state_dict` and `load_state_dict`."""
         for name, thing in objects.items():
             self._loop_parts.registered.add(name, thing, is_shared=False)
 
     def share(self, **objects: Any) -> None:
-        """As `register`, for objects of the run, such as `ema=ema, best={"loss": math.inf}`. A newcomer receives a member's."""
+        """Adds objects that belong to the whole run, such as `ema=ema, best={"loss": math.inf}`.
+
+        Checkpoints store them as with `register`, and a newcomer also receives their state from a member."""
         for name, thing in objects.items():
             self._loop_parts.registered.add(name, thing, is_shared=True)
 
     @property
     def save_failure(self) -> str | None:
-        """Why the last save to `checkpoint_dir` has failed. None if it has not.
+        """The reason why the last save to `checkpoint_dir` has failed, or None if it has not failed.
 
-        If no peer has saved the model, and the program does not read this after its block, the process ends with status 1."""
+        If no peer has saved the model, and the program does not read this property after its `with` block, the process ends with
+        status 1."""
         return self._loop_autosave.take_failure() if self._loop_autosave else None
 
     def _additions(self, model: torch.nn.Module) -> Additions:
@@ -287,8 +305,10 @@ class Participant:
         return Additions(self._outside, expected)
 
     def join(self, step: int = 0, *, batches_per_step: int = 1) -> None:
-        """Joins the run, and moves the schedulers to its step. `step` is the one that the program's optimizer and schedulers
-        have; a run that this peer begins starts there. A checkpoint replaces it."""
+        """Joins the run, and moves the schedulers to the run's step.
+
+        `step` is the step at which the program's optimizer and schedulers are; a run that this peer begins starts there. The step
+        of a loaded checkpoint takes precedence."""
         if (stated := self._division.stated) and batches_per_step not in (1, stated):
             raise ValueError(
                 f"invalid argument: batches_per_step is {batches_per_step}, and accumulation is {stated}. Leave it out"
@@ -300,7 +320,7 @@ class Participant:
             raise
 
     def _advise(self) -> None:
-        """When the run first has several members."""
+        """Logs hints about settings that matter only with several members. It is called once, when the run first has several."""
         self._loop_parts.registered.warn_of_risks((shared := self._loop_parts.shared) is not None)
         if shared and (advice := self._division.advice(shared.per_step)):
             _tell(advice)
@@ -311,11 +331,11 @@ class Participant:
             )
 
     def step(self, loss: Any = None, *, samples: float | None = None) -> TrainerStatus:
-        """Call this after each step of the optimizer and its schedulers. The status page shows the mean `loss`. It can be a
-        tensor, or a function that is called when the value is needed.
+        """Reports a training step to the run. Call it after each step of the optimizer and its schedulers.
 
-        `samples` is the weight of this step in AutoDiLoCo, such as the tokens of this process. The default comes from the loader.
-        With `epochs`, the call also waits until this peer has its next batch or the epoch has ended."""
+        The status page shows the mean of `loss`, which can be a tensor, or a function that is called when the value is needed.
+        `samples` is the weight of this step in AutoDiLoCo, such as the number of tokens in this process. Its default comes from
+        the loader. With `epochs`, the call also waits until this peer has its next batch or the epoch has ended."""
         if samples is not None and not 0 < number(samples, "samples") < float("inf"):
             raise ValueError(f"invalid argument: samples is {samples}. Pass a positive number")
         repeats = self._loop.life.repeats
@@ -355,7 +375,10 @@ class Participant:
         return status
 
     def _stop_with_peer(self, status: TrainerStatus) -> TrainerStatus:
-        """The framework will return as after its last step, so the program must learn that it has made fewer."""
+        """Ends this peer's training because another peer has stopped early.
+
+        The framework will return as if it had made all its steps, so a warning and `stopped_by_peer` in the returned status tell
+        the program that it has made fewer."""
         if is_early := not self.done:
             self.method._is_stopped_by_peer = True
         self.finish()
@@ -376,27 +399,32 @@ class Participant:
             self._role.caution.loss_watch.add(loss, next((rate for rate in rates if rate is not None), 0), status.world_size)
 
     def clip_grad_norm_(self, parameters: Any, max_norm: float, norm_type: float = 2.0, **options: Any) -> torch.Tensor:
-        """Call this instead of `torch.nn.utils.clip_grad_norm_`, whose arguments it has, if the run can divide `accumulation`.
+        """Clips the gradient's norm. Call it instead of `torch.nn.utils.clip_grad_norm_` if the run can divide `accumulation`.
 
-        A part of a step has a larger norm than the whole step, so clipping it alone would suppress rare samples. This function
-        clips by an estimate of the whole step's norm, and returns that. In a step that is not divided, it is PyTorch's."""
+        It takes the same arguments. One machine's part of a step has a larger norm than the whole step, so clipping it alone
+        would suppress rare samples. This function clips by an estimate of the whole step's norm, and returns that estimate. In a
+        step that is not divided, it behaves as PyTorch's function does."""
         norm: torch.Tensor = self._division.clip_norm(parameters, max_norm, norm_type, **options)
         return norm
 
     def every(self, steps: int) -> bool:
-        """Whether the last `step` has reached or passed a multiple of `steps`. Use it for `peer.steps % steps == 0`, which a peer
-        that skips steps can miss."""
+        """Returns whether the last `step` has reached or passed a multiple of `steps`.
+
+        Use it instead of `peer.steps % steps == 0`, which a peer that skips steps can miss."""
         return self._loop.every(integer(steps, "steps", 1))
 
     def synchronize(self) -> None:
-        """Call this before an evaluation. With AutoDiLoCo, all peers that call it after one step then have the run's model, and
-        none skips that step. It does nothing with other methods, and outside a run."""
+        """Gives this peer the run's model.
+
+        Call it before an evaluation. With AutoDiLoCo, all peers that call it after the same step then have the run's model, and
+        none skips that step. It does nothing with other methods, or outside a run."""
         self._loop.synchronize()
 
     def publish(self, name: str, value: Any) -> None:
         """Shows a number on the status page. Does nothing outside a run."""
         if self.in_run and self._entry is not None and self.method.communicator is not None:
-            with contextlib.suppress(PCCLError):  # the next step notices a lost master
+            # An error is ignored here, because the next step notices a lost master.
+            with contextlib.suppress(PCCLError):
                 self.method.communicator.publish(**{name: (value := float(value.detach() if torch.is_tensor(value) else value))})
                 if name == "loss":
                     self._role.program.loss = value
@@ -407,11 +435,11 @@ class Participant:
 
     @property
     def done(self) -> bool:
-        """The run has reached its length, or this peer has left it, for example at an operator's request."""
+        """Whether the run has reached its length, or this peer has left it, for example at an operator's request."""
         return self._loop.done
 
     def metrics(self) -> dict[str, float]:
-        """The numbers for a program's log."""
+        """Returns numbers for the program's log, such as the world size and the bytes sent. Their names begin with "pccl/"."""
         status = self.status
         names = ("epoch", "samples_per_s", "time_left_s", *["lr_factor"] * bool(self._loop_options.scale_lr))
         metrics = {
@@ -425,37 +453,48 @@ class Participant:
         return metrics
 
     def epochs(self) -> Iterator[int]:
-        """The numbers of the shared epochs, from the run's present one. Within each, `batches` gives this peer's part of it, and
-        the model is then the run's."""
+        """Yields the numbers of the shared epochs, beginning with the run's current one.
+
+        Within each epoch, `batches` yields this peer's part of the data. After those batches, the model is the run's model."""
         return self._loop.epochs()
 
     def batches(self) -> Iterator[Any]:
-        """The loader's batches, epoch after epoch, until `done`. After `load_state_dict` they continue where they were.
-        Within a loop over `epochs`, they end with the epoch."""
+        """Yields the loader's batches, epoch after epoch, until `done`.
+
+        After `load_state_dict`, they continue where they were. Within a loop over `epochs`, they end with the epoch."""
         yield from self._loop.batches(lambda: self.done)
 
     def begin_epoch(self, epoch: int, batch: int, begin: Callable[[], _Result]) -> _Result:
-        """Calls `begin`, which makes an iterator of the loaders, so that it continues `epoch` after `batch` batches."""
+        """Calls `begin`, which must create an iterator of the loaders, and returns its result.
+
+        The iterator continues `epoch` after its first `batch` batches."""
         return self._loop_parts.data.begin_epoch(epoch, batch, begin)
 
     def run_ahead(self, batches: int) -> None:
-        """For a program that cannot skip batches: from now on, its loaders are this far ahead of its own count."""
+        """Shifts the loaders so that they are `batches` batches ahead of the program's own count from now on.
+
+        Use it in a program that cannot skip batches itself."""
         self._loop_parts.data.run_ahead(batches)
 
     def state_dict(self) -> dict[str, Any]:
-        """This process's state for a checkpoint, in addition to those of the model, the optimizer and the schedulers."""
+        """Returns this process's state for a checkpoint. Save it in addition to the model, the optimizer and the schedulers."""
         return self._state.save()
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
-        """Loads the result of `state_dict`, before `join`. A run that exists already replaces the outer state and the step."""
+        """Loads the result of `state_dict`.
+
+        Call it before `join`. If the run exists already, its outer state and its step replace the loaded ones."""
         self._state.load(state)
 
     def finish(self, *, keep_state: bool = False, early_stop: bool = False) -> None:
         """Averages the steps since the last outer step, and leaves the run. Peers that finish at the same step have the same
-        model. With `keep_state`, `state_dict` returns the state before that average, from which a longer run continues as if
-        it had not ended. A program that loads the final model and then that state, and has no steps left, keeps that model.
+        model.
 
-        Before `total_steps`, the run can continue later. `early_stop` finishes it instead."""
+        With `keep_state`, `state_dict` returns the state before that average, from which a longer run continues as if it had not
+        ended. A program that loads the final model and then that state, and has no steps left, keeps that model.
+
+        If the call comes before `total_steps`, the run can continue later. Pass `early_stop` to finish the run for good
+        instead."""
         if not self.in_run:
             return
         try:
@@ -475,7 +514,8 @@ class Participant:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
         if self._loop_autosave and isinstance(error, Exception) and self._loop_autosave.saver.team.size > 1:
-            self._loop.report(Event.UPDATE)  # the other processes will not save their parts
+            # Mark the state as inconsistent, so that no new snapshot is taken: the other processes will not save their shares.
+            self._loop.report(Event.UPDATE)
         if kind is None:
             self.finish()
             return
@@ -484,7 +524,10 @@ class Participant:
 
 
 def loop_of(peer: Participant, framework: Framework) -> tuple[Loop, Parts]:
-    """For a callback. Its subclass can have made the participant without the argument `_framework`."""
+    """Returns the loop of `peer` and the loop's components, for a framework's callback.
+
+    It also applies `framework.unfreezes`, because a subclass of the callback can have created the participant without the
+    argument `_framework`."""
     if framework.unfreezes and not peer._framework.unfreezes and (model := peer._role.model.root) is not None:
         peer._framework = framework
         peer._role.include(peer._additions(model))

@@ -1,4 +1,4 @@
-"""What a `Loop` is made of, and what it exchanges with a framework's callback. None of these values changes."""
+"""Defines the components of a `Loop`, and the values that it exchanges with a framework's callback. No field is reassigned."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ from ._shared_epochs import SharedEpochs
 
 
 class Parts(NamedTuple):
+    """The components that a `Participant` creates for its `Loop`."""
+
     method: Trainer
     optimizers: list[Any]
     schedulers: list[Any]
@@ -27,10 +29,10 @@ class Parts(NamedTuple):
 
 
 class Best(Protocol):
-    """A framework's best metric, its patience and its best weights."""
+    """The interface to a framework's best validation metric, its early-stopping counter and its best weights."""
 
     lacking: dict[str, float]
-    """The run's best metrics whose weights this peer has not received. Its checkpoints keep them."""
+    """The run's best metrics for which this peer has not received the weights. The peer's checkpoints store these metrics."""
 
     def offer(self) -> Attached: ...
 
@@ -39,39 +41,43 @@ class Best(Protocol):
 
 @dataclass(frozen=True)
 class Stepping:
-    """How a framework makes its steps."""
+    """Describes how a framework such as Lightning or Transformers makes its steps. Its callback fills this in before the join."""
 
     make_pacer: Callable[[list[Any], list[Any]], Pacer]
-    """Gets the participant's optimizers and schedulers."""
+    """Creates the `Pacer`, which keeps the schedulers at the run's step, from the participant's optimizers and schedulers."""
     accumulation: int
     obstacle: str | None = None
-    """Why the run must not divide that number."""
+    """The reason why the run must not divide the framework's gradient accumulation among its machines, or None if it can."""
     fewest_batches: int = 1
-    """A divided step needs at least this many."""
+    """The smallest number of batches that a step can have when the run divides the accumulation."""
     clipping_remedy: str = ""
-    """Tells a program that clips by its own code what to do instead."""
+    """The advice that is logged for a program that clips gradients with its own code. It says what to do instead."""
     estimates_length: bool = False
-    """The run's length is a lower bound, which the framework or another member can raise."""
+    """Whether the run's length is only a lower bound, which the framework or another member can raise later."""
     validation_interval: float = 0.0
-    """The epochs between two validations that choose a best model, if the program counts steps or batches for them."""
+    """The number of epochs between two validations that choose a best model. It is 0 unless the program schedules its validations
+    by steps or batches."""
     stops: Sequence[int] = ()
-    """The intervals at which it evaluates and saves."""
+    """The intervals, in steps, at which the framework evaluates and saves."""
     redraws: bool = False
-    """To resume, it draws the epoch's earlier batches again, and restores the random numbers only then."""
+    """Whether the framework resumes by drawing the epoch's earlier batches again, and restores the random state only then."""
     schedulers: Callable[[], list[Any]] | None = None
-    """Those that the participant does not have."""
+    """Returns the framework's learning rate schedulers that were not passed to the participant."""
     counters: Callable[[int], dict[str, Any]] | None = None
-    """For newcomers. It gets the step that the schedulers have."""
+    """Returns the framework's progress counters, which newcomers receive. Its argument is the step that the schedulers are at."""
     best: Best | None = None
     validates_at_join: bool = False
-    """It can end an epoch without a batch, so it takes part in a validation that the members have yet to make."""
+    """Whether the framework can end an epoch without having had a batch. A newcomer then takes part in a validation that the
+    members have yet to make."""
 
 
 class Joined(NamedTuple):
+    """The results of a join that a framework's callback needs."""
+
     scheduled_at: int
-    """The step that the schedulers have after the join."""
+    """The step at which the learning rate schedulers are after the join."""
     received: dict[str, Any]
-    """The parts of a member's record."""
+    """The program state that a member has sent to this peer, such as its schedulers and counters, by name."""
     schedules: Schedules
     was_finished_by_order: bool
-    """An operator has finished the loaded run, and the program asks for no greater length."""
+    """Whether an operator's command has finished the loaded run, and the program does not ask for a longer one now."""

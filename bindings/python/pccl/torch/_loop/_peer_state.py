@@ -1,6 +1,6 @@
-"""The content of `Participant.state_dict`. Format 1 only gets more content, so a state can lack what a later release has added.
+"""Builds and loads the content of `Participant.state_dict`. docs/internals/formats.md lists the keys.
 
-docs/internals/formats.md lists the keys.
+Releases only add keys to format 1, so a loaded state can lack those of a later release. DCP is torch.distributed.checkpoint.
 """
 
 from __future__ import annotations
@@ -20,10 +20,12 @@ from ._restore import count_of
 
 _FORMAT = 1
 _NOT_BY_PROCESS = ("method", "run", "final_values", "by_process")
-"""Within these, values that differ between processes have different keys."""
+"""The keys of the state that need no copy per process. Within their values, each process already uses keys of its own."""
 
 
 class PeerState:
+    """Implements `Participant.state_dict` and `Participant.load_state_dict`."""
+
     def __init__(self, loop: Loop, parts: Parts) -> None:
         self._loop = loop
         self._method = parts.method
@@ -32,17 +34,19 @@ class PeerState:
         self._registered = parts.registered
         self._shares_epochs = parts.shared is not None
         self._kept: dict[str, Any] | None = None
-        """The state before the last average."""
+        """The state from just before the run's last average, which `save` returns after the end. It is None if none was kept."""
         self._loaded_run: dict[str, Any] = {}
 
     def save(self) -> dict[str, Any]:
         state = dict(self._kept or self._present())
         state["by_process"] = {}
-        if process := _dcp.process_name():  # DCP stores a tuple as one value
+        # The copy is wrapped in a tuple, because torch.distributed.checkpoint stores a tuple as one opaque value.
+        if process := _dcp.process_name():
             state["by_process"][process] = ({key: state[key] for key in state if key not in _NOT_BY_PROCESS},)
         if self._role.phase is not Phase.MADE:
             return state
-        # DCP replaces the outermost dictionary by its own, which can be this state.
+        # Before the join, torch.distributed.checkpoint can load into this state, so `Template`s adopt the checkpoint's keys. It
+        # replaces the outermost dictionary, which can be this state, by its own, so the inner ones are templates too.
         state["run"] = _dcp.Template.of(state["run"], lambda stored: stored)
         state["by_process"] = _dcp.Template.of(state["by_process"], lambda stored: stored & {process})
         state["final_values"] = _dcp.Template.of({}, self._own_values)
@@ -70,7 +74,7 @@ class PeerState:
         if "method" not in state:
             raise ValueError("the state cannot be loaded: it lacks the key 'method'. Pass the complete result of state_dict")
         position = count_of(state, self._shares_epochs)
-        # Release 2.2.0 gave frozen tensors an outer state, with the values that they had at first.
+        # Release 2.2.0 also gave frozen tensors an outer state, which holds their initial values. They are called dormant.
         dormant = set(state.get("dormant", self._role.model.expected if state.get("covers_optimizers") else ()))
         self._role.model.dormant_in_checkpoint = frozenset(dormant)
         run = dict(state.get("run", {}))
@@ -100,14 +104,15 @@ class PeerState:
         values = state.get("final_values", {})
         for owner in self._own_values(set(values)):
             final.load(self._loaded_run["final_tensors"][owner], values[owner])
-        if "iterates" in state and not self._loaded_run.get("has_ended"):  # only `finish` adds either key
+        # Only `finish` adds "iterates" and "has_ended". A state with just the first is an old one without the final values.
+        if "iterates" in state and not self._loaded_run.get("has_ended"):
             final.guess(state.get("final", "{}"))
 
     def before_finish(self, keeps: bool, save: Callable[[], dict[str, Any]]) -> None:
         if (island := self._method._island) is not None and island.replicas > 1:
             self._final.share(island)
         if keeps or self._final or (self._method.status.run_finished and not self._role.program.directory):
-            # The optimizer's own checkpoint will have its copies as they are after the average.
+            # A schedule-free optimizer's parameter copies are kept too: its own checkpoint will have them as after the average.
             self._kept = save() | {"iterates": [one.clone() for one in self._role.context.iterates.copies()]}
 
     def after_finish(self) -> None:
@@ -129,7 +134,10 @@ class PeerState:
 
 
 def _of_this_process(state: dict[str, Any]) -> dict[str, Any]:
-    """After DCP, the common keys have the values of any process. Otherwise they count, because a program can change them."""
+    """Returns `state` with the values that this process has saved.
+
+    After a load through torch.distributed.checkpoint, the top-level keys hold the values of an arbitrary process, so the copy in
+    "by_process" replaces them. Otherwise the top-level keys are used, because a program can have edited them."""
     copies = state.get("by_process", {})
     is_merged = len(copies) > 1 or (isinstance(copies, _dcp.Template) and copies.source is not None)
     return {**state, **copies[process][0]} if is_merged and (process := _dcp.process_name()) in copies else state

@@ -1,4 +1,7 @@
-"""Loads chosen batches with a copy of the program's DataLoader. Its workers read those that will probably follow."""
+"""Loads the batches that the run assigns to this peer, with a copy of the program's DataLoader.
+
+The copy's workers prefetch the batches that will probably be assigned next.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +18,17 @@ from .._base._torch_private import forget_workers, resume_prefetching
 
 
 class _Requests:
-    """The sampler of the copy. It can continue after it has run out."""
+    """A sampler that yields the batch indices that `Prefetcher` queues.
+
+    Unlike a generator, it can continue after it ran empty."""
 
     def __init__(self) -> None:
         self.wanted: collections.deque[Any] = collections.deque()
+        """The batches, as indices, that the DataLoader has yet to ask for."""
         self.sent: collections.deque[Any] = collections.deque()
+        """The batches, as indices, that the DataLoader has asked for and has not delivered yet."""
         self.refusals = 0
+        """How often the DataLoader has asked for indices while none were queued."""
 
     def __iter__(self) -> _Requests:
         return self
@@ -34,34 +42,42 @@ class _Requests:
 
 
 class Prefetcher:
+    """Loads batches by their indices through a copy of the program's DataLoader, and prefetches the likely next ones."""
+
     def __init__(self, loader: Any) -> None:
         self._given = loader
         self._requests = _Requests()
-        # Accelerate's wrapper
+        # Accelerate wraps the real DataLoader in `base_dataloader`.
         base = getattr(loader, "base_dataloader", loader)
         self._base = base
         self._loader = object.__new__(type(base))
         self._batches: Iterator[Any] | None = None
         self.depth: int = base.num_workers * (base.prefetch_factor or 0)
+        """The number of batches that the loader's workers prefetch."""
 
     def _begin(self) -> Iterator[Any]:
-        """Takes the loader's present attributes, and keeps the copy's persistent workers."""
+        """Returns a new iterator of the loader's copy.
+
+        The copy first takes over the current attributes of the program's loader, but keeps its own persistent workers."""
         own = {"sampler" if self._base.batch_sampler is None else "batch_sampler": self._requests, "in_order": True}
         if vars(self._loader):
             vars(self._loader).update({name: value for name, value in vars(self._base).items() if name[0] != "_"} | own)
         else:
             vars(self._loader).update(vars(self._base) | own)
             forget_workers(self._loader)
-        # The seeds of the workers must differ between the peers.
+        # The workers' seeds come from the process's random numbers, because they must differ between the peers.
         self._loader.generator = torch.Generator().manual_seed(int(torch.randint(2**62, (), device="cpu")))
         if is_under_runner():
             self._loader.worker_init_fn = functools.partial(begin_worker, self._base.worker_init_fn)
         self._requests.refusals = 0
-        with torch.device("cpu"):  # the generator fills a tensor on the default device
+        # The iterator draws its seed into a tensor on the default device, which must be the CPU to match the generator.
+        with torch.device("cpu"):
             return iter(self._loader)  # type: ignore[no-any-return]
 
     def load(self, plan: list[Any]) -> Any:
-        """The batch with the first indices of `plan`. Prefetched batches that the peer has returned since are dropped."""
+        """Returns the batch with the indices `plan[0]`, and lets the workers prefetch the rest of `plan`.
+
+        Prefetched batches that are no longer planned, because the peer has handed their samples back to the run, are dropped."""
         requests = self._requests
         matched = 0
         for sent in requests.sent:

@@ -1,6 +1,6 @@
-"""Compares a peer's count of steps, and its schedulers, with what its program would have alone. It only warns.
+"""Checks that PCCL's step count and the schedulers advance as they would if the program ran alone. It only warns.
 
-The program's own steps show how many batches a step has, and how far a scheduler moves in one.
+The program's actual steps show how many batches a step has, and how far a scheduler moves in one step.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ from ._shared_epochs import SharedEpochs, warn_of_count
 _FEWEST_STEPS = 12
 _ENOUGH_STEPS = 256
 _TOLERANCE = 0.25
-"""A loop can read ahead, and the run's position between two averages is an estimate."""
+"""The relative difference between two counts that is still accepted. It is large because a loop can read ahead, and because the
+run's position between two averages is only an estimate."""
 
 
 def _differ(one: float, other: float) -> bool:
@@ -20,6 +21,8 @@ def _differ(one: float, other: float) -> bool:
 
 
 class ProgressCheck:
+    """Observes a program's first steps in shared epochs, and warns if PCCL's step count or a scheduler does not match them."""
+
     def __init__(self, shared: SharedEpochs, pacer: Pacer, role: Role) -> None:
         self._shared = shared
         self._pacer = pacer
@@ -29,10 +32,12 @@ class ProgressCheck:
         self._first = shared.position, pacer.own_counts()
         self._counts = self._first[1]
         self._moves = [float("inf")] * len(self._counts)
-        """By scheduler: the fewest steps that it has made in one of the program."""
+        """The fewest steps that each scheduler has made during one optimizer step of the program."""
 
     def before_step(self) -> None:
-        """The last step of a peer's samples can be short."""
+        """Records the batches and the scheduler steps of the current optimizer step.
+
+        A step after which the peer has no further samples is ignored, because it can have fewer batches than usual."""
         if self._shared.has_more:
             self._steps = self._steps + 1
             self._batches = self._batches + self._shared.batches_of_step
@@ -40,7 +45,7 @@ class ProgressCheck:
             self._moves = list(map(min, self._moves, made))
 
     def after_step(self) -> bool:
-        """Returns whether the check is over."""
+        """Compares the counts once enough steps were observed, and warns of a mismatch. Returns whether the check is over."""
         shared = self._shared
         self._counts = self._pacer.own_counts()
         if self._steps < (_FEWEST_STEPS if shared.has_epoch_ended else _ENOUGH_STEPS) or not self._batches:

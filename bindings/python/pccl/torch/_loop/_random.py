@@ -1,4 +1,4 @@
-"""The process's random number generators, which decide dropout, augmentation and the order of data."""
+"""Saves, restores and reseeds the process's random number generators, which decide dropout, augmentation and the data order."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ _MOST_TWISTS = 4096
 
 
 def vary(stream: int) -> None:
-    """Gives each stream other random numbers. Processes whose generators were equal stay equal within one stream."""
+    """Reseeds the global generators from their current state and the peer's number `stream`, so that peers get different numbers.
+
+    Processes with the same `stream` whose generators were equal stay equal."""
     drawn = int(torch.randint(2**62, (), device="cpu"))
     seed = int.from_bytes(hashlib.sha256(f"{drawn} {stream}".encode()).digest()[:4], "little")
     torch.manual_seed(seed)
@@ -26,7 +28,7 @@ def vary(stream: int) -> None:
 
 
 def _other_devices() -> dict[str, Any]:
-    """The module of mps or xpu, for example, by its name."""
+    """Returns the torch module of an available accelerator other than CUDA, such as `torch.mps`, keyed by its name."""
     name = accelerator() or "cuda"
     device: Any = getattr(torch, name, None)
     return {name: device} if name != "cuda" and hasattr(device, "get_rng_state") and device.is_available() else {}
@@ -37,7 +39,7 @@ def _is_in_use(device: Any) -> bool:
 
 
 def state() -> dict[str, Any]:
-    """Only has types that `torch.load(weights_only=True)` reads."""
+    """Returns the states of all global random generators, using only types that `torch.load(weights_only=True)` can read."""
     saved: dict[str, Any] = {"torch": torch.get_rng_state(), "python": random.getstate()}
     if numpy := sys.modules.get("numpy"):
         name, keys, *rest = numpy.random.get_state()
@@ -49,12 +51,13 @@ def state() -> dict[str, Any]:
 
 
 def mark() -> dict[str, Any]:
+    """Returns the seed and the states of the global random generators, in a form that `has_drawn_since` can compare."""
     seed = {"seed": torch.initial_seed()}
     return seed | {name: one.tolist() if torch.is_tensor(one) else one for name, one in state().items()}
 
 
 def _continues(now: Any, before: Any) -> bool:
-    """Whether the Mersenne Twister of Python or NumPy reaches one state from the other within some million numbers."""
+    """Returns whether a Mersenne Twister of Python or NumPy gets from state `before` to `now` within a few million numbers."""
     twister = random.Random()
     wanted = tuple(now[1][:_TWISTER_WORDS])
     twister.setstate((3, (*before[1][:_TWISTER_WORDS], _TWISTER_WORDS), None))
@@ -66,7 +69,7 @@ def _continues(now: Any, before: Any) -> bool:
 
 
 def has_drawn_since(before: dict[str, Any]) -> bool:
-    """Whether numbers have been drawn since this result of `mark`, and no generator has got a seed."""
+    """Returns whether random numbers were drawn, and no generator was reseeded, since `mark` returned `before`."""
     now = mark()
     twisters = before.keys() & {"python", "numpy"}
     return now != before and now["seed"] == before["seed"] and all(_continues(now[name], before[name]) for name in twisters)

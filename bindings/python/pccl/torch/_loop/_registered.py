@@ -1,6 +1,7 @@
-"""The program's further objects, such as a moving average. Checkpoints have all of them, and newcomers get the shared ones.
+"""Handles the extra objects that a program registers, such as a moving average of its weights.
 
-The tensors of a module or of a large object travel with the frozen parameters. Everything else is part of a member's record.
+Checkpoints store all of them, and newcomers receive the shared ones. The tensors of a module or of a large object are sent
+together with the frozen parameters. Everything else is sent in a member's record, which describes its program's state.
 """
 
 from __future__ import annotations
@@ -25,10 +26,11 @@ from .._training._record import Phase
 from .._training._role import Role
 
 _MOST_IN_RECORD = 1 << 18
-"""Elements of an object."""
+"""The most tensor elements that a shared object can have and still be sent inside the JSON record that a newcomer receives."""
 _RECORD_BYTES = 24 << 20
 Packed = tuple[str, dict[str, torch.Tensor]]
-"""A tree as JSON, and this process's part of its tensors. DCP stores a tuple as one value."""
+"""An object's saved state: its structure as JSON, and this process's shards of its tensors. It is a tuple, because
+torch.distributed.checkpoint stores a tuple as one opaque value."""
 
 
 def _state_of(thing: Any) -> Any:
@@ -36,7 +38,10 @@ def _state_of(thing: Any) -> Any:
 
 
 def _updated(own: Any, new: Any, taken: set[int]) -> Any:
-    """In place, because the program can have other references to the values. Nothing is written to memory that is `taken`."""
+    """Writes `new` into `own` in place where that is possible, and returns the updated value.
+
+    The update is in place because the program can hold other references to the values. `taken` has the addresses that must not be
+    written, and is extended."""
     if (place := local_part(own).data_ptr() if torch.is_tensor(own) else id(own)) in taken:
         return new
     taken.add(place)
@@ -65,16 +70,20 @@ def _load_into(model: Model, thing: Any, state: Any) -> None:
 
 
 def _split(name: str, thing: Any) -> tuple[Any, dict[str, torch.Tensor]]:
+    """Returns the state of `thing` as a tree that JSON can hold, and separately its tensors by their paths."""
     return encode(_state_of(thing), tensors := Aside(), (f"shared {name}",)), dict(tensors)
 
 
 def _offset(tensor: torch.Tensor) -> list[int] | None:
-    """None for a whole tensor."""
+    """Returns the offset of this process's shard within a distributed tensor, or None if the process has the whole tensor."""
     return offset_of_shard(tensor) if local_part(tensor).shape != tensor.shape else None
 
 
 def _own_part(values: torch.Tensor, offset: list[int] | None, own: torch.Tensor | None) -> Any:
-    """This process's part of a member's tensor. None if that is another shard."""
+    """Returns the part of a member's tensor `values` that this process needs for `own`, or None if the member has sent another
+    shard.
+
+    `offset` is the offset of the member's shard, or None if it has sent the whole tensor."""
     if own is None or (wanted := _offset(own)) is None:
         return values if offset is None else None
     shape = local_part(own).shape
@@ -84,13 +93,15 @@ def _own_part(values: torch.Tensor, offset: list[int] | None, own: torch.Tensor 
 
 
 class Registered:
+    """The objects that the program has passed to `Participant.register` and `Participant.share`."""
+
     def __init__(self, role: Role) -> None:
         self._role = role
         me = weakref.proxy(self)
         self.things: dict[str, Any] = {}
         self.shared: set[str] = set()
         self._waiting: dict[str, Packed] = {}
-        """States that the program has loaded before it has registered their objects."""
+        """The states that the program has loaded before it has registered their objects. `add` applies them later."""
         role.program.add("objects", Scope.RUN, lambda: me.offer())
 
     def add(self, name: str, thing: Any, is_shared: bool) -> None:
@@ -152,6 +163,9 @@ class Registered:
     # ---- For newcomers
 
     def offer(self) -> dict[str, Any]:
+        """Returns the states of the shared objects, by name, for a newcomer.
+
+        An object that exceeds the size limit is left out."""
         return {name: offer for name in self.shared if (offer := self._offer(name))}
 
     def _offer(self, name: str) -> list[Any]:
@@ -162,6 +176,7 @@ class Registered:
         return [tree, {path: [encode(one), _offset(tensors[path])] for path, one in small.items()}] if fits else []
 
     def take(self, offered: dict[str, Any], is_needed: bool) -> None:
+        """Loads the shared objects from `offered`, a member's result of `offer`. With `is_needed`, it warns if one is missing."""
         for name in sorted(self.shared & offered.keys()):
             tree, small = offered[name]
             _, own = _split(name, self.things[name])
@@ -183,7 +198,9 @@ class Registered:
             )
 
     def warn_of_risks(self, shares_epochs: bool) -> None:
-        """Once the run has several members. A GradScaler finds its scale again."""
+        """Warns of registered objects that can be lost or can lag, once the run has several members.
+
+        A GradScaler need not be shared, because it finds its scale again by itself."""
         trained = Counter(one.shape for one in self._role.model.trained if len(one.shape))
         for name, thing in self.things.items():
             if name not in self.shared and not hasattr(thing, "get_scale"):

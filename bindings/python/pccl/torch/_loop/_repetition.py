@@ -1,6 +1,8 @@
-"""Runs the body of an epoch whose samples are all done, for its validation. A script needs a batch there, and trains on it.
+"""Lets a program run the loop body of a completed epoch again, to make up for a validation that it has missed.
 
-Guarantee: the model and the registered objects are as before that step. PyTorch's optimizers get no gradient.
+A script expects at least one batch in that body, and trains on it, so that step must be undone.
+
+Guarantee: the model and the registered objects end up as they were before that step. PyTorch's optimizers get no gradient.
 """
 
 from __future__ import annotations
@@ -24,14 +26,17 @@ from ._registered import Registered
 
 
 def _handles_signal(frame: FrameType) -> bool:
-    """Python passes the interrupted frame to a handler. One that has deleted its arguments is usually still installed."""
+    """Returns whether `frame` belongs to a signal handler.
+
+    Python passes the interrupted frame to a handler, so the function looks for the calling frame among the local values. A
+    handler that has deleted its arguments is usually still installed, and is recognized by its code."""
     values = [one for value in frame.f_locals.values() for one in (value[:3] if type(value) is tuple else [value])]
     handlers = (getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals())
     return (frame.f_back is not None and any(one is frame.f_back for one in values)) or frame.f_code in handlers
 
 
 def departure_by(error: BaseException | None) -> Departure:
-    """`error` is the exception that ends the program's block."""
+    """Returns why the program leaves its run. `error` is the exception that ends its `with` block, or None if there is none."""
     if isinstance(error, KeyboardInterrupt):
         return Departure.CTRL_C
     walk = traceback.walk_tb(error.__traceback__) if error else traceback.walk_stack(sys._getframe(1))
@@ -46,8 +51,12 @@ def departure_by(error: BaseException | None) -> Departure:
 
 
 class Repetition:
+    """A backup of the model and the registered objects, which undoes the training step in a repeated epoch."""
+
     def __init__(self, role: Role, registered: Registered, changed_frozen: list[str]) -> None:
-        """Before the top of the body, which can reset sums in the registered objects."""
+        """Takes the backup.
+
+        It must be taken before the epoch's body begins, because the body can reset sums in registered objects."""
         self._role = role
         self._registered = registered
         self._frozen = set(changed_frozen) | role.model.thawing.keys()
@@ -71,8 +80,11 @@ class Repetition:
 
     @contextlib.contextmanager
     def without_gradients(self, optimizers: list[Any]) -> Iterator[None]:
+        """Clears the gradients before each step of PyTorch's own optimizers within a `with` block, so that those steps do
+        nothing."""
         with contextlib.ExitStack() as hooks:
             for layer in filter(None, map(hooked_layer, optimizers)):
-                if type(layer).__module__.startswith("torch."):  # another one can need gradients
+                # Optimizers from other packages keep their gradients, because they can fail without them.
+                if type(layer).__module__.startswith("torch."):
                     hooks.enter_context(layer.register_step_pre_hook(lambda optimizer, *_: optimizer.zero_grad()))
             yield

@@ -1,8 +1,8 @@
-"""What a peer does when it starts or restarts. Pure.
+"""Decides, with pure functions, where each part of a peer's state comes from when the peer starts or restarts.
 
-1. It loads the *parts* of a checkpoint, if it has one (`Loop.load`). `checkpoint_dir` has all parts. `state_dict` has all except
-   the model, the optimizers and the schedulers, which the program loads itself.
-2. It joins. The furthest state becomes the run's model (docs/reference/lineage.md), and a member sends its parts.
+1. The peer loads its checkpoint, if it has one (`Loop.load`). `checkpoint_dir` has all *parts* of the state, which the table
+   lists. `state_dict` has all except the model, the optimizers and the schedulers, which the program loads itself.
+2. The peer joins. The most trained state becomes the run's model (docs/reference/lineage.md), and a member sends its parts.
 3. `plan_restore` chooses the source of each part, and the loop moves the schedulers and the data to the run's position.
 
     part                             the run is at the peer's position     the run is elsewhere
@@ -14,8 +14,9 @@
 
 A peer without a checkpoint always takes a member's shared objects. If that member has yet to validate, the peer does so too.
 If the run has finished, the peer makes no step. It still repeats an interrupted validation of the last epoch.
-A peer that skips steps keeps its parts, and its schedulers make those steps. One that returns to the run within its loop also
-takes a member's shared objects. If the run is in another epoch, its present body ends. It then takes the schedulers too.
+A peer that skips steps keeps its parts, and its schedulers make those steps. A peer that rejoins the run during training
+also takes a member's shared objects. If the run is in another epoch by then, the current body of the peer's loop over the epochs
+ends, and the peer takes the member's schedulers too.
 """
 
 from __future__ import annotations
@@ -30,20 +31,26 @@ Source = Literal["own", "member"]
 
 
 class Plan(NamedTuple):
+    """The decision on where each part of a peer's state comes from after its join."""
+
     source: Source
-    """Whose schedule counts. With a member's, a final model that the peer has loaded is void."""
+    """Whether the peer keeps its own scheduler state or takes a member's. With a member's, it discards a loaded final model."""
     objects: Source
-    """Whose shared objects count."""
+    """Whether the peer keeps its own state of the objects passed to `Participant.share`, or takes a member's."""
     draws: Literal["continue", "begin"]
-    """The order of the data and the random numbers continue from the checkpoint, or begin for the peer's new stream."""
+    """Whether the data order and the random numbers continue from the checkpoint, or begin afresh for the peer's new stream."""
     warms_up: bool
-    """The optimizer is fresh, and the model is not."""
+    """Whether the learning rate needs a warm-up, because the peer's optimizer is fresh and the run's model is already trained."""
     epoch: int
-    """If the run has ended this one, the loop repeats its body with the batches of one step, which is undone."""
+    """The epoch in which the peer's loop begins. If the run has ended that epoch, the loop repeats its body for the validation,
+    with the batches of one step, and then undoes that step."""
 
 
 def plan_restore(own: Position, loaded: Mapping[str, Any], run: Position, member: Position | None, stream: int) -> Plan:
-    """The run gives a checkpoint's stream to one peer only, and only at that checkpoint's position."""
+    """Returns where each part of the state comes from, given the positions of this peer, of the run and of a member's state.
+
+    `stream` is the number that selects the peer's data order. The run gives the number in a checkpoint back to only one peer, and
+    only if the run is at that checkpoint's position."""
     has_moved = run.count != own.count
     of_parts = member if member and has_moved else own
     return Plan(
@@ -56,12 +63,16 @@ def plan_restore(own: Position, loaded: Mapping[str, Any], run: Position, member
 
 
 def epoch_after_return(run_epoch: int, is_between_epochs: bool, is_done: bool, validates: bool) -> int:
-    """`validates`: the peer's parts are from before the validation of the last epoch that the run has ended."""
+    """Returns the epoch in which a peer continues after it has rejoined: the run's epoch, or the one before to validate it.
+
+    `validates` means that the peer's state is from before the validation of the last epoch that the run has ended."""
     return run_epoch - (is_done or (is_between_epochs and validates))
 
 
 def count_of(parts: Mapping[str, Any], shares_epochs: bool) -> int:
-    """The position of a checkpoint. Raises for one of the other kind of run."""
+    """Returns the progress of a checkpoint: in samples with shared epochs, and otherwise in steps.
+
+    Raises ValueError if the checkpoint's run counts in the other unit than this program does."""
     if ("epochs" in parts) != shares_epochs:
         kinds = "a number of steps", "shared epochs"
         raise ValueError(

@@ -1,6 +1,9 @@
-"""A peer's batches and its step in a run that shares its epochs. The library deals the places (src/train/epochs).
+"""Provides a peer's batches and step count in a run that shares its epochs. The C++ trainer assigns the samples
+(src/train/epochs).
 
-The library's *position* counts the places of the run. The *step* is the one at which this program alone would have done as much.
+The *position* counts the samples that the whole run has trained on, across epochs. The *step* is the number of optimizer steps
+after which this program alone would have done as much. `EpochOrder.places` is the number of samples in an epoch. If the program
+has its own batch sampler, positions count whole batches instead of samples.
 """
 
 from __future__ import annotations
@@ -27,14 +30,19 @@ from ._wrapped_loader import WrappedLoader
 
 
 def warn_of_count(role: Role, what: str, alone: float, counted: float, remedy: str) -> None:
+    """Warns that PCCL has `counted` another number of `what` than the program would have `alone`, and shows both on the status
+    page."""
     warnings.warn(f"this peer counts {counted:.0f} {what}, and its program alone would have {alone:.0f}. {remedy}", stacklevel=2)
     if (communicator := role.context.communicator) is not None:
-        with contextlib.suppress(PCCLError):  # the next step notices a lost master
+        # An error is ignored here, because the next step notices a lost master.
+        with contextlib.suppress(PCCLError):
             communicator.publish(f"warning: {what}", counted)
             communicator.publish(f"warning: {what} alone", round(alone))
 
 
 class SharedEpochs:
+    """Loads the samples that the run assigns to this peer, and converts the run's progress into this program's epoch and step."""
+
     def __init__(self, role: Role, options: Options, accumulation: Accumulation) -> None:
         assert options.epochs is not None
         self._role = role
@@ -47,6 +55,7 @@ class SharedEpochs:
         self._order = order
         self._prefetcher = Prefetcher(loader)
         self.length = max(1, round(options.epochs * order.places))
+        """The length of the run: the number of samples in all its epochs together."""
         shared = Epochs(
             samples=order.places,
             total=self.length,
@@ -58,36 +67,47 @@ class SharedEpochs:
         )
         role.set_up(Setup(epochs=shared))
         self.position = 0
+        """The number of samples that the whole run has trained on, across all epochs."""
         self.epoch = 0
+        """The epoch that the program is in. It lags behind the run's position until the program has ended that epoch."""
         self.seed = 0
-        """`epoch` is the program's, which is behind the position until the program has ended it."""
+        """The run's seed, from which all peers draw the same order of the samples."""
         self._reached_epoch = 0
-        """The run's, when the program began its own."""
+        """The epoch that the run was in when the program began its current epoch."""
         self._taken: collections.deque[Any] = collections.deque()
+        """The batches, as data set indices, that the run has assigned to this peer and that the program has yet to receive."""
         self._upcoming: list[Any] = []
+        """The batches, as data set indices, that the run will probably assign next. The loader's workers prefetch them."""
         self._ranges: tuple[list[tuple[int, int]], ...] = [], []
-        """The places of these two."""
+        """The (start, count) ranges in the run's sample order from which `_taken` and `_upcoming` were computed."""
         self._has_loaded = False
         self.before_first_batch: Callable[[], None] = lambda: None
         self.per_step = 1
+        """The number of batches per optimizer step on a single machine, as the program has declared it or as it was observed."""
         self._has_short_step = False
+        """Whether the leftover batches at the end of an epoch make one more, shorter optimizer step."""
         self._is_step_known = False
+        """Whether the program has declared `per_step`, so that it need not be inferred from the program's steps."""
         self._sizes: collections.Counter[int] = collections.Counter()
+        """Counts how often each number of batches per optimizer step has occurred."""
         self.batches_of_step = 0
+        """The number of batches that the program has received since its last optimizer step."""
         self._samples = 0
-        """Those that the program has got since its last step."""
+        """The number of samples that this process has received since the program's last optimizer step."""
         self.places_read = 0
-        """By this peer, since its start."""
+        """The number of samples that this peer has read since it started, in the unit of the run's position."""
         self._peak_rates: tuple[int, list[float]] = -1, []
-        """The last epoch with a step, and the highest learning rates in it."""
+        """The last epoch in which the program made a step, and each parameter group's highest learning rate in that epoch."""
         self.stops: list[int] = []
-        """A skip ends at the last multiple of these that it crosses, unless it ends the epoch. Peers evaluate and save there."""
+        """The step intervals at which the program evaluates or saves. When the step count jumps ahead, it stops at the last
+        multiple of an interval that it crosses, unless the jump ends the epoch."""
         self.is_length_estimated = False
-        """The program cannot know its length in advance, so the longest estimate of any member counts."""
+        """Whether the program cannot know the run's length in advance. The longest estimate of any member is then used."""
         self.named_epoch: int | None = None
-        """The number that a loop over the epochs has given the program for its present body."""
+        """The epoch number that the iterator `epochs` has yielded for the current loop body, or None outside such a body."""
         self.is_overtaken = False
-        """The run trains in another epoch than that body, so the body gets no further batch."""
+        """Whether the run has moved to another epoch than that of the program's current loop body, which then gets no more
+        batches."""
 
     # --------------------------------------------------------------------------------------------------------------- the step
 
@@ -116,11 +136,14 @@ class SharedEpochs:
 
     @property
     def has_gone_back(self) -> bool:
+        """Returns whether the run has gone back to an earlier epoch since the program began its own, as after a roll-back."""
         return self.run_epoch < min(self.epoch, self._reached_epoch)
 
     @property
     def is_elsewhere(self) -> bool:
-        """The run has neither this epoch's batches nor the model of its end."""
+        """Returns whether the run is in another epoch than the program.
+
+        It then has neither batches of the program's epoch nor the model from that epoch's end."""
         return self.has_gone_back or min(self.position, self.length) > (self.epoch + 1) * self._order.places
 
     @property
@@ -140,11 +163,13 @@ class SharedEpochs:
 
     @property
     def has_open_step(self) -> bool:
+        """Returns whether the program has received batches that no optimizer step has used yet."""
         return self.batches_of_step > 0
 
     @property
     def can_step_late(self) -> bool:
-        """Whether the program accumulates or reads ahead, so that a step can follow the end of its batches."""
+        """Returns whether an optimizer step can follow the end of an epoch's batches, because the program accumulates or reads
+        ahead."""
         return max(self.per_step, *self._sizes, 0) > 1 or self.has_open_step
 
     @property
@@ -152,7 +177,10 @@ class SharedEpochs:
         return bool(self._sizes)
 
     def step_after(self, before: int) -> int:
-        """Only the end of the epoch gives its last step. So a schedule does not end while batches are left."""
+        """Returns the program's step count that corresponds to the run's position.
+
+        `before` is the previous count. An epoch's last step is reached only when the epoch has ended, so that a schedule does not
+        end while batches are left."""
         first = self.epoch * self.epoch_steps
         end = min((self.epoch + 1) * self.epoch_steps, self.total_steps)
         if self.has_epoch_ended:
@@ -162,7 +190,10 @@ class SharedEpochs:
         return max((step - step % every for every in self.stops if step - step % every > before), default=step)
 
     def state_accumulation(self, batches: int, schedulers: Sequence[Any] = ()) -> None:
-        """The short last step of an epoch counts, unless the length of a schedule leaves it out."""
+        """Records that the program accumulates `batches` batches per optimizer step.
+
+        The shorter last step of an epoch is counted, unless the length of one of the `schedulers` shows that the program leaves
+        it out."""
         self.per_step = batches
         self._has_short_step = True
         self._is_step_known = True
@@ -177,7 +208,9 @@ class SharedEpochs:
         return math.ceil(round(self._epochs * self._order.batches, 6))
 
     def note_step(self) -> float:
-        """Learns the most frequent number of batches in a step. Returns the samples of this one."""
+        """Records an optimizer step, and returns its number of samples as a weight for this process.
+
+        If the program has not declared its accumulation, the most frequent number of batches per step is taken for it."""
         batches = self.batches_of_step
         samples = self._samples
         self.batches_of_step = 0
@@ -192,11 +225,11 @@ class SharedEpochs:
         return samples * self._order.ranks / self._role.readers.place()[1]
 
     def note_rates(self, groups: list[dict[str, Any]], step: int) -> None:
-        """At the step after `step`. Only a jump of the rate excuses far longer steps at the beginning of an epoch.
+        """Tells the C++ trainer, once per epoch, whether the learning rate has stayed steady. Call it in the step after `step`.
 
-        A peer that has just started has seen no jump. A rate on a device is read once in an epoch, because reading waits for it.
-        At an epoch's last step, a scheduler has set the next epoch's rate already.
-        """
+        Only a jump of the rate justifies far larger updates at the beginning of an epoch. A peer that has just started has seen
+        no jump. A rate on a GPU is read only once per epoch, because reading it waits for the GPU. An epoch's last step is
+        ignored, because a scheduler has set the next epoch's rate by then."""
         epoch, peaks = self._peak_rates
         given = [group.get("lr", 0) for group in groups]
         if epoch != self.epoch:
@@ -207,7 +240,9 @@ class SharedEpochs:
             peaks[:] = [max(float(now or 0), then) for now, then in itertools.zip_longest(given, peaks, fillvalue=0.0)]
 
     def compare_processes(self, data: dict[str, Any]) -> None:
-        """Processes that read all of their data sets get a part of the indices each, so those data sets must be equal."""
+        """Warns if this machine's processes have different data sets although PCCL divides the indices among them.
+
+        PCCL does so if each process's loader would read its whole data set, so those data sets must be equal."""
         if self._order.per_take > self._order.per_batch and any(difference(data, one) for one in self._role.readers.gather(data)):
             warnings.warn(
                 f"each of this machine's {self._order.ranks} processes reads only a part of its data set, and their data sets "
@@ -216,39 +251,43 @@ class SharedEpochs:
             )
 
     def describe(self) -> dict[str, Any]:
-        """For newcomers and checkpoints."""
+        """Returns this program's progress and the size of its epochs and steps, for newcomers and checkpoints."""
         sizes = {"batches": self._order.batches, "per_step": self.per_step, "has_short_step": self._has_short_step}
         return sizes | {"epoch": self.epoch, "epoch_steps": self.epoch_steps, "position": self.position}
 
     def assume(self, other: dict[str, Any]) -> None:
-        """Until its first step, this program is taken to accumulate as many samples as another one."""
+        """Estimates this program's accumulation from `other`, a result of `describe` from a member or a checkpoint.
+
+        Until its first step, a program that has declared none is assumed to accumulate as many samples per step as that one."""
         if not self._is_step_known and other["per_step"] > 1:
             self.per_step = max(1, round(other["per_step"] * self._order.batches / other["batches"]))
             self._has_short_step = other["has_short_step"]
 
     def fits_schedule(self, other: dict[str, Any]) -> bool:
-        """Whether the progress of another program's schedulers means the same for this one's."""
+        """Returns whether the scheduler states of the program that `other` describes can be loaded into this one.
+
+        They can if both have equally many steps per epoch, or if the schedulers step at most once per epoch."""
         return other["epoch_steps"] == self.epoch_steps or all(count <= other["epoch"] + 1 for count in other["counts"])
 
     def start_at(self, step: int) -> int:
-        """Returns the position of a program that has made these steps alone."""
+        """Moves to the position that this program would have reached alone after `step` steps, and returns that position."""
         self.epoch, within = divmod(step, self.epoch_steps)
         self.position = self.epoch * self._order.places + within * self.per_step * self._order.per_batch
         return self.position
 
     def lengthen(self, length: int) -> None:
-        """Gives a run with an estimated length at least this many places."""
+        """Extends the run to `length` samples, if its length is only an estimate and is shorter than that."""
         if self.is_length_estimated and length > self.length:
             self.length = length
             self._epochs = length / self._order.places
             self._role.set_up(Setup(run_steps=length))
 
     def length_for(self, steps: int) -> int:
-        """The places of a run in which this program alone would make these steps."""
+        """Returns the length, in samples, of a run in which this program alone would make `steps` optimizer steps."""
         return round(steps / self.epoch_steps * self._order.places)
 
     def end_at(self, position: int) -> None:
-        """The run is finished there."""
+        """Shortens the run so that it ends at `position`, because it was finished there."""
         self.position = position
         self.length = position
         self._epochs = position / self._order.places
@@ -257,7 +296,8 @@ class SharedEpochs:
     # ------------------------------------------------------------------------------------------------------------ the batches
 
     def begin_epoch(self, epoch: int) -> None:
-        if not self.has_gone_back:  # or these batches are of the earlier epoch already
+        # After a roll-back, the assigned batches are kept, because they belong to the earlier epoch already.
+        if not self.has_gone_back:
             self._taken.clear()
         self.epoch = epoch
         self._reached_epoch = self.run_epoch
@@ -268,15 +308,18 @@ class SharedEpochs:
             dataset.set_epoch(epoch)
 
     def take(self) -> bool:
-        """Whether the program has a next batch. It does not wait for one."""
+        """Asks the C++ trainer for samples if none are left, without waiting. Returns whether the program has a next batch."""
         while not self._taken and not self.has_epoch_ended and self._receive(*self._role.take_samples(*self._request())):
             pass
         return bool(self._taken) and not self.is_overtaken
 
     def wait(self) -> TrainerStatus:
-        """If `take` has no batch before the end of the epoch."""
+        """Waits until the run assigns samples, the epoch ends, or the peer must end, and returns the status.
+
+        Call it when `take` has no batch although the epoch has not ended."""
         taken = self._role.take_samples(*self._request(), waits=True)
-        self.seed = (status := self._role.status).seed  # the peer can have joined another run
+        # The seed is read again, because the peer can have joined another run while it waited.
+        self.seed = (status := self._role.status).seed
         self._receive(*taken)
         return status
 
@@ -304,11 +347,11 @@ class SharedEpochs:
 
     @property
     def has_more(self) -> bool:
-        """After `load`: whether another batch will probably follow without a wait."""
+        """Returns whether the batch from the last `load` will probably be followed by another one without a wait."""
         return bool(self._taken or self._upcoming)
 
     def load(self) -> Any:
-        """After `take`."""
+        """Loads and returns the next batch that the run has assigned to this peer. `take` must have returned True."""
         if not self._has_loaded:
             self._draw_again()
         batch = self._read([*self._taken, *self._upcoming])
@@ -326,7 +369,9 @@ class SharedEpochs:
         return self._prefetcher.load(plan)
 
     def _draw_again(self) -> None:
-        """Before the first batch. The program can have changed its sampler since the join."""
+        """Recomputes the indices of the assigned batches before the first one is loaded.
+
+        The program can have changed its sampler since the join."""
         if abs((order := self._order).batches * order.per_batch - order.places) > 2 * order.per_batch + order.places / 10:
             remedy = "The length of the loader does not fit its sampler, so the schedule is wrong. Give both the same length"
             warn_of_count(self._role, "samples in an epoch", order.batches * order.per_batch, order.places, remedy)
@@ -336,7 +381,9 @@ class SharedEpochs:
         self._has_loaded = True
 
     def spare_batches(self) -> Iterator[Any]:
-        """Those of one step of this epoch. The run does not count them."""
+        """Yields the batches of one optimizer step, for an epoch that is repeated only to validate it.
+
+        The run does not count them."""
         order = self._order
         plan = order.indices(self.seed, [(self.epoch * order.places, min(order.places, order.per_take * (self.per_step + 1)))])
         plan = plan[: self.per_step]

@@ -1,4 +1,4 @@
-"""Measures the time from the beginning of the optimizer's step to the peer's step. It never waits for a GPU."""
+"""Measures the time from the beginning of the optimizer's step to the call of `Participant.step`. It never waits for a GPU."""
 
 from __future__ import annotations
 
@@ -13,20 +13,24 @@ from .._state._schedule import hooked_layer
 from .._state._step_rates import is_captured
 
 _KEPT = 5
-"""The median of this many ignores the first step, which allocates the optimizer's state, and a step with an evaluation."""
+"""The number of recent update times of which the median is taken. That is enough to ignore the first step, which allocates the
+optimizer's state, and a step with an evaluation."""
 
 
 class UpdateTime:
+    """Measures how long an optimizer's update usually takes, with CUDA events on a GPU and otherwise with the host's clock."""
+
     def __init__(self, device: torch.device) -> None:
         self._device = device
         self._start: tuple[float, Any] | None = None
         self._on_device: collections.deque[tuple[float, Any, Any]] = collections.deque(maxlen=_KEPT)
-        """The host's time of each update that the GPU may not have finished, and the events around it."""
+        """The updates that the GPU may not have finished. Each has its time on the host, and the CUDA events before and after
+        it."""
         self._times_s: collections.deque[float] = collections.deque(maxlen=_KEPT)
         self._hooks: list[Any] = []
 
     def watch(self, optimizers: list[Any]) -> None:
-        """Calls `begin` at their steps."""
+        """Registers hooks that start the measurement whenever one of `optimizers` begins a step."""
         self._hooks = [layer.register_step_pre_hook(self.begin) for layer in filter(None, map(hooked_layer, optimizers))]
 
     def begin(self, *_: Any) -> None:
@@ -34,7 +38,7 @@ class UpdateTime:
             self._start = time.perf_counter(), self._event()
 
     def end(self) -> float:
-        """Returns the usual time, or 0 until it is known."""
+        """Ends the current measurement. Returns the median time of the recent updates in seconds, or 0 until two are known."""
         start = self._start
         self._start = None
         if start is not None:

@@ -1,4 +1,4 @@
-"""Gives a machine's part of a divided step the values of the whole step.
+"""Estimates the gradient norm and the token count of a whole optimizer step, of which this machine computes only a part.
 
 Guarantee: a machine's samples enter its update linearly. A value that scales the whole gradient, such as its norm or its number
 of tokens, is estimated for the whole step. Nothing here waits for a GPU.
@@ -16,28 +16,35 @@ import torch
 from .._base._torch_private import multiply_each
 
 Clip = Callable[[list[torch.Tensor], float], Any]
-"""Clips the gradients of the parameters to a norm, and returns the norm that they had before."""
+"""A function that clips the gradients of the given parameters to a norm, and returns the norm that they had before."""
 _NO_LIMIT = 1e30
-"""A clipping function only measures with this limit. Infinity would turn a norm that overflows into gradients of NaN."""
+"""A limit so large that a clipping function only measures the norm. With infinity, an overflowing norm would give NaN
+gradients."""
 _SAMPLED = 65536
+"""The approximate number of elements that are sampled from the whole gradient, to compare the gradients of two steps."""
 _FEWEST_OF_TENSOR = 256
-"""The elements in the sample of a whole gradient, and the fewest from each of its tensors."""
+"""The smallest number of elements that are sampled from each gradient tensor, if it has that many."""
 
 
 class _Part(NamedTuple):
+    """A value that this machine has computed from its `batches` batches of optimizer step number `step`."""
+
     step: int
     batches: int
     value: torch.Tensor
 
 
 class _Window:
-    """The values of this machine's last steps. They stand in for the parts that the other machines compute."""
+    """Keeps the values of this machine's recent steps, as substitutes for the parts of a step that the other machines compute."""
 
     def __init__(self) -> None:
         self._parts: collections.deque[_Part] = collections.deque()
 
     def add(self, part: _Part, divisor: float) -> list[_Part]:
-        """Returns the earlier parts that complete a whole step. A second value for one step replaces the first."""
+        """Stores `part`, and returns as many earlier parts as are needed to fill up a whole step, which has `divisor` times its
+        batches.
+
+        A second value for the same step replaces the first."""
         missing = part.batches * (divisor - 1)
         parts = self._parts
         if parts and parts[-1].step == part.step:
@@ -50,15 +57,16 @@ class _Window:
 
 
 class StepSum:
-    """Estimates a sum over the batches of a whole step."""
+    """Estimates a sum over all batches of an optimizer step, of which this machine sees only some."""
 
     def __init__(self) -> None:
         self._window = _Window()
 
     def estimate(self, step: int, value: torch.Tensor, batches: int, divisor: float) -> torch.Tensor:
-        """`value` is the sum over this machine's `batches` in its step number `step`. The whole step has `divisor` times as many.
+        """Returns the estimated sum over the whole step, which has `divisor` times as many batches as this machine's part.
 
-        An earlier value that is not finite is ignored, because a GradScaler has left that step out."""
+        `value` is the sum over this machine's `batches` batches in its step number `step`. An earlier value that is not finite is
+        ignored, because a GradScaler has skipped that step."""
         mean = value / batches
         if parts := self._window.add(_Part(step, batches, value), divisor):
             means = torch.stack([part.value / part.batches for part in parts])
@@ -68,11 +76,12 @@ class StepSum:
 
 
 def _sample_of(parameters: list[torch.Tensor], device: torch.device) -> torch.Tensor:
-    """Evenly spaced elements of the gradients. They are weighted so that each tensor keeps its share of the squared norm."""
+    """Returns evenly spaced elements of the gradients, weighted so that each tensor keeps its share of the squared norm."""
     trained = [one for one in parameters if one.requires_grad and one.numel()]
     pieces = []
     for parameter in trained:
-        stride = parameter.numel() // max(_FEWEST_OF_TENSOR, _SAMPLED // len(trained)) | 1  # an odd one meets all columns
+        # The stride is odd, so that the sample reaches all columns of a matrix whose width is a power of two.
+        stride = parameter.numel() // max(_FEWEST_OF_TENSOR, _SAMPLED // len(trained)) | 1
         if parameter.grad is None or parameter.grad.is_sparse:
             pieces.append(torch.zeros(math.ceil(parameter.numel() / stride), device=device))
         else:
@@ -81,20 +90,25 @@ def _sample_of(parameters: list[torch.Tensor], device: torch.device) -> torch.Te
 
 
 class StepNorm:
-    """Estimates the norm of a whole step's gradient from the norms of its parts, and from how far the parts agree."""
+    """Estimates the norm of a whole step's gradient from the norms of partial gradients, and from how well their directions
+    agree."""
 
     def __init__(self) -> None:
         self._squares = StepSum()
         self._samples = _Window()
 
     def estimate(self, step: int, norm: torch.Tensor, sample: torch.Tensor | None, batches: int, divisor: float) -> torch.Tensor:
-        """`norm` is that of this machine's gradient at its full scale. Without a `sample`, the parts count as independent."""
+        """Returns the estimated gradient norm of the whole step.
+
+        `norm` is the norm of this machine's gradient, scaled as a mean over its own batches. `sample` has some elements of that
+        gradient. Without it, the partial gradients are assumed to be independent."""
         squares = self._squares.estimate(step, (norm / divisor).square(), batches, divisor)
         if sample is None:
             return squares.sqrt()
         sample = torch.where(norm.isfinite(), sample, 0.0)
         earlier = [one.value for one in self._samples.add(_Part(step, batches, sample), divisor)]
-        if not (earlier := [one for one in earlier if one.shape == sample.shape]):  # a parameter can have thawed
+        # Earlier samples have another size if a parameter has been unfrozen since.
+        if not (earlier := [one for one in earlier if one.shape == sample.shape]):
             return norm
         samples = torch.stack([sample, *earlier])
         agreement = (samples.sum(0).square().sum() / samples.square().sum() - 1) / len(earlier)
@@ -102,7 +116,7 @@ class StepNorm:
 
 
 def gradients_of(parameters: Iterable[torch.Tensor]) -> list[torch.Tensor]:
-    """Each gradient comes once. A sharded one is represented by this process's part."""
+    """Returns the gradients of `parameters`, each only once. For a sharded gradient, it returns this process's shard."""
     found = {id(one.grad): one.grad for one in parameters if one.grad is not None}
     with torch.no_grad():
         return [one.to_local() if hasattr(one, "to_local") else one for one in found.values()]
@@ -125,29 +139,34 @@ def multiply_gradients(parameters: Iterable[torch.Tensor], factor: float | torch
 
 
 class WholeStep:
-    """The estimates of one machine, for as long as its steps are divided."""
+    """Estimates the token count and the gradient norm of a whole optimizer step, while this machine computes only a part of
+    it."""
 
     def __init__(self, has_flat_shards: bool = False) -> None:
-        """With `has_flat_shards`, the gradients are shards of the older FSDP, which look like ordinary tensors."""
+        """Set `has_flat_shards` if the gradients are shards of FullyShardedDataParallel (FSDP1), which look like ordinary
+        tensors."""
         self.has_flat_shards = has_flat_shards
         self._step = 0
         self._tokens = StepSum()
         self._unit = torch.ones(())
-        """The tokens by which the present step's loss is divided. Times this number, the parts of all steps are comparable."""
+        """The number of tokens by which the current step's loss is divided. Gradients are multiplied by it before they are
+        compared, so that those of different steps have the same scale."""
         self._norms: dict[tuple[int, int], StepNorm] = collections.defaultdict(StepNorm)
-        """A program can clip several sets of parameters. The key is the first of a set, and its size."""
+        """One norm estimator for each set of parameters that the program clips, keyed by the id of its first one and its size."""
 
     def end_step(self, was_divided: bool) -> None:
         self._step += 1
         self._unit = torch.ones(())
-        if not was_divided:  # the values would be old when the next divided step comes
+        # The history is dropped, because it would be out of date when the next divided step comes.
+        if not was_divided:
             self._tokens = StepSum()
             self._norms.clear()
 
     def tokens(self, own: float | torch.Tensor, batches: int, divisor: float, is_common: bool = True) -> float | torch.Tensor:
-        """Estimates the tokens of the whole step. The result is not zero, so a part without labels has the loss 0.
+        """Estimates the number of tokens in the whole step from `own`, the number in this machine's `batches`.
 
-        Unless `own` is common to the machine's processes, it stays out of the norm, by which they must all clip alike."""
+        The result is never zero, so a part without labels has the loss 0. `is_common` says that all processes of the machine pass
+        the same `own`. Only then does the result enter the estimate of the norm, by which they must all clip equally."""
         whole = self._tokens.estimate(self._step, torch.as_tensor(own, dtype=torch.float32), batches, divisor)
         whole = torch.where(whole == 0, 1.0, whole)
         if is_common:
@@ -155,12 +174,14 @@ class WholeStep:
         return whole if isinstance(own, torch.Tensor) else float(whole)
 
     def clip(self, clip: Clip, parameters: list[torch.Tensor], limit: float, batches: int, divisor: float) -> Any:
-        """Clips by the estimated norm of the whole step, and returns that norm. The gradients must have their full scale.
+        """Clips the gradients by the estimated norm of the whole step, and returns that norm.
 
-        Shards give no sample, because their processes must all get the same result."""
+        The gradients must have their full scale, that of a mean over this machine's batches. Sharded gradients are not sampled,
+        because all processes must get the same result."""
         own = clip(parameters, _NO_LIMIT)
         own = own.full_tensor() if hasattr(own, "full_tensor") else torch.as_tensor(own)
-        own = own.to(parameters[0].device)  # without any gradient, the norm is on the processor
+        # If no parameter has a gradient, `clip` returns its norm on the CPU.
+        own = own.to(parameters[0].device)
         is_sharded = self.has_flat_shards or any(hasattr(one, "to_local") for one in parameters)
         unit = self._unit if self._unit.is_cpu else self._unit.to(own.device)
         sample = None if is_sharded else _sample_of(parameters, own.device) * unit

@@ -1,4 +1,5 @@
-"""Passes chosen batches through an object that wraps a DataLoader, as those of timm and Lightning Fabric do."""
+"""Passes the batches that the run assigns through an object that wraps a DataLoader, such as those of timm and Lightning Fabric.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +15,12 @@ _MOST_LAYERS = 3
 
 
 def _is_loader(thing: Any) -> bool:
-    return isinstance(getattr(thing, "base_dataloader", thing), DataLoader)  # Accelerate's wrapper
+    # Accelerate wraps the real DataLoader in `base_dataloader`.
+    return isinstance(getattr(thing, "base_dataloader", thing), DataLoader)
 
 
 def _holders(wrapper: Any, layers: int) -> Iterator[tuple[Any, str]]:
+    """Yields each object and attribute name under which `wrapper` holds a DataLoader, searching at most `layers` levels deep."""
     for name, value in getattr(wrapper, "__dict__", {}).items():
         if isinstance(value, DataLoader):
             yield wrapper, name
@@ -26,7 +29,9 @@ def _holders(wrapper: Any, layers: int) -> Iterator[tuple[Any, str]]:
 
 
 class _StandIn:
-    """Its iteration ends when it has no batch, so a wrapper that reads ahead gives up the one that it holds."""
+    """Temporarily replaces the DataLoader inside a wrapper, and yields the batches in `waiting`.
+
+    Its iteration ends as soon as no batch is waiting, so that a wrapper that reads ahead releases the batch that it holds."""
 
     def __init__(self, loader: Any, waiting: list[Any]) -> None:
         self._loader = loader
@@ -44,12 +49,16 @@ class _StandIn:
 
 
 class WrappedLoader:
+    """Finds the DataLoader (`inner`) in the program's loader object, and applies that object's processing to single batches."""
+
     def __init__(self, given: Any) -> None:
         self._given = DataLoader(given, None) if isinstance(given, range) else given  # type: ignore[arg-type]
         self.inner = self._given
         self._waiting: list[Any] = []
         self._batches: Iterator[Any] = iter(())
         self._places = [] if _is_loader(self.inner) else list(_holders(given, _MOST_LAYERS))
+        """The objects and attribute names under which the wrapper holds its DataLoader. The list is empty if there is no
+        wrapper."""
         if not _is_loader(self.inner):
             if len({id(getattr(*place)) for place in self._places}) != 1:
                 raise self._refusal("is no DataLoader, and does not hold exactly one")
@@ -67,6 +76,7 @@ class WrappedLoader:
         )
 
     def wrap(self, batch: Any) -> Any:
+        """Returns `batch` as the program's wrapper would deliver it, for example moved to a GPU or normalized."""
         if not self._places:
             return batch
         self._waiting[:] = [batch]
