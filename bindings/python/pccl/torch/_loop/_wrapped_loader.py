@@ -1,5 +1,4 @@
-"""Passes the batches that the run assigns through an object that wraps a DataLoader, such as those of timm and Lightning Fabric.
-"""
+"""Passes the batches that the run assigns through a wrapper of a DataLoader, such as those of timm and Lightning Fabric."""
 
 from __future__ import annotations
 
