@@ -15,6 +15,7 @@
 
 namespace pccl::train {
 
+/// The trainer of AutoDiLoCo. It turns the program's calls and background events into inputs of its AdaptiveSchedule.
 class AdaptiveTrainer final : public OuterTrainer {
 public:
     AdaptiveTrainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives,
@@ -28,6 +29,7 @@ public:
     bool queue_on(void *stream) override;
 
 private:
+    /// The input with which an effect answers the schedule. It is empty for an effect without an answer.
     using Answer = std::optional<adaptive::Input>;
     using Stage = adaptive::AdaptiveSchedule::Stage;
 
@@ -43,7 +45,8 @@ private:
     void end_use() const override;
     bool is_known_due() const override { return presence_ >= Presence::called; }
     std::uint64_t steps_to_outer_step() const override { return std::max(schedule_.plan().next_sync_at, clock() + 1) - clock(); }
-    /// Rounds differ in length, so more outer steps do not show a further state.
+    /// Returns the number by which peers decide whose state is newer. Rounds differ in length, so the count of outer steps alone
+    /// does not show that.
     std::uint64_t progress() const override { return std::max(state_.counters.run.outer_steps, state_.counters.run.model_steps); }
     std::uint32_t withheld_tensors() const override {
         return is_absent() ? static_cast<std::uint32_t>(shared_tensors().size()) : 0;
@@ -61,7 +64,8 @@ private:
     Status restart_schedule(const SyncResult &result, Held held) override;
     FetchLimits fetch_limits() const override;
 
-    /// The schedule counts the steps of the fastest member. The inner steps of a run with shared epochs count samples instead.
+    /// Returns the schedule's present step, which counts the steps of the fastest member. That is the inner step, except with
+    /// shared epochs, where `inner_steps` counts samples.
     std::uint64_t clock() const { return epochs_ ? clock_ : state_.counters.inner_steps; }
     void set_clock(std::uint64_t step) { (epochs_ ? clock_ : state_.counters.inner_steps) = step; }
     adaptive::Facts facts() const;
@@ -71,13 +75,14 @@ private:
     Status evaluate(const std::string &attachment);
     void tick();
     void leave_schedule();
-    /// The members are at different inner steps, so their digests have none.
+    /// Returns the counters for the state's digest. Their inner step is 0, because the members are at different inner steps.
     Counters shared_counters() const { return state_.counters.at_step(0); }
 
-    // In adaptive_joining.cc.
+    // These functions admit newcomers and suspend a slow peer. They are defined in adaptive_joining.cc.
     Status enter() override;
     std::uint64_t holds_until() const;
-    /// `ignores_few`: including before the first sync.
+    /// Returns whether this peer has held back far more steps than a round has, so that the state stayed constant for newcomers.
+    /// A few further steps are tolerated after the first sync, and with `ignores_few` also before it.
     bool has_held_steps(bool ignores_few = false) const;
     Status send_held_steps() override;
     void keep_held_steps() override;
@@ -91,7 +96,7 @@ private:
     Status rest_and_return() override;
     Status await_end_of_rest(RestTerms terms);
 
-    // In adaptive_epochs.cc.
+    // These functions implement shared epochs. They are defined in adaptive_epochs.cc.
     Status sync_for_samples(const std::string &attachment) override;
     void on_epoch_begins() override { pace_.call_ends(now(), 0.0); }
     Status assign_slots();
@@ -107,7 +112,7 @@ private:
     Status keep_epoch_model();
     Status show_epoch_model();
 
-    // In adaptive_effects.cc.
+    // These functions carry out the schedule's effects. They are defined in adaptive_effects.cc.
     Status carry_out(const adaptive::Admit &effect, Answer &answer);
     Status carry_out(const adaptive::TakeSteps &effect, Answer &answer);
     Status carry_out(const adaptive::Launch &effect, Answer &answer);
@@ -133,7 +138,7 @@ private:
     void reset(const Fragment &fragment);
     adaptive::Done heal(const Fragment &found, std::size_t element);
 
-    // In adaptive_queueing.cc.
+    // These functions queue a step's work on a GPU without waiting for it. They are defined in adaptive_queueing.cc.
     bool queues() const { return arithmetic_->access() != nullptr && arithmetic_->access()->queues(); }
     void begin_queued_step();
     void end_queued_step(std::optional<double> blocked_s);
@@ -143,43 +148,65 @@ private:
     bool heals_queued_flaw(Answer &answer);
 
     adaptive::AdaptiveSchedule schedule_;
-    mutable Pace pace_;                        ///< a call that only reads can wait for an outer step too
-    std::shared_ptr<DevicePace> device_pace_;  ///< from the first queued step on
-    std::uint64_t queues_from_ = 0;            ///< a count of steps; its device has been late
-    Plan shared_plan_;                         ///< the tensor of a synchronization
+    /// The timing of the program's steps. It is mutable because a call that only reads can also wait for an outer step.
+    mutable Pace pace_;
+    /// The timing of the steps on the GPU. It is null until the first step whose work is queued there.
+    std::shared_ptr<DevicePace> device_pace_;
+    /// No work is queued on the GPU until the program has made this many steps, because the GPU has been late.
+    std::uint64_t queues_from_ = 0;
+    /// The copy of the plan that a synchronization of the shared state sends or receives as a tensor.
+    Plan shared_plan_;
     Plan logged_plan_;
-    double logged_factor_ = 1.0, logged_divisor_ = 1.0;
+    /// The learning-rate factor in the last log line about the plan.
+    double logged_factor_ = 1.0;
+    /// The divisor of the gradient accumulation in the last log line about the plan.
+    double logged_divisor_ = 1.0;
     Clock::Time announced_at_;
-    std::string attachment_;  ///< of the model that the program has taken
-    /// With shared epochs: the newest one, until the program takes its model.
+    /// The attachment (opaque bytes, such as a model's buffers) of the model that the program has taken last.
+    std::string attachment_;
+    /// With shared epochs, the newest attachment that has arrived. It is kept until the program takes the model that belongs to
+    /// it.
     std::string unseen_attachment_;
     bool has_logged_plan_ = false;
-    std::optional<RestTerms> rest_;  ///< that begins at the end of a step
+    /// The terms of a suspension of this peer that will begin at the end of a step. It is empty if none is pending.
+    std::optional<RestTerms> rest_;
+    /// How often this peer has been suspended.
     unsigned rests_ = 0;
-    std::optional<double> opposition_ = 0.0;  ///< see note_opposition(); none after its warning
+    /// A running mean of how much the members' steps cancel each other; see note_opposition(). It is empty after its warning.
+    std::optional<double> opposition_ = 0.0;
 
-    double last_weight_ = 1.0;  ///< of the program's last step
+    /// The weight of the program's last inner step.
+    double last_weight_ = 1.0;
 
-    // With shared epochs.
+    // The following type and fields serve shared epochs.
+    /// A copy of the model at the end of an epoch, kept for a program that will validate it later.
     struct EpochModel {
         std::uint64_t position = 0;
         std::vector<float> values;
         std::string attachment;
     };
-    std::deque<EpochModel> epoch_models_;  ///< of the epochs that have ended while the program was still before them
-    std::uint64_t clock_ = 0, syncs_without_step_ = 0;
-    std::string waiting_attachment_;  ///< of the program's present call
+    /// The models of the epochs that the run has ended before this program reached them, oldest first.
+    std::deque<EpochModel> epoch_models_;
+    /// The value of clock() with shared epochs.
+    std::uint64_t clock_ = 0;
+    /// The syncs that the program has begun since its last step, while it waits for samples.
+    std::uint64_t syncs_without_step_ = 0;
+    /// The attachment that the program has passed to its present call, in which it waits for samples.
+    std::string waiting_attachment_;
 
-    // The last fragment sync.
+    // The following fields describe the last fragment sync.
     std::atomic<bool> has_arrived_{false};
     enum class Values : std::uint8_t { written, queued, withdrawn };
-    std::atomic<Values> values_{Values::written};  ///< of its contribution
+    /// Whether the GPU has written this peer's contribution, still has that work queued, or was too late for it.
+    std::atomic<Values> values_{Values::written};
+    /// Whether newcomers were fetching the state from this peer when it launched the sync.
     bool had_followers_ = false;
     SyncVerdict verdict_;
     ErasedSteps erased_;
     double average_s_ = 0.0;
     std::uint64_t sent_bytes_ = 0;
-    Status applied_;  ///< its outer step can fail in the background; the call that follows its verdict then fails
+    /// The outcome of the sync's outer step. That step can fail in the background; the call that follows the verdict then fails.
+    Status applied_;
 };
 
 }  // namespace pccl::train

@@ -17,11 +17,14 @@
 
 namespace pccl::train {
 
-constexpr std::uint32_t kAdaptiveBlock = 128;  // elements for each scale, which so adds a quarter of a bit
+/// The number of elements that share one quantization scale. The scale adds a quarter of a bit to each element.
+constexpr std::uint32_t kAdaptiveBlock = 128;
 
+/// Finds the parts of an average that quantization has rounded to zero, and marks this peer's steps there as unsent again.
 class ErasedSteps {
 public:
-    /// On the averager's thread. `sent` is the contribution times `weight`, in host memory, and must last until keep().
+    /// Records the parts of `average` that are mostly zero. Runs on the averager's thread. `sent` is this peer's contribution
+    /// times `weight`, in host memory, and must stay valid until keep().
     void find(const Fragment &fragment, const StoredAverage &average, std::span<const float> sent, float weight) {
         sent_ = sent;
         weight_ = weight;
@@ -44,7 +47,8 @@ public:
         }
     }
 
-    /// `base` is the fragment's. A large step stays sent: other peers' steps have cancelled it. Returns whether it kept any.
+    /// Adds this peer's erased steps to `base`, the fragment's base values, so that a later sync sends them again. A large step
+    /// stays sent, because other peers' steps have cancelled it. Returns whether it kept any step.
     bool keep(const StoredAverage &average, float *base) const {
         std::array<float, kAdaptiveBlock> scratch{};
         bool has_kept = false;
@@ -77,7 +81,8 @@ private:
 
     std::span<const float> sent_;
     float weight_ = 1.0F;
-    std::vector<op::Span> parts_;  ///< each within one block
+    /// The ranges of the average that are mostly zero. Each lies within one quantization block.
+    std::vector<op::Span> parts_;
 };
 
 }  // namespace pccl::train

@@ -10,19 +10,24 @@
 
 namespace pccl::train {
 
+/// The result of a measurement of all members' links.
 struct LinkProbe {
-    LinkMeasures links;           ///< equal at all members
-    std::uint64_t slow_peer = 0;  ///< the number of the slowest member
-    std::size_t bytes = 0;        ///< of a message
+    /// The split of the members into slow ones and the others. It is equal at all members.
+    LinkMeasures links;
+    /// The peer id of the slowest member.
+    std::uint64_t slow_peer = 0;
+    /// The size of each message of the probe.
+    std::size_t bytes = 0;
+    /// The time that this member needed to exchange its messages.
     double own_s = 0.0;
 
     bool is_slow() const { return own_s > links.others_s; }
 };
 
-/// `speed`: this member's steps for each step of the run.
+/// Measures the links of all members, and finds the slow ones. `speed` is this member's steps for each step of the run.
 Result<LinkProbe> probe_links(Collectives &collectives, const Plan &plan, double speed);
 
-/// The time of a reduction of a few bytes, at the member that has waited least for the others.
+/// Measures the network's latency: the time of an all-reduce of a few bytes, at the member that has waited least for the others.
 Result<double> probe_delay_s(Collectives &collectives);
 
 }  // namespace pccl::train

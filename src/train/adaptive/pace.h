@@ -1,4 +1,4 @@
-// The time of a program's steps, and the time that fragment syncs take from it. Pure.
+// Measures the time of a program's steps, and the time that fragment syncs take from the program. Pure.
 #pragma once
 
 #include <atomic>
@@ -9,18 +9,20 @@
 
 namespace pccl::train {
 
+/// The timing of one program's inner steps. The trainer reports the begin and the end of each call to it.
 class Pace {
 public:
     double step_s() const { return step_s_; }
     double absent_s(Clock::Time now) const { return seconds_of(now - left_at_); }
     Clock::Time next_step_at() const { return left_at_ + duration_of(step_s_); }
 
-    /// The steps have changed their size.
+    /// Multiplies the estimated time of a step by `factor`, after the steps have changed their size.
     void rescale(double factor) {
         step_s_ *= factor;
         steps_s_ *= factor;
     }
-    /// A device can be behind its program, so only a step that uses the parameters `ends_sample`.
+    /// Counts a step, with the time since the last call. `ends_sample` also updates the mean time of a step. Only a step that
+    /// uses the parameters may set it, because a GPU can be behind its program.
     void step_begins(Clock::Time now, bool ends_sample) {
         steps_s_ += seconds_of(now - left_at_) - std::exchange(cost_since_call_s_, 0.0);
         ++steps_;
@@ -30,10 +32,11 @@ public:
         left_at_ = now;
         cost_since_call_s_ = 0.0;
         cost_s_ += cost_s;
-        if (std::exchange(steps_at_call_, steps_) + 1.0 != steps_) follows_queued_ = false;  // no step that only counts
+        // Any call other than a step that is only counted ends a series of queued steps.
+        if (std::exchange(steps_at_call_, steps_) + 1.0 != steps_) follows_queued_ = false;
     }
-    /// Takes the device's times in place of the program's. Returns the steps since the last queued one, or 0 if another call has
-    /// used the parameters since then.
+    /// Begins a step whose work is queued on a GPU, and uses the GPU's times instead of the program's. Returns the steps since
+    /// the last queued one, or 0 if another call has used the parameters since then.
     double queued_step_begins(double device_step_s, double device_cost_s) {
         step_s_ = smoothed(step_s_, device_step_s);
         cost_s_ += device_cost_s;
@@ -44,26 +47,35 @@ public:
         call_ends(now, 0.0);
         follows_queued_ = true;
     }
-    /// The syncs have taken this time since the last call ended.
+    /// Records time that the syncs have taken from the program since its last call ended.
     void add_cost(double seconds) {
         cost_s_ += seconds;
         cost_since_call_s_ += seconds;
     }
-    /// The cost since the last call, in own steps.
+    /// Returns the time that syncs have cost since the last take_cost(), in steps of this program, and resets it.
     double take_cost() { return std::exchange(cost_s_, 0.0) * (step_s_ > 0.0 ? 1.0 / step_s_ : 0.0); }
 
 private:
+    /// The time at which the program's last call to the trainer returned.
     Clock::Time left_at_;
-    double step_s_ = 0.0, steps_s_ = 0.0, steps_ = 0.0, cost_s_ = 0.0, cost_since_call_s_ = 0.0;
+    /// The running mean of the time of one step.
+    double step_s_ = 0.0;
+    /// The total time of the steps that `step_s_` does not include yet.
+    double steps_s_ = 0.0;
+    /// The number of steps that `step_s_` does not include yet.
+    double steps_ = 0.0;
+    double cost_s_ = 0.0;
+    double cost_since_call_s_ = 0.0;
     double steps_at_call_ = 0.0;
     bool follows_queued_ = false;
 };
 
-/// The times at which a device has passed the queued steps. A thread of the driver writes them, and the program takes the
-/// results.
+/// The times at which a GPU has executed the queued steps. A thread of the driver writes them, and the program takes the results.
 struct DevicePace {
-    Clock::Time began_at, ended_at;
-    std::atomic<double> step_s{0.0}, cost_s{0.0};
+    Clock::Time began_at;
+    Clock::Time ended_at;
+    std::atomic<double> step_s{0.0};
+    std::atomic<double> cost_s{0.0};
 };
 
 }  // namespace pccl::train

@@ -1,21 +1,25 @@
-// The words with which the members' SampleReports travel. Each member writes its own, and all get the maxima. Pure.
+// Encodes the members' SampleReports as 64-bit words. Each member writes its own, and all get the element-wise maxima. Pure.
 #pragma once
 
 #include "train/epochs/epoch_share.h"
 
 namespace pccl::train::sample_words {
 
-/// kAttacher is a member whose buffers accompany the model at the end of the epoch. kKeepsRate is 1 if any does not
-/// scale its learning rate, and kLossRises is 1 if any has a rising loss. The others are as in EpochShare::Round.
+/// The indices of the words that precede the reports. kAttacher is a member whose buffers accompany the model at the end of the
+/// epoch. kKeepsRate is 1 if any member does not scale its learning rate, and kLossRises is 1 if any has a rising loss. kLength
+/// and kPosition are the fields of EpochShare::Round.
 enum Head : std::size_t { kLength, kPosition, kAttacher, kKeepsRate, kLossRises, kHead };
+/// The indices of the words within one member's report.
 enum OfSlot : std::size_t { kStepSamples, kStepUs, kLost, kWhole, kUsed, kKept, kAccumulation, kPerSlot };
 
+/// Returns the index of a word of the report of the member in `slot`.
 constexpr std::size_t place_of(std::size_t slot, std::size_t word = 0) { return kHead + slot * kPerSlot + word; }
 
-/// Any word gives a valid accumulation.
+/// Packs an Accumulation into one word.
 inline std::uint64_t word_of(const Accumulation &a) {
     return a.stated | a.batches << 16U | a.update_share << 32U | a.fewest << 42U | std::uint64_t{a.is_adaptive} << 58U;
 }
+/// Unpacks the result of word_of(). It clamps the fields, so any word gives a valid accumulation.
 inline Accumulation accumulation_in(std::uint64_t word) {
     const std::uint64_t stated = std::max<std::uint64_t>(1, word & Accumulation::kMostBatches);
     return {stated, std::clamp<std::uint64_t>(word >> 16U & Accumulation::kMostBatches, 1, stated),

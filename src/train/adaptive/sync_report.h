@@ -14,43 +14,64 @@
 
 namespace pccl::train {
 
+/// The schedule's verdict of one fragment sync, with the further results that only the trainer needs.
 struct SyncVerdict : adaptive::Verdict {
-    std::optional<LinkProbe> rest;       ///< the slow members must rest
-    double extra_s = 0.0;                ///< this member's time for the probe or the attachment
-    std::vector<std::uint64_t> samples;  ///< as in sample_words.h
+    /// The result of a probe that has found members with slow links, which must be suspended. It is empty otherwise.
+    std::optional<LinkProbe> rest;
+    /// The time that this member has spent on probing the links or on the attachment. It differs between members.
+    double extra_s = 0.0;
+    /// The members' reports for shared epochs, encoded as in sample_words.h.
+    std::vector<std::uint64_t> samples;
+    /// The change of the learning-rate factor that this average suggests; see RateScale::change_for().
     std::uint64_t rate_change = RateScale::kNoEvidence;
 };
 
+/// The measurements and requests that this member sends with the average of one fragment sync.
 struct SyncReport {
     Plan plan;
     std::uint64_t step = 0;
-    double step_s = 0.0, cost = 0.0;  ///< as in SyncMeasures, of this member
-    bool is_late = false, serves = false;
+    /// The time of one inner step of this member.
+    double step_s = 0.0;
+    /// The time that this member's program has lost to the arithmetic of a sync, in its own steps.
+    double cost = 0.0;
+    /// Whether the sync is made in the background, because the program is late.
+    bool is_late = false;
+    /// Whether newcomers are fetching the state from this member.
+    bool serves = false;
     double follower_bytes_per_s = 0.0;
     adaptive::Request request = adaptive::Request::none;
     std::uint64_t request_step = adaptive::kAnyStep;
     std::string attachment{};
-    std::size_t elements = 0;      ///< of the fragment
-    bool is_doubted = false;       ///< its last steps did not count, and it sends no new ones
-    adaptive::Steps steps{};       ///< of its contribution
-    double share = 1.0;            ///< the factor for their weight, if they are old
-    bool counts_samples = false;   ///< in the weight of these steps
-    std::uint64_t sent_bytes = 0;  ///< for its last average
+    /// The number of elements in the fragment.
+    std::size_t elements = 0;
+    /// Whether this member's last steps did not count, and it sends no new ones. The plan then ignores its speed.
+    bool is_doubted = false;
+    /// The inner steps that this member's contribution contains.
+    adaptive::Steps steps{};
+    /// The factor for the weight of `steps`. It is below 1 if they are stale.
+    double share = 1.0;
+    /// Whether the weight of `steps` is a number of samples.
+    bool counts_samples = false;
+    /// The bytes that this member has sent for its last average.
+    std::uint64_t sent_bytes = 0;
     double most_bytes_per_s = 0.0;
-    bool may_rest = false;  ///< members can tell resting peers their times; equal at all members
-    /// With shared epochs.
+    /// Whether members can be suspended, which needs that the others can send them their times. It is equal at all members.
+    bool may_rest = false;
+    /// The part of the report that a run with shared epochs adds.
     struct Samples {
-        std::vector<std::uint64_t> words;  ///< as in sample_words.h
+        /// This member's SampleReport, encoded as in sample_words.h.
+        std::vector<std::uint64_t> words;
         std::size_t slot = 0;
-        std::uint64_t open = 0;  ///< samples of the epoch that the model lacks
+        /// The number of samples of the present epoch that the model lacks.
+        std::uint64_t open = 0;
         std::string attachment;
     } samples{};
 
-    /// For Contribution::words. Only a contribution that `counts` moves the run forward, unless none does.
+    /// Encodes this report for Contribution::words. Only a contribution that `counts` advances the run's step, unless none does.
     std::vector<std::uint64_t> words(std::uint64_t self, bool counts) const;
-    /// For Contribution::conclude.
+    /// Computes the verdict from the reports of all members, which `average` has combined. Contribution::conclude calls it.
     Status decide(Collectives &collectives, const Average &average, SyncVerdict &out) const;
-    /// The part of decide() that measures the links, if the plan needs that.
+    /// Measures the network's latency and looks for slow links, if the plan needs that. It is a part of decide().
     Status probe(Collectives &collectives, SyncVerdict &out) const;
 };
 
