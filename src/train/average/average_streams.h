@@ -13,18 +13,20 @@
 
 namespace pccl::train {
 
+/// Supplies an all-reduce with this peer's contribution chunk by chunk, stores its result, and updates the error-feedback
+/// residual.
 class AverageStreams final : public op::Streams {
 public:
-    /// An attempt begins. With `sparse_decay`, the input contains that part of the residual.
+    /// Begins an attempt to average `c`. With `sparse_decay`, the input also contains the residual times that factor.
     void prepare(const Contribution &c, std::optional<float> sparse_decay = std::nullopt);
-    /// The contribution without a residual: weighted, and zeros if it is missing.
+    /// Writes a range of the weighted contribution to `out`, without the residual. A missing contribution gives zeros.
     void read_contribution(op::Span span, float *out) const;
-    /// The first element of the input that is not finite; kAllFinite if there is none.
+    /// Returns the index of the first element of the input that is not finite, or kAllFinite if there is none.
     std::size_t first_not_finite();
     /// Replaces the residual by the next one, after an attempt of `members` peers that has succeeded. The contribution must be
     /// unchanged.
     void commit_residual(std::uint32_t members);
-    /// The attempts have ended, and the residual stays as it was before them.
+    /// Ends the attempts, and leaves the error-feedback residual as it was before them.
     void keep_residual();
 
     bool makes_input() const override { return sparse_decay_ ? !c_.missing() : c_.difference || c_.send == c_.recv; }
@@ -38,10 +40,12 @@ public:
     void sends_sparse(op::SparseValues format, std::span<const std::byte> packed) override;
 
 private:
+    /// A chunk that the operation has quantized. commit_residual() repeats that rounding to compute its error.
     struct Rounded {
         op::Rounding step;
         op::Span span;
-        const std::byte *partial;  ///< a copy, in the memory of the next residual
+        /// A copy of the partial result that this peer has received, kept in the memory of the next residual.
+        const std::byte *partial;
     };
     void round_again(const Rounded &piece, std::uint32_t members);
     void subtract_sent_entries();
@@ -49,10 +53,13 @@ private:
     Contribution c_;
     op::Quantization how_;
     double decay_ = 1.0;
-    std::optional<ResidualWithInput> summed_;  ///< of a streamed difference, over all attempts
-    std::mutex mutex_;                         ///< guards `rounded_` and `partial_bytes_` during an attempt
+    /// The sum of the residual and a pseudo-gradient that is streamed from a GPU. It lasts over all attempts.
+    std::optional<ResidualWithInput> summed_;
+    /// Guards `rounded_` and `partial_bytes_` during an attempt.
+    std::mutex mutex_;
     std::vector<Rounded> rounded_;
-    std::size_t partial_bytes_ = 0;  ///< of all in `rounded_`
+    /// The total size of the partial results in `rounded_`.
+    std::size_t partial_bytes_ = 0;
 
     std::optional<float> sparse_decay_;
     op::SparseValues sent_format_{};

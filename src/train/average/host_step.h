@@ -12,16 +12,20 @@
 
 namespace pccl::train {
 
+/// The arguments of one outer step on a fragment in host memory.
 struct HostStep {
     const OuterRule &rule;
     OuterState &state;
     const Fragment &fragment;
     const StoredAverage &average;
     StepFactors factors;
-    const std::vector<Parameter> *parameters;  ///< in host memory; they get the new values. NULL: none do
-    DeviceBus *bus = nullptr;                  ///< in place of `parameters`, if one is on a device. The caller drains it
+    /// The program's parameters in host memory, which get the new values. If it is NULL, the step does not write them.
+    const std::vector<Parameter> *parameters;
+    /// Copies the new values to the program instead of `parameters`, if any parameter is on a GPU. The caller must drain it.
+    DeviceBus *bus = nullptr;
 
-    /// As Arithmetic::step().
+    /// Makes the outer step, like Arithmetic::step(), and returns `fragment.count`. If an element would overflow, it changes
+    /// nothing and returns that element's index. `squares` gets the squared norm of the move, if the rule measures it.
     std::size_t make(double &squares) const;
 };
 

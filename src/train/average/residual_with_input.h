@@ -15,15 +15,17 @@
 
 namespace pccl::train {
 
+/// Adds a contribution to the error-feedback residual in place. Each block is added once, when it is first read.
 class ResidualWithInput {
 public:
     using Read = std::function<void(op::Span, float *)>;
 
     ResidualWithInput(float *residual, std::size_t count, double decay, Read contribution);
 
-    /// The contribution plus the decayed residual. A block whose sum is not finite keeps its residual, and is not a number.
+    /// Writes the contribution plus the decayed residual to `out`. A block whose sum is not finite keeps its residual, and reads
+    /// as NaN.
     void read(op::Span span, float *out);
-    /// The contribution has entered no average. The residual gets its values back, up to the rounding of the sum.
+    /// Restores the residual, up to the rounding of the sum. Call it if the contribution has entered no average.
     void take_back();
 
 private:

@@ -19,52 +19,56 @@ namespace pccl::train {
 
 class Arithmetic;
 
+/// Holds the result of a fragment's average without unpacking it, and decodes ranges of it on demand.
 class StoredAverage {
 public:
-    /// The average is, or will be, the `count` plain elements at `memory`. At least one spare element follows them.
+    /// Makes the average the `count` plain float32 elements at `memory`, which can arrive later. At least one spare element must
+    /// follow them.
     void reset(float *memory, std::size_t count);
-    /// Notes the magnitude of plain elements that have arrived.
+    /// Checks the magnitude of plain float32 elements that have arrived, so that is_small() needs no further pass.
     void scan(op::Span span);
-    /// `at_own_place`: the chunk replaces its own plain elements and no others. Otherwise chunks fill the memory from its start.
-    /// Returns where the chunk is kept.
+    /// Stores a quantized chunk, and returns where it is kept. With `at_own_place`, the chunk overwrites its own plain elements
+    /// and no others. Otherwise chunks fill the memory from its start.
     const std::byte *add_packed(op::Quantization how, op::Span span, const std::byte *packed, bool at_own_place);
-    /// False: the bytes are not well-formed.
+    /// Stores the sparse entries of a range. Returns false if the bytes are not well-formed.
     bool add_sparse(op::SparseValues format, op::Span span, std::span<const std::byte> packed);
 
-    /// At most one of these is called after the average has arrived.
+    /// Divides all elements by `by`. After the average has arrived, call at most one of divide() and multiply().
     void divide(Arithmetic &arithmetic, float by);
     void multiply(Arithmetic &arithmetic, float by);
 
-    /// True if it is known that all magnitudes are below 2^96.
+    /// Returns whether all magnitudes are known to be below 2^96.
     bool is_small() const;
-    /// The first element that is not finite; the count if all are finite.
+    /// Returns the index of the first element that is not finite, or the number of elements if all are finite.
     std::size_t first_not_finite(Arithmetic &arithmetic) const;
-    /// The sum of the squares of its elements.
+    /// Returns the sum of the squares of the elements.
     double squares(Arithmetic &arithmetic) const;
-    /// The cosine of its angle with `other`, from the sample of a round (train/compute/angle.h).
+    /// Returns the cosine of the angle between the average and `other`, estimated from the sample of elements that `round`
+    /// selects (train/compute/angle.h).
     double cosine(Arithmetic &arithmetic, const float *other, std::uint64_t round) const;
     /// Returns `count` elements from `first` on. They are in `scratch`, or in the average's own memory.
     const float *read(std::size_t first, std::size_t count, float *scratch) const;
-    /// As read(), from any memory into host memory.
+    /// Copies `count` elements from `first` on to `out` in host memory. Unlike read(), it also works for an average on a GPU.
     Status copy(std::size_t first, std::size_t count, float *out) const;
-    /// Gives the average its plain form, and returns that. The caller may change it.
+    /// Unpacks the average to plain float32 in place, and returns the elements. The caller may change them.
     float *expand();
 
-    /// The size of its form.
+    /// Returns the size of the average in the form in which it is stored.
     std::size_t bytes() const { return chunks_.empty() ? count_ * sizeof(float) : chunk_bytes_; }
-    /// Appends elements in their form, for decode() at another peer.
+    /// Appends a range of elements to `out` in their stored form, for decode() at another peer.
     Status encode(std::size_t first, std::size_t count, std::vector<std::byte> &out) const;
-    /// False: the bytes are not well-formed. They come from the network.
+    /// Decodes the result of encode() into `out`. Returns false if the bytes, which come from the network, are not well-formed.
     static bool decode(std::span<const std::byte> bytes, std::size_t first, std::span<float> out);
 
 private:
     enum class Form : std::uint8_t { plain, packed, sparse };
-    /// All that is needed to unpack and scale a chunk.
+    /// Describes how to unpack and scale a chunk.
     struct Format {
         Form form = Form::plain;
         op::SparseValues values{};
         op::Quantization how;
-        float divisor = 1.0F, factor = 1.0F;
+        float divisor = 1.0F;
+        float factor = 1.0F;
 
         bool unpack(std::span<const std::byte> bytes, std::size_t count, float *out) const;
         std::size_t packed_bytes(std::size_t count) const;
@@ -73,7 +77,8 @@ private:
         std::size_t count = 0;
         std::span<const std::byte> bytes;
     };
-    /// The shortest part of one chunk that can be unpacked alone and contains elements from `first` on, at most `most` of them.
+    /// Returns the shortest part of one chunk that can be unpacked alone and contains elements from `first` on, at most `most` of
+    /// them.
     std::pair<op::Span, std::span<const std::byte>> run_at(std::size_t first, std::size_t most) const;
     void note(const float *values, std::size_t count);
 
@@ -81,10 +86,13 @@ private:
     float *memory_ = nullptr;
     std::size_t count_ = 0;
     Format format_;
-    std::map<std::size_t, Chunk> chunks_;               ///< by first element; empty for the plain form
-    std::vector<std::unique_ptr<std::byte[]>> sparse_;  ///< the memory of sparse chunks
+    /// The packed chunks, by the index of their first element. It is empty for the plain form.
+    std::map<std::size_t, Chunk> chunks_;
+    /// Owns the memory of the sparse chunks.
+    std::vector<std::unique_ptr<std::byte[]>> sparse_;
     std::size_t chunk_bytes_ = 0;
-    std::size_t scanned_ = 0;  ///< elements whose magnitude is known to be below 2^64 before scaling
+    /// The number of elements whose magnitude is known to be below 2^64 before scaling.
+    std::size_t scanned_ = 0;
 };
 
 }  // namespace pccl::train
