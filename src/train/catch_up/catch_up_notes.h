@@ -1,4 +1,4 @@
-// Catching up: a newcomer fetches the state from members that continue to train. This file has the terms and the notes.
+// Catching up: a newcomer fetches the state from members that continue to train. This file has the terms and the messages.
 //
 // The state is divided into *pieces*. The outer step works element by element, so a piece and the average of its elements give
 // the next version of that piece. The *mark* counts the averages that a member's state contains, including those that have
@@ -17,52 +17,84 @@
 
 namespace pccl::train {
 
-constexpr std::uint64_t kNoMark = UINT64_MAX, kNoPiece = UINT64_MAX, kNoFragment = UINT64_MAX;
-/// In place of a piece: the answer has the bytes that follow the request. See link_echo.h.
+constexpr std::uint64_t kNoMark = UINT64_MAX;
+constexpr std::uint64_t kNoPiece = UINT64_MAX;
+constexpr std::uint64_t kNoFragment = UINT64_MAX;
+/// The piece number that requests an echo: the answer repeats the bytes that follow the request. See link_echo.h.
 constexpr std::uint64_t kEcho = UINT64_MAX - 1;
 
-/// The facts of AutoDiLoCo's plan that newcomers need. 0: not known.
+/// The facts of AutoDiLoCo's plan that members send to newcomers. A value of 0 means that it is not known.
 struct MembersNews {
     std::uint32_t members = 0;
-    std::uint32_t drops_momentum = 0;  ///< 1: the momentum of each piece counts as zero, as it will be at the admission
-    float least_bytes_per_s = 0.0F;    ///< Plan::least_link()
-    float average_s = 0.0F;            ///< Plan::settled_average_s()
+    /// It is 1 if the outer momentum of each piece counts as zero, as it will be at the admission.
+    std::uint32_t drops_momentum = 0;
+    /// The least bandwidth with which a newcomer helps the run; see Plan::least_link().
+    float least_bytes_per_s = 0.0F;
+    /// The time of an undisturbed average with 4 bits; see Plan::settled_average_s().
+    float average_s = 0.0F;
 };
 
+/// A newcomer's request for one piece of the state, or for a member's mark (the version number of its state).
 struct CatchUpAsk {
     enum Phase : std::uint64_t {
-        fetching,  ///< it has never been current
-        ready,     ///< the members may admit it whenever it is current
-        stopped,   ///< it fetches no more, and the members must not wait for it
-        measuring  ///< it may be too slow to help, and the members make no room for it
+        /// The newcomer has never had all pieces in the members' version.
+        fetching,
+        /// The members may admit the newcomer whenever it has all pieces in their version.
+        ready,
+        /// The newcomer fetches no more, and the members must not wait for it.
+        stopped,
+        /// The newcomer may be too slow to help, so the members do not pause their averages for it.
+        measuring
     };
-    std::uint64_t schema = 0;        ///< a hash of the names and sizes of the state; a member with another one does not serve
-    std::uint64_t piece = kNoPiece;  ///< kNoPiece asks for the member's mark only
-    std::uint64_t checksum = 0;      ///< of the newcomer's content of the piece
-    std::uint64_t mark = kNoMark;    ///< of that content, if it is known
+    /// A hash of the names and sizes in the state. A member with another hash does not serve the newcomer.
+    std::uint64_t schema = 0;
+    /// The index of the requested piece. kNoPiece asks only for the member's mark.
+    std::uint64_t piece = kNoPiece;
+    /// The checksum of the newcomer's present content of the piece.
+    std::uint64_t checksum = 0;
+    /// The mark (version) of the newcomer's present content of the piece, if it is known.
+    std::uint64_t mark = kNoMark;
+    /// The last mark at which the newcomer had all pieces.
     std::uint64_t current_at = kNoMark;
     std::uint64_t phase = fetching;
-    std::uint64_t bytes_per_s = 0;  ///< of its link, by an echo; 0: not known
+    /// The bandwidth of the newcomer's link as an echo has measured it, or 0 if it is not known.
+    std::uint64_t bytes_per_s = 0;
 };
 
+/// The header of the answer to a CatchUpAsk. Its `kind` says which bytes follow.
 struct CatchUpAnswer {
     enum Kind : std::uint64_t {
-        busy,   ///< an average is in flight, or the state is changing: ask again later
-        same,   ///< the newcomer has the content of the piece
-        whole,  ///< the piece follows: its parameters, then its momentum unless that is zero
-        step,   ///< the piece's part of an average follows (StoredAverage::encode)
-        stock   ///< another newcomer answers kNoPiece; PieceChoice::stock() follows
+        /// An average is in flight or the state is changing, so the newcomer must ask again later.
+        busy,
+        /// The newcomer has the content of the piece already.
+        same,
+        /// The piece follows: its parameters, and then its momentum unless that is zero.
+        whole,
+        /// The piece's part of an average follows (StoredAverage::encode), with which the newcomer updates its copy.
+        step,
+        /// Another newcomer answers a request for kNoPiece. The states of its pieces follow (PieceChoice::stock).
+        stock
     };
     std::uint64_t piece = kNoPiece;
     std::uint64_t kind = busy;
     std::uint64_t mark = 0;
-    std::uint64_t changed = kNoFragment;      ///< the only fragment in which this mark differs from the one before
-    std::uint64_t average_bytes = 0;          ///< the size of that fragment's average
-    std::uint64_t checksum = 0;               ///< step: of the piece afterwards
-    std::uint64_t factors = 0;                ///< step: OuterRule::pack()
-    std::uint64_t lineage = 0, founding = 0;  ///< of the state, as in Lineage
-    std::uint64_t averages_per_s = 0;         ///< bytes of the member's last averages per second; 0: not known
-    std::uint64_t asker = 0;  ///< the receiver's number, which it does not know before its admission; 0 from a newcomer
+    /// The only fragment in which the state with this mark differs from the one before.
+    std::uint64_t changed = kNoFragment;
+    /// The size of the average of the fragment `changed`.
+    std::uint64_t average_bytes = 0;
+    /// The checksum that the piece must have after the newcomer has stored it or made its outer step.
+    std::uint64_t checksum = 0;
+    /// In an answer of the kind `step`, the factors of the outer step, as OuterRule::pack() encodes them.
+    std::uint64_t factors = 0;
+    /// The run id of the state (Lineage::id).
+    std::uint64_t lineage = 0;
+    /// Tells apart the starts of runs with that id (Lineage::founding).
+    std::uint64_t founding = 0;
+    /// The bytes per second of the member's last averages, or 0 if that is not known.
+    std::uint64_t averages_per_s = 0;
+    /// The peer id of the newcomer that has asked, which does not know it before its admission. It is 0 in an answer from another
+    /// newcomer.
+    std::uint64_t asker = 0;
     MembersNews news{};
 };
 

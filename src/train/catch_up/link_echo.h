@@ -1,4 +1,5 @@
-// Measures the link of a peer that is no member: up to four members send its bytes back. They make no room for that.
+// Measures the link of a peer that is no member: up to four members send its bytes back. They do not pause their averages for
+// that.
 #pragma once
 
 #include <algorithm>
@@ -12,6 +13,7 @@
 
 namespace pccl::train {
 
+/// Sends test messages to members, and computes the bandwidth from the time until all have come back.
 class LinkEcho {
 public:
     /// Returns the size of an echo that tests this rate. A busy processor or TCP's slow start would distort a smaller one.
@@ -19,7 +21,7 @@ public:
         return static_cast<std::size_t>(std::clamp(bytes_per_s * std::clamp(20.0 * round_trip_s, 0.5, 5.0), 1024.0, 32e6));
     }
 
-    /// The bytes are noise, because links can compress. The answers to an earlier echo no longer count.
+    /// Begins an echo of `bytes` bytes. They are random, because links can compress. Answers to an earlier echo no longer count.
     void send(wire::FetchCalls &calls, std::span<const PeerId> members, std::size_t bytes, Clock::Time now) {
         constexpr std::size_t kMostPartners = 4;
         std::vector<std::byte> note;
@@ -34,7 +36,7 @@ public:
         note_bytes_ = bytes / awaited_;
         bytes_ = 0;
     }
-    /// Takes the bytes after an answer's head. True: the echo is now complete.
+    /// Takes the bytes that follow the header of an answer, and returns whether they complete the echo.
     bool completes(std::span<const std::byte> bytes) {
         std::uint64_t number = 0;
         if (!take(bytes, number) || number != number_ || awaited_ == 0) return false;
@@ -45,7 +47,7 @@ public:
 
     bool is_open() const { return awaited_ != 0; }
     Clock::Time sent_at() const { return sent_at_; }
-    /// The two directions overlap only in part.
+    /// Returns the measured bandwidth. It adds a fifth, because the transfers in the two directions overlap only in part.
     double bytes_per_s(Clock::Time now) const {
         return 1.2 * static_cast<double>(bytes_) / std::max(seconds_of(now - sent_at_), 1e-6);
     }
@@ -53,7 +55,10 @@ public:
 private:
     Clock::Time sent_at_;
     std::uint64_t number_ = 0;
-    std::size_t awaited_ = 0, note_bytes_ = 0, bytes_ = 0;
+    /// The number of messages of the echo that have not come back yet.
+    std::size_t awaited_ = 0;
+    std::size_t note_bytes_ = 0;
+    std::size_t bytes_ = 0;
 };
 
 }  // namespace pccl::train

@@ -23,19 +23,20 @@
 
 namespace pccl::train {
 
+/// Serves the pieces of this member's state, and their averages, to newcomers that catch up.
 class StateSource final : public wire::FetchServer {
 public:
-    /// `rule` NULL: an average holds the new parameters themselves. The arguments must outlive the source.
+    /// If `rule` is NULL, an average holds the new parameters themselves. The arguments must outlive the source.
     StateSource(wire::FetchCalls &calls, wire::ServerKind kind, Clock &clock, std::unique_ptr<Worker> worker, StatePieces pieces,
                 const OuterRule *rule);
     ~StateSource() override { serve(false); }
     StateSource(const StateSource &) = delete;
     StateSource &operator=(const StateSource &) = delete;
 
-    /// A newcomer that no member serves asks for its admission at once.
+    /// Starts or stops answering newcomers. A newcomer that no member serves asks for its admission at once.
     void serve(bool serves);
 
-    /// Pauses a source while it exists. NULL: does nothing.
+    /// Keeps a source from reading the state while this object exists. It does nothing if the source is NULL.
     class Pause {
     public:
         explicit Pause(StateSource *source);
@@ -47,43 +48,48 @@ public:
         StateSource *source_;
     };
 
-    /// An average will be launched, and the source pauses until it has arrived. `of_all`: it takes the memory of every
-    /// fragment's.
+    /// Pauses the source until the average that is about to be launched has arrived. `of_all` means that this average reuses the
+    /// memory of all fragments' averages.
     void launching(std::size_t fragment, bool of_all);
-    /// `average` NULL: there is none to apply.
+    /// Ends the pause that launching() has begun. `average` is NULL if there is no average to apply.
     void arrived(std::size_t fragment, const StoredAverage *average, const StepFactors &factors);
-    /// The fragment's average is now part of the state. Only while paused, as the next two.
+    /// Records that the fragment's average is now part of the state. Call it only while the source is paused.
     void applied(std::size_t fragment, const StoredAverage &average, const StepFactors &factors);
-    /// The fragment's average will never be applied.
+    /// Records that the fragment's average will never be applied. Call it only while the source is paused.
     void dropped(std::size_t fragment);
-    /// A synchronization has given all members the state with this mark. With `anew`, the stored averages are dropped.
+    /// Records that a synchronization has given all members the state with this mark. With `anew`, the stored averages are
+    /// dropped. Call it only while the source is paused.
     void synchronized(Lineage lineage, std::uint64_t mark, bool anew);
-    /// The state has another layout. Only while paused, or while it does not serve.
+    /// Switches to a state with another layout. Call it only while the source is paused or does not serve.
     void replace(StatePieces pieces);
     void relocate(const std::string &name, void *data);
 
     void publish(const MembersNews &news);
-    /// The bytes of the answers since the last call.
+    /// Returns the bytes that the source has sent in answers since the last call.
     std::uint64_t take_sent_bytes() { return sent_bytes_.exchange(0); }
 
     bool has_followers();
-    /// The measured links of all peers that want to join, and the slowest of those that fetch or 0. Bytes per second.
+    /// Returns the measured bandwidths, in bytes per second, of all peers that want to join.
     std::vector<double> candidates();
+    /// Returns the lowest measured bandwidth, in bytes per second, of the newcomers that fetch, or 0 if none is known.
     double slowest_follower();
-    /// While the program's tensors lack their values, all answers are `busy`.
+    /// Sets whether the program's tensors have their values. While they do not, all answers are `busy`.
     void set_filled(bool is_filled) { is_filled_ = is_filled; }
-    /// True if all are current, and one of them for the first time.
+    /// Returns whether all newcomers that fetch are up to date, and one of them for the first time.
     bool are_followers_ready();
     bool has_unready_follower();
-    /// True if a newcomer that could be admitted is not current.
+    /// Returns whether a newcomer that could be admitted is not up to date at the moment.
     bool awaits_follower();
 
 private:
     /// The last average of a fragment.
     struct Step {
-        const StoredAverage *average = nullptr;  ///< NULL: not available
-        bool pending = false;                    ///< not applied yet
-        std::uint64_t mark = 0;                  ///< the first that contains it
+        /// The average, or NULL if it is not available.
+        const StoredAverage *average = nullptr;
+        /// Whether the average has arrived and is not applied yet.
+        bool pending = false;
+        /// The first mark whose state contains the average.
+        std::uint64_t mark = 0;
         StepFactors factors;
     };
     struct Follower {
@@ -103,18 +109,27 @@ private:
     const wire::ServerKind kind_;
     Clock &clock_;
     const OuterRule *const rule_;
-    std::atomic<bool> serves_{false}, is_filled_{true};
+    std::atomic<bool> serves_{false};
+    std::atomic<bool> is_filled_{true};
     std::atomic<std::uint64_t> sent_bytes_{0};
-    std::vector<float> content_, gradient_;  ///< of the worker
+    /// The worker's buffer for the content of a piece.
+    std::vector<float> content_;
+    /// The worker's buffer for a piece's part of an average.
+    std::vector<float> gradient_;
 
-    std::mutex mutex_;  ///< for the members below, and for reading the state
+    /// Guards the fields below, and the reading of the state.
+    std::mutex mutex_;
     StatePieces pieces_;
-    unsigned pauses_ = 0, in_flight_ = 0;
-    CatchUpAnswer latest_;  ///< the mark, and the change that led to it
+    unsigned pauses_ = 0;
+    unsigned in_flight_ = 0;
+    /// The template for answers. It has the present mark, and the change that led to it.
+    CatchUpAnswer latest_;
     std::vector<Step> steps_;
-    std::deque<std::pair<Clock::Time, std::uint64_t>> counted_;  ///< the times and sizes of the last averages
+    /// The arrival time and the size of each of the last averages.
+    std::deque<std::pair<Clock::Time, std::uint64_t>> counted_;
     std::map<PeerId, Follower> followers_;
-    std::map<PeerId, std::pair<double, Clock::Time>> candidates_;  ///< the rate, and when it was named last
+    /// For each peer that wants to join, its bandwidth and the time at which it last reported that.
+    std::map<PeerId, std::pair<double, Clock::Time>> candidates_;
 
     const std::unique_ptr<Worker> worker_;
 };
