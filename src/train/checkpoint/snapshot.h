@@ -15,20 +15,24 @@
 
 namespace pccl::train {
 
-/// Returns host memory for a part, or NULL to skip the part.
+/// Returns host memory to which a part of a snapshot is copied, or NULL to skip the part.
 using SnapshotRoom = std::function<void *(const std::string &name, std::size_t bytes, bool is_dense)>;
 
+/// The parts of a checkpoint that the caller has in memory, by name.
 struct Snapshot {
     using Bytes = std::span<const std::byte>;
 
-    /// A dense part is one span, or one for each parameter. Among those, an empty one stands for zeros.
+    /// The parts with one float for each element. Each is a single span, or one span for each parameter; then an empty span means
+    /// zeros.
     std::map<std::string, std::vector<Bytes>> dense;
     std::map<std::string, Bytes> opaque;
-    bool is_resharded = false;    ///< the opaque parts come from a process with other shards
-    std::shared_ptr<void> owner;  ///< of the memory; the trainer keeps it until it has joined
+    /// Whether the opaque parts come from a process that held other shards of the model.
+    bool is_resharded = false;
+    /// Keeps the memory of the parts alive. The trainer holds it until it has joined.
+    std::shared_ptr<void> owner;
 };
 
-/// The progress of the outer model, as a join counts it. `counters` is the part of that name.
+/// Returns the progress of the outer model, by which a join compares states. `counters` is the snapshot's part of that name.
 std::uint64_t model_step_of(std::span<const std::byte> counters);
 
 }  // namespace pccl::train
