@@ -14,9 +14,12 @@
 
 namespace pccl::train {
 
-/// Evenly spaced runs of elements, which move from round to round. A small fragment is taken whole.
+/// Returns the ranges of elements from which an angle is estimated. They are evenly spaced, and move from round to round. A small
+/// fragment is taken whole.
 inline std::vector<op::Span> sample_of(std::size_t count, std::uint64_t round) {
-    constexpr std::size_t kRun = 512, kRuns = 128, kPrime = 1'000'003;
+    constexpr std::size_t kRun = 512;
+    constexpr std::size_t kRuns = 128;
+    constexpr std::size_t kPrime = 1'000'003;
     const std::size_t stride = (count + kRun * kRuns - 1) / (kRun * kRuns);
     if (stride <= 1) return {{0, count}};
     std::vector<op::Span> sample;
@@ -25,19 +28,21 @@ inline std::vector<op::Span> sample_of(std::size_t count, std::uint64_t round) {
     return sample;
 }
 
+/// Accumulates the dot product and the squared norms of two vectors, which give the angle between them.
 struct Angle {
     enum Sum { kProduct, kFirstSquare, kSecondSquare, kSums };
     std::array<double, kSums> sums{};
 
     void add(const float *first, const float *second, std::size_t count) {
         for (std::size_t i = 0; i < count; ++i) {
-            const double a = first[i], b = second[i];
+            const double a = first[i];
+            const double b = second[i];
             sums[kProduct] += a * b;
             sums[kFirstSquare] += a * a;
             sums[kSecondSquare] += b * b;
         }
     }
-    /// 0 if a vector is zero or not finite.
+    /// Returns the cosine of the angle, or 0 if a vector is zero or not finite.
     double cosine() const {
         const double value = sums[kProduct] / std::sqrt(sums[kFirstSquare] * sums[kSecondSquare]);
         return std::isfinite(value) ? value : 0.0;

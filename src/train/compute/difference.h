@@ -13,13 +13,16 @@
 
 namespace pccl::train {
 
+/// Computes ranges of one fragment's pseudo-gradient on demand, so that it needs no buffer.
 struct Difference {
     const std::vector<Parameter> &parameters;
     const Fragment &fragment;
-    const float *start;                      ///< element 0 of the flat state
-    StreamedDifference *streamed = nullptr;  ///< set if a parameter is on a device
+    /// The parameters at the start of the round. It points to element 0 of the flat state.
+    const float *start;
+    /// Reads the pseudo-gradient if any parameter is on a GPU, and is null otherwise.
+    StreamedDifference *streamed = nullptr;
 
-    /// `first` is an element of the fragment.
+    /// Writes `count` elements of the pseudo-gradient to `out`. `first` counts from the start of the fragment.
     void read(std::size_t first, std::size_t count, float *out) const {
         if (streamed) return streamed->read(first, count, out);
         const std::size_t flat = fragment.first + first;
@@ -37,7 +40,7 @@ struct Difference {
         });
     }
 
-    /// The first element whose product with `weight` is not finite; `fragment.count` if there is none.
+    /// Returns the index of the first element whose product with `weight` is not finite, or `fragment.count` if there is none.
     std::size_t first_not_finite(float weight) const {
         std::array<float, 4096> block;  // NOLINT(*-member-init)
         if (streamed) streamed->rewind();

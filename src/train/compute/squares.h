@@ -10,12 +10,12 @@
 
 namespace pccl::train {
 
-/// Returns `count` elements from `first` on, which it may write to `scratch`. Several threads call it at once.
+/// A function that returns `count` elements from `first` on, and may write them to `scratch`. Several threads call it at once.
 using ReadElements = std::function<const float *(std::size_t first, std::size_t count, float *scratch)>;
 
 double sum_of_squares(std::size_t count, const ReadElements &read);
 double sum_of_squares(const float *x, std::size_t count);
-/// Completes the sum from the lanes of whole runs.
+/// Returns the total of the partial sums `lanes`, of which each run of device::kSquareRun elements has device::kSquareLanes.
 double sum_of_lanes(std::span<const float> lanes);
 
 }  // namespace pccl::train

@@ -14,19 +14,21 @@
 
 namespace pccl::train {
 
+/// Computes the pseudo-gradient of parameters on a GPU while an operation reads it, and prefetches the next piece.
 class StreamedDifference {
 public:
-    /// `start`: element 0 of the flat state.
+    /// `start` has the parameters at the start of the round, and points to element 0 of the flat state.
     StreamedDifference(DeviceBus &bus, const Fragment &fragment, const float *start);
     ~StreamedDifference() { rewind(); }  // NOLINT(bugprone-exception-escape): Result is read only after its check
     StreamedDifference(const StreamedDifference &) = delete;
     StreamedDifference &operator=(const StreamedDifference &) = delete;
 
-    /// `first` is an element of the fragment.
+    /// Writes `count` elements of the pseudo-gradient to `out`. `first` counts from the start of the fragment.
     void read(std::size_t first, std::size_t count, float *out);
-    /// Another pass over the elements begins.
+    /// Drops the pieces that are held, so that another pass over the elements can begin.
     void rewind();
-    /// As sum_of_squares(). It copies only the pieces that have never been read.
+    /// Returns the pseudo-gradient's squared norm, with the bits of sum_of_squares(). It copies only the pieces that have never
+    /// been read.
     double squares();
 
 private:
@@ -34,7 +36,8 @@ private:
     struct Piece {
         enum class State : std::uint8_t { unread, copying, held, used } state = State::unread;
         bool is_measured = false;
-        std::size_t left = 0;  ///< elements that have not been read
+        /// The number of the piece's elements that have not been read yet.
+        std::size_t left = 0;
         DeviceBus::Copy copy;
         Values values;
         std::mutex mutex;
@@ -48,7 +51,8 @@ private:
     const Fragment &fragment_;
     const float *start_;
     std::vector<Piece> pieces_;
-    std::vector<float> lanes_;  ///< of the sum of squares
+    /// The partial sums of squares, which sum_of_lanes() adds up.
+    std::vector<float> lanes_;
     std::mutex spare_mutex_;
     std::vector<Values> spare_;
 };
