@@ -11,20 +11,26 @@
 
 namespace pccl::train {
 
-/// The outcome at the member with the highest throughput.
+/// The result of dividing the gradient accumulation, at the member with the highest throughput.
 struct Division {
-    std::uint64_t stated = 1, batches = 1;  ///< as in Accumulation
-    bool is_limited = false;                ///< by the time of the optimizer's step
-    bool is_adaptive = false;               ///< as in Accumulation, of all members
+    /// The batches in each step that the program has stated for a single machine.
+    std::uint64_t stated = 1;
+    /// The batches in each step that the run has planned.
+    std::uint64_t batches = 1;
+    /// Whether the time of the optimizer's step has prevented a division into fewer batches.
+    bool is_limited = false;
+    /// Whether the optimizers of all members normalize their steps, as Adam does.
+    bool is_adaptive = false;
 
     double divisor() const { return static_cast<double>(stated) / static_cast<double>(batches); }
-    /// ", with 2 of the program's 8 batches in each step", or nothing.
+    /// Returns a clause for the log such as ", with 2 of the program's 8 batches in each step", or "" if nothing is divided.
     std::string choice_text() const;
-    /// A further sentence, or nothing.
+    /// Returns a sentence for the log that explains `is_limited`, or "" if that is false.
     std::string reason_text() const;
 };
 
-/// Changes the steps of the reports to the planned ones. Unless the run `divides`, these are the programs' own.
+/// Plans the batches in each member's step, and rewrites the reports to describe such steps. If `divides` is false, each member
+/// gets the number that its program has stated.
 Division divide_accumulation(std::span<SampleReport> reports, std::uint64_t run_samples, bool divides);
 
 }  // namespace pccl::train

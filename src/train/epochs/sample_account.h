@@ -1,10 +1,11 @@
-// The account of a run that shares its epochs: which samples the model still lacks, and which member trains on them. Pure.
+// The bookkeeping of a run that shares its epochs: which samples the model still lacks, and which member trains on them. Pure.
 //
-// A *place* numbers the samples of the run: place p is sample p % N in the order of epoch p / N. Each member has a *slot* with a
-// queue of ranges, and sends a SampleReport with each average. All members follow the same reports, so their accounts are equal.
+// A *sample index* (in identifiers, a "place") numbers the samples of the run: index p is sample p % N in the order of epoch p /
+// N. Each member has a *slot* with a queue of ranges, and sends a SampleReport with each average. All members follow the same
+// reports, so their copies are equal.
 //
-// Guarantee: each place of the present epoch is free, in one queue, or done. It is done when a report says that the model has its
-// step, or when kMostStrikes contributions with it were left out. The size depends on the members, and not on the data.
+// Guarantee: each sample index of the present epoch is free, in one queue, or done. It is done when a report says that the model
+// has its step, or when kMostStrikes contributions with it were left out. The size depends on the members, and not on the data.
 #pragma once
 
 #include <cstdint>
@@ -16,64 +17,91 @@
 
 namespace pccl::train {
 
+/// A range of consecutive sample indices.
 struct SampleRange {
-    std::uint64_t first = 0, count = 0;
-    std::uint64_t strikes = 0;  ///< how often a sound member's steps on it were left out
+    std::uint64_t first = 0;
+    std::uint64_t count = 0;
+    /// How often a member's steps on this range were left out of the model, although that member failed no more than the others.
+    std::uint64_t strikes = 0;
 
     bool operator==(const SampleRange &) const = default;
 };
 
-/// The batches of one step. A member whose steps cannot be divided has the defaults.
+/// The gradient accumulation of one member's steps. A member whose steps cannot be divided has the default values.
 struct Accumulation {
-    static constexpr std::uint64_t kMostBatches = 65535, kWholeStep = 1024;
+    static constexpr std::uint64_t kMostBatches = 65535;
+    /// The value of `update_share` that would mean the whole time of a step.
+    static constexpr std::uint64_t kWholeStep = 1024;
 
-    std::uint64_t stated = 1;        ///< by the program, for one machine
-    std::uint64_t batches = 1;       ///< by the plan; from 1 to `stated`
-    std::uint64_t update_share = 0;  ///< the optimizer's part of the step's time; below kWholeStep
-    std::uint64_t fewest = 1;        ///< the program needs at least this many batches in a step; from 1 to `stated`
-    bool is_adaptive = false;        ///< its optimizer divides each step by the gradient's size, as Adam does
+    /// The batches in each step that the program has stated for a single machine.
+    std::uint64_t stated = 1;
+    /// The batches in each step that the run has planned, from 1 to `stated`.
+    std::uint64_t batches = 1;
+    /// The optimizer's part of the time of a step, in units of 1 / kWholeStep. It is below kWholeStep.
+    std::uint64_t update_share = 0;
+    /// The fewest batches that the program needs in a step, from 1 to `stated`.
+    std::uint64_t fewest = 1;
+    /// Whether the program's optimizer divides each step by the gradient's size, as Adam does.
+    bool is_adaptive = false;
 };
 
-/// The fields from `lost` to `kept` count samples from the head of the member's queue. A member that was lost has only zeros.
+/// One member's progress through its queue of samples, which it sends with each average. The fields from `lost` to `kept` count
+/// samples from the head of that queue. The report of a lost member has only zeros.
 struct SampleReport {
     std::uint64_t step_samples = 0;
-    std::uint64_t step_us = 0;  ///< 0: not known
-    std::uint64_t lost = 0;     ///< the model will not get these steps
-    std::uint64_t whole = 0;    ///< the model has these steps after this average, except the lost ones
-    std::uint64_t used = 0;     ///< the program has trained on these
-    std::uint64_t kept = 0;     ///< the member returns the rest
+    /// The time of one of the member's steps, or 0 if it is not known.
+    std::uint64_t step_us = 0;
+    /// The model will not get the steps on this many samples.
+    std::uint64_t lost = 0;
+    /// After this average, the model has the steps on this many samples, except the lost ones.
+    std::uint64_t whole = 0;
+    /// The program has trained on this many samples.
+    std::uint64_t used = 0;
+    /// The member keeps this many samples, and gives the rest of its queue back to the run.
+    std::uint64_t kept = 0;
     Accumulation accumulation{};
 
     bool is_present() const { return step_samples != 0; }
 };
 
+/// Assigns the samples of the present epoch to the members, and tracks which of them the model contains.
 class SampleAccount {
 public:
-    static constexpr std::uint64_t kMostSamples = (std::uint64_t{1} << 40U) - 1, kMostPlaces = std::uint64_t{1} << 62U;
+    static constexpr std::uint64_t kMostSamples = (std::uint64_t{1} << 40U) - 1;
+    static constexpr std::uint64_t kMostPlaces = std::uint64_t{1} << 62U;
+    /// A range is given up for this epoch after the steps on it were left out this often.
     static constexpr std::uint64_t kMostStrikes = 3;
-    /// One value that is not finite spoils up to five contributions. A member with this many more than another one is broken.
+    /// A member counts as broken if it has this many more failed contributions than another one. The limit allows for one value
+    /// that is not finite, which spoils up to five contributions.
     static constexpr std::uint64_t kMostFailures = 12;
-    static constexpr std::size_t kMostWords = 16384;  ///< of pack()
+    /// The most words that pack() returns.
+    static constexpr std::size_t kMostWords = 16384;
     using Ranges = std::deque<SampleRange>;
 
-    /// The facts that stay for the whole run.
+    /// The facts about the data that stay constant for the whole run.
     struct Data {
-        std::uint64_t samples = 0;  ///< of an epoch
-        std::uint64_t length = 0;   ///< of the data set from which they are drawn
+        /// The number of samples in an epoch.
+        std::uint64_t samples = 0;
+        /// The size of the data set from which the samples are drawn.
+        std::uint64_t length = 0;
         std::uint64_t seed = 0;
-        std::uint64_t shuffle = 0;  ///< which of several equivalent ways draws the order from the seed; 0: not known
+        /// Identifies which of several equivalent algorithms computes the order from the seed. It is 0 if that is not known.
+        std::uint64_t shuffle = 0;
 
         bool operator==(const Data &) const = default;
     };
     /// The result of follow(). The slots of lost members are removed, and the others keep their order.
     struct Deal {
-        std::vector<std::uint64_t> quotas;  ///< by slot: a member should return the samples after this many
-        std::uint64_t unused = 0;           ///< samples of the present epoch on which no program has trained
-        std::uint64_t given_up = 0;         ///< samples that have got their last strike
+        /// For each slot, the number of samples that the member should keep. It should give the rest of its queue back.
+        std::vector<std::uint64_t> quotas;
+        /// The number of samples of the present epoch on which no program has trained.
+        std::uint64_t unused = 0;
+        /// The number of samples that this epoch now leaves out, because they have reached kMostStrikes.
+        std::uint64_t given_up = 0;
         bool ends_epoch = false;
     };
 
-    /// The places before `first` count as done.
+    /// The sample indices before `first` count as done.
     SampleAccount(Data data, std::uint64_t first) : data_(data), begin_(first), end_(first) {}
 
     const Data &data() const { return data_; }
@@ -81,33 +109,36 @@ public:
         data_.seed = seed;
         data_.shuffle = shuffle;
     }
-    /// The places of the present epoch. They are equal before the first deal and at the run's end.
+    /// Returns the first sample index of the present epoch. It equals end() before the first follow() and at the run's end.
     std::uint64_t begin() const { return begin_; }
     std::uint64_t end() const { return end_; }
-    /// The number of places of the run that are done.
+    /// Returns the number of samples of the whole run that are done.
     std::uint64_t done() const;
     std::size_t slots() const { return slots_.size(); }
     const Ranges &queue(std::size_t slot) const { return slots_.at(slot).queue; }
 
-    /// Members and newcomers call this after each synchronization.
+    /// Appends `count` empty slots for newcomers. Members and newcomers call this after each synchronization.
     void add_slots(std::size_t count);
-    /// Takes one report for each slot, and deals each member the samples for up to `steps` steps. The run ends at `length`.
+    /// Takes one report for each slot, and assigns each member the samples for up to `steps` steps. The run ends after `length`
+    /// samples.
     Deal follow(std::span<const SampleReport> reports, std::uint64_t length, std::uint64_t steps);
 
-    /// The first invariant that does not hold; "" if all do.
+    /// Returns a description of the first invariant that does not hold, or "" if all hold.
     std::string flaw() const;
     std::vector<std::uint64_t> pack() const;
-    /// Accepts any words, and ignores those after the account. Empty if they have a flaw.
+    /// Decodes the result of pack(), and ignores further words after it. Accepts any input, and returns nullopt if it is invalid.
     static std::optional<SampleAccount> unpack(std::span<const std::uint64_t> words);
 
-    /// The step of the fastest member at the last average. The plan and the outer rule count time in these.
+    /// The step of the fastest member at the last average. The plan and the outer optimizer count time in such steps.
     std::uint64_t clock = 0;
-    std::uint64_t rate_gain = 0;  ///< RateScale::gain
+    /// The value of RateScale::gain. It is stored here so that newcomers and checkpoints get it.
+    std::uint64_t rate_gain = 0;
 
 private:
     struct Slot {
         Ranges queue;
-        std::uint64_t failures = 0;  ///< reports of a loss since the model last got its steps
+        /// How often the member has reported lost steps since the model last got steps of it.
+        std::uint64_t failures = 0;
     };
 
     std::uint64_t fewest_failures() const;
@@ -116,13 +147,17 @@ private:
     void deal_out(std::span<const SampleReport> reports, std::uint64_t steps, Deal &deal);
 
     Data data_;
-    std::uint64_t begin_ = 0, end_ = 0;
-    Ranges free_;  ///< by place
+    std::uint64_t begin_ = 0;
+    std::uint64_t end_ = 0;
+    /// The ranges that are assigned to no member, sorted by sample index.
+    Ranges free_;
     std::vector<Slot> slots_;
 };
 
+/// Returns the total number of samples in the ranges.
 std::uint64_t samples_in(const SampleAccount::Ranges &ranges);
-/// The shortest `step_us` that is known, or 1. A member without a measurement counts as that fast.
+/// Returns the shortest known `step_us` of the reports, or 1 if none is known. A member without a measurement counts as that
+/// fast.
 std::uint64_t fastest_step_us(std::span<const SampleReport> reports);
 
 }  // namespace pccl::train
