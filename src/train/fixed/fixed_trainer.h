@@ -7,6 +7,7 @@
 
 namespace pccl::train {
 
+/// The trainer of the methods that average after fixed numbers of inner steps. Its FixedSchedule decides what happens when.
 class FixedTrainer final : public OuterTrainer {
 public:
     FixedTrainer(const pcclTrainerConfig_t &config, std::unique_ptr<Collectives> collectives, std::vector<Parameter> parameters)
@@ -18,11 +19,13 @@ public:
 private:
     using Answer = std::optional<fixed::Input>;
 
-    /// The pending average of a fragment, in an exact checkpoint and in the shared state.
+    /// Describes the pending average of a fragment, in an exact checkpoint and in the shared state.
     struct PendingRecord {
-        std::uint64_t kind = 0;  ///< 0: there is none
+        /// It is 0 if no average is pending, 1 if the pending one has no result to apply, and 2 if it has one.
+        std::uint64_t kind = 0;
         std::uint64_t apply_at = 0;
-        double average_s = 0.0, step_s = 0.0;
+        double average_s = 0.0;
+        double step_s = 0.0;
     };
 
     Status open() override;
@@ -39,7 +42,8 @@ private:
     std::uint64_t steps_to_outer_step() const override {
         return schedule_.rounds().end(state_.counters.inner_steps + 1) - state_.counters.inner_steps;
     }
-    /// The second synchronization of pcclNewcomersResync cannot wait for a round in which no program is late.
+    /// Returns whether a synchronization includes the program's tensors. With a quorum, the second one of pcclNewcomersResync
+    /// does not, because it cannot wait for a round in which no program is late.
     bool offers_program_tensors() const override { return !attendance_ || !admission_.synchronizes_again(); }
 
     Attendance::Round present_round() const override { return schedule_.rounds().present(); }
@@ -70,7 +74,7 @@ private:
     Status resynchronize();
     void restart_from_outer_state();
 
-    // In fixed_merge.cc.
+    // These functions set the program's parameters after an outer step. They are defined in fixed_merge.cc.
     Status apply_and_merge();
     void merge(const Fragment &fragment);
     Status carry(const Fragment &fragment, bool has_average);
@@ -82,7 +86,7 @@ private:
     Status return_to_run();
     bool has_made_last_round() const;
 
-    // In fixed_resume.cc.
+    // These functions save and resume exact checkpoints. They are defined in fixed_resume.cc.
     void add_shared(std::vector<pcclTensorInfo_t> &tensors) override;
     Status keep(OwnState &own) override;
     bool fits(const OwnState &own) const override;
@@ -92,12 +96,17 @@ private:
     Status resume_pending(const OwnState *own);
 
     fixed::FixedSchedule schedule_{config_, state_.counters};
-    Clock::Time left_at_;       ///< the end of the program's last call
-    double steps_s_ = 0.0;      ///< time of the inner steps since the last contribution
-    double average_s_ = 0.0;    ///< time of the last average
-    double last_weight_ = 0.0;  ///< of the last contribution
+    /// The time at which the program's last step returned from the trainer.
+    Clock::Time left_at_;
+    /// The total time of the inner steps since the last contribution.
+    double steps_s_ = 0.0;
+    /// The duration of the last average.
+    double average_s_ = 0.0;
+    /// The weight of this peer's last contribution.
+    double last_weight_ = 0.0;
     LossOfDefaults loss_of_defaults_{config_};
-    std::vector<PendingRecord> shared_pending_;  ///< by fragment, during resume_pending()
+    /// The pending average of each fragment, as a tensor of the shared state. It is empty outside resume_pending().
+    std::vector<PendingRecord> shared_pending_;
 };
 
 }  // namespace pccl::train

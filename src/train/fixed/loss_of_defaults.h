@@ -1,4 +1,4 @@
-// Tells a run with the default round once what that costs it. Pure.
+// Warns once if the default length of a round costs a run much time or quality. Pure.
 #pragma once
 
 #include <cmath>
@@ -9,6 +9,7 @@
 
 namespace pccl::train {
 
+/// Produces the advice to use AutoDiLoCo if a run with the default `sync_every` has too few rounds, or waits too much.
 class LossOfDefaults {
 public:
     explicit LossOfDefaults(const pcclTrainerConfig_t &config) {
@@ -18,14 +19,16 @@ public:
         if (is_usual) round_ = config.sync_every;
     }
 
-    /// After an average of several members. `blocked_s` is the trainer's total. Returns a line for the log, or "".
+    /// Returns a warning for the log, or "". Call it after each average of several members. `blocked_s` is the total time for
+    /// which the trainer has blocked the program.
     std::string after_average(Clock::Time now, double blocked_s, std::uint64_t run_steps) {
         if (round_ == 0) return "";
         if (averages_++ == 0) {
             since_ = now;
             blocked_before_s_ = blocked_s;
         }
-        const double waited_s = blocked_s - blocked_before_s_, passed_s = std::chrono::duration<double>(now - since_).count();
+        const double waited_s = blocked_s - blocked_before_s_;
+        const double passed_s = std::chrono::duration<double>(now - since_).count();
         std::string loss;
         if (run_steps != 0 && run_steps < kFewRounds * round_) {
             loss = "this run of " + std::to_string(run_steps) + " steps averages only every " + std::to_string(round_) +
@@ -38,14 +41,16 @@ public:
         round_ = 0;
         return loss + ". The method AutoDiLoCo (pcclMethodAutoDiLoCo) plans its own rounds, and does not wait";
     }
-    /// The wait for an admission is no cost of the rounds.
+    /// Restarts the measurement of the waiting time, because the wait for an admission is no cost of the rounds.
     void restart() { averages_ = 0; }
 
 private:
     static constexpr std::uint64_t kFewRounds = 20;
-    static constexpr double kMuchWaiting = 0.1, kLongWaitS = 2.0;
+    static constexpr double kMuchWaiting = 0.1;
+    static constexpr double kLongWaitS = 2.0;
 
-    std::uint64_t round_ = 0;  ///< 0: there is nothing more to tell
+    /// The steps in a round. It is 0 if the run has its own settings, or the warning has been given.
+    std::uint64_t round_ = 0;
     std::uint64_t averages_ = 0;
     Clock::Time since_;
     double blocked_before_s_ = 0.0;
