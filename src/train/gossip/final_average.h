@@ -17,19 +17,25 @@
 
 namespace pccl::train {
 
+/// Averages the models of the gossip peers that finish together, with point-to-point messages.
 class FinalAverage {
 public:
     struct Mean {
         std::vector<float> mean;
         std::uint32_t contributors = 1;
-        std::uint64_t outer_steps = 0, age = 0;  ///< counters of the collecting peer
+        /// The outer steps of the peer that has computed the mean.
+        std::uint64_t outer_steps = 0;
+        /// The `model_steps` counter of the peer that has computed the mean.
+        std::uint64_t age = 0;
     };
 
-    /// The arguments must outlive it. It uses the message buffers of `state`, which `roll` reads until its await_posts().
+    /// The arguments must outlive this object. It uses the message buffers of `state`, which `roll` reads until its
+    /// await_posts().
     FinalAverage(Collectives &collectives, OuterState &state, RollCall &roll)
         : collectives_(collectives), state_(state), roll_(roll) {}
 
-    /// After the roll call: blocks until the weighted mean of the outer parameters of the finishing peers is known.
+    /// Computes the weighted mean of the outer parameters of the finishing peers, and blocks until it is known. Call it after the
+    /// roll call.
     Status average(double weight, Mean &out);
 
 private:

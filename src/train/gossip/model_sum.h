@@ -12,9 +12,10 @@
 
 namespace pccl::train {
 
+/// A weighted sum of models in double precision, which uses its buffer only from the third model on.
 class ModelSum {
 public:
-    /// `buffer` has room for `size` elements. It is written only if more than two models are added.
+    /// Sets the buffer for the sum, which must hold `size` elements. It is written only if more than two models are added.
     void use(double *buffer, std::size_t size) {
         buffer_ = buffer;
         size_ = size;
@@ -28,7 +29,7 @@ public:
         take_buffer();
     }
 
-    /// The buffer holds the whole sum.
+    /// Declares that the buffer holds the whole sum, and releases the models that were kept.
     void take_buffer() {
         held_.clear();
         in_buffer_ = true;
@@ -39,7 +40,7 @@ public:
         in_buffer_ = false;
     }
 
-    /// Writes `count` elements from `first` on.
+    /// Writes `count` elements of the sum, from `first` on, to `out`.
     void compute(std::size_t first, std::size_t count, double *out) const {
         if (!in_buffer_)
             std::fill_n(out, count, 0.0);
