@@ -9,8 +9,8 @@
 
 namespace pccl::train {
 
-/// `feed(input)` returns the schedule's effects. `carry_out(effect, answer)` can set the next input; without one, the call ends.
-/// After a failure or an exception, the schedule gets `failed`.
+/// Gives a schedule `input`, and carries out its effects until none has an answer. `feed(input)` returns the schedule's effects.
+/// `carry_out(effect, answer)` can set the next input. After a failure or an exception, the schedule gets the input `failed`.
 template <class Input, class Feed, class CarryOut> Status drive(Input input, const Input &failed, Feed feed, CarryOut carry_out) {
     const auto until_done = [&]() -> Status {
         for (;;) {

@@ -17,9 +17,10 @@
 
 namespace pccl::train {
 
+/// Runs the averages of the model's fragments in the background, and makes their outer steps.
 class FragmentSync {
 public:
-    /// The parts of the trainer, which must outlive this.
+    /// References to the trainer's objects, which must outlive the FragmentSync.
     struct Owner {
         const pcclTrainerConfig_t &config;
         Collectives &collectives;
@@ -36,19 +37,22 @@ public:
     };
     struct OuterStepResult {
         bool is_made = false;
-        std::size_t overflow = kAllFinite;  ///< an element that would not be finite, so that no step was made
-        bool is_published = false;          ///< the program's parameters are the new outer ones
+        /// The index of an element that would not be finite, so that no step was made. It is kAllFinite otherwise.
+        std::size_t overflow = kAllFinite;
+        /// Whether the step has also copied the new outer parameters to the program's parameters.
+        bool is_published = false;
     };
 
-    /// `averaging` is for the averager's thread.
+    /// `averaging` is a separate Arithmetic, which the averager's thread uses.
     FragmentSync(const Owner &owner, std::unique_ptr<Arithmetic> averaging);
 
-    /// The memory of the fragment's last average will be overwritten. A launch must follow.
+    /// Frees the memory of the fragment's last average for the next one, so that newcomers no longer read it. A launch must
+    /// follow.
     void claim(std::size_t fragment, std::uint32_t members);
-    /// Whether the average computes the pseudo-gradient itself. Otherwise the caller writes it before the launch.
+    /// Returns whether the average computes the pseudo-gradient itself. Otherwise the caller must write it before the launch.
     bool computes_difference(std::uint32_t members) const;
     float *pseudo_gradient_of(const Fragment &fragment) const { return state_.pseudo_gradient + state_.place_of(fragment); }
-    /// Adds the memory to the contribution, and starts its average in the background.
+    /// Fills in the contribution's buffers, and starts its average in the background.
     Status launch(std::size_t fragment, Contribution c, std::uint32_t members);
     bool has_pending() const { return !pending_.empty(); }
     /// Waits for all pending averages, and leaves them to be collected.
@@ -56,33 +60,34 @@ public:
     void await_earliest() { averager_->await_earliest(); }
     /// Waits for the earliest pending average.
     Collected collect();
-    /// Makes the outer step with the fragment's collected average. `may_publish`: it may also write the program's parameters.
+    /// Makes the outer step with the collected average of fragment `index`. With `may_publish`, it may also write the program's
+    /// parameters.
     Status apply(std::size_t index, bool may_publish, std::uint32_t members, OuterStepResult &result);
-    /// The divisor of the last step.
+    /// Returns the staleness penalty by which the last outer step has divided its average (StepFactors::penalty).
     double penalty() const { return penalty_; }
 
     /// Adds the result of an average from an exact checkpoint, as if it had been launched.
     void restore(std::size_t fragment, Average average);
     bool replaces_residual(const Average &average) const;
-    /// This peer has received the run's state.
+    /// Forgets the history of this peer's contributions, after it has received the run's state.
     void renew();
-    /// Parameters have thawed, so the state has new buffers.
+    /// Adapts to the new buffers that the outer state has after parameters have thawed.
     void regrow(const Growth &growth);
-    /// This peer is out of the run. Waits for the pending averages, and drops them.
+    /// Waits for the pending averages, and drops them. Call it when this peer is out of the run.
     void abandon();
     /// Aborts the pending averages, and ends all threads.
     void close();
 
-    /// Newcomers fetch the state and the averages from this source; NULL: from none.
+    /// Sets the source from which newcomers fetch the state and the averages. With NULL, this peer serves none.
     void set_source(std::unique_ptr<StateSource> source) { source_ = std::move(source); }
     StateSource *source() const { return source_.get(); }
     bool has_followers() const { return source_ && source_->has_followers(); }
-    /// With which newcomers repeat a step; NULL: an average holds the new parameters themselves.
+    /// Returns the rule with which newcomers repeat an outer step, or NULL if an average holds the new parameters themselves.
     const OuterRule *rule_for_followers() const { return sharded_ ? nullptr : &rule_; }
-    /// NULL unless the step is sharded.
+    /// Returns the outer step that is divided among the members, or NULL if `sharded` is not configured.
     ShardedStep *sharded() const { return sharded_.get(); }
 
-    // By fragment. Exact checkpoints and the shared state read and write them.
+    // These vectors have one entry for each fragment. Exact checkpoints and the shared state read and write them.
     std::vector<StoredAverage> &averages() { return averages_; }
     std::vector<StepFactors> &factors() { return factors_; }
     std::vector<NormHistory> &norms() { return norms_; }
@@ -103,18 +108,26 @@ private:
     const std::unique_ptr<Arithmetic> averaging_;
 
     std::vector<StoredAverage> averages_;
-    std::vector<StepFactors> factors_;  ///< pcclOuterAuto's step for the collected average
+    /// For each fragment, the factors that pcclOuterAuto has chosen for the collected average.
+    std::vector<StepFactors> factors_;
     std::vector<NormHistory> norms_;
-    std::deque<std::size_t> pending_;     ///< fragments, in order of launch
-    std::uint32_t launched_members_ = 0;  ///< of the last average
+    /// The fragments whose averages are not collected yet, in the order of their launch.
+    std::deque<std::size_t> pending_;
+    /// The number of members at the launch of the last average.
+    std::uint32_t launched_members_ = 0;
     double penalty_ = 0.0;
     DeviceBus bus_{parameters_, config_.stream};
-    std::optional<StreamedDifference> streamed_;  ///< of `difference_`
-    std::optional<Difference> difference_;        ///< of the average in flight
-    std::unique_ptr<AverageStreams> streams_;     ///< or NULL
-    std::unique_ptr<ShardedStep> sharded_;        ///< or NULL
-    std::unique_ptr<Reducer> whole_;              ///< or NULL
-    // Last, because their threads use the other members.
+    /// Streams `difference_` from the GPU, if a parameter is there.
+    std::optional<StreamedDifference> streamed_;
+    /// The pseudo-gradient of the average in flight, if that is computed on demand.
+    std::optional<Difference> difference_;
+    /// Feeds averages in host memory chunk by chunk. It is NULL if they use plain buffers.
+    std::unique_ptr<AverageStreams> streams_;
+    /// Makes the average and the outer step if `sharded` is configured, and is NULL otherwise.
+    std::unique_ptr<ShardedStep> sharded_;
+    /// Makes the average unless `sharded` is configured, in which case it is NULL.
+    std::unique_ptr<Reducer> whole_;
+    // These two fields must come last, because their threads use the other fields.
     std::unique_ptr<StateSource> source_;
     std::unique_ptr<Averager> averager_;
 };
