@@ -16,22 +16,24 @@
 
 namespace pccl::train {
 
+/// Exchanges the tensors outside the outer state, such as batch statistics, among the peers that finish together.
 class FinalValues {
 public:
     struct Values {
         std::span<std::byte> bytes;
-        std::size_t averaged = 0;  ///< floats at their start
+        /// The number of floats at the start of `bytes` that are averaged. The rest is copied from one peer.
+        std::size_t averaged = 0;
     };
 
-    /// The arguments must outlive it.
+    /// The arguments must outlive this object.
     FinalValues(Collectives &collectives, const std::atomic<bool> &interrupted);
     ~FinalValues() { roll_.await_posts(); }
     FinalValues(const FinalValues &) = delete;
     FinalValues &operator=(const FinalValues &) = delete;
 
     RollCall &roll() { return roll_; }
-    /// Blocks. Peers with the same `mark` and sizes finish together. A member that neither finishes nor passes inner step `step`
-    /// within `patience` is taken to continue.
+    /// Gives the peers that finish with the same `mark` and sizes the same `values`, and blocks until then. A member that neither
+    /// finishes nor passes inner step `step` within the timeout `patience` is assumed to continue.
     Status exchange(std::uint64_t step, std::uint64_t mark, Values values, std::chrono::milliseconds patience);
 
 private:
@@ -41,7 +43,8 @@ private:
 
     Collectives &collectives_;
     RollCall roll_;
-    std::vector<std::byte> message_;  ///< a header and a piece
+    /// The buffer for an outgoing message: a header and one piece of the values.
+    std::vector<std::byte> message_;
 };
 
 }  // namespace pccl::train

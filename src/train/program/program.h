@@ -18,21 +18,28 @@ struct ProgramHooks {
     std::function<std::string()> record;
     /// The *stream* of a loaded checkpoint: the number that decides the order of this peer's data.
     std::optional<std::uint64_t> stream;
-    /// Whether the checkpoint directory has a further state than this one. A program with it reports its last save.
+    /// Returns whether the checkpoint directory has a state with more training than the given one. A program that sets this hook
+    /// reports its last save.
     std::function<bool(const RunRecord &)> has_further_state{};
 };
 
-/// The facts of a checkpoint directory.
+/// The facts about the program's checkpoint directory that the trainer needs.
 struct DirectoryFacts {
-    std::uint32_t lineage = 0;   ///< of its checkpoints
-    std::uint64_t data = 0;      ///< as StateClaim::saved_data
-    std::uint64_t uploaded = 0;  ///< bytes
-    double bytes_per_s = 0.0;    ///< that its uploads take from the budget
+    /// The run id of the checkpoints in the directory.
+    std::uint32_t lineage = 0;
+    /// A hash of the program's data set or experiment; see StateClaim::saved_data.
+    std::uint64_t data = 0;
+    /// The bytes of checkpoints that have been uploaded.
+    std::uint64_t uploaded = 0;
+    /// The part of the traffic limit that the uploads of checkpoints use.
+    double bytes_per_s = 0.0;
 };
 
 /// The result of joining, for a program that has a record.
 struct Introduction {
-    std::string record;  ///< of a peer that had the run's state; empty: there is none
+    /// The record (schedules and counters) of a peer that had the run's state. It is empty if there is none.
+    std::string record;
+    /// The index that selects this peer's order of the data.
     std::uint64_t stream = 0;
 };
 
