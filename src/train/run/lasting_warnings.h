@@ -13,9 +13,10 @@
 
 namespace pccl::train {
 
+/// Logs warnings that can recur in every round, and summarizes their repetitions so that they do not flood the log.
 class LastingWarnings {
 public:
-    /// `condition` is equal for warnings that repeat each other.
+    /// Logs `text` now, or counts it for a later summary. Warnings with the same `condition` count as repetitions.
     void warn(Clock::Time now, const std::string &condition, const std::string &text) {
         if (entries_.size() >= kMostConditions && !entries_.contains(condition)) flush();
         Entry &entry = entries_.try_emplace(condition, Entry{now, now, {}, 0, {}}).first->second;
@@ -36,7 +37,8 @@ public:
 private:
     static constexpr std::size_t kMostConditions = 1024;
     struct Entry {
-        Clock::Time logged_at, last_at;
+        Clock::Time logged_at;
+        Clock::Time last_at;
         std::chrono::minutes interval;
         std::uint64_t unlogged;
         std::string text;

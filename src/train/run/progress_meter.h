@@ -10,21 +10,22 @@
 
 namespace pccl::train {
 
+/// Collects one trainer's progress and speed in the TrainingReport that operators see.
 class ProgressMeter {
 public:
     void set_phase(TrainingReport::Phase phase) { report_.phase = phase; }
-    /// This peer is in the run, for the first time or again.
+    /// Records that this peer has joined the run, for the first time or again.
     void joined(Clock::Time now, const pcclTrainerStatus_t &status, std::size_t fragments);
-    /// The program calls for a step. update() follows when the call ends.
+    /// Records that the program calls the trainer for a step. update() must follow when the call ends.
     void step(Clock::Time now);
-    /// An average has ended. `has_missed`: the program was late for it.
+    /// Records that an average has ended. `has_missed` means that the program was late for it.
     void average(Clock::Time now, TrainingReport::Flaw flaw, bool has_missed = false);
-    /// An average gives no outer step, because it is not finite.
+    /// Counts an average that gives no outer step, because a value is not finite.
     void void_average() { ++report_.void_averages; }
     void checkpoint(Clock::Time now, TrainingReport::Checkpoint kind, std::uint64_t inner_steps);
-    /// A save of this step has ended. `failure` is "" after success.
+    /// Records that a save of this inner step has ended. `failure` is its error message, or "" after success.
     void saved(Clock::Time now, std::uint64_t inner_steps, const std::string &failure);
-    /// The program learns of an order at this step.
+    /// Records the inner step at which the program learns of the operator's command with this number.
     void ordered(std::uint64_t number, std::uint64_t inner_steps) {
         report_.order_seen = number;
         order_step_ = inner_steps;
@@ -36,7 +37,7 @@ public:
         report_.plan_reason = reason;
     }
     void set_has_directory(bool has_directory) { report_.has_directory = has_directory; }
-    /// `by_program`: a call of the program ends.
+    /// Brings the report up to date with the trainer's status. `by_program` means that a call of the program is ending.
     void update(Clock::Time now, const pcclTrainerStatus_t &status, std::uint64_t total_steps, bool by_program);
     const TrainingReport &report() const { return report_; }
 
@@ -45,11 +46,24 @@ private:
     void move_window(const Sums &sums);
 
     TrainingReport report_;
-    std::uint64_t steps_ = 0, averages_ = 0;                            ///< since the last join
-    std::uint64_t averages_in_window_ = 0;                              ///< `averages_` when the window last moved
-    std::uint64_t flaw_recurs_ = 0, flaw_ends_ = 0, next_counted_ = 0;  ///< values of `averages_`
-    std::uint64_t first_step_at_us_ = 0, order_step_ = 0;
-    Sums begin_, next_begin_;  ///< of the window
+    /// The program's steps since the last join.
+    std::uint64_t steps_ = 0;
+    /// The averages since the last join.
+    std::uint64_t averages_ = 0;
+    /// The value of `averages_` when the report's window last moved.
+    std::uint64_t averages_in_window_ = 0;
+    /// A further flawed contribution counts as a lasting problem from this value of `averages_` on.
+    std::uint64_t flaw_recurs_ = 0;
+    /// A good contribution clears the reported flaw from this value of `averages_` on.
+    std::uint64_t flaw_ends_ = 0;
+    /// The next round can count as left out from this value of `averages_` on.
+    std::uint64_t next_counted_ = 0;
+    std::uint64_t first_step_at_us_ = 0;
+    std::uint64_t order_step_ = 0;
+    /// The totals at the beginning of the report's window.
+    Sums begin_;
+    /// The totals at which the window will begin after its next move.
+    Sums next_begin_;
 };
 
 }  // namespace pccl::train

@@ -19,57 +19,68 @@
 
 namespace pccl::train {
 
+/// Finds out with point-to-point messages which members finish training together with this peer.
 class RollCall {
 public:
     enum class Kind : std::uint64_t { finishes = 1, continues, request, model, mean, piece, done };
-    /// A whole message, or the header of one.
+    /// A message of the roll call, or the header of a longer message.
     struct Word {
         Kind kind{};
-        std::uint64_t generation = 0, step = 0;
-        std::uint64_t shape = 0;  ///< only peers with equal shapes finish together
+        std::uint64_t generation = 0;
+        std::uint64_t step = 0;
+        /// Identifies the data that the peer will exchange. Only peers with equal shapes finish together.
+        std::uint64_t shape = 0;
         double weight = 0.0;
-        std::uint64_t number = 0;  ///< a notice's variant, a request's elements, a mean's contributors, a piece's offset
-        std::uint64_t outer_steps = 0, age = 0;
+        /// Depending on `kind`, this is the variant of a notice, the elements of a request, the contributors to a mean, or the
+        /// offset of a piece.
+        std::uint64_t number = 0;
+        std::uint64_t outer_steps = 0;
+        std::uint64_t age = 0;
     };
     struct Options {
-        std::uint64_t notice_tag = 0, data_tag = 0;
-        std::uint32_t wait_ms = 0;            ///< for one attempt to deliver a message
-        std::function<void()> drain = [] {};  ///< receives other messages, so that the mailbox does not become full
+        std::uint64_t notice_tag = 0;
+        std::uint64_t data_tag = 0;
+        /// The time limit for one attempt to deliver a message.
+        std::uint32_t wait_ms = 0;
+        /// Receives other messages while the roll call waits, so that the mailbox does not become full.
+        std::function<void()> drain = [] {};
     };
-    static constexpr std::uint32_t kLookMs = 20;  ///< between two looks at the members while a peer waits
+    /// The time between two checks of the list of members while a peer waits.
+    static constexpr std::uint32_t kLookMs = 20;
 
-    /// The arguments must outlive it.
+    /// The arguments must outlive this object.
     RollCall(Collectives &collectives, const std::atomic<bool> &interrupted, Options options)
         : collectives_(collectives), interrupted_(interrupted), options_(std::move(options)) {}
 
-    /// The members have admitted newcomers. `generation` is equal at all of them.
+    /// Starts a new generation of messages, after the members have admitted newcomers. `generation` must be equal at all members.
     void begin(std::uint64_t generation) { own_.generation = generation; }
-    /// Answers the peers that finish before inner step `step`. Does not block.
+    /// Tells the peers that finish before inner step `step` that this one continues. Does not block.
     void answer(std::uint64_t step);
-    /// Makes a call that waits for all members. Meanwhile a worker answers the peers that finish, which will not make this call.
+    /// Runs `call`, which waits for all members. Meanwhile a worker answers the peers that finish, because they will not make
+    /// that call.
     Status answer_during(const std::function<Status()> &call);
 
-    /// Blocks until it is known which members finish with this `shape`. A member that passes inner step `step` does not, nor
-    /// does one that is silent until `deadline`.
+    /// Blocks until it is known which members finish with this `shape`. A member counts as continuing if it passes inner step
+    /// `step`, or is silent until `deadline`.
     Status call(std::uint64_t step, std::uint64_t shape, Clock::Time deadline = Clock::Time::max());
-    /// Updates the members, and repeats the messages that were not delivered.
+    /// Refreshes the list of members, and repeats the messages that were not delivered.
     Status look_around();
-    /// The members that finish with this peer, including it, in order of their numbers.
+    /// Returns the members that finish together with this peer, including itself, sorted by peer id.
     std::vector<std::uint64_t> finishing() const;
-    /// Before call(): a number in which peers that finish together can differ.
+    /// Sets a number in which peers that finish together can differ, which has_other_variants() detects. Call it before call().
     void set_variant(std::uint64_t variant) { own_.number = variant; }
     bool has_other_variants() const;
     bool others_continue() const { return finishing().size() != members_.size(); }
     bool is_member(std::uint64_t peer) const { return members_.contains(peer); }
 
     Word word_of(Kind kind) const;
-    /// True if the sender finishes together with this peer.
+    /// Returns whether the sender of this message finishes together with this peer.
     bool is_ours(const Word &word) const;
-    /// Sends a member a word, or `message` if that is not empty. It must not change until it is delivered.
+    /// Sends a member `word`, or `message` if that is not empty. `message` must not change until it is delivered.
     void send(std::uint64_t peer, const Word &word, std::span<const std::byte> message = {});
     /// Blocks until each message is delivered or its receiver has left. Fails with pcclTimeout at `deadline`.
     Status deliver_posts(Clock::Time deadline = Clock::Time::max());
-    /// Returns when no message is being read.
+    /// Blocks until libpccl no longer reads any outgoing message, so that their buffers can be freed.
     void await_posts();
 
 private:
@@ -93,11 +104,16 @@ private:
     Collectives &collectives_;
     const std::atomic<bool> &interrupted_;
     const Options options_;
-    Word own_;                                       ///< this peer's notice
-    std::map<std::uint64_t, pcclPeerId_t> members_;  ///< by number, at the last look
-    std::map<std::uint64_t, Notice> notices_;        ///< of peers that finish and have no answer
-    std::set<std::uint64_t> continuing_;             ///< peers that have answered this peer's notice
-    std::list<Post> posts_;                          ///< without an outcome; the library reads their words
+    /// The notice with which this peer announces that it finishes.
+    Word own_;
+    /// The members by peer id, as of the last look_around().
+    std::map<std::uint64_t, pcclPeerId_t> members_;
+    /// The notices of the peers that finish, and that this peer has not answered.
+    std::map<std::uint64_t, Notice> notices_;
+    /// The peers that have answered this peer's notice, and so continue to train.
+    std::set<std::uint64_t> continuing_;
+    /// The outgoing messages that have no outcome yet. libpccl still reads their words.
+    std::list<Post> posts_;
 };
 
 }  // namespace pccl::train

@@ -16,7 +16,7 @@
 
 namespace pccl::train {
 
-/// Training does not depend on these files, so a failure is ignored.
+/// Appends a line to a file. Training does not depend on these files, so a failure is ignored.
 inline void append_line(const std::string &path, const std::string &line) {
     if (const FileFd file = sys::open_file(path, sys::Open::append))
         sys::write_all(file.get(), (line + "\n").data(), line.size() + 1);
@@ -29,7 +29,8 @@ inline void note_joined(const std::string &leave_file, std::uint32_t lineage, st
     sys::remove(leave_file + kOutcomeFile);
 }
 
-/// The processes of an island append to the same file, so its last line counts.
+/// Tells pccl-run whether the trainer has left an unfinished run. The processes of an island append to the same file, so its last
+/// line counts.
 inline void note_outcome(const std::string &leave_file, bool has_left_unfinished) {
     if (leave_file.empty()) return;
     const std::string_view line = has_left_unfinished ? kLeftUnfinished : kRunIsOver;
@@ -37,17 +38,17 @@ inline void note_outcome(const std::string &leave_file, bool has_left_unfinished
         sys::write_all(file.get(), line.data(), line.size());
 }
 
-/// The line has no lineage.
+/// Records that the program has ended its loop itself, as a line with the run id 0 in the file of joined runs.
 inline void note_end_of_loop(const std::string &leave_file, std::uint64_t name) {
     if (!leave_file.empty()) append_line(leave_file + kJoinedFile, "0 " + std::to_string(name));
 }
 
-/// Whether the program had ended its loop itself before it failed.
+/// Returns whether the program was restarted after a failure that came after it had ended its loop itself.
 inline bool is_restarted_after_loop(const std::string &leave_file, std::uint64_t name) {
     return read_file(leave_file + kRestartedFile).ends_with("\n0 " + std::to_string(name) + "\n");
 }
 
-/// Whether the group's last run has finished in this time before the news.
+/// Returns whether the group's last run has finished less than `time` before the master sent `news`.
 template <class Span> bool has_ended_within(const RunNews &news, Span time) {
     return news.over_ms != 0 && time.count() > 0 &&
            news.over_ms < static_cast<std::uint64_t>(time / std::chrono::milliseconds(1));
@@ -57,8 +58,8 @@ inline bool is_restarted(const std::string &leave_file) {
     return !leave_file.empty() && !read_file(leave_file + kRestartedFile).empty();
 }
 
-/// Whether the program was started again, and the group's last run is its own. A program that has never joined a run of this name
-/// was started for one that has finished since its first start.
+/// Returns whether the program was restarted, and the group's last run is its own. If the program has never joined a run of this
+/// name, a run that has finished since the program's first start counts as its own.
 inline bool is_restarted_in(const std::string &leave_file, const RunNews &news, std::uint64_t name) {
     if (leave_file.empty() || news.runs.empty()) return false;
     std::istringstream file(read_file(leave_file + kRestartedFile));

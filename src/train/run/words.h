@@ -10,12 +10,13 @@
 namespace pccl::train {
 
 inline constexpr std::size_t kMaxBroadcastBytes = std::size_t{64} << 20U;
-inline constexpr std::size_t kMaxRecordBytes = std::size_t{576} << 20U;  // it can have a best model
+/// The largest record of a program that is sent to newcomers. It is this large because a record can contain the best model.
+inline constexpr std::size_t kMaxRecordBytes = std::size_t{576} << 20U;
 
-/// One all-reduce in place. The words are unchanged after a failure, which is pcclTooFewPeers at a peer that is alone.
+/// All-reduces the words in place. They are unchanged after a failure. A peer that is alone gets pcclTooFewPeers.
 Status reduce_words(Collectives &collectives, std::uint64_t tag, std::span<std::uint64_t> words, pcclRedOp_t op);
 
-/// Gives all members the `bytes` of the one that `sends`; none if they exceed `most`. Fails with
+/// Gives all members the `bytes` of the member that `sends`, or an empty string if they exceed `most`. Fails with
 /// pcclRankConnectionLost if a member is lost meanwhile, or if the sender was lost before.
 Status broadcast_bytes(Collectives &collectives, std::uint64_t tag, bool sends, std::string &bytes,
                        std::size_t most = kMaxBroadcastBytes);
