@@ -10,51 +10,62 @@
 
 namespace pccl::train::adaptive {
 
+/// Decides when AutoDiLoCo launches, applies and merges the average of each fragment. It turns each input into effects.
 class AdaptiveSchedule {
 public:
     /// The state of the present fragment sync.
     enum class Stage : std::uint8_t {
-        idle,       ///< the next one can be launched
-        in_flight,  ///< its average is being made
-        arrived,    ///< its average has ended
-        applied,    ///< its outer step is made, and its verdict is not followed yet
-        holding     ///< it has ended a full sync, and no other follows until the program has taken that model
+        /// The next sync can be launched.
+        idle,
+        /// The sync's average is running.
+        in_flight,
+        /// The sync's average has ended.
+        arrived,
+        /// The sync's outer step is made, but its verdict is not followed yet.
+        applied,
+        /// The sync has ended a full sync, and no other follows until the program has taken that model.
+        holding
     };
 
     void step(const Facts &facts, const Input &input, Effects &effects);
 
     Stage stage() const { return stage_; }
     const Plan &plan() const { return plan_; }
-    /// The work of the program's next step.
+    /// Returns the work that the trainer must do in the program's next step.
     Work next_work(const Facts &facts) const;
-    /// The time for which an announced sync waits for this program.
+    /// Returns how long an announced sync waits for this program before the peer makes it in the background.
     double grace_s(const Facts &facts) const;
-    /// True if the program has the model of a full sync that serves its present step.
+    /// Returns whether the program has the model of a full sync that is valid for its present step.
     bool has_present_model(const Facts &facts) const;
-    /// True if the base differs from the outer parameters by more than the steps in flight.
+    /// Returns whether the program's parameters need a merge or a reset: their base differs from the outer parameters by more
+    /// than the steps in flight.
     bool is_behind() const { return (behind_ | spoiled_).any(); }
-    /// The steps by which this program was ahead of the run at its last sync, because its contribution did not count.
+    /// Returns the steps by which this program was ahead of the run at its last sync, because its contribution did not count.
     std::uint64_t uncounted_steps() const { return uncounted_steps_; }
     bool has_sent_all() const { return std::ranges::max(unsent_, {}, &Steps::count).count == 0; }
-    /// Returns the attachment of the model that this peer holds.
+    /// Returns the attachment of the full sync's model that this peer holds for its program.
     const std::string &attachment() const { return full_.attachment; }
     std::uint64_t run_step() const { return run_step_; }
-    /// The steps that a run must still send if it resumes from the present state.
+    /// Returns the steps that a run must still send if it resumes from the present state.
     StepsByFragment steps_to_resume() const;
 
 private:
-    /// The input for which the schedule works.
+    /// The kind of call that the schedule is working on.
     enum class Call : std::uint8_t {
         none,
-        merging_step,    ///< Work::merge
-        launching_step,  ///< Work::sync, when the stage was idle
-        applying_step,   ///< Work::sync otherwise
+        /// An inner step with Work::merge.
+        merging_step,
+        /// An inner step with Work::sync that began in Stage::idle.
+        launching_step,
+        /// An inner step with Work::sync that began in any other stage.
+        applying_step,
         evaluating_step,
         evaluation,
         finish,
         launching_wait,
         applying_wait,
-        background_sync,  ///< in place of a late program, whose parameters it must not touch
+        /// A sync that the peer makes for its late program, whose parameters it must not touch.
+        background_sync,
         apply_only
     };
     /// The effect whose answer comes next.
@@ -64,22 +75,27 @@ private:
     struct Sync {
         std::size_t fragment = 0;
         Steps sent;
-        std::uint64_t last_sent = 0;  ///< the number of the last of these steps
-        std::uint64_t step = 0;       ///< of the run, at the launch
+        /// The number of the last inner step in `sent`.
+        std::uint64_t last_sent = 0;
+        /// The step of the run at which the sync was launched.
+        std::uint64_t step = 0;
         Clock::Time launched_at;
         Verdict verdict;
     };
     /// The full sync that is being made, or that no other sync has followed yet.
     struct FullSync {
         Request request = Request::none;
-        std::uint64_t step = 0;        ///< for which it was requested
-        std::uint32_t syncs_left = 0;  ///< including the present one
+        /// The step of the run for which the full sync was requested.
+        std::uint64_t step = 0;
+        /// The fragment syncs that the full sync still needs, including the present one.
+        std::uint32_t syncs_left = 0;
         std::string attachment;
     };
-    /// The last model that the program has taken.
+    /// Describes the last model of a full sync that the program has taken.
     struct Shown {
         std::uint64_t steps_made = 0;
-        std::uint64_t serves_until = 0;  ///< a step of the run
+        /// The last step of the run for which that model satisfies a request of the program.
+        std::uint64_t serves_until = 0;
     };
 
     void on(const InnerStep &in);
@@ -136,7 +152,7 @@ private:
     bool has_final_model(const Facts &facts) const;
     double interval_s() const { return static_cast<double>(plan_.interval) * plan_.step_s; }
 
-    // Valid during step().
+    // These two fields are valid only during step().
     Facts facts_;
     Effects *effects_ = nullptr;
 
@@ -144,26 +160,37 @@ private:
     Call call_ = Call::none;
     Awaited awaited_ = Awaited::nothing;
 
-    // Equal at all members after the same sync.
+    // These fields are equal at all members after the same sync.
     Plan plan_;
-    std::uint64_t run_step_ = 0;     ///< the largest step that a member has reported
-    std::uint64_t admits_from_ = 0;  ///< the first sync that an admission can precede
-    std::uint64_t admitted_at_ = 0;  ///< the step of the last admission
+    /// The largest step that a member has reported.
+    std::uint64_t run_step_ = 0;
+    /// The number of the first sync before which the members may try an admission again.
+    std::uint64_t admits_from_ = 0;
+    /// The step of the run at the last admission.
+    std::uint64_t admitted_at_ = 0;
     FullSync full_;
 
     Sync sync_;
     Clock::Time arrived_at_;
-    double average_s_ = 0.0;       ///< of the last sync, at this member
-    std::uint64_t last_step_ = 0;  ///< the number of the program's last step in the run
-    StepsByFragment unsent_{};     ///< its last steps, which no contribution contains
-    Fragments behind_;             ///< its parameters lack outer steps
-    Fragments erased_;             ///< it has unsent values of steps that count as sent
-    Fragments spoiled_;            ///< its parameters must be reset
+    /// The duration of the last sync's average at this member.
+    double average_s_ = 0.0;
+    /// The number of the last step that the program has made as a member of the run.
+    std::uint64_t last_step_ = 0;
+    /// For each fragment, the program's latest steps, which no contribution contains yet.
+    StepsByFragment unsent_{};
+    /// The fragments in which the program's parameters lack outer steps.
+    Fragments behind_;
+    /// The fragments that have unsent values of steps that count as sent, because quantization has erased them.
+    Fragments erased_;
+    /// The fragments in which the program's parameters must be reset to the outer parameters.
+    Fragments spoiled_;
     std::array<Staleness, kSyncsPerRound> staleness_{};
     std::uint64_t uncounted_steps_ = 0;
     std::optional<Shown> shown_;
-    std::string attachment_;    ///< of its present call
-    std::uint32_t vetoes_ = 0;  ///< admissions in a row that it has prevented
+    /// The attachment that the program has passed to its present call.
+    std::string attachment_;
+    /// The number of consecutive admissions that this peer's late program has prevented.
+    std::uint32_t vetoes_ = 0;
 };
 
 }  // namespace pccl::train::adaptive

@@ -21,22 +21,27 @@ namespace pccl::train::fixed {
 /// An average that was launched, and not collected yet.
 struct PendingAverage {
     std::size_t fragment = 0;
-    std::uint64_t apply_at = 0;  ///< an inner step; that of the launch for an average that is a whole round late
-    bool contributed = true;     ///< false: it was launched without the program
-    bool is_dropped = false;     ///< it has only steps beyond the run's end, and must not be applied
+    /// The inner step at which the average is applied. An average that is applied a whole round late has the step of its launch.
+    std::uint64_t apply_at = 0;
+    /// Whether it has this program's steps. It is false if the average was launched without the program.
+    bool contributed = true;
+    /// Whether the average must not be applied, because it has only steps beyond the run's end.
+    bool is_dropped = false;
 };
 
 // Inputs that begin a call.
 
 struct InnerStep {
     bool ends_round = false;
-    bool is_late = false;  ///< a round was made after the program's last is_due(), so it has not prepared its parameters
+    /// Whether a round was made in the background after the program's last is_due(), so that it has not prepared its parameters.
+    bool is_late = false;
 };
-/// The present round must be made without the program.
+/// The program is late, so the peer must make the present round without it.
 struct GraceExpired {};
 struct Finish {
     bool is_late = false;
-    bool has_last_round = true;  ///< the steps that no average contains get a last, short round
+    /// Whether the steps that no average contains yet get a last, short round.
+    bool has_last_round = true;
 };
 /// This peer was admitted just before a launch, and takes part in it without a contribution.
 struct Enter {};
@@ -59,21 +64,25 @@ struct Failed {};
 
 // Inputs without effects, which can also come during an effect.
 
-/// The earliest pending average has ended. The times are those of Average; 0 if it has failed.
+/// The earliest pending average has ended. The times are copied from its Average, and are 0 if it has failed.
 struct Collected {
-    double average_s = 0.0, step_s = 0.0;
+    double average_s = 0.0;
+    double step_s = 0.0;
     std::uint32_t members = 0;
 };
-/// The members have agreed on the state.
+/// The members have synchronized the shared state, at an admission or a repair.
 struct Synchronized {
     enum class Role : std::uint8_t { member, repaired, newcomer };
     Role role = Role::member;
-    bool begins_run = false;     ///< no member was in the run before
-    bool resumes_round = false;  ///< the state is that of an exact checkpoint within a round
+    /// Whether the run begins here, because no member was in it before.
+    bool begins_run = false;
+    /// Whether the state comes from an exact checkpoint that was saved within a round.
+    bool resumes_round = false;
 };
 /// This peer continues the round of its exact checkpoint.
 struct Resumed {
-    std::uint64_t round_steps = 0, quiet_at = 0;
+    std::uint64_t round_steps = 0;
+    std::uint64_t quiet_at = 0;
 };
 /// The run continues with these averages of an exact checkpoint.
 struct Restored {
@@ -89,20 +98,25 @@ using Input = std::variant<InnerStep, GraceExpired, Finish, Enter, Done, Admitte
 
 // Effects. Each input gives at most one, and the caller must answer it with Done unless the effect names another answer.
 
-/// Answer: Admitted.
+/// Admit newcomers, thaw and repair, as far as the members need that at this point. Answer: Admitted.
 struct Admit {
     Admission::Point point = Admission::Point::after_launch;
-    bool continues = true;  ///< the program is not finishing
+    /// Whether the program continues to train. It is false while the program finishes.
+    bool continues = true;
 };
 /// Collect the earliest pending average, make its outer step, and merge that into the program's parameters.
 struct Apply {};
 /// Take the pseudo-gradient, apply the last round's average, and give the program the start of its next round.
 struct EndDelayedRound {};
-/// Answer: Launched.
+/// Start the average of a fragment. Answer: Launched.
 struct Launch {
     std::size_t fragment = 0;
-    std::uint64_t steps = 0;  ///< of this program since its last contribution to the fragment
-    bool enters = false, is_very_last = false;
+    /// The steps that this program has made since its last contribution to the fragment.
+    std::uint64_t steps = 0;
+    /// Whether this peer has just been admitted, and takes part without a contribution.
+    bool enters = false;
+    /// Whether this is the last average before the program finishes.
+    bool is_very_last = false;
 };
 /// Ask the master in the background whether newcomers wait.
 struct AskAhead {};
@@ -120,6 +134,7 @@ struct AskForEnd {
 using Effect = std::variant<Admit, Apply, EndDelayedRound, Launch, AskAhead, BeginLastRound, AwaitOthers, AskForEnd>;
 using Effects = std::vector<Effect>;
 
+/// Decides at which inner steps the methods with fixed rounds launch and apply averages, and admit newcomers.
 class FixedSchedule {
 public:
     /// `counters` must outlive this. The schedule moves their inner step, and adapts the length of rounds and the delay in them.
@@ -128,18 +143,18 @@ public:
     void step(Clock::Time now, const Input &input, Effects &effects);
 
     const Rounds &rounds() const { return rounds_; }
-    /// In order of launch.
+    /// Returns the averages that were launched and not collected yet, in the order of their launch.
     const std::deque<PendingAverage> &pending() const { return pending_; }
-    /// True if the next step does more than to count, whatever the other programs do.
+    /// Returns whether the next step has more work than being counted, whatever the other programs do.
     bool is_next_step_due() const;
-    /// False in a step that is due within a round.
+    /// Returns whether a step that was due has ended a round. It is false if the step was due for another reason within a round.
     bool is_between_rounds() const;
     double seconds_left_in_round(Clock::Time now) const;
-    /// The program's steps since its last contribution.
+    /// Returns the number of steps that the program has made since its last contribution.
     std::uint64_t round_steps() const { return round_steps_; }
-    /// The inner step at which the run began or ended, with no steps to average.
+    /// Returns the inner step at which the run began or ended, so that there were no steps to average.
     std::uint64_t quiet_at() const { return quiet_at_; }
-    /// True if the program has made whole rounds up to this step, from an admission within one.
+    /// Returns whether this peer was admitted within a round, and `step` lies a whole number of rounds after that admission.
     bool has_whole_rounds(std::uint64_t step) const {
         return admitted_at_ != 0 && step > admitted_at_ && step % config_.sync_every == admitted_at_;
     }
@@ -204,29 +219,39 @@ private:
     const MethodTraits &method_;
     const AutoRule auto_rule_;
     const std::size_t fragments_;
-    const bool shares_memory_;  ///< all fragments' averages have one buffer
+    /// Whether the averages of all fragments use one buffer.
+    const bool shares_memory_;
     Counters &counters_;
     Rounds rounds_;
 
-    // Valid during step().
+    // These two fields are valid only during step().
     Clock::Time now_;
     Effects *effects_ = nullptr;
 
-    // The present call.
+    // These fields describe the present call.
     Call call_ = Call::none;
     Stage stage_ = Stage::idle;
-    std::uint64_t target_ = 0;       ///< the inner step to which it counts
-    std::size_t fragment_ = 0;       ///< that it syncs
-    std::size_t extra_syncs_ = 0;    ///< that must still precede an admission within the round, including the present one
-    std::uint64_t final_step_ = 0;   ///< at which the program finishes
-    std::size_t last_launches_ = 0;  ///< that the last rounds still need
+    /// The inner step to which the call advances the counter.
+    std::uint64_t target_ = 0;
+    /// The fragment that the call syncs.
+    std::size_t fragment_ = 0;
+    /// The syncs that must still precede an admission within the round, including the present one.
+    std::size_t extra_syncs_ = 0;
+    /// The inner step at which the program finishes.
+    std::uint64_t final_step_ = 0;
+    /// The averages that the last rounds must still launch before the program finishes.
+    std::size_t last_launches_ = 0;
 
     std::deque<PendingAverage> pending_;
     Clock::Time round_start_;
-    std::uint64_t round_steps_ = 0, quiet_at_ = 0;
-    std::uint64_t steps_made_ = 0;               ///< by this program
-    std::vector<std::uint64_t> contributed_at_;  ///< by fragment: `steps_made_` at its last contribution
-    std::uint64_t admitted_at_ = 0;              ///< the step of this peer's admission within the first round; otherwise 0
+    std::uint64_t round_steps_ = 0;
+    std::uint64_t quiet_at_ = 0;
+    /// The steps that this program has made, without those that it has skipped.
+    std::uint64_t steps_made_ = 0;
+    /// For each fragment, the value of `steps_made_` at the last contribution to it.
+    std::vector<std::uint64_t> contributed_at_;
+    /// The step at which this peer was admitted, if that was within the first round. It is 0 otherwise.
+    std::uint64_t admitted_at_ = 0;
 };
 
 }  // namespace pccl::train::fixed

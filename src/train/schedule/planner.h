@@ -15,118 +15,182 @@
 
 namespace pccl::train {
 
-constexpr double kJitterS = 0.01;  ///< shorter times can be the scheduler's
+/// Delays shorter than this many seconds can be noise from the operating system's scheduler.
+constexpr double kJitterS = 0.01;
 
-/// The facts that one sync gives all members. 0: not known.
+/// The measurements that one sync gives all members. A value of 0 means that it is not known.
 struct SyncMeasures {
-    std::uint64_t step = 0;  ///< the largest inner step of a member
+    /// The largest inner step of a member.
+    std::uint64_t step = 0;
     std::uint64_t run_steps = 0;
     std::uint64_t members = 0;
-    double step_s = 0.0;                ///< of the fastest member
-    double average_s = 0.0;             ///< of the sync before, without the wait for other members
-    double cost = 0.0;                  ///< the most steps that a program has lost to the arithmetic of a sync
-    bool serves = false;                ///< a newcomer is fetching the state
-    double follower_bytes_per_s = 0.0;  ///< the slowest measured link of such a newcomer
-    std::uint64_t elements = 0;         ///< of the fragment
-    double sent_bytes = 0.0;            ///< the most that a member has sent for the sync before
-    double most_bytes_per_s = 0.0;      ///< the smallest budget of a member
-    bool blocks = false;                ///< programs wait for this sync
-    bool lacks_links = false;           ///< two members cannot be linked
-    /// The steps in the heaviest contribution, their mean by weight, and the most in any.
-    double lead_steps = 0.0, mean_steps = 0.0, most_steps = 0.0;
+    /// The time of one step of the fastest member.
+    double step_s = 0.0;
+    /// The duration of the previous sync's average, without the wait for other members.
+    double average_s = 0.0;
+    /// The most time that a program has lost to the arithmetic of a sync, in steps.
+    double cost = 0.0;
+    /// Whether a newcomer is fetching the state.
+    bool serves = false;
+    /// The slowest measured bandwidth of a newcomer that is fetching the state.
+    double follower_bytes_per_s = 0.0;
+    /// The number of elements in the fragment.
+    std::uint64_t elements = 0;
+    /// The most bytes that a member has sent for the previous sync.
+    double sent_bytes = 0.0;
+    /// The smallest limit that a member has set for its traffic.
+    double most_bytes_per_s = 0.0;
+    /// Whether programs wait for this sync.
+    bool blocks = false;
+    /// Whether two members cannot be linked to each other.
+    bool lacks_links = false;
+    /// The number of steps in the contribution with the largest weight.
+    double lead_steps = 0.0;
+    /// The weighted mean of the contributions' numbers of steps.
+    double mean_steps = 0.0;
+    /// The most steps in any contribution.
+    double most_steps = 0.0;
 };
 
-/// One member in a probe of the links (link_probe.h).
+/// One member's result in a probe of the links (link_probe.h).
 struct ProbedLink {
     double time_s = 0.0;
-    double speed = 1.0;  ///< its steps for each step of the run
+    /// The steps that the member makes for each step of the run.
+    double speed = 1.0;
 };
 
-/// The members with the slowest links, and the others.
+/// A split of the members into those with the slowest links and the others.
 struct LinkMeasures {
     std::uint64_t slow_members = 0;
-    double slow_s = 0.0, others_s = 0.0;          ///< the longest time of each
-    double slow_speed = 0.0, others_speed = 0.0;  ///< the sums of their speeds
+    /// The longest probe time among the slow members.
+    double slow_s = 0.0;
+    /// The longest probe time among the other members.
+    double others_s = 0.0;
+    /// The sum of ProbedLink::speed over the slow members.
+    double slow_speed = 0.0;
+    /// The sum of ProbedLink::speed over the other members.
+    double others_speed = 0.0;
 };
 
-/// A tensor of the shared state, so it has no padding. Checkpoints lack it, because another fleet can resume them.
+/// The interval between syncs and the bits that AutoDiLoCo has chosen, with the measurements behind them. It is a tensor of the
+/// shared state, so it has no padding. Checkpoints lack it, because another fleet can resume them.
 struct Plan {
     enum class Reason : std::uint64_t { start, length, arithmetic, links, newcomer, budget };
-    /// A momentum that has no value yet is `dropped` at an admission, so that newcomers need not fetch it.
+    /// The fate of the outer momentum at an admission. It is `dropped` while it is of little use, so that newcomers need not
+    /// fetch it.
     enum class Momentum : std::uint64_t { kept, dropped };
 
-    std::uint64_t syncs = 0;     ///< that have been launched
-    std::uint64_t interval = 1;  ///< steps between two syncs
+    /// The number of syncs that have been launched.
+    std::uint64_t syncs = 0;
+    /// The planned number of steps between two syncs.
+    std::uint64_t interval = 1;
     std::uint64_t bits = 4;
     Reason reason = Reason::start;
     Momentum momentum = Momentum::kept;
-    std::uint64_t step = 0;                                   ///< of the last sync
-    std::array<std::uint64_t, kSyncsPerRound> round_steps{};  ///< of the last syncs, by their number
-    std::uint64_t next_sync_at = 0;                           ///< the step after which the next sync is due
-    std::uint64_t run_steps = 0, members = 0, elements = 0;
-    // Numbers of syncs.
-    std::uint64_t bits_since = 0, members_since = 0;
-    std::uint64_t ring_until = 0;  ///< two members could not be linked
-    std::uint64_t whole_from = 0;  ///< before it, the outer state lacks many steps that the members have held back
+    /// The step of the run at the last sync.
+    std::uint64_t step = 0;
+    /// The steps of the run at the last syncs, indexed by the sync's number modulo kSyncsPerRound.
+    std::array<std::uint64_t, kSyncsPerRound> round_steps{};
+    /// The step after which the next sync is due.
+    std::uint64_t next_sync_at = 0;
+    std::uint64_t run_steps = 0;
+    std::uint64_t members = 0;
+    std::uint64_t elements = 0;
+    /// The number of the sync at which `bits` last changed.
+    std::uint64_t bits_since = 0;
+    /// The number of the sync at which `members` last changed.
+    std::uint64_t members_since = 0;
+    /// Averages use a ring until the sync with this number, because two members could not be linked.
+    std::uint64_t ring_until = 0;
+    /// Before the sync with this number, the outer state lacks many steps that the members have held back.
+    std::uint64_t whole_from = 0;
 
-    std::uint64_t served_steps = 0, served_syncs = 0;  ///< for which newcomers have been fetching
-    std::uint64_t costly_steps = 0;                    ///< for which the links have cost much
-    std::uint64_t rests = 0;                           ///< times that members have been sent to rest
-    double probed_s = 0.0;                             ///< `average_s` at the last probe of these members
-    /// Running means. A sync takes more than `interval` while averages are slower than planned.
-    double step_s = 0.0, average_s = 0.0, cost = 0.0, taken_steps = 0.0;
+    /// The number of steps for which newcomers have been fetching the state.
+    std::uint64_t served_steps = 0;
+    /// The number of syncs for which newcomers have been fetching the state.
+    std::uint64_t served_syncs = 0;
+    /// The number of consecutive steps in which the links have slowed the run noticeably.
+    std::uint64_t costly_steps = 0;
+    /// How often members have been suspended because of slow links.
+    std::uint64_t rests = 0;
+    /// The value of `average_s` at the last probe of the present members' links.
+    double probed_s = 0.0;
+    /// The running mean of SyncMeasures::step_s.
+    double step_s = 0.0;
+    /// The running mean of SyncMeasures::average_s.
+    double average_s = 0.0;
+    /// The running mean of SyncMeasures::cost.
+    double cost = 0.0;
+    /// The running mean of the steps between two syncs. It exceeds `interval` while averages are slower than planned.
+    double taken_steps = 0.0;
     double last_average_s = 0.0;
-    double follower_average_s = 0.0;                   ///< that the link of the slowest newcomer would need
-    double delay_s = 0.0;                              ///< the part of `average_s` that an average without bytes takes too
-    double blocking_syncs = 0.0, counted_steps = 0.0;  ///< both fade, so their ratio is a recent one
-    double most_bytes_per_s = 0.0, sent_bytes = 0.0;
-    double excess_bytes = 0.0;  ///< sent beyond the budget so far
-    double stretch = 1.0;       ///< gives the last average the length of its heaviest contribution
-    double slow_weight = 1.0;   ///< the factor for the weights of slow members, which limits `stretch`
-    double step_samples = 0.0;  ///< the most in one step of the last contributions that have counted them
+    /// The time that an average would take over the link of the slowest newcomer.
+    double follower_average_s = 0.0;
+    /// The latency: the part of `average_s` that an average without bytes takes too.
+    double delay_s = 0.0;
+    /// A decaying count of the syncs for which programs have waited.
+    double blocking_syncs = 0.0;
+    /// A count of steps that decays like `blocking_syncs`, so that their ratio describes the recent past.
+    double counted_steps = 0.0;
+    double most_bytes_per_s = 0.0;
+    double sent_bytes = 0.0;
+    /// The bytes that have been sent beyond the traffic limit so far.
+    double excess_bytes = 0.0;
+    /// The factor that gives the last average the length of its contribution with the largest weight.
+    double stretch = 1.0;
+    /// The factor for the weights of slow members. Lowering it keeps `stretch` within its limit.
+    double slow_weight = 1.0;
+    /// The most samples in one step, among the last contributions that were weighted by samples.
+    double step_samples = 0.0;
 
+    /// Returns the plan that follows this one after a sync with these measurements.
     Plan after(const SyncMeasures &measures) const;
 
+    /// Returns the measured length of a round in steps.
     double round() const;
-    /// The steps between a contribution and its outer step.
+    /// Returns the number of steps between a contribution and its outer step.
     double overlap() const;
-    /// 2, 4 or 8; 32 for a fragment that is too small to gain from quantization.
+    /// Returns the bits per value for an average of `count` elements: 2, 4 or 8, or 32 if they are too few to gain from
+    /// quantization.
     std::uint32_t bits_for(std::size_t count, std::uint64_t peers) const;
-    /// Whether an average requests the links of a grid, so that it rounds at most three times.
+    /// Returns whether an average requests the links of a grid, so that it rounds each value at most three times.
     bool makes_links(std::uint64_t peers) const;
-    /// Whether it delays an average if a member sends a summary of this size to each other one.
+    /// Returns whether an average would be delayed if each member sent a summary of this size to every other member.
     bool has_costly_summary(std::size_t bytes) const;
-    /// A program waits for an average after this many steps, because a fault would lose them all.
+    /// Returns the number of steps after which a program waits for the average in flight, because a fault would lose them all.
     std::uint64_t most_steps_ahead() const;
-    /// The time between an average of this duration and the next one, in which newcomers fetch.
+    /// Returns the pause between an average of this duration and the next one, in which newcomers fetch the state.
     double gap_after_s(double own_average_s) const;
-    /// Whether such gaps have left far more steps unsent than a planned round has.
+    /// Returns whether the pauses for newcomers have left far more steps unsent than a planned round has.
     bool has_had_long_gaps() const;
+    /// Returns the factor for the weight of a member whose steps take this time.
     double weight_for(double own_step_s) const;
 
-    /// Whether the members must measure `delay_s` now.
+    /// Returns whether the members must measure the latency `delay_s` now.
     bool needs_delay() const;
-    /// Whether they must look for slow links now.
+    /// Returns whether the members must look for slow links now.
     bool needs_probe() const;
-    /// The members without which the run seems to reach its model sooner; there can be none. Admissions, gaps and rests all
-    /// follow this one decision.
+    /// Returns the slow members without which the run seems to reach its model sooner; there can be none. Admissions, pauses for
+    /// newcomers and suspensions all follow this one decision.
     LinkMeasures slow_among(std::vector<ProbedLink> links) const;
-    /// The bytes per second from which slow_among() keeps a newcomer, alone or with those of these rates. 0: it keeps any.
+    /// Returns the least bytes per second with which slow_among() keeps a newcomer, alone or together with newcomers that have
+    /// the bandwidths `candidates`. Returns 0 if it keeps any newcomer.
     double least_link(const std::vector<double> &candidates) const;
-    /// The time of an average with 4 bits; 0 until these members have measured it undisturbed.
+    /// Returns the time of an average with 4 bits, or 0 until the present members have measured it undisturbed.
     double settled_average_s() const;
-    /// How many times sooner the run reaches its model without the slow members, if an average with 4 bits then takes this time.
+    /// Returns the speed-up of the run without the slow members, if an average with 4 bits then takes `others_average_s`.
     double gain_without(const LinkMeasures &links, double others_average_s) const;
 
-    /// Whether the log needs a line, if its last one described `logged`.
+    /// Returns whether this plan differs enough from `logged`, the last one in the log, to deserve a new line.
     bool differs_much(const Plan &logged) const;
-    /// "rounds of 8 steps, an overlap of 2, and values of 4 bits"
+    /// Returns the plan as text for the log, such as "rounds of 8 steps, an overlap of 2, and values of 4 bits".
     std::string choice_text() const;
-    /// The reason, and the measurements.
+    /// Returns the reason for the plan and the measurements behind it, as text for the log.
     std::string reason_text() const;
 };
 
-/// A running mean that follows a lasting change within a few samples, and that one pause hardly moves.
+/// Returns the running `mean` updated by `sample`. It follows a lasting change within a few samples, and one pause hardly moves
+/// it.
 double smoothed(double mean, double sample);
 
 }  // namespace pccl::train

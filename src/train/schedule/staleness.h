@@ -9,33 +9,37 @@
 
 namespace pccl::train::adaptive {
 
-/// The averages that have overtaken a contribution, as the mean of its steps.
+/// The staleness of a contribution: the averages that were applied without its steps, as a mean over those steps.
 struct Lag {
     static constexpr double kLeastShare = 1.0 / 32.0;
 
     double averages = 0.0;
-    double weight = 0.0;  ///< the sum of the weights in these averages
+    /// The sum of the weights in the averages that have overtaken the contribution.
+    double weight = 0.0;
 
-    /// The factor for the contribution's weight. Steps from several rounds count as those of one.
+    /// Returns the factor for the contribution's weight, so that steps from several rounds count like those of one round.
     double share() const { return std::max(1.0 / (1.0 + averages), kLeastShare); }
-    /// The weight that the other members have had in each of these rounds. The divisor counts it even if they send nothing now.
+    /// Returns the weight that the other members have had in each of the missed rounds. The average's divisor counts it even if
+    /// they send nothing now.
     double weight_of_others() const { return weight / (1.0 + averages); }
 };
 
+/// Tracks the Lag of a program's unsent steps in one fragment.
 class Staleness {
 public:
-    /// An average with this sum of weights has overtaken the `unsent` steps, and the step that the program is making.
+    /// Records that an average with this sum of weights has overtaken the `unsent` steps, and the step that the program is
+    /// making.
     void overtake(std::uint64_t unsent, double weight) {
         add(of_unsent_, {1.0, weight}, static_cast<double>(unsent));
         add(of_next_, {1.0, weight}, 1.0);
     }
-    /// The program has made a step. `unsent` does not include it yet.
+    /// Records a step of the program. `unsent` does not include it yet.
     void step(std::uint64_t unsent) {
         if (unsent == 0) of_unsent_ = {};
         add(of_unsent_, of_next_, 1.0);
         of_next_ = {};
     }
-    /// The program's parameters have received all averages.
+    /// Records that the program's parameters have received all averages.
     void merge() { of_next_ = {}; }
 
     Lag lag(std::uint64_t unsent) const {
@@ -50,7 +54,9 @@ private:
         to.weight += times * lag.weight;
     }
 
-    Lag of_unsent_;  ///< the sum over the unsent steps
+    /// The sum of the lags of all unsent steps.
+    Lag of_unsent_;
+    /// The lag of the step that the program is making.
     Lag of_next_;
 };
 
