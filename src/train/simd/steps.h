@@ -10,9 +10,9 @@
 
 namespace pccl::train {
 
-/// out = the steps; base = the parameters.
+/// Writes the steps (`base` minus the parameters) to `out`, and then sets `base` to the parameters.
 std::size_t take_steps(pcclDataType_t type, const void *parameters, float *base, float *out, std::size_t count);
-/// parameters = state - the steps; base = state.
+/// Sets the parameters to `state` minus the steps (`base` minus the parameters), and then sets `base` to `state`.
 std::size_t rebase(pcclDataType_t type, void *parameters, float *base, const float *state, std::size_t count);
 
 }  // namespace pccl::train
