@@ -16,36 +16,48 @@
 
 namespace pccl::train {
 
-/// A peer's vote on one entry of the catalogue. The highest vote counts.
+/// A peer's vote on whether one parameter is trained or frozen. The highest vote counts.
 enum class ThawVote : std::uint64_t {
-    open,     ///< it is frozen here, and the program expects that it will be trained
-    wish,     ///< a peer without a trained state has it among its parameters
-    veto,     ///< it is frozen here, so a peer with a mere wish has another definition
-    required  ///< a trained state contains it, or a member has begun to train it
+    /// The parameter is frozen at this peer, but its program expects that it will be trained.
+    open,
+    /// This peer has no trained state yet, and has the parameter among its trained ones.
+    wish,
+    /// The parameter is frozen at this peer, so a peer that only votes `wish` has another definition of the model.
+    veto,
+    /// A trained state contains the parameter, or a member has begun to train it.
+    required
 };
 
 struct FrozenParameter {
     std::string name;
-    std::string shared_name;  ///< of the shared tensor that has its memory
+    /// The name of the shared tensor that holds the parameter's memory while it is frozen.
+    std::string shared_name;
     pcclDataType_t type = pcclFloat;
     std::size_t count = 0;
-    std::size_t line = 0;      ///< of the definition
-    std::string trained_line;  ///< replaces that line
-    bool is_expected = false;  ///< see ThawVote::open
-    bool is_wanted = false;    ///< the program trains it
-    bool is_spoiled = false;   ///< an average has left this peer out since then
+    /// The index of the parameter's line in the model's definition, which peers compare.
+    std::size_t line = 0;
+    /// The text that replaces the parameter's line in the definition when it thaws.
+    std::string trained_line;
+    /// Whether the program expects that the parameter will be trained; see ThawVote::open.
+    bool is_expected = false;
+    /// Whether the program has begun to train the parameter.
+    bool is_wanted = false;
+    /// Whether an average has left out this peer's contribution since the program began to train the parameter.
+    bool is_spoiled = false;
 };
 
-/// By their places in the catalogue.
+/// The frozen parameters, by their index in the list of all trained and frozen parameters (the catalogue).
 using FrozenParameters = std::map<std::size_t, FrozenParameter>;
 
 /// The last parameters of a trainer can be *optional*: a fresh peer drops them if the run does not have them.
 struct OptionalParameters {
     std::size_t count = 0;
-    std::size_t first_line = 0;  ///< of the definition
+    /// The index of the first line that describes an optional parameter in the model's definition.
+    std::size_t first_line = 0;
 };
 
-/// Calls `trained(index)` or `still_frozen(place, parameter)` for each entry of the catalogue, in order.
+/// Calls `trained(index)` or `still_frozen(place, parameter)` for each parameter, in the order that all peers share. `place` is
+/// its index in that order, and `index` counts only the trained ones.
 template <class Trained, class Frozen>
 void for_each_entry(std::size_t parameters, const FrozenParameters &frozen, Trained trained, Frozen still_frozen) {
     auto next = frozen.begin();
@@ -57,17 +69,22 @@ void for_each_entry(std::size_t parameters, const FrozenParameters &frozen, Trai
     }
 }
 
-/// How the flat state changes when parameters thaw.
+/// Describes how the flat state changes when parameters thaw.
 struct Growth {
     struct Move {
-        std::size_t from = 0, to = 0, count = 0;
+        std::size_t from = 0;
+        std::size_t to = 0;
+        std::size_t count = 0;
     };
     static constexpr std::size_t kNew = SIZE_MAX;
 
-    std::vector<Move> moves;     ///< of the earlier elements, in order of `to`
-    std::vector<Segment> added;  ///< of the new layout
+    /// Where the existing elements move in the flat state, sorted by `to`.
+    std::vector<Move> moves;
+    /// The segments of the new layout that belong to the thawed parameters.
+    std::vector<Segment> added;
 
-    /// `before` has the earlier segments, by parameter. `former` has the earlier index of each parameter of `layout`, or kNew.
+    /// Computes the change to `layout`. `before` has the earlier segments, sorted by parameter. `former` has the earlier index of
+    /// each parameter of `layout`, or kNew.
     static Growth between(std::span<const Segment> before, const Layout &layout, std::span<const std::size_t> former) {
         Growth out;
         for (const Fragment &fragment : layout.fragments) {

@@ -5,12 +5,15 @@
 
 namespace pccl::train {
 
-/// The numbers are part of the shared state and of its digest.
+/// What the members have pending at a synchronization. The numeric values are part of the shared state and of its digest.
 enum class Held : std::uint64_t {
     nothing = 0,
-    average = 1,       ///< an average is kept, and the next outer step applies it
-    resumed = 2,       ///< the state is offered from an exact checkpoint, until the members have agreed on it
-    before_launch = 3  ///< the members launch an average directly after this synchronization
+    /// The members keep an average, which their next outer step applies.
+    average = 1,
+    /// The state is offered from an exact checkpoint. This lasts until the members have agreed on it.
+    resumed = 2,
+    /// The members launch an average directly after this synchronization.
+    before_launch = 3
 };
 
 }  // namespace pccl::train

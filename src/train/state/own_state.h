@@ -22,6 +22,7 @@
 
 namespace pccl::train {
 
+/// The named parts that an exact checkpoint saves for one peer, in addition to the outer state that all members share.
 struct OwnState {
     /// Large parts pass through host memory in pieces of this size.
     static constexpr std::size_t kPieceBytes = std::size_t{1} << 20U;
@@ -33,12 +34,12 @@ struct OwnState {
         Read read;
     };
 
-    /// Gives the program's values of a segment of at most kPieceBytes. Empty: this is no exact checkpoint.
+    /// Reads the program's parameter values for a segment of at most kPieceBytes. It is empty if the checkpoint is not exact.
     std::function<Status(const Segment &, float *out)> parameters;
     std::map<std::string, Part> parts;
 
     bool has(const std::string &name) const { return parts.contains(name); }
-    /// True if the part has this size or does not exist.
+    /// Returns whether the part has this size or does not exist.
     bool has_size(const std::string &name, std::size_t bytes) const { return !has(name) || parts.at(name).bytes == bytes; }
 
     /// Stores a copy of values that are in host memory.
@@ -46,20 +47,21 @@ struct OwnState {
         static_assert(std::is_trivially_copyable_v<T>);
         static_cast<void>(put_buffer(name, values, count * sizeof(T)));
     }
-    /// Copies a small part to `values`, which must have room for it. Does nothing if the part does not exist.
+    /// Copies a small part to `values`, which must be large enough. Does nothing if the part does not exist.
     template <class T> void get(const std::string &name, T *values) const {
         static_assert(std::is_trivially_copyable_v<T>);
         if (has(name)) static_cast<void>(parts.at(name).read(0, values, parts.at(name).bytes));
     }
 
-    /// As put(), for memory of the host or of a device.
+    /// Stores a copy of a buffer that is in the memory of the host or of a device.
     Status put_buffer(const std::string &name, const void *buffer, std::size_t bytes) {
         const auto copy = std::make_shared<std::vector<std::byte>>(bytes);
         parts[name] = {bytes,
                        [copy](std::size_t at, void *out, std::size_t n) { return device::copy_now(out, copy->data() + at, n); }};
         return device::copy_now(copy->data(), buffer, bytes);
     }
-    /// As put_buffer(), without a copy. The buffer must not change while this object is used.
+    /// Stores a reference to a buffer of the host or of a device, without a copy. The buffer must not change while this object is
+    /// used.
     void refer_to(const std::string &name, const void *buffer, std::size_t bytes) {
         const auto *const first = static_cast<const std::byte *>(buffer);
         parts[name] = {bytes, [first](std::size_t at, void *out, std::size_t n) { return device::copy_now(out, first + at, n); }};

@@ -1,4 +1,4 @@
-// Counts the visits of the parameters that wait on a device, by the number of the step that has queued them. Any thread.
+// Counts the passes over the parameters (*visits*) that are queued on a GPU, by the step that has queued them. Any thread.
 //
 // Guarantee: either all visits of a step run, or none does. A step that the device has not reached can be *withdrawn*.
 #pragma once
@@ -9,13 +9,14 @@
 
 namespace pccl::train {
 
+/// Tracks the passes over the parameters that are queued on a GPU, so that those of a late GPU can be cancelled.
 class QueuedVisits {
 public:
     void add(std::uint64_t step) {
         const std::lock_guard lock(mutex_);
         if (step > withdrawn_) ++open_[step];
     }
-    /// False: the visit must not run. Otherwise end() follows.
+    /// Returns whether a queued pass of this step may run. If it may, the caller must call end() afterwards.
     bool begin(std::uint64_t step) {
         const std::lock_guard lock(mutex_);
         if (open_.contains(step)) begun_ = step;
@@ -29,7 +30,8 @@ public:
         const std::lock_guard lock(mutex_);
         return !open_.empty() && open_.begin()->first <= until_step;
     }
-    /// Withdraws all open steps, if one is open up to this step and the device has begun none of them.
+    /// Cancels all queued passes, if one belongs to a step up to `until_step` and the device has begun none of the open steps.
+    /// Returns whether it did.
     bool withdraw(std::uint64_t until_step) {
         const std::lock_guard lock(mutex_);
         if (open_.empty() || open_.begin()->first > until_step || open_.begin()->first == begun_) return false;
@@ -40,8 +42,12 @@ public:
 
 private:
     mutable std::mutex mutex_;
+    /// The number of passes that have not ended, by step.
     std::map<std::uint64_t, std::size_t> open_;
-    std::uint64_t begun_ = 0, withdrawn_ = 0;
+    /// The last step of which a pass has begun.
+    std::uint64_t begun_ = 0;
+    /// The last step that was cancelled.
+    std::uint64_t withdrawn_ = 0;
 };
 
 }  // namespace pccl::train

@@ -1,4 +1,4 @@
-// Keeps a peer's own state within reach while a join overwrites it in place.
+// Keeps a peer's own state recoverable while a join overwrites it in place.
 //
 // A state is received in place, because a second copy may not fit into memory. Before the first write, the safeguard copies what
 // has no other source: small parts to memory, and large ones to a temporary file.
@@ -20,6 +20,7 @@
 
 namespace pccl::train {
 
+/// Backs up the outer state and the shared tensors during a join, and restores them if the join fails.
 class Safeguard {
 public:
     /// A shared tensor of the program.
@@ -27,36 +28,39 @@ public:
         std::string name;
         void *data = nullptr;
         std::size_t bytes = 0;
-        bool may_differ = false;  ///< between members, so that a join usually overwrites it
+        /// Whether the tensor may differ between members, so that a join usually overwrites it.
+        bool may_differ = false;
     };
-    static constexpr std::size_t kOuter = SIZE_MAX;  ///< in place of the index of a Tensor
+    /// Names the outer state where the index of a Tensor is expected.
+    static constexpr std::size_t kOuter = SIZE_MAX;
 
     Safeguard() = default;
     ~Safeguard() { end(); }
     Safeguard(const Safeguard &) = delete;
     Safeguard &operator=(const Safeguard &) = delete;
 
-    /// A join begins. `has_source`: whether restore() can rebuild the outer state without a copy. Up to `small` bytes are copied
-    /// in any case.
+    /// Begins to guard a join. `has_source` returns whether restore() can rebuild the outer state without a copy. Up to `small`
+    /// bytes are copied in any case.
     void begin(OuterState &state, std::vector<Tensor> tensors, std::size_t small, std::function<bool()> has_source);
-    /// Makes the copies, if that has not happened yet. It can take long.
+    /// Makes the backup copies, if that has not happened yet. It can take long.
     void keep();
-    /// The outer state (kOuter) or a shared tensor is about to be overwritten, or was while it was exposed.
+    /// Records that the outer state (kOuter) or the shared tensor with this index is about to be overwritten, or was overwritten
+    /// during expose().
     void overwrite(std::size_t part);
-    /// While this is set, a synchronization may overwrite anything.
+    /// Sets whether a running synchronization may overwrite any part without notice.
     void expose(bool exposed);
-    /// True if a part is no longer this peer's own.
+    /// Returns whether any part has been overwritten, and so is no longer this peer's own.
     bool is_mixed() const;
     /// Undoes the writes. `rebuild` makes parameters and momentum if there is no copy. Returns whether anything was undone.
     Result<bool> restore(const std::function<Status()> &rebuild);
-    /// Names the shared tensors that restore() had no copy of; "": there are none.
+    /// Returns the names of the overwritten shared tensors that restore() had no copy of, or "" if there are none.
     std::string torn() const;
-    /// The state is the run's now, or the program has been told to initialize the torn tensors.
+    /// Forgets all writes, because the state is the run's now, or the program has been told to initialize the tensors in torn().
     void accept();
-    /// The join has ended. A torn tensor is remembered for the next one.
+    /// Frees the copies when the join has ended. A tensor that could not be restored is remembered for the next join.
     void end();
 
-    /// Calls `use` with a whole state, which is `live` or the copy of it. Fails if there is none at present.
+    /// Calls `use` with an outer state that is no mixture: `live`, or else the backup of it. Fails if there is none at present.
     Status read(const OuterState &live, const std::function<Status(const OuterState &)> &use) const;
 
 private:
@@ -65,7 +69,8 @@ private:
         void *data = nullptr;
         std::size_t bytes = 0;
         std::size_t owner = kOuter;
-        std::size_t offset = 0;  ///< of its copy
+        /// The offset of the part's copy in `copies_`.
+        std::size_t offset = 0;
     };
 
     std::vector<Part> parts_to_keep() const;
@@ -83,10 +88,14 @@ private:
     Counters counters_;
     std::vector<Part> kept_;
     std::vector<float> in_memory_;
-    std::byte *copies_ = nullptr;   ///< `in_memory_`, or the mapped file
-    std::size_t mapped_bytes_ = 0;  ///< 0: there is no file
-    bool exposed_ = false, outer_written_ = false;
-    std::vector<bool> written_;  ///< by tensor
+    /// The memory of the copies: either `in_memory_`, or the mapped temporary file.
+    std::byte *copies_ = nullptr;
+    /// The size of the mapped temporary file, or 0 if there is none.
+    std::size_t mapped_bytes_ = 0;
+    bool exposed_ = false;
+    bool outer_written_ = false;
+    /// For each tensor, whether it has been overwritten.
+    std::vector<bool> written_;
 };
 
 }  // namespace pccl::train
