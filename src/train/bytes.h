@@ -1,4 +1,4 @@
-// Records of plain numbers in a sequence of bytes, little-endian. Pure.
+// Writes structs of plain numbers to a sequence of bytes and reads them back, little-endian. Pure.
 #pragma once
 
 #include <bit>
@@ -18,7 +18,7 @@ template <class Record> void append(std::vector<std::byte> &out, const Record &r
     std::memcpy(&out[out.size() - sizeof record], &record, sizeof record);
 }
 
-/// Removes a record from the beginning of `bytes`. False: there are too few.
+/// Reads a record from the beginning of `bytes`, and removes it there. Returns false if there are too few bytes.
 template <class Record> bool take(std::span<const std::byte> &bytes, Record &record) {
     static_assert(std::is_trivially_copyable_v<Record>);
     if (bytes.size() < sizeof record) return false;

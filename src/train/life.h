@@ -8,26 +8,34 @@
 namespace pccl::train {
 
 enum class Phase : std::uint8_t {
-    made,       ///< it has never been in a run
-    training,   ///< it is in a run, or joins again by itself
-    failed,     ///< a call has failed, and the members may be in their round
-    finished,   ///< training has ended in order
-    departing,  ///< it has left on request in a step that must not write the parameters; finish() writes them
-    departed,   ///< it has left on request
-    closed      ///< it no longer uses the communicator
+    /// The trainer has never been in a run.
+    made,
+    /// The trainer is in a run, or is joining it again by itself.
+    training,
+    /// A call has failed, and the other members may be in the middle of their round.
+    failed,
+    /// Training has ended normally.
+    finished,
+    /// The trainer has left on request, in a step that must not write the parameters. finish() writes them.
+    departing,
+    /// The trainer has left the run on request.
+    departed,
+    /// The trainer no longer uses the communicator.
+    closed
 };
 
+/// Tracks the Phase of a Trainer, and asserts that each transition is allowed.
 class Life {
 public:
     Phase phase() const { return closed_ ? Phase::closed : reached_; }
-    /// The phase before the trainer was closed, which still says what its state means.
+    /// Returns the last phase other than `closed`. After the trainer was closed, that phase still says what its state means.
     Phase reached() const { return reached_; }
     bool is_closed() const { return closed_; }
     bool has_joined() const { return reached_ != Phase::made; }
     bool trains() const { return reached_ == Phase::training; }
     bool has_left() const { return reached_ == Phase::departing || reached_ == Phase::departed; }
 
-    /// A call of join() begins. It ends with enter() or fail().
+    /// Records that a call of join() begins. That call must end with enter() or fail().
     void begin_join() {
         PCCL_ASSERT(!trains());
         if (has_joined()) reached_ = Phase::finished;

@@ -1,4 +1,4 @@
-// The host memory that a trainer will fill, and the refusal of a model that does not fit. Pure.
+// Estimates the host memory that a trainer will use, and refuses a model that does not fit. Pure.
 #pragma once
 
 #include <cstdint>
@@ -8,10 +8,10 @@
 
 namespace pccl::train {
 
-/// The bytes of the outer state that training with other peers writes. The pages of the rest take no memory.
+/// Returns the bytes of the outer state that training with other peers writes. The pages of the rest take no memory.
 std::uint64_t filled_bytes(const pcclTrainerConfig_t &config, const Layout &layout, bool parameters_on_host);
 
-/// An error with the settings that reduce the need, if it exceeds `available`.
+/// Fails if the outer state needs more than `available` bytes. The error names the settings that would reduce the need.
 Status check_fit(const pcclTrainerConfig_t &config, const Layout &layout, bool parameters_on_host, std::uint64_t available);
 
 }  // namespace pccl::train

@@ -10,17 +10,17 @@
 
 namespace pccl::train {
 
-/// As pcclCreateTrainer, with parameters that can thaw.
+/// Creates a trainer like pcclCreateTrainer, with further frozen parameters that the program can begin to train later.
 pcclResult_t create_trainer(const pcclTrainerConfig_t *config, pcclComm_t *comm, const pcclTensorInfo_t *parameters, size_t count,
                             FrozenParameters frozen, pcclTrainer_t **trainer_out);
 
-/// Runs `call` as a function of the C API would run it.
+/// Runs `call` on the trainer, with the checks and the error handling of a function of the C API.
 pcclResult_t call_trainer(pcclTrainer_t *trainer, const std::function<Status(Trainer &)> &call);
 
-/// Does not wait for a round that is made without the program.
+/// Returns the trainer's Life, which has its phase. It does not wait for a round that is being made in the background.
 const Life &life_of(const pcclTrainer_t *trainer);
 
-/// hand_over_state() on a communicator.
+/// Calls hand_over_state() with the collectives of a communicator.
 pcclResult_t hand_over(pcclComm_t *comm, Holding &holding, std::uint64_t rank, const HandoverHooks &program);
 
 /// Tells the master that the program has come to its end, as pcclTrainerFinish does. Does not block.

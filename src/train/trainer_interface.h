@@ -20,39 +20,49 @@
 
 namespace pccl::train {
 
-/// The code that runs a trainer's loop.
+/// The kind of code that runs a trainer's loop, which decides how the trainer behaves at the end of a run.
 enum class Driver : std::uint8_t {
     program,
-    /// A step with PCCL_TRAINER_RUN_FINISHED does not leave the run. The caller must call finish() next.
+    /// Python's Participant runs the loop. A step with PCCL_TRAINER_RUN_FINISHED does not leave the run, and the caller must call
+    /// finish() next.
     participant,
-    /// As `participant`. It resumes and saves by itself, and calls note_saved(). So join() succeeds without a membership if the
-    /// run has ended, and a paused peer stays connected.
+    /// A Participant with a checkpoint directory runs the loop. Beyond `participant`, it resumes and saves by itself, and calls
+    /// note_saved(). So join() succeeds without a membership if the run has ended, and a paused peer stays connected.
     directory
 };
 
 /// Why a program ends its loop before the run's length. Without a cause, nobody waits for it, and the run can continue.
 enum class StopCause : std::uint8_t {
-    early_stop,  ///< the run is finished. Members that would have fewer than `min_peers` without this peer learn of that
-    signal,      ///< the peer leaves, and the members wait for another if they need one
-    halt         ///< those members end as after an early stop, and the run can continue later
+    /// The program declares the run finished. Members that would have fewer than `min_peers` without this peer learn of that.
+    early_stop,
+    /// The peer leaves because of a signal, and the members wait for another peer if they need one.
+    signal,
+    /// Members that would have fewer than `min_peers` end as after an early stop, but the run can continue later.
+    halt
 };
 
 /// The unit in which a program weighs its steps, with an adaptive schedule.
 enum class WeightUnit : std::uint8_t {
-    of_program,  ///< it has chosen one for all its peers
+    /// The program has chosen its own unit for all its peers.
+    of_program,
     samples,
-    batches  ///< of an unknown size. Beside members that count samples, a step counts as one of theirs
+    /// The weight counts batches of an unknown size. If other members count samples, a step weighs as much as one of theirs.
+    batches
 };
 
 /// What the end of training means for a program's checkpoints.
 struct Outcome {
     enum class Model : std::uint8_t {
-        open,   ///< the run can continue from it
-        final,  ///< the run has finished with it
-        behind  ///< the run has continued or ended without this peer
+        /// The run can continue from this peer's model.
+        open,
+        /// The run has finished with this peer's model.
+        final,
+        /// The run has continued or ended without this peer.
+        behind
     };
     Model model = Model::open;
-    bool owes_save = false;  ///< an operator waits for note_saved()
+    /// Whether an operator waits for the program to save, and to call note_saved().
+    bool owes_save = false;
 };
 
 /// The epochs that the peers of a run share, as in pccl/epochs.h.
@@ -63,7 +73,8 @@ struct Epochs {
     std::uint64_t seed = 0;
     std::uint64_t length = samples;  ///< The size of the data set, from which an epoch can take fewer samples.
     std::uint64_t order = 0;         ///< A hash of the sampler's output, which peers compare.
-    std::uint64_t shuffle = 0;       ///< The run takes this as SampleAccount::Data::shuffle if this peer founds it.
+    /// The run takes this as SampleAccount::Data::shuffle if this peer is its first member.
+    std::uint64_t shuffle = 0;
 };
 
 /// A field of a struct, with the name that it has in Python.
@@ -78,22 +89,24 @@ struct Setup {
     /// These lines describe the model, and peers compare them when they join.
     std::optional<std::vector<std::string>> definition = {};
     std::optional<OptionalParameters> optional_parameters = {};
-    /// This process's place in an island, and the cut of the model that it expects.
+    /// The island to which this process belongs, and the sharding plan (cut) of the model that it expects.
     std::optional<wire::Seat> island = {};
-    /// A callback sets Driver::directory only after the join, because its program chooses the checkpoint.
+    /// The kind of code that runs the loop. A framework's callback sets Driver::directory only after the join, because its
+    /// program chooses the checkpoint.
     std::optional<Driver> driver = {};
     std::optional<Epochs> epochs = {};
     /// With shared epochs, the run may scale the learning rate. Only true is valid.
     std::optional<bool> scales_rate = {};
     /// The batches of one step on one machine, which the run may divide. It needs `scales_rate`.
     std::optional<std::uint64_t> accumulation = {};
-    /// The run obeys these limits of a divided step from its next plan on.
+    /// The limits for dividing a step's gradient accumulation. The run obeys them from its next plan on.
     std::optional<StepTraits> step_traits = {};
     /// The inner step at which the program ends, or 0 if that is not known. The members use the largest one.
     std::optional<std::uint64_t> run_steps = {};
-    /// With an adaptive schedule, this peer counts by this amount of data. With 0, it counts by the samples of its steps.
+    /// The amount of data at this peer, which an adaptive schedule uses as its weight. With 0, the samples of its steps are the
+    /// weight.
     std::optional<double> data_weight = {};
-    /// A run that this peer founds begins at this inner step.
+    /// The inner step at which the run begins if this peer is its first member.
     std::optional<std::uint64_t> first_step = {};
     /// The loaded state has the name, the length, the RunState and the roll-backs of this record.
     std::optional<RunRecord> record = {};
@@ -111,16 +124,17 @@ struct Setup {
 
 /// What a program has observed or decided since its last report.
 struct StepReport {
-    /// This is added to the weight of the peer's next contribution, in `weight_unit` or else in the program's own unit.
+    /// An amount that is added to the weight of the peer's next contribution, in `weight_unit` or else in the program's own unit.
     std::optional<double> weight = {};
     std::optional<WeightUnit> weight_unit = {};
     /// The program has spent this time on copies for the trainer, which an adaptive schedule keeps small.
     std::optional<double> cost_s = {};
     /// The optimizer's step has taken this time. It needs shared epochs.
     std::optional<double> update_s = {};
-    /// The inner optimizer repeats a gradient for this many steps. 0 means about ten, and a million gives plain averages.
+    /// The number of steps for which a gradient lasts in the inner optimizer's momentum. 0 means about ten, and a million gives
+    /// plain averages.
     std::optional<std::uint64_t> inner_memory = {};
-    /// The factor of a scaled learning rate falls while this is true at any member.
+    /// Whether the program's loss is rising. The factor of a scaled learning rate falls while this is true at any member.
     std::optional<bool> has_rising_loss = {};
     /// The program knows that its learning rate has not jumped at the beginning of this shared epoch.
     std::optional<bool> has_steady_rate = {};
@@ -152,12 +166,15 @@ template <class Facts> void update(Facts &facts, const Facts &newer) {
 struct RunFacts {
     RunRecord record;
     Outcome outcome;
-    bool is_stopped = false;      ///< Another program's early stop has ended the run for this peer.
-    std::uint64_t founding = 0;   ///< The founding of this peer's group, as in Lineage.
-    bool has_trainers = true;     ///< Others may still train.
+    bool is_stopped = false;  ///< Another program's early stop has ended the run for this peer.
+    /// Identifies the unbroken group of which this peer is a member; see Lineage::founding.
+    std::uint64_t founding = 0;
+    /// Whether other peers may still be training.
+    bool has_trainers = true;
     bool is_finished = false;     ///< The master knows this peer's run as finished.
     std::uint32_t rollbacks = 0;  ///< An operator has rolled the run back this often.
-    std::string cut;              ///< After a failed join, the cut of the model for which the run has refused this peer's.
+    /// After a join that has failed because of this peer's sharding plan (cut), the plan that the run uses.
+    std::string cut;
 
     static constexpr auto fields() {
         return std::tuple(Field{"record", &RunFacts::record}, Field{"outcome", &RunFacts::outcome},
