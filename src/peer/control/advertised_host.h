@@ -1,4 +1,4 @@
-// Finds the IP address that a peer advertises, for each of its calls to connect. I/O thread only.
+// Finds the IP address that a peer advertises to other peers, once for each call to connect. Only the I/O thread uses it.
 //
 // Guarantee: each call gets one answer within the timeout, however long the name server takes, unless forget_all() comes first.
 #pragma once
@@ -17,23 +17,27 @@
 
 namespace pccl::peer {
 
+/// Resolves the setting `advertise_address` to an IP address without blocking the I/O thread.
 class AdvertisedHost {
 public:
-    /// Runs a task on the I/O thread. The resolver's thread calls it.
+    /// A Post function runs a task on the I/O thread. The thread that does the DNS lookup calls it.
     using Post = std::function<void(std::function<void()>)>;
+    /// An Answer function receives the IP address, or the error, for one call to connect.
     using Answer = std::function<void(protocol::CallId, const Result<IpAddress> &)>;
 
-    /// `host`: a name or an address. If it is empty, the answer is the unspecified address.
+    /// Creates a resolver for `host`, which is a host name or an IP address. An empty `host` resolves to the unspecified address.
     AdvertisedHost(asio::io_context &io, std::string host, Duration timeout, Post post, Answer answer)
         : io_(io), host_(std::move(host)), timeout_(timeout), post_(std::move(post)), answer_(std::move(answer)) {}
 
-    /// Answers at once, unless the host is a name.
+    /// Resolves the host and passes the result to the `answer` callback. The callback runs at once unless a DNS lookup is needed.
     void resolve(protocol::CallId call);
-    /// Answers the calls that wait with this error.
+    /// Passes `error` to the `answer` callback for every call that still waits for its DNS lookup.
     void fail_all(const Error &error);
+    /// Abandons all pending DNS lookups without calling the `answer` callback.
     void forget_all() { waiting_.clear(); }
 
 private:
+    /// Holds the DNS lookup and the timer of one call that has no answer yet.
     struct Waiting {
         explicit Waiting(asio::io_context &io) : timeout(io) {}
         asio::steady_timer timeout;

@@ -1,8 +1,8 @@
-// A peer's contact with its master: dials the master's addresses in turn, keeps this peer's certificate valid, and turns the
-// events of the connection into inputs of protocol::Peer. I/O thread only.
+// Manages a peer's connection to its master. It dials the master's addresses one after another, keeps this peer's certificate
+// valid, and converts the events of the connection into inputs of protocol::Peer. Only the I/O thread uses it.
 //
-// Guarantee: one dial() tries each address once, and ends with MasterUp or MasterDown. The next one begins after the address that
-// failed last.
+// Guarantee: one dial() tries each address at most once, and ends with the input MasterUp or MasterDown. The next dial() begins
+// with the address after the one that failed last.
 #pragma once
 
 #include <functional>
@@ -16,33 +16,39 @@
 
 namespace pccl::peer {
 
+/// Connects a peer to its master, and passes the master's messages to the peer's protocol state machine.
 class MasterContact final : ControlHost {
 public:
+    /// A Feed function passes one input to the peer's protocol state machine.
     using Feed = std::function<void(protocol::PeerInput)>;
 
-    /// `options` and `links` must outlive this object. `links` receives this peer's identity and certificate.
+    /// Stores references to `options` and `links`, which must outlive this object. When the master sends this peer's identity and
+    /// certificate, they are passed to `links`.
     MasterContact(asio::io_context &io, const Options &options, LinkTable &links, Feed feed)
         : io_(io), options_(options), links_(links), feed_(std::move(feed)) {}
 
+    /// Starts connecting to the master, and tries its addresses one after another until one works.
     void dial();
-    /// Gives the present master up. `silent`: its connection may be dead, so no communicator uses it again.
+    /// Disconnects from the current master, so that the next dial() begins with the next address. Set `silent` if the master has
+    /// stopped answering: the connection may then be dead, so no communicator will use it again.
     void hang_up(bool silent);
-    /// Calls `then` when the master has received all messages. See Control::hang_up().
+    /// Disconnects in an orderly way, and calls `then` when the master has received all queued messages or a second has passed.
     void leave(std::function<void()> then);
-    /// Closes at once. No input follows until the next dial().
+    /// Closes the connection to the master at once. The protocol state machine gets no further input until the next dial().
     void drop();
 
-    /// Queues a message, if there is a connection. flush() sends the queue.
+    /// Queues a message for the master until the next flush(). The message is dropped if there is no connection.
     void send(const wire::ToMaster &message);
     void flush();
-    /// Requests a new certificate if that is due. Links that are up are not disturbed.
+    /// Requests a new certificate from the master if the current one is due for renewal. Established links are not affected.
     void renew_certificate(Time now);
-    /// Logs once that a dial() has had no outcome for a few seconds. Its failure can take a timeout for each address.
+    /// Logs a warning, at most once, if the master has not answered for 3 seconds since dial(). The error would come much later,
+    /// because dial() can wait for one timeout at each address.
     void warn_of_silence(Time now);
 
-    /// When the connection came up; empty: it is down.
+    /// Returns the time at which the connection to the master was established, or nullopt if it is down.
     std::optional<Time> up_since() const { return up_since_; }
-    /// True if the master has sent Welcome on the present connection.
+    /// Returns true if the master has sent its Welcome message on the current connection.
     bool welcomed() const { return welcomed_; }
 
 private:
@@ -62,12 +68,16 @@ private:
     LinkTable &links_;
     const Feed feed_;
     std::shared_ptr<Control> control_;
-    /// Those of masters that were given up. Each owns itself until its timer closes it, and the I/O thread can end before that.
+    /// These are the previous connections to masters. Each keeps itself alive until its timer closes it. The I/O thread can end
+    /// before that, so drop() closes them too.
     std::vector<std::weak_ptr<Control>> earlier_;
-    std::size_t master_ = 0;   ///< modulo the number of addresses: the one that is dialled, or that is dialled next
-    std::size_t untried_ = 0;  ///< addresses that this dial() can still try
+    /// This index, modulo the number of the master's addresses, selects the address that is being dialled or is dialled next.
+    std::size_t master_ = 0;
+    /// Counts the addresses of the master that the current dial() has not tried yet.
+    std::size_t untried_ = 0;
     bool welcomed_ = false;
     std::optional<Time> up_since_;
+    /// The current dial() began at this time. The value is cleared when the master sends Welcome or all addresses have failed.
     std::optional<Time> dials_since_;
     bool has_warned_ = false;
 };
