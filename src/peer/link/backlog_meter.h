@@ -1,8 +1,9 @@
-// Measures the rate of a link over a short path, and whether its lanes are what limits it. Pure: the link passes counters.
+// Measures the rate of a link with a short round trip, and whether its lanes (TCP connections) limit that rate. It does no I/O:
+// the link passes in the counters.
 //
-// Lanes take frames in turn. If a lane has not delivered its last frame when it takes the next one, all lanes send at the same
-// time, and the link has a backlog. Only then do the bytes over the busy time show what these lanes can carry. Pauses between
-// calls do not count, so a measurement can span many short calls.
+// Lanes take frames in round-robin order. If a lane has not delivered its last frame when it takes the next one, all lanes send
+// at the same time, and the link has a backlog. Only then do the bytes divided by the busy time show what these lanes can carry.
+// Pauses between calls do not count, so a measurement can span many short calls.
 #pragma once
 
 #include <algorithm>
@@ -16,16 +17,17 @@
 
 namespace pccl::peer {
 
+/// Turns the TCP counters of a link's lanes into the rate measurements from which LaneSearch chooses the number of lanes.
 class BacklogMeter {
 public:
-    /// The counters of one lane since it was made.
+    /// Holds the kernel's TCP counters of one lane, accumulated since the lane was opened.
     struct Counters {
         std::uint64_t delivered = 0;
         Duration busy{};
         Duration receiver_limited{};
     };
 
-    /// Begins again, with another number of lanes.
+    /// Discards the measurement in progress, and begins a new one for a link that sends over `lanes` lanes.
     void restart(std::size_t lanes) {
         lanes_ = lanes;
         before_.clear();
@@ -33,13 +35,13 @@ public:
         queued_frames_ = 0;
     }
 
-    /// A lane has taken a large frame. `is_queued` is true if it was still sending an earlier one.
+    /// Records that a lane has taken a large frame to send. `is_queued` is true if the lane was still sending an earlier frame.
     void count_frame(bool is_queued) {
         ++frames_;
         queued_frames_ += is_queued;
     }
 
-    /// True if enough frames have been sent that observe() can make progress.
+    /// Returns true if enough frames have been sent that it is worth reading the TCP counters and calling observe().
     bool wants_counters() const { return frames_ >= lanes_ * (before_.empty() ? kFramesToSettle : kFramesToMeasure); }
 
     /// Takes the counters of the lanes in use, and returns a measurement when one is complete.
@@ -52,10 +54,12 @@ public:
     }
 
 private:
-    /// These are frames for each lane. At first, new connections start slowly, and earlier ones still have their queues.
+    /// A measurement begins only after this many frames per lane. Until then, new connections are still in slow start, and older
+    /// ones still drain their queues.
     static constexpr std::size_t kFramesToSettle = 2;
+    /// A measurement covers at least this many frames per lane.
     static constexpr std::size_t kFramesToMeasure = 4;
-    /// The kernel counts the busy time in ticks of up to 10 ms.
+    /// A measurement needs at least this much sending time on one lane, because the kernel counts it in ticks of up to 10 ms.
     static constexpr Duration kLeastBusy = std::chrono::milliseconds(50);
 
     std::optional<LaneMeasurement> measure(const std::vector<Counters> &now) const {
@@ -75,7 +79,8 @@ private:
     }
 
     std::size_t lanes_ = 1;
-    std::vector<Counters> before_;  ///< It is empty until the lanes have settled.
+    /// Holds each lane's counters at the start of the current measurement. It is empty during the warm-up after a restart.
+    std::vector<Counters> before_;
     std::size_t frames_ = 0;
     std::size_t queued_frames_ = 0;
 };

@@ -1,6 +1,8 @@
-// The rate of a link for the status: its delivered bytes over the time in which it had bytes to send. Pure.
+// Estimates the rate of a link for the status display: its delivered bytes divided by the time in which it had bytes to send. It
+// does no I/O.
 //
-// The kernel's delivery rate is that of one acknowledgement, and its sum over the lanes can be many times the path's rate.
+// The kernel's own delivery rate is not used. It is measured over one acknowledgement, and its sum over the lanes (TCP
+// connections) of a link can be many times the rate of the path.
 #pragma once
 
 #include <algorithm>
@@ -12,9 +14,11 @@
 
 namespace pccl::peer {
 
+/// Estimates how many bytes per second a link delivers while it has data to send.
 class BusyRate {
 public:
-    /// Counters since the link was made: the bytes of all lanes, and the time of each. Returns bytes per second; 0: not known.
+    /// Updates the estimate, and returns it in bytes per second, or 0 if it is not known yet. `delivered` is the bytes of all
+    /// lanes, and `busy` is the time in which each lane had data to send. Both count from the creation of the link.
     std::uint64_t observe(std::uint64_t delivered, std::vector<Duration> busy) {
         busy_.resize(busy.size());
         Duration time{};
@@ -31,10 +35,11 @@ public:
 
 private:
     static constexpr std::uint64_t kLeastBytes = 32U << 10U;
-    /// The kernel counts in ticks of up to 10 ms. A shorter time gives only a lower bound.
+    /// A shorter sending time gives only a lower bound of the rate, because the kernel counts that time in ticks of up to 10 ms.
     static constexpr Duration kLeastTime = std::chrono::milliseconds(50);
 
-    std::uint64_t delivered_ = 0, rate_ = 0;
+    std::uint64_t delivered_ = 0;
+    std::uint64_t rate_ = 0;
     std::vector<Duration> busy_;
 };
 

@@ -1,4 +1,5 @@
-// The parts that all ways to another peer share. I/O thread only.
+// Declares the helpers that all methods of connecting to another peer share: direct dialling, hole punching and relays. Only one
+// thread, that of their event loop, may use them.
 #pragma once
 
 #include <algorithm>
@@ -19,22 +20,27 @@ namespace pccl::peer {
 using Socket = asio::ip::tcp::socket;
 using SocketPtr = std::shared_ptr<Socket>;
 
-/// How a connection was made.
+/// Describes how a connection to another peer was made: directly, by hole punching or through a relay.
 struct Route {
     wire::Way way = wire::Way::direct;
-    SocketAddress address;  ///< that this end has connected to
-    Duration round_trip{};  ///< at least; the kernel knows only the part up to a relay
+    /// This end has connected to this address, which is the relay's address for a relayed connection.
+    SocketAddress address;
+    /// This is a lower bound of the round-trip time to the other peer. It is needed because the kernel measures only the part of
+    /// the path up to a relay.
+    Duration round_trip{};
 };
 
-/// The lanes of a link whose peers have asked for `asked`; 0: for no number.
+/// Returns the number of lanes (TCP connections) for a link. `asked` is the number that its peers have configured. If that is 0,
+/// the round-trip time decides.
 std::size_t lanes_for(std::uint32_t asked, Duration round_trip);
 
 struct SocketOptions {
     std::string congestion_control;
+    /// Whether to limit TCP segments to wire::kSmallSegmentBytes, so that they pass a tunnel that drops large packets.
     bool small_segments = false;
 };
 
-/// Sockets that are being connected. Its end ends their operations.
+/// Opens outgoing TCP connections asynchronously. Destroying the object cancels the attempts that are still in progress.
 class Sockets {
 public:
     Sockets(asio::io_context &io, SocketOptions options) : io_(io), options_(std::move(options)) {}
@@ -42,10 +48,13 @@ public:
     Sockets &operator=(const Sockets &) = delete;
     ~Sockets() { close(); }
 
-    /// `done` gets "" or the reason of the failure, from the event loop. `from_port`: shared with other sockets; 0: any.
+    /// A Done function receives the result of connect(). `why` is "" on success, and otherwise the reason for the failure.
     using Done = std::function<void(const SocketPtr &socket, const std::string &why)>;
+    /// Starts connecting to `to`, and calls `done` later from the event loop. If `from_port` is given, the socket is bound to
+    /// that local port, which other sockets may share. With a `from_port` of 0, the system chooses the port.
     void connect(const SocketAddress &to, Done done, std::optional<std::uint16_t> from_port = {});
-    /// Closes those that their user has not moved away. There are no callbacks for them after this.
+    /// Closes all sockets from connect() that the caller has not moved elsewhere. Their `done` callbacks are not called
+    /// afterwards.
     void close();
     asio::io_context &loop() const { return io_; }
     const SocketOptions &options() const { return options_; }
@@ -54,21 +63,24 @@ private:
     asio::io_context &io_;
     const SocketOptions options_;
     std::vector<std::weak_ptr<Socket>> all_;
+    /// Pending connection attempts share this flag. close() sets it to false, which suppresses their callbacks.
     std::shared_ptr<bool> wanted_ = std::make_shared<bool>(true);
 };
 
-/// Sends `out`, then reads `bytes`. `done` is not called if the socket is closed here meanwhile.
+/// Sends `out`, then reads an answer of exactly `bytes` bytes and passes it to `done`. `why` is "" on success. `done` is not
+/// called if this process closes the socket in the meantime.
 void exchange(const SocketPtr &socket, wire::Bytes out, std::size_t bytes,
               std::function<void(const wire::Bytes &answer, const std::string &why)> done);
 
-/// Connections on which the ends have agreed before: a simultaneous open, or a relay. Both ends get a socket for each lane.
+/// A Meeting is a method of connecting that the master arranges with both peers in advance: a TCP simultaneous open, or a relay.
+/// Both peers get one socket for each lane of their link.
 class Meeting {
 public:
     using Found = std::function<void(Socket socket, const Route &route)>;
     virtual ~Meeting() = default;
-    /// There are no callbacks after this.
+    /// Stops connecting. The `Found` callback is not called afterwards.
     virtual void close() = 0;
-    /// The reason why it has found nothing so far.
+    /// Returns a text for error messages that explains why no connection has been made so far.
     virtual std::string why() const = 0;
 };
 

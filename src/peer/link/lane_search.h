@@ -1,35 +1,42 @@
-// Finds how many lanes a link over a short path needs. Pure: the link passes measurements, and applies the decision.
+// Finds how many lanes (TCP connections) a link with a short round trip needs. It does no I/O: the link passes in measurements,
+// and applies the decision.
 //
-// Some networks limit each connection to a part of the card's rate. So a link that has a backlog tries twice as many lanes, and
-// keeps them if its rate grows. From time to time it also tries half as many, and keeps those if they are enough. Each
-// trial that fails doubles the time until the next one of its kind.
+// Some networks limit each connection to a fraction of the network card's rate. So a link that has a backlog tries twice as many
+// lanes, and keeps them if its rate grows. From time to time it also tries half as many, and keeps those if they are enough. Each
+// trial that fails doubles the time until the next trial in the same direction.
 #pragma once
 
 #include <cstddef>
 
 namespace pccl::peer {
 
+/// Holds one measurement of a link's throughput with its current number of lanes.
 struct LaneMeasurement {
-    double bytes_per_s = 0;    ///< Without a backlog, this is only an upper bound of what the lanes can carry.
-    bool has_backlog = false;  ///< False means that something other than these lanes was the limit.
+    /// This is the rate of all lanes together while they were sending. Without a backlog, it is only an upper bound of what the
+    /// lanes can carry.
+    double bytes_per_s = 0;
+    /// Whether frames had to wait for the lanes. If false, something other than the lanes limited the rate.
+    bool has_backlog = false;
 };
 
+/// Chooses the number of lanes of a link by trying twice or half as many and comparing the rates.
 class LaneSearch {
 public:
-    /// The number of lanes that the link should send over now.
+    /// Returns the number of lanes that the link should send over now.
     std::size_t lanes() const { return lanes_; }
 
-    /// Takes one measurement with lanes() lanes. No trial has more than `most` lanes.
+    /// Takes a measurement that was made with lanes() lanes, and can change lanes(). No trial uses more than `most` lanes.
     void observe(LaneMeasurement measured, std::size_t most);
 
 private:
     enum class State { steady, tries_more, tries_fewer };
 
-    /// The measurements that pass before the next trial of one kind.
+    /// Counts down the measurements that must pass before the next trial of more lanes, or the next trial of fewer lanes.
     class Pause {
     public:
         bool is_over() const { return left_ == 0; }
         void count();
+        /// Starts a new countdown that is twice as long as the previous one, within fixed bounds.
         void begin_longer();
 
     private:
@@ -42,8 +49,10 @@ private:
 
     State state_ = State::steady;
     std::size_t lanes_ = 1;
-    std::size_t kept_lanes_ = 1;  ///< A trial that fails returns to this number.
-    double kept_rate_ = 0;        ///< The best recent rate with `kept_lanes_`.
+    /// The link uses this number of lanes outside of trials, and returns to it when a trial fails.
+    std::size_t kept_lanes_ = 1;
+    /// Trials are compared with this rate, the best recent one with `kept_lanes_` lanes, in bytes per second.
+    double kept_rate_ = 0;
     Pause before_more_;
     Pause before_fewer_;
 };

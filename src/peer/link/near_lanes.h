@@ -1,5 +1,6 @@
-// The first lane of each link of an event loop that is TCP over a short path. A caller that waits for a small operation reads them
-// itself: the loop needs two further system calls for each frame. The loop continues to watch their sockets meanwhile.
+// Lists the first lane (TCP connection) of each TCP link of an event loop that has a short round trip. A caller that waits for a
+// small operation reads these sockets directly, because the event loop needs two more system calls for each frame. The loop
+// continues to watch the sockets meanwhile.
 //
 // There is one such object per io_context. Only the thread that runs the loop uses it.
 #pragma once
@@ -13,6 +14,7 @@ namespace pccl::peer {
 
 class Lane;
 
+/// Lets a waiting caller poll the low-latency TCP connections directly, without going through the event loop.
 class NearLanes final : public asio::execution_context::service {
 public:
     static NearLanes &of(asio::execution_context &io) { return asio::use_service<NearLanes>(io); }
@@ -24,9 +26,10 @@ public:
     }
     void remove(Lane &lane) { changes_ += std::erase(lanes_, &lane); }
 
-    /// With more lanes, the loop finds the readable ones faster.
+    /// Returns true if there are few enough lanes to poll them directly. With more, the event loop finds the readable ones
+    /// faster.
     bool are_few() const { return lanes_.size() <= kFew; }
-    /// Receives what has arrived. False: nothing has.
+    /// Reads the data that has arrived on the lanes, without blocking. Returns false if nothing has arrived.
     bool poll();
 
     static asio::execution_context::id id;
@@ -37,7 +40,8 @@ private:
     void shutdown() override {}
 
     std::vector<Lane *> lanes_;
-    std::size_t changes_ = 0;  ///< a lane that reads can add and remove others
+    /// Counts additions and removals, so that poll() notices when reading from one lane has changed the list of lanes.
+    std::size_t changes_ = 0;
 };
 
 }  // namespace pccl::peer

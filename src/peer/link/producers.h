@@ -1,7 +1,8 @@
-// The sources of a link's bulk frames, which take turns. I/O thread only.
+// Schedules the sources of a link's bulk frames, the producers, in round-robin order. Only the I/O thread uses it.
 //
-// A lane that can send asks the producers until one has a frame. With thousands of open operations nearly all would answer that
-// they have none, at every turn. So among many producers, one that has no frame dozes until it is woken.
+// A lane (TCP connection) that can send asks the producers until one has a frame. With thousands of open operations, nearly all
+// of them would answer each time that they have none. So when there are many producers, one that has no frame "dozes": it is not
+// asked again until it is woken.
 #pragma once
 
 #include <cstddef>
@@ -17,37 +18,44 @@ namespace pccl::peer {
 class Link;
 struct OutFrame;
 
-/// A source of bulk data to send over one link.
+/// A Producer is a source of bulk data to send over a link, such as a collective operation or a state transfer.
 class Producer {
 public:
     virtual ~Producer() = default;
-    /// Makes the next frame. False: there is none at present; call Link::kick() when there is.
+    /// Fills `frame` with the next frame to send. Returns false if there is none at present. The producer must then call
+    /// Link::kick() when it has one.
     virtual bool produce(Link &link, OutFrame &frame) = 0;
-    /// produce() has returned false. True: its owner will call Producers::wake() before it has another frame.
+    /// Returns true if the link may stop asking this producer, whose produce() has just returned false. The producer's owner must
+    /// then call Producers::wake() before there is another frame.
     virtual bool falls_asleep() { return false; }
-    /// The link has compressed the frame that produce() just made, and saved this many bytes.
+    /// Notifies the producer that compression has saved `bytes` bytes of the frame that produce() has just made.
     virtual void sent_smaller(std::size_t /*bytes*/) {}
-    /// The number of links, of any members, over which the operation sends through the uplink of this site at the same time.
+    /// Returns the number of links, counted over all members, on which this operation sends through this site's uplink at once.
     virtual std::size_t links_on_uplink() const { return 1; }
-    /// True if its call is too short for workers.
+    /// Returns true if the operation has too few bytes to be worth handing to worker threads (see WorkerChoice::kLargeCall).
     virtual bool brief() const { return false; }
-    /// True if its frames cost more than their bytes, so that one lane is enough. Constant.
+    /// Returns true if the operation is so small that the overhead per frame dominates, and one TCP connection is enough. The
+    /// result must not change.
     virtual bool is_small() const { return false; }
-    /// True if the program waits in a small call, so that its buffers need no check.
+    /// Returns true if the operation is small and its caller blocks until it ends. The link then need not check that the caller's
+    /// buffers are still mapped.
     virtual bool attended() const { return false; }
-    /// True if it sends much to all members, as all of them do (uplink_shares.h). Constant.
+    /// Returns true if every member sends much data to all other members in this operation. The links of this peer then divide
+    /// its uplink's rate among them (see uplink_shares.h). The result must not change.
     virtual bool spreads() const { return false; }
-    /// If so, about how many bytes it has not produced for this link yet.
+    /// Returns about how many bytes this producer has yet to produce for `link`. It is called only if spreads() is true.
     virtual std::uint64_t bytes_left(const Link & /*link*/) const { return 0; }
 };
 
+/// Holds the producers of one link, and asks them for frames in round-robin order.
 class Producers {
 public:
-    /// Up to this many are always asked, so that each can use eager credit as soon as another returns it.
+    /// With at most this many producers, all of them are asked for frames every time. Each can then use eager credit (the budget
+    /// for sending before the receiver has posted the operation) as soon as another producer returns it.
     static constexpr std::size_t kAlwaysAsked = 16;
 
     bool empty() const { return places_.empty(); }
-    /// The largest Producer::links_on_uplink().
+    /// Returns the largest Producer::links_on_uplink() among the producers, or 1 if there are none.
     std::size_t links_on_uplink() const {
         std::size_t most = 1;
         for (const auto &[links, producers] : sharing_)
@@ -102,7 +110,8 @@ public:
         awake_.splice(awake_.end(), dozing_, found->second.at);
     }
 
-    /// Returns the first producer in turn for which `ask` is true, or null. `ask` may add and remove producers.
+    /// Calls `ask` on the awake producers in round-robin order, and returns the first one for which it returns true, or null.
+    /// `ask` may add and remove producers.
     template <class Ask> Producer *next(Ask ask) {
         for (std::size_t left = awake_.size(); left > 0 && !awake_.empty(); --left) {
             Producer *const producer = awake_.front();
@@ -114,6 +123,7 @@ public:
     }
 
 private:
+    /// Holds a producer's position in `awake_` or `dozing_`, and its properties at the time when it was added.
     struct Place {
         std::list<Producer *>::iterator at;
         std::size_t links = 1;
@@ -128,14 +138,21 @@ private:
         dozing_.splice(dozing_.end(), awake_, found->second.at);
     }
 
-    std::list<Producer *> awake_, dozing_;
-    std::size_t small_ = 0;  ///< The number of producers that are small.
+    /// These producers are asked for frames, starting at the front.
+    std::list<Producer *> awake_;
+    /// These producers had no frame, and are skipped until wake() is called for them.
+    std::list<Producer *> dozing_;
+    /// Counts the producers for which Producer::is_small() is true.
+    std::size_t small_ = 0;
+    /// Holds the producers for which Producer::spreads() is true.
     std::set<const Producer *> spreading_;
     std::unordered_map<Producer *, Place> places_;
-    // The nodes of the producer that was removed last. The next one takes them.
+    /// Keeps the list node of the producer that was removed last. add() reuses it, which saves an allocation.
     std::list<Producer *> spare_;
+    /// Keeps the map node of the producer that was removed last. add() reuses it, which saves an allocation.
     decltype(places_)::node_type spare_place_;
-    std::map<std::size_t, std::size_t> sharing_;  ///< the number of producers with each links_on_uplink() above 1
+    /// Maps each value of Producer::links_on_uplink() above 1 to the number of producers that have this value.
+    std::map<std::size_t, std::size_t> sharing_;
 };
 
 }  // namespace pccl::peer

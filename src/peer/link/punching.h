@@ -1,8 +1,9 @@
-// Connections through two routers by a simultaneous open (RFC 5382, section 4.2). I/O thread only.
+// Connects two peers behind NAT routers by TCP hole punching, also called a simultaneous open (RFC 5382, section 4.2). Only the
+// I/O thread uses it.
 //
-// Each end connects to the master from a few ports, and learns their numbers outside its routers. Both then connect to each other
-// from these ports at the same moment, so that each router takes the other end's SYN for an answer. That works if the routers
-// give a local port the same outer port for every destination.
+// Each peer connects to the master from a few local ports, and learns the public ports to which its routers map them. Both peers
+// then connect to each other from these ports at the same moment, so that each router treats the other peer's SYN as an answer.
+// That works if the routers map a local port to the same public port for every destination.
 #pragma once
 
 #include <array>
@@ -13,14 +14,17 @@
 
 namespace pccl::peer {
 
-/// The links that begin at about the same time share one.
+/// Holds a few local TCP ports and the public ports to which NAT routers map them. Links that begin at about the same time share
+/// one such object.
 class MappedPorts : public std::enable_shared_from_this<MappedPorts> {
 public:
     explicit MappedPorts(asio::io_context &io) : sockets_(io, {}) {}
+    /// Connects to the master from each local port, and asks it which public port it sees.
     void ask(const SocketAddress &master);
-    /// Calls `ready` once all ports are known, which may be at once or never.
+    /// Calls `ready` once all public ports are known. That can be immediately, or never if a request to the master fails.
     void then(std::function<void()> ready);
-    /// A later attempt needs other ports, because routers remember the connections of the last one.
+    /// Returns true if the ports are recent enough for another link to share them. A later attempt needs new ports, because
+    /// routers remember the connections of the previous attempt.
     bool is_fresh() const { return monotonic_now() - made_ < std::chrono::seconds(1); }
 
     using Ports = std::array<std::uint16_t, wire::kPunchPorts>;
@@ -33,25 +37,33 @@ private:
 
     const Time made_ = monotonic_now();
     Sockets sockets_;
-    std::vector<SocketPtr> answered_;  ///< they stay open, so that the routers keep their ports
-    Ports local_{}, outer_{};
+    /// Holds the connections on which the master has reported a public port. They stay open, so that the routers keep the
+    /// mappings.
+    std::vector<SocketPtr> answered_;
+    Ports local_{};
+    /// These are the public ports that the master sees, one for each port in `local_`.
+    Ports outer_{};
     Duration round_trip_{};
     std::vector<std::function<void()>> waiting_;
 };
 
+/// Makes the lanes (TCP connections) of one link by hole punching, and retries each lane until it connects or close() is called.
 class Punching final : public Meeting, public std::enable_shared_from_this<Punching> {
 public:
     Punching(asio::io_context &io, const SocketOptions &options, std::shared_ptr<MappedPorts> ports, Found found)
         : sockets_(io, options), timer_(io), ports_(std::move(ports)), found_(std::move(found)) {}
 
-    /// `how`: the order of the link.
+    /// Starts connecting to the other peer's public ports after the delay that `order` gives. `how` is the master's instruction
+    /// to open the link. It gives the configured number of lanes, and which end of the link this peer is.
     void start(const wire::Punch &order, const wire::OpenLink &how);
     void close() override;
     std::string why() const override { return "a simultaneous open with " + to_string(ip_) + " has failed"; }
 
 private:
+    /// Holds the two ports of one lane: this peer's local port, and the other peer's public port.
     struct PortPair {
-        std::uint16_t local, outer;
+        std::uint16_t local;
+        std::uint16_t outer;
     };
     void connect_after(Duration delay);
 
@@ -60,7 +72,8 @@ private:
     std::shared_ptr<MappedPorts> ports_;
     Found found_;
     IpAddress ip_;
-    std::vector<PortPair> due_;  ///< lanes for which the timer runs
+    /// Lists the ports of the lanes that will be dialled when `timer_` expires.
+    std::vector<PortPair> due_;
 };
 
 }  // namespace pccl::peer

@@ -1,16 +1,16 @@
-// The threads that move and compute bytes for an event loop. This is the only file that hands work between them and the loop.
+// Worker threads that do socket I/O and arithmetic for an event loop. Only this file hands work between them and the loop.
 //
 // Rules of ownership:
 //  1. The loop owns all state: links, operations, pools and the protocol. Only the loop calls the functions of this class.
-//  2. A job's `work` runs on a worker. From give() until `then` begins or await() returns, it owns exactly what its giver names:
+//  2. A job's `work` runs on a worker. From give() until `then` begins or await() returns, it owns exactly what the caller names:
 //     a lane's stream and frames, or the memory of one chunk. The loop does not touch those meanwhile.
 //  3. `work` waits for nothing. It makes non-blocking system calls and computes, on about one chunk. So await() is short.
-//  4. A job is never cancelled. Whoever frees memory, closes a socket or ends an operation first awaits the jobs that use it.
+//  4. A job is never cancelled. Code that frees memory, closes a socket or ends an operation first awaits the jobs that use it.
 //  5. `then` runs on the loop, also after await(). Both functions are destroyed there, so they may hold buffers of a pool.
 //  6. A worker runs one job at a time, so jobs that share a stream go to one worker.
 //
-// An exception of `work` is thrown by the loop, in place of `then`. Workers sleep when they have no job, take no signal, and do
-// not exist in the child of a fork.
+// If `work` throws, the loop rethrows the exception and does not call `then`. Workers sleep when they have no job, block all
+// signals, and do not exist in the child of a fork.
 #pragma once
 
 #include <condition_variable>
@@ -28,13 +28,19 @@
 
 namespace pccl::peer {
 
+/// Owns the worker threads of one event loop. Each thread has its own queue of jobs, and starts when it gets its first job.
 class Workers final : public asio::execution_context::service {
 public:
+    /// A Job is a short piece of work for a worker thread, with a callback for its completion.
     struct Job {
-        std::function<void()> work, then;
-        bool first = false;  ///< goes before the jobs that wait, because its bytes are in the worker's cache
+        /// This function runs on the worker thread. It must not block.
+        std::function<void()> work;
+        /// This function runs on the event loop after `work` has returned.
+        std::function<void()> then;
+        /// Whether the job goes to the front of the worker's queue, because its data is still in that worker's CPU cache.
+        bool first = false;
 
-        // Written by the worker.
+        // The remaining fields are outputs: Workers fills them in.
         std::size_t worker = 0;
         bool done = false;
         Duration took{};
@@ -47,18 +53,21 @@ public:
     explicit Workers(asio::io_context &io) : asio::execution_context::service(io), io_(io) {}
     ~Workers() override { shutdown(); }
 
-    /// Starts the worker with this number if it does not run. If the system gives no thread, the work is done here.
+    /// Queues `job` for the worker with the index `worker`, and starts that thread if it is not running. If the system cannot
+    /// create the thread, the job's `work` runs on the calling thread.
     void give(std::size_t worker, const JobPtr &job);
-    /// Returns when the job's work has been done.
+    /// Blocks until the job's `work` has finished. The event loop still calls the job's `then` later.
     void await(const Job &job);
-    /// True while the job, which may be null, owns what its giver has named. For assertions of rules 2 and 4.
+    /// Returns true if `job` is not null and its `work` has not finished. Assertions use it to check that the event loop does not
+    /// touch or free memory that a job still owns (rules 2 and 4 above).
     bool is_out(const JobPtr &job);
-    /// Calls `then` of the jobs that are done. Workers have the loop call this; the timer does too, in case they had no memory.
+    /// Calls `then` of each finished job. A worker posts this call to the event loop when it finishes a job. The loop's timer
+    /// calls it too, in case the worker had no memory to post it.
     void deliver();
 
-    /// During `then`: the worker that has done the job. Otherwise kNone.
+    /// Returns the index of the worker that did the job whose `then` is running now, or kNone outside of a `then`.
     std::size_t delivering() const { return delivering_; }
-    /// True if workers have, or have just had, jobs. The loop must then leave the cores to them.
+    /// Returns true if workers have jobs, or had some within the last 2 ms. The event loop must then leave the CPU cores to them.
     bool active() const;
 
     static asio::execution_context::id id;
@@ -69,7 +78,8 @@ private:
         Jobs waiting;
         std::condition_variable wake;
         std::thread thread;
-        bool failed = false;  ///< the system gave no thread
+        /// Whether the system could not create this worker's thread. Its jobs then run on the event loop.
+        bool failed = false;
     };
 
     void shutdown() override;
@@ -78,13 +88,17 @@ private:
 
     asio::io_context &io_;
     std::vector<std::unique_ptr<Worker>> workers_;
-    std::size_t undelivered_ = 0, delivering_ = kNone;
+    /// Counts the jobs that were passed to give() and whose `then` has not been called yet.
+    std::size_t undelivered_ = 0;
+    std::size_t delivering_ = kNone;
     Time delivered_at_;
 
-    std::mutex mutex_;  ///< guards the following, each Worker::waiting and each Job::done
+    /// This mutex guards the fields below it, each Worker::waiting and each Job::done.
+    std::mutex mutex_;
     std::condition_variable finished_;
     Jobs done_;
-    bool announced_ = false;  ///< a call of deliver() is posted
+    /// Whether a call of deliver() has been posted to the event loop and has not begun yet.
+    bool announced_ = false;
     bool ends_ = false;
 };
 
