@@ -1,4 +1,4 @@
-// Ranges of memory, with a quick test for overlap. One thread.
+// Keeps sets of memory ranges, with a fast test for overlap. They are not thread-safe.
 #pragma once
 
 #include <algorithm>
@@ -13,9 +13,10 @@
 
 namespace pccl::peer {
 
+/// A RangeSet is a multiset of memory ranges that can quickly tell whether another range overlaps any of them.
 class RangeSet {
 public:
-    /// A range can be added several times.
+    /// Adds `range` unless it is empty. A range that is added several times must be removed as many times.
     void add(ConstBufferView range) {
         if (range.bytes() > 0) ++counts_[key_of(range)];
     }
@@ -24,9 +25,11 @@ public:
         if (found != counts_.end() && --found->second == 0) counts_.erase(found);
     }
 
-    /// Ranges are sorted by the magnitude of their length first, which bounds how far before `range` an overlap can begin.
+    /// Returns true if `range` overlaps a range in the set. The set is grouped by length, in powers of two. That bounds, for each
+    /// group, how far before `range` an overlapping range can begin.
     bool overlaps(ConstBufferView range) const {
-        const std::uintptr_t begin = range.address(), end = begin + range.bytes();
+        const std::uintptr_t begin = range.address();
+        const std::uintptr_t end = begin + range.bytes();
         for (auto at = counts_.begin(); begin != end && at != counts_.end();) {
             const std::uintptr_t longest = std::get<0>(at->first);
             at = counts_.lower_bound({longest, begin > longest ? begin - longest : 0, 0});
@@ -39,7 +42,8 @@ public:
     }
 
 private:
-    using Key = std::tuple<std::uintptr_t, std::uintptr_t, std::uintptr_t>;  ///< the longest length of its magnitude, begin, end
+    /// A Key has three values: the range's length rounded up to the form 2^n - 1, its begin address, and its end address.
+    using Key = std::tuple<std::uintptr_t, std::uintptr_t, std::uintptr_t>;
     static Key key_of(ConstBufferView range) {
         return {std::bit_floor(range.bytes()) * 2 - 1, range.address(), range.address() + range.bytes()};
     }
@@ -47,11 +51,13 @@ private:
     std::map<Key, std::size_t> counts_;
 };
 
-/// The buffers of the operations in flight.
+/// Tracks the buffers of the operations in flight, to detect a new operation whose buffers conflict with them.
 class BuffersInUse {
 public:
+    /// Lists the memory that one operation reads and writes.
     struct Buffers {
-        std::array<ConstBufferView, 2> read, written;
+        std::array<ConstBufferView, 2> read;
+        std::array<ConstBufferView, 2> written;
     };
 
     void add(const Buffers &buffers) {
@@ -67,7 +73,8 @@ public:
             return latest_.reset();
         change(buffers, &RangeSet::remove);
     }
-    /// True if one side writes memory that the other one reads or writes.
+    /// Returns true if an operation with `buffers` would write memory that an operation in flight uses, or read memory that one
+    /// writes.
     bool conflicts(const Buffers &buffers) const {
         const Buffers latest = latest_.value_or(Buffers{});
         const auto is_in = [](ConstBufferView range, const RangeSet &set, const auto &two) {
@@ -86,8 +93,10 @@ private:
             (written_.*how)(range);
     }
 
-    RangeSet read_, written_;
-    std::optional<Buffers> latest_;  ///< not in the sets, so that a single operation allocates nothing
+    RangeSet read_;
+    RangeSet written_;
+    /// Holds the buffers that were added last. They are kept out of the two sets, so that a single operation allocates no memory.
+    std::optional<Buffers> latest_;
 };
 
 }  // namespace pccl::peer
