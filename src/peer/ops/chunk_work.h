@@ -1,6 +1,8 @@
-// The arithmetic of an operation on its chunks: done at once, or by a worker (peer/link/workers.h). I/O thread only.
+// Runs the arithmetic of an operation on its chunks, either at once or on a worker thread (peer/link/workers.h). Only the I/O
+// thread uses it.
 //
-// `work` owns the memory of its chunk in all buffers. It may read what is constant in the operation. `then` notes the result.
+// Each job has two functions. `work` computes: it owns the memory of its chunk in all buffers, and may read the constant fields
+// of the operation. `then` runs on the I/O thread afterwards, and records the result.
 #pragma once
 
 #include <functional>
@@ -13,6 +15,7 @@
 
 namespace pccl::peer {
 
+/// Runs the per-chunk computations of one operation, and keeps track of those that worker threads have not completed yet.
 class ChunkWork {
 public:
     ChunkWork() = default;
@@ -20,19 +23,25 @@ public:
     ChunkWork &operator=(const ChunkWork &) = delete;
     ~ChunkWork() { drop(); }
 
-    /// `advanced` is called after each `then` that followed a worker's work. It may destroy this object.
+    /// Allows this operation to use worker threads. `advanced` is called after the `then` callback of each job that a worker has
+    /// done, and may destroy this object.
     void use(Workers &workers, WorkerChoice &choice, std::function<void()> advanced);
-    /// False: all work of this operation is done at once.
+    /// Returns true if this operation may use worker threads. Otherwise all its work runs at once on the I/O thread.
     bool may_defer() const { return workers_ != nullptr; }
+    /// Returns true if run() currently hands work to a worker thread.
     bool defers() const { return workers_ && choice_->hands_over(); }
 
+    /// Runs `work` on the calling thread. If the operation may use workers, the time counts towards the load that enables them.
     template <class Work> void here(Work &&work) const { workers_ ? choice_->work_here(work) : work(); }
-    /// Calls `then` with the result of `work`, if that has one. The work is done even if this throws.
+    /// Runs a `work` that returns nothing, at once or on a worker thread, and then calls `then` on the I/O thread. `work` is done
+    /// even if this call throws for lack of memory.
     template <class Work, class Then>
-        requires std::is_void_v<std::invoke_result_t<Work>>
+    requires std::is_void_v<std::invoke_result_t<Work>>
     void run(Work work, Then then) {
         run([work = std::move(work)] { return work(), true; }, [then = std::move(then)](bool) { then(); });
     }
+    /// Runs `work`, at once or on a worker thread, and then calls `then` with its result on the I/O thread. `work` is done even
+    /// if this call throws for lack of memory.
     template <class Work, class Then> void run(Work work, Then then) {
         decltype(work()) result{};
         if (!defers()) {
@@ -48,11 +57,12 @@ public:
         }
     }
 
-    /// True if no job owns a chunk, and no `then` is to come.
+    /// Returns true if no worker thread is using a chunk of this operation, and no `then` callback is pending.
     bool is_idle() const { return pending_.empty(); }
-    /// Waits for all work, and calls each `then`, but not `advanced`.
+    /// Waits for all jobs on worker threads, and calls the `then` callback of each that has not thrown. It does not call
+    /// `advanced`.
     void finish();
-    /// Waits for all work, and calls nothing.
+    /// Waits for all jobs on worker threads, and discards their `then` callbacks without calling them.
     void drop();
 
 private:
