@@ -1,6 +1,7 @@
-// Forwards the bytes of one lane between two sockets. The relay's thread only.
+// Forwards the bytes of one relayed lane (TCP connection) between two sockets. Only the relay's thread uses it.
 //
-// Guarantee: a pipe holds no bytes of its own. It looks at those in one socket, and removes them when the other has taken them.
+// Guarantee: a pipe buffers no bytes of its own. It peeks at the bytes in one socket, and removes them only when the other socket
+// has accepted them.
 #pragma once
 
 #include <array>
@@ -14,26 +15,29 @@
 
 namespace pccl::peer {
 
-/// Limits the rate of all pipes together. They are served in the order in which they have sent.
+/// Limits the total rate of all connections that a relay forwards. They may send again in the order in which they last sent.
 class Throttle {
 public:
     static constexpr std::size_t kMostAtOnce = std::size_t{256} << 10;
 
-    /// 0: no limit.
+    /// Creates a throttle with a limit of `mbit_per_s`. A value of 0 means no limit.
     explicit Throttle(std::uint32_t mbit_per_s) : bytes_per_us_(mbit_per_s / 8.0) {}
+    /// Returns the largest number of bytes that a pipe may forward in one step.
     std::size_t at_once() const;
-    /// Returns the time for which the pipe must wait after it has sent these bytes.
+    /// Records that a pipe has sent `bytes`, and returns how long that pipe must wait before it sends again.
     Duration charge(Time now, std::size_t bytes);
 
 private:
     double bytes_per_us_;
+    /// At this time, all bytes that were charged so far would have been sent at the limited rate.
     Time free_at_;
 };
 
+/// Forwards bytes in both directions between the sockets of two peers.
 class Pipe : public std::enable_shared_from_this<Pipe> {
 public:
     Pipe(asio::ip::tcp::socket first, asio::ip::tcp::socket second, Throttle &throttle);
-    /// The pipe exists until both directions have ended.
+    /// Starts forwarding. The pipe keeps itself alive until both directions have ended.
     void start();
     void close();
 
