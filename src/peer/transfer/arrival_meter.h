@@ -1,6 +1,7 @@
-// Counts the bytes that arrive on all links of a peer, and measures their rate. I/O thread only.
+// Counts the bytes that arrive on all links of a peer, and measures their rate. Only the I/O thread updates it.
 //
-// On a slow path one frame takes seconds, so a count of whole frames would give rates that are far from the truth.
+// It counts the bytes that were read from the sockets. On a slow path one frame takes seconds, so a count of whole frames would
+// give very inaccurate rates.
 #pragma once
 
 #include <deque>
@@ -11,9 +12,10 @@
 
 namespace pccl::peer {
 
+/// Measures how many bytes a peer receives over all its links, and at what rate.
 class ArrivalMeter {
 public:
-    /// Bytes that arrived before the first call are not counted.
+    /// Adds the bytes that each link has received since the previous call. Bytes that arrived before the first call do not count.
     void look(LinkTable &links, Time now) {
         std::map<PeerId, std::uint64_t> read;
         links.for_each([&](Link &link) {
@@ -29,7 +31,7 @@ public:
     }
 
     std::uint64_t bytes() const { return bytes_; }
-    /// The mean of the last kWindow.
+    /// Returns the mean rate at which bytes arrived over about the last 10 seconds (`kWindow`), or 0 if it is not known yet.
     std::uint64_t bytes_per_s() const {
         if (samples_.empty() || samples_.back().at == samples_.front().at) return 0;
         const double seconds = std::chrono::duration<double>(samples_.back().at - samples_.front().at).count();
@@ -44,7 +46,8 @@ private:
         std::uint64_t bytes = 0;
     };
 
-    std::map<PeerId, std::uint64_t> read_;  ///< of each link at the last look
+    /// Holds the total bytes that each link had received at the last call of look().
+    std::map<PeerId, std::uint64_t> read_;
     std::uint64_t bytes_ = 0;
     std::deque<Sample> samples_;
 };

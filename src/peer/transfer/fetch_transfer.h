@@ -1,7 +1,9 @@
-// The frames of wire/fetch_calls.h: queues the notes that arrive, and sends those of callers.
+// Carries the requests and answers with which a newcomer fetches the shared state before its admission (wire/fetch_calls.h). Each
+// request or answer is one frame, called a note. This class queues the notes that arrive, and sends the notes of its callers.
 //
-// The queues of arrived notes and the list of links are shared with callers, under one mutex. All else belongs to the I/O thread.
-// Operations have priority: while one is in flight, each peer gets one large answer per second.
+// One mutex guards what the callers' threads share with the I/O thread: the queues of received notes, the list of links, and the
+// count of arrived bytes. Everything else belongs to the I/O thread. Collective operations have priority: while one is in flight,
+// the large answers that are queued for a peer are sent at one per second.
 #pragma once
 
 #include <condition_variable>
@@ -16,17 +18,22 @@
 
 namespace pccl::peer {
 
+/// Gives a FetchTransfer access to the peer that owns it.
 class FetchHost {
 public:
     virtual ~FetchHost() = default;
     virtual bool is_member() const = 0;
+    /// Returns true while this peer has collective operations in flight.
     virtual bool has_operations() const = 0;
+    /// Reports how far this newcomer has caught up, and whether the master must still delay its admission.
     virtual void hold_changed(const wire::CatchUp &state) = 0;
+    /// Sets the island and the sharding plan that this peer will announce in its next Hello to the master.
     virtual void seat_changed(const wire::Seat & /*seat*/) {}
-    /// Any thread.
+    /// Runs `task` on the I/O thread. Any thread may call it.
     virtual void run_on_io_thread(std::function<void()> task) = 0;
 };
 
+/// Sends and receives the requests and answers with which newcomers fetch the shared state from other peers.
 class FetchTransfer final : public FrameConsumer, public wire::FetchCalls {
 public:
     FetchTransfer(FetchHost &host, LinkTable &links) : host_(host), links_(links) {}
@@ -54,25 +61,30 @@ public:
     void tick(Time now) override;
     void clear(const Error &why) override;
 
-    /// The bytes of the notes since the last call: those sent, and those received.
+    /// Returns the payload bytes that were sent and received, in this order, since the previous call, and resets both counts.
     std::pair<std::uint64_t, std::uint64_t> take_moved() { return {std::exchange(sent_, 0), std::exchange(received_, 0)}; }
 
 private:
+    /// Queues received requests or answers until a caller takes them. It accepts them only while `open` is true.
     struct Inbox {
         bool open = false;
         std::deque<wire::FetchNote> notes;
         std::size_t bytes = 0;
     };
-    /// The answers for one peer.
+    /// Queues the requests and answers that wait to be sent to one peer.
     struct Outbox final : Producer {
         explicit Outbox(FetchHost &of) : host(of) {}
         bool produce(Link &link, OutFrame &frame) override;
 
         FetchHost &host;
-        std::deque<OutFrame> frames;  ///< small ones first
+        /// Holds the frames to send, with all small frames ahead of the large ones.
+        std::deque<OutFrame> frames;
         std::size_t bytes = 0;
-        bool is_timed = false;  ///< its frames do not wait for operations
-        Time sent;              ///< of the last large frame
+        /// Whether large frames are sent without yielding to collective operations, because the receiver measures how long an
+        /// answer takes.
+        bool is_timed = false;
+        /// The last large frame was handed to the link at this time.
+        Time sent;
     };
 
     Inbox &asks_of(wire::ServerKind server) { return server == wire::ServerKind::trainer ? trainer_asks_ : offer_asks_; }
@@ -83,11 +95,17 @@ private:
     FetchHost &host_;
     LinkTable &links_;
     std::map<PeerId, Outbox> outboxes_;
-    std::uint64_t sent_ = 0, received_ = 0;
+    std::uint64_t sent_ = 0;
+    std::uint64_t received_ = 0;
 
     std::mutex mutex_;
     std::condition_variable changed_;
-    Inbox trainer_asks_, offer_asks_, answers_;
+    /// Queues the requests for the trainer's server. While this inbox is open, it gets all requests.
+    Inbox trainer_asks_;
+    /// Queues the requests for the server of the kind ServerKind::offer, which gets them only if no trainer serves.
+    Inbox offer_asks_;
+    Inbox answers_;
+    /// Maps each peer with an established link to that link's serial number, which changes when the link is replaced.
     std::map<PeerId, std::uint32_t> linked_;
     ArrivalMeter arrivals_;
     std::uint32_t links_made_ = 0;
