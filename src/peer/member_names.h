@@ -1,4 +1,5 @@
-// The names that the program knows the members of a fixed group by, in place of the numbers of peers. Pure.
+// Rewrites error messages for a group with fixed members, such as a torch.distributed process group. The user's program knows
+// these members by rank and host, and not by peer id. This file does no I/O.
 #pragma once
 
 #include <cstdint>
@@ -10,14 +11,17 @@
 
 namespace pccl::peer {
 
+/// Identifies a member in the terms of the user's program: by its rank and its host.
 struct MemberName {
-    std::uint32_t rank = 0;  ///< in the whole job
+    /// This is the member's global rank in the job, not its rank within the group.
+    std::uint32_t rank = 0;
     std::string host;
 };
 using MemberNames = std::map<PeerId, MemberName>;
 
-/// Replaces "peer 3" with "rank 2 (host a)". Removes tags, and advice about calls that a process group cannot make.
-/// Returns the text as it is if there are no names.
+/// Returns the error message `text` with peer ids replaced by ranks, for example "peer 3" by "rank 2 (host a)". It also removes
+/// operation tags, and advice to call PCCL functions that the user of a process group cannot call. Returns `text` unchanged if
+/// `names` is empty.
 std::string in_terms_of_ranks(std::string_view text, const MemberNames &names);
 
 }  // namespace pccl::peer

@@ -1,6 +1,8 @@
-// The facts about a membership that the I/O thread publishes and the program's threads read. Every function is thread-safe.
+// Holds the facts about a peer's membership that the I/O thread publishes and the application's threads read. Every function is
+// thread-safe.
 //
-// Guarantee: world() changes only with a call that returns, so a program sees one world between two of its calls.
+// Guarantee: world() changes only when an API call returns, so the application sees the same world sizes between two of its
+// calls.
 #pragma once
 
 #include <atomic>
@@ -15,37 +17,55 @@
 
 namespace pccl::peer {
 
-/// The state of the group at one moment.
+/// Describes this peer's group at one moment.
 struct GroupSnapshot {
-    std::uint64_t run = 0;  ///< a checksum of the run's id
+    /// This checksum of the run's id identifies the run.
+    std::uint64_t run = 0;
     PeerId self;
-    ViewNumber epoch;               ///< 0: not connected
-    std::vector<PeerId> members;    ///< in the order in which they joined
-    std::vector<PeerId> order;      ///< the order of their shards; see collective::places_in()
-    std::uint64_t graph_epoch = 0;  ///< 0: no graph is set
+    /// This is the number of the membership view in which the group's current ring was formed, or 0 if this peer is not
+    /// connected.
+    ViewNumber epoch;
+    /// Lists the members of the group in the order in which they joined.
+    std::vector<PeerId> members;
+    /// Lists members in the order in which they own the shards of a buffer. Members that are not listed follow in the order of
+    /// their ids (see collective::places_in()).
+    std::vector<PeerId> order;
+    /// Identifies the communication graph from which `neighbours` comes. It is 0 if no graph is set.
+    std::uint64_t graph_epoch = 0;
     std::vector<PeerId> neighbours;
-    std::vector<PeerId> absent;  ///< as in the first wire::Freeze that named any
-    std::uint32_t left = 0;      ///< as in wire::View
+    /// Lists the members that had not made a call when it was aborted, in a group with fixed members. The list comes from the
+    /// first wire::Freeze message that named any.
+    std::vector<PeerId> absent;
+    /// Counts the members that have left a group with fixed members in an orderly way. A restarted master counts from 0 again.
+    std::uint32_t left = 0;
 };
 
-/// The progress of a call that can take long.
+/// Describes the progress of an API call that can take long, such as connecting or synchronizing the shared state.
 struct CallProgress {
-    const char *phase = "";             ///< constant text; "": there is no such call
-    std::uint64_t done = 0, total = 0;  ///< total 0: not known
-    bool in_bytes = false;              ///< otherwise connections
-    Time since{};                       ///< the beginning of the phase
+    /// Points to a string literal that describes the call's current phase. It is "" if no long call is in progress.
+    const char *phase = "";
+    /// The current phase has completed this many bytes or connections.
+    std::uint64_t done = 0;
+    /// The current phase has this many bytes or connections in all. It is 0 if the number is not known.
+    std::uint64_t total = 0;
+    /// Whether `done` and `total` count bytes. Otherwise they count connections.
+    bool in_bytes = false;
+    /// The current phase began at this time.
+    Time since{};
 };
 
+/// Passes the state of a peer's membership from the I/O thread to the application's threads.
 class PublishedState {
 public:
-    /// An Error if this peer never was connected, or if its membership has ended.
+    /// Returns an error if this peer has never been connected to a run, or if its membership has ended.
     Status check_connected() const {
         if (connected_) return {};
         const std::lock_guard lock(mutex_);
         return ended_.value_or(Error{pcclInvalidUsage, "not connected: call pcclConnect first"});
     }
 
-    /// True if this peer is the only member of its group. world() then shows that too, because the call that asks will return.
+    /// Returns true if this peer is the only member of its group. In that case it also updates world(), because the API call that
+    /// asks is about to return.
     bool alone() {
         if (!alone_) return false;
         const std::lock_guard lock(mutex_);
@@ -67,12 +87,13 @@ public:
     GroupSnapshot group() const { return read(group_); }
     CallProgress progress() const { return read(progress_); }
 
-    /// Calls `change` with the group, while no other thread reads or changes it.
+    /// Calls `change` with the group's snapshot under the mutex, so that it can modify the snapshot.
     template <class Change> void change_group(Change &&change) {
         const std::lock_guard lock(mutex_);
         change(group_);
     }
 
+    /// Records a new membership of the group. world() does not show the new sizes until an API call returns.
     void begin_epoch(PeerId self, ViewNumber epoch, std::vector<PeerId> members, const protocol::World &world) {
         const std::lock_guard lock(mutex_);
         group_.self = self;
@@ -82,7 +103,8 @@ public:
         group_.members = std::move(members);
     }
 
-    /// A call is about to return with this world. The first one that has members makes this peer connected.
+    /// Publishes `world` as the sizes that the application sees, just before an API call returns. The first world that has
+    /// members marks this peer as connected.
     void end_call(const protocol::World &world) {
         const std::lock_guard lock(mutex_);
         world_ = world;
@@ -92,7 +114,8 @@ public:
         }
     }
 
-    /// Must precede the end of the calls in progress, so that calls made after them fail too.
+    /// Marks this peer as disconnected, so that later calls fail with `why`. Call it before ending the calls in progress, so that
+    /// calls made after them fail too.
     void end_membership(const Error &why) {
         const std::lock_guard lock(mutex_);
         if (connected_) ended_ = why;
@@ -101,13 +124,14 @@ public:
         group_ = {};
     }
 
-    /// The program itself has ended the membership, so later calls need no reason for that.
+    /// Clears the stored reason for the end of the membership. Later calls need no reason if the application has left by itself.
     void forget_end() {
         const std::lock_guard lock(mutex_);
         ended_.reset();
     }
 
-    /// Sets `since` to `now` if the phase is a new one.
+    /// Publishes the progress of the current call. Its field `since` becomes `now` if the phase has changed, and is kept
+    /// otherwise.
     void set_progress(CallProgress progress, Time now) {
         const std::lock_guard lock(mutex_);
         progress.since = std::strcmp(progress.phase, progress_.phase) == 0 ? progress_.since : now;
@@ -120,18 +144,22 @@ private:
         return value;
     }
 
-    // Every operation reads these two, without the mutex.
+    // These two flags are atomic because every operation reads them without taking the mutex.
     std::atomic<bool> connected_{false};
     std::atomic<bool> alone_{false};
 
     mutable std::mutex mutex_;
-    protocol::World world_;         ///< as of the last call that returned
-    protocol::World newest_world_;  ///< as of the group's last change
+    /// Holds the sizes of the run and its groups at the time when the last API call returned.
+    protocol::World world_;
+    /// Holds the sizes of the run and its groups after the group's latest change, which the application may not have seen yet.
+    protocol::World newest_world_;
     RunNews news_;
     GroupSnapshot group_;
-    MemberNames names_;  ///< they outlast the membership
+    /// Holds the ranks and hosts of the members, for error messages. They are kept after this peer's membership has ended.
+    MemberNames names_;
     CallProgress progress_;
-    std::optional<Error> ended_;  ///< why the last membership ended
+    /// Holds the error with which this peer's last membership ended.
+    std::optional<Error> ended_;
 };
 
 }  // namespace pccl::peer
