@@ -76,5 +76,6 @@ class Packed:
 
     def unpack(self) -> None:
         if len(self._parts) > 1:
-            for part, values in zip(self._parts, self.tensor.split([len(part) for part in self._parts]), strict=True):  # type: ignore[no-untyped-call]
+            pieces = self.tensor.split([len(part) for part in self._parts])  # type: ignore[no-untyped-call]
+            for part, values in zip(self._parts, pieces, strict=True):
                 part.copy_(values)

@@ -163,7 +163,9 @@ class _Training:
         return next(iter(held_by([self._optimizer])), self._model)
 
     def prepare(self, packed: bytes) -> None:
-        self.is_refused, record, parameters = True, Record(packed), _parameters_of(self._optimizer)
+        record = Record(packed)
+        parameters = _parameters_of(self._optimizer)
+        self.is_refused = True
         missing = [f"{name} ({why})" for name, why in record.failures.items()]
         missing += [one for name, tree in record.parts.items() for one in unsent(tree, name)]
         if missing or not packed:

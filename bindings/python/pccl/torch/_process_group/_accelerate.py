@@ -51,7 +51,8 @@ class _Loader(importlib.abc.Loader):
 
     def exec_module(self, module: ModuleType) -> None:
         assert module.__spec__
-        module.__spec__.loader = module.__loader__ = self._loader
+        module.__spec__.loader = self._loader
+        module.__loader__ = self._loader
         self._loader.exec_module(module)
         _CHANGES[module.__name__](module)
 

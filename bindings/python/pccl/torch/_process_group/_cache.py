@@ -59,7 +59,8 @@ def _held_open(place: pathlib.Path, name: str) -> pathlib.Path | None:
     except OSError:
         return None
     with contextlib.suppress(OSError):
-        status, folder = os.fstat(descriptor), _DESCRIPTORS / str(descriptor) / name
+        status = os.fstat(descriptor)
+        folder = _DESCRIPTORS / str(descriptor) / name
         if status.st_uid == os.geteuid() and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
             folder.mkdir(mode=0o700, exist_ok=True)
             if not _exposure(folder) and not any(map(_exposure, folder.iterdir())) and os.access(folder, os.W_OK):
@@ -101,7 +102,8 @@ def _exposure(path: pathlib.Path, is_parent: bool = False) -> str | None:
 def _is_own_group(path: pathlib.Path, number: int) -> bool:
     """Many systems give each user a group without other members, and let that group write to new files."""
     try:
-        user, group = pwd.getpwuid(os.geteuid()).pw_name, grp.getgrgid(number)
+        user = pwd.getpwuid(os.geteuid()).pw_name
+        group = grp.getgrgid(number)
         has_access_list = "system.posix_acl_access" in os.listxattr(path)
     except (KeyError, OSError):
         return False

@@ -114,7 +114,8 @@ class Meeting:
     def _invite(self, in_use: list[str], program: str) -> _job_master.Offer | None:
         world_size = max(dist.get_world_size() if dist.is_initialized() else 0, self._size)
         offer = None if _job_master.named_master() else _job_master.offer(self._store, world_size, in_use, program)
-        self._predecessors, self._number = self._store.add(_GROUPS, 1) - 1, 1 + secrets.randbelow((1 << 32) - 1)
+        self._predecessors = self._store.add(_GROUPS, 1) - 1
+        self._number = 1 + secrets.randbelow((1 << 32) - 1)
         answered = 0
         try:  # a rank that comes after the failure of another one needs the number to learn of it
             for _ in self._looks():
@@ -145,7 +146,8 @@ class Meeting:
             has_failed = self._number and not self._store_ended_at and self._store.check([self._key("failure")])
             failure = self._store.get(self._key("failure")) if has_failed else b""
         except RuntimeError:
-            failure, self._store_ended_at = b"", time.monotonic()
+            failure = b""
+            self._store_ended_at = time.monotonic()
         if failure:
             raise dist.DistBackendError(failure.decode())
         if self._store_ended_at and time.monotonic() > self._store_ended_at + _WITHOUT_STORE_S:

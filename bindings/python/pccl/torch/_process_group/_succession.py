@@ -235,7 +235,8 @@ class Succession:
         decision = json.loads(text)
         if self._own not in decision["members"]:
             raise _left_out("the other ranks have formed a group while it did not answer")
-        self.name, self.members = hashlib.sha256(self.name.encode() + text).hexdigest(), decision["members"]
+        self.name = hashlib.sha256(self.name.encode() + text).hexdigest()
+        self.members = decision["members"]
         self._unlisted.update(decision["unlisted"])
 
     def hopeless(self) -> bool:

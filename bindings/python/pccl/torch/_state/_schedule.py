@@ -138,7 +138,8 @@ def advance(scheduler: Any, steps: int, step: Callable[[], object] | None = None
     if steps == 0 or hasattr(scheduler, "patience") or not (step or steps_by_itself(scheduler)):
         return
     if steps < 0 and hasattr(scheduler, "last_epoch"):  # most schedulers compute a rate from the one before
-        scheduler.last_epoch, steps = -1, max(scheduler.last_epoch + steps, 0) + 1
+        steps = max(scheduler.last_epoch + steps, 0) + 1
+        scheduler.last_epoch = -1
         for group in scheduler.optimizer.param_groups:
             set_entry(group, "lr", group.get("initial_lr", group["lr"]))
     # Each change of the filters makes Python show all warnings again.

@@ -119,7 +119,8 @@ class _Followed:
             return
         gap = self.rests + 1
         self.rests = 0
-        self.gaps, self.made = [*self.gaps[-2:], gap], [*self.made[-2:], made]
+        self.gaps = [*self.gaps[-2:], gap]
+        self.made = [*self.made[-2:], made]
         self.intervals = due if self.intervals is None else self.intervals & due
         if self.events:
             least = (span[0] - self.first_event[1]) / self.events
@@ -130,7 +131,8 @@ class _Followed:
         self.events += 1
         if self.intervals and self.has_rested:
             every = max(self.intervals)
-            self.pace, self.missed = Fraction(0), max(0, span[1] // every - span[0] // every - 1)
+            self.missed = max(0, span[1] // every - span[0] // every - 1)
+            self.pace = Fraction(0)
         elif gap == 1:
             if self.has_waited:
                 self.owed = 0
@@ -259,7 +261,8 @@ class Pacer:
         marked = sum("initial_lr" in group for group in self.groups())
         if self._is_stated or marked == self._marked:
             return
-        self._marked, names = marked, [type(one).__name__ for one in other_schedulers(self._optimizers, known)]
+        names = [type(one).__name__ for one in other_schedulers(self._optimizers, known)]
+        self._marked = marked
         if names or (marked and self._watches_rates and not any(hasattr(one, "optimizer") for one in known)):
             self.warn(f"Participant does not have the scheduler {' and '.join(names)}".rstrip(), "Pass it as scheduler=")
 

@@ -71,7 +71,8 @@ class LossWatch:
         self.losses = []
         if float(rate) > self.rate or peers > self.most_peers:
             self.best = None
-        self.rate, self.most_peers = float(rate), max(peers, self.most_peers)
+        self.rate = float(rate)
+        self.most_peers = max(peers, self.most_peers)
         if all(abs(value) < 1e100 for value in values):
             self._judge(statistics.fmean(values), statistics.stdev(values) / math.sqrt(_WINDOW))
 
@@ -81,7 +82,8 @@ class LossWatch:
             self.slack = 2 * self.slack
             self.pauses = self.pauses - 1
         if self.best is None or mean < self.best[0] or self.plain_windows:  # the data can have become harder
-            self.best, self.plain_windows = (mean, error), max(0, self.plain_windows - 1)
+            self.best = mean, error
+            self.plain_windows = max(0, self.plain_windows - 1)
         best = self.best[0]
         margin = max(4 * math.hypot(error, self.best[1]), 0.15 * abs(best), 0.02 * (self.first - best))
         self.rises = self.rises + 1 if mean > best + self.slack * margin else 0
