@@ -1,1 +1,1 @@
-"""A program's tensors, optimizers and schedulers, and the forms in which they are sent and stored."""
+"""Handles a program's tensors, optimizers and schedulers, and the forms in which they are sent and stored."""

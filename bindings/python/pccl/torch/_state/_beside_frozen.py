@@ -1,7 +1,7 @@
-"""The entries of a frozen layer's `state_dict` that are neither parameters nor buffers, such as the scales of 4-bit weights.
+"""Compares the extra entries in the `state_dict` of frozen layers between a newcomer and the run.
 
-A newcomer receives the parameters, and keeps these entries. So they must be a member's.
-"""
+These entries are neither parameters nor buffers, such as the scales of 4-bit weights. A newcomer receives the parameters but
+keeps its own extra entries, so those must equal a member's."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ _PART = "beside frozen"
 
 
 def _summary(value: Any) -> list[Any]:
-    """Another device can round the scales differently."""
+    """Returns a short description of `value` that peers can compare: a tensor gives its shape and the sum of its magnitudes.
+
+    It is no exact hash, because another device can round quantization scales differently."""
     if isinstance(value, dict):
         return [one for key in sorted(value, key=str) for one in (str(key), *_summary(value[key]))]
     if torch.is_tensor(value) and not value.is_meta:
@@ -35,6 +37,8 @@ def _are_equal(own: list[Any], other: list[Any]) -> bool:
 
 
 class BesideFrozen:
+    """Summarizes the entries of frozen layers' `state_dict` that are neither parameters nor buffers, for a check at the join."""
+
     def __init__(self, model: Model, program: ProgramState) -> None:
         self._entries: dict[str, list[Any]] = {}
         for prefix, _, module in _modules(model.root) if model.root is not None and model._shares_frozen else ():
@@ -48,7 +52,10 @@ class BesideFrozen:
         return bool(self._entries)
 
     def compare(self, record: Record, replaced: list[str]) -> str:
-        """After the join, which has `replaced` these parameters. Returns why the peer cannot train, or ""."""
+        """Compares this peer's extra entries of frozen layers with the run's. Returns why the peer cannot train, or "" if it can.
+
+        Call it after the join. `replaced` names the frozen parameters that the join has overwritten. If there are none, a
+        difference only causes a warning."""
         own = self._entries
         other = record.parts.get(_PART, self._entries)
         names = sorted(own.keys() ^ other.keys()) or [name for name in own if not _are_equal(own[name], other[name])]

@@ -1,4 +1,5 @@
-"""The buffers that accompany the run's model in AutoDiLoCo.synchronize. Constant ones, such as masks, are not sent."""
+"""Packs the module buffers that accompany the run's model in AutoDiLoCo.synchronize. Constant ones, such as masks, are not
+sent."""
 
 from __future__ import annotations
 
@@ -13,7 +14,7 @@ from .._model import Model
 from ._encoding import bytes_of
 
 _HEAD = struct.Struct("<QQQ")
-"""Precedes each buffer: its place among the persistent ones, their number, and its bytes."""
+"""The header before each packed buffer: its index among the persistent buffers, the number of those, and its size in bytes."""
 
 
 def _wire_type(tensor: torch.Tensor) -> torch.dtype:
@@ -34,7 +35,9 @@ def pack(tensors: list[torch.Tensor], is_sent: Callable[[int, bytes], bool] = la
 
 
 def unpack(saved: bytes, own: list[torch.Tensor]) -> None:
-    """Does nothing if a tensor was removed at one peer, because the places then differ."""
+    """Copies the buffers that `pack` has serialized in `saved` into the tensors `own`.
+
+    It does nothing if a tensor was removed at one peer, because the indices then differ."""
     found = []
     end = 0
     while end < len(saved):
@@ -49,14 +52,17 @@ def unpack(saved: bytes, own: list[torch.Tensor]) -> None:
 
 
 class ChangedBuffers:
+    """Serializes the module buffers that have changed since the trainer was made, and loads those of another peer."""
+
     def __init__(self, model: Model) -> None:
         self._model = model
         self._constant = {place: zlib.crc32(_content(one)) for place, one in enumerate(model.persistent_buffers())}
+        """The checksums of the buffers that have never changed, by their index."""
         self._further: Callable[[], bytes] = bytes
         self._received = b""
 
     def send_further(self, further: Callable[[], bytes]) -> None:
-        """Values of a framework that travel with the buffers."""
+        """Registers a function that returns additional bytes, such as a framework's values, to be sent with the buffers."""
         self._further = further
 
     def _has_changed(self, place: int, content: bytes) -> bool:

@@ -1,4 +1,5 @@
-"""Finds the parameters that a program changes without gradients, such as a teacher's, so that its final model has their mean."""
+"""Finds the parameters that a program changes without gradients, such as a teacher's, so that the final model can average
+them."""
 
 from __future__ import annotations
 
@@ -18,11 +19,14 @@ def _sample(tensor: torch.Tensor) -> torch.Tensor:
 
 
 class ChangedFrozen:
+    """Detects the frozen parameters whose values change during the training, by comparing samples of their elements."""
+
     def __init__(self, model: Model) -> None:
         self._model = model
         self._first: dict[str, torch.Tensor] = {}
         self.known: set[str] = set()
-        """Checkpoints and members pass these on, because all peers must choose the same tensors."""
+        """The names of the frozen parameters that are known to have changed. Checkpoints and members pass them on, because all
+        peers must choose the same tensors to average."""
 
     def _frozen(self) -> dict[str, torch.Tensor]:
         others = self._model.thawing | self._model.carried
@@ -42,8 +46,11 @@ class ChangedFrozen:
         return sorted(self.known)
 
     def tensors(self) -> list[torch.Tensor]:
-        """All frozen ones if those are few, because a slow change can show at only some peers. Far more than the trained ones are
-        a base model into which the program merges an adapter."""
+        """Returns the frozen parameters that the peers average at the end, which are none unless one of them has changed.
+
+        If the frozen parameters are small, all of them are returned, because a slow change can show at only some peers. Changed
+        ones that are far larger than the trained ones are left out: they are a base model into which the program merges an
+        adapter."""
         frozen = self._frozen()
         most = max(_FEW_ELEMENTS, 3 * sum(one.local.numel() for one in self._model.trained))
         if not (changed := [name for name in self.names() if name in frozen]):

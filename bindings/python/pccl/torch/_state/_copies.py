@@ -1,7 +1,7 @@
-"""Gives the library the tensors whose memory it cannot use, without lasting copies.
+"""Gives the C++ trainer the values of tensors whose memory it cannot use directly, without keeping copies of them.
 
-AutoDiLoCo asks for ranges of the trained ones, which pass through one slot. Frozen ones have a copy only while a peer joins.
-"""
+AutoDiLoCo asks for ranges of the trained tensors, which pass through one staging buffer, the slot. Frozen tensors have a copy
+only while a peer joins."""
 
 from __future__ import annotations
 
@@ -20,16 +20,18 @@ from ._program_state import Hooks
 
 _SLOT_BYTES = 8 << 20
 _KEPT_BYTES = 1 << 20
-"""Frozen tensors of less than this keep their copies, so that newcomers need not wait for a step."""
+"""Frozen tensors keep their host copies if they have fewer bytes than this in total, so that newcomers need not wait for a
+step."""
 
 Piece = tuple[Any, Box, torch.Tensor]
-"""A mirror, a region of its values, and host memory of that shape."""
+"""One region to copy: the `Mirror` of a model's tensor, the region of its values, and a host tensor of that region's shape."""
 
 
 def copy_pieces(pieces: list[Piece], to_model: bool) -> None:
     for mirror, box, host in pieces:
         own = box.of(mirror.values)
-        with torch.inference_mode():  # either tensor can be an inference tensor
+        # Inference mode is needed because either tensor can be an inference tensor.
+        with torch.inference_mode():
             own.copy_(host, non_blocking=own.is_cuda) if to_model else host.copy_(own, non_blocking=own.is_cuda)
     for device in {mirror.values.device for mirror, _, _ in pieces if mirror.values.is_cuda}:
         torch.cuda.current_stream(device).synchronize()
@@ -42,6 +44,7 @@ def description_of(model: Model) -> _pccl.Setup:
 
 
 def open_library(model: Model, communicator: Any, method: Method, settings: dict[str, Any]) -> _pccl.Trainer:
+    """Makes the C++ trainer for this model, and registers the model's tensors with it."""
     model.fetch(lambda *_: None)
     for mirror in model.trained:
         mirror.update()
@@ -49,24 +52,28 @@ def open_library(model: Model, communicator: Any, method: Method, settings: dict
     library = _pccl.Trainer(communicator, method, named, settings | {"frozen": model.frozen_entries()})
     library.explain_closing("It is not in the run, because it or its communicator was closed. Make a new trainer")
     library.set_up(description_of(model))
-    # Buffers may differ between members, frozen parameters may not.
+    # The last element says whether the tensor may differ between members. Buffers may, and frozen parameters may not.
     library.share([(mirror.key, mirror.library_view(), mirror.kind == "buffer") for mirror in model.given])
     return library
 
 
 class Copies:
+    """Copies values between the model and the C++ trainer on demand, for the tensors whose memory the trainer cannot use."""
+
     def __init__(self, model: Model, hooks: Hooks, copy: Callable[[list[Piece], bool], None] = copy_pieces) -> None:
         self._model = model
         self._copy = copy
         self._slot = torch.empty(0, device="cpu")
-        me = weakref.proxy(self)  # Python's collector cannot see the references that the library holds
+        # The hook holds a weak reference, because Python's garbage collector cannot see references that the C++ trainer holds.
+        me = weakref.proxy(self)
         self._hook = hooks.of(lambda runs, to_model: me._move(runs, to_model))
         self._library: Any = None
         self._moved: dict[str, Mirror] = {}
         self._frozen: list[Mirror] = []
 
     def fetch(self, library: Any) -> None:
-        """Before a call that can use the tensors."""
+        """Makes the model's present values available to the C++ trainer `library`. Call it before a call that can use the
+        tensors."""
         model = self._model
         model.fetch(library.relocate)
         frozen = [mirror for mirror in model.given if mirror.staged and mirror.kind == "frozen"]
@@ -96,7 +103,9 @@ class Copies:
         self._copy(pieces, to_model)
 
     def tend_frozen(self) -> None:
-        """After each call."""
+        """Makes host copies of the frozen tensors while a newcomer wants them, and frees the copies otherwise.
+
+        Call it after each call of the C++ trainer."""
         if not self._frozen or self._library.closed:
             return
         frozen = [mirror for mirror in self._frozen if mirror.kind == "frozen"]

@@ -1,4 +1,4 @@
-"""Lets states pass through torch.distributed.checkpoint (DCP), which makes two assumptions that they do not meet.
+"""Lets our states pass through torch.distributed.checkpoint (DCP), which makes two assumptions that these states do not meet.
 
 DCP stores a key once for all processes. Each of several processes therefore repeats its content under keys with its own name.
 The tensors are shared, so `torch.save` writes them once.
@@ -20,12 +20,13 @@ import torch.distributed as dist
 
 _Path = tuple[str | int, ...]
 Selection = Callable[[set[str]], Iterable[str] | None]
-"""Gets the stored keys of a dictionary, and returns those to load. None leaves the dictionary as it is."""
+"""A function that gets the keys that a checkpoint has for a dictionary, and returns the keys to load. If it returns None, the
+dictionary stays as it is."""
 _ANY_LAYOUT = "Use the layout that has saved it. A Participant with checkpoint_dir resumes with any layout"
 
 
 def process_name() -> str | None:
-    """None for the only process."""
+    """Returns a name such as "process 1 of 4" for this process's keys in a checkpoint, or None if it is the only process."""
     count = dist.get_world_size() if dist.is_available() and dist.is_initialized() else 1
     return f"process {dist.get_rank()} of {count}" if count > 1 else None
 
@@ -36,11 +37,13 @@ def other_layout(stored: Iterable[str], own: str | None) -> ValueError:
 
 
 class Template(dict[str, Any]):
-    """Takes the keys and sizes of the checkpoint when DCP plans to load into it. Its copies are ordinary dictionaries."""
+    """A dictionary that takes the keys and sizes of a checkpoint when torch.distributed.checkpoint plans to load into it.
+
+    Its copies are ordinary dictionaries."""
 
     select: Selection | None = None
     source: Any = None
-    """The metadata of that checkpoint."""
+    """The metadata of the checkpoint whose keys and sizes this dictionary has taken, or None."""
 
     @classmethod
     def of(cls, content: Mapping[str, Any], select: Selection) -> Template:
@@ -49,10 +52,14 @@ class Template(dict[str, Any]):
         return template
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return collections.OrderedDict, (), None, None, iter(super().items())  # weights_only refuses a call of `dict`
+        # It is pickled as an OrderedDict, because torch.load(weights_only=True) refuses a call of `dict`.
+        return collections.OrderedDict, (), None, None, iter(super().items())
 
     def items(self) -> Any:
-        """DCP shows its metadata only to `LoadPlanner.set_up_planner`, which calls this method."""
+        """Returns the items. If torch.distributed.checkpoint is planning a load, it first takes the checkpoint's keys and sizes.
+
+        The checkpoint's metadata is shown only to `LoadPlanner.set_up_planner`, which calls this method, so it is read from the
+        stack."""
         for frame, _ in traceback.walk_stack(sys._getframe(1)):
             if frame.f_code.co_name == "set_up_planner":
                 self._fit(frame.f_locals.get("state_dict"), frame.f_locals.get("metadata"))
@@ -90,7 +97,9 @@ def _by_first_key(entries: dict[_Path, Any]) -> dict[Any, dict[_Path, Any]]:
 
 
 def _empty(entries: dict[_Path, Any]) -> Any:
-    """DCP fills a tensor, and replaces any other value. It does not store an empty dictionary."""
+    """Returns a tree of placeholders with the structure of the stored `entries`, for torch.distributed.checkpoint to load into.
+
+    The load fills a tensor, and replaces any other value. An empty dictionary is not stored, so a gap in a list becomes one."""
     if (leaf := entries.get(())) is not None:
         return torch.empty(leaf.size, dtype=leaf.properties.dtype, device="cpu") if hasattr(leaf, "size") else None
     tree = {key: _empty(group) for key, group in _by_first_key(entries).items()}
@@ -101,15 +110,20 @@ def _empty(entries: dict[_Path, Any]) -> Any:
 
 
 class _WithAliases(Template):
+    """A state that has each tensor under its plain key and under a key with the name of its process."""
+
     def items(self) -> Any:
-        """safetensors refuses a tensor with two keys."""
+        """Returns the items, but hides the per-process duplicates from safetensors, which refuses a tensor with two keys."""
         if str(sys._getframe(1).f_globals.get("__name__")).startswith("safetensors"):
             return [(key, self[key]) for key in self if "/" not in key]
         return super().items()
 
 
 def with_owner(state: dict[str, Any], owner: str | None, can_load: bool) -> dict[str, Any]:
-    """`owner` names the processes that have this content. None: all of them."""
+    """Returns the state with each entry repeated under "key/owner", so that a distributed checkpoint keeps each owner's content.
+
+    `owner` names the processes that have this content, and is None if all of them have it. With `can_load`, the result also
+    adapts to a checkpoint that is loaded into it."""
     common = set(state)
     own = [f"{key}/{owner}" for key in state] if owner else []
 
@@ -127,6 +141,6 @@ def with_owner(state: dict[str, Any], owner: str | None, can_load: bool) -> dict
 
 
 def of_owner(state: Mapping[str, Any], owner: str | None) -> dict[str, Any]:
-    """The reverse of `with_owner`."""
+    """Undoes `with_owner`: returns the entries of `owner` under their plain keys, or the common entries if it has none."""
     own = {key.partition("/")[0]: state[key] for key in state if key.partition("/")[2] == owner}
     return own or {key: state[key] for key in state if "/" not in key}

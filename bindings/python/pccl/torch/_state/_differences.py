@@ -11,7 +11,8 @@ import functools
 import torch
 
 _BLOCK_WORDS = 1 << 14
-_SLAB_BLOCKS = 1 << 8  # bounds the temporary memory to 32 MiB
+# This many blocks are summed at a time, which bounds the temporary memory to 32 MiB.
+_SLAB_BLOCKS = 1 << 8
 
 
 @functools.cache
@@ -25,7 +26,7 @@ def _words(tensor: torch.Tensor) -> torch.Tensor:
 
 
 def checksums(tensor: torch.Tensor) -> torch.Tensor:
-    """One int64 for each block of a contiguous tensor of floating-point numbers, on the tensor's device."""
+    """Returns one int64 checksum for each block of a contiguous floating-point tensor, on the tensor's device."""
     words = _words(tensor)
     weights = _weights(tensor.device)
     whole = len(words) - len(words) % _BLOCK_WORDS
@@ -37,7 +38,7 @@ def checksums(tensor: torch.Tensor) -> torch.Tensor:
 
 
 def ranges_of(tensor: torch.Tensor, differs: list[bool]) -> list[torch.Tensor]:
-    """Views of the bytes of the marked blocks. Adjacent blocks form one view."""
+    """Returns byte views of the tensor's blocks for which `differs` is true. Adjacent blocks form one view."""
     edges = [i for i, (before, now) in enumerate(zip([False, *differs], [*differs, False], strict=True)) if before != now]
     words = _words(tensor)
     spans = zip(edges[::2], edges[1::2], strict=True)

@@ -17,12 +17,14 @@ from typing import Any
 import torch
 
 OWN = {"kind": "own"}
-"""In place of a value that the receiver keeps."""
+"""The marker in an encoded tree for a value that is not sent, because the receiver keeps its own."""
 _MOST_DEPTH = 16
 _SEQUENCES: dict[str, type[Any]] = {"list": list, "tuple": tuple, "set": set}
 
 
 class Aside(dict[str, torch.Tensor]):
+    """The tensors that `encode` keeps out of a JSON tree, by their paths. It refuses two tensors with the same path."""
+
     def __setitem__(self, name: str, tensor: torch.Tensor) -> None:
         if name in self:
             raise ValueError(f"a state cannot have two tensors with the name {name}. Give one of them another key")
@@ -30,15 +32,17 @@ class Aside(dict[str, torch.Tensor]):
 
 
 def bytes_of(tensor: torch.Tensor) -> torch.Tensor:
-    """A copy in host memory."""
+    """Returns a copy of the tensor's bytes in host memory, as a flat uint8 tensor."""
     return torch.empty(tensor.shape, dtype=tensor.dtype, device="cpu").copy_(tensor.detach()).reshape(-1).view(torch.uint8)
 
 
 def encode(
     value: Any, aside: dict[str, torch.Tensor] | None = None, path: tuple[str, ...] = (), most_elements: float = math.inf
 ) -> Any:
-    """With `aside`, the tree has only the shapes of tensors with dimensions, and `aside` gets those tensors by their paths.
-    Other tensors and arrays are part of the tree, unless they have more than `most_elements`."""
+    """Returns `value` as a tree that JSON can hold. A value that cannot be encoded becomes a node of the kind "unsent".
+
+    If `aside` is given, it receives the tensors with at least one dimension under their paths, and the tree has only their shapes
+    and types. Other tensors and arrays are part of the tree, unless they have more than `most_elements`."""
     if value is None or type(value) in (bool, str, int, float):
         return value
     if isinstance(value, torch.Tensor):
@@ -58,7 +62,8 @@ def encode(
         return {"kind": type(value).__name__, "text": str(value)}
     elif isinstance(value, bytes | bytearray):
         return {"kind": "bytes", "bytes": value.hex()}
-    elif hasattr(value, "param_groups") or callable(value):  # each program has its own optimizers and functions
+    # Optimizers and functions are not sent, because each program has its own.
+    elif hasattr(value, "param_groups") or callable(value):
         return OWN
     elif len(path) < _MOST_DEPTH and (content := _content(value)) is not None:
         kind, entries = content
@@ -70,7 +75,8 @@ def encode(
 def _content(value: Any) -> tuple[str, dict[Any, Any]] | None:
     if isinstance(value, dict):
         return ("dict", value) if all(key is None or isinstance(key, str | numbers.Real | tuple) for key in value) else None
-    if hasattr(value, "state_dict") and hasattr(value, "load_state_dict"):  # such as a scheduler within another
+    # An example of such an object is a scheduler within another scheduler.
+    if hasattr(value, "state_dict") and hasattr(value, "load_state_dict"):
         return "object", value.state_dict()
     return next(((name, dict(enumerate(value))) for name, kind in _SEQUENCES.items() if isinstance(value, kind)), None)
 
@@ -80,7 +86,7 @@ def items_of(tree: Any) -> dict[str, Any]:
 
 
 def unsent(tree: Any, path: str) -> Iterator[str]:
-    """Names the values that could not be encoded."""
+    """Yields the path and the type of each value in the tree that could not be encoded."""
     if isinstance(tree, dict) and tree["kind"] == "unsent":
         yield f"{path} ({tree['type']})"
     for key, one in items_of(tree).items():
@@ -94,8 +100,10 @@ def _type_of(name: str) -> torch.dtype:
 
 
 def decode(tree: Any, own: Any = None, make: Callable[[str, torch.Size, torch.dtype], torch.Tensor] | None = None) -> Any:
-    """The value of a tree. `own` supplies what was not sent, and the classes of containers; its objects load their new state.
-    `make` returns the tensor for one that was set aside."""
+    """Returns the value that `encode` has turned into `tree`.
+
+    `own` is the receiver's present value. It supplies the values that were not sent and the classes of containers, and the
+    objects in it load their new state. `make` returns the tensor for each one that `encode` has kept out of the tree."""
     if not isinstance(tree, dict):
         return own.detach().clone().fill_(tree) if torch.is_tensor(own) and isinstance(tree, int | float) else tree
     kind = tree["kind"]
@@ -125,7 +133,8 @@ def _decode_items(kind: str, items: dict[str, Any], own: Any, make: Any) -> Any:
             return own
         values = [decode(one, entries.get(key), make) for key, one in trees.items()]
         return type(own)(*values) if hasattr(own, "_fields") else _SEQUENCES[kind](values)
-    merged = copy.copy(entries) if own_kind == kind else {}  # MultiStepLR needs its Counter
+    # Copying the receiver's dictionary keeps its class. MultiStepLR needs its Counter.
+    merged = copy.copy(entries) if own_kind == kind else {}
     for key in [key for key in merged if key not in trees and not isinstance(key, str) and OWN not in trees.values()]:
         del merged[key]
     for key, one in trees.items():
@@ -143,7 +152,9 @@ def _entries(value: Any) -> Iterable[tuple[Any, Any]]:
 
 
 def _modules_in(state: Any, path: str) -> Iterator[str]:
-    """`encode` takes a module for a function, which each program has itself."""
+    """Yields a description of each torch.nn.Module in `state`.
+
+    `encode` would silently leave a module out: it takes it for a function, of which each program has its own."""
     if isinstance(state, torch.nn.Module):
         yield f"the module {path}"
     for key, one in _entries(state):
@@ -159,7 +170,9 @@ def refuse_unsent(state: Any, tree: Any, name: str, failure: str) -> None:
 
 
 def drop_unsaved(state: Any, tree: Any) -> Any:
-    """`decode` keeps the keys that only the present state has."""
+    """Removes the dictionary keys that the encoded `tree` lacks from `state`, in place, and returns `state`.
+
+    It is needed because `decode` keeps the keys that only the receiver's present state has."""
     trees = {decode(json.loads(key)): one for key, one in items_of(tree).items()}
     for key, one in list(_entries(state)):
         if key in trees:

@@ -1,7 +1,6 @@
-"""What `scale_lr` changes in a group of parameters, by the kind of its optimizer. Pure.
+"""Decides what `scale_lr` changes in a parameter group, by the kind of its optimizer. The functions have no side effects.
 
-Weight decay needs no entry: optimizers multiply it by the rate, so it keeps its ratio to the steps.
-"""
+Weight decay needs no change: optimizers multiply it by the learning rate, so it keeps its ratio to the steps."""
 
 from __future__ import annotations
 
@@ -12,8 +11,9 @@ from typing import Any
 import torch
 
 _OWN_RATE = re.compile(r"lbfgs|rprop|adadelta|prodigy|dadapt|mechanic|^l?dow?g$")
+"""Matches the class names of the optimizers that choose their own learning rate."""
 _AVERAGING = re.compile(r"adam|adabelief|ademamix|lamb|soap|muon")
-"""Their steps keep their size with another momentum."""
+"""Matches the class names of the optimizers whose steps keep their size when the momentum changes."""
 
 
 @functools.cache
@@ -22,18 +22,22 @@ def _is_named(kind: type, pattern: re.Pattern[str]) -> bool:
 
 
 def _kind_of(optimizer: Any) -> type:
-    """ZeroRedundancyOptimizer passes its groups on to `optim`."""
+    """Returns the optimizer's class. For a ZeroRedundancyOptimizer, that is the class of `optim`, to which it passes its
+    groups."""
     return type(getattr(optimizer, "optim", optimizer))
 
 
 def chooses_own_rate(optimizer: Any, group: dict[str, Any]) -> bool:
-    """`d0` is the first guess of Prodigy's relatives, and `relative_step` belongs to Adafactor."""
+    """Returns whether the optimizer chooses the learning rate of this group itself.
+
+    The key `d0` is the first guess of Prodigy and its relatives, and `relative_step` belongs to Adafactor."""
     has_sign = group.get("lr") is None or "d0" in group or bool(group.get("relative_step"))
     return has_sign or _is_named(_kind_of(optimizer), _OWN_RATE)
 
 
 def is_adaptive(optimizer: Any) -> bool:
-    """Whether it divides each step by the gradient's size. Such an optimizer has `betas` or `eps`, and SGD has neither."""
+    """Returns whether the optimizer divides each step by the gradient's size. Such a one has `betas` or `eps`; SGD has
+    neither."""
     groups = getattr(optimizer, "param_groups", ())
     return bool(groups) and all("betas" in group or "eps" in group for group in groups)
 
@@ -43,13 +47,16 @@ def takes_tensor_rate(optimizer: Any, group: dict[str, Any]) -> bool:
 
 
 def shorter_momentum(optimizer: Any, group: dict[str, Any], exponent: float, for_sgd: float) -> dict[str, Any]:
-    """The entries with which the optimizer forgets `exponent` times sooner. A steady gradient keeps its step.
+    """Returns the entries of the parameter group with which the optimizer forgets old gradients `exponent` times sooner.
 
-    Only its momentum keeps the steps of SGD stable, so `for_sgd` limits its exponent."""
+    A constant gradient still gives a step of the same size. `for_sgd` limits the exponent for SGD, because only its momentum
+    keeps the steps of SGD stable."""
     kind = _kind_of(optimizer)
-    if exponent == 1 or "train_mode" in group:  # a schedule-free optimizer uses its beta outside its step too
+    # "train_mode" marks a schedule-free optimizer. Its beta must not change, because it is used outside the step too.
+    if exponent == 1 or "train_mode" in group:
         return {}
-    if kind is torch.optim.SGD and 0 < group["momentum"] < 1:  # a subclass can ignore `dampening`
+    # Subclasses of SGD are excluded, because they can ignore `dampening`.
+    if kind is torch.optim.SGD and 0 < group["momentum"] < 1:
         if for_sgd == 1:
             return {}
         momentum = group["momentum"] ** min(exponent, for_sgd)

@@ -1,4 +1,5 @@
-"""A quick check that the library still works on the model's own memory, for a method that uses the parameters in most steps."""
+"""Checks quickly that the C++ trainer still works on the model's own memory, for a method that uses the parameters in most
+steps."""
 
 from __future__ import annotations
 
@@ -9,7 +10,8 @@ import torch
 from .._model import Model, _await_devices
 
 _QUICK_CALLS = 15
-"""Between two searches of the model, which alone find a module that was added or replaced."""
+"""The number of calls that get only the quick check between two full searches of the model. Only a full search finds a module
+that was added or replaced."""
 
 
 def _place_of(tensor: torch.Tensor) -> tuple[Any, ...]:
@@ -17,6 +19,8 @@ def _place_of(tensor: torch.Tensor) -> tuple[Any, ...]:
 
 
 class Places:
+    """Remembers the address and layout of each tensor of the model, to notice cheaply when one has moved or was replaced."""
+
     def __init__(self, model: Model) -> None:
         self._model = model
         self._calls_left = 0
@@ -27,7 +31,9 @@ class Places:
         self._calls_left = 0
 
     def remember(self) -> None:
-        """After a call for which the model was searched and fetched."""
+        """Records the address and layout of each tensor, unless one of them needs a copy or other special handling.
+
+        Call it after a trainer call for which the model's tensors were looked up and fetched."""
         mirrors = self._model.trained + self._model.given
         plain = (torch.Tensor, torch.nn.Parameter)
         if self._model.thawing or any(one.staged or one.detached or type(one.tensor) not in plain for one in mirrors):
@@ -37,7 +43,9 @@ class Places:
         self._calls_left = _QUICK_CALLS
 
     def are_ready(self) -> bool:
-        """True if the next call needs no search and no copy. The devices have then written the tensors."""
+        """Returns whether no tensor has moved, so that the next trainer call needs no search of the model and no copy.
+
+        Before it returns True, it waits until the devices have written the tensors, unless the call is queued on their stream."""
         self._calls_left -= 1
         if self._calls_left < 0:
             return False

@@ -1,7 +1,7 @@
-"""The state that a program has beside its parameters: one table of named parts for newcomers, checkpoints and the end of a run.
+"""Keeps the state that a program has besides its parameters, as one table of named parts.
 
-The library chooses the peer that sends a part (src/train/program). This file only saves and loads.
-"""
+Newcomers, checkpoints and the end of a run all use this table. The C++ trainer chooses the peer that sends a part
+(src/train/program). This file only saves and loads."""
 
 from __future__ import annotations
 
@@ -20,32 +20,38 @@ from ._encoding import bytes_of
 
 _MOST_UNPACKED = 256 << 20
 MOST_ATTACHED = 512 << 20
-"""Each member holds a record several times while it travels. src/train/run/words.h has room for this."""
+"""The most bytes of files that can be attached to the record that a newcomer receives. It is limited because each member holds
+the record several times while it travels. The limit in src/train/run/words.h allows this size."""
 
 
 class Scope(enum.Enum):
+    """Says when a part of the program's state is saved, and who receives it."""
+
     RUN = enum.auto()
-    """A newcomer gets a member's part. The saver returns what JSON can hold, such as the trees of `_encoding`."""
+    """A newcomer receives this part from a member. Its save function returns what JSON can hold, such as a tree of
+    `_encoding`."""
     PEER = enum.auto()
-    """A checkpoint has the part under its name. The saver returns what `torch.load(weights_only=True)` reads."""
+    """The peer's checkpoint stores this part under its name. Its save function returns what `torch.load(weights_only=True)`
+    reads."""
     OBJECT = enum.auto()
-    """As PEER, for an object of the program. A checkpoint stores its tensors as it does the model's."""
+    """The peer's checkpoint stores this part, which is an object of the program. Its tensors are stored like the model's."""
     END = enum.auto()
-    """Peers that finish together get the part of one of them. The saver returns tensors, which are written in place."""
+    """Peers that finish together all get this part from one of them. Its save function returns tensors, which are overwritten."""
     MEAN = enum.auto()
-    """As END, with the mean of their parts."""
+    """Peers that finish together all get the mean of this part. Its save function returns tensors, which are overwritten."""
 
 
 class Attached(NamedTuple):
-    """A part of the run with files, which follow the record's JSON."""
+    """A piece of state for newcomers that consists of a JSON value and binary files. The files are sent after the record's
+    JSON."""
 
     value: Any
     files: Mapping[str, Any]
-    """Their bytes, together at most MOST_ATTACHED."""
+    """The bytes of each file, by its name. All files together may have at most MOST_ATTACHED bytes."""
 
 
 class Record:
-    """The parts of a run that this peer has received."""
+    """The program state, such as schedules and counters, that this peer has received from a member, unpacked into named parts."""
 
     def __init__(self, packed: bytes = b"") -> None:
         reader = zlib.decompressobj()
@@ -57,39 +63,44 @@ class Record:
             rest = rest[size:]
         self.parts: dict[str, Any] = content.get("parts", {})
         self.failures: dict[str, str] = content.get("failures", {})
-        """The parts that the sender could not save, with the reasons."""
+        """The reason for each part that the sender could not save, by the part's name."""
 
     def take_attached(self, part: str) -> Attached | None:
-        """Frees all files."""
+        """Returns the named part with its files, or None if it is missing. The record then drops the files of all parts."""
         files = self._files.get(part, {})
         self._files = {}
         return Attached(self.parts[part], files) if part in self.parts else None
 
 
 class Directory(NamedTuple):
-    """The checkpoints from which a peer can return to a run that is further than it is."""
+    """Gives access to the checkpoint directory, from which a peer can rejoin a run that has advanced beyond the peer's own
+    state."""
 
     is_ahead: Callable[[int, int, int], bool]
-    """Compares the newest checkpoint with a lineage, its roll-backs and its outer step."""
+    """Returns whether the newest checkpoint is ahead of the state with the given run id, number of roll-backs and outer step."""
     load: Callable[[], None]
 
 
 class ProgramState:
+    """The registry of a program's state besides its parameters. Each named part has a scope, a save and a load function."""
+
     def __init__(self) -> None:
         self._saves: dict[Scope, dict[str, Callable[[], Any]]] = {scope: {} for scope in Scope}
         self.loads: dict[str, Callable[[Any], object]] = {}
         self.stream: int | None = None
-        """That of a loaded checkpoint, which the peer asks for when it joins."""
+        """The index of the data order and random numbers (`Participant.stream`) that a loaded checkpoint had, or None. The peer
+        asks for the same index when it joins."""
         self.patience_s = 5.0
-        """How long the end waits for a member that neither finishes nor makes a step."""
+        """The seconds for which a finishing peer waits for a member that neither finishes nor makes a step."""
         self.step_weight = 1.0, _pccl.WeightUnit.BATCHES
-        """The weight of the next step in this process, and its unit."""
+        """The weight of this process's next step in the average, and the unit of that weight."""
         self.loss: float | None = None
         """The last loss that the program has published."""
         self.directory: Directory | None = None
 
     def add(self, name: str, scope: Scope, save: Callable[[], Any], load: Callable[[Any], object] = lambda _: None) -> None:
-        """Parts are loaded in the order in which they were added."""
+        """Registers a named part of the state with its save and load functions. Parts are loaded in the order of their
+        registration."""
         self._saves[scope][name] = save
         self.loads[name] = load
 
@@ -100,12 +111,12 @@ class ProgramState:
         return {name: save() for name, save in self.parts(scope).items()}
 
     def load(self, scope: Scope, saved: dict[str, Any]) -> None:
-        """A part that `saved` lacks stays as it is."""
+        """Loads the parts of this scope from `saved`. A part that `saved` lacks stays as it is."""
         for name in filter(saved.__contains__, self.parts(scope)):
             self.loads[name](saved[name])
 
     def record(self) -> bytes:
-        """Empty if a receiver would refuse its size."""
+        """Returns the parts of `Scope.RUN`, packed for a newcomer. Returns b"" if a receiver would refuse their size."""
         parts = {}
         failures = {}
         files = []
@@ -114,7 +125,8 @@ class ProgramState:
                 value, attached = saved if isinstance(saved := save(), Attached) else (saved, {})
                 parts[name] = json.loads(json.dumps(value))
                 files += [(name, *file) for file in attached.items()]
-            except Exception as error:  # a member must not fail because of a newcomer
+            # The error is sent to the newcomer, because a newcomer must not make a member fail.
+            except Exception as error:
                 failures[name] = f"{type(error).__name__}: {error}"
         sizes = [(part, name, len(content)) for part, name, content in files]
         text = json.dumps({"parts": parts, "failures": failures, "files": sizes}).encode()
@@ -126,7 +138,10 @@ class ProgramState:
         self.load(Scope.RUN, record.parts)
 
     def end(self, make_equal: Callable[[torch.Tensor, int], None]) -> None:
-        """`make_equal` gets bytes in host memory, and the number of floats at their start that are averaged."""
+        """Makes the tensors of `Scope.MEAN` and `Scope.END` equal at all peers that finish together.
+
+        `make_equal` does the exchange. It gets the tensors' bytes in host memory, and the number of floats at their start that
+        are averaged."""
         averaged, taken = ([one for part in self.save(scope).values() for one in part] for scope in (Scope.MEAN, Scope.END))
         sent = [one.float() for one in averaged] + taken
         if not any(one.numel() for one in sent):
@@ -140,7 +155,9 @@ class ProgramState:
 
 
 class Hooks:
-    """Functions for the library, which cannot pass exceptions on. The first one is raised when the `with` block ends."""
+    """Wraps Python callbacks for the C++ trainer, which cannot pass their exceptions on.
+
+    The exceptions are recorded, and the first one is raised when the `with` block ends."""
 
     def __init__(self) -> None:
         self._raised: list[BaseException] = []

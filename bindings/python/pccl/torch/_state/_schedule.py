@@ -1,4 +1,4 @@
-"""The learning rate of a peer that takes over the run's step."""
+"""Inspects and advances learning rate schedulers, for a peer that jumps to the run's step."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from .._base._torch_private import has_step_hooks
 from .._masters import all_objects, layers_of
 
 _STEP_FIRST = r".*lr_scheduler\.step\(\)"
-"""PyTorch expects a step of the optimizer before the first one of a scheduler."""
+"""Matches the warning that PyTorch gives when a scheduler steps before its optimizer has made a step."""
 
 
 class _Calls:
-    """Stands in for a scheduler."""
+    """A fake scheduler that only counts the calls of `step`."""
 
     count = 0
 
@@ -28,7 +28,9 @@ class _Calls:
 
 
 def steps_per_step(scheduler: Any) -> int:
-    """How often a wrapper of Accelerate steps its scheduler: a copy of it makes a step. If it makes none, an engine makes one."""
+    """Returns how many steps the real scheduler makes for each step of Accelerate's wrapper, or 1 if there is no wrapper.
+
+    It finds out by stepping a copy of the wrapper. If the copy makes no step, a training engine steps the scheduler once."""
     if unwrapped(scheduler) is scheduler:
         return 1
     probe = object.__new__(type(scheduler))
@@ -39,11 +41,12 @@ def steps_per_step(scheduler: Any) -> int:
 
 
 def unwrapped(scheduler: Any) -> Any:
+    """Returns the scheduler inside a wrapper of Accelerate, or `scheduler` itself if it is no such wrapper."""
     return scheduler.scheduler if hasattr(scheduler, "split_batches") and hasattr(scheduler, "scheduler") else scheduler
 
 
 def steps_by_itself(scheduler: Any) -> bool:
-    """False if each step needs a value from the program: a metric, or the number of the epoch as in timm."""
+    """Returns whether the scheduler can step without an argument. Some need a metric, or the number of the epoch as in timm."""
     try:
         inspect.signature(scheduler.step).bind()
     except (TypeError, AttributeError):
@@ -52,18 +55,20 @@ def steps_by_itself(scheduler: Any) -> bool:
 
 
 def has_length(scheduler: Any, steps: int) -> bool:
-    """Whether its settings show a schedule that ends after this many steps, or that is constant until then."""
+    """Returns whether the scheduler's settings show a schedule that ends after `steps` steps, or that is constant until then."""
     own = unwrapped(scheduler)
     steps = steps * steps_per_step(scheduler)
     if not type(own).__module__.startswith("torch."):
         return False
     if not isinstance(own, torch.optim.lr_scheduler.LambdaLR):
         return any(getattr(own, name, None) == steps for name in ("T_max", "total_steps", "total_iters"))
-    if not inspect.isfunction(getattr(factor := own.lr_lambdas[0], "func", factor)):  # an object can count its calls
+    # Only a plain function is safe to call here, because a callable object can count its calls.
+    if not inspect.isfunction(getattr(factor := own.lr_lambdas[0], "func", factor)):
         return False
     try:
         factors = [float(factor(steps * sixteenth // 16)) for sixteenth in range(17)]
-    except Exception:  # such as a table of epochs
+    # The function can fail for these steps, for example if it indexes a table of epochs.
+    except Exception:
         return False
     falls = all(one > later >= 0 for one, later in itertools.pairwise(factors[8:]))
     return (falls and 4 * factors[8] > max(factors) > 100 * factors[16]) or len(set(factors)) == 1
@@ -78,7 +83,9 @@ def _with_inner(scheduler: Any, depth: int = 4) -> Iterator[Any]:
 
 
 def other_schedulers(optimizers: list[Any], known: list[Any]) -> list[Any]:
-    """PyTorch's schedulers of these optimizers that are not within a known object. An optimizer does not list them."""
+    """Returns the PyTorch schedulers of these optimizers that are not in `known` or within one of its objects.
+
+    It searches all Python objects, because an optimizer does not list its schedulers."""
     kinds: set[Any] = {torch.optim.lr_scheduler.LRScheduler, torch.optim.lr_scheduler.ReduceLROnPlateau}
     while derived := {one for kind in kinds for one in kind.__subclasses__()} - kinds:
         kinds |= derived
@@ -90,23 +97,25 @@ def other_schedulers(optimizers: list[Any], known: list[Any]) -> list[Any]:
 
 
 def hooked_layer(optimizer: Any) -> Any:
-    """The innermost of an optimizer and its wrappers that takes hooks, or None."""
+    """Returns the innermost object among an optimizer and its wrappers that accepts step hooks, or None."""
     return next((layer for layer in reversed([*layers_of(optimizer)]) if has_step_hooks(layer)), None)
 
 
 class Updates:
-    """Notices that a GradScaler has left a step of the optimizers out."""
+    """Watches the optimizers through step hooks, to notice when a GradScaler has skipped their update."""
 
     def __init__(self, optimizers: Iterable[Any]) -> None:
         self._overflows: dict[int, Any] = {}
-        """Of each optimizer that was called. A fused one gets a tensor, and leaves the step out itself."""
+        """The `found_inf` of each optimizer whose step was called, by the optimizer's id. A fused optimizer gets that tensor from
+        the GradScaler, and skips the update itself."""
         self._hooks = [layer.register_step_post_hook(self._note) for layer in filter(None, map(hooked_layer, optimizers))]
 
     def _note(self, optimizer: Any, *_: Any) -> None:
         self._overflows[id(optimizer)] = getattr(optimizer, "found_inf", None)
 
     def were_made(self) -> bool:
-        """Since `forget`. It can wait for a device."""
+        """Returns whether an optimizer has updated the model since `forget`, or True if none can be watched. It can wait for a
+        GPU."""
         return not self._hooks or not all(self._overflows.values())
 
     def forget(self) -> None:
@@ -118,11 +127,12 @@ class Updates:
 
 
 def set_entry(group: dict[str, Any], key: str, value: Any) -> None:
-    """Writes a tensor in place, as schedulers do: a CUDA graph keeps its address."""
+    """Sets `group[key]` to `value`. A tensor is written in place, as schedulers do, because a CUDA graph keeps its address."""
     own = group.get(key)
     if torch.is_tensor(own) and value is not None and own.numel() == (new := torch.as_tensor(value, dtype=own.dtype)).numel():
         own.detach().copy_(new.reshape(own.shape))
-    elif isinstance(own, tuple) and isinstance(value, tuple) and len(own) == len(value):  # betas
+    # A tuple such as Adam's betas is set element by element, because it can contain tensors.
+    elif isinstance(own, tuple) and isinstance(value, tuple) and len(own) == len(value):
         entries = {str(number): one for number, one in enumerate(own)}
         for number, one in enumerate(value):
             set_entry(entries, str(number), one)
@@ -132,17 +142,20 @@ def set_entry(group: dict[str, Any], key: str, value: Any) -> None:
 
 
 def advance(scheduler: Any, steps: int, step: Callable[[], object] | None = None) -> None:
-    """Moves a scheduler as that many calls of `step` would, which is its own by default. One that needs a value stays."""
+    """Moves a scheduler as `steps` calls of `step` would, which is the scheduler's own method by default.
+
+    A negative number moves it back. A scheduler that needs a value for each step, such as a metric, stays where it is."""
     if unwrapped(scheduler) is not scheduler:
         return advance(scheduler.scheduler, steps * steps_per_step(scheduler))
     if steps == 0 or hasattr(scheduler, "patience") or not (step or steps_by_itself(scheduler)):
         return
-    if steps < 0 and hasattr(scheduler, "last_epoch"):  # most schedulers compute a rate from the one before
+    # Going back replays the schedule from its start, because most schedulers compute each rate from the previous one.
+    if steps < 0 and hasattr(scheduler, "last_epoch"):
         steps = max(scheduler.last_epoch + steps, 0) + 1
         scheduler.last_epoch = -1
         for group in scheduler.optimizer.param_groups:
             set_entry(group, "lr", group.get("initial_lr", group["lr"]))
-    # Each change of the filters makes Python show all warnings again.
+    # The filter is added only once, because each change of the filters makes Python show all warnings again.
     if not any(getattr(pattern, "pattern", None) == _STEP_FIRST for _, pattern, *_ in warnings.filters):
         warnings.filterwarnings("ignore", _STEP_FIRST)
     for _ in range(steps):

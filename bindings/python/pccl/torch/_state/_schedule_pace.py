@@ -21,14 +21,15 @@ from typing import Any
 from ._schedule import Updates, advance, has_length, other_schedulers, set_entry, steps_by_itself, steps_per_step, unwrapped
 
 _MOST_RESTS = 3
-"""Updates in a row that a scheduler can leave out without a loss of the skipped steps."""
+"""A scheduler can stay idle for this many optimizer updates in a row, and still make up the steps that the peer has skipped."""
 _MOST_OVERFLOWS = 16
-"""In a row: a GradScaler begins with 2^16, and halves that."""
+"""The most updates that a GradScaler is expected to skip in a row: its scale begins at 2^16, and each overflow halves it."""
 _ENTRIES = ("lr", "momentum", "betas")
 
 
 def _counters(scheduler: Any) -> dict[str, int]:
-    """The integers of a scheduler, and of those that it holds."""
+    """Returns the integer attributes of a scheduler, and the `last_epoch` of the schedulers within it. A change reveals a
+    step."""
     found = {}
     for name, value in getattr(scheduler, "__dict__", {}).items():
         inner = value[0] if isinstance(value, list | tuple) and value else value
@@ -41,50 +42,59 @@ def _counters(scheduler: Any) -> dict[str, int]:
 
 @dataclass
 class _Followed:
+    """One scheduler, with the observations from which `Pacer` infers how often the program steps it."""
+
     scheduler: Any
     marks: dict[str, int]
+    """The scheduler's integer attributes at the last call of `look`."""
     count: int = 0
-    """Its steps since the run began."""
+    """The number of steps that the scheduler has made since the run began."""
     pace: Fraction = Fraction(0)
-    """Its steps for each step of the program."""
+    """The number of steps that the scheduler makes for each training step. With 0, it does not make up skipped steps."""
     owed: int = 0
-    """Skipped steps that it has not made."""
+    """The number of run steps that the peer has skipped and that the scheduler has not made up yet."""
     rests: int = 0
-    """The program's steps since it last made one."""
+    """The number of training steps since the scheduler last made a step."""
     idle_updates: int = 0
-    """Those of them in which the optimizers have updated the model."""
+    """The number of training steps since the scheduler's last step in which the optimizers have really updated the model."""
     run_steps: int | None = None
-    """The run's length, if it is the only scheduler of its optimizer."""
+    """The run's length in steps, if this is the only scheduler of its optimizer. Otherwise it is None."""
     gaps: list[int] = field(default_factory=list)
-    """The last values of `rests` at its steps, plus one."""
+    """The last three distances between the scheduler's steps, in training steps."""
     events: int = 0
+    """The number of training steps in which the scheduler has stepped."""
     first_event: tuple[int, int] = (0, 0)
+    """The run's step before and after the first training step in which the scheduler stepped."""
     periods: tuple[float, float] = (0.0, math.inf)
-    """If it follows the run's step, its period is between these."""
+    """The lower and upper bound of the scheduler's period in run steps, assuming that the program steps it by the run's step."""
     intervals: set[int] | None = None
-    """The arguments for which `Participant.every` was true exactly at its steps."""
+    """The values of n for which `Participant.every(n)` was true exactly when the scheduler stepped. It is None until that is
+    known."""
     has_rested: bool = False
     has_waited: bool = False
-    """For its phase of the training, before its last step."""
+    """Whether the scheduler was idle for many updates before its last step, which means that it waited for its training phase."""
     was_paced: bool = False
     was_asked: bool = False
     most: int = 0
-    """If it steps with each batch of a divided accumulation: the count that leaves room for one more step of the program."""
+    """The highest count to which the scheduler may be advanced, or 0 for no limit. A scheduler that steps with each batch of a
+    divided gradient accumulation has this limit, so that one more training step fits into its schedule."""
     made: list[int] = field(default_factory=list)
-    """Its steps in the last steps of the program that had any."""
+    """The number of steps that the scheduler made in each of the last three training steps in which it stepped."""
     carried: int = 0
-    """Steps after the last one of the program in an epoch."""
+    """The number of steps that the scheduler has made after the last training step of an epoch. They count for the next one."""
     at_top: int = 0
-    """Steps before the first batch of the present epoch, which a newcomer's loop makes too."""
+    """The number of steps that the scheduler made before the first batch of the present epoch. A newcomer's loop makes them
+    too."""
     missed: int = 0
-    """Further multiples that one answer of `every` has covered."""
+    """The scheduler steps that were lost because the run jumped over several multiples of n, while `every(n)` was true only
+    once."""
 
     @functools.cached_property
     def unit(self) -> int:
         return steps_per_step(self.scheduler)
 
     def look(self) -> int:
-        """Returns the steps that it has made since the last look."""
+        """Returns the number of steps that the scheduler has made since the last call, and adds them to `count`."""
         before = self.marks
         self.marks = _counters(unwrapped(self.scheduler))
         counted = self.marks.get("last_epoch", 0) - before.get("last_epoch", 0)
@@ -96,14 +106,19 @@ class _Followed:
         return made
 
     def note_stated_step(self) -> None:
-        """An engine or a trainer's subclass can step it more often than the framework."""
+        """Records a training step of a scheduler whose pace a framework has stated, and corrects that pace if it is wrong.
+
+        A training engine or a subclass of the framework's trainer can step the scheduler more often than the framework says."""
         self.made = [*self.made[-2:], self.look()]
         if self.pace >= 1 and self.made == self.made[:1] * 3 and self.made[0] > 0:
             self.pace = Fraction(self.made[0])
 
     def note_step(self, span: tuple[int, int], due: set[int], updates: Updates) -> None:
-        """The program's last step has moved the run over `span`, and `every` was true for `due` afterwards."""
-        # one without a counter is taken to step
+        """Records whether the scheduler has stepped in the last training step, and updates the estimate of its pace.
+
+        `span` is the run's step before and after that training step. `due` has each n for which `Participant.every(n)` was true
+        afterwards."""
+        # A scheduler without a counter is assumed to step once in each training step.
         made = self.carried + self.look() if self.marks else 1
         self.carried = 0
         self.count += 0 if self.marks else 1
@@ -137,7 +152,8 @@ class _Followed:
             if self.has_waited:
                 self.owed = 0
             self.pace = Fraction(statistics.median_low(self.made))
-            self.owed -= max(0, min(self.owed, made - int(self.pace)))  # a program can catch up by itself
+            # Extra steps reduce the debt, because a program can make up the skipped steps by itself.
+            self.owed -= max(0, min(self.owed, made - int(self.pace)))
         elif self._omits_step():
             self.pace = Fraction(1)
         else:
@@ -152,13 +168,17 @@ class _Followed:
         return self.run_steps is not None and has_length(self.scheduler, self.run_steps)
 
     def has_length_of_batches(self, total: int, per_step: int) -> bool:
-        """Asked once, because it calls the schedule's function."""
+        """Returns whether the schedule is as long as the run's `total` batches, and not as long as its optimizer steps.
+
+        Only the first call checks that, because the check calls the schedule's function. Later calls return False."""
         is_first = not self.was_asked
         self.was_asked = True
         return is_first and has_length(self.scheduler, total) and not has_length(self.scheduler, total // per_step)
 
     def _omits_step(self) -> bool:
-        """A schedule of steps does not pause again and again, or for long, and nothing else sets its rate."""
+        """Returns whether the scheduler is meant to step in every training step, and the program has only left a step out.
+
+        Such a schedule does not pause repeatedly or for long, and nothing else sets its learning rate."""
         if self.intervals or self.rests > _MOST_OVERFLOWS or sum(gap > 1 for gap in self.gaps) > 1 or not self._is_of_steps:
             return False
         own = unwrapped(self.scheduler)
@@ -167,14 +187,20 @@ class _Followed:
 
 @dataclass(frozen=True)
 class _Snapshot:
+    """A saved state of the schedulers and of the values that they set in the parameter groups, from which they can step again."""
+
     counts: list[int]
     states: list[Any]
     groups: list[dict[str, Any]]
 
 
 class Pacer:
+    """Observes how often the program steps each scheduler, and advances the schedulers at that pace when the peer skips steps."""
+
     def __init__(self, optimizers: list[Any], schedulers: list[Any], stated: list[Fraction] | None = None) -> None:
-        """`stated` has the paces, if a framework steps the schedulers."""
+        """Follows the schedulers that can step without an argument.
+
+        If a framework steps the schedulers, `stated` has the number of steps that each one makes per training step."""
         self._optimizers = optimizers
         self._is_stated = stated is not None
         self._watches_rates = not schedulers and stated is None
@@ -185,6 +211,7 @@ class Pacer:
         ]
         self._snapshots: list[_Snapshot] = []
         self._marked = -1
+        """The number of parameter groups that had "initial_lr" at the last search for unknown schedulers."""
         self._skipped = 0
         self._stale_rate: float | None = None
         self._has_warned = False
@@ -192,7 +219,8 @@ class Pacer:
         self.recount()
 
     def begin(self, total_steps: int | None) -> None:
-        """At the join. `updates` must be closed at the end."""
+        """Starts to watch the optimizers' updates when the peer joins. The caller must close `updates` at the end of the
+        training."""
         if self._followed and not self._is_stated:
             self.updates = Updates(self._optimizers)
             owners = [id(getattr(unwrapped(one.scheduler), "optimizer", None)) for one in self._followed]
@@ -203,7 +231,9 @@ class Pacer:
         return [group for optimizer in self._optimizers for group in getattr(optimizer, "param_groups", [])]
 
     def recount(self, counts: list[int] | None = None) -> None:
-        """The schedulers have got another state, whose `counts` can be known."""
+        """Reads the schedulers' step counts again after they have loaded another state.
+
+        `counts`, if it is known, supplies the counts of the schedulers that have no counter of their own."""
         for number, one in enumerate(self._followed):
             marks = _counters(unwrapped(one.scheduler))
             one.marks = marks
@@ -217,7 +247,7 @@ class Pacer:
         return [one.count + copy.copy(one).look() for one in self._followed]
 
     def own_counts(self) -> list[int]:
-        """As `counts`, from the counters of the schedulers that have one."""
+        """Returns the step count of each scheduler, from its own `last_epoch` if it has one, and otherwise from `counts`."""
         epochs = (getattr(unwrapped(one.scheduler), "last_epoch", None) for one in self._followed)
         pairs = zip(self._followed, epochs, self.counts(), strict=True)
         return [own // one.unit if type(own) is int else count for one, own, count in pairs]
@@ -238,7 +268,10 @@ class Pacer:
             )
 
     def complete_step(self, batches: int, stated: int, total: int) -> None:
-        """Before `note_step`, if the run has divided the step. A schedule of `total` batches gets those of a whole one."""
+        """Gives each per-batch scheduler the steps of a whole gradient accumulation, when the run has shortened this peer's.
+
+        The training step had `batches` batches instead of the `stated` number, and the whole run has `total` batches. Call it
+        before `note_step`."""
         for one in [] if self._is_stated else self._followed:
             made = copy.copy(one).look()
             own = one.scheduler
@@ -247,7 +280,9 @@ class Pacer:
                 advance(own, max(0, min(stated - batches, total - one.count - made)))
 
     def expect_other_rate(self) -> None:
-        """At the join. Without a scheduler, the program must set that rate before its first step."""
+        """Notes at the join that the run has another learning rate than this peer.
+
+        A program without a scheduler must set that rate before its first step, or it gets a warning."""
         if self._watches_rates:
             self._stale_rate = float(self.groups()[0]["lr"])
 
@@ -257,7 +292,9 @@ class Pacer:
             warnings.warn(f"this peer's learning rate can differ from the run's: {cause}. {remedy}", stacklevel=6)
 
     def warn_of_missing(self, known: list[Any]) -> None:
-        """Looks for schedulers at the first call, and when a new scheduler has left "initial_lr" in a group."""
+        """Warns if the optimizers have a scheduler that is not among the `known` objects.
+
+        It searches at the first call, and again when a new scheduler has left "initial_lr" in a parameter group."""
         marked = sum("initial_lr" in group for group in self.groups())
         if self._is_stated or marked == self._marked:
             return
@@ -268,7 +305,9 @@ class Pacer:
 
     @contextlib.contextmanager
     def without_effect(self, epoch: int) -> Iterator[None]:
-        """Undoes the steps of the block. A schedule of steps goes back first, because it can refuse a step beyond its end."""
+        """Undoes the scheduler steps that are made within the `with` block.
+
+        A per-step schedule first goes back by one step, because it can refuse a step beyond its end."""
         self.between_epochs()
         counts = self.counts()
         self._move(lambda one: -(one.count > epoch + 1))
@@ -287,13 +326,16 @@ class Pacer:
                 self.warn("a scheduler steps after some batches only", "Step it if peer.every(n), or after the epoch")
 
     def between_epochs(self, is_top: bool = False) -> None:
-        """Steps outside the loop over the batches say nothing about a pace."""
+        """Counts the scheduler steps made outside the loop over the batches, without using them to estimate a pace.
+
+        `is_top` says that they were made just before the first batch of an epoch."""
         for one in self._followed:
             one.at_top = one.look() * is_top
         self.remember()
 
     def skip(self, first: int, last: int) -> None:
-        """The program has counted to step `first`, and the run is at `last`."""
+        """Advances each scheduler at its pace over the skipped steps: the program has counted to `first`, and the run is at
+        `last`."""
         self._skipped += last - first
 
         def steps_of(one: _Followed) -> int:
@@ -309,13 +351,18 @@ class Pacer:
         self._move(steps_of)
 
     def jump(self, first: int, last: int) -> None:
-        """As `skip`, at the join. The count of a scheduler shows its pace then."""
+        """Advances the schedulers from step `first` to the run's step `last` when the peer joins.
+
+        No pace has been observed yet, so a scheduler moves only if its count shows that it steps with the training steps."""
         self.recount([first] * len(self._followed))
         self._skipped += last - first
         self._move(lambda one: last - first if 2 * one.count >= first - 1 else 0)
 
     def align(self, counts: list[int], there: tuple[int, int], here: tuple[int, int]) -> None:
-        """Schedulers had `counts` at the epoch and step `there`, of a program whose steps can have another size."""
+        """Moves the schedulers to the point that corresponds to the step `counts` of another program or checkpoint.
+
+        `there` is the epoch and the step at which those counts were taken, and `here` is this peer's epoch and step. The steps of
+        the two programs can differ in size."""
         (epoch, step) = there
         (own_epoch, own_step) = here
 
@@ -333,11 +380,14 @@ class Pacer:
                 one.intervals = set() if count >= max(step - 1, epoch + 2) else None
 
     def remember(self) -> None:
-        """Most schedulers cannot step back. They return to the first or the last state that is kept here, and step again."""
+        """Saves the schedulers' present state, and keeps only the first and the latest such snapshot.
+
+        Most schedulers cannot step back, so they return to a snapshot and step forward again."""
         schedulers = [unwrapped(one.scheduler) for one in self._followed]
         if schedulers and all(hasattr(one, "state_dict") and hasattr(one, "load_state_dict") for one in schedulers):
             groups = [{key: copy.deepcopy(group[key]) for key in _ENTRIES if key in group} for group in self.groups()]
-            with contextlib.suppress(Exception):  # `advance` can do without it
+            # A failed snapshot is harmless, because `advance` can move a scheduler back without one.
+            with contextlib.suppress(Exception):
                 self._snapshots[1:] = [_Snapshot(self.counts(), [dict(one.state_dict()) for one in schedulers], groups)]
 
     def _move(self, steps_of: Callable[[_Followed], int]) -> None:

@@ -1,4 +1,4 @@
-"""A trainer's state as a tensor of bytes in a temporary file, so that the system can reclaim its memory."""
+"""Keeps a trainer's state as a tensor of bytes that maps a temporary file, so that the system can reclaim its memory."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ _PIECE_BYTES = 4 << 20
 
 
 def _is_in_memory(folder: str) -> bool:
-    """The system cannot take back the pages of such a file system. Only Linux tells."""
+    """Returns whether the folder is on a tmpfs or ramfs, whose pages the system cannot reclaim. Outside Linux it returns
+    False."""
     with contextlib.suppress(OSError, AttributeError), open("/proc/self/mountinfo", "rb") as mounts:
         device = os.stat(folder).st_dev
         numbers = f"{os.major(device)}:{os.minor(device)}".encode()
@@ -32,27 +33,31 @@ def _is_in_memory(folder: str) -> bool:
 
 
 def _folders() -> list[str]:
-    """Those on a disk come first. /var/tmp is on a disk, where /tmp often is in memory."""
+    """Returns the folders for temporary files, with those on a disk first. /var/tmp is on a disk, while /tmp often is in
+    memory."""
     chosen = [os.environ.get(name) for name in ("TMPDIR", "TEMP", "TMP")]
     folders = [chosen[0], "/var/tmp", tempfile.tempdir, *chosen[1:], "/tmp", os.curdir, "/dev/shm"]
     return sorted((folder for folder in dict.fromkeys(folders) if folder), key=_is_in_memory)
 
 
 def folders_on_disk(last_resort: str = "") -> list[str]:
-    """For a state that does not fit into memory."""
+    """Returns the temporary folders that are on a disk, for a state that does not fit into memory. `last_resort` comes last."""
     return [folder for folder in (*_folders(), last_resort) if folder and not _is_in_memory(folder)]
 
 
 def _without_room(first: OSError | PCCLError, folders: list[str]) -> Exception:
-    """A new error. The traceback of `first` would keep the whole state in memory until the next garbage collection."""
+    """Returns a new error that says that none of the folders can hold the state.
+
+    `first` is not raised again, because its traceback would keep the whole state in memory until the next garbage collection."""
     words = f"no temporary file can hold the trainer's state in {', '.join(folders)}: {first}. Set TMPDIR to a folder with room"
     return first._reworded(words) if isinstance(first, PCCLError) else OSError(first.errno, words)
 
 
 def _filled(fill: Callable[[str], None], suffix: str = "", folders: list[str] | None = None) -> str:
-    """The path of a new file in the first folder that has room. `fill` gets a path, and writes that path with `suffix`.
+    """Lets `fill` write a new file in the first folder that has enough space, and returns the file's path.
 
-    The file has no folder of its own in the end: NFS and FUSE keep a removed file under a hidden name while it is open."""
+    `fill` gets a path, and must write to that path plus `suffix`. The file is then moved out of its private folder. That folder
+    could not be removed later, because NFS and FUSE keep a removed file under a hidden name while it is open."""
     failure = None
     folders = _folders() if folders is None else folders
     for folder in folders:
@@ -70,18 +75,21 @@ def _filled(fill: Callable[[str], None], suffix: str = "", folders: list[str] | 
 
 
 def saved_by(save: Callable[[str], None], suffix: str = "", folders: list[str] | None = None) -> torch.Tensor:
-    """The content of the file that `save` writes, as in `_filled`."""
+    """Returns the bytes of the temporary file that `save` writes, as a tensor that maps the file where the system allows it.
+
+    `save` gets a path, and must write to that path plus `suffix`."""
     path = _filled(save, suffix, folders)
     try:
         with open(path, "r+b") as file, torch.device("cpu"):
-            is_mapped = sys.platform != "win32"  # Windows cannot remove a mapped file
+            # Windows cannot remove a mapped file, so the file is read into memory there.
+            is_mapped = sys.platform != "win32"
             return torch.frombuffer(mmap.mmap(file.fileno(), 0) if is_mapped else bytearray(file.read()), dtype=torch.uint8)
     finally:
         os.remove(path)
 
 
 def load_with(load: Callable[[str], None], content: torch.Tensor, suffix: str) -> None:
-    """The reverse of `saved_by`."""
+    """Writes the bytes `content` to a temporary file, and calls `load` with the file's path without `suffix`."""
 
     def fill(path: str) -> None:
         with open(path + suffix, "wb") as file:
@@ -101,13 +109,17 @@ def write(content: torch.Tensor, file: IO[bytes]) -> None:
 
 @functools.lru_cache(maxsize=1)
 def group_on_hosts(_world: Any) -> Any:
-    """The default group can be NCCL, whose buffers are on a GPU."""
+    """Returns a cached process group of all processes for tensors in host memory.
+
+    The default group cannot serve, because it can be NCCL, whose buffers are on a GPU. `_world` is only the key of the cache."""
     return host_group(timeout=None)
 
 
 @waiting_for(OTHER_PROCESSES)
 def gather(state: dict[str, Any]) -> list[dict[str, Any]]:
-    """Gives the first process the `Participant` states of all, and the others an empty list. The bytes move in pieces."""
+    """Gathers the `Participant` states of all processes at rank 0, and returns an empty list at the other ranks.
+
+    Large byte tensors are sent in pieces."""
     group = group_on_hosts(dist.group.WORLD)
     is_first = dist.get_rank() == 0
     state = state | {"method": _dcp.of_owner(state["method"], None), "by_process": {}}
@@ -134,7 +146,8 @@ def _receive(rank: int, size: int, group: Any) -> torch.Tensor:
     def fill(path: str) -> None:
         with open(path, "wb") as file:
             if sys.platform == "linux":
-                os.posix_fallocate(file.fileno(), 0, size)  # a full folder must fail before the first piece is taken
+                # Reserve the space now, because a full folder must fail before the first piece is received.
+                os.posix_fallocate(file.fileno(), 0, size)
             for first in range(0, size, _PIECE_BYTES):
                 piece = buffer[: size - first]
                 dist.recv(piece, rank, group=group)

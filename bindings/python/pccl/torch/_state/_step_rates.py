@@ -1,7 +1,7 @@
-"""The learning rate and the momentum of an optimizer's step: a newcomer's warm-up, and the factor of `scale_lr`.
+"""Changes the learning rate and the momentum during an optimizer's step, for a newcomer's warm-up and for `scale_lr`.
 
-Guarantee: schedulers and checkpoints see the program's values. Closures and hooks can see a warm-up, but never a factor.
-"""
+Schedulers and checkpoints always see the program's own values. Closures and hooks can see the rate of a warm-up, but never the
+factor of `scale_lr`."""
 
 from __future__ import annotations
 
@@ -19,22 +19,27 @@ from ._optimizer_kinds import chooses_own_rate, shorter_momentum, takes_tensor_r
 from ._schedule import hooked_layer
 
 _JUMP = 2
+"""The program's learning rate counts as having jumped if it grows by more than this factor in one step."""
 _HARMLESS = 1.25
-"""A warm-up begins with such jumps, and with at most such a factor."""
+"""Jumps of the learning rate are ignored while the factor of `scale_lr` is at most this. A warm-up begins with such jumps, and
+the factor is no larger then."""
 _UNSEEN_STEPS = 50
-"""A GradScaler leaves fewer out in a row."""
+"""After this many training steps without a call of the optimizer's step, the log says that `scale_lr` has no effect. A GradScaler
+skips fewer steps in a row."""
 
 
 def is_captured() -> bool:
-    """A CUDA graph would keep the changed values for ever."""
+    """Returns whether a CUDA graph is being captured. The rate must not be changed then, because the graph would keep it for
+    ever."""
     try:
         return bool(torch.cuda.is_current_stream_capturing())
-    except RuntimeError:  # this PyTorch has no CUDA
+    # The error means that this build of PyTorch has no CUDA.
+    except RuntimeError:
         return False
 
 
 def can_scale(optimizer: Any) -> bool:
-    """Whether `scale_lr` changes any of its groups. The log names an optimizer with others."""
+    """Returns whether `scale_lr` can change any parameter group of the optimizer. Logs a line if it must leave a group alone."""
     layer = hooked_layer(optimizer)
     own = [True] if layer is None else [chooses_own_rate(layer, group) for group in layer.param_groups]
     if any(own):
@@ -44,8 +49,11 @@ def can_scale(optimizer: Any) -> bool:
 
 
 class StepRates:
-    """The warm-up raises the rate in `steps` equal parts to that of the schedule. The first steps of Adam are large, because it
-    has no estimate of the gradients' size yet."""
+    """Replaces the learning rate and the momentum for the duration of each optimizer step, through hooks.
+
+    It applies the factor of `scale_lr` and a newcomer's warm-up, which raises the rate to that of the schedule in `steps` equal
+    parts. A newcomer needs the warm-up because the first steps of Adam are large: it has no estimate of the gradients' size
+    yet."""
 
     def __init__(self, optimizers: Iterable[Any], steps: int, done: int = 0) -> None:
         self.steps = steps
@@ -54,29 +62,35 @@ class StepRates:
         self._exponent = 1.0
         self._is_idle = done >= steps
         self._scales = False
-        """torch.compile reads only these while nothing changes, so it needs no break in its graph."""
+        """Whether `scale_lr` changes the next step. While nothing is changed, the hooks read only this flag and `_is_idle`, so
+        torch.compile needs no graph break."""
         self.has_jumped = False
-        """The program's rate has jumped, as at a restart of its schedule. No factor applies until the run's is back at 1."""
+        """Whether the program's learning rate has jumped up, as at a restart of its schedule. The factor of `scale_lr` is then
+        not applied until the run's factor is back at 1."""
         self._last_rates: dict[int, float] = {}
         self._peak_rates: dict[int, float] = {}
         self.for_sgd = 1.0
-        """The most for the exponent of the last group. Half of the peak rate is as stable with half of the memory."""
+        """The largest exponent by which `scale_lr` may shorten the momentum of SGD, as computed for the last parameter group. It
+        grows as the rate decays, because half of the peak rate is as stable with a momentum that remembers half as long."""
         self._unseen_steps = 0
         self._replaced: list[tuple[dict[str, Any], str, Any, Any]] = []
-        """A group, a key, the program's value, and that of the step."""
+        """The entries that are replaced at present. Each has the parameter group, the key, the program's value, and the value
+        used."""
         self._tensors: dict[int, torch.Tensor] = {}
         self._writers: set[int] = set()
+        """The ids of the optimizers whose step sets its own learning rate or momentum. `scale_lr` leaves them alone."""
         self._hooks = []
         for layer in filter(None, map(hooked_layer, optimizers)):
             self._hooks += [layer.register_step_pre_hook(self._before), call_first_after_step(layer, self._after_scaling)]
             self._hooks.append(layer.register_step_post_hook(self._after))
             with contextlib.suppress(AttributeError):  # a wrapper can have only the hooks of the step
-                self._hooks.append(layer.register_state_dict_pre_hook(self.restore))  # for an error within the step
+                # This hook restores the program's values before a save, in case an error has interrupted the step.
+                self._hooks.append(layer.register_state_dict_pre_hook(self.restore))
         if self._hooks:
             self._begin_untraced, self._end_untraced = map(torch.compiler.disable, (self._begin, self._end))
 
     def follow(self, factor: float, exponent: float) -> None:
-        """Sets the values of the next steps."""
+        """Sets the factor of the learning rate and the exponent of the momentum for the next steps."""
         self._factor = factor
         self._exponent = exponent
         self._scales = factor != 1 or exponent != 1
@@ -118,14 +132,16 @@ class StepRates:
         return arguments, named
 
     def _call_closure(self, closure: Callable[..., Any], replace: Callable[[], None], /, *arguments: Any, **named: Any) -> Any:
-        """Lightning runs the whole `training_step` in it."""
+        """Calls the optimizer's closure with the program's own rates restored, because Lightning runs the whole `training_step`
+        in it."""
         self.restore()
         result = closure(*arguments, **named)
         replace()
         return result
 
     def _replace(self, optimizer: Any, is_compiled: bool) -> None:
-        self.restore()  # the last step can have raised an error, and a step can call that of its base class
+        # Values can still be replaced here: the last step can have raised an error, and a step can call that of its base class.
+        self.restore()
         for group in optimizer.param_groups:
             entries = {}
             rate = group.get("lr")
@@ -142,7 +158,10 @@ class StepRates:
             group.update(entries)
 
     def _factor_for(self, group: dict[str, Any]) -> float:
-        """The run's evidence would come a round too late. A rate on a device is not read, because that would stop each step."""
+        """Returns the factor for the group's learning rate, which is 1 if the program's rate has jumped. Also updates `for_sgd`.
+
+        The peer looks for a jump itself, because the run would notice it a round too late. A rate on a GPU is not read, because
+        that would stall each step."""
         self.for_sgd = 1.0
         if getattr(group["lr"], "is_cpu", True):
             last = self._last_rates.get(id(group), math.inf)
@@ -150,16 +169,21 @@ class StepRates:
             self.has_jumped |= self._factor > _HARMLESS and float(group["lr"]) > _JUMP * last
             peak = max(self._peak_rates.get(id(group), 0.0), rate := float(group["lr"]))
             self._peak_rates[id(group)] = peak
-            self.for_sgd = 2.0 if peak >= 2 * rate else 1.5 if peak >= 1.5 * rate else 1.0  # few values, for torch.compile
+            # The limit has only three values, because torch.compile compiles the step again for each new one.
+            self.for_sgd = 2.0 if peak >= 2 * rate else 1.5 if peak >= 1.5 * rate else 1.0
         return 1.0 if self.has_jumped else self._factor
 
     def _in_tensor(self, group: dict[str, Any], rate: Any) -> torch.Tensor:
-        """torch.compile would compile the step again for each new number, and for each new tensor."""
+        """Returns `rate` in a tensor that is reused for this parameter group.
+
+        torch.compile would compile the step again for each new number, and for each new tensor."""
         new = torch.as_tensor(rate, device=getattr(rate, "device", "cpu")).detach()
         return self._tensors.setdefault(id(group), new).copy_(new)
 
     def _end(self, optimizer: Any) -> None:
-        """A value that the step has computed from a scaled one would be scaled again and again."""
+        """Restores the program's values after a step, and stops scaling an optimizer whose step has overwritten them.
+
+        A value that the step has computed from a scaled one would otherwise be scaled again in every step."""
         has_written = any(group[key] is not used for group, key, _, used in self._replaced)
         if has_written and self._scales and id(optimizer) not in self._writers:
             self._writers.add(id(optimizer))

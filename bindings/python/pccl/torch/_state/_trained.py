@@ -1,4 +1,5 @@
-"""The tensors that a program's optimizers train: parameters in and outside the module, and the optimizers' copies of them."""
+"""Finds the tensors that a program's optimizers train: parameters in and outside the module, and the optimizers' copies of
+them."""
 
 from __future__ import annotations
 
@@ -12,7 +13,8 @@ from .._masters import layers_of, masters_of
 from .._model import _AVERAGED, Model, local_part
 
 _MOST_FROZEN = 1 << 25
-"""More frozen elements are the base model of an adapter, which is not expected to be trained."""
+"""If the optimizers hold more frozen elements than this, and more than are trained, those are taken for the base model of an
+adapter. Such a model is not expected to be trained later."""
 
 
 def held_by(optimizers: list[Any]) -> list[torch.Tensor]:
@@ -27,7 +29,9 @@ def of_program(model: object, optimizers: list[Any]) -> list[torch.Tensor]:
 
 
 def outside(model: torch.nn.Module, optimizers: list[Any]) -> list[tuple[str, torch.Tensor]]:
-    """The parameters of the optimizers that the module does not have. Masters of the module's parameters are not among them."""
+    """Returns the trained parameters that the optimizers have and the module lacks, each with a generated name.
+
+    The optimizers' master weights (float32 copies of the module's parameters) are not among them."""
     own = {id(one): one for one in model.parameters()}
     held = held_by([one for one in optimizers if masters_of(one) is None])
     stepped = {id(one) for one in held}
@@ -41,7 +45,8 @@ def outside(model: torch.nn.Module, optimizers: list[Any]) -> list[tuple[str, to
 
 
 def expected(model: torch.nn.Module, optimizers: list[Any], every: bool) -> list[torch.Tensor]:
-    """The frozen parameters that the program is prepared to train: those that an optimizer holds, or `every` one."""
+    """Returns the frozen parameters that the program may train later: those that an optimizer holds, or all if `every` is
+    true."""
     held = {id(one) for one in held_by(optimizers)}
     candidates = [one for one in model.parameters() if every or id(one) in held]
     frozen = [one for one in candidates if not one.requires_grad and one.dtype in _AVERAGED]
@@ -50,19 +55,22 @@ def expected(model: torch.nn.Module, optimizers: list[Any], every: bool) -> list
 
 
 def has_own_outside(model: Model) -> bool:
-    """Whether the run does not average some parameters outside the module."""
+    """Returns whether the optimizers train a parameter outside the module that the run does not average."""
     return any(one.local.numel() and one not in model.trained for one in model.outside)
 
 
 def _floats_in(state: dict[Any, Any]) -> list[torch.Tensor]:
-    """A quantized or sparse tensor lacks most operations."""
+    """Returns the dense floating-point tensors in an optimizer's state. Quantized and sparse tensors lack most operations."""
     found = [local_part(one).detach() for one in state.values() if torch.is_tensor(one)]
     plain = [one for one in found if type(one) is torch.Tensor and one.layout == torch.strided and one.element_size() > 1]
     return [one for one in plain if one.is_floating_point() or one.is_complex()]
 
 
 def _reset(tensor: torch.Tensor, parameter: Any) -> None:
-    """Some optimizers keep a master or an iterate in their state, which must stay near its parameter."""
+    """Sets a damaged tensor of an optimizer's state to zero, unless it is a copy of the parameter.
+
+    Some optimizers keep master weights or an iterate in their state, which must stay near the parameter. Such a copy only gets
+    the parameter's values where it is not finite."""
     own = local_part(parameter).detach().to(tensor) if torch.is_tensor(parameter) else None
     is_finite = tensor.isfinite()
     if own is not None and own.shape == tensor.shape and (tensor - own)[is_finite].norm() < own[is_finite].norm() / 2:
@@ -72,12 +80,14 @@ def _reset(tensor: torch.Tensor, parameter: Any) -> None:
 
 
 def reset_poisoned_moments(optimizers: list[Any]) -> bool:
-    """One gradient that is not finite stays in a parameter's state, and spoils each later step. Returns whether one has.
+    """Resets the optimizer state of each parameter that has a NaN or an infinity in it, and returns whether there was one.
 
-    The values that have the shape of a spoiled one become zero in place: not each optimizer can make its state again."""
+    One gradient that is not finite stays in that state, and spoils each later step. The tensors that have the shape of a spoiled
+    one become zero in place, because not every optimizer can create its state again."""
     tables = [getattr(list(layers_of(one))[-1], "state", None) for one in optimizers]
     states = [pair for table in tables if isinstance(table, dict) for pair in table.items() if isinstance(pair[1], dict)]
-    users = Counter(one.data_ptr() for _, state in states for one in _floats_in(state))  # several share a table of codes
+    # Count the users of each tensor, because the states of several parameters can share one table of quantization codes.
+    users = Counter(one.data_ptr() for _, state in states for one in _floats_in(state))
     is_poisoned = False
     for parameter, state in states:
         if shapes := {one.shape for one in _floats_in(state) if not one.isfinite().all()}:
@@ -91,11 +101,14 @@ def reset_poisoned_moments(optimizers: list[Any]) -> bool:
 
 
 class Iterates:
-    """A schedule-free optimizer steps its own copy `z` of each parameter, which must move as far as the parameter does."""
+    """Moves the iterates of schedule-free optimizers along when an average changes the parameters.
+
+    Such an optimizer steps its own copy `z` of each parameter, which must move as far as the parameter does."""
 
     def __init__(self, optimizers: list[Any], warns: bool) -> None:
         self._warns = warns
-        self._optimizers = optimizers  # the list can grow
+        # The list is not copied, because the caller can add optimizers to it later.
+        self._optimizers = optimizers
         self._before: list[tuple[torch.Tensor, torch.Tensor, torch.Tensor]] = []
 
     def _pairs(self) -> list[tuple[torch.Tensor, torch.Tensor]]:
@@ -119,6 +132,7 @@ class Iterates:
             )
 
     def carry(self) -> None:
+        """Moves each `z` as far as its parameter has moved since `remember`."""
         before = self._before
         self._before = []
         for parameter, old, z in before:
