@@ -1,1 +1,1 @@
-"""The work behind a `Trainer`: the calls of the library, in one process or in the replicas of an island."""
+"""Implements a `Trainer`: makes the calls of the C++ trainer, in a single process or in the replicas of an island."""

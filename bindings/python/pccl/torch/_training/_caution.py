@@ -1,4 +1,4 @@
-"""Two limits for the momentum of "auto" that its own measurements cannot give: the inner optimizer, and the program's loss."""
+"""Limits the momentum of the outer optimizer "auto" by two signs that it cannot measure: the inner momentum and the loss."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .._state._schedule import hooked_layer
 from ._status import TrainerStatus
 
 PLAIN = 10**9
-"""With this inner memory, the outer step is the plain average."""
+"""Reporting this number of steps as the inner optimizer's memory makes the outer step a plain average, without momentum."""
 _USUAL_MEMORY = 25
 _WINDOW = 32
 _RISES = 3
@@ -26,8 +26,10 @@ _FIRST_PAUSE = 16
 
 
 def inner_memory(optimizers: list[Any], exponent: float = 1, for_sgd: float = 1) -> int:
-    """The steps for which the optimizers repeat a gradient. 0: as usual. SparseAdam forgets only when a row is touched.
-    The exponents are those of `scale_lr`."""
+    """Returns the number of steps for which the optimizers' momentum keeps applying a gradient, or 0 if that is as usual.
+
+    SparseAdam gives `PLAIN`, because it forgets only when a row is touched. `exponent` and `for_sgd` are the exponents with which
+    `scale_lr` shortens the momentum."""
     most = 0
     layers = (layer for optimizer in optimizers for layer in layers_of(optimizer))
     for layer in layers if exponent == 1 else (hooked_layer(optimizer) or optimizer for optimizer in optimizers):
@@ -36,7 +38,8 @@ def inner_memory(optimizers: list[Any], exponent: float = 1, for_sgd: float = 1)
                 own if exponent == 1 or chooses_own_rate(layer, own) else own | shorter_momentum(layer, own, exponent, for_sgd)
             )
             decay = group["betas"][0] if isinstance(group.get("betas"), tuple | list) else group.get("momentum")
-            if torch.is_tensor(decay) and decay.device.type == "cpu":  # a device would stop each step
+            # A value on a GPU is not read, because that would stall each step.
+            if torch.is_tensor(decay) and decay.device.type == "cpu":
                 decay = decay.item()
             if isinstance(decay, float) and 0 < decay < 1:
                 most = max(most, PLAIN if isinstance(layer, torch.optim.SparseAdam) else round(1 / (1 - decay)))
@@ -45,25 +48,33 @@ def inner_memory(optimizers: list[Any], exponent: float = 1, for_sgd: float = 1)
 
 @dataclasses.dataclass
 class LossWatch:
-    """Judges windows of losses. Only the end of a window waits for a device."""
+    """Watches the mean loss over windows of steps, and pauses the outer momentum when the loss keeps rising.
+
+    It waits for a GPU only at the end of a window."""
 
     losses: list[Any] = dataclasses.field(default_factory=list)
     first: float | None = None
     best: tuple[float, float] | None = None
-    """The lowest mean of a window, and its standard error."""
+    """The lowest mean loss of any window, and the standard error of that mean."""
     rises: int = 0
+    """The number of windows in a row whose mean loss was clearly above the best one."""
     pauses: int = 0
+    """The number of pauses of the outer momentum that count so far. Each one doubles the length of the next."""
     plain_windows: int = 0
-    """Those that remain without momentum."""
+    """The number of loss windows for which the outer step will still be a plain average, without momentum."""
 
     rate: float = 0
     most_peers: int = 0
     risen_to: float = 0
+    """The mean loss of the window that caused the last pause."""
     slack: float = 1
-    """Doubles when the loss has risen without momentum too."""
+    """The factor on the margin by which the loss may rise. It doubles when the loss has risen without outer momentum too."""
 
     def add(self, loss: Any, rate: Any = 0, peers: int = 0) -> None:
-        """A higher learning rate, or a further peer's data, can raise the loss of a sound run."""
+        """Records the loss of one step, and judges the window when it is full.
+
+        The best loss is forgotten if the learning `rate` or the number of `peers` has grown, because a higher rate or a new
+        peer's data can raise the loss of a healthy run."""
         self.losses.append(loss.detach().clone() if torch.is_tensor(loss) else loss)
         if len(self.losses) < _WINDOW:
             return
@@ -81,7 +92,8 @@ class LossWatch:
         if self.plain_windows == 1 and mean > self.risen_to:
             self.slack = 2 * self.slack
             self.pauses = self.pauses - 1
-        if self.best is None or mean < self.best[0] or self.plain_windows:  # the data can have become harder
+        # During a pause, the best loss follows the present one, because the data can have become harder.
+        if self.best is None or mean < self.best[0] or self.plain_windows:
             self.best = mean, error
             self.plain_windows = max(0, self.plain_windows - 1)
         best = self.best[0]
@@ -105,7 +117,7 @@ class LossWatch:
 
 @dataclasses.dataclass
 class Caution:
-    """Collects the signs that call for smaller outer steps, and reports them when they change."""
+    """Collects the signs that call for smaller outer steps, and makes a report for the C++ trainer when they change."""
 
     loss_watch: LossWatch = dataclasses.field(default_factory=LossWatch)
     has_rate_jumped: bool = False
@@ -113,8 +125,8 @@ class Caution:
     """The exponent with which `scale_lr` shortens the momentum of SGD."""
     lr_factor: float = 1.0
     momentum_exponent: float = 1.0
-    """This and `lr_factor` are from the last call that all replicas have followed. A sync in the background changes only the
-    status of the first replica."""
+    """The power to which `scale_lr` raises the momentum. It and `lr_factor` come from the last call that all replicas have
+    followed, because a sync in the background changes only the status of the first replica."""
     _reported: tuple[int, bool] = 0, False
 
     def follow(self, status: TrainerStatus) -> None:
@@ -122,7 +134,7 @@ class Caution:
         self.momentum_exponent = status.momentum_exponent
 
     def news(self, optimizers: list[Any]) -> StepReport | None:
-        """Returns None if the last report still holds."""
+        """Returns a report of the inner optimizer's memory and of a rising loss, or None if the last report still holds."""
         watch = self.loss_watch
         memory = PLAIN if watch.plain_windows else inner_memory(optimizers, self.momentum_exponent, self.for_sgd)
         has_rising_loss = bool(watch.rises or watch.plain_windows or self.has_rate_jumped)
@@ -132,5 +144,5 @@ class Caution:
         return StepReport(inner_memory=memory, has_rising_loss=has_rising_loss)
 
     def forget_reports(self) -> None:
-        """A new trainer of the library has replaced the one that got the reports."""
+        """Makes `news` report everything again. Call it when a new C++ trainer has replaced the one that got the reports."""
         self._reported = 0, False

@@ -15,15 +15,17 @@ from ._traits import TRAITS, Traits
 
 @dataclass(frozen=True)
 class Context:
+    """The facts about a trainer that are fixed when it is made, such as its method, settings and communicator."""
+
     method: Method
     settings: dict[str, Any]
-    """The method's settings, by the library's names."""
+    """The settings of the training method, under the names that the C++ trainer uses."""
     communicator: _pccl.Communicator | None
     island: Any
     """The `Island` of this process, or None."""
     masters: Masters
     takes_any_cut: bool
-    """The trainer can join a run whose parts are not this machine's shards."""
+    """Whether the trainer can join a run that divides the model into other shards than this machine's processes hold."""
 
     @property
     def traits(self) -> Traits:
@@ -35,7 +37,7 @@ class Context:
 
     @property
     def is_auto(self) -> bool:
-        """Whether the library chooses the outer step."""
+        """Returns whether the outer optimizer is "auto", with which the C++ trainer chooses the outer step itself."""
         return self.settings.get("outer_optimizer") == OuterOptimizer.AUTO
 
     @functools.cached_property

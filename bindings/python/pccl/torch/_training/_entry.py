@@ -1,4 +1,4 @@
-"""How a program's processes enter a run: by which communicator or island."""
+"""Chooses the communicator or the island through which a program's processes enter a run."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ def processes() -> int:
 
 
 def way_in(model: Any, master: str | None, communicator: Communicator | None, island: Island | None) -> Communicator | Island:
-    """The given communicator or island if it can be used, or else a new one with the same arguments."""
+    """Returns the given communicator or island if it can be used, and otherwise a new one with the same arguments."""
     if sum(given is not None for given in (master, communicator, island)) > 1:
         raise TypeError("invalid argument: more than one of master, communicator and island is given. Pass one of them")
     if island is not None:
         return Island(**island._arguments) if island._closed else island
     arguments = dict(communicator._arguments) if communicator is not None else {"address": master}
-    # With groups or an island, the program has given each process a place of its own.
+    # Several processes form an island automatically, unless the program has assigned them peer groups or an island itself.
     if processes() > 1 and not arguments.pop("island", None) and not _uses_groups(arguments):
         arguments.pop("peer_group", None)
         return _island_of(model, arguments)
@@ -50,7 +50,9 @@ def _of_all(own: Any) -> list[Any]:
 
 
 def _stages_of(model: torch.nn.Module) -> tuple[int, ...]:
-    """The numbers of the stages of torch.distributed.pipelining that run modules of this model. No module knows its stage."""
+    """Returns the indices of the stages of torch.distributed.pipelining that run modules of this model.
+
+    It searches all Python objects, because a module does not know its stage."""
     if (pipelining := sys.modules.get("torch.distributed.pipelining")) is None:
         return ()
     own = set(model.modules())
@@ -60,7 +62,10 @@ def _stages_of(model: torch.nn.Module) -> tuple[int, ...]:
 
 
 def _island_of(model: torch.nn.Module, arguments: dict[str, Any]) -> Island:
-    """Processes with plain tensors are replicas only if nothing tells them apart, and must then prove it by their steps."""
+    """Makes an island of all processes of torch.distributed, and infers from the model which are replicas and which are shards.
+
+    Processes with unsharded tensors count as replicas only if nothing tells them apart. Without DDP, they must then prove it by
+    making equal steps."""
     mesh = _mesh_of(model)
     stages = _stages_of(model)
     doubt = ""
@@ -82,7 +87,7 @@ def _island_of(model: torch.nn.Module, arguments: dict[str, Any]) -> Island:
 
 
 def _mesh_of(model: torch.nn.Module) -> Any:
-    """The processes as (replicas, shards). None: each has another part of the model."""
+    """Returns the processes as a mesh of (replicas, shards), or None if each process holds a different part of the model."""
     sharded: list[Any] = [parameter for parameter in model.parameters() if hasattr(parameter, "device_mesh")]
     if not sharded:
         wrapped: list[Any] = [module for module in model.modules() if is_flat_fsdp(module)]

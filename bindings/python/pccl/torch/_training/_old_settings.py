@@ -1,4 +1,4 @@
-"""The keywords that the training methods accepted in the first 2.0 release. Entries are only added."""
+"""Accepts the keywords that the training methods had in the first 2.0 release. Entries are never removed."""
 
 from __future__ import annotations
 
@@ -23,14 +23,17 @@ _KNOWN = frozenset(_RENAMED).union(_MILLISECONDS, SETTINGS)
 
 
 def _drop_foreign(own: Container[str], settings: dict[str, Any]) -> dict[str, Any]:
-    """Removes the settings of other methods, and returns those that have a value. Unknown names stay, to be refused."""
+    """Removes the settings that belong to other training methods from `settings`, and returns those of them that are not None.
+
+    Unknown names stay, so that the constructor refuses them."""
     present = _RENAMED | _MILLISECONDS
     names = [name for name in settings if name in _KNOWN and present.get(name, name) not in own]
     return {name: value for name in names if (value := settings.pop(name)) is not None}
 
 
 def _suits(method: str, optimizer: Any) -> bool:
-    """The first releases ignored any outer optimizer of these methods."""
+    """Returns whether `method`, CO2 or Gossip, supports this outer optimizer. The first releases ignored any that they were
+    given."""
     try:
         return optimizer is None or parse_enum(OuterOptimizer, optimizer, "outer_optimizer") in _ONLY_OPTIMIZERS[method]
     except (TypeError, ValueError):
@@ -38,12 +41,13 @@ def _suits(method: str, optimizer: Any) -> bool:
 
 
 def _translate(settings: dict[str, Any]) -> None:
-    """Replaces old keywords and old forms of values."""
+    """Replaces old keywords and old forms of values in `settings` by the present ones, in place."""
     for old, new in _RENAMED.items():
         rename(settings, old, new)
     for old, new in _MILLISECONDS.items():
         milliseconds = settings.pop(old, None)
-        if milliseconds is not None and settings.get(new) is None:  # seconds had precedence in that release
+        # If both keywords are given, the one in seconds wins, as it did in that release.
+        if milliseconds is not None and settings.get(new) is None:
             settings[new] = integer(milliseconds, old, 0, (1 << 32) - 1) / 1000
     sharing = settings.get("share_buffers", True)
     if sharing is None or type(sharing) is int:

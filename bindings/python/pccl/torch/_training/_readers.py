@@ -1,4 +1,4 @@
-"""The processes of one machine that read different batches of the data."""
+"""Finds the processes of one machine that read different batches of the data, which are called readers."""
 
 from __future__ import annotations
 
@@ -15,19 +15,23 @@ _Value = TypeVar("_Value")
 
 
 class Readers:
-    """A process without an island is the only reader of its machine."""
+    """The processes of a machine that read different batches. This base class is for a single process, which is the only
+    reader."""
 
     def place(self) -> tuple[int, int]:
-        """Returns this process's number among the readers, and their count."""
+        """Returns this process's index among the machine's processes that read different batches, and the number of those."""
         return 0, 1
 
     def gather(self, own: _Value) -> list[_Value]:
-        """Returns the value of each reader, ordered by their numbers. All processes of an island must call it."""
+        """Returns the value `own` of each process that reads its own batches, by index. All processes of an island must call
+        it."""
         return [own]
 
 
 class IslandReaders(Readers):
-    """Replicas and the shards of FSDP read different batches. Other parts, such as the stages of a pipeline, share a batch."""
+    """The processes of an island that read different batches: its replicas and the shards of FSDP.
+
+    Other parts of a model, such as the stages of a pipeline, share a batch."""
 
     def __init__(self, island: Island, model: torch.nn.Module | None) -> None:
         self._island = island

@@ -1,4 +1,4 @@
-"""The record of a run, and the facts about a program's loop from which the library makes it."""
+"""Defines the record of a run, and the facts about a program's loop from which the C++ trainer makes that record."""
 
 from __future__ import annotations
 
@@ -15,12 +15,14 @@ from ..._pccl import WeightUnit as WeightUnit
 
 @dataclass(frozen=True)
 class RunRecord:
-    """As in src/base/lineage.h. All fields are 0 for a state that no run has had."""
+    """The identity and progress of a run, as in src/base/lineage.h. All fields are 0 for a state that has never been in a run."""
 
     lineage: int
+    """The run's id, which all states of one run share."""
     name: int
-    """A hash of the training's name. 0: it has none."""
+    """A hash of the training's name, or 0 if it has no name."""
     length: int
+    """The run's length in inner steps, or 0 if it is not known."""
     outer_step: int
     step: int
     state: RunState
@@ -28,29 +30,36 @@ class RunRecord:
     """How often an operator has rolled the run back before this state. Earlier releases do not store it."""
 
     def as_setup(self) -> Setup:
-        """Tells a trainer that its loaded state has this name, length, state and number of roll-backs."""
+        """Returns the `Setup` that tells a trainer the name, length, run state and number of roll-backs of its loaded
+        checkpoint."""
         return Setup(record=LoadedRecord(name=self.name, length=self.length, state=self.state, rollbacks=self.rollbacks))
 
 
 @dataclass(frozen=True, order=True)
 class Position:
-    """A further one is greater. Outer steps cannot decide that: AutoDiLoCo makes them by the clock."""
+    """How far a peer's training has come. A position with more training compares as greater.
+
+    Outer steps are not compared, because AutoDiLoCo makes them by the clock."""
 
     model: int
-    """The count that the outer model contains. It stays while a peer makes steps outside the run."""
+    """The steps or samples that the outer (averaged) model contains. It does not grow while a peer makes steps outside the
+    run."""
     count: int
-    """As the library counts: samples in shared epochs, and otherwise steps."""
+    """The progress in the C++ trainer's unit: samples if the peers share their epochs, and otherwise steps."""
     step: int = field(default=0, compare=False)
     epoch: int = field(default=0, compare=False)
     is_open: bool = field(default=False, compare=False)
-    """The program's parts lack the effects of its code after the batches of that epoch."""
+    """Whether the saved state still lacks the effects of the code that follows this epoch's batches, such as a validation."""
 
 
 class Outcome(NamedTuple):
-    """As in src/train/trainer_interface.h. `model` is "open", "final" or "behind"."""
+    """What the end of the training means for a program's checkpoints, as in src/train/trainer_interface.h."""
 
     model: str
+    """The standing of this peer's model: "open" if the run can continue from it, "final" if the run has finished with it, and
+    "behind" if the run has continued or ended without this peer."""
     owes_save: bool
+    """Whether an operator waits for this peer to save a checkpoint."""
 
 
 @dataclass(frozen=True)
@@ -66,12 +75,12 @@ class RunFacts:
     rollbacks: int = 0
     cut: str = ""
     is_closed: bool = False
-    """This process's trainer in the library is closed."""
+    """Whether this process's C++ trainer is closed."""
     is_recut: bool = False
-    """This machine's own shards are not the run's parts."""
+    """Whether the run divides the model into other shards than this machine's processes hold, so that a `Recut` converts them."""
 
     @classmethod
     def of(cls, fields: dict[str, Any], **more: Any) -> RunFacts:
-        """Takes the library's fields."""
+        """Builds the facts from the dictionary that the C++ trainer returns. `more` has the fields that only Python knows."""
         nested: dict[str, Any] = {"record": RunRecord(**fields["record"]), "outcome": Outcome(**fields["outcome"])}
         return cls(**fields | more | nested)

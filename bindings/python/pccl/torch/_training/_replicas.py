@@ -1,4 +1,6 @@
-"""The roles of an island's processes. Only the first replica is a member of the run, and it passes each result to the others."""
+"""Implements the trainer calls for the replicas of an island.
+
+Only the first replica is a member of the run, and it passes each result to the others."""
 
 from __future__ import annotations
 
@@ -30,17 +32,22 @@ from ._role import Role, Taken
 from ._status import TrainerStatus
 from ._tensors import Access, Call
 
-_MAY_CATCH_UP = 1 << 19  # elements from which a state with momentum is large, and is fetched while its trainer connects
-_BATCH_BYTES = 256 << 20  # bounds the copies of tensors that are not contiguous
+# A model with at least this many elements has a large state, counting the momentum. The C++ trainer then makes the connection
+# itself, and fetches the state while it connects.
+_MAY_CATCH_UP = 1 << 19
+# The replicas share about this many bytes at a time, which bounds the copies of tensors that are not contiguous.
+_BATCH_BYTES = 256 << 20
 
 
 class _Outcome(enum.IntEnum):
-    """The first replica sends one of these to the others after each call."""
+    """The result of a trainer call, which the first replica of an island sends to the other replicas after each call."""
 
     FAILED, IDLE, CHANGED, STATUS_ONLY = range(4)
 
 
 class _Replica(Role):
+    """The base class for the role of a process in an island, with the broadcasts between the replicas."""
+
     def __init__(self, model: Model, context: Context) -> None:
         self._island: Island = context.island
         super().__init__(model, context)
@@ -52,7 +59,9 @@ class _Replica(Role):
         self._sample = self.context.masters.watch.sample()
 
     def _check_replicas(self) -> None:
-        """Processes with equal names can be the stages of a pipeline. Replicas make equal steps."""
+        """Checks once that the processes that were assumed to be replicas make equal steps, and raises or warns if they do not.
+
+        Equal parameter names do not prove it, because the stages of a pipeline can have them too."""
         island = self._island
         if not island._doubt or self.phase is not Phase.TRAINING:
             return
@@ -77,12 +86,13 @@ class _Replica(Role):
             warnings.warn(words, RuntimeWarning, stacklevel=5)
 
     def _share_outcome(self, outcome: _Outcome, reason: int = Reason.NONE) -> tuple[_Outcome, int]:
-        """Returns the first replica's arguments."""
+        """Broadcasts the outcome of a call and the reason of a failure from the first replica, and returns that replica's
+        values."""
         self._island.share(values := torch.tensor([int(outcome), int(reason)], device="cpu"))
         return _Outcome(int(values[0])), int(values[1])
 
     def _share_tensors(self, status: TrainerStatus) -> None:
-        """Gives all replicas the bits of the first one. All replicas call it."""
+        """Copies the first replica's model tensors to the other replicas, bit for bit. All replicas must call it."""
         if self.context.traits.has_fragments and not self.context.traits.moves_ranges and not status.state_received:
             return self._island._share_all(self._island._differing([mirror.wire() for mirror in self.model.trained]))
         mirrors = self.model.trained + (self.model.given if status.state_received else [])
@@ -113,7 +123,9 @@ class _Replica(Role):
                     own.copy_(shared)
 
     def introduction(self) -> tuple[Record, int]:
-        """The first process's stream counts for all."""
+        """Returns the program state that was received at the join, and the index of this peer's data order (its stream).
+
+        All processes of the island use the index of the first process."""
         island = self._island
         (record, stream) = self._library.introduction()
         chosen = torch.tensor([stream if (island.replica, island.part) == (0, 0) else 0], device="cpu")
@@ -122,8 +134,12 @@ class _Replica(Role):
 
 
 class FirstReplica(_Replica):
+    """The role of a process in an island's first replica. It is a member of the run, and passes each result to the others."""
+
     def _arguments(self) -> tuple[Method, dict[str, Any]]:
-        """For the run, an island of one part is a single process."""
+        """Returns the method and the settings for the C++ trainer.
+
+        An island with only one shard can appear to the run as a single process. Other islands must agree on each decision."""
         is_single = self._island.parts == 1 and self.context.traits.takes_any_layout
         return self.context.method, self.context.settings | ({} if is_single else {"island_consensus": self._island.agree})
 
@@ -148,7 +164,8 @@ class FirstReplica(_Replica):
     def _call(self, call: Call, access: Access) -> TrainerStatus:
         status = super()._call(call, access)
         rests = access is Access.NONE
-        if status.left or (status.run_finished and not status.world_size):  # no wait may take this end for a removal
+        # The island has left the run on purpose, so its later waits must not take that for a removal by the master.
+        if status.left or (status.run_finished and not status.world_size):
             self._island._joined = False
         if self._island.replicas > 1:
             has_news = status.missed_round or status.left or status.save_requested
@@ -174,7 +191,8 @@ class FirstReplica(_Replica):
         return taken
 
     def _give_up(self, error: BaseException) -> None:
-        """An island leaves the run with all its processes."""
+        """Closes the island after a failed call and tells the other replicas, because an island leaves the run with all its
+        processes."""
         island = self._island
         if self._recut:
             self._recut.close()
@@ -196,7 +214,9 @@ class FirstReplica(_Replica):
 
 
 class FollowingReplica(_Replica):
-    """Its trainer in the library does not know the run. It checks the settings, and keeps a copy of the outer parameters."""
+    """The role of a process in an island's other replicas, which is no member of the run and gets each result from the first.
+
+    Its own C++ trainer is not connected. That trainer only checks the settings, and keeps a copy of the outer parameters."""
 
     def __init__(self, model: Model, context: Context) -> None:
         super().__init__(model, context)
@@ -236,14 +256,15 @@ class FollowingReplica(_Replica):
             raise PCCLError(Result.INVALID_USAGE, "pccl.torch", words)
 
     def set_up(self, setup: Setup) -> None:
-        """Only the first replica keeps the account of shared epochs."""
+        """Applies the setup, except for the fields about shared epochs. Only the first replica keeps track of the run's
+        samples."""
         if setup.first_step is not None:
             self._check_not_joined("set its first step")
             self._status = replace(self._status, inner_steps=setup.first_step)
         super().set_up(setup.without("first_step", "epochs", "scales_rate", "accumulation"))
 
     def report(self, report: StepReport) -> None:
-        """Only the first replica's weights and times count."""
+        """Passes the report on without the step's weight and time, because only those of the first replica count."""
         super().report(report.without("weight", "update_s"))
 
     def _take_ready_samples(self, epoch: int, most: int, ahead: int) -> Taken:
@@ -257,7 +278,7 @@ class FollowingReplica(_Replica):
         self._library.finish(None)
 
     def _call(self, call: Call, access: Access) -> TrainerStatus:
-        """For `join`, `synchronize` and `finish`."""
+        """Receives the result of the first replica's `join`, `synchronize` or `finish`, instead of making `call`."""
         self._follow()
         self._remember_parameters()
         return self._status
@@ -286,7 +307,7 @@ class FollowingReplica(_Replica):
         return outcome
 
     def _follow(self) -> _Outcome:
-        """Receives the result of a call and the parameters."""
+        """Receives the result of the first replica's call, with the new status and parameters if they have changed."""
         outcome = self._receive_outcome()
         if outcome == _Outcome.IDLE:
             self.model.glance()
@@ -322,11 +343,12 @@ class FollowingReplica(_Replica):
         return super().outer_parameters()
 
     def save(self, file: str, exact: bool) -> None:
-        """The first replica writes the file."""
+        """Does nothing, because the first replica writes the checkpoint file."""
 
     def load(self, file: str) -> None:
         self._check_not_joined("load a checkpoint")
-        if not os.path.exists(file):  # it can be on another machine; `join` gives this process the state
+        # The file can be on another machine. `join` then gives this process the state.
+        if not os.path.exists(file):
             return self.context.masters.tell()
         super().load(file)
         self._status = super().status
@@ -336,11 +358,11 @@ class FollowingReplica(_Replica):
         self._status = replace(self._status, outer_steps=outer_steps, inner_steps=inner_steps)
 
     def close(self) -> None:
-        """Its trainer has no work in flight."""
+        """Does nothing, because this replica's C++ trainer has no work in flight."""
 
 
 class LightFollower(FollowingReplica):
-    """Keeps no copy. Before and after training, the outer parameters are the model's."""
+    """A following replica that keeps no copy of the outer parameters. Before and after the training, they equal the model's."""
 
     _loads = False
 

@@ -1,8 +1,7 @@
-"""The calls of the library's trainer. `_tensors` moves the model's tensors around them, and `_replicas` has the roles of islands.
+"""Makes the calls of the C++ trainer. `_tensors` moves the model's tensors around them, and `_replicas` adapts them to islands.
 
-The other modules tell the library their facts through `set_up` and `report`, and learn the state of the run through `run`.
-src/train/trainer_interface.h has the fields of all three.
-"""
+The other modules pass their facts to the C++ trainer through `set_up` and `report`, and learn the state of the run through `run`.
+src/train/trainer_interface.h describes the fields of all three."""
 
 from __future__ import annotations
 
@@ -42,16 +41,17 @@ from ._status import TrainerStatus
 from ._tensors import Access, Call, Steps, Tensors
 
 _REMEDIES: dict[int, str] = {Reason.FROZEN_DIFFERS: "share_frozen=False", Reason.BUFFER_DIFFERS: "share_buffers=False"}
-"""The settings that leave out a tensor for which the run has refused a peer."""
+"""The setting to suggest when the run refuses a peer because a frozen parameter or a buffer differs, by the error's reason."""
 
 _Value = TypeVar("_Value")
 Taken = tuple[list[tuple[int, int]], list[tuple[int, int]], int, int, int, int]
-"""The ranges of places that the program has taken, those that will probably follow, the run's position, its shuffle, and the
-status's `accumulation`."""
+"""The result of a request for samples: the ranges (first, count) of sample indices that the program has taken, the ranges that
+will probably follow, the run's count of samples, the id of its shuffle algorithm, the batches of the next step (the status's
+`accumulation`), and the most samples for which a member has asked."""
 
 
 class Role:
-    """A process that is a member of the run."""
+    """Makes the calls of the C++ trainer for a process that is a member of the run. The replicas of an island use subclasses."""
 
     def __init__(self, model: Model, context: Context) -> None:
         self.model = model
@@ -66,13 +66,15 @@ class Role:
         self._beside_frozen = BesideFrozen(model, self.program)
         self._hooks = Hooks()
         self._lasting = Setup(driver=Driver.PROGRAM, run_steps=0)
-        """A new trainer of the library gets this setup again."""
+        """The accumulated setup that is applied again whenever a new C++ trainer replaces the present one."""
         self._is_weighed_by_program = False
         self._own_communicator: Communicator | None = None
-        """The communicator, if `join` makes the connection."""
+        """The communicator if `join` makes the connection, and None if the program has connected it."""
         self._recut: Recut | None = None
-        """If this is set, `_library` is the same object."""
-        me = weakref.proxy(self)  # a cycle of references would keep the outer state after the last use
+        """The adapter that replaces the C++ trainer if the run's shards differ from this machine's. `_library` is then the same
+        object."""
+        # The callbacks hold a weak reference, because a reference cycle would keep the outer state in memory after its last use.
+        me = weakref.proxy(self)
         self._tensors = Tensors(model, context, self._hooks, lambda: me._library)
         self._library: _pccl.Trainer = self._open()
         self.buffers = ChangedBuffers(model) if context.traits.has_full_sync else None
@@ -85,7 +87,8 @@ class Role:
         self._lasting.update(setup.without("definition", "first_step", "record", "directory"))
 
     def report(self, report: StepReport) -> None:
-        """After the first weight that the program reports, its steps get no other weights."""
+        """Passes the program's observations to the C++ trainer. Once the program has reported a weight, `step` adds none of its
+        own."""
         self._library.report(report)
         self._is_weighed_by_program |= report.weight is not None
 
@@ -95,7 +98,8 @@ class Role:
 
     @property
     def phase(self) -> Phase:
-        """Unlike `run`, this does not wait for a round in the background. A closed trainer keeps its last phase."""
+        """Returns the trainer's phase. Unlike `run`, it does not wait for a background round. A closed trainer keeps its last
+        phase."""
         return self._library.phase()
 
     @property
@@ -114,7 +118,9 @@ class Role:
         return library
 
     def include(self, additions: Additions) -> None:
-        """For a trainer that was made without `additions`. One with the state of a run keeps the tensors of that state."""
+        """Adds the optimizer's additional tensors to a trainer that was made without them, if it has not joined yet.
+
+        A trainer that has loaded the state of a run keeps the tensors of that state."""
         status = self.status
         if (additions.outside or additions.expected) and self.phase is Phase.MADE and not status.lineage:
             self.model.collect(additions)
@@ -123,12 +129,15 @@ class Role:
                 self.set_up(Setup(first_step=status.inner_steps))
 
     def carry(self, find: Callable[[], dict[str, torch.Tensor]]) -> None:
+        """Registers the tensors that `find` returns, so that newcomers receive them like frozen parameters."""
         self._library.share([(mirror.key, mirror.library_view(), False) for mirror in self.model.carry(find)])
         self._library.set_up(description_of(self.model))
 
     @contextlib.contextmanager
     def _rearranged(self, names: list[str]) -> Iterator[None]:
-        """Before the first join: replaces the library's trainer by one for these tensors, unless the block raises."""
+        """Replaces the C++ trainer by one that trains the tensors `names`, and undoes that if the `with` block raises.
+
+        It may be used only before the first join."""
         library = self._library
         before = set(self.model.names())
         self._tensors.forget_requests()
@@ -149,7 +158,7 @@ class Role:
     # ---- The join
 
     def join(self, limit: float | None, own_communicator: Communicator | None = None) -> None:
-        """`own_communicator` is given if this call makes the connection."""
+        """Joins the run, and gives the model the run's state. `own_communicator` is given if this call makes the connection."""
         self._own_communicator = own_communicator or self._own_communicator
         self.model.reshard()
         try:
@@ -157,7 +166,8 @@ class Role:
         except (PCCLError, IslandError) as error:
             if error._reason != Reason.RUN_FINISHED or self.phase is not Phase.MADE:
                 raise
-            raise SystemExit(0) from None  # the rest of the program would save an untrained model
+            # The run has already finished. Exit, because the rest of the program would save an untrained model.
+            raise SystemExit(0) from None
         self.context.masters.tell()
 
     def _join(self, limit: float | None) -> tuple[Any, ...]:
@@ -178,7 +188,10 @@ class Role:
         return self._recut.cut_of_run() if self._recut else self.run.cut
 
     def _propose_cut(self, holders: Holders) -> None:
-        """A program that connects, or that chooses groups, has given each process its place."""
+        """Chooses the division of the model into shards (the cut) that this machine proposes to the run.
+
+        It proposes none if the program has connected or has chosen peer groups itself, because that fixes each process's
+        shard."""
         arguments = self._own_communicator._arguments if self._own_communicator else None
         if arguments is not None and (self.context.island or not (arguments.get("peer_group") or arguments.get("island"))):
             cut, is_own = choose_cut(self.model, holders, self.context.is_auto)
@@ -190,7 +203,9 @@ class Role:
         self._tensors.check(self.model.trained)
 
     def _adopt_cut(self, cut: Cut, holders: Holders) -> None:
-        """A loaded state moves to the new parts, because it can be further than the run's."""
+        """Replaces the C++ trainer by a `Recut`, which converts between this machine's shards and those of the plan `cut`.
+
+        A loaded state moves to the new shards, because it can be more advanced than the run's."""
         assert self._own_communicator is not None
         record = self.run.record
         steps = self.status.inner_steps
@@ -210,7 +225,7 @@ class Role:
             self.set_up(Setup(first_step=steps))
 
     def _enter(self, limit: float | None) -> tuple[Any, ...]:
-        # Python's collector cannot see the references that the library's trainer holds.
+        # The hooks hold weak references, because Python's garbage collector cannot see references that the C++ trainer holds.
         model = weakref.proxy(self.model)
         program = weakref.proxy(self.program)
         record = self._hooks.of(lambda: program.record()) if program.parts(Scope.RUN) else None
@@ -237,11 +252,16 @@ class Role:
         return self._library.status()
 
     def can_read_directory(self, error: PCCLError) -> bool:
-        """Several parts must start again to do that, as after any other loss of their run."""
+        """Returns whether the peer can recover from `error` by loading a newer checkpoint from its directory and joining again.
+
+        An island or a resharded machine cannot: its processes must start again, as after any other loss of their run."""
         return error._reason == Reason.BEHIND_DIRECTORY and not self.context.island and not self._recut
 
     def _return_from_directory(self, error: PCCLError) -> TrainerStatus:
-        """Raises any other error. Only a new trainer of the library can load a state."""
+        """Loads the directory's newer checkpoint and joins again, if `error` says that this peer is behind it. Raises any other
+        error.
+
+        It makes a new C++ trainer, because only a new one can load a state."""
         while (directory := self.program.directory) and self.can_read_directory(error):
             self._library.close()
             self._library = self._open()
@@ -257,7 +277,9 @@ class Role:
         raise error
 
     def introduction(self) -> tuple[Record, int]:
-        """After `join`: the run's record, and this peer's stream. All processes of an island call it."""
+        """Returns the program state that was received at the join, and the index of this peer's data order (its stream).
+
+        Call it after `join`, in all processes of an island."""
         record, stream = self._library.introduction()
         return Record(record), stream
 
@@ -284,7 +306,9 @@ class Role:
         return self._without_step(lambda buffers: self._library.synchronize(buffers, limit))
 
     def take_samples(self, epoch: int, most: int, ahead: int, waits: bool = False) -> Taken:
-        """With `waits`, it makes syncs until it has samples, the epoch has ended, or this peer must end."""
+        """Takes up to `most` samples of a shared epoch for this peer, and predicts up to `ahead` samples that will follow.
+
+        With `waits`, it synchronizes with the run until it has samples, the epoch has ended, or this peer must end."""
         if not waits:
             return self._take_ready_samples(epoch, most, ahead)
         taken: list[Taken] = []
@@ -330,7 +354,8 @@ class Role:
         return status
 
     def _give_up(self, error: BaseException) -> None:
-        """A call has failed."""
+        """Reacts to a failed call of the C++ trainer. It does nothing here, but the first replica of an island closes the
+        island."""
 
     # ---- The end
 
@@ -359,11 +384,13 @@ class Role:
         self._library.take_final_model(count)
 
     def confirm_end(self) -> bool:
-        """After the final model is saved: returns False if the run has continued without this peer meanwhile."""
+        """Confirms to the run that the final model is saved. Returns False if the run has continued without this peer
+        meanwhile."""
         return self._library.confirm_end()
 
     def note_other_end(self) -> None:
-        """After the last save: the run has another final model than this peer's. The library can be closed."""
+        """Records, after the last save, that the run has another final model than this peer's. The C++ trainer may already be
+        closed."""
         self._library.note_other_end()
 
     def note_finished(self) -> None:
@@ -379,11 +406,13 @@ class Role:
         self._tensors.fetch(look)
 
     def relocate(self, mirror: Mirror) -> None:
-        """Tells the library that this tensor has other memory now."""
+        """Tells the C++ trainer that this tensor has moved to other memory."""
         self._library.relocate(mirror.key, mirror.library_view())
 
     def _fetch_local(self) -> None:
-        """Local makes no outer steps, and a lone AutoDiLoCo can put them off. So the library reads the model in their place."""
+        """Gives the C++ trainer the model's present values, in the cases in which it reads them instead of the outer parameters.
+
+        The method Local makes no outer steps, and an AutoDiLoCo peer that is alone can postpone them."""
         is_alone = self.context.traits.applies_on_arrival and not self._tensors.is_in_call and self.status.world_size == 1
         if (self.context.is_local or is_alone) and self.phase is Phase.TRAINING:
             self.fetch()
@@ -393,7 +422,8 @@ class Role:
         return self._tensors.outer_parameters(self._copy_of_outer())
 
     def _copy_of_outer(self) -> dict[str, torch.Tensor]:
-        """Empty if the library has them."""
+        """Returns the outer parameters by name, or an empty dictionary if the caller can read them directly from the C++
+        trainer."""
         if not self._recut:
             return {}
         self._recut.keep_held_steps()
@@ -402,13 +432,17 @@ class Role:
         return by_name(self.model.trained, state.dense["parameters"])
 
     def snapshot(self, room: Allocator, wants: Callable[[str], bool] = lambda _: True) -> None:
-        """`room` must skip the dense parts that `wants` refuses."""
+        """Writes the trainer's state into the memory that the allocator `room` provides.
+
+        `wants` selects the dense parts of the state by name, and `room` must skip the parts that `wants` refuses."""
         if self._recut:
             return self._recut.snapshot(room, wants)
         with Hooks() as hooks:
             self._library.snapshot(hooks.of(for_library(room)))
 
     def set_departure_room(self, room: Allocator) -> None:
+        """Sets the allocator for the snapshot that is taken before the peer leaves and discards its steps that are not
+        averaged."""
         if self._recut:
             return self._recut.set_departure_room(room)
         self._library.set_departure_room(self._hooks.of(for_library(room)))
@@ -422,7 +456,7 @@ class Role:
         self._library.save(file, exact)
 
     def load(self, file: str) -> None:
-        """The file decides which parameters have thawed."""
+        """Loads a checkpoint file before the join. The file decides which of the initially frozen parameters are now trained."""
         if self._recut:
             raise PCCLError(
                 Result.INVALID_USAGE, "pcclTrainerLoad", "the trainer has joined already. Load checkpoints before join"
@@ -439,7 +473,8 @@ class Role:
         self.context.masters.tell()
 
     def load_snapshot(self, state: State, is_resharded: bool, names: list[str] | None) -> None:
-        """`names` are the tensors that the state trains, if those differ from the model's."""
+        """Loads a state from memory. `names` lists the tensors that the state trains, or is None if they are the same as the
+        model's."""
         self.fetch()
         with self._rearranged(names) if names is not None else contextlib.nullcontext():
             state.load_into(self._library, is_resharded)

@@ -16,93 +16,98 @@ class TrainerStatus:
     """The state of a trainer. The flags describe the last call."""
 
     world_size: int
-    """Peers of the group."""
+    """The number of peers in the group."""
     contributors: int
-    """Peers in the last average that arrived. Methods that are one round late have not applied it yet."""
+    """The number of peers in the last average that arrived. Methods that are one round late have not applied it yet."""
     outer_steps: int
     inner_steps: int
-    """Inner steps of the run. Schedules of learning rates should follow it. With shared epochs it counts samples."""
+    """The number of inner steps of the run. Learning rate schedules should follow it. With shared epochs it counts samples."""
     tx_bytes: int
     rx_bytes: int
     communicating_s: float
-    """Seconds in which averages were in flight."""
+    """The seconds during which averages were in flight."""
     blocked_s: float
-    """Seconds in which this program waited for communication of any kind."""
+    """The seconds for which this program has waited for communication of any kind."""
     digest: int
-    """Hash of the outer state after the last outer step: equal at all peers."""
+    """A hash of the outer state after the last outer step. It is equal at all peers."""
     penalty: float
-    """The last divisor of a stale average (CO2)."""
+    """The number by which the last stale average was divided (CO2)."""
     push_weight: float
-    """This peer's weight (PushSum): 1 on average over all peers and models in flight."""
+    """This peer's weight (PushSum). It is 1 on average over all peers and models in flight."""
     models_sent: int
-    """Models that were delivered (Gossip, PushSum)."""
+    """The number of models that this peer has delivered to others (Gossip, PushSum)."""
     models_undelivered: int
-    """Models that were not delivered, because the receiver was lost or slow. PushSum has taken them back."""
+    """The number of models that were not delivered, because the receiver was lost or slow. PushSum has taken them back."""
     models_received: int
-    """Models that arrived and are merged, or will be."""
+    """The number of models that have arrived from other peers, and are merged or will be."""
     models_refused: int
-    """Models that arrived with another size or with elements that are not finite: the sender has diverged."""
+    """The number of models that arrived with another size, or with elements that are not finite because the sender has
+    diverged."""
     non_finite_rounds: int
-    """Rounds in which a contribution was left out because it was not finite, or whose average was not finite and so not
-    applied."""
+    """The number of rounds in which a contribution was left out because it was not finite, or whose average was not finite and so
+    was not applied."""
     non_finite_peer: int
-    """The peer that was left out in the last such round, by its number in logs. 0: none."""
+    """The last peer whose contribution was left out because it was not finite, by its number in logs. It is 0 if there is
+    none."""
     non_finite_tensor: str | None
-    """The first tensor of that peer that was not finite, in the last such round."""
+    """The name of the first tensor that was not finite at `non_finite_peer`, in the last round that left a contribution out for
+    that reason."""
     left_out: bool
-    """The last contribution of this peer was left out or clipped."""
+    """Whether the last contribution of this peer was left out of the average or clipped."""
     late: int
-    """Members whose programs were late for the last average, and which did not contribute (`quorum`)."""
+    """The number of members whose programs were late for the last average, and which did not contribute (`quorum`)."""
     rounds_missed: int
-    """Rounds that were made without this program (`quorum`)."""
+    """The number of rounds that were made without this program (`quorum`)."""
     outer_step: bool
-    """The outer parameters have changed."""
+    """Whether the last call has changed the outer parameters."""
     world_grew: bool
     world_shrank: bool
     state_received: bool
-    """Outer state came from others: the parameters are new."""
+    """Whether the last call has received the outer state from other peers, so that the parameters are new."""
     rejoined: bool
-    """This peer had fallen out of the run and is back."""
+    """Whether this peer had fallen out of the run and has joined again in the last call."""
     diverged: bool
-    """Outer states differed and were made equal again."""
+    """Whether the peers' outer states differed and were made equal again in the last call."""
     non_finite: bool
-    """A contribution was not finite and was left out, or an average was not and was not applied."""
+    """Whether a contribution was left out, or an average was not applied, because it was not finite."""
     left: bool
-    """An operator or `pccl-run` has asked this peer to leave, or the run has ended without it. It holds its last outer
-    parameters and has left the run: end the program."""
+    """Whether this peer has left the run, because an operator or `pccl-run` has asked it to, or the run has ended without it. The
+    peer holds its last outer parameters, and the program should end."""
     missed_round: bool
-    """Rounds were made without this program, because it was late (`quorum`).
-    Its steps are part of its next contribution."""
+    """Whether rounds were made without this program, because it was late (`quorum`). Its steps are part of its next
+    contribution."""
     lineage: int = 0
-    """Equal for all states that descend from one beginning of a run, through joins and checkpoints.
-    0: no run has had this state."""
+    """The run's id, which is equal for all states that descend from one beginning of a run, through joins and checkpoints. It is
+    0 if no run has had this state."""
     outlier_rounds: int = 0
-    """Averages in which a contribution was clipped because it was far larger than the others (`outer_optimizer="auto"`)."""
+    """The number of averages in which a contribution was clipped because it was far larger than the others
+    (`outer_optimizer="auto"`)."""
     outlier_peer: int = 0
-    """The peer that was clipped in the last such average, by its number in logs. 0: none."""
+    """The last peer whose contribution was clipped as an outlier, by its number in logs. It is 0 if there is none."""
     outlier: bool = False
-    """A contribution was clipped because it was far larger than the others."""
+    """Whether a contribution was clipped because it was far larger than the others."""
     round_steps: int = 0
-    """The planned inner steps of a round (AutoDiLoCo). 0 before the first average."""
+    """The planned number of inner steps in a round (AutoDiLoCo). It is 0 before the first average."""
     overlap_steps: int = 0
-    """The inner steps that an average is expected to take (AutoDiLoCo)."""
+    """The number of inner steps that an average is expected to take (AutoDiLoCo)."""
     bits: int = 0
-    """The bits of each element of an average (AutoDiLoCo)."""
+    """The number of bits with which each element of an average is sent (AutoDiLoCo)."""
     cannot_help: bool = False
-    """This machine is far slower than the fastest, or has left because its link slowed the run (AutoDiLoCo)."""
+    """Whether this machine is far slower than the fastest, or has left because its link slowed the run (AutoDiLoCo)."""
     run_model: bool = False
-    """A member has called `synchronize` or has finished. The parameters are the model that all members get (AutoDiLoCo)."""
+    """Whether the parameters are now the model that all members get, because a member has called `synchronize` or has finished
+    (AutoDiLoCo)."""
     save_requested: bool = False
-    """An operator asks for a checkpoint (`pccl-ctl save`). A program without `checkpoint_dir` should save now."""
+    """Whether an operator asks for a checkpoint (`pccl-ctl save`). A program without `checkpoint_dir` should save now."""
     run_finished: bool = False
-    """The parameters are the final model of a run that an operator has finished, or that `checkpoint_dir` holds as finished.
-    A trainer without a `Participant` also reports `left`, which ends its loop."""
+    """Whether the parameters are the final model of a run that an operator has finished, or that `checkpoint_dir` holds as
+    finished. A trainer without a `Participant` also reports `left`, which ends its loop."""
     epoch: float = 0.0
-    """The shared epochs that the run has made, with the share of the present one."""
+    """The number of shared epochs that the run has made, including the completed fraction of the present one."""
     samples_per_s: float = 0.0
-    """The recent speed of all members together, with shared epochs. 0: not known."""
+    """The recent speed of all members together, with shared epochs. It is 0 if it is not known."""
     time_left_s: float = 0.0
-    """Until the run ends at that speed."""
+    """The seconds until the run ends, at the speed of `samples_per_s`."""
     seed: int = 0
     """The seed from which all members draw the order of shared epochs."""
     lr_factor: float = 1.0
@@ -110,10 +115,10 @@ class TrainerStatus:
     momentum_exponent: float = 1.0
     """With `scale_lr`, the next step raises Adam's beta1 to this power."""
     stopped_by_peer: bool = False
-    """A callback has ended its training early, because another peer's program has stopped, and fewer than `min_peers` would be
-    left. It stays true."""
+    """Whether a callback has ended its training early, because another peer's program has stopped and fewer than `min_peers`
+    would be left. Once set, it stays true."""
     accumulation: int = 0
-    """The batches of the next step, if the run can divide this peer's gradient accumulation. Otherwise 0."""
+    """The number of batches in the next step, if the run can divide this peer's gradient accumulation. Otherwise it is 0."""
 
     @classmethod
     def _of(cls, events: int, *fields: Any) -> TrainerStatus:

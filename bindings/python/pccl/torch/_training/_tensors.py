@@ -1,4 +1,4 @@
-"""Moves a model's tensors to the library before its calls, and back after them. `_role` decides which calls are made."""
+"""Moves a model's tensors to the C++ trainer before its calls, and back after them. `_role` decides which calls are made."""
 
 from __future__ import annotations
 
@@ -24,27 +24,31 @@ from ._status import TrainerStatus
 
 _WATCHED_STEPS = 1024
 _WATCHED_CHANGES = 8
-"""With `Traits.measures_cost`, only the first changes in each run of this many steps are checked.
-A check waits for a GPU, so there the time between checks doubles."""
+"""With `Traits.measures_cost`, the check that the inner optimizer does not overwrite an average covers only this many outer steps
+in each period of `_WATCHED_STEPS` steps. A check waits for a GPU, so on a GPU the time between checks doubles."""
 
 Call = Callable[[], tuple[Any, ...]]
-"""Makes one call of the library, and returns the fields of its status."""
+"""A function that makes one call of the C++ trainer, and returns the fields of the trainer's status."""
 
 
 class Access(enum.Enum):
-    """The work on the model's tensors that a call needs."""
+    """The preparation of the model's tensors that a call of the C++ trainer needs."""
 
     NONE = enum.auto()
+    """The call does not use the tensors."""
     IN_PLACE = enum.auto()
-    """The library has the tensors' own memory."""
+    """The C++ trainer works on the tensors' own memory, so nothing is copied."""
     COPIES = enum.auto()
+    """The tensors that the C++ trainer cannot use directly are copied before the call, and back after it."""
     SEARCH = enum.auto()
-    """As COPIES, after the tensors are looked up by name."""
+    """The tensors are first looked up in the model by name, in case one was replaced, and then copied as with COPIES."""
 
 
 class Tensors:
+    """Gives the model's values to the C++ trainer before a call, and writes the results back to the model after it."""
+
     def __init__(self, model: Model, context: Context, hooks: Hooks, library: Callable[[], Any]) -> None:
-        """`library` returns the present trainer of the library. A join can replace that in the middle of a call."""
+        """Takes `library` as a function that returns the present C++ trainer, because a join can replace it during a call."""
         self._model = model
         self._context = context
         self._hooks = hooks
@@ -53,24 +57,26 @@ class Tensors:
         self.places = Places(model)
         self.is_recut = False
         self._asked: set[str] = set()
-        """The names of the frozen parameters that the library has been asked to thaw."""
+        """The names of the unfrozen parameters that the C++ trainer has already been asked to add to the averages."""
         self.parts_of_tensor = context.island.parts if context.island and not context.takes_any_cut else 1
-        """The number of processes that average regions of one tensor. It is 1 until the cut is chosen."""
+        """The number of processes that average regions of one tensor. It is 1 until the division into shards is chosen."""
         self.written: list[tuple[str, int, int]] | None = None
-        """The ranges that the last call has changed. None means that it can have changed any."""
+        """The ranges (tensor name, first element, count) that the last call has changed, or None if it can have changed any."""
         self.is_in_call = False
-        """A signal handler can save while this is true."""
+        """Whether a call of the C++ trainer that uses the tensors is in progress. A signal handler can save during such a
+        call."""
 
     def check(self, trained: list[Mirror]) -> None:
         if self._context.is_auto:
             check_parts_are_disjoint(trained, self.parts_of_tensor)
 
     def forget_requests(self) -> None:
-        """The library has a new trainer, which knows of no parameter that is to thaw."""
+        """Forgets which unfrozen parameters were announced, because a new C++ trainer knows of none of them."""
         self._asked = set()
 
     def leave_to_parts(self) -> None:
-        """From now on, the parts of a `Recut` copy the regions that they need."""
+        """Stops copying whole tensors, because a `Recut` has replaced the C++ trainer, and its shards copy the regions they
+        need."""
         self._model.by_ranges = True
         self.parts_of_tensor = 1
         self._copies = Copies(self._model, self._hooks)
@@ -78,14 +84,16 @@ class Tensors:
         self.fetch_without_copies()
 
     def fetch_without_copies(self) -> None:
-        """Looks at the tensors of a process that gives them to no trainer of the library."""
+        """Notes where the tensors are now and frees their stale copies, in a process that gives them to no C++ trainer."""
         self._model.fetch(lambda *_: None)
         for mirror in self._model.trained + self._model.given:
             if mirror.is_stale:
                 mirror.release(lambda *_: None)
 
     def fetch(self, look: bool) -> None:
-        """Gives the library the present values. With `look`, the tensors are first looked up by name."""
+        """Gives the C++ trainer the tensors' present values, and asks it to average the parameters that the program has unfrozen.
+
+        With `look`, the tensors are first looked up in the model by name."""
         model = self._model
         library = self.library()
         self.places.forget()
@@ -100,19 +108,23 @@ class Tensors:
             self.take_thawed()
 
     def take_thawed(self) -> bool:
+        """Marks as trained the unfrozen parameters that the C++ trainer has begun to average. Returns whether there were any."""
         if names := self.library().take_thawed():
             self._model.arrange(names)
         return bool(names)
 
     def call(self, call: Call, access: Access) -> TrainerStatus:
-        """Makes a call, and writes its result to the model. An access that needs copies must follow `fetch`."""
+        """Makes a call of the C++ trainer, writes its result to the model, and returns the status.
+
+        If `access` needs copies, the caller must call `fetch` first."""
         if access is Access.NONE:
             status = TrainerStatus._of(*call())
             self._copies.tend_frozen()
             return status
         iterates = self._context.iterates
         iterates.remember()
-        received = True  # even after a failure, which may have written the tensors
+        # If the call fails, all tensors are written back, because it may have changed any of them.
+        received = True
         try:
             self.is_in_call = True
             with self._hooks:
@@ -133,15 +145,16 @@ class Tensors:
         return TrainerStatus._of(*self.library().status()) if has_thawed else status
 
     def tell_masters(self) -> None:
-        """Calls the program's hooks if the parameters can have changed.
+        """Updates the optimizers' master weights and calls the program's hooks, if the last call can have changed the parameters.
 
-        A hook can communicate, and the parts of an island write at different steps. So those always call it."""
+        The shards of an island always do so, because a hook can communicate, and the shards are written at different steps."""
         context = self._context
         if self.written != [] or (context.island and context.island.parts > 1):
             context.masters.tell(keeps_rest=context.traits.applies_on_arrival)
 
     def outer_parameters(self, copied: dict[str, torch.Tensor]) -> dict[str, torch.Tensor]:
-        """Returns copies in host memory. The library is asked for those that `copied` lacks."""
+        """Returns float32 copies of the outer parameters in host memory. Those that `copied` lacks are read from the C++
+        trainer."""
         model = self._model
         numbers = {name: number for number, name in enumerate(model.names())}
         out = {}
@@ -158,7 +171,9 @@ class Tensors:
 
 
 class Steps:
-    """Chooses the cheapest access for each step, and checks whether the inner optimizer overwrites the averages."""
+    """Makes each step of the C++ trainer with as little copying as possible, and checks that the optimizer keeps the averages.
+
+    An inner optimizer with its own copy of the parameters could overwrite them."""
 
     def __init__(
         self,
@@ -168,7 +183,8 @@ class Steps:
         call: Callable[[Call, Access], TrainerStatus],
         give_up: Callable[[BaseException], None],
     ) -> None:
-        """`call` makes a call of the library with the given access. `give_up` learns of an error before such a call."""
+        """Takes two callbacks: `call` makes a call of the C++ trainer with the given access, and `give_up` is told of an error
+        that occurs before such a call."""
         self._tensors = tensors
         self._model = model
         self._context = context
@@ -179,7 +195,7 @@ class Steps:
         self._changes = 0
 
     def make(self, step: Call, due: bool) -> TrainerStatus:
-        """`due` is true if the library may use the parameters in this step."""
+        """Makes one step of the C++ trainer and returns its status. `due` is true if the trainer may use the parameters in it."""
         self._steps += 1
         if self._steps % _WATCHED_STEPS == 0 and (self._steps.bit_count() == 1 or not self._queued.are_possible()):
             self._changes = 0
@@ -192,19 +208,23 @@ class Steps:
         return status
 
     def _timed_step(self, call: Call, due: bool) -> TrainerStatus:
-        """Tells the planner the time of the copies and checks around the library's call."""
+        """Makes a step, and reports the time of the copies and checks around it to the C++ trainer, which plans its rounds with
+        that."""
         library = self._tensors.library()
         self._context.masters.watch.forget()
         queues = due and not self._tensors.is_recut and self._queued.are_possible()
         self._model.is_queued = queues
         waits = due and (not queues or self._queued.was_refused)
         if waits and not (first := local_part(self._model.trained[0].tensor)).is_cpu and first.numel():
-            first[(0,) * first.ndim].cpu()  # the device's own step is no cost of the trainer
+            # Wait for the GPU before the timer starts, because the program's own GPU work is no cost of the trainer.
+            first[(0,) * first.ndim].cpu()
         start = time.perf_counter()
 
         def untimed() -> tuple[Any, ...]:
             nonlocal start
-            if due:  # or it would be taken off the time of the next step
+            # The cost is reported only in a step that uses the parameters. Otherwise it would be subtracted from the next step's
+            # time.
+            if due:
                 library.report(StepReport(cost_s=time.perf_counter() - start))
             with self._queued.around_call(library) if queues else contextlib.nullcontext():
                 fields = call()
@@ -236,6 +256,7 @@ class Steps:
         return before
 
     def _watched_step(self, call: Call, due: bool) -> TrainerStatus:
+        """Makes a step, and samples the parameters around it to detect an inner optimizer that overwrites the averages."""
         watch = self._context.masters.watch
         trained = len(self._model.trained)
         before = self._look_at_model(due, samples=watch.is_armed or due)
@@ -251,7 +272,7 @@ class Steps:
         if not torch.equal(before, after := watch.sample()) or has_changed or self._context.traits.applies_on_arrival:
             self._tensors.tell_masters()
         watch.changed(before, after)
-        # An average of this peer's steps alone changes the model only by a rounding error.
+        # An average of this peer's steps alone changes the model only by a rounding error, so it cannot reveal an overwrite.
         if self._context.traits.applies_on_arrival and status.contributors - status.late < 2:
             watch.forget()
         return status

@@ -1,4 +1,4 @@
-"""The table of methods: the differences between them on which the Python layers act."""
+"""Lists the differences between the training methods on which the Python layers act."""
 
 from __future__ import annotations
 
@@ -9,31 +9,36 @@ from ..._enums import Method
 
 @dataclass(frozen=True)
 class Traits:
+    """The properties of one training method on which the Python layers act."""
+
     keeps_own_steps: bool = False
-    """The parameters differ from the outer ones after an outer step, with every outer optimizer."""
+    """Whether the model's parameters still differ from the outer parameters after an outer step, with every outer optimizer."""
     keeps_own_steps_with_auto: bool = True
-    """As `keeps_own_steps`, with the outer optimizer "auto"."""
+    """Whether the model's parameters still differ from the outer parameters after an outer step of the outer optimizer "auto"."""
     has_fragments: bool = False
-    """Most calls change one fragment or none, so the replicas of an island exchange only the ranges that differ."""
+    """Whether most calls change at most one fragment of the model. An island's replicas then exchange only the ranges that
+    differ."""
     applies_on_arrival: bool = False
-    """Any step can apply an average, and most do. `is_due` cannot announce it, and `outer_step` does not mark a round's end."""
+    """Whether any step can apply an average that has arrived, and most do. `is_due` then cannot announce it, and `outer_step`
+    does not mark the end of a round."""
     measures_cost: bool = False
-    """The library plans with the time of the copies around its calls. Slow checks are made only in a sample of the steps."""
+    """Whether the C++ trainer plans with the time of the copies around its calls. Slow checks then run in only some of the
+    steps."""
     has_full_sync: bool = False
-    """A program can request the run's parameters and buffers for an evaluation."""
+    """Whether a program can request the run's parameters and buffers for an evaluation."""
     awaits_average: bool = False
-    """An exact state contains the average in flight, so a save waits for that."""
+    """Whether an exact checkpoint contains the average that is in flight, so that a save must wait for it."""
     has_common_model: bool = True
-    """The members have one outer model, which only outer steps change."""
+    """Whether the members have one common outer model, which only outer steps change."""
     counts_samples: bool = False
-    """A contribution has its samples as its weight, and the members can share the epochs."""
+    """Whether a peer's contribution is weighted by its number of samples, and the members can divide the epochs among them."""
     takes_any_layout: bool = False
-    """Machines with different shards can share a run."""
+    """Whether machines that shard the model differently can take part in the same run."""
     moves_ranges: bool = False
-    """The library asks for the ranges of tensors that it needs, and reports those that it has written."""
+    """Whether the C++ trainer asks for only the ranges of tensors that it needs, and reports those that it has written."""
     skips_in_epochs: bool = False
-    """Skipped steps count towards a framework's epochs, and their logs, evaluations and checkpoints are made afterwards.
-    Otherwise the framework keeps its own epochs, and only its step and its schedulers skip."""
+    """Whether the steps that a peer skips count towards a framework's epochs, with their logs, evaluations and checkpoints made
+    afterwards. Otherwise the framework keeps its own epochs, and only its step counter and its schedulers skip."""
 
 
 TRAITS = {
