@@ -1,1 +1,1 @@
-"""Runs that average gradients in every step: the work behind the hooks, and `sync_training`."""
+"""Implements the DDP and FSDP hooks and `sync_training`, for runs that average gradients in every step."""

@@ -1,9 +1,9 @@
 """Averages the buckets of DistributedDataParallel over the peers of a run.
 
-The thread of the backward pass hands over buckets. One thread launches a parcel when its buckets are there, while earlier parcels
-travel. Another one waits for the parcels in order, so that all peers repeat failed averages in one order.
-Both queue their work for a GPU on the stream on which DDP has called the hook.
-"""
+The gradients travel in parcels, which are groups of parameters that are the same at every peer. The thread of the backward pass
+hands over buckets. A second thread launches the all-reduce of a parcel when its buckets have arrived, while earlier parcels
+travel. A third thread waits for the parcels in order, so that all peers repeat failed averages in the same order. The last two
+threads queue their GPU work on the stream on which DDP has called the hook."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ from ._same_model import SameModel
 
 
 class _Plan:
-    """The parcels of one model. Its first step shows the order of definition: DDP's buckets then begin with the last layers."""
+    """The division of one model's parameters into parcels, each of which is averaged by one all-reduce.
+
+    A plan is made in the model's first step. DDP's buckets then begin with the last layers, which reveals the order in which the
+    model defines its parameters."""
 
     def __init__(self, buckets: list[Bucket]) -> None:
         self.parameters = [parameter for bucket in reversed(buckets) for parameter in bucket.parameters]
@@ -31,18 +34,25 @@ class _Plan:
         # The stride of a dimension of size 1 does not affect the order of elements.
         layouts = [[(n, n > 1 and step) for n, step in zip(one.shape, one.stride(), strict=True)] for one in self.parameters]
         self.identity = zlib.crc32(repr(layouts).encode())
+        """A hash of the parameters' shapes and memory layouts, which must be equal at all peers."""
 
 
 class _Step:
+    """The state of one backward pass: the buckets that DDP has handed over, and the progress of their averages."""
+
     def __init__(self) -> None:
         self.buckets: list[Bucket] = []
         self.places: dict[int, Place] = {}
+        """The location of each gradient in its bucket, by the id of its parameter."""
         self.streams = Streams()
         self.launched = 0
+        """The number of parcels whose all-reduce has been handed to the launching thread."""
         self.error: Exception | None = None
 
 
 class BucketAverage:
+    """The state of a DDP communication hook, which averages each bucket in the local process group and then over the peers."""
+
     def __init__(self, average: Reduction, same_model: SameModel, group: dist.ProcessGroup | None, first_tag: int) -> None:
         self._average = average
         self._same_model = same_model
@@ -51,6 +61,7 @@ class BucketAverage:
         self._launcher = ThreadPoolExecutor(max_workers=1, thread_name_prefix="pccl-ddp-launch")
         self._finisher = ThreadPoolExecutor(max_workers=1, thread_name_prefix="pccl-ddp")
         self._plans: dict[int, _Plan] = {}
+        """The plan of each model, under the id of each of its parameters."""
         self._step = _Step()
 
     def add(self, given: Any) -> torch.futures.Future[torch.Tensor]:
@@ -72,7 +83,7 @@ class BucketAverage:
         if given.is_last():
             self._finisher.submit(self._conclude, step)
             self._step = _Step()
-        # DDP sees an exception only if a callback has raised it.
+        # DDP sees an exception only if a callback of the future has raised it, so the result passes through a callback.
         return bucket.result.then(lambda done: done.value())
 
     def _has_plan(self, step: _Step) -> bool:
@@ -101,7 +112,9 @@ class BucketAverage:
         return finish
 
     def _run(self, step: _Step, launch: Callable[[], Callable[[], None]]) -> None:
-        """Calls `launch`, and then the function that it returns. Every operation is awaited, even after an error."""
+        """Calls `launch` in the launching thread, and then calls the function that it returns in the finishing thread.
+
+        Every operation is awaited, even after an error."""
 
         def start() -> Callable[[], None]:
             step.streams.make_current()
@@ -118,7 +131,9 @@ class BucketAverage:
 
     @staticmethod
     def _conclude(step: _Step) -> None:
-        """A future records the current stream when it is completed. `_run` has set this thread's streams for the step."""
+        """Completes the futures of the step's buckets, with the averaged gradients or with the first error.
+
+        A future records the current stream when it is completed. `_run` has already set this thread's streams for the step."""
         for bucket in step.buckets:
             if step.error is None:
                 bucket.result.set_result(bucket.buffer)

@@ -14,23 +14,24 @@ import torch
 
 from .._base._streams import current_stream
 
-# The sizes of DDP's own buckets. The first is small, so that the path is busy early.
+# The parcels have the sizes of DDP's own buckets. The first parcel is small, so that the network is busy early.
 _FIRST_BYTES = 1 << 20
 _BYTES = 25 << 20
 
 
 class Bucket:
-    """A bucket of one step."""
+    """One of DDP's gradient buckets in one backward pass, with the future through which DDP receives the average."""
 
     def __init__(self, bucket: Any) -> None:
         self.buffer: torch.Tensor = bucket.buffer()
         self.parameters: list[torch.Tensor] = bucket.parameters()
-        # A future orders the streams of its consumers only on the devices that it names. An mps device has one stream.
+        # A future synchronizes the streams of its consumers only on the devices that it names. An mps device has only one stream,
+        # so it is not named.
         has_streams = current_stream(self.buffer) is not None and not self.buffer.is_mps
         devices: list[int | str | torch.device] = [self.buffer.device] if has_streams else []
         self.result: torch.futures.Future[torch.Tensor] = torch.futures.Future(devices=devices)
         self.reduced: Any = None
-        """The future of the average inside the process group, if that has several processes."""
+        """The future of the bucket's average inside the local process group. It is None if that group has only one process."""
         ends = list(itertools.accumulate(gradient.numel() for gradient in bucket.gradients()))
         spans = itertools.pairwise([0, *ends])
         self.places = {id(one): Place(self, *span) for one, span in zip(self.parameters, spans, strict=True)}
@@ -38,7 +39,7 @@ class Bucket:
 
 @dataclass(frozen=True)
 class Place:
-    """The elements of a bucket that hold a gradient."""
+    """The range of elements in a DDP bucket that holds the gradient of one parameter."""
 
     bucket: Bucket
     begin: int
@@ -46,7 +47,10 @@ class Place:
 
 
 def parcels_of(parameters: list[torch.Tensor]) -> list[list[torch.Tensor]]:
-    """Divides parameters that are in the order of their definition. Gradients arrive in about the reverse order."""
+    """Divides the parameters into parcels, each of one dtype and device and about as large as a DDP bucket.
+
+    `parameters` must be in the order of their definition. The parcels begin with the last ones, because gradients arrive in about
+    the reverse order."""
     full: list[list[torch.Tensor]] = []
     filling: dict[Any, tuple[list[torch.Tensor], int]] = {}
     for parameter in reversed(parameters):
@@ -62,7 +66,9 @@ def parcels_of(parameters: list[torch.Tensor]) -> list[list[torch.Tensor]]:
 
 
 class Packed:
-    """The gradients of a parcel in one tensor. It is a part of a bucket if they lie there in a row, and otherwise a copy."""
+    """The gradients of one parcel (a group of parameters) as one flat tensor.
+
+    The tensor is a view of a DDP bucket if the gradients are adjacent there, and otherwise a copy."""
 
     def __init__(self, places: list[Place]) -> None:
         runs = places[:1]
@@ -75,6 +81,7 @@ class Packed:
         self.tensor = self._parts[0] if len(runs) == 1 else torch.cat(self._parts)
 
     def unpack(self) -> None:
+        """Writes the values back to the buckets, if the tensor is a copy."""
         if len(self._parts) > 1:
             pieces = self.tensor.split([len(part) for part in self._parts])  # type: ignore[no-untyped-call]
             for part, values in zip(self._parts, pieces, strict=True):

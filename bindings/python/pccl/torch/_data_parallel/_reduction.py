@@ -15,13 +15,15 @@ ATTEMPTS = 10
 
 
 class Reduction:
+    """An in-place all-reduce with fixed options, which is repeated if it fails because a peer was lost."""
+
     def __init__(self, communicator: Communicator, **options: Any) -> None:
-        """`options` are those of `all_reduce_async`."""
+        """Stores `options`, which are passed as keyword arguments to each call of `all_reduce_async`."""
         self.communicator = communicator
         self._options = options
 
     def launch(self, tensor: torch.Tensor, tag: int) -> AsyncReduceHandle | None:
-        """None: this peer is alone."""
+        """Starts the in-place all-reduce of `tensor` and returns its handle. Returns None if this peer is alone in the run."""
         try:
             return self.communicator.all_reduce_async(tensor, tensor, tag=tag, **self._options)
         except PCCLError as error:
@@ -30,7 +32,7 @@ class Reduction:
             raise
 
     def finish(self, handle: AsyncReduceHandle | None, tensor: torch.Tensor, tag: int) -> None:
-        """Waits for the operation that `launch` has started, and repeats it after a loss."""
+        """Waits for the all-reduce that `launch` has started, and repeats it if a peer was lost."""
         for attempt in range(1, ATTEMPTS + 1):
             if handle is None:
                 return

@@ -1,8 +1,7 @@
-"""Notices peers that average gradients but do not have the same parameters. They would train different models.
+"""Detects peers that average gradients but do not have the same parameters. They would train different models.
 
-Each step has one small all-reduce, which travels with the gradients. A peer asks in it for a comparison of the parameters in its
-first two steps in a run: the second one shows an optimizer with another state.
-"""
+Each step has one small additional all-reduce, which travels with the gradients. In its first two steps in a run, a peer uses it
+to ask for a comparison of the parameters. The second comparison reveals an optimizer with a different state."""
 
 from __future__ import annotations
 
@@ -17,16 +16,19 @@ from ._reduction import Reduction
 _STEPS = 2
 _SAMPLES = 32
 _TOLERANCE = 1e-5
-"""Relative to the largest value. Different processors may round an optimizer's step differently."""
+"""The largest accepted difference between the peers' parameters, relative to the largest value. It is not 0, because different
+processors may round an optimizer's step differently."""
 
 
 def local(tensor: Any) -> torch.Tensor:
-    """This process's part of a tensor."""
+    """Returns this process's shard of a DTensor, or the tensor itself if it is not distributed. The result is detached."""
     return (tensor.to_local() if hasattr(tensor, "to_local") else tensor).detach()  # type: ignore[no-any-return]
 
 
 def _summary(parameter: torch.Tensor) -> torch.Tensor:
-    """Some elements, and the mean of all, multiplied so that it varies as much as an element."""
+    """Returns a fingerprint of the parameter: some evenly spaced elements, and the mean of all elements.
+
+    The mean is scaled up so that it varies as much as a single element."""
     values = local(parameter).flatten()
     values = torch.view_as_real(values).flatten() if values.is_complex() else values
     if values.numel() == 0:
@@ -36,13 +38,18 @@ def _summary(parameter: torch.Tensor) -> torch.Tensor:
 
 
 class SameModel:
+    """Checks that all peers that average gradients have the same parameters. `reduction` must compute the maximum."""
+
     def __init__(self, reduction: Reduction, tag: int) -> None:
         self._greatest = reduction
         self._tag = tag
         self._asked: dict[tuple[uuid.UUID, int], int] = {}
+        """The number of checks that have begun, by this peer's id and the hash of the model."""
 
     def begin(self, parameters: list[torch.Tensor], identity: int) -> Callable[[], None]:
-        """Returns a function that raises RuntimeError if the peers differ. `identity` is a hash of the names or shapes."""
+        """Starts this step's check, and returns a function that waits for it and raises RuntimeError if the peers' models differ.
+
+        `identity` is a hash of the parameters' names or shapes."""
         key = self._greatest.communicator.peer_id(), identity
         self._asked[key] = self._asked.get(key, 0) + 1
         words = torch.tensor([self._asked[key] <= _STEPS, identity, -identity], dtype=torch.int64, device="cpu")

@@ -32,24 +32,29 @@ _ASK_AGAIN_S = 0.25
 
 @dataclass
 class _Membership:
+    """What `sync_training` remembers about a communicator: its peer id in the run, and the origin of its training state."""
+
     peer: Any
     origin: list[int]
-    """The lineage, its founding and the peer's number, as in `Holding` of src/train/program/handover.h."""
+    """Three numbers that say where the training state comes from: the run's id, the id of the unbroken group of members that had
+    the state, and the peer's number there. See `Holding` in src/train/program/handover.h."""
 
 
 _memberships: weakref.WeakKeyDictionary[Communicator, _Membership] = weakref.WeakKeyDictionary()
 _origins: Any = WeakIdKeyDictionary()
-"""By a model's first parameter. After an outage, the program can have a new communicator and a new wrapper of the model."""
+"""The origin of each model's training state, keyed by the model's first parameter. That key survives an outage, after which the
+program can have a new communicator and a new wrapper of the model."""
 
 
 def sync_training(
     communicator: Communicator, model: torch.nn.Module, optimizer: torch.optim.Optimizer, step: int, *, scheduler: Any = None
 ) -> int:
-    """Makes this peer's training the run's, and returns the run's step. For programs with `ddp_hook` or `fsdp_all_reduce_hook`.
+    """Gives this peer the run's training state, and returns the run's step. Use it with `ddp_hook` or `fsdp_all_reduce_hook`.
 
     Every peer calls it before its first step, and then before the same steps as the others. It connects the communicator and
     admits peers that wait. A newcomer receives the parameters, the buffers, and the states of the optimizer and the scheduler.
-    Peers that begin a run together take those of the peer with the highest `step`. Without a newcomer, it costs two round trips.
+    Peers that begin a run together take the state of the peer with the highest `step`. Without a newcomer, the call costs two
+    round trips.
     A newcomer that cannot take the state of the optimizer or the scheduler closes its communicator, and the members continue.
 
     The rules of docs/reference/lineage.md apply: a fresh peer waits for lost members, and no other run replaces a trained model.
@@ -75,7 +80,9 @@ def sync_training(
 
 
 def _synchronize(communicator: Communicator, model: Any, optimizer: Any, scheduler: Any, steps: list[int]) -> int:
-    """`steps` has the step of this peer's state, even after an error."""
+    """Connects, exchanges the training state and admits waiting peers until the run can train. Returns the run's step.
+
+    The last element of `steps` is kept equal to the step of this peer's state, so that the caller has it even after an error."""
     if not _is_connected(communicator):
         if _entry.processes() > 1 and communicator._arguments["island"] is None:
             raise ValueError(
@@ -90,7 +97,8 @@ def _synchronize(communicator: Communicator, model: Any, optimizer: Any, schedul
     while True:
         step, wait = _hand_over(communicator, _Training(model, optimizer, scheduler), steps[-1])
         steps[-1] = step
-        if joins_with_island:  # its processes must ask for newcomers equally often
+        # All processes of an island must ask for newcomers equally often, so they agree on whether to wait.
+        if joins_with_island:
             waits = [""] * _entry.processes()
             dist.all_gather_object(waits, wait)
             wait = max(waits)
@@ -106,7 +114,9 @@ def _synchronize(communicator: Communicator, model: Any, optimizer: Any, schedul
 
 
 def _hand_over(communicator: Communicator, training: _Training, step: int) -> tuple[int, str]:
-    """Returns the step, and the reason why the run cannot begin yet or ""."""
+    """Sends the training state to newcomers, or receives it if this peer is one.
+
+    Returns the run's step, and the reason why the run cannot begin yet. The reason is "" if it can begin."""
     own = communicator.peer_id()
     known = _memberships.get(communicator)
     island = communicator._arguments["island"]
@@ -114,7 +124,9 @@ def _hand_over(communicator: Communicator, training: _Training, step: int) -> tu
     origin = known.origin if known is not None and was_member else _origins.get(training.key(), [0, 0, 0])
     holding = [*origin, step, int(was_member)]
     wait = ""
-    rank = -island[0] % _RANKS if island else 0  # all groups must choose the same island
+    # The rank breaks ties between peers at the same step. It comes from the island's id, so that all peer groups choose the same
+    # island.
+    rank = -island[0] % _RANKS if island else 0
     try:
         with Hooks() as hooks:
             calls = training.program.record, training.prepare, training.tensors, training.undo
@@ -124,7 +136,8 @@ def _hand_over(communicator: Communicator, training: _Training, step: int) -> tu
         if not isinstance(error, PCCLError) or error.result != Result.TOO_FEW_PEERS:
             training.undo()
             if training.is_refused:
-                communicator.close()  # or the members would wait for this peer
+                # The members would wait for this peer if it stayed connected.
+                communicator.close()
             raise
         wait = error.message
     else:
@@ -137,7 +150,10 @@ def _hand_over(communicator: Communicator, training: _Training, step: int) -> tu
 
 
 class _Training:
-    """A newcomer receives the model in place, and keeps a copy until it has everything. Only then do its other parts change."""
+    """The model, optimizer and scheduler of this peer during one transfer of the training state.
+
+    A newcomer receives the model in place, and keeps a backup until everything has arrived. Only then do its optimizer and
+    scheduler change."""
 
     def __init__(self, model: Any, optimizer: Any, scheduler: Any) -> None:
         self._model = model
@@ -153,7 +169,7 @@ class _Training:
                 lambda tree: scheduler.load_state_dict(decode(tree, scheduler.state_dict())),
             )
         self.is_refused = False
-        """This peer has failed to take the run's record."""
+        """Whether this peer has failed to load the run's optimizer or scheduler state. It must then leave the run."""
         self._record: Record | None = None
         self._state: dict[int, Any] = {}
         self._mirrors: list[Mirror] = []
@@ -163,6 +179,7 @@ class _Training:
         return next(iter(held_by([self._optimizer])), self._model)
 
     def prepare(self, packed: bytes) -> None:
+        """Reads the description of the run's optimizer and scheduler, and allocates the tensors for the optimizer's state."""
         record = Record(packed)
         parameters = _parameters_of(self._optimizer)
         self.is_refused = True
@@ -178,7 +195,8 @@ class _Training:
             raise PCCLError(Result.INVALID_USAGE, "sync_training", message)
 
         def make(path: str, shape: torch.Size, dtype: torch.dtype) -> torch.Tensor:
-            like = numbered.get(path.split(".")[0])  # a sharded parameter has sharded state
+            # The optimizer state of a sharded parameter must be sharded in the same way.
+            like = numbered.get(path.split(".")[0])
             return (
                 torch.zeros_like(like, dtype=dtype)
                 if like is not None and like.shape == shape
@@ -194,7 +212,8 @@ class _Training:
         reshard(self._model)
         named = dict([*self._model.named_parameters(), *self._model.named_buffers()])
         aside: dict[str, torch.Tensor] = {}
-        with contextlib.suppress(Exception):  # the record has reported it, and a member must not fail because of a newcomer
+        # The record for newcomers has already reported such an error, and a member must not fail because of a newcomer.
+        with contextlib.suppress(Exception):
             encode(_split(self._optimizer)[0] if self._record is None else self._state, aside, ("optimizer",))
         of_model = _mirrors_of(named)
         self._mirrors = of_model + _mirrors_of(dict(sorted(aside.items())))
@@ -244,7 +263,9 @@ def _parameters_of(optimizer: Any) -> list[torch.Tensor]:
 
 
 def _load(optimizer: Any, state: dict[int, Any], groups: list[dict[str, Any]]) -> None:
-    """Peers that average gradients must make the same step, so the settings of the groups are the run's too."""
+    """Loads the run's per-parameter state and the settings of its parameter groups into the optimizer.
+
+    The settings are replaced too, because peers that average gradients must make the same step."""
     parameters = _parameters_of(optimizer)
     before = [dict(group) for group in optimizer.param_groups]
     # load_state_dict() casts tensors to the type of their parameter, but the members can have float32 state for 16-bit ones.
