@@ -1,1 +1,1 @@
-"""Support for the backend of torch.distributed: its name, the cache of its build, and the successor of a broken group."""
+"""Supports the "pccl" backend of torch.distributed: its name, the cache of its build, and the replacement of a broken group."""

@@ -17,9 +17,11 @@ from typing import Any
 
 
 def _keep_name(module: ModuleType) -> None:
+    """Patches Accelerate so that it keeps a requested "pccl" backend instead of replacing it by "gloo"."""
     state: Any = getattr(module, "PartialState", None)
     prepare = getattr(state, "_prepare_backend", None)
-    if prepare is None:  # a release that chooses elsewhere
+    # A release of Accelerate without this method chooses its backend elsewhere.
+    if prepare is None:
         return
 
     @functools.wraps(prepare)
@@ -32,6 +34,7 @@ def _keep_name(module: ModuleType) -> None:
 
 
 def _offer_name(module: ModuleType) -> None:
+    """Adds "pccl" to the values that the `ddp_backend` argument of Transformers accepts."""
     field = getattr(getattr(module, "TrainingArguments", None), "__dataclass_fields__", {}).get("ddp_backend")
     if field and isinstance(choices := field.metadata.get("choices"), list) and "pccl" not in choices:
         choices.append("pccl")
@@ -41,7 +44,7 @@ _CHANGES: dict[str, Callable[[ModuleType], None]] = {"accelerate.state": _keep_n
 
 
 class _Loader(importlib.abc.Loader):
-    """Runs a module with its own loader, and then changes it."""
+    """An import loader that runs a module with its original loader, and then applies the module's patch from `_CHANGES`."""
 
     def __init__(self, loader: importlib.abc.Loader) -> None:
         self._loader = loader
@@ -58,7 +61,8 @@ class _Loader(importlib.abc.Loader):
 
 
 class _Finder(importlib.abc.MetaPathFinder):
-    """Finds the modules of `_CHANGES` with the finders behind it."""
+    """An import hook that finds the modules of `_CHANGES` through the later finders, and has them patched once they are
+    loaded."""
 
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -74,7 +78,8 @@ class _Finder(importlib.abc.MetaPathFinder):
 
 
 def accept_name() -> None:
-    """Changes the modules that are imported now, and the others when the program imports them."""
+    """Patches Accelerate and Transformers to accept the backend "pccl": now if they are imported, and otherwise on their
+    import."""
     for name, change in _CHANGES.items():
         if module := sys.modules.get(name):
             change(module)

@@ -1,4 +1,4 @@
-"""Chooses the folder of the built backend. The process runs the code in it, so no other user may be able to change it."""
+"""Chooses the cache folder of the compiled backend. The process runs code from it, so no other user may be able to change it."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ _DESCRIPTORS = pathlib.Path("/proc/self/fd")
 
 
 def private_folder(name: str) -> pathlib.Path | None:
-    """Makes or finds a writable folder with this name. Warns of each place that is unsafe, and returns None if none is left.
+    """Makes or finds a writable cache folder with this name that no other user can change. Returns None if there is none.
 
-    If all places are below folders that others can change, as Kubernetes' emptyDir volumes are, the path leads through
-    a descriptor of this process. A child process needs `descriptors_of()` to use it.
-    """
+    It warns about each location that is unsafe. If all locations are below folders that others can change, as Kubernetes'
+    emptyDir volumes are, the returned path leads through a file descriptor of this process. A child process needs
+    `descriptors_of()` to use such a path."""
     found = None
     unsafe = {}
     for place in _places():
         try:
-            # Without links in the path, nobody can redirect it after the check.
+            # The path is resolved, because somebody could redirect a symbolic link in it after the check.
             folder = (place / name).resolve()
             reason = _make(folder) or next(filter(None, map(_exposure, folder.iterdir())), None)
         except (OSError, RuntimeError):
@@ -47,12 +47,15 @@ def private_folder(name: str) -> pathlib.Path | None:
 
 
 def descriptors_of(path: pathlib.Path) -> tuple[int, ...]:
-    """The descriptors that a child process must inherit to use a path below a result of `private_folder()`."""
+    """Returns the file descriptors that a child process must inherit to use a path below a result of `private_folder()`."""
     return (int(path.relative_to(_DESCRIPTORS).parts[0]),) if path.is_relative_to(_DESCRIPTORS) else ()
 
 
 def _held_open(place: pathlib.Path, name: str) -> pathlib.Path | None:
-    """Another user can rename the place, but cannot redirect a descriptor. That stays open as long as the process lives."""
+    """Opens the folder `place`, and returns a path to its subfolder `name` through /proc/self/fd, or None if that is unsafe.
+
+    Another user can rename the folder, but cannot redirect a descriptor. The descriptor stays open as long as the process
+    lives."""
     try:
         place.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = os.open(place, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
@@ -75,7 +78,8 @@ def _places() -> Iterator[pathlib.Path]:
 
 
 def _make(folder: pathlib.Path) -> str | None:
-    """Makes the folder and its parents. Stops at the first that another user can change, and returns the reason."""
+    """Makes the folder and its parents, and returns None. Stops at the first that another user can change, and returns the
+    reason."""
     for path in (*reversed(folder.parents), folder):
         if not path.exists():
             path.mkdir(mode=0o700, exist_ok=True)
@@ -85,14 +89,15 @@ def _make(folder: pathlib.Path) -> str | None:
 
 
 def _exposure(path: pathlib.Path, is_parent: bool = False) -> str | None:
-    """How another user can change this file or folder, or None."""
+    """Returns a description of how another user can change this file or folder, or None if nobody else can."""
     status = path.lstat()
-    # In a container without privileges, root's folders have the number of another user.
+    # The owner of "/" is trusted too, because root's folders have another user id in a container without privileges.
     if status.st_uid not in (os.geteuid(), 0, os.stat("/").st_uid):
         return f"{path} belongs to the user with the number {status.st_uid}"
     if stat.S_ISLNK(status.st_mode):
         return f"{path} is a symbolic link"
-    if is_parent and status.st_mode & stat.S_ISVTX:  # as in /tmp, only the owner of an entry can replace it
+    # In a folder with the sticky bit, such as /tmp, only the owner of an entry can replace it.
+    if is_parent and status.st_mode & stat.S_ISVTX:
         return None
     if status.st_mode & stat.S_IWOTH or status.st_mode & stat.S_IWGRP and not _is_own_group(path, status.st_gid):
         return f"other users can write to {path}"
@@ -100,7 +105,9 @@ def _exposure(path: pathlib.Path, is_parent: bool = False) -> str | None:
 
 
 def _is_own_group(path: pathlib.Path, number: int) -> bool:
-    """Many systems give each user a group without other members, and let that group write to new files."""
+    """Returns whether the group with this id is the user's private group, and `path` has no access control list.
+
+    Many systems give each user a group without other members, and let that group write to new files."""
     try:
         user = pwd.getpwuid(os.geteuid()).pw_name
         group = grp.getgrgid(number)

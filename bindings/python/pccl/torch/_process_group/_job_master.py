@@ -1,7 +1,6 @@
 """Chooses the master of a new process group, and the address at which each rank reaches it.
 
-The first rank of a group publishes an offer: a join string, and whether that master runs beside PyTorch's store.
-"""
+The first rank of a group publishes an offer: a join string, and whether that master runs on the machine of PyTorch's store."""
 
 from __future__ import annotations
 
@@ -17,17 +16,19 @@ from ..._errors import PCCLError
 from ..._group_masters import host_master, own_masters
 
 _MOST_PEERS = 4096
-"""Of one master. Each rank is a peer in each of its groups."""
+"""The largest number of peers that one master serves. Each rank counts as one peer in each of its process groups."""
 _JOIN_STRING = re.compile(r"(pccl://|)(.*):(\d+)(/.*|)")
 
 
 class Offer(NamedTuple):
+    """The master that rank 0 proposes for a new process group, and whether it runs on the machine of PyTorch's store."""
+
     join_string: str
     is_beside_store: bool
 
 
 _offers: dict[str, Offer] = {}
-"""By the join string with which this process reaches the master."""
+"""The offers of masters that this process has accepted, keyed by the join string with which it reaches each master."""
 
 
 def named_master() -> str:
@@ -41,16 +42,18 @@ def _store_address(store: Any) -> tuple[str, int] | None:
 
 
 def _at(join_string: str, host: str) -> str:
+    """Returns the join string with its host replaced by `host`, or unchanged if `host` is ""."""
     host = f"[{host}]" if ":" in host and not host.startswith("[") else host
     return _JOIN_STRING.sub(lambda old: f"{old[1]}{host or old[2]}:{old[3]}{old[4]}", join_string, count=1)
 
 
 def _address_towards(host: str) -> str:
-    """This machine's address on the way to a host; "" if there is none, or if it is the loopback address."""
+    """Returns the local address from which this machine reaches `host`. Returns "" if there is none, or if it is loopback."""
     with contextlib.suppress(socket.gaierror):
         for family, kind, _, _, target in socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM):
             with contextlib.suppress(OSError), socket.socket(family, kind) as probe:
-                probe.connect(target)  # sends nothing: the system only chooses the interface
+                # Connecting a UDP socket sends nothing. The system only chooses the interface.
+                probe.connect(target)
                 address: str = probe.getsockname()[0]
                 return "" if address.startswith("127.") or address == "::1" else address
     return ""
@@ -60,7 +63,9 @@ def _offer_of_own(join_string: str, store: Any) -> Offer:
     if (address := _store_address(store)) is None:
         return Offer(join_string, False)
     join_string = _at(join_string, _address_towards(address[0]))
-    try:  # the store's own address can be that of a cloud's router, which no interface has
+    # Look for the store's port on localhost, because the store's own address can be that of a cloud's router, which no local
+    # interface has.
+    try:
         socket.create_connection(("localhost", address[1]), timeout=1).close()
     except OSError:
         return Offer(join_string, False)
@@ -68,7 +73,9 @@ def _offer_of_own(join_string: str, store: Any) -> Offer:
 
 
 def offer(store: Any, world_size: int, in_use: list[str], program: str) -> Offer:
-    """The job's master, which is started if this process knows none. `in_use`: the master of each group that still has one."""
+    """Returns the job's master for a new process group, and starts one if this process knows none with enough capacity.
+
+    `in_use` has the join string of the master of each group that still has one."""
     known = [_offers[one] for one in in_use if one in _offers]
     for one in [*known, *(_offer_of_own(own, store) for own in own_masters() if not known)]:
         if (known.count(one) + 1) * world_size <= _MOST_PEERS:
@@ -90,14 +97,17 @@ def that_answer(in_use: list[str]) -> list[str]:
 
 
 def reach(offered: Offer, store: Any) -> str:
-    """The join string for this process. A tunnel or a proxy that leads to the store need not lead to the master."""
+    """Returns the join string with which this process reaches the offered master, after trying the possible addresses.
+
+    They must be tried, because a tunnel or a proxy that leads to PyTorch's store need not lead to the master."""
     if known := [join_string for join_string, one in _offers.items() if one == offered]:
         return known[-1]
     ways = [offered.join_string]
     if address := _store_address(store):
         ways.insert(0 if offered.is_beside_store else 1, _at(offered.join_string, address[0]))
     if any(_at(own, "localhost") == _at(offered.join_string, "localhost") for own in own_masters()):
-        ways.append(_at(offered.join_string, "localhost"))  # the firewall of a cloud can reject a host's own public address
+        # The master's own process also tries localhost, because the firewall of a cloud can reject a host's own public address.
+        ways.append(_at(offered.join_string, "localhost"))
     ways = list(dict.fromkeys(ways))
     chosen = next(filter(_answers, ways), None) if len(ways) > 1 else ways[0]
     if chosen:

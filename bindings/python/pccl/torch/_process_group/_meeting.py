@@ -1,8 +1,8 @@
-"""Brings the ranks of a new process group together, for both backends.
+"""Brings the ranks of a new process group together through PyTorch's store, for both the C++ and the Python backend.
 
-The store can hold the keys of an earlier group, for example after a restart. So each other rank draws a ticket, and accepts only
-an answer that rank 0 wrote after that. The answer has the group's number at the master, which is also part of all later keys.
-"""
+The store can hold the keys of an earlier group, for example after a restart. So each rank except rank 0 draws a ticket from a
+counter, and accepts only an answer that rank 0 wrote after that. The answer has the group's number at the master, which is also
+part of all later keys."""
 
 from __future__ import annotations
 
@@ -28,15 +28,17 @@ _LEAST_SILENCE_S = 10
 _USUAL_SILENCE_S = 60
 _RANKS_NAMED = 8
 _WITHOUT_STORE_S = 10
-"""The store's process can have formed the group and ended. This rank's part of the formation then ends soon."""
+"""The seconds for which a joining rank keeps waiting after PyTorch's store has ended. The store's process can have formed the
+group and exited, and this rank's join then completes soon."""
 
 Join = Callable[[str, int, int, int, Callable[[], None]], str]
-"""Joins with a join string, the group's number, the global rank and the limit of silence in ms. Returns the reason of a failure,
-or "". It calls the last argument while it waits, and passes its exception on."""
+"""A function that joins a process group, given a join string, the group's number, the global rank, and the milliseconds after
+which a silent rank is lost. It returns the reason of a failure, or "". It calls its last argument while it waits, and passes on
+any exception from that call."""
 
 
 def silence_s(timeout: datetime.timedelta, reconfigures: bool) -> float:
-    """The time after which a silent rank is lost."""
+    """Returns the seconds after which a silent rank counts as lost: PCCL_TORCH_SILENCE if it is set, and otherwise a default."""
     if not (text := word_variable("PCCL_TORCH_SILENCE")):
         return _LEAST_SILENCE_S if reconfigures else max(min(_USUAL_SILENCE_S, timeout.total_seconds() / 2), _LEAST_SILENCE_S)
     with contextlib.suppress(ValueError):
@@ -48,7 +50,10 @@ def silence_s(timeout: datetime.timedelta, reconfigures: bool) -> float:
 
 
 class Meeting:
-    """`ranks` has the global rank of each member, and is empty for the default group. None: only the own one is known."""
+    """One rank's part in the rendezvous of a new process group.
+
+    `ranks` has the global rank of each member, and is empty for the default group. It is None if this process knows only its own
+    global rank. `hopeless` returns whether a rank was lost, so that the group can no longer be formed."""
 
     def __init__(
         self,
@@ -68,18 +73,25 @@ class Meeting:
         self._timeout = timeout
         self._begin = time.monotonic()
         self._number = 0
-        """Of the group; 0 until it is known, and if the ranks do not meet in the store."""
+        """The random number that identifies the group at the master. It is 0 until it is known, and stays 0 if the ranks do not
+        meet in PyTorch's store."""
         self._predecessors = 0
         self._has_ticket = False
         self._store_ended_at: float | None = None
 
     def hold(self, master: str, reconfigures: bool, in_use: list[str], program: str, join: Join) -> int:
-        """Returns the number of earlier groups with these keys. `master` is that of the options; see also `_job_master.offer`."""
+        """Agrees on a master with the other ranks, and joins the group. Returns how many earlier groups have used these store
+        keys.
+
+        `master` is the master that the group's options name, or "". `_job_master.offer` describes `in_use`."""
         try:
             silence_ms = round(1000 * silence_s(self._timeout, reconfigures))
             advice = ""
-            if not master:  # otherwise the ranks need no common store
-                if reconfigures and self._rank == 0:  # a group with a longer limit may not have noticed its master's loss yet
+            # The ranks need a common store only if the options name no master.
+            if not master:
+                # Drop the masters that do not answer. A group with a longer timeout may not have noticed the loss of its master
+                # yet.
+                if reconfigures and self._rank == 0:
                     in_use = _job_master.that_answer(in_use)
                 offer = self._invite(in_use, program) if self._rank == 0 else self._accept()
                 master = _job_master.named_master() or (_job_master.reach(offer, self._store) if offer else "")
@@ -106,6 +118,7 @@ class Meeting:
         return dist.DistBackendError(f"joining the process group failed at rank {self._global_rank}: {why}")
 
     def _looks(self) -> Iterator[None]:
+        """Yields once for each poll of the store, with growing pauses. Raises after the timeout or the loss of a rank."""
         while True:
             yield
             self._check_time()
@@ -117,14 +130,16 @@ class Meeting:
         self._predecessors = self._store.add(_GROUPS, 1) - 1
         self._number = 1 + secrets.randbelow((1 << 32) - 1)
         answered = 0
-        try:  # a rank that comes after the failure of another one needs the number to learn of it
+        # Rank 0 keeps answering after a rank has failed, because a later rank needs the group's number to learn of that failure.
+        try:
             for _ in self._looks():
                 if self._store.add(self._key("count"), 0) >= self._size - 1:
                     break
                 if (highest := self._store.add(_TICKETS, 0)) != answered:
                     self._store.set(_ANSWER, json.dumps([answered := highest, self._predecessors, self._number, offer]))
         finally:
-            self._store.set(_ANSWER, "[0]")  # the join string is a secret
+            # Erase the answer from the store, because the join string in it is a secret.
+            self._store.set(_ANSWER, "[0]")
         return offer
 
     def _accept(self) -> _job_master.Offer | None:
@@ -141,7 +156,7 @@ class Meeting:
         return offer and _job_master.Offer(*offer)
 
     def _check(self) -> None:
-        """Raises if waiting cannot help any more."""
+        """Raises if it is useless to wait for the group any longer: a rank has failed, the store is gone, or the time is up."""
         try:
             has_failed = self._number and not self._store_ended_at and self._store.check([self._key("failure")])
             failure = self._store.get(self._key("failure")) if has_failed else b""

@@ -1,4 +1,4 @@
-"""The quantization of a process group, for both backends."""
+"""Checks and converts the quantization options of a process group, for both the C++ and the Python backend."""
 
 from __future__ import annotations
 
@@ -11,17 +11,18 @@ from ..._descriptors import QuantizationOptions
 from ..._enums import DataType, QuantizationAlgorithm
 
 LEAST_ELEMENTS = 1 << 16
-"""Smaller calls are exact. They carry losses, norms and counts, and would hardly become faster."""
+"""A collective with fewer elements than this is never quantized. Such calls carry losses, norms and counts, and would hardly
+become faster."""
 
 
 def checked(given: object) -> QuantizationOptions | None:
-    """A copy, so that a later change cannot make the ranks differ."""
+    """Checks the type of the quantization options and returns a copy, so that a later change cannot make the ranks differ."""
     return None if given is None else dataclasses.replace(instance(given, QuantizationOptions, "quantization"))
 
 
 @functools.cache
 def warn_of_default_group() -> None:
-    """Warns once in a process. Every library uses the default group, and not only for gradients."""
+    """Warns, once in a process, that the default process group quantizes. Every library uses it, and not only for gradients."""
     warnings.warn(
         "pccl: the default process group quantizes every large sum, including averaged weights, so local SGD learns nothing. "
         "Groups that a DeviceMesh makes for HSDP do not quantize. Pass the options only to the group of the gradients: "
@@ -32,6 +33,6 @@ def warn_of_default_group() -> None:
 
 
 def fields_of(given: object) -> tuple[int, int, int, int, int]:
-    """For the backend in C++."""
+    """Returns the quantization options and the smallest quantized size as the plain integers that the C++ backend takes."""
     options = checked(given) or QuantizationOptions(DataType.UINT8, QuantizationAlgorithm.NONE)
     return options.quantized_datatype, options.algorithm, options.block, options.scale, LEAST_ELEMENTS

@@ -1,11 +1,12 @@
 """Decides which processes continue a process group after a loss. At most one group continues.
 
-Each group has a name, and the store has one key for its successor. The first proposal that is written there is the decision, and
-a process that is not in it must stop. A successor has a name before it is formed, so a failed formation has a successor too.
+Each group has a name, and the store has one key for its successor, the group that replaces it. The first proposal that is written
+there is the decision, and a process that is not in it must stop. A successor has a name before it is formed, so a failed
+formation has a successor too.
 
-A proposal has the members that the group's master lists. If the master is lost, it has the processes that give signs of life
-through the store. A thread gives them while a group of its process is broken, so a survivor counts before it calls `reconfigure`.
-"""
+A proposal has the members that the group's master lists. If the master is lost, it has the processes that send heartbeats
+("signs") through the store. A thread sends them while a group of its process is broken, so a survivor counts before it calls
+`reconfigure`."""
 
 from __future__ import annotations
 
@@ -27,10 +28,13 @@ from ..._errors import Reason
 from .._base._torch_private import group_tables
 
 LOSS_SECONDS = 2.0
-"""How long a proposal waits for the master to report a loss. A collective can fail earlier, because its connection closed."""
+"""The time for which `reconfigure` waits for the master to report a lost rank, before it proposes the next group's members. A
+collective can fail before that report, because its connection has closed."""
 SILENCE_SECONDS = 10.0
-"""A process without a sign of life for this time is lost, as for a master. At most a quarter of the timeout, and at least 1 s."""
-_c10d: Any = dist  # PyTorch's stubs lack the stores
+"""A process that sends no heartbeat through the store for this time counts as lost, as it would at a master. The time used is at
+most a quarter of the timeout, and at least 1 s."""
+# PyTorch's type stubs lack the store classes, so they are reached through this untyped alias.
+_c10d: Any = dist
 _SIGN_SECONDS = 0.2
 _LOOK_SECONDS = 0.05
 
@@ -43,13 +47,15 @@ def _left_out(why: str) -> Exception:
 
 
 def backend_of(group: dist.ProcessGroup) -> Any:
-    """The group's backend for the CPU."""
+    """Returns the process group's backend for the CPU."""
     backend: Any = group._get_backend(torch.device("cpu"))
-    return getattr(backend, "wrapped_pg", backend)  # TORCH_DISTRIBUTED_DEBUG=DETAIL
+    # With TORCH_DISTRIBUTED_DEBUG=DETAIL, PyTorch puts a wrapper around the backend.
+    return getattr(backend, "wrapped_pg", backend)
 
 
 def store_of(group: dist.ProcessGroup) -> Any:
-    """The group's store without prefixes, which differ between processes with different histories."""
+    """Returns the group's store without its PrefixStore wrappers, whose prefixes differ between processes with different
+    histories."""
     store: Any = group.get_group_store()
     while isinstance(store, _c10d.PrefixStore):
         store = store.underlying_store
@@ -57,7 +63,9 @@ def store_of(group: dist.ProcessGroup) -> Any:
 
 
 def has_ended(store: Any) -> bool:
-    """True if the store's machine answers that its server is gone. A machine that does not answer proves nothing."""
+    """Returns whether the store's machine refuses a connection, which proves that the store's server is gone.
+
+    A machine that does not answer proves nothing, so the result is then False."""
     if isinstance(store, _c10d.TCPStore):
         try:
             socket.create_connection((store.host, store.port), timeout=1).close()
@@ -67,10 +75,13 @@ def has_ended(store: Any) -> bool:
 
 
 def _require_answer(store: Any, limit_s: float) -> None:
-    """A call of a TCPStore has no time limit if the server is paused or its machine is lost."""
+    """Raises DistStoreError unless the store answers within `limit_s` seconds.
+
+    It asks in a thread, because a call of a TCPStore has no time limit if the server is paused or its machine is lost."""
 
     def ask() -> None:
-        with contextlib.suppress(RuntimeError):  # the caller's next call raises it again
+        # An error can be ignored here, because the caller's next use of the store raises it again.
+        with contextlib.suppress(RuntimeError):
             store.check(["pccl"])
 
     thread = threading.Thread(target=ask, name="pccl-store", daemon=True)
@@ -81,19 +92,21 @@ def _require_answer(store: Any, limit_s: float) -> None:
 
 
 class _Signs:
-    """The thread that gives the signs of life of this process. It does not use the store until a group has a loss.
+    """The thread that sends this process's heartbeats through PyTorch's store while one of its process groups is broken.
 
-    The store of a healthy job can end before its last rank, and PyTorch prints a stack trace at the next use of it.
-    """
+    It does not use the store until a group has lost a rank or its master. The store of a healthy job can end before its last
+    rank, and PyTorch prints a stack trace at the next use of it."""
 
     def __init__(self) -> None:
         self.pid = os.getpid()
         self.reconfiguring: dict[str, Any] = {}
-        """The stores of the calls of `reconfigure` in progress, by handle."""
+        """The store of each call of `reconfigure` in progress, keyed by the handle that identifies this process in that group."""
         self.attempted: set[str] = set()
-        """The names of the successors that this process has tried to form. A rank that fails to form one leaves it in order."""
+        """The names of the replacement groups that this process has tried to form. A rank that fails to form such a group leaves
+        it cleanly, so a missing rank counts as a loss there."""
         self._own: dict[str, Any] = {}
-        """The thread's connections, by handle. A wait of the program blocks the program's connection. None: it has failed."""
+        """The thread's own connections to the stores, by handle. A value is None if the connection has failed. The thread cannot
+        share the program's connection, because a wait of the program blocks it."""
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name="pccl-signs", daemon=True)
         self._thread.start()
@@ -110,7 +123,8 @@ class _Signs:
 
     def _broken(self) -> Iterator[tuple[str, Any]]:
         for group, (name, _) in group_tables().pg_map.copy().items():
-            with contextlib.suppress(RuntimeError, AttributeError):  # the group uses "pccl" for another device
+            # An error means that the group uses "pccl" only for a device other than the CPU.
+            with contextlib.suppress(RuntimeError, AttributeError):
                 if "pccl" not in name or (membership := (backend := backend_of(group)).membership()) is None:
                     continue
                 if membership.has_loss() or (membership.name in self.attempted and len(backend.survivors()) < backend.size()):
@@ -125,7 +139,8 @@ class _Signs:
                     self._own[handle] = None if has_ended(store) else store.clone() if has_connection else store
                 if self._own[handle] is not None:
                     self._own[handle].add(f"pccl/alive/{handle}", 1)
-            except RuntimeError:  # `reconfigure` reports a lost store
+            # The thread ignores a lost store, because `reconfigure` reports it.
+            except RuntimeError:
                 self._own[handle] = None
 
 
@@ -133,7 +148,8 @@ _signs: _Signs | None = None
 
 
 def give_signs() -> _Signs:
-    """Starts the thread, once in each process."""
+    """Returns the object that sends this process's heartbeats through the store. The first call in a process starts its
+    thread."""
     global _signs
     if _signs is None or _signs.pid != os.getpid():
         _signs = _Signs()
@@ -145,14 +161,18 @@ def _successor_key(name: str) -> str:
 
 
 def close(store: Any, membership: Any, handles: list[str]) -> None:
-    """The program has chosen the members of the next group itself. The old group gets no other successor."""
-    with contextlib.suppress(RuntimeError):  # a group of one needs no store
+    """Records in the store that the old group gets no automatic successor, because the program has chosen the next members
+    itself."""
+    # Errors of the store are ignored, because a group of one process needs no store.
+    with contextlib.suppress(RuntimeError):
         if len(handles) > 1 or not has_ended(store):
             store.compare_set(_successor_key(membership.name), "", json.dumps({"members": [], "unlisted": []}))
 
 
 class Succession:
-    """The chain of successors of one group, as one process sees it. `membership` is the last group that the process was in."""
+    """The chain of groups that replace a broken process group, as one process sees it.
+
+    `membership` is the last group that the process was in, and `own` is the handle that identifies the process."""
 
     def __init__(self, store: Any, membership: Any, size: int, own: str, limit_s: float) -> None:
         self._store = store
@@ -163,18 +183,21 @@ class Succession:
         self.name: str = membership.name
         self.members: list[str] = [membership.handle_of(rank) for rank in range(size)]
         self._unlisted: set[str] = set()
-        """The members that can be alive although the master does not list them."""
+        """The handles of the members that can be alive although the master does not list them. Their heartbeats decide."""
         self._heard: dict[str, tuple[int, float, bool]] = {}
-        """By handle: the number of signs, the time of its last change or of the first look, and whether it has changed."""
+        """The heartbeats seen from each member, by handle: their count, the time at which the count last changed or was first
+        read, and whether it has ever changed."""
         self._next_look = 0.0
 
     def _listed(self) -> set[str] | None:
-        """The members according to the master; None: this process has no master."""
+        """Returns the handles of the members that the master lists as alive, or None if this process has lost its master."""
         listed = {self._membership.handle_of(rank) for rank in self._membership.survivors()}
         return None if self._membership.why_cut_off() else listed
 
     def mark(self, outcome: str) -> None:
-        """Notes that this process has "formed" the present group, or has "failed" to. A formation can have both outcomes."""
+        """Records in the store that this process has "formed" the present group, or has "failed" to.
+
+        One attempt to form a group can succeed at some processes and fail at others."""
         self._store.set(f"pccl/{outcome}/{self.name}/{self._own}", "1")
 
     def _has_other_outcome(self, handle: str) -> bool:
@@ -182,6 +205,7 @@ class Succession:
         return bool(self._store.check([f"pccl/{outcome}/{self.name}/{handle}"]))
 
     def _gives_signs(self, handle: str) -> bool | None:
+        """Returns whether this member sends heartbeats through the store, or None if it is too early to tell."""
         now = time.monotonic()
         signs = self._store.add(f"pccl/alive/{handle}", 0)
         before, since, changed = self._heard.setdefault(handle, (signs, now, False))
@@ -191,7 +215,7 @@ class Succession:
         return False if now - since > self._silence_s else changed or None
 
     def _verdicts(self) -> dict[str, bool | None]:
-        """Whether each member is alive; None: not known yet."""
+        """Returns whether each member is alive, by its handle. The value is None for a member whose fate is not known yet."""
         listed = self._listed()
         verdicts = dict[str, bool | None]()
         for handle in self.members:
@@ -208,7 +232,9 @@ class Succession:
         return bool(self._store.check([_successor_key(self.name)]))
 
     def proposal(self, wait_s: float) -> list[str]:
-        """The decision if there is one, or else the members that are alive. Waits up to `wait_s` for the report of a loss."""
+        """Returns the handles for the next group: those already decided in the store, or else those of the living members.
+
+        It waits up to `wait_s` seconds for the master to report a loss."""
         _require_answer(self._store, 3 * self._silence_s)
         begin = time.monotonic()
         while not self._is_decided():
@@ -225,7 +251,9 @@ class Succession:
         return list(json.loads(self._store.get(_successor_key(self.name)))["members"])
 
     def advance(self) -> None:
-        """Moves to the successor of the present group. Raises DistBackendError if this process is not in it."""
+        """Agrees with the other processes on the next group, and makes it the present one.
+
+        Raises DistBackendError if this process is not in that group."""
         if self._membership.cut_off_reason() == Reason.REMOVED:
             cause = dist.DistBackendError(self._membership.why_cut_off())
             raise _left_out("the master has removed it, or was out of reach for too long") from cause
@@ -240,14 +268,17 @@ class Succession:
         self._unlisted.update(decision["unlisted"])
 
     def hopeless(self) -> bool:
-        """True if the present group can no longer be formed."""
+        """Returns whether the present group can no longer be formed, because a member is lost or a successor is already
+        decided."""
         if time.monotonic() < self._next_look:
             return False
         self._next_look = time.monotonic() + _LOOK_SECONDS
         return self._is_decided() or False in self._verdicts().values()
 
     def is_last(self, wait_s: float) -> bool:
-        """True if no other process can continue: the master lists this one alone within `wait_s`, and the store has ended."""
+        """Returns whether no other process can continue the group.
+
+        That is the case if the master lists only this process within `wait_s` seconds, and the store has ended."""
         end = time.monotonic() + wait_s
         while len(listed := self._listed() or ()) > 1 and time.monotonic() < end:
             time.sleep(0.002)
