@@ -1,10 +1,10 @@
 """Starts the collectives of a group in an order that is the same at all ranks. `Order` of ../_backend/work.h has the same rules.
 
-A callback runs inside Future.then() if its collective has ended by then, and otherwise later in another thread. The calls that it
-makes get the same place in both cases: that of then(). So a collective is held until the callbacks that were added before it have
-returned. It is also held while an earlier one uses its memory, and a barrier until all earlier ones have ended. Holding does not
-block the caller, unless the caller is a callback.
-"""
+A callback runs inside Future.then() if its collective has ended by then, and otherwise later in another thread. In both cases,
+the collectives that the callback calls get the position in the order at which then() was called. So a collective is held back
+until the callbacks that were added before it have returned. It is also held back while an earlier collective uses its memory, and
+a barrier is held back until all earlier collectives have ended. Holding does not block the caller, unless the caller is a
+callback."""
 
 from __future__ import annotations
 
@@ -19,11 +19,12 @@ from typing import Protocol
 import torch
 
 Span = tuple[int, int]
-"""The addresses from a tensor's first element to behind its last one."""
+"""The memory of a tensor, as the address of its first element and the address just past its last one."""
 
 
 def span(tensor: torch.Tensor) -> Span:
-    if tensor.layout != torch.strided:  # a sparse result gets new memory, so the tensor itself is the buffer
+    # A sparse result gets new memory, so the address of the tensor object represents the buffer.
+    if tensor.layout != torch.strided:
         return tensor._cdata, tensor._cdata + 1
     begin = tensor.data_ptr()
     if tensor.is_contiguous() or not tensor.numel():
@@ -37,6 +38,8 @@ def overlap(one: Span, other: Span) -> bool:
 
 
 class Stage(enum.IntEnum):
+    """The progress of a collective, from being held back until its callbacks have returned."""
+
     HELD = 0
     LAUNCHING = 1
     LAUNCHED = 2
@@ -45,7 +48,7 @@ class Stage(enum.IntEnum):
 
 
 class Turn:
-    """The state of one collective in the order. The lock of the order guards it."""
+    """The position and progress of one collective in its group's launch order. The lock of the `Order` guards it."""
 
     def __init__(self, inputs: list[torch.Tensor], outputs: list[torch.Tensor], is_barrier: bool) -> None:
         self._inputs = inputs
@@ -53,9 +56,11 @@ class Turn:
         self.is_barrier = is_barrier
         self.stage = Stage.HELD
         self.place = 0
+        """The collective's position in the launch order."""
         self.has_callbacks = False
         self.fence = 0
-        """The place of the first call that was made after the future got a callback; 0: none."""
+        """The position of the first collective that was called after this one's future got a callback, or 0 if there is none.
+        Collectives from that position on must wait until the callback has returned."""
 
     @functools.cached_property
     def _writes(self) -> list[Span]:
@@ -71,13 +76,13 @@ class Turn:
         self._outputs = []
 
     def conflicts_with(self, other: Turn) -> bool:
-        """True if one of the two writes memory that the other one uses."""
+        """Returns whether one of the two collectives writes memory that the other one reads or writes."""
         pairs = itertools.chain(itertools.product(self._writes, other._uses), itertools.product(self._uses, other._writes))
         return any(itertools.starmap(overlap, pairs))
 
 
 class Work(Protocol):
-    """The part of a collective that its order needs."""
+    """The interface that `Order` needs from a collective in order to start it and wait for it."""
 
     turn: Turn
 
@@ -89,24 +94,26 @@ class Work(Protocol):
 class _Calling(threading.local):
     def __init__(self) -> None:
         self.works: list[Work] = []
-        """The collectives whose callbacks this thread runs, the innermost last."""
+        """The collectives whose callbacks this thread is running, with the innermost one last."""
 
 
 class Order:
-    """Thread-safe."""
+    """Starts the collectives of one process group in the same order at all ranks. It is thread-safe."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
         self._calling = _Calling()
         self._pending: list[Work] = []
-        """By place."""
+        """The collectives that have been submitted and have not retired yet, sorted by their position in the launch order."""
         self._next_place = 1
 
     def in_callback(self) -> bool:
         return bool(self._calling.works)
 
     def submit(self, work: Work) -> bool:
-        """Starts the collective, or returns False: it is held, and the caller must give it to the finisher."""
+        """Starts the collective and returns True, or returns False if it must wait for another one.
+
+        After False, the caller must pass the collective to the thread that finishes collectives."""
         with self._changed:
             if calling := self._calling.works:
                 work.turn.place = (calling[-1].turn.fence or self._next_place) - 1
@@ -128,7 +135,7 @@ class Order:
         return True
 
     def _obstacle(self, work: Work, ignored: list[Work]) -> Work | None:
-        """A collective that this one must wait for."""
+        """Returns a pending collective that `work` must wait for, or None. The collectives in `ignored` do not count."""
         earlier = True
         own = work.turn
         for other in self._pending:
@@ -156,7 +163,7 @@ class Order:
             self._changed.wait_for(lambda: work.turn.stage != stage)
 
     def release(self, work: Work) -> None:
-        """Returns when the collective has started. Finishes the collectives that it is held for."""
+        """Blocks until the collective has started. It first finishes the collectives that hold this one back."""
         while work.turn.stage < Stage.LAUNCHED:
             with self._changed:
                 self._await_change(work, Stage.LAUNCHING)
@@ -175,7 +182,9 @@ class Order:
                 self._await_change(other, seen)
 
     def retire(self, work: Work, complete: Callable[[], None]) -> None:
-        """The collective no longer uses its tensors. `complete` runs its callbacks. A second call does nothing."""
+        """Removes a collective that no longer uses its tensors, and starts the ones that have waited for it.
+
+        `complete` runs the collective's callbacks. A second call for the same collective does nothing."""
         with self._changed:
             if work.turn.stage >= Stage.COMPLETING:
                 return
@@ -190,7 +199,8 @@ class Order:
                 work.turn.retire()
                 self._pending.remove(work)
                 self._changed.notify_all()
-        while self._pending:  # the held collectives that are free now run at the same time
+        # Start all held collectives that have no obstacle now, so that they run at the same time.
+        while self._pending:
             with self._changed:
                 held = next((one for one in self._pending if one.turn.stage == Stage.HELD), None)
                 if not held or self._obstacle(held, []):
