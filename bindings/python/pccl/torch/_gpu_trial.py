@@ -28,11 +28,14 @@ _SETTINGS: tuple[dict[str, Any], ...] = (
 
 
 def _train(peer: int, master: str, device: torch.device, settings: dict[str, Any], founded: threading.Event) -> bytes:
-    """Fits parameters to random targets. Each operation is element by element, so two runs on one GPU have the same bits."""
+    """Runs one peer that fits parameters to random targets, and returns its final parameters as bytes.
+
+    Each operation is element-wise, so two runs on the same GPU give the same bits."""
     random = torch.Generator().manual_seed(peer)
     model = [torch.nn.Parameter(torch.zeros(count, dtype=dtype).to(device)) for count, dtype in _PARAMETERS]
     optimizer = torch.optim.SGD(model, lr=0.1, foreach=False)
-    founded.wait(_LIMIT_S if peer else 0)  # the order of the ring decides how a quantized sum is rounded
+    # Peer 1 connects after peer 0, because the order of the ring decides how a quantized sum is rounded.
+    founded.wait(_LIMIT_S if peer else 0)
     with Communicator(master) as communicator:
         communicator.connect()
         founded.set()
@@ -48,7 +51,7 @@ def _train(peer: int, master: str, device: torch.device, settings: dict[str, Any
 
 
 def digest_of_training(device: torch.device) -> str:
-    """A checksum of both peers' final models, with the outer state on the host and then on the GPU."""
+    """Trains two peers, with the outer state first on the host and then on the GPU. Returns a checksum of the final models."""
     digest = hashlib.sha256()
     for settings in _SETTINGS:
         with MasterNode("127.0.0.1:0") as master, ThreadPoolExecutor(2) as threads:
@@ -63,7 +66,7 @@ def digest_of_training(device: torch.device) -> str:
 def main() -> None:
     """Prints a line for pccl-doctor: "direct" or "copied" and the digest, or "skipped" and the reason.
 
-    A second line begins with "fault" if the library has found a fault of a kernel during the training.
+    A second line begins with "fault" if libpccl has found a fault in a GPU kernel during the training.
     """
     device = torch.device("cuda") if torch.cuda.is_available() else None
     if device is None and hasattr(torch, "accelerator") and torch.accelerator.is_available():

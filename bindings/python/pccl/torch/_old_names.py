@@ -1,8 +1,7 @@
-"""The part of pccl/_old_names.py that needs PyTorch: keywords, base classes, keys, modules and pickles of earlier releases.
+"""Keeps the keywords, base classes, keys, modules and pickles of earlier releases working, where that needs PyTorch.
 
-pccl.torch imports this module last, and the import attaches the names to the present classes. Entries are only added.
-The old keywords of the training methods are in _training/_old_settings.py.
-"""
+pccl/_old_names.py has the rest. pccl.torch imports this module last, and the import attaches the old names to the present
+classes. Entries are never removed. The old keywords of the training methods are in _training/_old_settings.py."""
 
 from __future__ import annotations
 
@@ -32,7 +31,8 @@ from ._trainer import Trainer, TrainerStatus
 def _accepting_pool_size(construct: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(construct)
     def accepting(self: Island, *arguments: Any, **options: Any) -> None:
-        if options.get("p2p_connection_pool_size") == 0:  # the default of Communicator
+        # The value 0 is the default of Communicator, and means that no number was chosen.
+        if options.get("p2p_connection_pool_size") == 0:
             del options["p2p_connection_pool_size"]
         rename(options, "p2p_connection_pool_size", "lanes")
         construct(self, *arguments, **options)
@@ -60,13 +60,15 @@ _OLD_FIELDS = (
     "rejoined",
     "diverged",
 )
-_NEUTRAL = {"int": 0, "bool": False, "float": 1.0, "str | None": None}  # the only float is push_weight
+# These defaults, by type, fill the status fields that earlier releases lacked. The only such float is push_weight, so it is 1.
+_NEUTRAL = {"int": 0, "bool": False, "float": 1.0, "str | None": None}
 _LATER_FIELDS = {f.name: _NEUTRAL[str(f.type)] for f in dataclasses.fields(TrainerStatus) if f.name not in _OLD_FIELDS}
 
 
 def _present_fields(fields: dict[str, Any]) -> dict[str, Any]:
     present = _LATER_FIELDS | fields
-    if "averaged" in present:  # dataclasses.replace passes both names
+    # dataclasses.replace passes both the old name and the new one. The old name wins.
+    if "averaged" in present:
         present["contributors"] = present.pop("averaged")
     return present
 
@@ -87,11 +89,13 @@ def _set_status(self: TrainerStatus, state: dict[str, Any]) -> None:
 
 # ------------------------------------------------------------------------------------------------- keys of outer_parameters()
 
-_HOOK_KEY = -48148  # PyTorch numbers its hooks from 0
+# This key of our load_state_dict hook cannot collide with another, because PyTorch numbers its hooks from 0.
+_HOOK_KEY = -48148
 
 
 class _ByEitherName(dict[str, torch.Tensor]):
-    """Tensors under their names without wrappers. A lookup also finds the names with wrappers."""
+    """A dictionary of tensors whose keys lack the prefixes that wrappers such as DDP add. A lookup also accepts the full
+    names."""
 
     def __init__(self, tensors: dict[str, torch.Tensor], short_names: dict[str, str]) -> None:
         super().__init__(tensors)
@@ -107,19 +111,24 @@ class _ByEitherName(dict[str, torch.Tensor]):
         return self[name] if name in self else default
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Saved files load without this package, and with `torch.load(weights_only=True)`."""
+        """Pickles as an OrderedDict, so that saved files load without this package and with `torch.load(weights_only=True)`."""
         return collections.OrderedDict, (), None, None, iter(self.items())
 
 
 def _restore_wrapped_names(short_names: dict[str, str], state: dict[str, Any], prefix: str, *_: object) -> None:
-    """A hook of `load_state_dict`, which compares the keys of its own copy of the dictionary with the names of the module."""
+    """Renames the keys of `state` to the full names, which have the prefixes of wrappers such as DDP.
+
+    It runs as a pre-hook of `load_state_dict`, which compares the keys of its own copy of the dictionary with the module's
+    names."""
     for full, short in short_names.items():
         if prefix + short in state and prefix + full not in state:
             state[prefix + full] = state.pop(prefix + short)
 
 
 def _let_load(module: torch.nn.Module, short_names: dict[str, str]) -> None:
-    """Lets `module.load_state_dict` accept the names without wrappers. A module gets one hook, however often this is called."""
+    """Lets `module.load_state_dict` accept names that lack the prefixes of wrappers such as DDP.
+
+    A module gets only one hook, however often this is called."""
     hooks = module._load_state_dict_pre_hooks
     hook = hooks.get(_HOOK_KEY)
     known = hook.args[0] if isinstance(hook, functools.partial) else {}
@@ -156,7 +165,9 @@ _MODULES = {f"pccl.torch._{name}": f"pccl.torch.{folder}._{name}" for folder, na
 
 
 class _MovedModules(importlib.abc.MetaPathFinder, importlib.abc.Loader):
-    """Pickles and configuration files name modules by their earlier paths. Some import a framework, so all load on demand."""
+    """An import hook that keeps the earlier paths of moved modules importable, because pickles and configuration files name them.
+
+    Some of these modules import a framework, so all of them are loaded on demand."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> importlib.machinery.ModuleSpec | None:
         return importlib.machinery.ModuleSpec(name, self) if name in _MODULES else None
@@ -177,11 +188,12 @@ attach(
     __setstate__=_set_status,
     averaged=property(lambda status: status.contributors),
 )
-# Pickles name the modules that defined these classes.
+# Old pickles look for these classes in the modules that defined them in earlier releases.
 attach(_methods, Gossip=Gossip, PushSum=PushSum)
 for _kind in (Fragments, Graph, Merge, Newcomers, OuterOptimizer, Partners, Penalty, Variance):
     attach(_trainer, **{_kind.__name__: _kind})
-sys.meta_path.insert(0, _MovedModules())  # first, because a build folder can still have the files at their earlier paths
-# `torch.serialization.add_safe_globals` compares this path with the one in a file.
+# This finder must come first, because a build folder can still have the files at their earlier paths.
+sys.meta_path.insert(0, _MovedModules())
+# The class keeps its earlier module path, because `torch.serialization.add_safe_globals` compares it with the path in a file.
 TrainerStatus.__module__ = "pccl.torch._status"
 importlib.import_module(TrainerStatus.__module__)
