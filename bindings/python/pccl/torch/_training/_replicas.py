@@ -256,8 +256,7 @@ class FollowingReplica(_Replica):
             raise PCCLError(Result.INVALID_USAGE, "pccl.torch", words)
 
     def set_up(self, setup: Setup) -> None:
-        """Applies the setup, except for the fields about shared epochs. Only the first replica keeps track of the run's
-        samples."""
+        """Applies the setup without the first step and the shared epochs, of which only the first replica keeps track."""
         if setup.first_step is not None:
             self._check_not_joined("set its first step")
             self._status = replace(self._status, inner_steps=setup.first_step)
