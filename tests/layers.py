@@ -56,7 +56,7 @@ LARGEST_CLASSES = {
     ("src/peer/runtime.h", "Runtime"): (51, 98),
     ("src/train/adaptive/adaptive_trainer.h", "AdaptiveTrainer"): (28, 100),
     ("src/train/run/run_membership.h", "RunMembership"): (40, 59),
-    ("src/peer/ops/engine.h", "Engine"): (29, 63),
+    ("src/peer/ops/engine.h", "Engine"): (28, 61),
     ("src/train/gossip/gossip_trainer.h", "GossipTrainer"): (29, 57),
 }
 PURE = {"op", "wire", "topology", "collective", "protocol"}

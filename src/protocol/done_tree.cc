@@ -15,27 +15,19 @@ constexpr std::size_t kMostDirect = 256;
 /// Children of a member in a tree of a group in which all pairs have a link: 4096 members are three levels.
 constexpr std::size_t kFanOut = kMostAroundRoot - 1;
 
-bool is_usable(const std::vector<std::uint32_t> &tree, std::size_t members) {
-    return tree.size() == members && std::ranges::all_of(tree, [&](std::uint32_t parent) { return parent < members; });
-}
-
 }  // namespace
-
-bool DoneTree::has_star(const std::vector<std::uint32_t> &tree, std::size_t members, bool full_mesh) {
-    return full_mesh && members <= kMostAroundRoot && is_usable(tree, members);
-}
 
 void DoneTree::start_epoch(const std::vector<PeerId> &ring, std::size_t rank, const std::vector<std::uint32_t> &tree,
                            bool full_mesh) {
     star_.clear();
     below_.clear();
-    const bool usable = is_usable(tree, ring.size());
-    const bool star = has_star(tree, ring.size(), full_mesh);
+    const bool usable =
+        tree.size() == ring.size() && std::ranges::all_of(tree, [&](std::uint32_t parent) { return parent < ring.size(); });
     self_ = ring[rank];
     above_ = usable ? ring[tree[rank]] : PeerId{};
     for (std::size_t other = 0; other < ring.size(); ++other) {
         if (other != rank && (!usable || tree[other] == rank)) below_.push_back(ring[other]);
-        if (other != rank && star) star_.push_back(ring[other]);
+        if (other != rank && usable && full_mesh && ring.size() <= kMostAroundRoot) star_.push_back(ring[other]);
     }
 }
 

@@ -34,8 +34,6 @@ public:
     /// `tree`: as in wire::View. An impossible one counts as empty.
     void start_epoch(const std::vector<PeerId> &ring, std::size_t rank, const std::vector<std::uint32_t> &tree,
                      bool full_mesh = false);
-    /// True if the root of a rooted operation replaces this tree, and is the parent of all other members.
-    static bool has_star(const std::vector<std::uint32_t> &tree, std::size_t members, bool full_mesh);
     /// `root`: of the operation, if it has one. The guarantee holds even if members name different roots.
     DoneVotes begin(PeerId root = {}) const;
 

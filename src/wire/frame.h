@@ -45,7 +45,8 @@ enum class FrameKind : std::uint8_t {
     post_end,       ///< message() is over; `aux`: its protocol::PostEnd
     post_withdraw,  ///< the sender withdraws message()
     ask_again,      ///< requests a frame whose payload had a wrong checksum; payload: its header, 64 bytes
-    op_done,        ///< the sender has its result of the operation. `aux`: a DoneKind
+    op_done,        ///< the sender has its result of the operation. `aux`: 1 if every member has, 0 if only the sender and the
+                    ///< members below it in the tree of the view have
     fetch_ask,      ///< a newcomer requests state before its admission (fetch_calls.h)
     fetch_answer,   ///< no payload: the sender serves no state
     want_lanes,     ///< the link needs `aux` lanes; `index`: the number of workers with which the sender receives
@@ -60,13 +61,6 @@ constexpr const char *name_of(FrameKind kind) {
     static_assert(std::size(kNames) == kFrameKinds);
     return kNames[static_cast<std::size_t>(kind)];
 }
-
-/// What an op_done says.
-enum class DoneKind : std::uint32_t {
-    own = 0,     ///< The sender and the members below it in the tree of the view have their results.
-    all,         ///< Every member has its result.
-    unverified,  ///< As `own`, but the sender has not seen the root's call. It counts only if its hash is right.
-};
 
 struct FrameHeader {
     std::uint32_t magic = kFrameMagic;

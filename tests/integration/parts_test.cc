@@ -179,7 +179,7 @@ TEST_F(WithParts, DifferentRootsAreNamed) {
     });
 }
 
-/// The others send their Done before they have seen the root's call. Whatever each of four members calls, all fail or none does.
+/// Whatever each of four members calls, all fail or none does.
 TEST_F(WithParts, SmallGathersAndReducesAgreeOrFailEverywhere) {
     enum class Call { gather, empty_gather, reduce, broadcast, all_reduce };
     struct Choice {
@@ -224,6 +224,21 @@ TEST_F(WithParts, SmallGathersAndReducesAgreeOrFailEverywhere) {
             }
         });
     }
+}
+
+TEST_F(WithParts, SmallReduceFailsIfItsRootLeavesWithoutCalling) {
+    join(4);
+    const pcclPeerId_t root = id(3);
+    std::jthread leaving([comm = std::move(comms.back())]() mutable {
+        std::this_thread::sleep_for(std::chrono::milliseconds(200));  // No event shows that the others have called.
+        comm.reset();
+    });
+    comms.pop_back();
+    each([&](std::size_t i) {
+        const auto d = words(5);
+        std::vector<std::int64_t> mine(5, 1);
+        EXPECT_NE(pcclReduce(mine.data(), nullptr, &d, &root, nullptr, comms[i].get(), nullptr), pcclSuccess);
+    });
 }
 
 TEST_F(WithParts, PartsOfOtherMembersAreRefusedBeforeDataMoves) {

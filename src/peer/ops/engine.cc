@@ -46,7 +46,6 @@ void Engine::start_epoch(const protocol::StartEpoch &epoch, PeerId self) {
     sites_ = collective::well_formed(epoch.sites, ring_.size()) ? epoch.sites : collective::Sites();
     hosts_ = collective::well_formed(epoch.hosts, ring_.size()) ? epoch.hosts : collective::Hosts();
     tree_ = collective::tree_of(epoch.tree, ring_.size(), full_mesh_);
-    done_goes_to_root_ = protocol::DoneTree::has_star(epoch.tree, ring_.size(), full_mesh_);
     begun_.clear();
     floor_ = 0;
     early_.clear();
@@ -182,8 +181,7 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
     // A member that needs no chunk from others would not notice that they pass other arguments. Neither would one that has its
     // result from a part of a tree, or from its own site, in which all pass the same wrong root.
     const bool in_parts = request.algorithm == op::Algorithm::tree || request.algorithm == op::Algorithm::hierarchical;
-    op.unverified = root_verifies(op) && op.spec().root != self_;
-    if (!op.unverified && (requests_links(op) || (op.spec().has_own_part() && (op.finished() || in_parts)))) op.silent = partners;
+    if (requests_links(op) || (op.spec().has_own_part() && (op.finished() || in_parts))) op.silent = partners;
     open(op, std::move(partners));
     if (requests_links(op) && !full_mesh_) {
         for (const PeerId partner : op.silent)
@@ -291,9 +289,8 @@ void Engine::replay_early_frames(Operation &op) {
         (void)receive_chunk(*chunk.link, chunk.header, chunk.payload.get(), chunk.payload, chunk.saved,
                             nullptr);  // its checksum was verified on arrival
     }
-    for (const auto &[other, done] : early.done) {
-        if (Link *const link = links_.up(other)) receive_done(*link, done);
-    }
+    for (const auto &[other, all] : early.done)
+        host_.done_received(other, op.id(), all);
 }
 
 void Engine::send_done(const protocol::SendDone &done) {
@@ -302,9 +299,8 @@ void Engine::send_done(const protocol::SendDone &done) {
     header.epoch = done.op.epoch.value;
     header.tag = done.op.tag.value;
     header.seq = done.op.seq;
+    header.aux = done.all;
     const Operation *const op = find(done.op);
-    using enum wire::DoneKind;
-    header.aux = static_cast<std::uint32_t>(done.all ? all : op && op->unverified ? unverified : own);
     if (op && keeps_opening(*op)) kept_opening_.reset();
     for_each_link(done.to, [&](Link &link) {
         header.offset = op ? op->spec_hash_to(link.other()) : 0;
@@ -548,21 +544,18 @@ void Engine::spoil(Operation &op, const char *buffer, const char *what) {
 /// The other member has its result. So it has posted the operation, too.
 void Engine::receive_done(Link &link, const FrameHeader &header) {
     const OpId id = header.op();
+    const bool all = header.aux != 0;
     switch (known(id)) {
     case Known::ended: return;
-    case Known::running: break;
-    case Known::early:
-        if (early_[id].done.insert_or_assign(link.other(), header).second) link.eager_credit().hold(0);
-        return;
+    case Known::running:
+        if (Operation &op = *ops_.at(id); op.is_silent(link.other()) && has_equal_spec(op, link, header)) {
+            std::erase(op.silent, link.other());
+            report_if_finished(op);
+        }
+        return host_.done_received(link.other(), id, all);
+    case Known::early: break;
     }
-    Operation &op = *ops_.at(id);
-    const auto kind = static_cast<wire::DoneKind>(header.aux);
-    if (kind == wire::DoneKind::unverified && !has_equal_spec(op, link, header)) return;
-    if (op.is_silent(link.other()) && has_equal_spec(op, link, header)) {
-        std::erase(op.silent, link.other());
-        report_if_finished(op);
-    }
-    host_.done_received(link.other(), id, kind == wire::DoneKind::all);
+    if (early_[id].done.insert_or_assign(link.other(), all).second) link.eager_credit().hold(0);
 }
 
 }  // namespace pccl::peer

@@ -103,7 +103,7 @@ private:
         };
         std::vector<Chunk> chunks;
         std::map<PeerId, op::OperationSpec> openings;
-        std::map<PeerId, wire::FrameHeader> done;  ///< by sender
+        std::map<PeerId, bool> done;  ///< members that have sent Done, with its `all`
     };
 
     /// All that follows from a specification, the view and the order of shards. A call like an earlier one finds it ready.
@@ -136,8 +136,6 @@ private:
     static bool has_equal_spec(Operation &op, Link &link, const wire::FrameHeader &chunk);
     bool keeps_opening(const Operation &op) const { return kept_opening_ && kept_opening_->first == op.id(); }
     static std::string described(const OpId &id, const op::OperationSpec &spec);
-    bool is_quick(const Operation &op) const;
-    bool root_verifies(const Operation &op) const;
     bool is_only_operation(const Operation &op) const;
     void announce_kept();
     std::unique_ptr<Operation> make_operation(const OpId &id, ReduceRequest &request, std::uint64_t spec_hash,
@@ -175,7 +173,6 @@ private:
     std::vector<PeerId> order_;  ///< of the members' shards; see collective::places_in()
     std::size_t rank_ = 0;
     bool full_mesh_ = false;
-    bool done_goes_to_root_ = false;  ///< All members send their Done straight to the root of a rooted operation.
     collective::Path path_;
     collective::Sites sites_;
     collective::Hosts hosts_;

@@ -60,29 +60,17 @@ std::string as_in_pytorch(const OperationSpec &spec) {
 
 }  // namespace
 
-/// True if the members send each other all they have at once.
-bool Engine::is_quick(const Operation &op) const {
-    const ReduceRequest &request = op.request();
-    const bool is_straight = request.algorithm == op::Algorithm::direct || request.algorithm == op::Algorithm::one_hop;
-    return near_ && is_straight && request.is_small() && !op.device() && !request.sparse;
-}
-
-/// True for a small gather or reduce, in which the root needs a frame of every member, and decides the commit. The others then
-/// send their data and their Done without waiting for the root's call.
-bool Engine::root_verifies(const Operation &op) const {
-    const op::Collective collective = op.spec().collective;
-    return done_goes_to_root_ && is_quick(op) && (collective == op::Collective::gather || collective == op::Collective::reduce);
-}
-
 /// Sends the first frames of an operation that has been posted here.
 void Engine::open(Operation &op, std::vector<PeerId> partners) {
     announce_kept();
     const ReduceRequest &request = op.request();
-    // Each member other than the root makes one write: its Done, and its data if it has some.
-    const bool answers_root = is_quick(op) && full_mesh_ && ring_.size() <= protocol::kMostAroundRoot && op.spec().rooted() &&
+    const bool is_straight = request.algorithm == op::Algorithm::direct || request.algorithm == op::Algorithm::one_hop;
+    const bool is_quick = near_ && is_straight && request.is_small() && !op.device() && !request.sparse;
+    // The root sends first, and each other member answers with one write: its Done, and its data if it has some.
+    const bool answers_root = is_quick && full_mesh_ && ring_.size() <= protocol::kMostAroundRoot && op.spec().rooted() &&
                               op.spec().root != self_ && partners.size() == 1;
-    // The only owner of an operation compares all specifications. The others need its own only if they have no credit left.
-    if ((answers_root || root_verifies(op) || op.owns_all()) && is_only_operation(op)) {
+    // The only owner of an all-reduce compares all specifications. The others need its own only if they have no credit left.
+    if ((answers_root || op.owns_all()) && is_only_operation(op)) {
         kept_opening_ = {op.id(), std::move(partners)};
         return;
     }
@@ -91,7 +79,7 @@ void Engine::open(Operation &op, std::vector<PeerId> partners) {
                                 (requests_links(op) || request.algorithm == op::Algorithm::tree);
     for_each_link(partners, [&](Link &link) {
         const std::uint64_t sent_before = request.tx_bytes;
-        if (is_quick(op) || saves_openings) link.kick();
+        if (is_quick || saves_openings) link.kick();
         if (request.tx_bytes == sent_before) announce(op, link);
     });
 }
@@ -163,8 +151,7 @@ void Engine::compare(Operation &op, PeerId other, const OperationSpec &theirs) {
         if (!keeps_opening(op) || !op.finished()) link->kick();  // otherwise its Done does that
         return report_if_finished(op);
     }
-    // A Done that was sent unverified does not count at a member with another specification, so nobody has committed.
-    if (op.reported && !std::exchange(op.unverified, false)) return;
+    if (op.reported) return;
     op.reported = true;
     if (OperationSpec same = theirs; op.spec().exchanges() && (same.count = expected.count, same == expected)) {
         return host_.op_broken(op.id(), pcclInvalidUsage,

@@ -164,7 +164,6 @@ public:
     bool samples_partials = false;  ///< its contributions and partial results do
     bool reported = false;          ///< the host knows that it has finished or failed
     std::vector<PeerId> silent;     ///< members whose call must be known before this member may report that it has finished
-    bool unverified = false;        ///< this member reports it without having seen the call of the root, which compares both
     std::vector<PeerId> asked;      ///< members whose chunks have another hash, and whose openings were requested
     bool finals_recorded = false;   ///< record_finals() has run
     std::string broken;             ///< why it must fail: a member has sent content that is invalid. Empty: none has
