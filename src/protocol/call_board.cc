@@ -95,8 +95,9 @@ void CallBoard::restart_clocks(Time now) {
 std::string CallBoard::describe(PeerId id) const {
     const Calls &calls = of(id);
     if (calls.call != Call::none) return to_string(id) + " is in " + name_of(calls.call);
-    if (calls.waiting.empty()) return to_string(id) + " is in no call that waits";
-    return to_string(id) + " is in " + trainer_tags::call_of(calls.waiting.begin()->tag.value);
+    const std::set<OpId> &open = calls.waiting.empty() ? calls.done : calls.waiting;
+    if (open.empty()) return to_string(id) + " is in no call that waits";
+    return to_string(id) + " is in " + trainer_tags::call_of(open.begin()->tag.value);
 }
 
 std::optional<CallBoard::Conflict> CallBoard::check(Time now, const std::vector<GroupState> &groups, Duration grace) {
@@ -198,10 +199,13 @@ std::optional<CallBoard::Conflict> CallBoard::stuck_operations(const GroupState 
     std::set<OpId> ops;
     for (const PeerId id : members) {
         const Calls &calls = of(id);
-        if (calls.call != Call::none || calls.waiting.empty() || calls.blocked == wire::Blocked::none) return std::nullopt;
+        // A member that has its own part of a rooted operation still waits for the commit.
+        const bool waits = !calls.waiting.empty() || !calls.done.empty();
+        if (calls.call != Call::none || !waits || calls.blocked == wire::Blocked::none) return std::nullopt;
         hopeless = hopeless && calls.blocked == wire::Blocked::all;
         since = std::max(since, calls.waiting_since);
         ops.insert(calls.waiting.begin(), calls.waiting.end());
+        ops.insert(calls.done.begin(), calls.done.end());
     }
     for (const OpId &op : ops) {
         if (std::ranges::all_of(members, [&](PeerId id) { return of(id).has_made(op); })) return std::nullopt;

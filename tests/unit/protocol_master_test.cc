@@ -352,6 +352,19 @@ TEST_F(MasterTest, ConflictingReducesEndAfterTheGracePeriod) {
     }
 }
 
+TEST_F(MasterTest, MemberThatHasItsPartStillWaits) {
+    const auto all = members(3);
+    send(all[0], wire::Waiting{wire::Blocked::all, {op(all[0], 7)}});
+    send(all[1], wire::Waiting{wire::Blocked::all, {op(all[1], 1)}});
+    send(all[2], wire::Waiting{wire::Blocked::all, {}, {op(all[2], 1)}});
+    pass(9s);
+    EXPECT_TRUE(received<wire::Freeze>(all[0]).empty());
+    pass(2s);
+    const auto freezes = received<wire::Freeze>(all[0]);
+    ASSERT_EQ(freezes.size(), 1u);
+    EXPECT_NE(freezes[0].why.find("peer 3 is in pcclAllReduce with tag 1"), std::string::npos) << freezes[0].why;
+}
+
 TEST_F(MasterTest, GracePeriodTriplesWhileAThreadIsFree) {
     const auto all = members(2);
     send(all[0], wire::Waiting{wire::Blocked::some, {op(all[0], 1)}});
