@@ -136,14 +136,18 @@ void Trainer::released() {
 
 /// A signal handler can save, and so report the directory, in the middle of another call.
 void Trainer::set_up(const pccl::train::Setup &setup) {
-    const bool needs_open_trainer = setup.definition || setup.island || setup.epochs || setup.accumulation || setup.first_step;
+    const bool needs_open_trainer =
+        setup.definition || setup.island || setup.epochs || setup.scales_rate || setup.accumulation || setup.first_step;
     const bool changes_run = setup.driver || setup.run_steps || setup.record;
     const Access access = needs_open_trainer ? Access::trains : changes_run ? Access::changes : Access::reads;
-    const char *const function = setup.first_step   ? "pcclTrainerStartAt"
-                                 : setup.epochs     ? "pcclTrainerShareEpochs"
-                                 : setup.definition ? "pcclTrainerDescribe"
-                                 : setup.run_steps  ? "pcclTrainerSetTotalSteps"
-                                                    : "pcclTrainerJoin";
+    const char *const function = setup.first_step     ? "pcclTrainerStartAt"
+                                 : setup.epochs       ? "pcclTrainerShareEpochs"
+                                 : setup.scales_rate  ? "pcclTrainerScaleLearningRate"
+                                 : setup.accumulation ? "pcclTrainerDivideAccumulation"
+                                 : setup.record       ? "pcclTrainerLoad"
+                                 : setup.definition   ? "pcclTrainerDescribe"
+                                 : setup.run_steps    ? "pcclTrainerSetTotalSteps"
+                                                      : "pcclTrainerJoin";
     with_library(function, access, [&](pccl::train::Trainer &t) { return t.set_up(setup); });
 }
 

@@ -38,14 +38,19 @@ def test_place_decides_what_a_checkpoint_has(events, is_open, planned, failure):
 @pytest.mark.parametrize(
     "events",
     [
-        *("STOP", "BODY", "NEXT_EPOCH", "EPOCH_ENDS", "BEFORE_BATCHES", "RUN_THROUGH", "JOIN JOIN"),
-        *(f"{IN_BODY} LATE_STEP", f"{IN_BODY} RUN_THROUGH", f"{IN_BODY} LAST_BODY_RETURNS", f"{IN_BODY} STOP NEXT_EPOCH"),
+        *("STOP", f"{IN_BODY} LATE_STEP", f"{IN_BODY} RUN_THROUGH", f"{IN_BODY} LAST_BODY_RETURNS"),
         *("JOIN OWE BODY RETURN LATE_STEP", f"{IN_BODY} EPOCH_ENDS RETURN LATE_STEP"),
     ],
 )
 def test_impossible_event_is_refused(events):
     with pytest.raises(AssertionError, match="cannot happen"):
         after(events)
+
+
+@pytest.mark.parametrize("event", ["JOIN", "BODY", "NEXT_EPOCH", "EPOCH_ENDS", "BEFORE_BATCHES", "RUN_THROUGH"])
+def test_event_can_follow_a_failed_step_or_a_handler_that_leaves(event):
+    assert after(f"JOIN SETTLE UPDATE {event}").in_run
+    assert after(f"JOIN SETTLE STOP {event}").in_run == (event == "JOIN")
 
 
 def test_each_state_is_reached_and_can_leave_its_loop():

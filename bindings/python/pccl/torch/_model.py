@@ -611,6 +611,8 @@ class Model:
                 RuntimeWarning, stacklevel=6,
             )
 
+    is_recut = False
+    """Whether this machine's own shards are not the run's parts."""
     is_queued = False
     """The caller of `fetch` orders the library's work behind that of the GPUs."""
 

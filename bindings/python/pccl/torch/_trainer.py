@@ -321,11 +321,11 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         With `exact`, the file holds this peer's whole state at any step: also its own parameters and the averages in flight, for which
         the call waits. Peers that load their own files and found a run together continue with the bits of the unbroken run."""
         whole = flag(exact, "exact")
-        self._role.save(path_of(path, "path") + self._suffix, whole)
+        self._role.save(path_of(path, "path") + self._role.context.file_suffix, whole)
 
     def load(self, path: str | os.PathLike[str]) -> None:
         """Reads a file of `save`, for the same parameters, before `join`. Sets the model's parameters, too."""
-        self._role.load(path_of(path, "path") + self._suffix)
+        self._role.load(path_of(path, "path") + self._role.context.file_suffix)
 
     def state_dict(self, *, exact: bool = False) -> dict[str, torch.Tensor]:
         """The content of a file of `save` in one tensor of bytes, for torch.save or torch.distributed.checkpoint. In an island it is
@@ -339,13 +339,8 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
             status = self._role.status
             state = {"steps": torch.tensor([status.outer_steps, status.inner_steps], device="cpu")} | state
         else:
-            state = {"pccl": _state_bytes.saved_by(lambda path: self.save(path, exact=True) if whole else self.save(path), self._suffix)} | state
+            state = {"pccl": _state_bytes.saved_by(lambda path: self.save(path, exact=True) if whole else self.save(path), self._role.context.file_suffix)} | state
         return _dcp.with_owner(state, self._owner, can_load=self._role.phase is Phase.MADE)
-
-    @property
-    def _suffix(self) -> str:
-        """The end of the names of this process's checkpoint files."""
-        return "" if self._island is None else f".part{self._island.part}of{self._island.parts}"
 
     @property
     def _owner(self) -> str | None:
@@ -366,7 +361,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         if "steps" in state and ("pccl" not in state or isinstance(self._role, FollowingReplica)):
             return self._role.load_steps(*state["steps"].tolist())
         try:
-            _state_bytes.load_with(self.load, state["pccl"], self._suffix)
+            _state_bytes.load_with(self.load, state["pccl"], self._role.context.file_suffix)
         except PCCLError as error:
             if "part" in state or own[1] == 1:
                 raise
@@ -396,7 +391,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         """Leaves the run, if the trainer has connected the communicator. Other peers then do not wait for this one."""
         if self._has_left or not self._leaves:
             return
-        if self._role.run.is_recut:
+        if self._model.is_recut:
             self._role.close()
         if self._island is not None:
             self._connection = _Connection.ENDED
@@ -424,7 +419,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
         self._leave()
 
     def __repr__(self) -> str:
-        if self._is_closed or (self._role.run.is_closed and not self._has_left):
+        if self._is_closed or (self._role.is_closed and not self._has_left):
             return f"{type(self).__name__}(closed)"
         status = self.status
         return f"{type(self).__name__}({len(self._model.trained)} tensors, {status.outer_steps} outer steps, {status.world_size} peers)"

@@ -391,7 +391,7 @@ class Saver:
                 snapshot.read_in_place() if is_last else snapshot.copy_to(staging)
             if self.team.is_first_replica:
                 add_outer(snapshot, mirrors, outer)
-                snapshot.manifest["outer"] |= {"recut": True} if role.run.is_recut else {}
+                snapshot.manifest["outer"] |= {"recut": True} if role.model.is_recut else {}
         except Exception as error:
             self._report(self._step, error)
             return None
@@ -481,7 +481,7 @@ class Saver:
             self._saved_lineage = self._lineage
             excuse(self.url)
         self.failure = None if error is None else str(error) or type(error).__name__
-        if self._role.context.communicator is not None and not self._role.run.is_closed:
+        if self._role.context.communicator is not None and not self._role.is_closed:
             with contextlib.suppress(PCCLError):
                 self._role.report(StepReport(saved_step=step, save_failure=self.failure))
 

@@ -117,26 +117,27 @@ def _to(value: Phase | Place | Owner) -> dict[Any, Any]:
 _IN_RUN = Phase.SOUND, Phase.UPDATING
 _OUTSIDE = (Phase.OUTSIDE,)
 _RULES: dict[Event, tuple[_Rule, ...]] = {
-    Event.JOIN: (_Rule(_OUTSIDE, changes=_to(Phase.UPDATING)),),
-    # UPDATE and SETTLE are allowed in every phase: an optimizer's hook or a repeated epoch can report them after the end.
+    # A program can join again after a step that has failed.
+    Event.JOIN: (_Rule(changes=_to(Phase.UPDATING)),),
+    # A hook or a signal handler can leave the run at any line. So an event that begins in the run can arrive outside it.
     Event.UPDATE: (_Rule(changes={Phase.SOUND: Phase.UPDATING}),),
     Event.SETTLE: (_Rule(changes={Phase.UPDATING: Phase.SOUND}),),
     Event.STOP: (_Rule(_IN_RUN, changes=_to(Phase.OUTSIDE)),),
     Event.OWE: (_Rule(changes=_to(Place.ENDED) | _to(Owner.BATCHES)),),
     Event.ENTER: (_Rule(changes=_to(Place.BATCHES)),),
-    Event.NEXT_EPOCH: (_Rule(_IN_RUN, changes=_to(Place.BATCHES)),),
+    Event.NEXT_EPOCH: (_Rule(changes=_to(Place.BATCHES)),),
     Event.BODY: (
         _Rule(places=[Place.ENDED], owners=[Owner.BATCHES], changes=_to(Place.REPEATING) | _to(Owner.EPOCHS)),
-        _Rule(_IN_RUN, changes={Place.RUN_THROUGH: Place.BATCHES} | _to(Owner.EPOCHS)),
+        _Rule(changes={Place.RUN_THROUGH: Place.BATCHES} | _to(Owner.EPOCHS)),
     ),
-    Event.EPOCH_ENDS: (_Rule(_IN_RUN, owners=[Owner.EPOCHS], changes={Place.BATCHES: Place.ENDED}), _Rule(_IN_RUN)),
-    Event.LATE_STEP: (_Rule([Phase.UPDATING], [Place.TAIL], changes=_to(Place.LATE)),),
-    Event.RUN_THROUGH: (_Rule(_IN_RUN, [Place.BATCHES], [Owner.BATCHES], _to(Place.RUN_THROUGH)),),
+    Event.EPOCH_ENDS: (_Rule(owners=[Owner.EPOCHS], changes={Place.BATCHES: Place.ENDED}), _Rule()),
+    Event.LATE_STEP: (_Rule([Phase.UPDATING, Phase.OUTSIDE], [Place.TAIL], changes=_to(Place.LATE)),),
+    Event.RUN_THROUGH: (_Rule(places=[Place.BATCHES], owners=[Owner.BATCHES], changes=_to(Place.RUN_THROUGH)),),
     Event.LAST_BODY_RETURNS: (
         _Rule(_OUTSIDE, owners=[Owner.EPOCHS], changes={Place.REPEATING: Place.CUT, Place.REPEATED: Place.TAIL}),
         _Rule(_OUTSIDE),
     ),
-    Event.BEFORE_BATCHES: (_Rule(_IN_RUN),),
+    Event.BEFORE_BATCHES: (_Rule(),),
     Event.AFTER_BATCHES: (_Rule(),),
     # Generators report BREAK, RETURN and LEAVE_EPOCHS when they end. These are allowed in every state, because the program or
     # Python's garbage collector can end a generator at any time.

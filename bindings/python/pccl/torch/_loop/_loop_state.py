@@ -29,6 +29,7 @@ from .._state._step_rates import StepRates
 from .._state._trained import has_own_outside, reset_poisoned_moments
 from .._trainer import TrainerStatus
 from .._training._record import Phase, Position, StopCause, WeightUnit
+from .._training._role import can_read_directory
 from . import _dormant
 from ._checkpointer import Checkpointer, Ending
 from ._life import Event, Life
@@ -177,8 +178,7 @@ class Loop:
     def override(self, name: str, value: Any) -> None:
         """Applies an assignment that the user's program has made to an attribute of its `Participant`, such as `steps`."""
         if name == "in_run":
-            joined = self._life if self._life.in_run else self._life.after(Event.JOIN)
-            self._life = joined.after(Event.SETTLE if value else Event.STOP)
+            self._life = self._life.after(Event.JOIN).after(Event.SETTLE if value else Event.STOP)
         elif name == "stream":
             self._data.stream = value
         else:
@@ -291,7 +291,7 @@ class Loop:
         try:
             self._method.__enter__()
         except PCCLError as error:
-            if not self._role.can_read_directory(error):
+            if not can_read_directory(error, self._role.model, self._role.context):
                 raise
             return False
         return True

@@ -209,7 +209,8 @@ class Participant:
         """The optimizers' parameters that are not part of the module, and that the run averages too."""
         self._expects_unfreezing = "share_frozen" not in settings
         self._entry = None if make is Local else _entry.way_in(model, master, communicator, island)
-        budget = self._reserve_memory(model, settings, has_outer_state=make is not Local)
+        self._budget = self._reserve_memory(model, settings, has_outer_state=make is not Local)
+        """Tells the other peers on this host how much this one will grow, for as long as this object lives."""
         way: dict[str, Any] = {"island" if isinstance(self._entry, Island) else "communicator": self._entry}
         self.method: Trainer = _make_trainer(make, model, self._additions(model), way | settings)
         """The trainer object of the training method, such as a `DiLoCo`."""
@@ -227,7 +228,7 @@ class Participant:
         self._owes_advice = self._role.readers.place()[0] == 0
         """Whether this process has yet to log the hints for a run of several members. Only a machine's first process logs
         them."""
-        self._begin_loop(data, None if epochs is None else self._share(model), budget, owns_island=self._entry is not island)
+        self._begin_loop(data, None if epochs is None else self._share(model), owns_island=self._entry is not island)
 
     def _reserve_memory(self, model: torch.nn.Module, settings: dict[str, Any], has_outer_state: bool) -> Budget:
         optimizers = self._loop_options.optimizers
@@ -237,7 +238,7 @@ class Participant:
         budget.await_room()
         return budget
 
-    def _begin_loop(self, data: DataPlace, shared: SharedEpochs | None, budget: Budget, owns_island: bool) -> None:
+    def _begin_loop(self, data: DataPlace, shared: SharedEpochs | None, owns_island: bool) -> None:
         options = self._loop_options
         registered = Registered(self._role)
         parts = Parts(self.method, options.optimizers, options.schedulers, data, shared, registered, FinalModel(self._role))
@@ -248,7 +249,8 @@ class Participant:
         self._state = PeerState(self._loop, parts)
         self._stops_with_others = self._framework.shares_early_stop and not isinstance(self._entry, Island)
         self._loop.report(StopCause.HALT if self._stops_with_others else None)
-        self._loop_autosave = Autosave(self._loop, parts, self._entry, options, budget) if options.checkpoint_dir else None
+        saves = options.checkpoint_dir is not None
+        self._loop_autosave = Autosave(self._loop, parts, self._entry, options, self._budget) if saves else None
         if self._loop_autosave:
             self._loop.use_checkpointer(self._loop_autosave)
 

@@ -40,6 +40,11 @@ class Context:
         """Returns whether the outer optimizer is "auto", with which the C++ trainer chooses the outer step itself."""
         return self.settings.get("outer_optimizer") == OuterOptimizer.AUTO
 
+    @property
+    def file_suffix(self) -> str:
+        """The end of the names of this process's checkpoint files."""
+        return "" if self.island is None else f".part{self.island.part}of{self.island.parts}"
+
     @functools.cached_property
     def iterates(self) -> Iterates:
         is_chosen = self.settings.get("outer_optimizer") not in (OuterOptimizer.AUTO, OuterOptimizer.SGD)

@@ -74,13 +74,9 @@ class RunFacts:
     is_finished: bool = False
     rollbacks: int = 0
     cut: str = ""
-    is_closed: bool = False
-    """Whether this process's C++ trainer is closed."""
-    is_recut: bool = False
-    """Whether the run divides the model into other shards than this machine's processes hold, so that a `Recut` converts them."""
 
     @classmethod
-    def of(cls, fields: dict[str, Any], **more: Any) -> RunFacts:
-        """Builds the facts from the dictionary that the C++ trainer returns. `more` has the fields that only Python knows."""
+    def of(cls, fields: dict[str, Any]) -> RunFacts:
+        """Builds the facts from the dictionary that the C++ trainer returns."""
         nested: dict[str, Any] = {"record": RunRecord(**fields["record"]), "outcome": Outcome(**fields["outcome"])}
-        return cls(**fields | more | nested)
+        return cls(**fields | nested)

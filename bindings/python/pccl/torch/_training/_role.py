@@ -50,6 +50,13 @@ will probably follow, the run's count of samples, the id of its shuffle algorith
 `accumulation`), and the most samples for which a member has asked."""
 
 
+def can_read_directory(error: PCCLError, model: Model, context: Context) -> bool:
+    """Returns whether the peer can recover from `error` by loading a newer checkpoint from its directory and joining again.
+
+    An island or a resharded machine cannot: its processes must start again, as after any other loss of their run."""
+    return error._reason == Reason.BEHIND_DIRECTORY and not context.island and not model.is_recut
+
+
 class Role:
     """Makes the calls of the C++ trainer for a process that is a member of the run. The replicas of an island use subclasses."""
 
@@ -94,7 +101,12 @@ class Role:
 
     @property
     def run(self) -> RunFacts:
-        return RunFacts.of(self._library.run_facts(), is_closed=self._library.closed, is_recut=self._recut is not None)
+        return RunFacts.of(self._library.run_facts())
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the C++ trainer is closed. Unlike `run`, this does not wait for a call of another thread."""
+        return self._library.closed
 
     @property
     def phase(self) -> Phase:
@@ -217,6 +229,7 @@ class Role:
         self._library.close()
         self._tensors.leave_to_parts()
         self._recut = Recut(self.model, holders, cut, self._own_communicator, self.context.method, self.context.settings)
+        self.model.is_recut = True
         self._recut.set_up(self._lasting)
         self._library = cast(_pccl.Trainer, self._recut)
         if is_loaded:
@@ -251,18 +264,12 @@ class Role:
             )
         return self._library.status()
 
-    def can_read_directory(self, error: PCCLError) -> bool:
-        """Returns whether the peer can recover from `error` by loading a newer checkpoint from its directory and joining again.
-
-        An island or a resharded machine cannot: its processes must start again, as after any other loss of their run."""
-        return error._reason == Reason.BEHIND_DIRECTORY and not self.context.island and not self._recut
-
     def _return_from_directory(self, error: PCCLError) -> TrainerStatus:
         """Loads the directory's newer checkpoint and joins again, if `error` says that this peer is behind it. Raises any other
         error.
 
         It makes a new C++ trainer, because only a new one can load a state."""
-        while (directory := self.program.directory) and self.can_read_directory(error):
+        while (directory := self.program.directory) and can_read_directory(error, self.model, self.context):
             self._library.close()
             self._library = self._open()
             self._tensors.forget_requests()

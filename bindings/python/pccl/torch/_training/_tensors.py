@@ -55,7 +55,6 @@ class Tensors:
         self.library = library
         self._copies = Copies(model, hooks)
         self.places = Places(model)
-        self.is_recut = False
         self._asked: set[str] = set()
         """The names of the unfrozen parameters that the C++ trainer has already been asked to add to the averages."""
         self.parts_of_tensor = context.island.parts if context.island and not context.takes_any_cut else 1
@@ -80,7 +79,6 @@ class Tensors:
         self._model.by_ranges = True
         self.parts_of_tensor = 1
         self._copies = Copies(self._model, self._hooks)
-        self.is_recut = True
         self.fetch_without_copies()
 
     def fetch_without_copies(self) -> None:
@@ -99,7 +97,7 @@ class Tensors:
         self.places.forget()
         if look:
             model.refresh()
-        self.fetch_without_copies() if self.is_recut else self._copies.fetch(library)
+        self.fetch_without_copies() if self._model.is_recut else self._copies.fetch(library)
         if (new := model.thawing.keys() - self._asked) and library.phase() == Phase.TRAINING:
             self.check([*model.trained, *model.thawing.values()])
             with self._hooks:
@@ -139,7 +137,7 @@ class Tensors:
             iterates.carry()
         self._copies.tend_frozen()
         moves_ranges = self._context.traits.moves_ranges
-        written = self.library().take_written() if moves_ranges or self.is_recut else None
+        written = self.library().take_written() if moves_ranges or self._model.is_recut else None
         is_partial = moves_ranges and not (has_thawed or received or access is Access.SEARCH)
         self.written = written if is_partial else None
         return TrainerStatus._of(*self.library().status()) if has_thawed else status
@@ -212,7 +210,7 @@ class Steps:
         that."""
         library = self._tensors.library()
         self._context.masters.watch.forget()
-        queues = due and not self._tensors.is_recut and self._queued.are_possible()
+        queues = due and not self._model.is_recut and self._queued.are_possible()
         self._model.is_queued = queues
         waits = due and (not queues or self._queued.was_refused)
         if waits and not (first := local_part(self._model.trained[0].tensor)).is_cpu and first.numel():
