@@ -16,7 +16,7 @@ struct LimitedPath {
     double supply = 1000;
     double noise = 0;
     std::size_t most = 32;
-    std::mt19937 random{7};
+    std::mt19937 random{7};  // NOLINT(cert-msc32-c,cert-msc51-cpp): the test is repeatable
     LaneSearch search = {};
 
     /// Returns how many of the measurements had each number of lanes.

@@ -29,7 +29,7 @@ public:
     }
     bool has(const char *name) const { return rest_.contains(name); }
     void check_empty() const {
-        if (rest_.size() != 0)
+        if (nb::len(rest_) != 0)
             throw nb::type_error(("invalid configuration: a trainer has no settings " +
                                   nb::cast<std::string>(nb::str(nb::list(rest_.keys()))) + ". Remove them")
                                      .c_str());
