@@ -39,6 +39,7 @@ TORCH_PARTS = [
     {"_frameworks": ["_callbacks"]},
     {"__init__": ["_gpu_trial", "_old_names"]},
 ]
+EXEMPT = "tools/dev/lint_exempt.txt"
 OF_PEER = re.compile(r"(^|\.)_?(peer|participant|loop|checkpointer)$")
 # The second has the private names of Lightning's own loops.
 WITH_PRIVATE_USES = ("_participant.py", "_lightning_private.py")
@@ -224,6 +225,16 @@ def foreign_writes(text: str, name: str, is_of_frameworks: bool) -> list[tuple[i
     return found
 
 
+def packed_assignments(text: str) -> list[tuple[int, str]]:
+    """Each field gets its value in a statement of its own. A call can still return the values of several."""
+    found = []
+    for node in ast.walk(ast.parse(text)):
+        if isinstance(node, ast.Assign) and (len(node.targets) > 1 or isinstance(node.targets[0], ast.Tuple) and isinstance(node.value, ast.Tuple)):
+            if any(isinstance(part, ast.Attribute) for target in node.targets for part in ast.walk(target)):
+                found.append((node.lineno, "this line assigns several values. Give each field its own line"))
+    return found
+
+
 def check_loop(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
     paths = [path for name in LOOP_FILES if (path := root / TORCH / "_loop" / name).exists()]
     kinds = [node for path in paths for node in ast.parse(path.read_text()).body if getattr(node, "name", "").endswith("Loop")]
@@ -264,8 +275,11 @@ def check_class_sizes(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]
 def check_torch(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
     ranks = {part: rank for rank, parts in enumerate(TORCH_PARTS) for part in parts}
     part_of = {name: part for parts in TORCH_PARTS for part, modules in parts.items() for name in (part, *modules)}
+    older = (root / EXEMPT).read_text().splitlines() if (root / EXEMPT).exists() else []
     found = []
     for path in sorted((root / TORCH).rglob("*.py")):
+        if path.relative_to(root).as_posix() not in older:
+            found += [(path, *packed) for packed in packed_assignments(path.read_text())]
         names = path.relative_to(root / TORCH).with_suffix("").parts
         if (own := part_of.get(names[0])) is None:
             found.append((path, 0, f"is in no folder of pccl.torch: {', '.join(list(ranks)[:-1])}"))
@@ -312,6 +326,8 @@ def self_test():
         f"{TORCH}/_loop/c.py": "def f(peer: Any): ...\n",
         f"{TORCH}/_loop/d.py": "self._role.completes = True\n",
         f"{TORCH}/_loop/_loop_state.py": "class Loop:\n" + "".join(f"    def f{number}(self): ...\n" for number in range(21)),
+        f"{TORCH}/_loop/f.py": "self.size, self.given = 1, 0\n",
+        f"{TORCH}/_loop/g.py": "self.size = self.given = 0\n",
         f"{TORCH}/_loop/e.py": "self._role._library.close()\n",
         f"{TORCH}/_training/a.py": "".join(f"role.f{number}()\n" for number in range(36)),
         "bindings/python/pccl/a.py": "class A:\n    def f(self):\n" + "".join(f"        self.a{number} = 0\n" for number in range(99)),
