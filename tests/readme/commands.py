@@ -67,7 +67,7 @@ def runs_a_trainer(session, command):
 
 
 def finds_nothing_to_share(session, command):
-    """Without the trainer. bindings/python/tests/test_share.py has real ones."""
+    """Without the trainer. bindings/python/tests/command_line/test_share.py has real ones."""
     command = command.replace("trl sft", "true").replace("--host", f"--host=127.0.0.1:{free_port()}")
     assert "nothing has attached" in succeeds(session, command, allowed=(1,))
 

@@ -158,9 +158,9 @@ PROGRAM = re.compile(r"""["'/]pccl-master(["'](?!\)?, "(token|--help)")| --\w)""
 ALLOWED = {
     "bench/against_release.py": "it names the master among the targets of a build",
     "tests/netlab/paths_test.py": "it chooses between the names of two programs",
-    "bindings/python/tests/test_islands.py": "its `until` reads lines from a pipe",
-    "bindings/python/tests/test_master_guards.py": "it tests a command line that is refused",
-    "bindings/python/tests/test_operator_text.py": "it tests command lines that are refused",
+    "bindings/python/tests/torch_layouts/test_islands.py": "its `until` reads lines from a pipe",
+    "bindings/python/tests/command_line/test_master_guards.py": "it tests a command line that is refused",
+    "bindings/python/tests/command_line/test_operator_text.py": "it tests command lines that are refused",
     "tests/netlab/lab.py": "it tells every master of a lab where to write the join string",
     "tests/readme/commands.py": "it runs the command lines of the manual",
     "tests/tools/test_processes.py": "it has the samples of this check",

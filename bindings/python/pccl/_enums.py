@@ -1,4 +1,4 @@
-"""All enumerations of the package. tests/test_api.py compares their names and values with the C headers, in both directions."""
+"""All enumerations of the package. test_api.py compares their names and values with the C headers, in both directions."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ function(pccl_pytest name file limit_s marks labels)
                        ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
 endfunction()
 
-file(GLOB tests CONFIGURE_DEPENDS test_*.py)
+file(GLOB tests CONFIGURE_DEPENDS */test_*.py)
 foreach(test ${tests})
   get_filename_component(name ${test} NAME_WE)
   string(REPLACE "test_" "python." name ${name})

@@ -15,19 +15,22 @@ check() {
     [[ -x $folder/bin/python ]] || "$build/venv/bin/python" -m venv "$folder"
     "$folder/bin/python" -m pip install --quiet --disable-pip-version-check pytest hypothesis numpy psutil "$@"
     "$folder/bin/python" -m pytest -q -p no:cacheprovider -ra -m "not slow" \
-        "$here/test_data_order.py" "$here/test_participant.py" "$here/test_frameworks.py" "${more[@]/#/$here/}"
+        "$here/torch_loop/test_data_order.py" "$here/torch_loop/test_participant.py" \
+        "$here/torch_frameworks/test_frameworks.py" "${more[@]/#/$here/}"
 }
 
 check oldest "" torch==2.4.1 transformers==4.46.3 lightning==2.4.0 accelerate==1.1.1
-check newest "other_programs.py readme_command.py" torch==2.14.1 torchvision==0.29.1 "transformers==5.27.*" "lightning==2.6.*" accelerate \
+check newest "torch_frameworks/other_programs.py torch_frameworks/readme_command.py" \
+    torch==2.14.1 torchvision==0.29.1 "transformers==5.27.*" "lightning==2.6.*" accelerate \
     trl sentence-transformers datasets timm diffusers
 
 # LLaMA-Factory and axolotl pin these.
 for release in 5.6.0 5.14.1; do
-    check pinned "test_accumulation.py test_best_model.py test_epochs_frameworks.py" \
+    check pinned "torch_loop/test_accumulation.py torch_frameworks/test_best_model.py torch_frameworks/test_epochs_frameworks.py" \
         torch==2.14.1 "transformers==$release" lightning accelerate
 done
 
 # The README installs the newest PyTorch, whose private names shared epochs and checkpoints use.
-check latest "test_crossing.py test_epochs.py test_directory.py test_directory_islands.py test_skipped_steps.py" \
+check latest "torch_frameworks/test_crossing.py torch_loop/test_epochs.py torch_directory/test_directory.py \
+    torch_directory/test_directory_islands.py torch_loop/test_skipped_steps.py" \
     --upgrade torch transformers lightning accelerate deepspeed

@@ -11,7 +11,7 @@ export PCCL_TORCH_BACKEND=c++  # a failed build must not select the backend in P
 run_suites() {
     for ranks in 2 3 4; do
         echo "== PyTorch $("$1" -c "import torch; print(torch.__version__)"), backend in $PCCL_TORCH_BACKEND, $ranks ranks"
-        WORLD_SIZE="$ranks" "$1" "$here/pytorch_suite.py"
+        WORLD_SIZE="$ranks" "$1" "$here/helpers/pytorch_suite.py"
     done
 }
 
@@ -28,7 +28,8 @@ export PYTHONPATH="$build/python"
 for PCCL_TORCH_BACKEND in c++ python; do
     run_suites "$python"
     log="$folder/pytest-$PCCL_TORCH_BACKEND.log"
-    "$python" -m pytest -q -p no:cacheprovider -ra "$here/test_distributed.py" "$here/test_process_groups.py" "$here/test_job_master.py" "$here/test_job_life.py" "$here/test_quantized_groups.py" "$here/test_torch_streams.py" | tee "$log"
+    "$python" -m pytest -q -p no:cacheprovider -ra "$here"/torch_process_group/test_{distributed,process_groups,job_master,job_life,quantized_groups}.py \
+        "$here/devices/test_torch_streams.py" | tee "$log"
 done
 if grep -E '^SKIPPED .*(needs PyTorch|needs PCCL_TORCH_BACKEND=python)' "$log"; then
     echo "the backend in Python is not tested: PyTorch $RELEASE has skipped the cases above. Set RELEASE to 2.14 or newer" >&2

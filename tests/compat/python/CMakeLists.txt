@@ -6,5 +6,5 @@ foreach(test ${tests})
   string(REPLACE "test_" "compat.python." name ${name})
   add_test(NAME ${name} COMMAND ${Python_EXECUTABLE} -m pytest -q -p no:cacheprovider -ra -o faulthandler_timeout=150 ${test})
   set_tests_properties(${name} PROPERTIES LABELS "python;compat" TIMEOUT 180 PROCESSORS 2 SKIP_RETURN_CODE 5
-                       ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python:${PROJECT_SOURCE_DIR}/bindings/python/tests")
+                       ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python:${PROJECT_SOURCE_DIR}/bindings/python/tests/helpers")
 endforeach()

@@ -2,7 +2,7 @@
 
 A class lists the settings that its method uses; their defaults are the library's. _settings.py describes the settings.
 
-tests/test_trainer_arguments.py compares the defaults with the library's.
+test_trainer_arguments.py compares the defaults with the library's.
 An argument that is an enumeration takes the name of a member.
 """
 
