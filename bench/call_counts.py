@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pathlib
 import re
 import shutil
-import subprocess
+import sys
 import tempfile
 from collections.abc import Callable
 from typing import Any
 
 import contestants
 import measuring
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tools/dev"))
+from processes import Child, Master  # noqa: E402
 
 FEW, MANY = 100, 1100
 CASES = {"all-reduce": 4 << 10, "broadcast": 16 << 10, "gather": 16 << 10, "all-gather": 16 << 10, "all-to-all": 16 << 10}
@@ -33,16 +37,11 @@ def ours(build: pathlib.Path, name: str) -> Run:
         if not around_one:
             programs.call([*around_all, *perf, "-t", 4])
             return
-        perf += ["--master", "127.0.0.1:48201", "--peers", "4", "--index"]
-        master = [str(build / "bin/pccl-master"), "--listen", "127.0.0.1:48201", "--no-journal"]
-        commands = [master, *([*perf, rank] for rank in "123")]
-        others = [subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) for command in commands]
-        try:
+        with Master(build) as master, contextlib.ExitStack() as others:
+            perf += ["--master", master.address, "--peers", "4", "--index"]
+            for rank in (1, 2, 3):
+                others.callback(Child([*perf, rank]).kill)
             programs.call([*around_one, *perf, 0])
-        finally:
-            for process in others:
-                process.kill()
-                process.wait()
 
     return run
 

@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tools/dev"))
-from processes import Master, free_port  # noqa: E402
+from processes import Child, Master, free_port  # noqa: E402
 
 COUNT, CALLS = 64 << 20, 8
 Seconds = tuple[float, float, float]  # that have passed, of all threads, of the busiest thread
@@ -49,7 +49,9 @@ def call_of(options: argparse.Namespace) -> Callable[[], object]:
         communicator.update_topology()
     bits = pccl.QuantizationOptions(pccl.DataType.INT8, pccl.QuantizationAlgorithm.BLOCK_SCALE) if options.int8 else None
     receive = send if options.in_place else np.empty_like(send)
-    return lambda: communicator.all_reduce(send, receive, op=pccl.ReduceOp.AVG, quantization_options=bits, algorithm=options.algorithm)
+    return lambda: communicator.all_reduce(
+        send, receive, op=pccl.ReduceOp.AVG, quantization_options=bits, algorithm=options.algorithm
+    )
 
 
 def peer(options: argparse.Namespace) -> None:
@@ -69,9 +71,13 @@ def iperf3(bytes_each_way: float) -> Seconds:
         return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
 
     port, before = str(free_port()), children()
-    with subprocess.Popen(["iperf3", "-s1", "-B", "127.0.0.1", "-p", port, "--forceflush"], stdout=subprocess.PIPE) as server:
-        assert server.stdout and server.stdout.readline()
+    with Child(["iperf3", "-s1", "-B", "127.0.0.1", "-p", port, "--forceflush"]) as server:
+        server.find("listening")
+        # Child starts the program through Python, whose processor time must not count for iperf3.
+        ticks = pathlib.Path(f"/proc/{server.process.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+        before += sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
         end = json.loads(subprocess.check_output(["iperf3", "-J", "-c", "127.0.0.1", "-p", port, "--bidir", "-P8", "-t2"]))["end"]
+        server.process.wait(30)
     share = 2 * bytes_each_way / (end["sum_received"]["bytes"] + end["sum_received_bidir_reverse"]["bytes"])
     used = (children() - before) / 2 * share
     return 2 * share, used, used
@@ -84,7 +90,7 @@ def run_peers(name: str, place: str, environment: dict[str, str], options: argpa
     peers = []
     for rank in range(options.peers):
         own = {**environment, "PCCL_LOCAL_LINKS": "auto" if rank < options.memory else "tcp"}
-        peers.append(subprocess.Popen([*command, str(rank)], env=own, stdout=subprocess.PIPE))
+        peers.append(Child([*command, rank], env=own, stdout=subprocess.PIPE, stderr=None).process)
     passed, total, busiest = zip(*(json.loads(each.communicate()[0]) for each in peers), strict=True)
     return max(passed), statistics.mean(total), max(busiest)
 

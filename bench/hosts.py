@@ -7,9 +7,13 @@ import ctypes
 import os
 import pathlib
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from typing import Any
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tools/dev"))
+from processes import Child  # noqa: E402
 
 COUNT, SUBNET, SWITCH = 8, "10.78.0", 253
 VARIABLE = "BENCH_HOSTS"
@@ -59,20 +63,19 @@ def run_peers(command: list[Any], ranks: int, environment: dict[str, str], limit
     """Runs pccl-perf on each host, with a master on the switch. True: all have succeeded."""
     with contextlib.ExitStack() as stack:
 
-        def start(host: int, words: list[Any], output: int) -> subprocess.Popen[str]:
-            process = stack.enter_context(
-                subprocess.Popen([*on(host), *map(str, words)], env=environment, stdout=output, text=True)
-            )
-            stack.callback(process.kill)
-            return process
+        def start(host: int, words: list[Any], output: int) -> Child:
+            child = Child([*on(host), *words], env=environment, stdout=output, stderr=None)
+            stack.enter_context(child.process)
+            stack.callback(child.kill)
+            return child
 
         address, is_plain = f"{SUBNET}.{SWITCH + 1}:48148", environment.get("PCCL_INSECURE") == "1"
         environment = (
             {"PCCL_LOG_LEVEL": "error"} | environment | {"XDG_STATE_HOME": stack.enter_context(tempfile.TemporaryDirectory())}
         )
         options = ["--listen", address, "--log-level", "ERROR", *(["--insecure"] if is_plain else [])]
-        lines = start(SWITCH, [command[0].with_name("pccl-master"), *options], subprocess.PIPE).stdout
+        lines = start(SWITCH, [command[0].with_name("pccl-master"), *options], subprocess.PIPE).process.stdout
         assert lines and lines.readline()
         environment["PCCL_MASTER"] = address if is_plain else lines.readline().strip().partition("=")[2]
         peers = [start(rank, [*command, "--peers", ranks], subprocess.DEVNULL) for rank in range(ranks)]
-        return all(peer.wait(limit_s) == 0 for peer in peers)
+        return all(peer.process.wait(limit_s) == 0 for peer in peers)

@@ -19,6 +19,9 @@ import subprocess
 import sys
 import time
 
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tools/dev"))
+from processes import Child  # noqa: E402
+
 # Bytes, calls in a round, rounds of each.
 CASES = [(4 << 10, 300, 31), (64 << 20, 3, 15)]
 LIMIT_US, LIMIT_SHARE = 30.0, 0.02
@@ -151,8 +154,8 @@ def main():
     for master in masters:
         master.run()
     command = [sys.executable, __file__, "--build", build, "--peer"]
-    peers = [subprocess.Popen([*map(str, [*command, rank, *[master.port for master in masters]])], stdin=subprocess.PIPE,
-                              stdout=subprocess.PIPE, text=True) for rank in range(2)]
+    peers = [Child([*command, rank, *[master.port for master in masters]], stdin=subprocess.PIPE,
+                   stdout=subprocess.PIPE, stderr=None).process for rank in range(2)]
     for _ in masters:
         assert peers[0].stdout.readline() == "in\n"
         peers[1].stdin.write("\n")

@@ -16,7 +16,6 @@ import random
 import re
 import shlex
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -113,7 +112,7 @@ def run(kind: str, folder: pathlib.Path, case: str) -> str:
 
     with SwitchedLab(max(3, len(homes)), ["198.51.100.{}/24"]) as lab:
         lines = [command if case == "alone" else f"pccl-run --failures 2 {share} --host=198.51.100.1 {command}"]
-        running: list[subprocess.Popen[bytes]] = [start(0, lines[0])]
+        running = [start(0, lines[0])]
         if case != "alone":
             wait(lambda: found("  (pccl-run .*)"))
             lines += (len(homes) - 1) * found("  (pccl-run .*)")
