@@ -13,7 +13,7 @@ import socket
 import subprocess
 import tempfile
 
-from trainers import TRAINER, eventually, members_of
+from trainers import TRAINER, Child, eventually, members_of
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 NODES = 3
@@ -66,7 +66,7 @@ class Cluster:
             daemon.wait()
 
     def start(self, *command):
-        self.daemons.append(subprocess.Popen(command, env=self.environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+        self.daemons.append(Child(command, env=self.environment).process)
 
     def ask(self, *command, **options):
         return subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=30, **options).stdout

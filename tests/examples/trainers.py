@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/dev"))
-from processes import until  # noqa: E402
+from processes import Child, until  # noqa: E402, F401
 
 TRAINER = """
 import numpy as np, pccl, sys

@@ -10,6 +10,9 @@ import subprocess
 import sys
 import tempfile
 
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/dev"))
+from processes import Child  # noqa: E402
+
 HERE = pathlib.Path(__file__).resolve().parent
 GLIBC = "2.28"
 PEERS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
@@ -51,8 +54,8 @@ def main():
             for processor in PEERS:
                 install(build / "wheels", processor, folder / processor)
                 command = [*python_of(build, processor), HERE / "wheels_peer.py", folder / "join", len(PEERS)]
-                peers.append(subprocess.Popen([*map(str, command)], env={"PYTHONPATH": str(folder / processor), "PATH": "/usr/bin:/bin"},
-                                              stdout=subprocess.PIPE, text=True))
+                peers.append(Child(command, env={"PYTHONPATH": str(folder / processor), "PATH": "/usr/bin:/bin"},
+                                   stdout=subprocess.PIPE, stderr=None).process)
             answers = [(peer.communicate(timeout=300)[0].strip(), peer.returncode) for peer in peers]
         finally:
             for peer in peers:

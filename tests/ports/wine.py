@@ -17,6 +17,9 @@ import sys
 import tempfile
 import time
 
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/dev"))
+from processes import Child  # noqa: E402
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 DEPS, PEER = ROOT / "build-windows/deps", pathlib.Path(__file__).with_name("peer.py")
 INSTALLED = ROOT / "build-windows/pccl"
@@ -69,9 +72,9 @@ class Process:
             folder = INSTALLED if program.startswith("pccl") else INSTALLED.parent
             command, environment = ["wine", folder / f"bin/{program}.exe"], {}
         streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-        self.process = subprocess.Popen([*command, *arguments], env=os.environ | environment, start_new_session=True, **streams)
+        self.process = Child([*command, *arguments], env=os.environ | environment, text=False, **streams).process
         with self.log.open("w") as log:  # Python cannot use a file that Wine has inherited
-            self.copy = subprocess.Popen(["cat"], stdin=self.process.stdout, stdout=log)
+            self.copy = Child(["cat"], stdin=self.process.stdout, stdout=log).process
         stack.callback(self.kill)
 
     def text(self):

@@ -38,8 +38,8 @@ def waits(session, command):
 
 
 def succeeds(session, command, peers=1, allowed=(0,)):
-    running = [subprocess.Popen(["timeout", "100", "bash", "-c", command], cwd=session.folder, env=session.environment, stdout=subprocess.PIPE,
-                                stderr=subprocess.STDOUT, text=True) for _ in range(peers)]
+    running = [Child(["timeout", "100", "bash", "-c", command], cwd=session.folder, env=session.environment, stdout=subprocess.PIPE,
+                     stderr=subprocess.STDOUT).process for _ in range(peers)]
     outputs = [(one.communicate()[0], one.returncode) for one in running]
     assert all(status in allowed for _, status in outputs), f"{command}: {outputs}"
     return outputs[0][0]

@@ -68,9 +68,9 @@ def output_of(*words, **options):
 
 
 @contextlib.contextmanager
-def started(*words, stdout=subprocess.PIPE, **options):
+def started(*words, stdout=subprocess.PIPE, stderr=None, **options):
     """A process whose standard output can be read. It is ended with the block."""
-    with subprocess.Popen([str(word) for word in words], stdout=stdout, text=True, **options) as process:
+    with Child(words, stdout=stdout, stderr=stderr, **options).process as process:
         try:
             yield process
         finally:

@@ -15,6 +15,9 @@ import threading
 
 import pccl
 
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/dev"))
+from processes import Child  # noqa: E402
+
 CREDENTIALS, STATUS_REQUEST, STATUS_TEXT = 240, 21, 18
 MARK = b"these bytes travel in a data link"
 PEER = """
@@ -73,7 +76,7 @@ def tshark(master, key_log):
             port = reserved.getsockname()[1]
             threading.Thread(target=record, args=(listener, port, packets), daemon=True).start()
             arguments = [master.join_string, str(port), str(listener.getsockname()[1]), MARK.decode()]
-            peers.append(subprocess.Popen([sys.executable, "-c", PEER, *arguments], env=environment))
+            peers.append(Child([sys.executable, "-c", PEER, *arguments], env=environment, stdout=None, stderr=None).process)
             stack.callback(peers[-1].kill)
         assert [peer.wait(60) for peer in peers] == [0, 0]
         convert = ["text2pcap", "-q", "-D", "-T", "50000,443", "-", folder / "link.pcap"]

@@ -17,6 +17,9 @@ import sys
 import tempfile
 import time
 
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "tools/dev"))
+from processes import Child  # noqa: E402
+
 LIMIT_S = 30
 
 
@@ -45,7 +48,7 @@ def join(peer, address, environment=None):
 def program(options):
     for number in (signal.SIGINT, signal.SIGTERM):
         address = free_address()
-        master = subprocess.Popen([options.program, address], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        master = Child([options.program, address], stdout=subprocess.PIPE, stderr=subprocess.PIPE).process
         try:
             until_it_listens(address, master)
             join(options.peer, address)
@@ -68,7 +71,7 @@ def ccoip_master(options):
     with tempfile.TemporaryDirectory(prefix="pccl-compat-") as home:
         for _ in range(2):  # the second master does not continue the run of the first
             environment = {**os.environ, "HOME": home, "XDG_STATE_HOME": home, "STATE_DIRECTORY": home}
-            master = subprocess.Popen([options.ccoip_master], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment)
+            master = Child([options.ccoip_master], stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment).process
             try:
                 assert master.stdout.readline() == "pccl-master: listening on 0.0.0.0:48148\n"
                 for host in ("127.0.0.1", "127.8.7.6"):

@@ -7,6 +7,7 @@ import sys
 import textwrap
 
 import pytest
+from world import Child
 
 
 @pytest.fixture
@@ -26,10 +27,10 @@ def start(tmp_path):
     def run(source, *arguments, python=(), **options):
         file = tmp_path / f"program{len(started)}.py"
         file.write_text(textwrap.dedent(source))
-        process = subprocess.Popen(
+        process = Child(
             [sys.executable, "-u", *python, str(file), *map(str, arguments)],
-            stdin=options.pop("stdin", subprocess.DEVNULL), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-            env={**os.environ, **options.pop("env", {})}, **options)
+            stdin=options.pop("stdin", subprocess.DEVNULL), stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+            env={**os.environ, **options.pop("env", {})}, **options).process
         started.append(process)
         return process
 

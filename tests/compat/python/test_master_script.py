@@ -8,6 +8,7 @@ import sys
 import time
 
 import pytest
+from world import Child
 
 import pccl
 
@@ -336,8 +337,8 @@ def test_log_level_silences_the_serving_line(start, address, level):
 @pytest.mark.parametrize("command", [["-m", "pccl.master"], ["-c", "import sys, pccl.master; sys.exit(pccl.master.main())"]], ids=["module", "script"])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
 def test_master_program_serves(address, command, number):
-    process = subprocess.Popen(
-        [sys.executable, *command, "--listen-address", address], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=dict(os.environ))
+    process = Child(
+        [sys.executable, *command, "--listen-address", address], stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=dict(os.environ)).process
     try:
         assert process.stdout.readline().startswith(f"pccl-master: listening on {address} (TLS)")
         until_it_serves(address, process)
@@ -370,9 +371,9 @@ def test_master_program_explains_its_command_line(arguments, status, words):
 def test_master_program_continues_a_run_from_its_journal(address, tmp_path):
     journal = tmp_path / "run.journal"
     for _ in range(2):
-        process = subprocess.Popen(
+        process = Child(
             [sys.executable, "-m", "pccl.master", "--listen-address", address, "--journal", journal, "--log-level", "off"],
-            stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+            stdout=subprocess.PIPE, stderr=subprocess.PIPE).process
         try:
             assert process.stdout.readline(), process.stderr.read()
             process.send_signal(signal.SIGTERM)

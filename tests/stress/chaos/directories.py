@@ -22,6 +22,7 @@ import numpy as np
 from chaos import CALM_LIMIT, HEARTBEAT, Chaos, Trainer
 from marks import MARKS, Judge, State, exported_model, furthest_checkpoint
 from participant import FIRST_STEP, Forked
+from processes import Child
 
 UPLINKS_MBIT, STEPS_S = (20, 4, 8), (0.05, 0.07, 0.1)
 STEPS_IN_CALM = 10
@@ -43,7 +44,7 @@ class Directories(Chaos):
         self.exports: dict[pathlib.Path, State] = {}
         self.backup: State | None = None
         """The checkpoint with which stale machines return."""
-        self.order: subprocess.Popen | None = None
+        self.order: Child | None = None
         self.outcomes: dict[str, int] = {}
         self.lives, self.next_look, self.unsaved = 0, 0.0, [0]
         for host in range(1, self.hosts):
@@ -113,9 +114,10 @@ class Directories(Chaos):
             self.trainers[host].floor = furthest_checkpoint(disk)
 
     def look_at_order(self) -> None:
-        if not self.order or self.order.poll() is None:
+        if not self.order or self.order.process.poll() is None:
             return
-        text, status, action = self.order.communicate()[0], self.order.returncode, self.order.args[-1]
+        process = self.order.process
+        text, status, action = self.order.text(), process.returncode, process.args[-1]
         self.order = None
         self.record(text)
         key = f"{action}, status {status}"
@@ -162,7 +164,7 @@ class Directories(Chaos):
         order = self.command("save")
         if not self.look_until(lambda: not self.order, "pccl-ctl does not end"):
             return False
-        if order.returncode == 0:
+        if order.process.returncode == 0:
             self.make_backup()
         return True
 
@@ -175,7 +177,7 @@ class Directories(Chaos):
 
     # --------------------------------------------------------------------------------------------------------------------- faults
 
-    def command(self, action: str) -> subprocess.Popen:
+    def command(self, action: str) -> Child:
         programs, token = self.args.build / "bin", self.folder / "admin"
         if not token.exists():
             new = ["token", "new", "--role", "admin", "--journal", self.folder / "journal"]
@@ -184,7 +186,7 @@ class Directories(Chaos):
             token.write_text(f"pccl://{self.master_address}/{secret}\n")
         self.note(0, action)
         words = [programs / "pccl-ctl", "--token-file", token, "--yes", action]
-        self.order = self.lab.start(0, words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        self.order = Child(words, lab=self.lab)
         return self.order
 
     def save(self) -> None:

@@ -18,7 +18,7 @@ import random
 import shutil
 import signal
 import socket
-import subprocess
+import sys
 import tempfile
 import time
 
@@ -28,6 +28,9 @@ import torch
 import pccl
 from pccl.torch import Participant
 from pccl.torch._directory import _save_schedule, _store
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "tools/dev"))
+from processes import Master  # noqa: E402
 
 MACHINES, STORM_S, LIMIT_S = 3, 12, 150
 torch.set_num_threads(1)
@@ -73,10 +76,8 @@ class Run:
         self.start_master()
 
     def start_master(self) -> None:
-        program = pathlib.Path(pccl.__file__).parents[2] / "bin/pccl-master"
         options = ["--listen", self.address, "--no-http", "--heartbeat-timeout", "2s", "--journal", self.folder / "journal"]
-        with open(self.folder / "master", "a") as log:
-            self.master = subprocess.Popen([program, *options], stdout=log, stderr=log)
+        self.master = Master(pathlib.Path(pccl.__file__).parents[2], *options, wait=False, log=self.folder / "master")
 
     def start(self, machine: int) -> None:
         self.peers[machine] = multiprocessing.get_context("fork").Process(target=train, args=(self.folder, self.address, machine))
@@ -100,7 +101,6 @@ class Run:
             self.later.append((until, lambda: (self.folder / "broken").unlink(missing_ok=True)))
         elif kind == "kill of the master":
             self.master.kill()
-            self.master.wait()
             self.start_master()
         for peer in {"kill": [victim], "kill of all": self.peers.values()}.get(kind, ()):
             peer.kill()
@@ -135,7 +135,6 @@ class Run:
     def close(self) -> None:
         for one in (*self.peers.values(), self.master):
             one.kill()
-        self.master.wait()
 
 
 def main() -> int:

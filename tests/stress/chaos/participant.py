@@ -51,7 +51,7 @@ def train(master: str, directory: pathlib.Path, mark: int, step_s: float, first_
 
 
 class Forked:
-    """Has the methods of `subprocess.Popen` that chaos.py uses. `terminate` gives a notice of `notice_s`, as pccl-run does."""
+    """Has the methods that chaos.py calls on a process. `terminate` gives a notice of `notice_s`, as pccl-run does."""
 
     notice_s = 3.0
 

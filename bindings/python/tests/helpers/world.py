@@ -15,8 +15,9 @@ import pytest
 import pccl
 from pccl import Attribute, Communicator
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[4] / "tools/dev"))
-from processes import Master, free_port, until  # noqa: E402, F401
+TOOLS = pathlib.Path(__file__).resolve().parents[4] / "tools/dev"
+sys.path.insert(0, str(TOOLS))
+from processes import Child, Master, free_port, until  # noqa: E402, F401
 
 
 def program(name):
