@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shutil
 import subprocess
 import sys
 
@@ -11,7 +10,7 @@ import numpy as np
 import pccl
 import pytest
 import test_run
-from world import program, until, world
+from world import Child, program, until, world
 
 master = test_run.master
 PROGRAMS = ["pccl-master", "pccl-run", "pccl-relay", "pccl-status", "pccl-ctl", "pccl-doctor", "pccl-perf", "pccl-trace"]
@@ -143,9 +142,7 @@ def test_peer_with_a_wrong_clock_joins(master, offset):
     }
     with pccl.Communicator(master.join_string) as first:
         first.connect()
-        second = subprocess.Popen(
-            [shutil.which("faketime"), "-f", offset, sys.executable, "-c", JOINS], env=os.environ | variables
-        )
+        second = Child(["faketime", "-f", offset, sys.executable, "-c", JOINS], env=os.environ | variables)
         until(first.are_peers_pending)
         first.update_topology()
-        assert second.wait(60) == 0
+        assert second.process.wait(60) == 0, second.text()

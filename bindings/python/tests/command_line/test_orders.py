@@ -12,7 +12,7 @@ import pccl.torch
 import pytest
 import safetensors.torch
 import torch
-from world import Master, program, until
+from world import Child, Master, program, until
 
 
 class Fleet:
@@ -61,7 +61,7 @@ class Fleet:
 
     def begin(self, *words):
         command = [program("pccl-ctl"), "--master", self.admin, "--yes", *words]
-        self.commands.append(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True))
+        self.commands.append(Child(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT).process)
         return self.commands[-1]
 
     def outcome(self, exit_status):

@@ -7,7 +7,6 @@ import re
 import shlex
 import signal
 import socket
-import subprocess
 import sys
 
 import pccl.torch
@@ -16,22 +15,18 @@ import pytest
 import torch
 from pccl.torch._directory import _command
 from saving import steps_in
-from world import program, until
+from world import Child, program, until
 
 TRAINER = pathlib.Path(__file__).parents[1] / "helpers/unchanged_trainer.py"
 
 
-class Launch(subprocess.Popen):
-    def text(self):
-        return self.log.read_text()
-
+class Launch(Child):
     def find(self, pattern):
-        until(lambda: self.poll() is not None or re.search(pattern, self.text()), 120, pattern)
-        assert (found := re.search(pattern, self.text())), self.text()
+        found = super().find(pattern, 120)
         return found[found.re.groups]
 
     def ends(self, status=0):
-        assert self.wait(120) == status, self.text()
+        assert self.process.wait(120) == status, self.text()
         return self.text()
 
 
@@ -42,15 +37,12 @@ def launch(tmp_path):
     def start(*words, at="a", **variables):
         (home := tmp_path / at).mkdir(exist_ok=True)
         variables = {**os.environ, "XDG_STATE_HOME": home, "SLOW": tmp_path / "slow", "OMP_NUM_THREADS": "1", **variables}
-        with (log := tmp_path / f"{len(started)}.log").open("w") as file:
-            started.append(Launch([program("pccl-run"), *words], stdout=file, stderr=file, cwd=home, env=variables))
-        started[-1].log = log
+        started.append(Launch([program("pccl-run"), *words], tmp_path / f"{len(started)}.log", cwd=home, env=variables))
         return started[-1]
 
     yield start
     for one in started:
         one.kill()
-        one.wait()
 
 
 @pytest.fixture
@@ -66,8 +58,8 @@ def test_unchanged_trainer_survives_and_exports_one_model(kind, launch, host, tm
     printed = shlex.split(first.find("\n  pccl-run (.*)\n"))
     second = launch(*printed, at="b")
     until(lambda: all(any(tmp_path.glob(f"{at}/**/whole.json")) for at in "ab"), 120, "both have saved")
-    first.kill()
-    second.terminate()
+    first.process.kill()
+    second.process.terminate()
     assert second.ends().endswith("the run is unfinished. The same command continues it\n")
     assert "\nexport" not in second.text() and "2 machines have trained" in second.text()
     assert "train together" in second.text() and "the final model is in" not in second.text()
@@ -133,7 +125,7 @@ def test_master_outlives_the_program_while_others_need_it(launch, host, tmp_path
         (tmp_path / "a/end").touch()
         first.find("the master keeps running")
         peer.update_topology()
-        assert first.poll() is None
+        assert first.process.poll() is None
     first.ends()
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.1", int(host.rpartition(":")[2])))
@@ -161,9 +153,9 @@ def join():
         yield node.join_string
 
 
-def terminate_all(process):
+def terminate_all(launched):
     """As Slurm does."""
-    found = [process.pid, *(child.pid for child in psutil.Process(process.pid).children(recursive=True))]
+    found = [launched.process.pid, *(child.pid for child in psutil.Process(launched.process.pid).children(recursive=True))]
     for pid in reversed(found):
         os.kill(pid, signal.SIGTERM)
 
@@ -375,7 +367,7 @@ print("export", net.weight.sum().item())
 def test_notice_in_the_last_validation_loses_no_step(launch, join):
     command = "--share", "--master", join, "--grace", "1s", sys.executable, "-c", WITH_LAST_VALIDATION
     weights = (first := launch(*command, VALIDATION="100")).find("validates (.*)\n")
-    first.terminate()
+    first.process.terminate()
     first.ends(128 + signal.SIGKILL)
     assert f"export {weights}\n" in (text := launch(*command, VALIDATION="0").ends()) and text.count("batch\n") <= 1
 
@@ -404,7 +396,7 @@ def test_unfinished_status_stops_a_script_and_starts_nothing_again(launcher, lau
     command = ["sh", "-ec", f"{shlex.join(LAUNCHERS.get(launcher, [sys.executable, 'train.py']))}; echo published"]
     first = launch("--unfinished-status", "75", *command, PCCL_MASTER=join)
     first.find("at 30\n")
-    first.terminate()
+    first.process.terminate()
     assert "published" not in (text := first.ends(75)) and "starts again" not in text
     assert text.endswith("the run is unfinished. The same command continues it\n")
     assert (text := launch("--unfinished-status", "75", *command, PCCL_MASTER=join).ends()).endswith("published\n")
@@ -419,11 +411,11 @@ def test_unfinished_status_is_not_that_of_a_failure(launch, join):
     assert "starts again" not in launch("--unfinished-status", "75", "sh", "-c", "exit 75", PCCL_MASTER=join).ends(75)
     killed = launch("--unfinished-status", "75", "--grace", "1s", "sh", "-c", "echo began; exec sleep 100", PCCL_MASTER=join)
     killed.find("began")
-    killed.terminate()
+    killed.process.terminate()
     killed.ends(75)
     script = 'echo over > "$PCCL_LEAVE_FILE.outcome"; echo began; exec sleep 100'
     (between_stages := launch("--unfinished-status", "75", "--grace", "1s", "sh", "-c", script, PCCL_MASTER=join)).find("began")
-    between_stages.terminate()
+    between_stages.process.terminate()
     between_stages.ends(75)
     launch("--unfinished-status", "0", "true").ends(64)
 
@@ -447,6 +439,6 @@ def test_signal_to_the_group_reaches_the_handler_of_a_worker(launch, join, tmp_p
     (tmp_path / "a/train.py").write_text(WITH_HANDLER)
     first = launch(*LAUNCHERS["torchrun"], PCCL_MASTER=join, PYTHONPATH=(path := os.environ.get("PYTHONPATH", "own")))
     assert first.find("waits with (.*)\n") == path
-    for pid in (first.pid, psutil.Process(first.pid).children()[0].pid):  # the worker has a group of its own
+    for pid in (first.process.pid, psutil.Process(first.process.pid).children()[0].pid):  # the worker has a group of its own
         os.kill(pid, signal.SIGTERM)
     assert "saved\n" in first.ends()

@@ -100,9 +100,10 @@ def test_run_works_with_only_link_local_addresses():
     """A cable connects the master's host and another. Each reaches the other's peer through the interface to the master."""
     out = in_namespace(
         """
-        import os, subprocess, sys, time
+        import os, sys, time
         import numpy as np
         from pccl import Attribute, Communicator, MasterNode, ReduceOp
+        from processes import Child
 
         def run(address):
             with Communicator(address) as c:
@@ -120,8 +121,8 @@ def test_run_works_with_only_link_local_addresses():
             with MasterNode("[fe80::1%v0]:48148") as master:
                 master.run()
                 source = open("/proc/self/cmdline").read().split("\\0")[-3]
-                other = subprocess.Popen(["timeout", "40", "nsenter", "-t", sys.argv[1], "-n", sys.executable, "-c", source, sys.argv[1], "other"],
-                                             env={**os.environ, "PCCL_MASTER": master.join_string})
+                other = Child(["timeout", "40", "nsenter", "-t", sys.argv[1], "-n", sys.executable, "-c", source, sys.argv[1], "other"],
+                              env={**os.environ, "PCCL_MASTER": master.join_string}, stdout=None, stderr=None).process
                 run("[fe80::1%v0]:48148")
                 assert other.wait(20) == 0
                 os.kill(int(sys.argv[1]), 9)

@@ -8,19 +8,18 @@ import sys
 import termios
 
 import pccl
+from world import Master
 
 MASTER = pathlib.Path(pccl.__file__).parents[2] / "bin/pccl-master"
 
 
 def test_master_serves_while_its_terminal_is_paused():
     screen, terminal = pty.openpty()
-    command = [MASTER, "--listen", "127.0.0.1:0", "--no-journal"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=terminal, text=True) as master:
+    with Master(MASTER, stderr=terminal) as master:
         try:
-            join = next(line for line in master.stdout if "PCCL_MASTER=" in line).split("=", 1)[1].strip()
             termios.tcflow(terminal, termios.TCOOFF)
             for group in range(3):
-                peer = pccl.Communicator(join, group)
+                peer = pccl.Communicator(master.join, group)
                 peer.connect(timeout=30)
                 peer.close()
             termios.tcflow(terminal, termios.TCOON)
@@ -32,8 +31,8 @@ def test_master_serves_while_its_terminal_is_paused():
 
 
 def test_peer_raises_its_limit_of_open_files(master):
-    program = f"""import resource as r, pccl
+    source = f"""import resource as r, pccl
 r.setrlimit(r.RLIMIT_NOFILE, (256, 1024))
 pccl.Communicator({master!r}).connect()
 print(r.getrlimit(r.RLIMIT_NOFILE)[0])"""
-    assert int(subprocess.check_output([sys.executable, "-c", program], timeout=60)) > 256
+    assert int(subprocess.check_output([sys.executable, "-c", source], timeout=60)) > 256

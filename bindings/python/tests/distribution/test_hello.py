@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 import pytest
+from world import Child
 
 pytest.importorskip("torch", reason="PyTorch is not installed: the example is not run")
 
@@ -14,7 +15,7 @@ STEPS = 5
 
 def test_two_processes_train_together_and_end(master):
     command = [sys.executable, str(SCRIPT), master, str(STEPS)]
-    trainers = [subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) for _ in range(2)]
+    trainers = [Child(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE).process for _ in range(2)]
     try:
         for trainer in trainers:
             output, errors = trainer.communicate(timeout=110)

@@ -6,7 +6,7 @@ import sys
 import textwrap
 
 import pytest
-from world import finish
+from world import TOOLS, Child, finish
 
 REASON = "network namespaces are not permitted here"
 
@@ -20,12 +20,12 @@ def in_namespace(source, *arguments, prepare="", limit=60.0):
     if not permitted():
         pytest.skip(REASON)
     shell = f'set -e\nip link set lo up\n{textwrap.dedent(prepare)}\nexec "$@"'
-    process = subprocess.Popen(
+    path = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(TOOLS)]))  # the script can import `processes`
+    process = Child(
         ["unshare", "-n", "-m", "sh", "-c", shell, "sh", sys.executable, "-u", "-X", "faulthandler", "-c", textwrap.dedent(source)]
         + [str(argument) for argument in arguments],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
-        text=True,
-        env={**os.environ, "RES_OPTIONS": ""},  # no packet can leave the namespace
-    )
+        env={**os.environ, "RES_OPTIONS": "", "PYTHONPATH": path},  # no packet can leave the namespace
+    ).process
     return finish(process, limit)[0]

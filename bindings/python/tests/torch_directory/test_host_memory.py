@@ -12,6 +12,7 @@ from pccl.torch._directory import _budget, _held, _job, _resume, _saver, _snapsh
 from pccl.torch._loop import _data_check, _epoch_order
 from saving import Net, alone, exported, folders, pace, steps_in
 from torch.utils import data
+from world import Child
 
 GB = 10**9
 
@@ -27,7 +28,7 @@ def test_processes_of_a_host_share_the_budget(monkeypatch, tmp_path):
     monkeypatch.setattr(_budget, "_folder", lambda: tmp_path)
     own = _budget.Budget(20 * GB)
     assert own.take(60 * GB) and not own.take(70 * GB) and own.take(60 * GB)
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as other:
+    with Child(["cat"], stdin=subprocess.PIPE).process as other:
         (tmp_path / f"{other.pid}-{_budget._size_of(other.pid)[0]}-0").write_text(f"{30 * GB} 0")
         assert own.spare() < 0 and not own.take(60 * GB) and own.limit() == pytest.approx(40 * GB, rel=0.01)
     assert own.take(60 * GB) and len(list(tmp_path.iterdir())) == 1

@@ -11,7 +11,7 @@ import threading
 import pytest
 from test_job_master import masters, start
 from test_process_groups import KILLED, built, die, dist, in_processes, meet, pccl, torch, total  # noqa: F401
-from world import until
+from world import Child, until
 
 RANK = """
 import sys, time, torch, torch.distributed as dist, pccl.torch
@@ -60,9 +60,9 @@ def test_failed_job_releases_its_output_and_its_port(tmp_path, monkeypatch):
 
 def _restart_beside_a_slow_rank():
     def job(name):
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         store = f"{os.environ['STORES']}/{name}"
-        ranks = [subprocess.Popen([sys.executable, "-c", RANK, store, str(rank), "2"], **pipes) for rank in range(2)]
+        ranks = [Child([sys.executable, "-c", RANK, store, rank, 2], **pipes).process for rank in range(2)]
         ranks[1].stdout.readline()
         return ranks, *map(int, ranks[0].stdout.readline().split())
 
