@@ -1,11 +1,16 @@
 #!/usr/bin/env python3
-"""Measures a fleet's speed-up over one machine, for the same epochs and to the same loss. Needs root.
+"""Measures a fleet's speed-up over one machine, for the same epochs and to the same held-out loss. Needs root.
 
-    PYTHONPATH=build/python build/venv/bin/python bench/epochs.py gpt images autoencoder
+    PYTHONPATH=build/python build/venv/bin/python bench/epochs.py gpt images --contestants scale_lr torchft DDP
 
-Tasks, links and stretched steps are those of race.py. One machine makes four times the task's steps. The task "finetune" runs in
-the Trainer of Transformers. DDP's loss is that of one process with the batches of all machines, at the best of three rates.
+Real peers train over emulated links. A step is stretched to --pace-s, as if a GPU made it, and the links are scaled to the model.
+One machine makes four times the task's steps. The task "finetune" runs in the Trainer of Transformers.
 The speed-up to the same loss compares with one machine's shorter runs, whose lengths differ by a factor of two.
+The loss under "DDP" is that of one process with the batches of all machines, at the best of three learning rates.
+
+The contestant "scale_lr" is the README's program, which shares epochs. With "AutoDiLoCo" and "DiLoCo", each machine draws its
+own batches. "torchft" and "DDP" get the best of several settings, and "limit" is data-parallel training that never waits.
+torchft and Hivemind are installed into build/torchft-venv.
 The hosts have no internet: once the model is in the cache, HF_HUB_OFFLINE=1 saves their attempts.
 """
 
@@ -13,177 +18,166 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
+import datetime
 import functools
-import importlib
+import itertools
 import multiprocessing
-import tempfile
+import os
+import pathlib
+import subprocess
+import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import gain  # noqa: F401  # it puts the module `measured` on the path
 import measured
 import torch
-from gain_tasks import TASKS, Task
-from race import FLEETS
-from race_hosts import hosts, master, on_each
-
-import pccl.torch
+from fleet_contestants import CONTESTANTS, Member
+from fleet_hosts import CLOUD, FLEETS, ROOT, Machine, hosts, on_each
+from fleet_rivals import LIGHTHOUSE_PORT, RIVALS, Setting, seconds, train
+from fleet_script import Script, loss_without_pccl, script_of, share_for
+from gain_tasks import TASKS
 
 RATE_FACTORS = (1, 2, 4)
-ROUND_TRIP_STEPS = 0.1
+Result = dict[str, Any]
 
 
-@dataclasses.dataclass
-class Script:
-    task: Task
-    rows: Any
-    epochs: int
-    seed: int
-    rate_factor: float = 1
-    batches: int = 1
-    accumulation: int = 1
-    divisor: int = 1
-    """Of the batch size, as a script without accumulation must apply it."""
-    pace_s: float = 0
-    """Of a step on one machine."""
-    began_at: float = 0
+def on_hosts(script: Script, machines: list[Machine], options: argparse.Namespace, live: Callable[[Member], Any]) -> list[Any]:
+    """Returns the result of `live` on each machine. With a pace of 0, the steps and the links have no limit."""
+    pace_s = options.pace_s
+    first_step = multiprocessing.RawValue("q")
 
-    def __post_init__(self) -> None:
-        torch.manual_seed(self.seed)
-        self.model, self.batch = self.task.model().train(), self.task.batch * self.batches // self.divisor
-        self.trained = [one for one in self.model.parameters() if one.requires_grad]
-        self.optimizer = self.task.optimizer(self.trained, self.task.rate * self.rate_factor)
-        self.clip: Callable[..., Any] = torch.nn.utils.clip_grad_norm_
-        steps, warm_up = self.epochs * len(self.rows) / self.batch, self.task.warm_up * self.divisor
-        self.scheduler = torch.optim.lr_scheduler.LambdaLR(
-            self.optimizer, lambda step: min((step + 1) / warm_up, 1 - step / steps)
+    def on_host(rank: int) -> Any:
+        machine = machines[rank]
+        own = dataclasses.replace(
+            script, pace_s=pace_s * machine.slowness, pauses=machine.pauses, rate_factor=options.rate_factor
         )
-        self.loader = torch.utils.data.DataLoader(self.rows, self.batch // self.accumulation, shuffle=True)
-
-    def begin_step(self, *_: Any, **__: Any) -> None:
-        self.began_at = self.began_at or time.monotonic()
-        self.step_ends_at = time.monotonic() + self.pace_s / self.accumulation / self.divisor
-
-    def end_step(self, *_: Any, **__: Any) -> None:
-        time.sleep(max(0, self.step_ends_at - time.monotonic()))
-
-    def step(self, batch: torch.Tensor, accumulation: int = 1, ends_step: bool = True) -> torch.Tensor:
-        self.begin_step()
-        torch.autograd.backward((loss := self.task.loss(self.model, batch)) / accumulation)
-        if ends_step:
-            self.clip(self.trained, 1.0)
-        if self.accumulation > 1:  # a GPU's update is about as short beside its batches
-            self.end_step()
-        if ends_step:
-            self.optimizer.step()
-            self.scheduler.step()
-            self.optimizer.zero_grad()
-        self.end_step()
-        return loss
-
-    def loss(self) -> float:
-        with torch.no_grad():
-            return float(self.task.loss(self.model.eval(), self.task.held_out))
-
-    def alone(self) -> float:
-        for _ in range(self.epochs):
-            for batch in self.loader:
-                self.step(batch)
-        return self.loss()
-
-    def as_participant(self, **run: Any) -> None:
-        parts: dict[str, Any] = {"optimizer": self.optimizer, "scheduler": self.scheduler, "loader": self.loader}
-        with pccl.torch.Participant(self.model, epochs=self.epochs, accumulation=self.accumulation, **parts, **run) as peer:
-            self.clip = peer.clip_grad_norm_
-            for batch in peer.batches():
-                loss = self.step(batch, peer.accumulation, peer.ends_step)
-                if peer.ends_step:
-                    peer.step(loss)
-
-    def in_transformers(self, **run: Any) -> None:
-        transformers = importlib.import_module("transformers")
-        stretching = transformers.TrainerCallback()
-        stretching.on_step_begin, stretching.on_optimizer_step = self.begin_step, self.end_step
-        with tempfile.TemporaryDirectory() as folder:
-            arguments = transformers.TrainingArguments(
-                folder, num_train_epochs=self.epochs, per_device_train_batch_size=self.batch, seed=self.seed, use_cpu=True,
-                save_strategy="no", report_to=[], disable_tqdm=True,
-            )  # fmt: skip
-            transformers.Trainer(
-                self.model, arguments, train_dataset=[{"input_ids": row, "labels": row} for row in self.rows],
-                optimizers=(self.optimizer, self.scheduler),
-                callbacks=[stretching, pccl.torch.TransformersCallback(share_epochs=True, **run)],
-            ).train()  # fmt: skip
-
-
-def share_for(loss: float, loss_alone: Callable[[float], float]) -> float:
-    """The share of its steps with which one machine reaches this loss, at most 1."""
-    share, good = 1.0, loss_alone(1.0)
-    while loss > good and share > 1 / 32:
-        if loss <= (bad := loss_alone(share / 2)):
-            return share * float(2 ** ((good - loss) / (bad - good)))
-        share, good = share / 2, bad
-    return share
-
-
-def script_of(name: str, seed: int, options: argparse.Namespace) -> Script:
-    task = TASKS[name]()
-    steps, task.batch, task.rate = options.steps or 4 * task.steps, options.batch or task.batch, options.rate or task.rate
-    chosen = torch.randperm(len(task.train), generator=torch.Generator().manual_seed(seed))
-    return Script(task, task.train[chosen[: steps * task.batch // options.epochs]], options.epochs, seed)
-
-
-def loss_without_pccl(
-    name: str, script: Script, known: measured.Store, share: float = 1, batches: int = 1, rate_factor: float = 1
-) -> float:
-    """Of one machine with a share of the samples, or of DDP with the batches of several machines."""
-    rows, rate = script.rows[: round(len(script.rows) * share)], script.task.rate * rate_factor
-    key = f"{name}: {script.epochs} x {len(rows)} samples, batch {script.batch * batches}, rate {rate:g}, seed {script.seed}"
-    return float(
-        known.once(
-            key, lambda: round(dataclasses.replace(script, rows=rows, batches=batches, rate_factor=rate_factor).alone(), 4)
-        )
-    )
-
-
-def on_fleet(name: str, script: Script, options: argparse.Namespace) -> dict[str, float]:
-    machines, pace_s, steps = FLEETS[options.fleet], options.pace_s, script.epochs * len(script.loader)
-
-    def live(rank: int) -> tuple[float, float, float]:
-        own = dataclasses.replace(script, pace_s=pace_s * machines[rank].slowness, rate_factor=options.rate_factor)
         own = dataclasses.replace(own, accumulation=options.accumulation, divisor=options.batch_divisor)
-        time.sleep(rank * options.apart_s)
-        train = own.in_transformers if name == "finetune" else own.as_participant
-        run = {"master": master(), "scale_lr": not options.unscaled, "divide_accumulation": not options.undivided}
-        if options.regain and rank == len(machines) - 1:
-            (victim := multiprocessing.get_context("fork").Process(target=train, kwargs=run)).start()
-            time.sleep(third_s := steps * pace_s / len(machines) / 3)
-            victim.kill()
-            time.sleep(third_s)
-        train(**run, min_peers=len(machines) if options.together else 1)
-        return own.began_at, time.monotonic(), own.loss() if rank == 0 else 0.0
+        member = Member(own, machines, rank, options, script.epochs * len(script.loader), first_step)
+        time.sleep(rank * options.apart_s + machine.starts_after * pace_s)
+        result = live(member)
+        if "store" in vars(member):  # The first machine serves the store, so it must end last.
+            member.store.set(f"ended {rank}", "")
+            if rank == 0:
+                member.store.wait([f"ended {other}" for other in range(len(machines))])
+        return result
 
     bits = 32 * sum(one.numel() for one in script.trained)
-    with hosts([bits / (machine.link * pace_s) for machine in machines], 1e3 * ROUND_TRIP_STEPS * pace_s) as network:
-        begins, ends, losses = zip(*on_each(network, live), strict=True)
-    return {"same epochs": round(steps * pace_s / (max(ends) - min(begins)), 2), "loss": round(losses[0], 4)}
+    rates = [bits / (machine.link * pace_s) if pace_s else 0 for machine in machines]
+    with hosts(rates, 1e3 * max(machine.round_trip for machine in machines) * pace_s) as network:
+        if options.contestant == "torchft":
+            lighthouse = [pathlib.Path(sys.executable).with_name("torchft_lighthouse"), f"--bind=0.0.0.0:{LIGHTHOUSE_PORT}"]
+            network.start(0, [*lighthouse, f"--min_replicas={len(machines)}"], stderr=subprocess.DEVNULL)
+        return on_each(network, on_host)
 
 
-def compared(name: str, script: Script, machines: int, fleet: dict[str, float], known: measured.Store) -> dict[str, float]:
-    alone = functools.partial(loss_without_pccl, name, script, known)
-    parallel = min(alone(batches=machines, rate_factor=factor) for factor in RATE_FACTORS)
-    return fleet | {
-        "same loss": round(fleet["same epochs"] * share_for(fleet["loss"], alone), 2),
-        "alone": alone(),
-        "DDP": parallel,
-    }
+def on_fleet(script: Script, options: argparse.Namespace) -> Result:
+    """Makes a whole run. Its time begins with the first step of any machine, so the joins of the others count."""
+    machines = FLEETS[options.fleet]
+
+    def live(member: Member) -> tuple[float, float, float]:
+        try:
+            CONTESTANTS[options.contestant](member)
+        except SystemExit as end:  # A machine that joins late or has a slow link can find the run finished.
+            if end.code or member.rank == 0:
+                raise
+            return time.monotonic(), 0.0, 0.0
+        return member.script.began_at or time.monotonic(), time.monotonic(), member.script.loss() if member.rank == 0 else 0.0
+
+    begins, ends, losses = zip(*on_hosts(script, machines, options, live), strict=True)
+    alone_s = script.epochs * len(script.loader) * options.pace_s
+    return {"same epochs": round(alone_s / (max(ends) - min(begins)), 2), "loss": round(losses[0], 4)}
+
+
+def settings_of(script: Script, options: argparse.Namespace) -> list[Setting]:
+    steps = script.epochs * len(script.loader) // len(FLEETS[options.fleet])
+    return [setting for setting in RIVALS[options.contestant] if setting.period <= steps]
+
+
+def times_of_rival(script: Script, options: argparse.Namespace) -> dict[str, float]:
+    """Returns the speed-up for the same epochs with each setting."""
+    alone_s = script.epochs * len(script.loader) * options.pace_s
+
+    @functools.cache
+    def speedup(setting: Setting) -> float:
+        times = on_hosts(script, FLEETS[options.fleet], options, functools.partial(seconds, setting))
+        return float(round(alone_s / max(times), 3))
+
+    return {str(setting): speedup(setting) for setting in settings_of(script, options)}
+
+
+def losses_of_rival(script: Script, options: argparse.Namespace, known: measured.Store) -> dict[str, float]:
+    """The losses do not depend on the links, so all fleets of one size share them."""
+    machines = [CLOUD] * len(FLEETS[options.fleet])
+    unpaced = argparse.Namespace(**vars(options) | {"pace_s": 0})
+
+    def live(setting: Setting, member: Member) -> float:
+        train(setting, member)
+        return round(member.script.loss(), 4)
+
+    def loss(setting: Setting) -> float:
+        samples = f"{script.epochs} x {len(script.rows)} samples, batch {script.batch}, rate {script.task.rate:g}"
+        key = f"{options.task}: {samples}, seed {script.seed}, {options.contestant} on {len(machines)} machines with {setting}"
+        return float(known.once(key, lambda: on_hosts(script, machines, unpaced, functools.partial(live, setting))[0]))
+
+    return {str(setting): loss(setting) for setting in settings_of(script, options)}
+
+
+def best_of_rival(script: Script, options: argparse.Namespace, times: dict[str, float], known: measured.Store) -> Result:
+    alone = functools.partial(loss_without_pccl, options.task, script, known)
+    losses = losses_of_rival(script, options, known)
+    tried = {name: round(times[name] * share_for(loss, alone), 2) for name, loss in losses.items()}
+    best = max(tried, key=tried.__getitem__)
+    return {"same epochs": times[best], "loss": losses[best], "same loss": tried[best], "setting": best, "tried": tried}
+
+
+def parallel_loss(script: Script, options: argparse.Namespace, known: measured.Store) -> float:
+    machines = len(FLEETS[options.fleet])
+    return min(loss_without_pccl(options.task, script, known, batches=machines, rate_factor=factor) for factor in RATE_FACTORS)
+
+
+def compared(script: Script, options: argparse.Namespace, fleet: Result, known: measured.Store) -> Result:
+    alone = functools.partial(loss_without_pccl, options.task, script, known)
+    same_loss = round(fleet["same epochs"] * share_for(fleet["loss"], alone), 2)
+    return fleet | {"same loss": same_loss, "alone": alone(), "DDP": parallel_loss(script, options, known)}
+
+
+def measure(options: argparse.Namespace, seed: int, known: measured.Store) -> Result:
+    script = script_of(options.task, seed, options)
+    if options.contestant in RIVALS:
+        times = times_of_rival(script, options)
+        return times if options.only_fleet else best_of_rival(script, options, times, known)
+    if options.contestant == "limit":
+        result: Result = {"same epochs": len(FLEETS[options.fleet]), "loss": parallel_loss(script, options, known)}
+    else:
+        result = on_fleet(script, options)
+    return result if options.only_fleet else compared(script, options, result, known)
+
+
+def origin() -> dict[str, str]:
+    commit = subprocess.run(["git", "-C", ROOT, "rev-parse", "--short", "HEAD"], capture_output=True, text=True).stdout
+    return {"commit": commit.strip(), "date": datetime.date.today().isoformat()}
+
+
+def prepare(contestants: Iterable[str]) -> None:
+    """Starts this program again in another environment if a contestant needs that."""
+    from survivors import torchft_python
+
+    others = {"torchft", "Hivemind"} & set(contestants)
+    if others and sys.executable != (python := str(torchft_python(ROOT / "build"))):  # type: ignore[no-untyped-call]
+        if "Hivemind" in others:
+            subprocess.run([python, "-m", "pip", "install", "--quiet", "hivemind==1.1.12"], check=True)
+        os.execve(python, [python, *sys.argv], {"RUST_LOG": "error", "TORCH_CPP_LOG_LEVEL": "ERROR", **os.environ})
+    torch.set_num_threads(1)
+    torch.optim.SGD([torch.zeros(1, requires_grad=True)])  # Otherwise each forked peer repeats its imports.
 
 
 def parse(arguments: list[str] | None = None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("tasks", nargs="+", choices=TASKS)
-    parser.add_argument("--fleet", choices=["lan", "cloud", "home", "two", "eight", "slow-steps"], default="cloud")
+    parser.add_argument("--fleet", choices=FLEETS, default="cloud")
+    parser.add_argument("--contestants", nargs="+", choices=[*CONTESTANTS, *RIVALS, "limit"], default=["scale_lr"])
     parser.add_argument("--epochs", type=int, default=4)
     parser.add_argument("--steps", type=int, help="of one machine, in all epochs")
     parser.add_argument("--seeds", type=int, nargs="+", default=[0])
@@ -202,18 +196,21 @@ def parse(arguments: list[str] | None = None) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if "finetune" in options.tasks and options.accumulation > 1:
         parser.error("finetune has no --accumulation; bench/unchanged.py measures that in Transformers")
+    if set(options.contestants) != {"scale_lr"} and (options.accumulation > 1 or options.batch_divisor > 1):
+        parser.error("only the contestant scale_lr has --accumulation and --batch-divisor")
+    options.task = options.tasks[0]
+    options.contestant = options.contestants[0]
     return options
 
 
 def main() -> None:
-    options, known = parse(), measured.Store()
-    torch.set_num_threads(1)
-    for seed in options.seeds:
-        for name in options.tasks:
-            result = on_fleet(name, script := script_of(name, seed, options), options)
-            if not options.only_fleet:
-                result = compared(name, script, len(FLEETS[options.fleet]), result, known)
-            print(f"{name}, seed {seed}:", result, flush=True)
+    options = parse()
+    known = measured.Store()
+    prepare(options.contestants)
+    for seed, task, contestant in itertools.product(options.seeds, options.tasks, options.contestants):
+        chosen = argparse.Namespace(**vars(options) | {"task": task, "contestant": contestant})
+        label = task if contestant == "scale_lr" else f"{task}, {contestant}"
+        print(f"{label}, seed {seed}:", measure(chosen, seed, known), flush=True)
 
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ import time
 
 import torch
 from large_models import MILLION, model_of, resident
-from race_hosts import hosts, master, on_each
+from fleet_hosts import hosts, master, on_each
 
 import pccl.torch
 

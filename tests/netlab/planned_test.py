@@ -15,7 +15,7 @@ from cases import need_lab
 import pccl.torch
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "bench"))
-from race_hosts import hosts, master, on_each  # noqa: E402
+from fleet_hosts import hosts, master, on_each  # noqa: E402
 
 SLOW, STEPS = 3, 500
 

@@ -23,11 +23,18 @@ def strings_in(nodes):
     return [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)]
 
 
-def options_of(script):
-    """The options that a script gives to argparse, and `OPTION VALUE` for each choice that it lists there."""
+def keys_of_tables(scripts):
+    """The keys of each dictionary that the scripts assign to a name."""
+    nodes = [node for script in scripts for node in ast.parse(script.read_text()).body if isinstance(node, ast.Assign)]
+    return {ast.unparse(node.targets[0]): strings_in(node.value.keys) for node in nodes if isinstance(node.value, ast.Dict)}
+
+
+def options_of(script, tables):
+    """The options that a script gives to argparse, and `OPTION VALUE` for each choice that it lists there or in a table."""
     for call in ast.walk(ast.parse(script.read_text())):
         if isinstance(call, ast.Call) and re.fullmatch(r"add|.*\.add_argument", ast.unparse(call.func)):
-            choices = [strings_in(ast.walk(keyword.value)) for keyword in call.keywords if keyword.arg == "choices"]
+            given = [keyword.value for keyword in call.keywords if keyword.arg == "choices"]
+            choices = [tables.get(ast.unparse(node)) or strings_in(ast.walk(node)) for node in given]
             for name in strings_in(call.args):
                 if name.startswith("-"):
                     yield from [name, *(f"{name} {choice}" for listed in choices for choice in listed)]
@@ -52,7 +59,8 @@ def names_in(source, with_used_scripts):
         if re.search(r'"__main__"|main\(|#include ".*\.c"|sys\.argv', path.read_text()):
             yield program
             scripts = [path, *(used_scripts(path) if with_used_scripts else [])] if path.suffix == ".py" else []
-            yield from (f"{program} {option}" for script in scripts for option in options_of(script))
+            tables = keys_of_tables(scripts) if with_used_scripts else {}
+            yield from (f"{program} {option}" for script in scripts for option in options_of(script, tables))
 
 
 def record(build, release):

@@ -1,8 +1,9 @@
-"""Hosts with limited, delayed links for race.py, and processes on them."""
+"""The fleets of epochs.py: hosts with limited, delayed links, and processes on them."""
 
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import multiprocessing
 import multiprocessing.connection
 import os
@@ -16,6 +17,45 @@ import torch
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "tests/netlab"))
 import lab  # type: ignore[import-not-found]  # noqa: E402
+
+
+@dataclasses.dataclass(frozen=True)
+class Machine:
+    """All times are in steps of the fastest machine."""
+
+    link: float
+    """The time in which the machine could send the float32 model once."""
+    slowness: float = 1
+    pauses: bool = False
+    """The machine rests for the time of 50 steps after each 200, as for an evaluation."""
+    is_replaced: bool = False
+    """A new program takes this one's place after each tenth of the run."""
+    starts_after: int = 0
+    models_per_step: float = 0
+    """The machine's budget of traffic, in float32 models."""
+    round_trip: float = 0.1
+
+
+CLOUD = Machine(16)
+HOME = Machine(80)
+FLEETS = {
+    "lan": [Machine(1.6, round_trip=0.0005)] * 4,
+    "cloud": [CLOUD] * 4,
+    "home": [HOME] * 4,
+    "mixed": [CLOUD, Machine(16, pauses=True), Machine(16, 1.5), Machine(16, 3)],
+    "one": [CLOUD],
+    "two": [CLOUD] * 2,
+    "four": [CLOUD] * 4,
+    "eight": [CLOUD] * 8,
+    "sixty-four": [CLOUD] * 64,
+    "replaced": [*[CLOUD] * 3, Machine(16, is_replaced=True)],
+    "slow-steps": [*[CLOUD] * 4, Machine(16, 10)],
+    "slow-link": [*[CLOUD] * 4, Machine(160)],
+    "slow-both": [*[CLOUD] * 4, Machine(160, 10)],
+    "cloud-apart": [Machine(16, starts_after=20 * rank) for rank in range(4)],
+    "home-apart": [dataclasses.replace(HOME, starts_after=20 * rank) for rank in range(4)],
+    "budget": [Machine(16, models_per_step=0.0065)] * 4,
+}
 
 
 @contextlib.contextmanager
@@ -55,5 +95,5 @@ def on_each(network: Any, live: Callable[[int], Any]) -> list[Any]:
         if any(process.exitcode and not reader.poll() for process, (reader, _) in zip(processes, pipes, strict=True)):
             for process in processes:
                 process.kill()
-            sys.exit("race: a peer has failed; its errors are above")
+            sys.exit("a peer has failed; its errors are above")
     return [reader.recv() for reader, _ in pipes]
