@@ -44,7 +44,7 @@ public:
     /// Returns true if enough frames have been sent that it is worth reading the TCP counters and calling observe().
     bool wants_counters() const { return frames_ >= lanes_ * (before_.empty() ? kFramesToSettle : kFramesToMeasure); }
 
-    /// Takes the counters of the lanes in use, and returns a measurement when one is complete.
+    /// Takes the TCP counters of the connections in use. Returns their common throughput once enough data has been sent.
     std::optional<LaneMeasurement> observe(const std::vector<Counters> &now) {
         const std::optional<LaneMeasurement> measured = before_.empty() ? std::nullopt : measure(now);
         if (!before_.empty() && !measured) return std::nullopt;

@@ -112,9 +112,10 @@ private:
     std::atomic<bool> serves_{false};
     std::atomic<bool> is_filled_{true};
     std::atomic<std::uint64_t> sent_bytes_{0};
-    /// The worker's buffer for the content of a piece.
+    /// The thread that answers newcomers copies the requested piece of the state into this buffer.
     std::vector<float> content_;
-    /// The worker's buffer for a piece's part of an average.
+    /// The thread that answers newcomers copies the averaged pseudo-gradient of the requested piece into this buffer, in order
+    /// to apply the outer step to its copy of that piece.
     std::vector<float> gradient_;
 
     /// Guards the fields below, and the reading of the state.

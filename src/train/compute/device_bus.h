@@ -44,7 +44,7 @@ public:
     void subtract(Copy copy, const Fragment &fragment, std::size_t flat, std::size_t count, const float *start, float *out);
     /// Returns a staging buffer to the pool, although its copy may still run.
     void drop(Copy copy);
-    /// Begins to copy values to the parameters of a piece.
+    /// Begins to copy `count` values into the fragment's parameters on the GPU, from element `flat` on.
     void store(const Fragment &fragment, std::size_t flat, std::size_t count, const float *values);
     /// Waits for all copies, and returns the first error.
     Status drain();

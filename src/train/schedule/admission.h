@@ -50,7 +50,7 @@ public:
         kVotes
     };
     using Ballot = std::array<std::uint64_t, kVotes>;
-    /// Describes what the members do at one Point.
+    /// Describes how the members look for newcomers and admit them at one of the points of a round at which they can do so.
     struct Rule {
         /// Whether the members ask the master if newcomers wait.
         bool asks = true;

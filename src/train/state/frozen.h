@@ -52,7 +52,8 @@ using FrozenParameters = std::map<std::size_t, FrozenParameter>;
 /// The last parameters of a trainer can be *optional*: a fresh peer drops them if the run does not have them.
 struct OptionalParameters {
     std::size_t count = 0;
-    /// The index of the first line that describes an optional parameter in the model's definition.
+    /// Peers compare a text with one line for each tensor of their models. The lines from this index on describe the parameters
+    /// that a newcomer drops if the run does not train them.
     std::size_t first_line = 0;
 };
 

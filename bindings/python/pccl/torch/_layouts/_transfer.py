@@ -40,8 +40,8 @@ class State:
         """The parts whose bytes only the C++ trainer interprets, by name."""
 
     def room(self, name: str, size: int, is_dense: bool) -> torch.Tensor | None:
-        """Allocates, records and returns the buffer for one part of the snapshot. Returns None for a dense part that is not
-        wanted."""
+        """Allocates, records and returns the buffer for one part of the snapshot. A dense part has one float for each
+        parameter, so it is large. It is skipped, with the result None, if the function `wants` refuses its name."""
         memory = self._allocate(f"outer.{name}", size) if self.wants(name) or not is_dense else None
         (self.dense if is_dense else self.opaque)[name] = memory  # type: ignore[assignment]
         return memory

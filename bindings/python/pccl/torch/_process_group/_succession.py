@@ -103,7 +103,7 @@ class _Signs:
         """The store of each call of `reconfigure` in progress, keyed by the handle that identifies this process in that group."""
         self.attempted: set[str] = set()
         """The names of the replacement groups that this process has tried to form. A rank that fails to form such a group leaves
-        it cleanly, so a missing rank counts as a loss there."""
+        it without an error. So any rank that is missing from one of these groups means that the group must be replaced again."""
         self._own: dict[str, Any] = {}
         """The thread's own connections to the stores, by handle. A value is None if the connection has failed. The thread cannot
         share the program's connection, because a wait of the program blocks it."""
