@@ -12,8 +12,8 @@ import argparse
 import time
 
 import torch
-from large_models import MILLION, model_of, resident
 from fleet_hosts import hosts, master, on_each
+from large_models import MILLION, model_of, resident
 
 import pccl.torch
 

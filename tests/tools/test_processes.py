@@ -157,6 +157,10 @@ PROGRAM = re.compile(r"""["'/]pccl-master(["'](?!\)?, "(token|--help)")| --\w)""
 # Files in which the patterns find something else than a copy, each with the reason.
 ALLOWED = {
     "bench/against_release.py": "it names the master among the targets of a build",
+    "bench/hosts.py": "it starts the master of any build in a network namespace that is no lab",
+    "tests/ports/wine.py": "it starts the master for Windows under Wine",
+    "tests/readme/machines.py": "it runs a command line of the manual",
+    "tests/stress/chaos/directories.py": "it runs the command `token`, whose arguments are in a variable",
     "tests/netlab/paths_test.py": "it chooses between the names of two programs",
     "bindings/python/tests/torch_layouts/test_islands.py": "its `until` reads lines from a pipe",
     "bindings/python/tests/command_line/test_master_guards.py": "it tests a command line that is refused",

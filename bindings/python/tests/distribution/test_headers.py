@@ -29,6 +29,7 @@ FUNCTIONS_LEFT_OUT = {
     "pcclGetBuildInfo": "pccl.cuda.is_available, which also looks for a device",
     "pcclTrainerStateBytes": "Python has state_file and no state_buffer",
     "pcclStartRelay": "the package has pccl-relay", "pcclDestroyRelay": "the package has pccl-relay",
+    "pcclTrainerSetUpdateTime": "a field of StepReport",
     "pcclTrainerPeekSamples": "Participant prefetches by itself",
     "pcclSend": "send() waits for send_async()", "pcclGetParts": "counts by peer",
     "pcclGetEqualShard": "the backend of torch.distributed in C++",

@@ -227,7 +227,8 @@ def test_base_is_known_by_its_weights(tmp_path, monkeypatch):
         _autosave_folder.stages.__init__()
         taken = []
         for stage in "ab":
-            (autosave_folder := AutosaveFolder(str(tmp_path / "out"), f"{base}{stage}", "", {MODEL: {"name": str(base), "layers": stage}})).choose()
+            facts = {MODEL: {"name": str(base), "layers": stage}}
+            (autosave_folder := AutosaveFolder(str(tmp_path / "out"), f"{base}{stage}", "", facts)).choose()
             taken.append(bool(autosave_folder.newest))
             if not autosave_folder.is_final:
                 finish(autosave_folder) if stage == "a" else autosave_folder.add(write, 1, False)

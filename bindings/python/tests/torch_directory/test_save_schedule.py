@@ -100,7 +100,8 @@ def test_only_a_needed_save_is_repeated_for_long():
 def test_end(outcome, stay, save, holds):
     """Both layouts end by this table."""
     end = plan_end(Outcome(*outcome), stay)
-    found = {"needed": end.is_needed(False), "connected": end.stays_connected, "visitor": end.has_nothing_to_save, "behind": end.is_behind}
+    found = {"needed": end.is_needed(False), "connected": end.stays_connected, "behind": end.is_behind}
+    found["visitor"] = end.has_nothing_to_save
     assert (end.save, {name for name in found if found[name]}) == (save, set(holds.split()))
     assert end.is_harmless(False, False, False) != found["needed"]
     assert all(end.is_harmless(*(number == reason for number in range(3))) for reason in range(3))
