@@ -75,8 +75,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     """Makes a `lightning.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
     Args:
-        method: The class of a training method, best `AutoDiLoCo`. Default: DiLoCo with `outer_optimizer="auto"`.
-        share_epochs: The peers divide the samples of `max_epochs`. The default method is then AutoDiLoCo.
+        method: The class of a training method, best `AutoDiLoCo`. The default is AutoDiLoCo with `share_epochs` or
+            `different_data`, and otherwise DiLoCo with `outer_optimizer="auto"`.
+        share_epochs: The peers divide the samples of `max_epochs`.
         scale_lr: With `share_epochs`, the run divides `accumulate_grad_batches`, and raises the learning rate for the rest.
         divide_accumulation: False keeps the Trainer's accumulation, so that `scale_lr` only raises the learning rate.
         autosave: The callback saves by the clock in `default_root_dir`, and `fit` resumes.

@@ -50,7 +50,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     """Makes a `transformers.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
     Args:
-        method: The class of a training method, best `AutoDiLoCo`. Default: DiLoCo with `outer_optimizer="auto"`.
+        method: The class of a training method, best `AutoDiLoCo`. The default is AutoDiLoCo with `share_epochs` or
+            `different_data`, and otherwise DiLoCo with `outer_optimizer="auto"`.
         settings: The arguments of `Participant` and of the method, such as `master` and `min_peers`. With `share_epochs=True`,
             the peers divide the samples of `num_train_epochs`, and the default method is AutoDiLoCo. With `autosave=True`,
             the callback saves by the clock in `output_dir`, and `train` resumes.

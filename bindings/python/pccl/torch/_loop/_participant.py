@@ -112,8 +112,8 @@ class Participant:
     """Connects a training loop to a run. The loop gets the run's step, learning rate and final model, and batches of its own.
 
     Args:
-        method: The class of a training method; `AutoDiLoCo` is recommended. The default is AutoDiLoCo if `epochs` is given, and
-            otherwise DiLoCo with `outer_optimizer="auto"`.
+        method: The class of a training method; `AutoDiLoCo` is recommended. The default is AutoDiLoCo with `epochs` or
+            `different_data`, and otherwise DiLoCo with `outer_optimizer="auto"`.
         model: The module to train. If torch.distributed has several processes, they join together as one island.
         optimizer: The inner optimizer, or a list of them. Their parameters are averaged, including those outside `model`.
         scheduler: A learning rate scheduler, or a list of them. It keeps the pace at which the program steps it.
