@@ -1,4 +1,5 @@
-// A device of PyTorch on GPU 1 of the emulator, with streams that run late. bindings/python/tests/helpers/standin.py builds and loads it.
+// A device of PyTorch on GPU 1 of the emulator, with streams that run late. bindings/python/tests/helpers/standin.py builds and
+// loads it.
 //
 // A copy is work on the current stream. All other arithmetic runs on the CPU, between such copies.
 // Freed blocks are cached, and are given out again at once on their stream, as PyTorch does for CUDA.

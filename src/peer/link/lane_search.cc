@@ -50,7 +50,8 @@ void LaneSearch::begin_trial(bool has_backlog, std::size_t most) {
 void LaneSearch::end_trial(LaneMeasurement measured) {
     const double rate = measured.bytes_per_s;
     const bool tried_more = state_ == State::tries_more;
-    const bool has_succeeded = tried_more ? rate >= kLeastLaneGain * kept_rate_ : !measured.has_backlog || kLeastLaneGain * rate > kept_rate_;
+    const bool has_succeeded =
+        tried_more ? rate >= kLeastLaneGain * kept_rate_ : !measured.has_backlog || kLeastLaneGain * rate > kept_rate_;
     state_ = State::steady;
     if (!has_succeeded) return (tried_more ? before_more_ : before_fewer_).begin_longer();
     kept_lanes_ = lanes_;

@@ -80,8 +80,9 @@ void Link::search_lanes(std::size_t most) {
     const std::size_t before = lane_search_.lanes();
     lane_search_.observe(*measured, std::min(most, most_lanes_));
     if (lane_search_.lanes() == before) return;
-    PCCL_LOG_DEBUG("the link to %s sent %.0f Mbit/s %s a backlog on %zu lanes, and continues with %zu", to_string(other()).c_str(),
-                   measured->bytes_per_s * 8e-6, measured->has_backlog ? "with" : "without", lanes, lane_search_.lanes());
+    PCCL_LOG_DEBUG("the link to %s sent %.0f Mbit/s %s a backlog on %zu lanes, and continues with %zu",
+                   to_string(other()).c_str(), measured->bytes_per_s * 8e-6, measured->has_backlog ? "with" : "without", lanes,
+                   lane_search_.lanes());
     if (lane_search_.lanes() > lanes_.size()) want_lanes(lane_search_.lanes());
 }
 

@@ -207,9 +207,11 @@ void HierarchicalOp::take_final(const FrameHeader &header, std::byte *payload, c
     if (receives_packed(index))
         return make_final(index, keep, [=, this](std::byte *final) { unpack_final(span, payload, final); });
     // A plain chunk is passed on with the checksum that it came with, so that a change of the receive buffer is noticed.
-    if (device_ || payload == request_.output(span.begin)) return finish(index, device_ ? keep : nullptr, nullptr, {header.checksum});
+    if (device_ || payload == request_.output(span.begin))
+        return finish(index, device_ ? keep : nullptr, nullptr, {header.checksum});
     // It arrived before the operation was posted.
-    make_final(index, nullptr, [=, this, arrived = keep](std::byte *) { request_.store(span, payload); }, header.checksum);
+    make_final(
+        index, nullptr, [=, this, arrived = keep](std::byte *) { request_.store(span, payload); }, header.checksum);
 }
 
 /// Returns the members whose frames the first chunk that is not final waits for.
@@ -324,15 +326,15 @@ OutFrame HierarchicalOp::frame_of(FrameKind kind, std::size_t chunk, const std::
 void HierarchicalOp::send_sum(std::size_t index, const Buffer &sum, std::uint64_t checksum) {
     const std::size_t to = receiver(index), bytes = contribution_bytes(index, rank_, to);
     const std::size_t planes = quantized() && heads(index) ? 1 : op::size_of(accumulator_);
-    members_[to].sums[index] =
-        frame_of(FrameKind::reduce_chunk, index, sum.get(), bytes, sum, planes, checksum);
+    members_[to].sums[index] = frame_of(FrameKind::reduce_chunk, index, sum.get(), bytes, sum, planes, checksum);
     ++open_.at(index).unsent;
     news_ = true;
 }
 
 /// Has a chunk written to the receive buffer, or for a device. `packed` is as in finish(). `checksum` is that of the plain chunk,
 /// if it is known.
-void HierarchicalOp::make_final(std::size_t index, const Buffer &packed, WriteFinal write, std::optional<std::uint64_t> checksum) {
+void HierarchicalOp::make_final(std::size_t index, const Buffer &packed, WriteFinal write,
+                                std::optional<std::uint64_t> checksum) {
     const Span span = plan_.chunk(index);
     const Buffer held = device_ ? device_->room(in_bytes(span.count)) : nullptr;
     std::byte *const final = held ? held.get() : request_.output(span.begin);
@@ -346,9 +348,9 @@ void HierarchicalOp::make_final(std::size_t index, const Buffer &packed, WriteFi
         write(final);
         if (!publishes || checksum) return Checksums{checksum.value_or(0)};
         const std::size_t crossing = crossing_bytes(span.count, true);
-        return Checksums{
-            plan_.is_grid() ? checksum_of(packed.get(), crossing, sampled) : checksum_of(final, in_bytes(span.count), sampled),
-            crosses && packed ? kernel::checksum(packed.get(), crossing) : 0};
+        return Checksums{plan_.is_grid() ? checksum_of(packed.get(), crossing, sampled)
+                                         : checksum_of(final, in_bytes(span.count), sampled),
+                         crosses && packed ? kernel::checksum(packed.get(), crossing) : 0};
     };
     work.run(std::move(store), [=, this](Checksums checksums) { finish(index, held, packed, checksums); });
 }
@@ -376,8 +378,8 @@ void HierarchicalOp::publish(std::size_t index, const Buffer &held, const Buffer
     const std::byte *const final = kept ? kept.get() : request_.result(span.begin);
     const auto &operands = plan_.operands(index, rank_);
     const bool crosses = !sends_sum(index);
-    const OutFrame plain =
-        frame_of(FrameKind::gather_chunk, index, final, bytes, kept, plan_.is_grid() ? 1 : op::size_of(spec().type), checksums.near);
+    const OutFrame plain = frame_of(FrameKind::gather_chunk, index, final, bytes, kept,
+                                    plan_.is_grid() ? 1 : op::size_of(spec().type), checksums.near);
     const auto queue = [&](std::size_t rank, const OutFrame &frame) {
         if (rank == rank_) return;
         members_[rank].outbox.push_back(frame);
@@ -385,9 +387,8 @@ void HierarchicalOp::publish(std::size_t index, const Buffer &held, const Buffer
     };
     if (crosses) {
         const std::size_t crossing = crossing_bytes(span.count, true);
-        const OutFrame far = packed ? frame_of(FrameKind::gather_chunk, index, packed.get(), crossing, packed, 1,
-                                               checksums.packed)
-                                    : plain;
+        const OutFrame far =
+            packed ? frame_of(FrameKind::gather_chunk, index, packed.get(), crossing, packed, 1, checksums.packed) : plain;
         for (std::size_t site = 0; site < plan_.sites(); ++site)
             queue(plan_.head(index, site), far);
     }

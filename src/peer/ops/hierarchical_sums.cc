@@ -119,7 +119,9 @@ void HierarchicalOp::add_chunk(std::size_t index, const OpenChunk &chunk, std::b
     for (std::size_t i = 0; i < span.count; i += kSumPiece) {
         const std::size_t n = std::min(kSumPiece, span.count - i);
         add_inputs(index, chunk, {span.begin + i, n}, type, packs ? piece : sum + i * op::size_of(type));
-        if (packs) kernel::quantize_input(spec().quantization, wide_, sum + crossing_bytes(i, false), piece, n, feedback(chunk, span, i));
+        if (packs)
+            kernel::quantize_input(spec().quantization, wide_, sum + crossing_bytes(i, false), piece, n,
+                                   feedback(chunk, span, i));
     }
     if (packs) save_residual(chunk, span);
     if (!heads(index)) keep_residual(span);

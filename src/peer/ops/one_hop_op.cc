@@ -154,8 +154,9 @@ std::vector<PeerId> OneHopOp::waits_for() const {
     const bool open = reduces() && (released_ + own_chunks_.size() < plan_.chunks(rank_) || next != own_chunks_.end());
     for (std::size_t r = 0; r < ring_.size(); ++r) {
         if (r == rank_) continue;
-        const bool final_missing =
-            gathers() && std::ranges::any_of(members_[r].marks, [](std::uint8_t mark) { return !(mark & (kFinalIn | kStoring)); });
+        const bool final_missing = gathers() && std::ranges::any_of(members_[r].marks, [](std::uint8_t mark) {
+                                       return !(mark & (kFinalIn | kStoring));
+                                   });
         if (final_missing || (open && (none_arrived || !next->contributions[r]))) missing.push_back(ring_[r]);
     }
     return missing;
@@ -276,7 +277,8 @@ void OneHopOp::combine_quantized(const std::vector<Buffer> &contributions, Span 
         std::byte *const final = request_.streams ? unused : output(span) + i * element_bytes_;
         kernel::dequantize(how, spec().type, sum, contributions[plan_.contributor(rank_, 0)].get() + at, n);
         for (std::size_t k = 1; k < others; ++k)
-            kernel::dequantize_combine(how, compute, spec().op, sum, contributions[plan_.contributor(rank_, k)].get() + at, sum, n);
+            kernel::dequantize_combine(how, compute, spec().op, sum, contributions[plan_.contributor(rank_, k)].get() + at, sum,
+                                       n);
         // The owner's input is rounded once, as the others' are. So the error does not depend on which member owns an element.
         kernel::finish_one_hop(how, spec().type, spec().op, packed + at, sum, mine, final, n,
                                static_cast<std::uint32_t>(ring_.size()), request_.feedback(span.begin + i));
