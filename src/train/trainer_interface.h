@@ -37,7 +37,8 @@ enum class StopCause : std::uint8_t {
     early_stop,
     /// The peer leaves because of a signal, and the members wait for another peer if they need one.
     signal,
-    /// Members that would have fewer than `min_peers` end as after an early stop, but the run can continue later.
+    /// The program stops without declaring the run finished. If fewer than `min_peers` members would be left, they stop too, but
+    /// the run can be resumed later.
     halt
 };
 

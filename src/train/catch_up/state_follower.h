@@ -156,7 +156,7 @@ private:
     /// The time of the last request, not counting those to a member for a piece that other newcomers have.
     Clock::Time shared_at_;
     std::set<std::size_t> requested_;
-    /// The newest mark that a member has reported.
+    /// The highest version number ("mark") of the state among the members that serve it. Only those that have it are asked.
     std::uint64_t mark_ = kNoMark;
     /// The last mark at which this peer had all pieces.
     std::uint64_t current_at_ = kNoMark;

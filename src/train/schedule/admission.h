@@ -69,7 +69,7 @@ public:
         /// Whether this peer has voted kLate, because its program was late.
         bool was_late = false;
         bool is_synchronized = false;
-        /// The inner step at which the members have regrouped.
+        /// The run's inner step at which the members have regrouped. With shared epochs, it is SampleAccount::clock.
         std::uint64_t step = 0;
     };
 

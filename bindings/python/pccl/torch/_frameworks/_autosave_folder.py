@@ -68,7 +68,10 @@ class Stages:
 
         This count can be the only difference between the folds of a cross-validation."""
         self.settings: set[str] = set()
-        """The hashes of the settings of the finished trainings, each as it was when its run first started."""
+        """The hashes of the settings of this process's finished trainings, each as it was when its run first started.
+
+        A later training compares them with those in its autosave, to detect that an earlier one was repeated with other settings.
+        """
         self.hashes: dict[str, str] = {}
         """Maps each finished training's hash of settings to a hash of its run's id.
 

@@ -176,7 +176,7 @@ def restore(
     _load(load, autosave_folder.checkpoint, forbids_code=any(arguments[1:2]) or bool(named.get("weights_only")))
     states = trainer._checkpoint_connector._loaded_checkpoint.get("callbacks", {})
     # A restart gets a new version folder from the logger, in which a ModelCheckpoint would forget its best model. So each one
-    # returns to its earlier folder.
+    # that monitors a metric returns to its earlier folder, if that still exists.
     for saver in trainer.checkpoint_callbacks:
         if (before := states.get(saver.state_key, {}).get("dirpath")) and saver.monitor and os.path.isdir(before):
             saver.dirpath = before

@@ -189,7 +189,7 @@ class EpochOrder:
         """The id of the shuffle that is actually used. It differs from `shuffle` if the run began with the other standard one."""
         self.shuffle = _shuffle_of(self._source, self.places) or self._observe_shuffle()
         self._used_shuffle = self.shuffle
-        # Both standard shuffles get the same fingerprint. It only reveals a PyTorch version that permutes differently.
+        # RandomSampler and DistributedSampler get the same fingerprint. It only reveals a PyTorch that permutes differently.
         if self.shuffle:
             self.fingerprint = _fingerprint(_shuffled(1, min(self.places, 10 * _COMPARED), 0, 0, _COMPARED))
         self._rank, self.ranks, parts = self._observe_division(loader, given, rank, of_readers) if ranks > 1 else (0, 1, 1)
@@ -228,7 +228,8 @@ class EpochOrder:
         ranks = len(firsts)
         if len(parts) == 1:
             is_prepared = hasattr(loader, "base_dataloader")
-            # In this case, Accelerate's first process reads all batches, and dispatches them to the others.
+            # All samplers give the same batches. If the prepared loader is shorter or splits them, Accelerate's first process
+            # reads all batches, and dispatches them to the others.
             if is_prepared and (len(loader) < len(given) or getattr(loader, "split_batches", False)):
                 return rank, ranks, ranks
             # In this case, all processes read the same batches on purpose, as in context parallelism.

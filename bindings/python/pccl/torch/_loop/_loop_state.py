@@ -37,7 +37,9 @@ from ._parts import Joined, Parts, Stepping
 from ._restore import Plan, count_of, plan_restore
 
 _WAIT_AT_END_S = 60.0
-"""How long a peer waits at the run's last step for the other members to finish, so that all get the same module buffers."""
+"""How long a peer at the run's last step waits for a member that neither finishes nor passes that step.
+
+Peers that finish together get the same module buffers."""
 
 
 @dataclass(frozen=True)
