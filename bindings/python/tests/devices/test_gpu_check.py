@@ -17,6 +17,7 @@ if not (standin.FOLDER / "libpccl_cuda.so").exists() or not importlib.util.find_
     pytest.skip("the CUDA code needs nvcc", allow_module_level=True)
 
 HELPERS = str(pathlib.Path(__file__).parents[1] / "helpers")
+IMPORT_PATH = [HELPERS, str(pathlib.Path(__file__).parent)]
 # A part of the compiled kernel's name, and the names that a message can give it.
 KERNELS = {
     "CombineSame": "combine",
@@ -51,7 +52,7 @@ CHECKS = """
         print(pccl._pccl.gpu_problem(address.value) or f"passed with {cuda.emulator_count(b'launch')} launches")
 """
 TRAINS = f"""
-    import sys; sys.path.insert(0, {HELPERS!r})
+    import sys; sys.path[:0] = {IMPORT_PATH!r}
     import standin; standin.load()
     from pccl.torch import _gpu_trial
     _gpu_trial.main()
@@ -145,7 +146,7 @@ def test_start_after_a_failed_launch_trains_through_the_host(machine):
 @pytest.mark.parametrize(("kind", "words"), [("fails", "cudaErrorLaunchFailure"), ("hangs", "has not ended within 30s")])
 def test_long_launch_that_fails_or_never_ends_is_an_error(machine, kind, words):
     source = f"""
-        import sys; sys.path.insert(0, {HELPERS!r})
+        import sys; sys.path[:0] = {IMPORT_PATH!r}
         import contextlib, pccl, pytest, test_cuda
         model = test_cuda.Array(20_000)
         named, settings = [("w", test_cuda.view(model, "w", writable=True))], {{"outer_state_device": int(pccl.DeviceType.CUDA)}}
@@ -159,7 +160,7 @@ def test_long_launch_that_fails_or_never_ends_is_an_error(machine, kind, words):
 
 def test_measurement_of_the_faster_processor_is_audited(machine):
     source = f"""
-        import sys; sys.path.insert(0, {HELPERS!r})
+        import sys; sys.path[:0] = {IMPORT_PATH!r}
         import pccl, pytest, test_cuda
         (master := pccl.MasterNode("127.0.0.1:0")).run()
         with master, test_cuda.world(f"127.0.0.1:{{master.port}}", 2) as (member, _):
@@ -171,7 +172,7 @@ def test_measurement_of_the_faster_processor_is_audited(machine):
 
 
 SUMS = f"""
-    import sys; sys.path.insert(0, {HELPERS!r})
+    import sys; sys.path[:0] = {IMPORT_PATH!r}
     import ctypes, os, pathlib, pccl, test_cuda
     from concurrent.futures import ThreadPoolExecutor
     calls, count = map(int, sys.argv[1:])
@@ -215,7 +216,7 @@ def test_call_with_an_address_goes_through_the_host_after_a_failed_launch(machin
 
 def test_call_on_a_stream_fails_if_its_last_audit_does(machine):
     source = f"""
-        import sys; sys.path.insert(0, {HELPERS!r})
+        import sys; sys.path[:0] = {IMPORT_PATH!r}
         import numpy, os, pccl, pytest, test_cuda, threading
         (master := pccl.MasterNode("127.0.0.1:0")).run()
         with test_cuda.world(f"127.0.0.1:{{master.port}}", 2) as (root, member):

@@ -162,4 +162,5 @@ def train_with_quota(master, directory):
 
 def test_island_makes_room_in_a_store_with_a_quota(tmp_path):
     island(2, train_with_quota, tmp_path / "run")
-    assert steps_in(tmp_path / "run") == [5, 6, 7]
+    # The first process keeps fewer checkpoints only after a refusal of its own. The other one can have made room before that.
+    assert steps_in(tmp_path / "run") in ([5, 6, 7], [4, 5, 6, 7])

@@ -44,8 +44,8 @@ def is_running(pid):
 
 def in_own_network(test):
     """Other tests must not take or release ports meanwhile."""
-    helpers = str(pathlib.Path(__file__).parents[1] / "helpers")
-    source = f"import sys; sys.path.insert(0, {helpers!r}); import test_job_life; test_job_life.{test.__name__}()"
+    folders = [str(pathlib.Path(__file__).parent), str(pathlib.Path(__file__).parents[1] / "helpers")]
+    source = f"import sys; sys.path[:0] = {folders!r}; import test_job_life; test_job_life.{test.__name__}()"
     unshare = ["unshare", "--map-root-user", "--net"]
     command = [*unshare, "sh", "-c", 'ip link set lo up && exec "$0" -c "$1"', sys.executable, source]
     if subprocess.run([*unshare, "true"], capture_output=True).returncode != 0:

@@ -1,5 +1,6 @@
 """A program can use a trainer from a hook, another thread or a forked child, and can join again."""
 
+import contextlib
 import os
 import pathlib
 import sys
@@ -21,7 +22,9 @@ def test_participant_joins_again_after_its_method_has_finished(master):
     peer.leave()
 
 
-def test_hook_can_leave_in_the_last_step_of_an_epoch(master):
+@pytest.mark.parametrize("at", [1, 2, 3])
+def test_hook_can_leave(master, at):
+    """The loop then ends, or its next call of the library finds the trainer closed. The clock decides which step has the hook."""
     model = torch.nn.Linear(2, 2)
     optimizer = torch.optim.SGD(model.parameters(), 0.1)
     loader = torch.utils.data.DataLoader(torch.randn(4, 2), 2)
@@ -29,17 +32,18 @@ def test_hook_can_leave_in_the_last_step_of_an_epoch(master):
 
     def hook():
         calls.append(None)
-        if len(calls) == 2:
+        if len(calls) == at:
             peer.leave()
 
-    with pccl.torch.Participant(model, optimizer=optimizer, loader=loader, epochs=3, master=master, scale_lr=False) as peer:
+    peer = pccl.torch.Participant(model, optimizer=optimizer, loader=loader, epochs=9, master=master, scale_lr=False)
+    with contextlib.suppress(pccl.PCCLError), peer:
         peer.method.register_parameters_hook(hook)
         for _ in peer.epochs():
             for batch in peer.batches():
                 model(batch).sum().backward()
                 optimizer.step()
                 peer.step()
-    assert len(calls) == 2 and not peer.in_run
+    assert len(calls) >= at and not peer.in_run
 
 
 def test_repr_does_not_wait_for_a_call_of_another_thread(master):
