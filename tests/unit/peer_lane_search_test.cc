@@ -31,10 +31,11 @@ struct LimitedPath {
     }
 };
 
-TEST(LaneSearch, FillsTheCardWithinFiveMeasurements) {
+TEST(LaneSearch, FillsTheCardAtOnceAndThenDropsSpareLanes) {
     LimitedPath path;
-    path.run(5);
-    EXPECT_EQ(path.search.lanes(), 8U);
+    path.run(2);
+    EXPECT_GE(path.run(100).begin()->first, 8U);
+    path.run(100);
     EXPECT_GT(path.run(1000)[8], 980);
 }
 

@@ -9,8 +9,12 @@ namespace {
 
 /// The larger number of lanes must be faster by this factor. A smaller difference can be noise.
 constexpr double kLeastLaneGain = 1.2;
+/// Links that share a card disturb the rates of each other, so a trial takes a large step, whose gain stands out.
+constexpr std::size_t kLaneGrowth = 4;
 /// A measurement takes 50 ms or more, so the longest pause is a minute or more of sending.
-constexpr int kShortestLanePause = 8;
+constexpr int kShortestPauseBeforeMore = 2;
+/// A trial of too few lanes delays the whole call, and in two hops each pair of members makes its own trials. So they are rare.
+constexpr int kShortestPauseBeforeFewer = 128;
 constexpr int kLongestLanePause = 1024;
 /// The best rate fades by this factor with each measurement. One slow measurement thus does not make the next trial look good.
 constexpr double kFading = 0.95;
@@ -19,8 +23,8 @@ constexpr double kFading = 0.95;
 
 void LaneSearch::Pause::count() { left_ = std::max(0, left_ - 1); }
 
-void LaneSearch::Pause::begin_longer() {
-    last_ = std::clamp(2 * last_, kShortestLanePause, kLongestLanePause);
+void LaneSearch::Pause::begin_longer(int shortest) {
+    last_ = std::clamp(2 * last_, shortest, kLongestLanePause);
     left_ = last_;
 }
 
@@ -40,7 +44,7 @@ void LaneSearch::observe(LaneMeasurement measured, std::size_t most) {
 void LaneSearch::begin_trial(bool has_backlog, std::size_t most) {
     if (before_more_.is_over() && has_backlog && lanes_ < most) {
         state_ = State::tries_more;
-        lanes_ = std::min(2 * lanes_, most);
+        lanes_ = std::min(kLaneGrowth * lanes_, most);
     } else if (before_fewer_.is_over() && lanes_ > 1) {
         state_ = State::tries_fewer;
         lanes_ = (lanes_ + 1) / 2;
@@ -53,12 +57,13 @@ void LaneSearch::end_trial(LaneMeasurement measured) {
     const bool has_succeeded =
         tried_more ? rate >= kLeastLaneGain * kept_rate_ : !measured.has_backlog || kLeastLaneGain * rate > kept_rate_;
     state_ = State::steady;
-    if (!has_succeeded) return (tried_more ? before_more_ : before_fewer_).begin_longer();
+    if (!has_succeeded && tried_more) return before_more_.begin_longer(kShortestPauseBeforeMore);
+    if (!has_succeeded) return before_fewer_.begin_longer(kShortestPauseBeforeFewer);
     kept_lanes_ = lanes_;
     kept_rate_ = rate;
     // Fewer lanes can seem enough while another link of the ring is slow. So the next backlog begins a trial of more at once.
     before_more_ = {};
-    if (tried_more) before_fewer_.begin_longer();
+    if (tried_more) before_fewer_.begin_longer(kShortestPauseBeforeFewer);
 }
 
 }  // namespace pccl::peer

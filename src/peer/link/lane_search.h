@@ -1,9 +1,9 @@
 // Finds how many lanes (TCP connections) a link with a short round trip needs. It does no I/O: the link passes in measurements,
 // and applies the decision.
 //
-// Some networks limit each connection to a fraction of the network card's rate. So a link that has a backlog tries twice as many
-// lanes, and keeps them if its rate grows. From time to time it also tries half as many, and keeps those if they are enough. Each
-// trial that fails doubles the time until the next trial in the same direction.
+// Some networks limit each connection to a fraction of the network card's rate. So a link that has a backlog tries four times as
+// many lanes, and keeps them if its rate grows. From time to time it also tries half as many, and keeps those if they are enough.
+// Each trial that fails doubles the time until the next trial in the same direction.
 #pragma once
 
 #include <cstddef>
@@ -19,7 +19,7 @@ struct LaneMeasurement {
     bool has_backlog = false;
 };
 
-/// Chooses the number of lanes of a link by trying twice or half as many and comparing the rates.
+/// Chooses the number of lanes of a link by trying more or fewer, and comparing the rates.
 class LaneSearch {
 public:
     /// Returns the number of lanes that the link should send over now.
@@ -37,7 +37,7 @@ private:
         bool is_over() const { return left_ == 0; }
         void count();
         /// Starts a new countdown that is twice as long as the previous one, within fixed bounds.
-        void begin_longer();
+        void begin_longer(int shortest);
 
     private:
         int left_ = 0;
