@@ -78,7 +78,7 @@ def compare(name: str, figure: Figure, builds: list[pathlib.Path], pairs: int) -
 
 def latest_release() -> str:
     """The first row of the changelog's table of releases."""
-    return str(re.findall(r"^\|.*\| ([0-9a-f]{7}) \|$", (ROOT / "CHANGELOG.md").read_text(), re.M)[0])
+    return str(re.findall(r"^\|.*\| ([0-9a-f]{7,}) \|$", (ROOT / "CHANGELOG.md").read_text(), re.M)[0])
 
 
 def build_release(commit: str, build: pathlib.Path) -> pathlib.Path:
