@@ -35,7 +35,7 @@ TEST(LaneSearch, FillsTheCardAtOnceAndThenDropsSpareLanes) {
     LimitedPath path;
     path.run(2);
     EXPECT_GE(path.run(100).begin()->first, 8U);
-    path.run(100);
+    path.run(300);
     EXPECT_GT(path.run(1000)[8], 980);
 }
 
