@@ -56,7 +56,7 @@ SCRIPTS = {
         "another text at each site, with `different_data`": "texts --contestants AutoDiLoCo",
     },
     "an autoencoder on a large fleet": {
-        "64 machines share one short epoch": "wide-autoencoder --fleet sixty-four --epochs 1 --steps 6400 --pace-s 0.7",
+        "64 machines, with 200 steps each": "wide-autoencoder --fleet sixty-four --epochs 2 --steps 12800 --pace-s 0.7",
     },
 }
 WITH_RIVALS = {
