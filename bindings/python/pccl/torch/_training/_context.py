@@ -27,20 +27,20 @@ class Context:
     takes_any_cut: bool
     """Whether the trainer can join a run that divides the model into other shards than this machine's processes hold."""
 
-    @property
+    @functools.cached_property
     def traits(self) -> Traits:
         return TRAITS[self.method]
 
-    @property
+    @functools.cached_property
     def is_local(self) -> bool:
         return self.method == Method.LOCAL
 
-    @property
+    @functools.cached_property
     def is_auto(self) -> bool:
         """Returns whether the outer optimizer is "auto", with which the C++ trainer chooses the outer step itself."""
         return self.settings.get("outer_optimizer") == OuterOptimizer.AUTO
 
-    @property
+    @functools.cached_property
     def file_suffix(self) -> str:
         """The end of the names of this process's checkpoint files."""
         return "" if self.island is None else f".part{self.island.part}of{self.island.parts}"
