@@ -62,12 +62,11 @@ def test_each_state_is_reached_and_can_leave_its_loop():
                 try:
                     todo.append(life.after(event))
                 except AssertionError:
-                    assert event not in (Event.BREAK, Event.RETURN, Event.LEAVE_EPOCHS), "a generator can end in any state"
+                    assert event in (Event.STOP, Event.LATE_STEP, Event.RUN_THROUGH, Event.LAST_BODY_RETURNS)
     assert len(reached) == len(Phase) * (len(Place) * len(Owner) - 1), "only a loop without a body runs through all epochs"
     for life in reached:
         left = life.after(Event.LEAVE_EPOCHS)
-        assert not left.in_body and left.repeats == life.repeats
-        assert not left.in_run or left.after(Event.BODY).in_body
+        assert not left.in_body and left.after(Event.BODY).in_body and left.repeats == life.repeats
         assert life.after(StopCause.SIGNAL).after(None) == life
 
 
