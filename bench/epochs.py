@@ -54,7 +54,7 @@ def on_hosts(script: Script, machines: list[Machine], options: argparse.Namespac
             script, pace_s=pace_s * machine.slowness, pauses=machine.pauses, rate_factor=options.rate_factor
         )
         own = dataclasses.replace(own, accumulation=options.accumulation, divisor=options.batch_divisor)
-        member = Member(own, machines, rank, options, script.epochs * len(script.loader), first_step)
+        member = Member(own, machines, rank, options, script.total_batches, first_step)
         time.sleep(rank * options.apart_s + machine.starts_after * pace_s)
         result = live(member)
         if "store" in vars(member):  # The first machine serves the store, so it must end last.
@@ -86,18 +86,18 @@ def on_fleet(script: Script, options: argparse.Namespace) -> Result:
         return member.script.began_at or time.monotonic(), time.monotonic(), member.script.loss() if member.rank == 0 else 0.0
 
     begins, ends, losses = zip(*on_hosts(script, machines, options, live), strict=True)
-    alone_s = script.epochs * len(script.loader) * options.pace_s
+    alone_s = script.total_batches * options.pace_s
     return {"same epochs": round(alone_s / (max(ends) - min(begins)), 2), "loss": round(losses[0], 4)}
 
 
 def settings_of(script: Script, options: argparse.Namespace) -> list[Setting]:
-    steps = script.epochs * len(script.loader) // len(FLEETS[options.fleet])
+    steps = script.total_batches // len(FLEETS[options.fleet])
     return [setting for setting in RIVALS[options.contestant] if setting.period <= steps]
 
 
 def times_of_rival(script: Script, options: argparse.Namespace) -> dict[str, float]:
     """Returns the speed-up for the same epochs with each setting."""
-    alone_s = script.epochs * len(script.loader) * options.pace_s
+    alone_s = script.total_batches * options.pace_s
 
     @functools.cache
     def speedup(setting: Setting) -> float:

@@ -50,6 +50,11 @@ class Script:
         )
         self.loader = torch.utils.data.DataLoader(self.rows, self.batch // self.accumulation, shuffle=True)
 
+    @property
+    def total_batches(self) -> int:
+        """The batches of all epochs. Without accumulation, these are the steps of one machine."""
+        return self.epochs * len(self.loader)
+
     def begin_step(self, *_: Any, **__: Any) -> None:
         self.began_at = self.began_at or time.monotonic()
         self.steps_made += 1
