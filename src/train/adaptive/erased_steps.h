@@ -81,7 +81,7 @@ private:
 
     std::span<const float> sent_;
     float weight_ = 1.0F;
-    /// The ranges of the average that are mostly zero. Each lies within one quantization block.
+    /// The ranges of the average that are mostly zero. No range crosses the end of a quantization block.
     std::vector<op::Span> parts_;
 };
 

@@ -154,7 +154,7 @@ public:
     std::uint64_t round_steps() const { return round_steps_; }
     /// Returns the inner step at which the run began or ended, so that there were no steps to average.
     std::uint64_t quiet_at() const { return quiet_at_; }
-    /// Returns whether this peer was admitted within a round, and `step` lies a whole number of rounds after that admission.
+    /// Returns whether this peer was admitted within a round, and `step` is a whole number of rounds after that admission.
     bool has_whole_rounds(std::uint64_t step) const {
         return admitted_at_ != 0 && step > admitted_at_ && step % config_.sync_every == admitted_at_;
     }

@@ -65,7 +65,7 @@ def facts_of_data(loaders: Any) -> Facts:
         data = describe_data(loader)
         size = getattr(loader, "batch_size", None)
         described.append({"length": length_of(loader.dataset), "batch size": size, "content": digest(hash_of(data))})
-        # Without a seed, each start draws a shuffled subset anew, so only subsets with sorted indices count, such as folds.
+        # An unseeded script gets another random subset at each start. So only subsets with sorted indices count, such as folds.
         subsets += [
             when_sorted for when_sorted, in_order, *_ in data["subsets"] if _seed() is not None or when_sorted == in_order
         ]
