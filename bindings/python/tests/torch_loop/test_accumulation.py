@@ -206,7 +206,8 @@ def test_lone_machine_has_the_same_bits(program, master, tmp_path):
         slow(with_lightning, {"divide_accumulation": False}, None),
         (with_transformers, {"generates": True}, "keeps its gradient accumulation of 4 batches, because Trainer generates"),
         slow(loop, {"wrap": "engine"}, "keeps its gradient accumulation of 4 batches, because DeepSpeed"),
-        (loop, {"notes": Notes(0.005, update_s=0.03)}, None),
+        # An update must take longer than four batches, and a batch takes up to 20 ms on busy cores.
+        (loop, {"notes": Notes(0, update_s=0.2)}, None),
     ],
 )
 def test_accumulation_stays(program, settings, line, master, tmp_path):
