@@ -3,7 +3,8 @@
     PYTHONPATH=build/python build/venv/bin/python tests/stress/chaos/endings.py --seconds 1800
 
 A machine starts again until it ends with status 0. The directory must then have a final model, unless the machine has left.
-When all have ended, it must have the model of each one that has finished.
+When all have ended, it must have the model of each one that has finished, and each run must have only one final model.
+The machines begin a second run if they restart before the store has taken any checkpoint of the first.
 """
 
 from __future__ import annotations
@@ -60,7 +61,8 @@ def train(folder: pathlib.Path, master: str, machine: int) -> None:
                 optimizer.step()
                 peer.step()
             time.sleep(0.2)
-    (folder / f"result{machine}").write_text("left" if peer.status.left else str(model.weight.tolist()))
+    result = "left" if peer.status.left else f"{peer.status.lineage:07x}: {model.weight.tolist()}"
+    (folder / f"result{machine}").write_text(result)
 
 
 class Run:
@@ -83,11 +85,14 @@ class Run:
         self.peers[machine] = multiprocessing.get_context("fork").Process(target=train, args=(self.folder, self.address, machine))
         self.peers[machine].start()
 
-    def final_model(self) -> str | None:
-        if not (path := self.folder / "run/model.safetensors").exists():
+    def final_model(self, name: str = "model.safetensors") -> str | None:
+        """Returns the run id and the weights in a file of the directory, or None if the file has no final model."""
+        if not (path := self.folder / "run" / name).exists():
             return None
         with safetensors.safe_open(path, "pt") as file:
-            return str(file.get_tensor("weight").tolist()) if file.metadata()["pccl.stage"] == "finished" else None
+            if file.metadata()["pccl.stage"] != "finished":
+                return None
+            return f"{file.metadata()['pccl.lineage']}: {file.get_tensor('weight').tolist()}"
 
     def strike(self) -> None:
         kind = self.dice.choices(["kill", "kill of all", "sleep", "failing store", "kill of the master"], [3, 1, 3, 3, 1])[0]
@@ -128,9 +133,10 @@ class Run:
                     return f"machine {machine} has succeeded without a final model"
             time.sleep(0.05)
         results = set(map(self.result, range(MACHINES))) - {"left"}
-        if len(results) > 1:
+        if len(results) > len({result.partition(":")[0] for result in results}):
             return "the run has two final models"
-        return None if self.final_model() in results else "the directory lacks the final model"
+        saved = {self.final_model(path.name) for path in self.folder.glob("run/model*.safetensors")}
+        return None if self.final_model() in results and results <= saved else "the directory lacks the final model"
 
     def close(self) -> None:
         for one in (*self.peers.values(), self.master):
