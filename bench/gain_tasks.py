@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 import gzip
 import pathlib
+import shutil
 import subprocess
 import sysconfig
 from pydoc_data.topics import topics
@@ -85,6 +86,8 @@ class Gpt(Task):
         self.held_out = pieces[is_held].flatten().unfold(0, self.LENGTH + 1, 8 * (self.LENGTH + 1))
 
     def text(self) -> bytes:
+        if not shutil.which("bible"):
+            raise SystemExit("the task lacks its text. Install the Debian packages bible-kjv and bible-kjv-text")
         return subprocess.run(["bible", "-f", "gen1:1-rev22:21"], capture_output=True, check=True).stdout
 
     def model(self) -> nn.Module:
