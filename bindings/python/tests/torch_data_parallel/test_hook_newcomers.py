@@ -149,6 +149,15 @@ def test_oversized_state_is_refused_with_a_remedy(master: str, monkeypatch: pyte
         admit(master, training(5), training(0)).result()
 
 
+def test_members_continue_if_a_newcomer_cannot_unpack_their_state(master, monkeypatch):
+    def unpack(packed):
+        raise MemoryError("no room for the record")
+
+    monkeypatch.setattr("pccl.torch._data_parallel._sync_training.Record", unpack)
+    with pytest.raises(MemoryError, match="no room for the record"):
+        admit(master, training(5), training(0)).result()
+
+
 def test_optimizer_state_keeps_its_type_and_bits(master):
     member, newcomer = training(5, torch.bfloat16), training(0, torch.bfloat16)
     for entry in member[1].state.values():

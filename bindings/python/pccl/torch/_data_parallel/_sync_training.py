@@ -180,9 +180,9 @@ class _Training:
 
     def prepare(self, packed: bytes) -> None:
         """Reads the description of the run's optimizer and scheduler, and allocates the tensors for the optimizer's state."""
+        self.is_refused = True
         record = Record(packed)
         parameters = _parameters_of(self._optimizer)
-        self.is_refused = True
         missing = [f"{name} ({why})" for name, why in record.failures.items()]
         missing += [one for name, tree in record.parts.items() for one in unsent(tree, name)]
         if missing or not packed:
