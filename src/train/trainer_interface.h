@@ -20,7 +20,8 @@
 
 namespace pccl::train {
 
-/// The kind of code that runs a trainer's loop, which decides how the trainer behaves at the end of a run.
+/// Says whether the program itself or Python's Participant runs a trainer's loop. That decides how the trainer behaves when the
+/// run ends or pauses.
 enum class Driver : std::uint8_t {
     program,
     /// Python's Participant runs the loop. A step with PCCL_TRAINER_RUN_FINISHED does not leave the run, and the caller must call

@@ -30,8 +30,8 @@ struct Route {
     Duration round_trip{};
 };
 
-/// Returns the number of lanes (TCP connections) for a link. `asked` is the number that its peers have configured. If that is 0,
-/// the round-trip time decides.
+/// Returns the number of lanes (TCP connections) for a link. `asked` is the number that its peers have configured, and is limited
+/// to wire::kMaxLanes. If it is 0, the round-trip time decides.
 std::size_t lanes_for(std::uint32_t asked, Duration round_trip);
 
 struct SocketOptions {

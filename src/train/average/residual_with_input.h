@@ -25,7 +25,8 @@ public:
     /// Writes the contribution plus the decayed residual to `out`. A block whose sum is not finite keeps its residual, and reads
     /// as NaN.
     void read(op::Span span, float *out);
-    /// Restores the residual, up to the rounding of the sum. Call it if the contribution has entered no average.
+    /// Undoes read(): subtracts the contribution from the residual and reverses the decay, up to rounding. A block whose result
+    /// is not finite becomes zero. Call it if the contribution has entered no average.
     void take_back();
 
 private:

@@ -90,7 +90,7 @@ struct Restored {
 };
 /// This peer is out of the run.
 struct Left {};
-/// Training has ended, and the program has the outer parameters.
+/// Training has ended, and no average is pending. The program gets the outer parameters next.
 struct Concluded {};
 
 using Input = std::variant<InnerStep, GraceExpired, Finish, Enter, Done, Admitted, Launched, OthersKnown, EndKnown, Failed,

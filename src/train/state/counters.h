@@ -18,7 +18,8 @@ struct RunProgress {
     /// The inner steps that the outer state contains. A fixed schedule does not count them, because its outer steps show them.
     std::uint64_t model_steps = 0;
     Held held = Held::nothing;
-    /// The inner step that ends the present round, if the length of rounds changes (rounds.h).
+    /// The inner step that ends the present round, if the length of rounds changes (rounds.h). When gossip resumes, this field
+    /// has the number of its round instead, and `round_length` has its position in that round.
     std::uint64_t round_end = 0;
     /// The inner steps of the next rounds. With 0, they have `sync_every` steps.
     std::uint32_t round_length = 0;

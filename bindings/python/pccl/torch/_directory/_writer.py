@@ -60,7 +60,9 @@ class Writer:
         self._failed = ""
         """The folder of the last save if that has not succeeded, and otherwise empty."""
         self.written = ""
-        """The last checkpoint folder into which this process has written all its files."""
+        """The last checkpoint folder into which this process has written all its files.
+
+        It is empty if there is none, or if a save has found that folder removed or damaged."""
         self.written_at = 0.0
         """The monotonic time at which this process last completed its files of a checkpoint, which is before the model's
         export."""

@@ -34,7 +34,9 @@ class Saves(Checkpointer):
 
         After a command to pause or finish, the peer stays connected until it has reported that checkpoint."""
         self.is_behind = False
-        """Whether the run has ended without this peer. Its model is then outdated, and its files could replace better ones."""
+        """Whether the run has ended without this peer. Its model is then outdated, and its files could replace better ones.
+
+        It stays False at the loop's end for a peer that must still save, because it owes a save or holds a shard."""
         self.has_saved_last = False
         """Whether the peer has left the run and written its last autosave.
 

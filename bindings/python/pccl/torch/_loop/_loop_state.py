@@ -44,7 +44,7 @@ Peers that finish together get the same module buffers."""
 
 @dataclass(frozen=True)
 class Framework:
-    """Describes the behaviour of the framework that runs the loop, such as Lightning. The defaults fit a hand-written loop."""
+    """These flags describe the framework that runs the loop, such as Lightning. The defaults fit a hand-written loop."""
 
     unfreezes: bool = False
     """Whether the framework will later unfreeze parameters that no optimizer holds yet."""

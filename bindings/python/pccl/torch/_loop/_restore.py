@@ -63,8 +63,9 @@ def plan_restore(own: Position, loaded: Mapping[str, Any], run: Position, member
 
 
 def epoch_after_return(run_epoch: int, is_between_epochs: bool, is_done: bool, validates: bool) -> int:
-    """Returns the epoch in which a peer continues after it has rejoined: the run's epoch, or the one before to validate it.
+    """Returns the epoch in which a peer continues after it has rejoined.
 
+    That is the run's epoch, or the one before if the peer is done, or if the run is between two epochs and `validates` is set.
     `validates` means that the peer's state is from before the validation of the last epoch that the run has ended."""
     return run_epoch - (is_done or (is_between_epochs and validates))
 
