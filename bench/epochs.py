@@ -10,6 +10,7 @@ The loss under "DDP" is that of one process with the batches of all machines, at
 
 The contestant "scale_lr" is the README's program, which shares epochs. With "AutoDiLoCo" and "DiLoCo", each machine draws its
 own batches. "torchft" and "DDP" get the best of several settings, and "limit" is data-parallel training that never waits.
+With "AutoDiLoCo" and "Hivemind", a slow machine makes fewer steps, so unequal fleets make less than the same epochs.
 torchft and Hivemind are installed into build/torchft-venv.
 The hosts have no internet: once the model is in the cache, HF_HUB_OFFLINE=1 saves their attempts.
 """
@@ -196,8 +197,13 @@ def parse(arguments: list[str] | None = None) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if "finetune" in options.tasks and options.accumulation > 1:
         parser.error("finetune has no --accumulation; bench/unchanged.py measures that in Transformers")
-    if set(options.contestants) != {"scale_lr"} and (options.accumulation > 1 or options.batch_divisor > 1):
-        parser.error("only the contestant scale_lr has --accumulation and --batch-divisor")
+    for name in ("accumulation", "batch_divisor", "regain", "unscaled", "undivided"):
+        if set(options.contestants) != {"scale_lr"} and getattr(options, name) != parser.get_default(name):
+            parser.error(f"only the contestant scale_lr has --{name.replace('_', '-')}")
+    if options.rate_factor != 1 and set(options.contestants) - set(CONTESTANTS):
+        parser.error("torchft, DDP and limit have no --rate-factor, because they try several learning rates")
+    if options.fleet == "replaced" and (steady := sorted(set(options.contestants) & {*RIVALS, "Hivemind"})):
+        print(f"warning: no machine is replaced with {' or '.join(steady)}", file=sys.stderr)
     options.task = options.tasks[0]
     options.contestant = options.contestants[0]
     return options

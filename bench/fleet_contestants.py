@@ -34,6 +34,10 @@ class Member:
     """The steps that one machine makes alone."""
     first_step: Any
     """The step of the first machine, in memory that all machines share."""
+    tenths_replaced: int = 0
+    """The tenths of the run that were finished when this machine's program was last replaced."""
+    open_objects: list[Any] = dataclasses.field(default_factory=list)
+    """These objects stay alive until the time is taken, because their destructors wait for other machines."""
 
     @functools.cached_property
     def store(self) -> TCPStore:
@@ -56,8 +60,13 @@ class Member:
         tenths: set[int] = set()
 
         def is_due(share: float) -> bool:
-            tenths.add(int(10 * share))
-            return self.machines[self.rank].is_replaced and len(tenths) > 1
+            tenths.add(finished := int(10 * share))
+            if finished < self.tenths_replaced // 2:
+                raise SystemExit  # The others have ended during this program's join, so it has begun a new run.
+            if not (self.machines[self.rank].is_replaced and len(tenths) > 1 and self.tenths_replaced < finished < 10):
+                return False
+            self.tenths_replaced = finished
+            return True
 
         return is_due
 
@@ -84,10 +93,10 @@ def with_own_steps(member: Member, method: Any) -> None:
     steps = member.steps // len(member.machines)
     has_sites = member.script.task.sites > 1 and method is not None
     run: dict[str, Any] = member.settings() | {"total_steps": steps, "different_data": has_sites}
+    batches = member.renew(machines=len(member.machines)).own_batches(member.rank)
     is_replaced = True
     while is_replaced:
-        script = member.renew(machines=len(member.machines))
-        batches = script.own_batches(member.rank)
+        script = member.renew()
         leaves_at = member.replacement_rule()
         is_replaced = False
         with pccl.torch.Participant(method, script.model, optimizer=script.optimizer, scheduler=script.scheduler, **run) as peer:
@@ -112,6 +121,7 @@ def with_hivemind(member: Member) -> None:
         dht=table, run_id="race", batch_size_per_step=32, target_batch_size=10_000, optimizer=script.optimizer,
         use_local_updates=True, matchmaking_time=3.0, averaging_timeout=10.0,
     )  # fmt: skip
+    member.open_objects += [optimizer, table]
     member.store.set(f"ready {member.rank}", "")
     member.store.wait([f"ready {rank}" for rank in range(len(member.machines))])
     for batch in script.own_batches(member.rank):
