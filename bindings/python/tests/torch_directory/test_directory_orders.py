@@ -14,7 +14,7 @@ import pytest
 import safetensors.torch
 import torch
 from pccl.torch import AutoDiLoCo, Participant
-from pccl.torch._directory import _catalogue, _checkpoint, _claim, _command, _export, _store, _writer
+from pccl.torch._directory import _catalogue, _checkpoint, _claim, _command, _export, _resume, _saver, _store, _writer
 from pccl.torch._loop import _autosave
 from saving import Program, alone, exported, folders, listed, manifest_of, pace, steps_in
 from world import all_at_once, script, torch_processes, until
@@ -374,6 +374,54 @@ def test_refuted_end_keeps_its_checkpoint(master, tmp_path, monkeypatch):
     late = Program(master, tmp_path)
     late.train(None, lambda one: one.peer.done and after_last_save(monkeypatch, lambda: extend(one)))
     assert late.peer.status.left and Program(master, tmp_path, 40).train(22).first == 20
+
+
+def test_refuted_end_gives_way_to_the_final_model(master, tmp_path, monkeypatch):
+    """The peers that have continued without a sleeper must not take its model for the final one, or nobody would have that."""
+    Program(master, own := tmp_path / "own").train(6)
+    shutil.copytree(own, other := tmp_path / "other")
+
+    def sleep(program):
+        monkeypatch.undo()
+        program.peer.method.communicator.disconnect()
+        Program(master, other).train(10)
+
+    def receive_files(program):
+        spoil(program)
+        if program.peer.steps == 18:
+            program.await_save()
+            shutil.copytree(own, other, dirs_exist_ok=True)
+
+    late = Program(master, own)
+    late.train(None, lambda one: one.peer.done and after_last_save(monkeypatch, lambda: sleep(one)))
+    last = Program(master, other).train(None, receive_files)
+    assert late.peer.status.left and not last.peer.status.left
+    assert exported(other) == (20, last.values()) and late.values() in models_in(other)
+
+
+@pytest.mark.parametrize("restart_exports", [False, True])
+def test_only_an_exported_model_excuses_a_failed_last_save(master, tmp_path, monkeypatch, restart_exports):
+    """A peer that loads the final checkpoint finishes the run, even if it cannot export the model."""
+    unsaved, count, fill, await_team = [], itertools.count(), _store._Disk._fill, _saver.Saver.await_team
+    monkeypatch.setattr(_autosave, "note_unsaved", lambda url, failure: unsaved.append(failure))
+    monkeypatch.setattr(_resume, "note_unsaved", lambda url, failure: None)
+
+    def restart_another(saver):
+        monkeypatch.setattr(_saver.Saver, "await_team", await_team)
+        if restart_exports:
+            monkeypatch.setattr(_store._Disk, "_fill", fill)
+        Program(master, tmp_path).train()
+        until(lambda: saver._role.run.is_finished)
+        return await_team(saver)
+
+    def fail_export(program):
+        if program.peer.done:
+            monkeypatch.setattr(_store._Disk, "_fill", failing(errno.EIO, lambda _: next(count) >= 2))
+            monkeypatch.setattr(_saver.Saver, "await_team", restart_another)
+
+    Program(master, tmp_path).train(6)
+    assert "model.safetensors is not updated" in Program(master, tmp_path).train(None, fail_export).peer.save_failure
+    assert (exported(tmp_path)[0] == 20) == restart_exports and len(unsaved) == (0 if restart_exports else 1)
 
 
 def test_peer_leaves_if_its_directory_has_another_final_model(master, tmp_path):

@@ -156,6 +156,13 @@ class Checkpoint(Saved):
         epochs = json.loads(items_of(self.head["trees"]["loop"]).get('"epochs"', "null"))
         return f"epoch {epochs['step'] / epochs['epoch_steps']:.2f}" if epochs else f"step {self.position.count}"
 
+    def is_still_final(self) -> bool:
+        """Reads the manifest again, and returns whether this checkpoint ends a run. Its peer can have called `revoke_end`."""
+        try:
+            return (now := self.open(self._store, self.folder)) is not None and now.stage is Stage.FINISHED
+        except (FileNotFoundError, Damaged):
+            return False
+
     def revoke_end(self) -> None:
         """Turns the final checkpoint of a run into an ordinary one by rewriting its manifests. Readers take the stage from the
         manifest of rank 0, which changes first."""

@@ -102,8 +102,9 @@ def verdict(
     With "replaces", the new model overwrites the file. With "displaces", the present model is first copied to another name. With
     "yields", the new model is not written. With "stands apart", it is written under another name.
 
-    `is_orphan` says that an operator has removed the checkpoint of the present model. `resumed` is the founding of the checkpoint
-    that this peer has loaded: the id of the group of peers that saved it. This function is pure."""
+    `is_orphan` says that an operator has removed the checkpoint of the present model, or that its peer has revoked its end.
+    `resumed` is the founding of the checkpoint that this peer has loaded: the id of the group of peers that saved it. This
+    function is pure."""
     if not present:
         return "replaces"
     is_foreign = present.get("pccl.lineage") != new["pccl.lineage"]
@@ -122,6 +123,13 @@ def is_other_end(present: dict[str, str], lineage: int, founding: int) -> bool:
     `founding` is the id of this peer's group."""
     is_final = bool(present) and order_of(present)[1] is Stage.FINISHED
     return is_final and present.get("pccl.lineage") == f"{lineage:07x}" and present.get("pccl.founding") != str(founding)
+
+
+def lacks_final_model(store: Store, whole: list[Checkpoint]) -> bool:
+    """Returns whether the first of the checkpoints in `whole` has ended a run, and `model.safetensors` is missing or older."""
+    if not whole or whole[0].stage is not Stage.FINISHED:
+        return False
+    return not (present := present_model(store)) or order_of(present) < order_of(_metadata_of(whole[0]))
 
 
 def export(
@@ -144,17 +152,21 @@ def export(
             return one.folder == present["pccl.checkpoint"]
         return "founding" not in one.head and (one.position.model, one.stage) >= order_of(present)
 
+    def has_source() -> bool:
+        is_final = order_of(present)[1] is Stage.FINISHED
+        return any(is_source(one) and (not is_final or one.is_still_final()) for one in scan())
+
     def is_unopposed() -> bool:
         return (now := present_model(store)) == present or verdict(now, new, False, resumed) == "replaces"
 
     while (present := present_model(store)) != new:
-        is_orphan = bool(present) and checkpoint.stage is Stage.FINISHED and not any(map(is_source, scan()))
+        is_orphan = bool(present) and checkpoint.stage is Stage.FINISHED and not has_source()
         is_discarded = present.get("pccl.checkpoint") in discarded and folder not in discarded
         if (action := "displaces" if is_discarded else verdict(present, new, is_orphan, resumed)) == "yields":
             break
         if action == "displaces":
             kept = keep_model(store, present, folder)
-            origin = "from before a roll-back" if is_discarded else "of another run, or of removed checkpoints"
+            origin = "from before a roll-back" if is_discarded else "of another run, or of removed or revoked checkpoints"
             _tell(f"{MODEL_FILE} in {store.url} was {origin}. It stays as {kept}")
         with checkpoint.reading():
             if action == "stands apart":

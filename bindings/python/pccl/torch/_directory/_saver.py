@@ -33,7 +33,7 @@ from ._catalogue import Catalogue
 from ._checkpoint import MODEL_FILE, Checkpoint, Stage, folder_name
 from ._claim import CLAIM_FILE, Claim
 from ._exit import excuse
-from ._export import is_other_end, order_of, present_model
+from ._export import is_other_end, lacks_final_model, order_of, present_model
 from ._job import Cancelled, Job
 from ._model_only import model_only
 from ._objects import Objects
@@ -606,9 +606,14 @@ class Saver:
         (job := Job(lambda: present_model(self._store))).wait()
         return not job.error and is_other_end(job.result(), self._lineage, self._founding)
 
+    def lacks_final_model(self) -> bool:
+        """Returns whether the directory has a final checkpoint whose model is not exported. False if it cannot be read."""
+        (job := Job(lambda: lacks_final_model(self._store, self.catalogue.scan()))).wait()
+        return not job.error and job.result()
+
     def withdraw_last(self) -> None:
         """Marks the last checkpoint as not final, because the run has another final model. A restart must not take this
-        checkpoint for the final one. Its exported model stays."""
+        checkpoint for the final one. Its exported model stays until a final one displaces it."""
         if self.team.rank == 0 and (folder := self._writer.written):
             (job := Job(lambda: found.revoke_end() if (found := self.catalogue.open(folder)) else None)).wait()
             self.catalogue.forget(folder)

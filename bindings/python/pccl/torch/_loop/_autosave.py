@@ -318,8 +318,10 @@ class Autosave(Checkpointer):
             is_whole = saver.await_team()
             is_present = isinstance(saver.error and saver.error.__cause__, FileExistsError)
             failure = saver.failure if saver.team.rank == 0 else None
-            if failure and not end.is_harmless(status.left, is_present, self._role.run.is_finished):
-                note_unsaved(saver.url, failure)
+            if failure and not end.is_harmless(status.left, is_present, has_run_finished=False):
+                # A peer that loads the final checkpoint finishes the run, even if it has failed to export the model.
+                if not self._role.run.is_finished or saver.lacks_final_model():
+                    note_unsaved(saver.url, failure)
             if is_whole:
                 self._confirm_end(stage is Stage.FINISHED, has_saved=write is not None)
         finally:
