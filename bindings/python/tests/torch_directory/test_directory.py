@@ -104,10 +104,12 @@ def test_final_model_that_is_saved_during_a_join_is_loaded(master, tmp_path, mon
     assert Program(master, tmp_path / "b").train().peer.status.left and steps_in(tmp_path / "b") == [6]
     late = Program(master, tmp_path / "b")
     join = late.peer.method.join
+    (tmp_path / "a/model.safetensors").unlink()  # The last peer has not exported its model.
     monkeypatch.setattr(
         late.peer.method, "join", lambda: (shutil.copytree(tmp_path / "a", tmp_path / "b", dirs_exist_ok=True), join())
     )
     assert late.train().values() == final.values() and not late.peer.status.left and late.peer.steps == 20
+    assert exported(tmp_path / "b") == (20, final.values())
 
 
 def test_run_that_is_behind_replaces_and_removes_nothing(tmp_path, every_step):

@@ -127,7 +127,9 @@ class Resumer:
         """Loads the final checkpoint without its outer state, for a peer whose run has finished while it was joining. Returns
         None if there is no usable one."""
         folder = self._team.first(lambda: self.find_final(total_steps, self._role.run.rollbacks))
-        return self._load(folder, with_outer=False) if folder else None
+        if resumed := self._load(folder, with_outer=False) if folder else None:
+            self._team.first(functools.partial(self._report, *resumed))
+        return resumed
 
     def _check_is_shared(self) -> None:
         """Raises unless all processes that save together see the same directory. Otherwise no checkpoint would ever be
