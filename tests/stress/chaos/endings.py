@@ -61,8 +61,7 @@ def train(folder: pathlib.Path, master: str, machine: int) -> None:
                 optimizer.step()
                 peer.step()
             time.sleep(0.2)
-    result = "left" if peer.status.left else f"{peer.status.lineage:07x}: {model.weight.tolist()}"
-    (folder / f"result{machine}").write_text(result)
+    (folder / f"result{machine}").write_text("left" if peer.status.left else str(model.weight.tolist()))
 
 
 class Run:
@@ -85,14 +84,14 @@ class Run:
         self.peers[machine] = multiprocessing.get_context("fork").Process(target=train, args=(self.folder, self.address, machine))
         self.peers[machine].start()
 
-    def final_model(self, name: str = "model.safetensors") -> str | None:
-        """Returns the run id and the weights in a file of the directory, or None if the file has no final model."""
-        if not (path := self.folder / "run" / name).exists():
-            return None
-        with safetensors.safe_open(path, "pt") as file:
-            if file.metadata()["pccl.stage"] != "finished":
-                return None
-            return f"{file.metadata()['pccl.lineage']}: {file.get_tensor('weight').tolist()}"
+    def final_models(self, pattern: str = "model.safetensors") -> dict[str, str]:
+        """Returns the run id of each final model in the matching files of the directory, by the model's weights."""
+        runs = {}
+        for path in (self.folder / "run").glob(pattern):
+            with safetensors.safe_open(path, "pt") as file:
+                if file.metadata()["pccl.stage"] == "finished":
+                    runs[str(file.get_tensor("weight").tolist())] = file.metadata()["pccl.lineage"]
+        return runs
 
     def strike(self) -> None:
         kind = self.dice.choices(["kill", "kill of all", "sleep", "failing store", "kill of the master"], [3, 1, 3, 3, 1])[0]
@@ -129,14 +128,14 @@ class Run:
                 self.counts[f"status {(status := self.peers.pop(machine).exitcode)}"] += 1
                 if status:
                     self.start(machine)
-                elif self.result(machine) != "left" and not self.final_model():
+                elif self.result(machine) != "left" and not self.final_models():
                     return f"machine {machine} has succeeded without a final model"
             time.sleep(0.05)
         results = set(map(self.result, range(MACHINES))) - {"left"}
-        if len(results) > len({result.partition(":")[0] for result in results}):
-            return "the run has two final models"
-        saved = {self.final_model(path.name) for path in self.folder.glob("run/model*.safetensors")}
-        return None if self.final_model() in results and results <= saved else "the directory lacks the final model"
+        runs = self.final_models("model*.safetensors")
+        if results - runs.keys() or not results & self.final_models().keys():
+            return "the directory lacks the final model"
+        return "a run has two final models" if len({runs[result] for result in results}) < len(results) else None
 
     def close(self) -> None:
         for one in (*self.peers.values(), self.master):
