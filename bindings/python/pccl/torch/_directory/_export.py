@@ -125,11 +125,29 @@ def is_other_end(present: dict[str, str], lineage: int, founding: int) -> bool:
     return is_final and present.get("pccl.lineage") == f"{lineage:07x}" and present.get("pccl.founding") != str(founding)
 
 
+def sources_of(present: dict[str, str], whole: list[Checkpoint]) -> Iterator[Checkpoint]:
+    """Yields the checkpoints in `whole` that have the exported model with the metadata `present`.
+
+    Each member of a group can save the final model, so all their final checkpoints count, except those that are revoked."""
+    is_final = order_of(present)[1] is Stage.FINISHED
+    for one in whole:
+        if "pccl.checkpoint" not in present:
+            is_source = "founding" not in one.head and (one.position.model, one.stage) >= order_of(present)
+        else:
+            own = _metadata_of(one)
+            is_twin = all(own[name] == present.get(name) for name in ("pccl.step", "pccl.lineage", "pccl.founding"))
+            is_source = one.folder == present["pccl.checkpoint"] or (is_final and is_twin and own["pccl.founding"] != "0")
+        if is_source and (not is_final or one.is_still_final()):
+            yield one
+
+
 def lacks_final_model(store: Store, whole: list[Checkpoint]) -> bool:
-    """Returns whether the first of the checkpoints in `whole` has ended a run, and `model.safetensors` is missing or older."""
+    """Returns whether the first of the checkpoints in `whole` has ended a run, and `model.safetensors` is missing, older or
+    revoked."""
     if not whole or whole[0].stage is not Stage.FINISHED:
         return False
-    return not (present := present_model(store)) or order_of(present) < order_of(_metadata_of(whole[0]))
+    present = present_model(store)
+    return not present or order_of(present) < order_of(_metadata_of(whole[0])) or not any(sources_of(present, whole))
 
 
 def export(
@@ -147,20 +165,11 @@ def export(
     folder = checkpoint.folder
     discarded = {one.folder for one in set_aside}
 
-    def is_source(one: Checkpoint) -> bool:
-        if "pccl.checkpoint" in present:
-            return one.folder == present["pccl.checkpoint"]
-        return "founding" not in one.head and (one.position.model, one.stage) >= order_of(present)
-
-    def has_source() -> bool:
-        is_final = order_of(present)[1] is Stage.FINISHED
-        return any(is_source(one) and (not is_final or one.is_still_final()) for one in scan())
-
     def is_unopposed() -> bool:
         return (now := present_model(store)) == present or verdict(now, new, False, resumed) == "replaces"
 
     while (present := present_model(store)) != new:
-        is_orphan = bool(present) and checkpoint.stage is Stage.FINISHED and not has_source()
+        is_orphan = bool(present) and checkpoint.stage is Stage.FINISHED and not any(sources_of(present, scan()))
         is_discarded = present.get("pccl.checkpoint") in discarded and folder not in discarded
         if (action := "displaces" if is_discarded else verdict(present, new, is_orphan, resumed)) == "yields":
             break

@@ -20,8 +20,8 @@ from ._budget import SMALL_BYTES, Budget
 from ._catalogue import Catalogue
 from ._checkpoint import MANIFEST, MODEL_FILE, Checkpoint, Stage, folder_name
 from ._claim import Claim
-from ._exit import note_unsaved
-from ._export import export, present_model
+from ._exit import excuse, note_unsaved
+from ._export import export, present_model, sources_of
 from ._held import Held
 from ._job import Job
 from ._objects import Loading, Objects
@@ -117,10 +117,20 @@ class Resumer:
 
     def find_final(self, total_steps: int | None, rollbacks: int) -> str | None:
         """Returns the folder of the checkpoint with the run's final model. Returns None if there is none, or if one of the run's
-        `rollbacks` has discarded it."""
+        `rollbacks` has discarded it. Among equal ones, it prefers that of the exported model."""
+
+        def find() -> str | None:
+            whole = self._catalogue.scan()
+            finals = [one for one in whole if one.progress == whole[0].progress and one.is_final(total_steps)]
+            finals = [one for one in finals if one.rollbacks >= rollbacks and one.is_still_final()]
+            with contextlib.suppress(FileExistsError):
+                if len(finals) > 1 and (present := present_model(self._store)):
+                    finals = list(sources_of(present, finals)) or finals
+            return finals[0].folder if finals else None
+
         with contextlib.suppress(OSError):
-            latest = self._job(self._catalogue.scan)[:1]
-            return next((one.folder for one in latest if one.is_final(total_steps) and one.rollbacks >= rollbacks), None)
+            folder: str | None = self._job(find)
+            return folder
         return None
 
     def load_final_model(self, total_steps: int | None) -> Resumed | None:
@@ -277,6 +287,8 @@ class Resumer:
         try:
             job = Job(lambda: export(self._store, checkpoint, self._catalogue.scan, set_aside=self._catalogue.set_aside))
             step = int(job.result()["pccl.step"])
+            if checkpoint.stage is Stage.FINISHED:
+                excuse(self._url)
             if step > checkpoint.position.count:
                 _tell(f"{MODEL_FILE} has {unit} {step}, and stays until the run has passed that or has finished")
         except Exception as error:

@@ -607,9 +607,11 @@ class Saver:
         return not job.error and is_other_end(job.result(), self._lineage, self._founding)
 
     def lacks_final_model(self) -> bool:
-        """Returns whether the directory has a final checkpoint whose model is not exported. False if it cannot be read."""
+        """Returns whether the directory has a final checkpoint whose model is not exported.
+
+        If the directory cannot be read, this peer knows that only after its own export has failed."""
         (job := Job(lambda: lacks_final_model(self._store, self.catalogue.scan()))).wait()
-        return not job.error and job.result()
+        return isinstance(self.error, NotExported) if job.error else bool(job.result())
 
     def withdraw_last(self) -> None:
         """Marks the last checkpoint as not final, because the run has another final model. A restart must not take this

@@ -341,8 +341,9 @@ class Autosave(Checkpointer):
             return is_refuted, is_final and has_saved and not saver.error and saver.finds_other_end()
 
         is_refuted, has_other = map(any, zip(*saver.team.each(look), strict=True))
-        if is_refuted and has_saved and not saver.error:
+        if is_refuted and has_saved:
             saver.withdraw_last()
+            excuse(saver.url)
         if is_refuted or has_other:
             self._role.note_other_end()
 
