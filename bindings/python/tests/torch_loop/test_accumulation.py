@@ -181,7 +181,8 @@ PROGRAMS = [loop, with_accelerate, with_transformers, with_tokens, with_sum, wit
 
 @pytest.mark.parametrize(("program", "machines"), [*((one, 2) for one in PROGRAMS), (with_lightning, 4)])
 def test_fleet_keeps_the_updates_the_scale_and_the_steps(program, machines, master, tmp_path):
-    peers = fleet(program, master, tmp_path, machines)
+    # The machines must be equally fast, or the fastest gets more batches. The pause outweighs the noise of busy cores.
+    peers = fleet(program, master, tmp_path, machines, notes=Notes(pause_s=0.12))
     assert sorted(row for one in peers for batch in one.read for row in batch) == sorted([*range(len(ROWS))] * EPOCHS)
     for one in peers:
         assert one.model == peers[0].model and max(map(len, one.read)) == BATCH
