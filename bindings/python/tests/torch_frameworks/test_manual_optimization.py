@@ -61,7 +61,10 @@ def member(number, master, pattern, limits):
 @pytest.mark.parametrize("pattern", PATTERNS)
 def test_fleet_ends_with_the_batches_of_the_script_alone(master, pattern):
     (first, step, model), (second, other_step, other_model) = in_processes(2, member, master, pattern, {"max_steps": 3 * UPDATES})
-    assert len(first) + len(second) == pytest.approx(3 * PATTERNS[pattern][1], rel=0.05)
+    # The slow machine has about a third of each epoch, and makes no update for up to three of its last batches. That lowers the
+    # measured updates per batch, from which the run takes its length, by up to an eighth.
+    most = 1.125 if pattern == "accumulates" else 1.05
+    assert 0.95 <= (len(first) + len(second)) / (3 * PATTERNS[pattern][1]) <= most
     assert model == other_model and step == other_step == 3 * UPDATES
 
 
