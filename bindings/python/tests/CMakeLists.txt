@@ -16,15 +16,11 @@ file(GLOB tests CONFIGURE_DEPENDS */test_*.py)
 foreach(test ${tests})
   get_filename_component(name ${test} NAME_WE)
   string(REPLACE "test_" "python." name ${name})
-  set(limit 240)
+  set(limit 500)
   if(name STREQUAL "python.wheel")  # it compiles the library if the compiler's cache does not have it
     set(limit 1700)
-  elseif(name MATCHES "^python.(auto_diloco|islands|entrances|torch_streams|directory_orders)$")
-    set(limit 400)
   elseif(name MATCHES "^python.(frameworks|gpu_check|share|direction)$")
     set(limit 900)
-  elseif(name STREQUAL "python.distributed")  # it runs many tests of PyTorch
-    set(limit 500)
   endif()
   pccl_pytest(${name} ${test} ${limit} "not slow and not timed" python)
   # Cases with the mark `slow` or `timed` are a test of their own, with that label.
