@@ -84,9 +84,9 @@ void StateSource::dropped(std::size_t fragment) {
     latest_.changed = fragment;
 }
 
-void StateSource::synchronized(Lineage lineage, std::uint64_t mark, bool anew) {
+void StateSource::synchronized(Lineage lineage, std::uint64_t mark, bool drops_averages) {
     const std::lock_guard lock(mutex_);
-    if (!anew && mark == latest_.mark && lineage.founding == latest_.founding) return;
+    if (!drops_averages && mark == latest_.mark && lineage.founding == latest_.founding) return;
     latest_ = {.mark = mark,
                .lineage = lineage.id,
                .founding = lineage.founding,

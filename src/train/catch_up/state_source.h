@@ -57,9 +57,9 @@ public:
     void applied(std::size_t fragment, const StoredAverage &average, const StepFactors &factors);
     /// Records that the fragment's average will never be applied. Call it only while the source is paused.
     void dropped(std::size_t fragment);
-    /// Records that a synchronization has given all members the state with this mark. If `anew` is true, it also drops
+    /// Records that a synchronization has given all members the state with this mark. If `drops_averages` is true, it also drops
     /// the stored averages. Call it only while the source is paused.
-    void synchronized(Lineage lineage, std::uint64_t mark, bool anew);
+    void synchronized(Lineage lineage, std::uint64_t mark, bool drops_averages);
     /// Switches to a state with another layout. Call it only while the source is paused or does not serve.
     void replace(StatePieces pieces);
     void relocate(const std::string &name, void *data);
