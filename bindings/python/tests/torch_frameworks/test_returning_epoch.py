@@ -11,6 +11,7 @@ import pytest
 import torch
 import transformers
 from torch.utils import data
+from world import until
 
 ROWS = [{"x": torch.cos(row + 2 * torch.arange(3.0)), "labels": torch.tensor(row)} for row in range(60)]
 EPOCHS = 3
@@ -31,6 +32,7 @@ class Machine:
         self.batches.append((self.epoch, step))
         is_last_epoch = step >= (EPOCHS - 1) * len(ROWS)
         if self.number == 0 and not (self.folder / "pid").exists():
+            (self.folder / "founded").touch()
             time.sleep(0.3)
         elif self.number == 1 and len(self.batches) == 5:
             (self.folder / "pid").write_text(str(os.getpid()))
@@ -99,6 +101,9 @@ def with_lightning(machine, **settings):
 
 
 def live(number, program, master, folder):
+    if number == 1:
+        # If the sleeper had founded the run alone, the other machine would wait for its return.
+        until((folder / "founded").exists, 60, "the first batch of machine 0")
     machine = Machine(number, folder)
     program(machine, master=master)
     return machine
