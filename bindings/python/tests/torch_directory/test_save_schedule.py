@@ -103,5 +103,5 @@ def test_end(outcome, stay, save, holds):
     found = {"needed": end.is_needed(False), "connected": end.stays_connected, "behind": end.is_behind}
     found["visitor"] = end.has_nothing_to_save
     assert (end.save, {name for name in found if found[name]}) == (save, set(holds.split()))
-    assert end.is_harmless(False, False, False) != found["needed"]
-    assert all(end.is_harmless(*(number == reason for number in range(3))) for reason in range(3))
+    assert end.is_harmless(False, False) != found["needed"]
+    assert end.is_harmless(True, False) and end.is_harmless(False, True) and not end.is_needed(True)

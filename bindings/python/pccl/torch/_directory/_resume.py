@@ -123,10 +123,7 @@ class Resumer:
             whole = self._catalogue.scan()
             finals = [one for one in whole if one.progress == whole[0].progress and one.is_final(total_steps)]
             finals = [one for one in finals if one.rollbacks >= rollbacks and one.is_still_final()]
-            with contextlib.suppress(FileExistsError):
-                if len(finals) > 1 and (present := present_model(self._store)):
-                    finals = list(sources_of(present, finals)) or finals
-            return finals[0].folder if finals else None
+            return self._prefer_exported(finals)
 
         with contextlib.suppress(OSError):
             folder: str | None = self._job(find)
@@ -190,15 +187,20 @@ class Resumer:
             )
         if not whole:
             self._report_foreign(names)
-        equals = [one.folder for one in whole if one.progress == whole[0].progress]
-        self._tried.update(equals)
-        equals = [one.folder for one in whole if one.folder in equals and not one.head.get("is_brief")] or equals
-        equals = [one.folder for one in whole if one.folder in equals and one.head.get("has_repeated")] or equals
-        # Two separate groups of peers can each have saved a final model. Prefer the checkpoint of the exported one.
+        equals = [one for one in whole if one.progress == whole[0].progress]
+        self._tried.update(one.folder for one in equals)
+        equals = [one for one in equals if not one.head.get("is_brief")] or equals
+        equals = [one for one in equals if one.head.get("has_repeated")] or equals
+        return self._prefer_exported(equals)
+
+    def _prefer_exported(self, equals: list[Checkpoint]) -> str | None:
+        """Returns the folder of one of these equally advanced checkpoints, or None if the list is empty.
+
+        Two separate groups of peers can each have saved a final model, so it prefers a checkpoint of the exported one."""
         with contextlib.suppress(FileExistsError):
-            if len(equals) > 1 and (exported := present_model(self._store).get("pccl.checkpoint")) in equals:
-                return exported
-        return equals[0] if equals else None
+            if len(equals) > 1 and (present := present_model(self._store)):
+                equals = list(sources_of(present, equals)) or equals
+        return equals[0].folder if equals else None
 
     def release(self) -> None:
         """Lets other peers remove the loaded checkpoint. Call it after the join, during which that checkpoint can be read

@@ -277,11 +277,11 @@ class End(NamedTuple):
         model."""
         return self.has_last_model and not self.is_shorter and not has_run_finished
 
-    def is_harmless(self, has_left: bool, is_present: bool, has_run_finished: bool) -> bool:
+    def is_harmless(self, has_left: bool, is_present: bool) -> bool:
         """Returns whether the program may exit with success although this last save has failed.
 
         `is_present` says that the store has another model file already, which the save did not replace."""
-        return has_left or is_present or not self.is_needed(has_run_finished)
+        return has_left or is_present or not self.is_needed(has_run_finished=False)
 
     @property
     def stays_connected(self) -> bool:

@@ -318,7 +318,7 @@ class Autosave(Checkpointer):
             is_whole = saver.await_team()
             is_present = isinstance(saver.error and saver.error.__cause__, FileExistsError)
             failure = saver.failure if saver.team.rank == 0 else None
-            if failure and not end.is_harmless(status.left, is_present, has_run_finished=False):
+            if failure and not end.is_harmless(status.left, is_present):
                 # A peer that loads the final checkpoint finishes the run, even if it has failed to export the model.
                 if not self._role.run.is_finished or saver.lacks_final_model():
                     note_unsaved(saver.url, failure)
