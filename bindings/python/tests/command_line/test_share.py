@@ -15,7 +15,7 @@ import pytest
 import torch
 from pccl.torch._directory import _command
 from saving import steps_in
-from world import Child, program, until
+from world import Child, free_port, program, until
 
 TRAINER = pathlib.Path(__file__).parents[1] / "helpers/unchanged_trainer.py"
 
@@ -47,8 +47,7 @@ def launch(tmp_path):
 
 @pytest.fixture
 def host():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return f"--host=127.0.0.1:{free.getsockname()[1]}"
+    return f"--host=127.0.0.1:{free_port()}"
 
 
 @pytest.mark.parametrize("kind", ["transformers", pytest.param("lightning", marks=pytest.mark.slow)])
@@ -392,9 +391,11 @@ def test_launcher_outlasts_a_signal_to_all_processes(launcher, launch, join, tmp
 @pytest.mark.parametrize("launcher", ["script", "torchrun"])
 def test_unfinished_status_stops_a_script_and_starts_nothing_again(launcher, launch, join, tmp_path):
     (tmp_path / "a").mkdir()
-    (tmp_path / "a/train.py").write_text(WITH_WORKERS.replace("int(sys.argv[1])", "0").replace("9000", "100"))
+    crawls_until_asked = """        time.sleep(0.3 * (peer.steps > 30 and "CRAWLS" in os.environ))\n"""
+    source = WITH_WORKERS.replace("int(sys.argv[1])", "0").replace("9000", "100").replace("import sys", "import os")
+    (tmp_path / "a/train.py").write_text(source + crawls_until_asked)
     command = ["sh", "-ec", f"{shlex.join(LAUNCHERS.get(launcher, [sys.executable, 'train.py']))}; echo published"]
-    first = launch("--unfinished-status", "75", *command, PCCL_MASTER=join)
+    first = launch("--unfinished-status", "75", *command, PCCL_MASTER=join, CRAWLS="1")
     first.find("at 30\n")
     first.process.terminate()
     assert "published" not in (text := first.ends(75)) and "starts again" not in text

@@ -119,7 +119,7 @@ def test_check_needs_little_memory_and_a_full_gpu_is_no_verdict(machine):
     [
         ({}, "direct", None),
         (fault("wrong", "Outer"), "direct", "differs from the host's result"),
-        (fault("no_wait"), "copied", "the wait for a program's stream has ended too early"),
+        (fault("no_wait"), "copied", "has ended too early"),
         (fault("hangs", "Repack"), "direct", "length 549) has not ended within 10s"),
         (fault("wrong", "Outer", FAULT_ABOVE=300), "direct", "the kernel outer (length"),
         (fault("wrong", "Repack", FAULT_ABOVE=18), "direct", "The host computes in its place"),

@@ -50,6 +50,18 @@ def admit(members, newcomer, **connect):
     joined.join()
 
 
+def await_newcomer(master, members=1, limit_s=50):
+    """Waits until the members can admit a newcomer, or until there are more than `members` of them.
+
+    The status lists a newcomer before its links are up, and a member that trained on from then could finish without it."""
+
+    def has_come():
+        status = pccl.read_status(master)
+        return len(status["members"]) > members or any("admit it" in peer["waits"] for peer in status["newcomers"])
+
+    until(has_come, limit_s, "a newcomer is ready")
+
+
 @contextlib.contextmanager
 def world(master, count, **options):
     """Yields `count` members of one run, and closes them at the end."""

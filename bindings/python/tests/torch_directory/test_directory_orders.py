@@ -17,7 +17,7 @@ from pccl.torch import AutoDiLoCo, Participant
 from pccl.torch._directory import _catalogue, _checkpoint, _claim, _command, _export, _resume, _saver, _store, _writer
 from pccl.torch._loop import _autosave
 from saving import Program, alone, exported, folders, listed, manifest_of, pace, steps_in
-from world import all_at_once, script, torch_processes, until
+from world import all_at_once, await_newcomer, script, torch_processes, until
 
 
 @pytest.fixture(autouse=True)
@@ -305,14 +305,20 @@ def test_member_follows_two_roll_backs(master, tmp_path, is_shared):
         steps.append(program.peer.steps)
         if program.peer._role.run.record.rollbacks < 2:
             spoil(program)
-            time.sleep(0.1)
+            time.sleep(0.1 if program.peer.steps < 24 else 1)
+
+    def await_member(program):
+        """The member that this machine has displaced must return before this one leaves or finishes."""
+        if program.peer.steps == 7:
+            await_newcomer(master)
+        await_other(program)
 
     def operate():
         for last in (14, None):
             count = len(steps)
             until(lambda count=count: len(steps) > count + 4)
             _command.main(["roll-back", str(a), "6"])
-            other = Program(master, a, 40).train(last, await_other)
+            other = Program(master, a, 40).train(last, await_member)
         return other
 
     member, other = all_at_once(lambda: Program(master, b, 40).train(None, step), operate)

@@ -108,7 +108,7 @@ def test_short_notice_saves_the_model_first(notice, tmp_path, monkeypatch, metho
             saver._whole_s = 1000.0
             monkeypatch.setattr(_store._Disk, "_fill", fill)
             notice(590, 600)
-            time.sleep(0.5)
+            until(lambda: program.peer.method.communicator.leave_requested)
 
     options = {"method": method, "total": 400, "make": lambda: Wide().to(dtype)}
     left = alone(tmp_path, None, step, **options)
@@ -144,7 +144,7 @@ def test_model_alone_resumes_shared_epochs_at_its_samples(notice, master, tmp_pa
             saver._whole_s, saver._model_only_share = 1000.0, 0.2
             monkeypatch.setattr(saver._writer, "_complete", lambda *_: None)
             notice(590, 600)
-            time.sleep(0.5)
+            until(lambda: peer.method.communicator.leave_requested)
 
     train(step)
     notice.file.unlink()
@@ -167,7 +167,7 @@ def test_running_save_gives_way_to_the_last(notice, tmp_path, monkeypatch):
         if program.peer.steps == 6:
             program.peer._loop_autosave.saver._whole_s = 100.0
             notice(160, 170)
-            time.sleep(0.5)
+            until(lambda: program.peer.method.communicator.leave_requested)
 
     monkeypatch.setattr(_store._Disk, "_fill", fill)
     left = alone(tmp_path, None, step)

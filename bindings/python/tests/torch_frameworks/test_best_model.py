@@ -15,7 +15,7 @@ from lightning.pytorch.callbacks import EarlyStopping, ModelCheckpoint
 from pccl.torch._frameworks import _transformers_best
 from pccl.torch._loop._data_check import describe_validation, validate_alike
 from torch import nn
-from world import until
+from world import await_newcomer
 
 ROWS, EPOCHS, PATIENCE = [{"labels": torch.tensor(float(row))} for row in range(16)], 12, 5
 
@@ -77,7 +77,7 @@ def member_or_late(number, program, master, folders, late, batch):
         time.sleep(0.02)
         if number == 0 and next(batches) == batch:
             late.set()
-            until(lambda: pccl.read_status(master)["newcomers"], 50)
+            await_newcomer(master)
 
     assert number == 0 or late.wait(50)
     return program(Net(on_batch), str(folders[number]), {"master": master})
@@ -117,7 +117,9 @@ def empty_or_resumed(number, master, folder, began):
         weights.append(weight)
         began.set()
         time.sleep(0.02)
-        until(lambda: number or weight > 5 or len(weights) != 8 or pccl.read_status(master)["newcomers"], 50)
+        # The resumed machine displaces the empty one, and must not finish before that one has returned.
+        if (number == 0 and weight < 5 and len(weights) == 8) or (number == 1 and len(weights) == 1):
+            await_newcomer(master)
 
     weights, checkpoint = [], f"{folder}/plain/checkpoint-{8 * len(ROWS)}"
     if number:

@@ -18,7 +18,7 @@ from frameworks import WithLightning, WithTransformers, in_processes, processes
 from lightning.pytorch.callbacks import BaseFinetuning, EarlyStopping, GradientAccumulationScheduler, LambdaCallback
 from pccl.torch._frameworks import _lightning_patches, _transformers_patches, _transformers_private
 from pccl.torch._frameworks._replay import counts_steps, replay_steps
-from world import until
+from world import await_newcomer
 
 
 def fit(program, *callbacks, **options):
@@ -45,7 +45,7 @@ def has_uneven_epochs(number, master, folder, late, planned):
         epochs[step] = program.module.current_epoch
         if number == 0 and step == 17 and not late.is_set():
             late.set()
-            until(lambda: pccl.read_status(master)["newcomers"])
+            await_newcomer(master)
 
     def by_hand(trainer, *_):
         trainer.accumulate_grad_batches = 4 if trainer.current_epoch else 1

@@ -10,7 +10,7 @@ import pytest
 import torch
 from entrances import ENTRANCES, SAVED_AT, STEPS, rate_at
 from frameworks import in_processes, processes
-from world import until
+from world import await_newcomer, until
 
 every_entrance = pytest.mark.parametrize("name", ENTRANCES)
 
@@ -47,7 +47,7 @@ def call_newcomer(master, event):
     """AutoDiLoCo can admit it while this program waits."""
     members = len(pccl.read_status(master)["members"])
     event.set()
-    until(lambda: (now := pccl.read_status(master))["newcomers"] or len(now["members"]) > members)
+    await_newcomer(master, members)
 
 
 def joins_late(number, names, master, folder, late, settings):

@@ -17,7 +17,7 @@ from frameworks import PROGRAMS, RATE, ROWS, WithLightning, WithTransformers, in
 from lightning.pytorch.callbacks import BackboneFinetuning, OnExceptionCheckpoint
 from older_states import with_checksums, without_final_values
 from packaging.version import Version
-from world import free_port, until
+from world import await_newcomer, free_port, until
 
 every_framework = pytest.mark.parametrize("kind", PROGRAMS.values(), ids=PROGRAMS)
 
@@ -75,7 +75,7 @@ def join_late(number, kind, folder, settings, options, late):
     def wait_for_newcomer(step, participant):
         if number == 0 and step == 13:
             late.set()
-            until(lambda: pccl.read_status(settings["master"])["newcomers"])
+            await_newcomer(settings["master"])
 
     program = kind(folder / str(number), {**settings, "warmup_steps": 4}, steps=30, after=wait_for_newcomer, **options)
     if number == 1:
@@ -473,7 +473,7 @@ def halve_in_each_epoch(number, folder, settings, steps, late, options=None):
         if late and step == 13:
             late.set()
         if late and (step == 13 or (number, step) == (1, 53)) and participant.status.world_size < 2:
-            until(lambda: pccl.read_status(settings["master"])["newcomers"])
+            await_newcomer(settings["master"])
 
     options = {"save_every": 0 if late else 4, **(options or {})}
     program, rates = WithLightning(folder, settings, steps=80, after=after, **options), {}
@@ -522,7 +522,7 @@ def unfreeze_late(number, folder, settings, late):
     def wait_for_newcomer(step, participant):
         if number == 0 and step == 21:
             late.set()
-            until(lambda: pccl.read_status(settings["master"])["newcomers"])
+            await_newcomer(settings["master"])
 
     program = WithLightning(folder / str(number), settings, steps=36, after=wait_for_newcomer)
     program.module.backbone, before = program.net.layers[0], program.weights()[0]

@@ -18,7 +18,7 @@ from pccl.torch._directory import _command
 from torch import nn
 from torch.optim import lr_scheduler
 from torch.utils import data
-from world import all_at_once, torch_processes, until
+from world import all_at_once, await_newcomer, torch_processes, until
 
 SAMPLES = 203
 EACH = list(range(SAMPLES))
@@ -162,7 +162,10 @@ def test_newcomer_takes_over_from_a_lost_peer(master, schedule):
         until(lambda: 1 in first.read)
         late.train(master)
 
-    all_at_once(lambda: first.train(master), lambda: lost.train(master, kill_at(70)), join_late)
+    def await_late(peer):
+        time.sleep(0.3 if 2 in first.read and not late.read else 0)
+
+    all_at_once(lambda: first.train(master, await_late), lambda: lost.train(master, kill_at(70)), join_late)
     for epoch in range(4):
         kept = samples([first, late], epoch)
         assert set(samples(scripts, epoch)) == set(EACH) and len(set(kept)) == len(kept)
@@ -413,9 +416,15 @@ def test_member_follows_a_roll_back_to_an_earlier_epoch(request, tmp_path, capfd
             rolled_back.set()
         time.sleep(0.1 if peer.steps > 110 and steps == sorted(steps) else 0)
 
+    def await_return(peer):
+        """Keeps the run in its first epoch until the displaced member has made a step in it."""
+        if steps == sorted(steps):
+            await_newcomer(master)
+            time.sleep(0.2)
+
     def start_other():
         if rolled_back.wait(60) and returns_to == "a member":
-            other.train(master, checkpoint_dir=tmp_path)
+            other.train(master, await_return, checkpoint_dir=tmp_path)
 
     all_at_once(lambda: member.train(master, each, checkpoint_dir=tmp_path), start_other)
     back = next(at for at in range(1, len(steps)) if steps[at] < steps[at - 1])

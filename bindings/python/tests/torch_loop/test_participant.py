@@ -13,7 +13,7 @@ import pytest
 import torch
 from older_states import with_checksums
 from pccl.torch._state import _schedule, _state_bytes
-from world import until
+from world import await_newcomer
 
 
 def both(body):
@@ -196,7 +196,7 @@ def follow_plateau(master, late, rank, total_steps):
             scheduler.step(1.0)
             if rank == 0 and peer.steps == 8:
                 late.set()
-                until(lambda: pccl.read_status(master)["newcomers"])
+                await_newcomer(master)
             peer.step()
     return rates
 
