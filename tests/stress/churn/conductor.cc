@@ -288,7 +288,9 @@ private:
         std::vector<Process *> well;
         std::vector<Process *> stopped;
         std::vector<Process *> joining;
+        std::size_t holders = 0;
         for (const auto &process : processes_) {
+            if (process->steps && !process->doomed) ++holders;
             if (process->doomed || is_steady(*process)) continue;
             if (process->stopped) stopped.push_back(process.get());
             if (process->steps) well.push_back(process.get());
@@ -303,7 +305,7 @@ private:
             ++counts_.kills;
             return kill(*joining[random_() % joining.size()]);
         }
-        if (well.size() <= (options_.endurance ? 1 : 2)) return;
+        if (holders <= 2) return;
         Process &victim = *well[random_() % well.size()];
         if (dice < 60) {
             ++counts_.kills;
