@@ -150,6 +150,8 @@ def test_autosave_of_another_experiment_replaces_no_model(start, train, tmp_path
     def before_step(step):
         if step == 2:
             newcomer.start()
+            # Two threads must not build their trainers at once. The master can also refuse the newcomer before it lists it.
+            until(lambda: errors or master.status()["newcomers"] or len(master.status()["members"]) > 1, 60)
         if step >= 2:
             newcomer.join(0.3)
 

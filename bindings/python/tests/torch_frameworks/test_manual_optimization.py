@@ -8,6 +8,7 @@ import pccl.torch
 import pytest
 import torch
 from frameworks import in_processes
+from lightning.pytorch.callbacks import LambdaCallback
 from pccl.torch._frameworks._lightning_pace import UpdatePace
 from torch import nn
 from torch.utils import data
@@ -24,13 +25,13 @@ class Module(lightning.LightningModule):
         self.parts = nn.ParameterList(torch.ones(4) for _ in periods)
         self.periods, self.pause_s, self.seen = periods, pause_s, []
 
-    def training_step(self, batch, batch_idx):
+    def training_step(self, batch):
         time.sleep(self.pause_s)
         self.seen.append(self.global_step)
         self.manual_backward(sum((one - batch.cos()).square().mean() for one in self.parts))
         optimizers = self.optimizers() if len(self.periods) > 1 else [self.optimizers()]
         for optimizer, period in zip(optimizers, self.periods, strict=True):
-            if (batch_idx + 1) % period == 0:
+            if len(self.seen) % period == 0:
                 optimizer.step()
                 optimizer.zero_grad()
 
@@ -54,23 +55,30 @@ def test_lone_machine_makes_the_updates_of_the_script_alone(master, pattern):
     assert fit(master, pattern, {"max_steps": UPDATES})[:2] == fit(None, pattern, {"max_steps": UPDATES})[:2]
 
 
-def member(number, master, pattern, limits):
-    return fit(master, pattern, limits, 0.01 * (1 + number), min_peers=2)
+def member(number, master, pattern, limits, callbacks=()):
+    pause_s = 0.01 if pattern == "accumulates" else 0.04
+    return fit(master, pattern, limits, pause_s * (1 + number), callbacks, min_peers=2)
 
 
 @pytest.mark.parametrize("pattern", PATTERNS)
 def test_fleet_ends_with_the_batches_of_the_script_alone(master, pattern):
     (first, step, model), (second, other_step, other_model) = in_processes(2, member, master, pattern, {"max_steps": 3 * UPDATES})
-    # The slow machine has about a third of each epoch, and makes no update for up to three of its last batches. That lowers the
-    # measured updates per batch, from which the run takes its length, by up to an eighth.
-    most = 1.125 if pattern == "accumulates" else 1.05
+    # The run takes its length from the updates per batch that a machine has measured. Nine batches have 10 instead of 10.8.
+    most = 1.08 if pattern == "generator and critic" else 1.05
     assert 0.95 <= (len(first) + len(second)) / (3 * PATTERNS[pattern][1]) <= most
     assert model == other_model and step == other_step == 3 * UPDATES
 
 
+def steps_at_middle_and_end(number, master):
+    at_starts = []
+    noting = LambdaCallback(on_train_epoch_start=lambda trainer, _: at_starts.append(trainer.global_step))
+    _, step, _ = member(number, master, "accumulates", {"max_epochs": 4}, [noting])
+    return [at_starts[2], step]
+
+
 def test_global_step_follows_the_updates_through_the_epochs(master):
-    for seen, step, _ in in_processes(2, member, master, "accumulates", {"max_epochs": 4}):
-        assert [seen[len(seen) // 2], step] == pytest.approx([50, 100], abs=12)
+    for steps in in_processes(2, steps_at_middle_and_end, master):
+        assert steps == pytest.approx([50, 100], abs=12)
 
 
 class Saver(lightning.Callback):

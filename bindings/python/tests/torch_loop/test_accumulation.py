@@ -187,7 +187,9 @@ def test_fleet_keeps_the_updates_the_scale_and_the_steps(program, machines, mast
     for one in peers:
         assert one.model == peers[0].model and max(map(len, one.read)) == BATCH
         size = max(BATCHES // machines, 2 if program is with_lightning else 1)  # its hooks need a first and a last batch
-        assert statistics.median_low(one.sizes()) == size and len(one.steps) > 0.7 * STEPS * BATCHES / machines / size
+        # After one stall, four machines get three batches each, and keep them until their speeds differ by less than 3 %.
+        most = size + (machines == 4)
+        assert size <= statistics.median_low(one.sizes()) <= most and len(one.steps) > 0.7 * STEPS * BATCHES / machines / most
         check_scale(one)
         assert [rate for *_, rate in one.steps] == pytest.approx([0.01 * (1 - step / STEPS) for *_, step, _ in one.steps])
         assert one.evaluations == sorted(set(one.evaluations)) and len(one.evaluations) >= 5 * bool(one.evaluations)

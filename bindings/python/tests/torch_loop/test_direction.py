@@ -3,6 +3,7 @@
 import contextlib
 import io
 import statistics
+import time
 from concurrent.futures import ProcessPoolExecutor
 
 import awkward
@@ -40,6 +41,9 @@ CASES += [(name, "own_loop") for name in SCRIPTS if name.startswith("rare class"
 def train(name, trainer, run):
     """The time of an update is left out of the plan, so that busy cores cannot prevent the division."""
     net = awkward.Net(SCRIPTS[name], BATCH_S if run else 0)
+    if run and trainer in net.script.kept_by:
+        # The first steps are divided until the next plan comes. Slow batches keep them few, even if an average is late.
+        net.register_forward_pre_hook(lambda *_: time.sleep(0.05 * (net.sizes[-1:] != [net.script.accumulation])))
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stderr(io.StringIO()) as log:
         patch.setattr(UpdateTime, "end", lambda _: 0.0)
         getattr(awkward, trainer)(net, run)

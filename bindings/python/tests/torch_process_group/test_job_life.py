@@ -38,8 +38,10 @@ def _signal_the_master(rank, store):
 
 
 def is_running(pid):
-    status = pathlib.Path(f"/proc/{pid}/stat")
-    return status.exists() and status.read_text().rpartition(")")[2].split()[0] != "Z"
+    try:
+        return pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 def in_own_network(test):

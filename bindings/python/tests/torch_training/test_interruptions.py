@@ -5,11 +5,11 @@ import os
 import pathlib
 import sys
 import threading
-import time
 
 import pccl.torch
 import pytest
 import torch
+from world import until
 
 
 def test_participant_joins_again_after_its_method_has_finished(master):
@@ -49,18 +49,12 @@ def test_hook_can_leave(master, at):
 def test_repr_does_not_wait_for_a_call_of_another_thread(master):
     with pccl.Communicator(master) as communicator:
         trainer = pccl.torch.DiLoCo(torch.nn.Linear(2, 2), communicator=communicator, min_peers=2)
-
-        def join():
-            with pytest.raises(pccl.PCCLError):
-                trainer.join(timeout=3)
-
-        thread = threading.Thread(target=join)
+        thread = threading.Thread(target=lambda: trainer.join(timeout=30))
         thread.start()
-        time.sleep(0.5)  # No event shows that the thread is inside the library.
-        text = repr(trainer)
-        thread.join(0.2)
-        assert text.startswith("DiLoCo(2 tensors") and thread.is_alive()
-        thread.join()
+        until(lambda: pccl.read_status(master)["members"])
+        assert repr(trainer).startswith("DiLoCo(2 tensors") and thread.is_alive()
+        with pccl.Communicator(master) as other, pccl.torch.DiLoCo(torch.nn.Linear(2, 2), communicator=other, min_peers=2):
+            thread.join()
         trainer.close()
 
 
