@@ -52,7 +52,8 @@ std::vector<std::pair<std::string, IpAddress>> addresses_by_name() {
     for (const sys::Interface &entry : sys::interfaces()) {
         if (entry.is_up && !entry.ip.link_local()) found.emplace_back(sys::interface_name(entry.index), entry.ip);
     }
-    std::ranges::stable_partition(found, [](const auto &entry) { return !entry.second.v6; });
+    // Clang 14 does not compile std::ranges::stable_partition of GCC 12.
+    std::stable_partition(found.begin(), found.end(), [](const auto &entry) { return !entry.second.v6; });
     return found;
 }
 
