@@ -524,7 +524,10 @@ void Runtime::on_link_up(Link &link) {
 }
 
 void Runtime::on_link_down(Link &link, const std::string &why) {
-    links_.recorder().note("no connection to " + to_string(link.other()) + ": " + why);
+    const std::string loss = "no connection to " + to_string(link.other()) + ": " + why;
+    links_.recorder().note(loss);
+    // The master logs only the first report of the two ends, and that end may know no more than that the other one has closed.
+    PCCL_LOG_INFO("%s: %s", to_string(peer_.id()).c_str(), loss.c_str());
     feed(LinkEvent{link.other(), link.attempt(), false, why, 0, link.way(), link.fault()});
 }
 

@@ -34,7 +34,9 @@ class Middleman : public ::testing::TestWithParam<Attack> {};
 TEST_P(Middleman, LinkIsMadeAgain) {
     const std::uint16_t ports[] = {free_port(), free_port()};
     Proxy first(ports[0]), second(ports[1]);
+    ::setenv("PCCL_LOG_LEVEL", "INFO", 1);
     BusyRun run({{.port = ports[0], .advertise = first.address()}, {.port = ports[1], .advertise = second.address()}});
+    ::unsetenv("PCCL_LOG_LEVEL");
     for (int i = 0; i < 3; ++i) {
         for (Proxy *proxy : {&first, &second})  // one of them has the link
             proxy->tamper(GetParam().how, Way::either, kFullRecord);
@@ -43,7 +45,7 @@ TEST_P(Middleman, LinkIsMadeAgain) {
         ASSERT_TRUE(run.continues()) << run.master.log() << run.log_of(0) << run.log_of(1);
     }
     EXPECT_GE(count(run.master.log(), "the link between"), 3u) << run.master.log();
-    EXPECT_THAT(run.master.log(), ContainsRegex(GetParam().reason()));
+    EXPECT_THAT(run.log_of(0) + run.log_of(1), ContainsRegex(GetParam().reason()));
     run.end(true);
 }
 
