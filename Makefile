@@ -197,7 +197,7 @@ experiments: deps python ## train with every method under many conditions, and w
 	@$(MAKE) --no-print-directory build
 	$(BUILD)/venv/bin/python examples/diloco/experiments.py --build $(BUILD) --again $(EXPERIMENTS)
 
-stress: build ## run 30 000 simulations, restart the master 100 times, then kill, stop and replace peers for MINUTES (5)
+stress: build ## run 44 000 simulations, restart the master 100 times, then kill, stop and replace peers for MINUTES (5)
 	$(BUILD)/bin/pccl-sim --seeds 10001..12000
 	PCCL_RESTARTS=100 $(BUILD)/bin/integration_fault_tests --gtest_filter='Restart.*AtAnyTime*'
 	$(BUILD)/bin/pccl-churn --minutes $(MINUTES)

@@ -51,6 +51,12 @@ TEST(Simulator, PermitsManyNewTagsBetweenTwoHeartbeats) {
     EXPECT_TRUE(run({islands, 11154, 0, nullptr, {}}).violations.empty());
 }
 
+TEST(Simulator, PermitsADeathWhileAPeerRepairsOneCallAndForfeitsOthers) {
+    const Profile *repair = find_profile("repair");
+    ASSERT_NE(repair, nullptr);
+    EXPECT_TRUE(run({repair, 10629, 0, nullptr, {}}).violations.empty());
+}
+
 TEST(Simulator, RepeatsARunFromItsSeed) {
     for (const auto &profile : profiles()) {
         const RunOptions options{&profile, 4711, 0, nullptr, {}};

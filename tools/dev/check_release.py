@@ -29,7 +29,7 @@ PARTS = {
     "mutants": Part("mutations", "the simulator detects every mutant"),
     "fuzz": Part("fuzz MINUTES=1", "a minute of each fuzzer"),
     "netlab": Part("netlab", "faults of an emulated wide area", needs_root=True),
-    "stress": Part("stress", "30 000 simulations, restarts of the master, and churn"),
+    "stress": Part("stress", "44 000 simulations, restarts of the master, and churn"),
     "chaos": Part("chaos", "random faults of processes, master and network", needs_root=True),
     "memory": Part(
         "ready",

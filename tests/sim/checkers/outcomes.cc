@@ -40,7 +40,10 @@ public:
         }
         if (const auto *end = std::get_if<protocol::EndOp>(&effect)) ended(node, member, *end);
         const auto vote = vote_in(effect);
-        if (!vote && !std::holds_alternative<protocol::StartOp>(effect)) return;
+        // A repair starts a call again. That continues an operation from before the abort, and begins none.
+        const auto *start = std::get_if<protocol::StartOp>(&effect);
+        const bool begins = start && member.started.insert(start->call).second;
+        if (!vote && !begins) return;
         for (const auto &compare : std::exchange(member.early, {}))
             compare();
         if (vote) member.votes.try_emplace(*vote, member.exclusive);
@@ -76,6 +79,7 @@ public:
 
     void on_complete(const Node &node, const CallInfo &call, const protocol::Complete &done) override {
         Member &member = members_[node.index];
+        member.started.erase(call.id);
         const bool success = done.code == pcclSuccess;
         const bool is_early = member.aborted.erase(call.id) > 0 && !success;
         const auto compare = [&](Reports &reports, std::string what) {
@@ -101,6 +105,7 @@ private:
         std::map<OpId, std::uint64_t> results;
         std::map<CallId, OpId> lost;
         std::set<CallId> aborted;
+        std::set<CallId> started;
         std::vector<std::function<void()>> early;  ///< the comparisons of failures that it has reported early
         CallId exclusive;                          ///< its last call of all members
         std::map<std::uint32_t, CallId> votes;
