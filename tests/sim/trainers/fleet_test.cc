@@ -55,21 +55,18 @@ TEST_P(Fleet, ModelSurvivesWithAnySettingsRoundsAndEnding) {
             end(scene, add(milliseconds(*disk == 'a' ? 0 : 50), disk, how == Ending::finish ? rounds / 2 : rounds), how, ends);
         std::uint64_t best = 0;
         scene.at(how == Ending::silence ? ends : returns, [&] { best = scene.best_on_disks(0); });
-        for (const char *disk : {"c", "d"})
-            add(how == Ending::silence ? ends + seconds(12) : returns, disk, how == Ending::finish ? 6 : rounds);
-        std::vector<const Peer *> returned;
+        for (const char *disk : {"c", "d"}) {
+            Peer &empty = add(how == Ending::silence ? ends + seconds(12) : returns, disk, how == Ending::finish ? 6 : rounds);
+            // With `communication_share`, one round can last from the return of the old disks to the end, and admits nobody.
+            empty.can_miss_the_end = how != Ending::silence && drawn.config.communication_share != 0;
+        }
         for (const char *disk : {"a", "b"}) {
-            if (how == Ending::silence) continue;
-            returned.push_back(&add(returns + round * 3 / 2, disk, how == Ending::finish ? 6 : rounds));
+            if (how != Ending::silence) add(returns + round * 3 / 2, disk, how == Ending::finish ? 6 : rounds);
         }
         scene.run();
         EXPECT_GT(best, 0U);
         EXPECT_GE(scene.best_on_disks(0), best) << "a save has destroyed the better model";
-        if (how == Ending::finish) continue;
-        // With `communication_share`, one round can last from the return of the old disks to the end, and then admits nobody.
-        scene.expect_all_trained(0, drawn.config.communication_share != 0);
-        for (const Peer *peer : returned)
-            EXPECT_EQ(peer->last.origin(), 0);
+        if (how != Ending::finish) scene.expect_all_trained(0);
     }
 }
 

@@ -74,6 +74,7 @@ struct Peer {
     std::uint64_t steps = 0;
     std::map<std::uint64_t, std::pair<std::vector<float>, std::string>> evaluated;  ///< by step: the model and its attachment
     bool killed = false;
+    bool can_miss_the_end = false;  ///< It may report that it has left the run, and then keeps its own state.
 };
 
 class Scene {
@@ -143,13 +144,12 @@ public:
         EXPECT_EQ(simulation.misuse(), "");
     }
 
-    /// Rule 6: no trainer has ended, and all have trained the state of this origin. With `can_miss_the_end`, a peer can report
-    /// instead that it has left the run.
-    void expect_all_trained(int origin, bool can_miss_the_end = false) const {
+    /// Rule 6: no trainer has ended, and all have trained the state of this origin.
+    void expect_all_trained(int origin) const {
         for (const Peer &peer : peers_) {
             if (peer.killed) continue;
             EXPECT_TRUE(peer.outcome) << peer.outcome.what();
-            if (can_miss_the_end && (peer.events & PCCL_TRAINER_LEFT) != 0) continue;
+            if (peer.can_miss_the_end && (peer.events & PCCL_TRAINER_LEFT) != 0) continue;
             EXPECT_EQ(peer.last.origin(), origin)
                 << "at the peer that joined at step " << peer.first_step << " and made " << peer.steps << ". " << log;
         }
