@@ -4,7 +4,7 @@ import errno
 import shutil
 
 import pytest
-from pccl.torch._directory import _checkpoint, _exit, _saver, _store
+from pccl.torch._directory import _checkpoint, _exit, _resume, _saver, _store
 from saving import Program, alone, exported, folders, pace
 from world import until
 
@@ -128,6 +128,15 @@ def test_model_stays_final_while_one_of_its_group_has_not_revoked_it(master, tmp
             shutil.copytree(own, other, dirs_exist_ok=True)
 
     assert alone(other, None, step).peer.status.left and exported(other)[1] == final.values()
+
+
+def test_restart_loads_the_exported_checkpoint_and_not_its_twin(master, tmp_path, monkeypatch):
+    Program(master, tmp_path).train()
+    shutil.copytree(last := folders(tmp_path)[-1], tmp_path / FIRST_NAME)
+    loaded = []
+    monkeypatch.setattr(_resume.Resumer, "_report", lambda _, checkpoint, loop: loaded.append(checkpoint.folder))
+    alone(tmp_path)
+    assert loaded == [last.name]
 
 
 def test_late_peer_loads_the_exported_one_of_two_final_models(master, tmp_path, monkeypatch):

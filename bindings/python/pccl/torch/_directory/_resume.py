@@ -200,6 +200,8 @@ class Resumer:
         with contextlib.suppress(FileExistsError):
             if len(equals) > 1 and (present := present_model(self._store)):
                 equals = list(sources_of(present, equals)) or equals
+                # The members of one group can differ in their buffers, so the exported checkpoint itself comes first.
+                equals = [one for one in equals if one.folder == present.get("pccl.checkpoint")] or equals
         return equals[0].folder if equals else None
 
     def release(self) -> None:
