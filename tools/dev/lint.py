@@ -30,6 +30,7 @@ FAMILIES = (
     r"src/device/cuda/.*",
     r"src/system/(?!plain).*",
     r"src/system/plain/.*",
+    r"src/train/schedule/.*",
     r"src/.*",
     # <linux/tcp.h> clashes with <netinet/tcp.h>, ncurses has macros such as `erase`, and run_programs has two definitions.
     r"tools/(?!common/bottleneck|status/top|perf/programs_libuv).*",
