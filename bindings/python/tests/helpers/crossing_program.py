@@ -132,7 +132,8 @@ class Process:
         self.workers = int(self.choice.event == "terminated")
         multiprocessing.set_start_method("fork", force=True)
         torch.set_num_threads(1)
-        torch.manual_seed(os.getpid() if self.layout == "single" else 0)
+        # A small seed near that of the last start would count as the user's choice, and so as another experiment.
+        torch.manual_seed(10**9 + os.getpid() if self.layout == "single" else 0)
         self.rank, self.has_epochs = int(os.environ.get("RANK", 0)), self.choice.length != "steps"
         self.epochs, self.url = EPOCHS[self.choice.length], "slow://" * (self.choice.store == "bucket") + str(self.store)
         self.scale_lr = self.choice.length in ("epochs", "accumulated")
