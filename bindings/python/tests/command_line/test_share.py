@@ -371,8 +371,10 @@ def test_notice_in_the_last_validation_loses_no_step(launch, join):
     assert f"export {weights}\n" in (text := launch(*command, VALIDATION="0").ends()) and text.count("batch\n") <= 1
 
 
+# Without --local-addr, torchrun waits for ever on a machine whose own name does not resolve.
+TORCHRUN = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--local-addr", "127.0.0.1"]
 LAUNCHERS = {
-    "torchrun": [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node", "1", "train.py"],
+    "torchrun": [*TORCHRUN, "--nproc-per-node", "1", "train.py"],
     "accelerate": [sys.executable, "-m", "accelerate.commands.launch", "--num_processes", "1", "train.py"],
     "trap": ["sh", "-c", f"trap 'kill $!; exit 143' TERM; {sys.executable} train.py & wait"],
 }

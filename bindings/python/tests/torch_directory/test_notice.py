@@ -1,5 +1,6 @@
 """A notice loses no work that there was time to save. The tests write the file of `pccl-run` themselves."""
 
+import contextlib
 import os
 import pathlib
 import re
@@ -25,6 +26,12 @@ def notice(tmp_path_factory, monkeypatch):
     monkeypatch.setenv("PCCL_LEAVE_FILE", str(file))
     pace(monkeypatch, 600)
     return give
+
+
+def await_notice(peer):
+    # If the deadline has passed already, the peer can leave meanwhile, which closes its communicator.
+    with contextlib.suppress(pccl.PCCLError):
+        until(lambda: peer.method.communicator.leave_requested)
 
 
 def is_saved(directory, step):
@@ -108,7 +115,7 @@ def test_short_notice_saves_the_model_first(notice, tmp_path, monkeypatch, metho
             saver._whole_s = 1000.0
             monkeypatch.setattr(_store._Disk, "_fill", fill)
             notice(590, 600)
-            until(lambda: program.peer.method.communicator.leave_requested)
+            await_notice(program.peer)
 
     options = {"method": method, "total": 400, "make": lambda: Wide().to(dtype)}
     left = alone(tmp_path, None, step, **options)
@@ -144,7 +151,7 @@ def test_model_alone_resumes_shared_epochs_at_its_samples(notice, master, tmp_pa
             saver._whole_s, saver._model_only_share = 1000.0, 0.2
             monkeypatch.setattr(saver._writer, "_complete", lambda *_: None)
             notice(590, 600)
-            until(lambda: peer.method.communicator.leave_requested)
+            await_notice(peer)
 
     train(step)
     notice.file.unlink()
@@ -167,7 +174,7 @@ def test_running_save_gives_way_to_the_last(notice, tmp_path, monkeypatch):
         if program.peer.steps == 6:
             program.peer._loop_autosave.saver._whole_s = 100.0
             notice(160, 170)
-            until(lambda: program.peer.method.communicator.leave_requested)
+            await_notice(program.peer)
 
     monkeypatch.setattr(_store._Disk, "_fill", fill)
     left = alone(tmp_path, None, step)
