@@ -29,7 +29,7 @@ def notice(tmp_path_factory, monkeypatch):
 
 
 def await_notice(peer):
-    # If the deadline has passed already, the peer can leave meanwhile, which closes its communicator.
+    # A step in which the peer has left at its deadline has closed the communicator.
     with contextlib.suppress(pccl.PCCLError):
         until(lambda: peer.method.communicator.leave_requested)
 
