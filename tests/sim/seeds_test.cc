@@ -57,6 +57,12 @@ TEST(Simulator, PermitsADeathWhileAPeerRepairsOneCallAndForfeitsOthers) {
     EXPECT_TRUE(run({repair, 10629, 0, nullptr, {}}).violations.empty());
 }
 
+TEST(Simulator, PermitsAnotherAnswerAfterARestartIfTheFirstAskerHadLeft) {
+    const Profile *timeouts = find_profile("timeouts");
+    ASSERT_NE(timeouts, nullptr);
+    EXPECT_TRUE(run({timeouts, 3028344, 0, nullptr, {}}).violations.empty());
+}
+
 TEST(Simulator, RepeatsARunFromItsSeed) {
     for (const auto &profile : profiles()) {
         const RunOptions options{&profile, 4711, 0, nullptr, {}};

@@ -1,4 +1,5 @@
 #include <map>
+#include <set>
 
 #include "checker.h"
 #include "sim/cluster.h"
@@ -9,6 +10,14 @@ namespace {
 class Answers : public Checker {
 public:
     explicit Answers(Verdict &verdict) : Checker("answers", verdict) {}
+
+    void on_master_closes(const Node &, PeerId peer, const std::string &) override { gone_.insert(peer); }
+
+    /// A restarted master learns the answers from its members, so those of a peer that had gone before bind no member.
+    void on_world_event(const std::string &what) override {
+        if (!what.starts_with("the master dies")) return;
+        std::erase_if(answers_, [&](const auto &answer) { return gone_.contains(answer.second.id); });
+    }
 
     void on_peer_receives(const Node &node, const wire::ToPeer &message) override {
         const auto *answer = std::get_if<wire::PendingAnswer>(&message);
@@ -33,6 +42,7 @@ private:
     }
 
     std::map<std::tuple<GroupId, std::uint64_t, std::uint64_t>, First> answers_;
+    std::set<PeerId> gone_;
 };
 
 }  // namespace
