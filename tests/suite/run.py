@@ -89,6 +89,8 @@ def main():
         left_out += [f"turn-{turn}" for turn in range(schedule.TURNS) if turn != int(seed) % schedule.TURNS and not more]
 
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # hundreds of processes import the same modules
+    # The processes share the cores, so a thread of PyTorch that spins while it waits takes their time from the others.
+    os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
     for name in [name for name in os.environ if name.lower() in ("https_proxy", "all_proxy")]:
         del os.environ[name]  # peers that tests keep from their master would ask the proxy
 
