@@ -1,6 +1,5 @@
 """A notice loses no work that there was time to save. The tests write the file of `pccl-run` themselves."""
 
-import contextlib
 import os
 import pathlib
 import re
@@ -29,9 +28,12 @@ def notice(tmp_path_factory, monkeypatch):
 
 
 def await_notice(peer):
-    # A step in which the peer has left at its deadline has closed the communicator.
-    with contextlib.suppress(pccl.PCCLError):
+    try:
         until(lambda: peer.method.communicator.leave_requested)
+    except pccl.PCCLError:
+        # A step in which the peer has left at its deadline has closed the communicator.
+        if not peer.method.communicator.closed:
+            raise
 
 
 def is_saved(directory, step):
