@@ -12,7 +12,7 @@ import torch
 import transformers
 from lightning.pytorch.callbacks import ModelCheckpoint
 from lightning.pytorch.strategies import ModelParallelStrategy
-from world import torch_processes
+from world import FRAMEWORKS, torch_processes
 
 RATE, ROWS, BATCH = 0.05, 40, 4
 
@@ -186,7 +186,7 @@ PROGRAMS = {"transformers": WithTransformers, "lightning": WithLightning, "accel
 
 
 def processes():
-    return torch_processes("torch._dynamo", "torch.distributed.fsdp", "transformers.trainer", "lightning")
+    return torch_processes(*FRAMEWORKS)
 
 
 def in_processes(count, body, *arguments):

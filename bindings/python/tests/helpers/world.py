@@ -88,11 +88,16 @@ def script(source, *arguments, **options):
     )
 
 
+FRAMEWORKS = "torch._dynamo", "torch.distributed.fsdp", "transformers.trainer", "lightning"
+"""The modules for `torch_processes` if the processes use Transformers or Lightning."""
+
+
 def torch_processes(*modules):
     """Processes that have imported PyTorch already. They are forks of a process without threads: a fork of this one could inherit a lock that
-    another thread held, and hang. They have also imported the `modules` of the first call."""
+    another thread held, and hang. They have also imported the `modules` of the first call, which must be installed ones: the fork
+    server of Python 3.11 ignores this process's `sys.path`."""
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(["torch", "torch.distributed", "pccl.torch", *modules])
+    context.set_forkserver_preload(["torch", "torch.distributed", "pccl.torch", "pytest", *modules])
     return context
 
 

@@ -39,7 +39,7 @@ def process(meeting, rank, size, body, arguments):
 
 
 def island(size, body, directory, *arguments):
-    context = torch_processes("torch._dynamo", "torch.distributed.fsdp", "torch.distributed.checkpoint", "pytest")
+    context = torch_processes("torch._dynamo", "torch.distributed.fsdp", "torch.distributed.checkpoint")
     with pccl.MasterNode("127.0.0.1:0") as node:
         node.run()
         given = size, body, (f"127.0.0.1:{node.port}", directory, *arguments)

@@ -115,7 +115,7 @@ def count_steps(master, folder, length, until_step, pipe=None):
 
 @pytest.mark.parametrize("length", [{"epochs": 5}, {"total_steps": 500}], ids=["epochs", "steps"])
 def test_sleeper_continues_from_its_directory(tmp_path, length):
-    context = torch_processes("pytest")
+    context = torch_processes()
     with pccl.MasterNode("127.0.0.1:0", heartbeat_timeout=2.0) as node:
         node.run()
         master, (results, pipe) = f"127.0.0.1:{node.port}", context.Pipe()

@@ -18,7 +18,7 @@ import psutil
 import pytest
 from crossing_choices import CHOICES, Choice, all_pairs
 from crossing_program import ACCUMULATION, PLACES, Process
-from world import torch_processes, until
+from world import FRAMEWORKS, torch_processes, until
 
 LIMIT_S, OPEN = 90, 2.0
 SAMPLE = (
@@ -97,7 +97,7 @@ class Fleet:
         self.layouts = [choice.machine] * (3 if choice.event == "faulty" else 2)
         self.layouts = drawn.sample(CHOICES["machine"][:3], 3) if choice.machine == "mixed" else self.layouts
         self.victim, self.moment = drawn.randrange(len(self.layouts)), drawn.uniform(0.25, 0.45)
-        self.context = torch_processes("crossing_program", "torch._dynamo", "transformers.trainer")
+        self.context = torch_processes(*FRAMEWORKS)
         self.gate, self.lives, self.present, self.master = self.context.Value("d", lock=False), [], {}, None
         self.edition = 0
 

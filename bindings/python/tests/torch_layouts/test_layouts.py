@@ -117,7 +117,7 @@ def process(own, body, arguments):
 @pytest.fixture
 def fleet(tmp_path_factory):
     """Runs machines such as "fsdp3,one1", and returns the result of each process."""
-    context = torch_processes("torch._dynamo", "torch.distributed.fsdp", "torch.distributed.checkpoint", "pytest")
+    context = torch_processes("torch._dynamo", "torch.distributed.fsdp", "torch.distributed.checkpoint")
 
     def run(machines, body=train, **arguments):
         folder, names = tmp_path_factory.mktemp("fleet"), machines.split(",")

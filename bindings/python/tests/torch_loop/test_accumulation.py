@@ -17,7 +17,7 @@ from pccl import MasterNode
 from pccl.torch import Participant
 from torch import nn
 from torch.utils import data
-from world import torch_processes
+from world import FRAMEWORKS, torch_processes
 
 BATCHES, BATCH, EPOCHS, STEPS, EVERY = 4, 2, 2, 2 * 31, 10
 ROWS = [{"labels": torch.tensor(row)} for row in range(244)]  # an epoch ends with half a step
@@ -164,7 +164,7 @@ def run(program, folder, notes=None, **settings):
 
 
 def fleet(program, master, folder, machines=2, **settings):
-    with ProcessPoolExecutor(machines, torch_processes("test_accumulation", "torch._dynamo", "transformers.trainer")) as pool:
+    with ProcessPoolExecutor(machines, torch_processes(*FRAMEWORKS)) as pool:
         started = [pool.submit(run, program, folder, master=master, min_peers=machines, **settings) for _ in range(machines)]
         return [one.result() for one in started]
 
@@ -258,7 +258,7 @@ def member(number, master, folder):
 
 
 def test_replicas_end_their_steps_together(master, tmp_path):
-    with ProcessPoolExecutor(3, torch_processes("test_accumulation", "torch._dynamo", "transformers.trainer")) as pool:
+    with ProcessPoolExecutor(3, torch_processes(*FRAMEWORKS)) as pool:
         first, second, single = pool.map(functools.partial(member, master=master, folder=tmp_path), range(3))
     assert first.steps == second.steps and first.model == second.model == single.model
     assert statistics.median(first.sizes()) < BATCHES

@@ -11,7 +11,7 @@ import pytest
 import torch
 from awkward import Script
 from pccl.torch._loop._update_time import UpdateTime
-from world import torch_processes
+from world import FRAMEWORKS, torch_processes
 
 MACHINES, BATCH_S = 4, 0.004
 MOST_DEGREES = 12
@@ -52,7 +52,7 @@ def train(name, trainer, run):
 
 @pytest.fixture(scope="module")
 def pool():
-    with ProcessPoolExecutor(MACHINES + 1, torch_processes("test_direction", "torch._dynamo", "transformers.trainer")) as pool:
+    with ProcessPoolExecutor(MACHINES + 1, torch_processes(*FRAMEWORKS)) as pool:
         yield pool
 
 

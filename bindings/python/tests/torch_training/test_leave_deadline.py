@@ -160,7 +160,7 @@ def island_process(master: str, folder: pathlib.Path, rank: int) -> None:
 
 
 def test_island_leaves_at_one_step(run: Run) -> None:
-    context = torch_processes("test_leave_deadline")
+    context = torch_processes()
     processes = [context.Process(target=island_process, args=(run.node.join_string, run.file.parent, rank)) for rank in range(2)]
     for process in processes:
         process.start()
