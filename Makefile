@@ -19,6 +19,8 @@ posix_tests = ^(Kill|Restart|StateFault|Repairs|Kinds/Repair|stress[.]churn|netl
 sanitized_links = $(if $(filter 0 1,$(shell expr $(COMMIT_NUMBER) % 4)),,tcp[.])
 # The sanitizer of undefined behaviour makes the build much slower, so only `make asan` has it.
 sanitizer_flag = -DPCCL_SANITIZE=$(if $(filter asan,$(SANITIZER)),address,thread)
+# These tests take less time than their build, which -Og nearly halves. With -Og, GCC cannot inline all that xxHash demands.
+quick_build_flag = -DCMAKE_CXX_FLAGS_RELWITHDEBINFO='-Og -g1 -DXXH_NO_INLINE_HINTS=1'
 sanitized_tests = ^($(sanitized_links)(Kill|Loss|MasterLoss|Repairs|Kinds/Repair|Restart|Stop|Straggler)[.]|Reduce[.]|SharedState[.]|stress[.]churn($$|_master_process))
 quoted = $(subst ','\'',$(1))
 AGAIN = $(MAKE) --no-print-directory
@@ -78,7 +80,7 @@ test-rest: ## run the linters, and the tests that CI runs after `make test`: fra
 test-sanitized: deps ## run the tests of faults and a minute of churn with one sanitizer, which the commit chooses; SANITIZER=asan or tsan overrides that
 	@echo "the sanitizer is $(SANITIZER), and the seed is PCCL_FIRST_SEED=$$PCCL_FIRST_SEED"
 	@tests/suite/phases.sh \
-	    "build with $(SANITIZER)" "cmake --preset $(SANITIZER) $(sanitizer_flag) >/dev/null && cmake --build --preset $(SANITIZER) --parallel $(JOBS) --target integration_fault_tests pccl-churn" \
+	    "build with $(SANITIZER)" "cmake --preset $(SANITIZER) $(sanitizer_flag) $(quick_build_flag) >/dev/null && cmake --build --preset $(SANITIZER) --parallel $(JOBS) --target integration_fault_tests pccl-churn" \
 	    "faults and churn with $(SANITIZER)" '$(call quoted,$(ISOLATED) ctest --preset $(SANITIZER) --parallel 4 -R "$(sanitized_tests)")'
 
 test-emulator: ready ## run the CUDA code on the emulator; fails if nvcc is missing
