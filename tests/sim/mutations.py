@@ -94,7 +94,7 @@ def first_failure(tests, patch, _):
         if ran.returncode != 0:
             failed, why = FAILED_TEST.search(ran.stdout), FAILURE.search(ran.stdout)
             test, trainer = failed.groups() if failed else ("crash", "?")
-            return seeds, trainer, test, why.group(1) if why else ran.stderr.strip()
+            return seeds, trainer, test, why.group(1) if why else ran.stderr.strip().rpartition("\n")[2]
     return None
 
 
