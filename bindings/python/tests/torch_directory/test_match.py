@@ -124,6 +124,20 @@ def test_setting_in_the_name_of_a_directory_is_no_stamp(name, then, now, is_take
     assert takes(EARLIER, own, stored) == is_taken
 
 
+@pytest.mark.parametrize(
+    ("then", "now", "is_taken"),
+    [
+        ({}, {"default._peft_version_missing": "false"}, True),
+        ({"default._peft_version_missing": "false"}, {}, True),
+        ({}, {"default.use_dora": "true"}, False),
+        ({"default._modules": '"a"'}, {"default._modules": '"b"'}, False),
+    ],
+)
+def test_loaded_adapter_can_have_more_private_attributes(then, now, is_taken):
+    stored, own = (dataclasses.replace(STORED, facts=FACTS | {groups.ADAPTER: one}) for one in (then, now))
+    assert takes(FINISHED, own, stored) == is_taken
+
+
 def test_restart_can_shuffle_its_samples_anew():
     own = changed(groups.DATA, "content", "b", start=1)
     assert [match(Autosave(STORED, is_final, True), Program(own)).obstacle is None for is_final in (False, True)] == [True, False]

@@ -113,9 +113,12 @@ def _names(group: str, then: dict[str, str], now: dict[str, str]) -> Iterable[st
     """Returns the names of the facts in `group` to compare.
 
     Some groups ignore a fact that one side lacks: a program need not import all its files at each start, can write a file that
-    its command names, and can skip an earlier training."""
+    its command names, and can skip an earlier training. PEFT adds private attributes to a configuration that it has loaded."""
     if group in (SOURCE, NAMED, BASE):
         return then.keys() & now.keys()
+    if group == ADAPTER:
+        private = {name for name in then.keys() ^ now.keys() if name.rpartition(".")[2].startswith("_")}
+        return (then.keys() | now.keys()) - private
     return now if group == EARLIER else then.keys() | now.keys()
 
 
