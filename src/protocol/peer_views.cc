@@ -27,7 +27,8 @@ void Peer::on(const wire::Freeze &m) {
     for (auto next = ops_.begin(); next != ops_.end();) {
         const auto at = next++;
         const auto &[op, state] = *at;
-        if (state.repairs && !state.fault) {  // a member that reported a fault must not continue it
+        // A member that has reported a fault must not continue the operation. An aborted one must end within kAbortLimit.
+        if (state.repairs && !state.fault && !aborted_) {
             carried_[op.tag] = {state.call, op.seq, state.root};
             (state.finished() ? carry.finished : carry.ops).push_back(op);
             waiting_stale_ = waiting_stale_ || state.reported;

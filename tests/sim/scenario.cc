@@ -87,13 +87,15 @@ private:
         if (const auto kind = kKinds.find(verb); kind != kKinds.end()) {
             for (const auto &name : words)
                 cluster_.call(node(name), kind->second, [](const auto &) {});
-        } else if (verb == "reduce") {
+        } else if (verb == "reduce" || verb == "repair") {
+            const auto policy = verb == "repair" ? op::LossPolicy::repair : op::LossPolicy::retry;
             std::string wrong;
             if (words.back().starts_with("wrong=")) wrong = words.back().substr(6);
             for (std::size_t i = 1; i < words.size(); ++i) {
                 if (words[i].starts_with("wrong=")) continue;
                 cluster_.call(
-                    node(words[i]), CallKind::reduce, [](const auto &) {}, Tag{std::stoull(words[0])}, words[i] == wrong);
+                    node(words[i]), CallKind::reduce, [](const auto &) {}, Tag{std::stoull(words[0])}, words[i] == wrong,
+                    wire::Strategy::enforce_popular, policy);
             }
         } else if (verb == "sync") {
             for (const auto &word : words) {

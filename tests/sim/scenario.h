@@ -4,6 +4,7 @@
 //   new a [group=G [fixed=N]]              starts a process "a"; its group is a fixed one of N members
 //   connect|update|ask|optimize a b ...    these processes make this call
 //   reduce TAG a b ... [wrong=b]           these call an all-reduce; the one named by `wrong` describes another operation
+//   repair TAG a b ...                     these call an all-reduce with the loss policy `repair`
 //   sync a=REVISION/CONTENT,CONTENT b=...  these synchronize the shared state that is given
 //   await                     lets 500 ms pass: everything happens that does not wait for a timeout
 //   run 300ms                 lets that much time pass
