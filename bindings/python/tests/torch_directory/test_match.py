@@ -129,13 +129,15 @@ def test_setting_in_the_name_of_a_directory_is_no_stamp(name, then, now, is_take
     [
         ({}, {"default._peft_version_missing": "false"}, True),
         ({"default._peft_version_missing": "false"}, {}, True),
+        ({"default._peft_version_missing": "true"}, {"default._peft_version_missing": "false"}, True),
         ({}, {"default.use_dora": "true"}, False),
-        ({"default._modules": '"a"'}, {"default._modules": '"b"'}, False),
+        ({}, {"default.alpha_pattern.blocks.0._fc1": "16"}, False),
     ],
 )
-def test_loaded_adapter_can_have_more_private_attributes(then, now, is_taken):
+def test_mark_of_a_loaded_adapter_is_ignored(then, now, is_taken):
     stored, own = (dataclasses.replace(STORED, facts=FACTS | {groups.ADAPTER: one}) for one in (then, now))
     assert takes(FINISHED, own, stored) == is_taken
+    assert (experiment_of(own, OTHERS) == experiment_of(stored, OTHERS)) == is_taken
 
 
 def test_restart_can_shuffle_its_samples_anew():

@@ -61,7 +61,7 @@ def is_of_experiment(group: str, name: str, other_arguments: frozenset[str]) -> 
         case groups.HASH:
             return name != "command"
         case groups.HYPERPARAMETER | groups.CONFIGURATION | groups.ADAPTER:
-            return not _OF_OPERATION.fullmatch(name)
+            return not _OF_OPERATION.fullmatch(name) and not groups.is_mark_of_loading(group, name)
         case groups.ARGUMENT if name.partition(".")[0] in other_arguments:
             return False
         case groups.ARGUMENT | groups.DATA_MODULE | groups.HYDRA:

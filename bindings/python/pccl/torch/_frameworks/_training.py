@@ -109,16 +109,18 @@ def listed(found: list[Difference]) -> str:
     return "; ".join(map(str, found[:_MOST_NAMED])) + (f"; and {rest} more" if rest > 0 else "")
 
 
+def is_mark_of_loading(group: str, name: str) -> bool:
+    """Returns whether a fact only says how PEFT has loaded an adapter's configuration, so that comparisons must ignore it."""
+    return group == ADAPTER and name.endswith("._peft_version_missing")
+
+
 def _names(group: str, then: dict[str, str], now: dict[str, str]) -> Iterable[str]:
     """Returns the names of the facts in `group` to compare.
 
     Some groups ignore a fact that one side lacks: a program need not import all its files at each start, can write a file that
-    its command names, and can skip an earlier training. PEFT adds private attributes to a configuration that it has loaded."""
+    its command names, and can skip an earlier training."""
     if group in (SOURCE, NAMED, BASE):
         return then.keys() & now.keys()
-    if group == ADAPTER:
-        private = {name for name in then.keys() ^ now.keys() if name.rpartition(".")[2].startswith("_")}
-        return (then.keys() | now.keys()) - private
     return now if group == EARLIER else then.keys() | now.keys()
 
 
@@ -129,7 +131,7 @@ def changes(stored: Facts, own: Facts) -> list[Difference]:
         for group in own
         if group in stored
         for name in sorted(_names(group, stored[group], own[group]))
-        if stored[group].get(name) != own[group].get(name)
+        if stored[group].get(name) != own[group].get(name) and not is_mark_of_loading(group, name)
     ]
 
 
