@@ -64,7 +64,7 @@ def result_of(program, size, stored=None, kept=None, left_out=("training_args.bi
     """That of process 0, in a copy of the directory `stored` or in an empty one. `kept` gets the directory afterwards,
     without the files that resuming does not read."""
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(["torch._dynamo", "transformers.trainer", "lightning", "pccl.torch"])
+    context.set_forkserver_preload(["torch._dynamo", "transformers.trainer", "lightning"])
     with scratch() as home:
         folder, pipes = shutil.copytree(stored, home / "run") if stored else home / "run", [context.Pipe() for _ in range(size)]
         given = program, folder, bool(stored)
