@@ -50,6 +50,13 @@ class Choice(collections.namedtuple("Choice", CHOICES)):
         return self.event in ("lost", "interrupted", "terminated", "edited")
 
     @property
+    def begins_anew(self):
+        """Whether the restart must begin a new run, because an autosave takes edited data for another experiment.
+
+        Machines of one process resume nevertheless: their seed is random, and PCCL then ignores changed samples."""
+        return self.event == "edited" and self.entrance == "launcher" and self.machine != "single"
+
+    @property
     def sleeps(self):
         return self.event in ("sleeping", "returned")
 

@@ -133,7 +133,8 @@ class Process:
         multiprocessing.set_start_method("fork", force=True)
         torch.set_num_threads(1)
         # A small seed near that of the last start would count as the user's choice, and so as another experiment.
-        torch.manual_seed(10**9 + os.getpid() if self.layout == "single" else 0)
+        # In a mixed fleet that must begin anew, the machine of one process needs a fixed seed too, or it would resume.
+        torch.manual_seed(10**9 + os.getpid() if self.layout == "single" and not self.choice.begins_anew else 0)
         self.rank, self.has_epochs = int(os.environ.get("RANK", 0)), self.choice.length != "steps"
         self.epochs, self.url = EPOCHS[self.choice.length], "slow://" * (self.choice.store == "bucket") + str(self.store)
         self.scale_lr = self.choice.length in ("epochs", "accumulated")

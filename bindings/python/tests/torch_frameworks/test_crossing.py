@@ -41,9 +41,10 @@ SAMPLE = (
     "transformers-zero1-plain-accumulated-own-killed",
     "transformers-zero2-adapters-epochs-own-late",
 )
-# The first five need no action. Busy cores can make the last true.
+# These messages need no action, except the last, which busy cores can make true.
 NO_WARNINGS = re.compile(
-    "AutoDiLoCo plans|has loaded the checkpoint|moving average|only a shard|export_each_save|cannot help much"
+    "AutoDiLoCo plans|has loaded the checkpoint|moving average|only a shard|export_each_save|that train together|"
+    "joined, so|the machines divide the gradient accumulation|cannot help much"
 )
 
 
@@ -201,13 +202,18 @@ def check_samples(fleet, end):
     """The model has each sample, and only those that a fault has lost were read again."""
     event, marks, done = fleet.choice.event, end["marks"], round(end["share"] * PLACES)
     assert max(map(abs, marks)) < 5, "the model has a faulty step"
-    if fleet.choice.restarts_all:
-        firsts = [life.notes("batch")[0]["share"] for life in fleet.present.values()]
+    firsts = [life.notes("batch")[0]["share"] for life in fleet.present.values()]
+    if fleet.choice.begins_anew:
+        assert min(firsts) == 0, "it has resumed another experiment"
+        assert any(re.search("starts anew.*the data's content has changed", life.log()) for life in fleet.present.values())
+        assert not any("has loaded the checkpoint" in life.log() for life in fleet.present.values())
+    elif fleet.choice.restarts_all:
         assert (max if fleet.may_begin_behind() else min)(firsts) > 0, "it has begun again"
         assert not fleet.choice.saves_on_signal or max(firsts) >= 0.25, "the signal has lost steps"
     if fleet.choice.length == "steps":
         return
-    assert any("differs from that of its checkpoint" in life.log() for life in fleet.lives) == (event == "edited")
+    resumes_with_other_data = event == "edited" and not fleet.choice.begins_anew
+    assert any("differs from that of its checkpoint" in life.log() for life in fleet.lives) == resumes_with_other_data
     assert [place for place, mark in enumerate(marks) if (mark > 1e-4) != (place < done)] == []
     sound = [
         life for life in fleet.present.values() if not (life.is_victim and event in ("sleeping", "returned", "faulty", "nan"))
@@ -247,6 +253,8 @@ def check(fleet):
         lines = [line for life in lives for line in re.findall(r"(?:\[pccl\]|pccl:).*", life.log())]
         if (choice.event, choice.store) == ("late", "shared"):  # a member can export while the newcomer loads
             lines = [line for line in lines if "and stays until the run has passed" not in line]
+        if choice.length == "accumulated" and (choice.model == "bfloat16" or choice.machine not in ("single", "ddp")):
+            lines = [line for line in lines if "cannot check that for gradients that are sharded" not in line]
         assert validated and [line for line in lines if not NO_WARNINGS.search(line)] == []
 
 
