@@ -12,6 +12,8 @@ enum class Company { none, second_abort, hung_member, silent_master, restarted_m
 constexpr const char *kCompanies[] = {"Alone",           "Twice",      "HungMember",  "SilentMaster",
                                       "RestartedMaster", "LostMember", "AllSurvivors"};
 constexpr std::size_t kNodes = 3;
+constexpr std::uint64_t kMinSeeds = 3;
+constexpr std::uint64_t kMaxSeeds = 20;
 constexpr Duration kDelay = 2 * protocol::kAbortLimit;
 
 struct Tally {
@@ -93,12 +95,19 @@ TEST_P(AbortAtEveryMessage, NthCallHasOneOutcome) {
     profile.nodes_min = profile.nodes_max = kNodes;
     profile.joins_max = 0;
     profile.faults_until = Duration(0);
-    profile.master_crashes = 1;  // for the journal
+    profile.has_journal = true;
     profile.drift_per_mille = 300;
     profile.free_tensors = false;
     const auto stride = static_cast<std::size_t>(thinning());
     Tally tally;
-    for (const std::uint64_t seed : new_seeds(3)) {
+    const auto is_covered = [&] {
+        const bool has_left_and_stayed = tally.departures > 0 && tally.abandoned > tally.departures;
+        return tally.messages > 2 * kMessages * kNodes / stride && tally.failed > 0 && tally.succeeded > 0 &&
+               (GetParam() != Company::silent_master || has_left_and_stayed);
+    };
+    // The runs of some seeds are short, so further seeds follow until the aborts have had every kind of outcome.
+    for (const std::uint64_t seed : new_seeds(kMaxSeeds)) {
+        if (seed >= first_seed() + kMinSeeds && is_covered()) break;
         for (auto message = static_cast<std::size_t>(first_moment()); message < kMessages; message += stride) {
             for (std::size_t node = 0; node < kNodes; ++node) {
                 const std::size_t departures = tally.departures;
@@ -112,15 +121,12 @@ TEST_P(AbortAtEveryMessage, NthCallHasOneOutcome) {
             }
         }
     }
-    EXPECT_GT(tally.messages, 2 * kMessages * kNodes / stride);
-    EXPECT_GT(tally.failed, 0u);
-    EXPECT_GT(tally.succeeded, 0u);
+    EXPECT_TRUE(is_covered()) << tally.messages << " aborts, " << tally.failed << " failed calls, " << tally.succeeded
+                              << " successful calls, " << tally.abandoned << " abandoned calls, " << tally.departures
+                              << " departures";
     EXPECT_EQ(tally.late, 0u);
     if (GetParam() == Company::none || GetParam() == Company::second_abort) {
         EXPECT_EQ(tally.departures, 0u);
-    } else if (GetParam() == Company::silent_master) {
-        EXPECT_GT(tally.departures, 0u);
-        EXPECT_GT(tally.abandoned, tally.departures) << "no peer has learned a failure late, and stayed";
     }
 }
 

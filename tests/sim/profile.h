@@ -27,6 +27,7 @@ struct Profile {
     unsigned bad_paths = 0;        ///< paths between two nodes, in one direction or both; some stay bad
     unsigned cuts = 0;             ///< cuts of the path between a node and the master, in one direction or both
     unsigned router_restarts = 0;  ///< a router forgets the connection of its node to the master, whose links are made again
+    bool has_journal = false;      ///< The master always keeps a journal, so that a test can restart it.
     unsigned master_crashes = 0;   ///< the master is started again from its record
     unsigned master_pauses = 0;    ///< the master is paused, and another one can take the lead meanwhile
     unsigned targeted = 0;         ///< faults of these kinds immediately before or after a certain message

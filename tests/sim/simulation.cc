@@ -42,7 +42,7 @@ protocol::MasterOptions draw_master(Rng &rng, const Profile &profile, std::size_
     if (mesh == 0) mesh = profile.mesh;
     if (mesh > 0) options.links = {mesh, 2, 1, 2};  // few links, so that small groups lack some
     if (mesh > 0) options.idle_link = std::chrono::seconds(3);
-    options.journal = profile.master_crashes > 0 || profile.master_pauses > 0 || rng.per_mille(300);
+    options.journal = profile.has_journal || profile.master_crashes > 0 || profile.master_pauses > 0 || rng.per_mille(300);
     options.idle_tags = kIdleTags;
     return options;
 }
