@@ -32,6 +32,7 @@ except ModuleNotFoundError as error:
     _torch = None  # type: ignore[assignment]
 
 if _torch is not None or TYPE_CHECKING:
+    from ._base._termination import shield_fork_server as _shield_fork_server
     from ._callbacks import lightning_callback, transformers_callback
     from ._distributed import register as _register
     from ._gossip import Gossip, PushSum
@@ -49,6 +50,7 @@ if _torch is not None or TYPE_CHECKING:
 
 if _torch is not None:
     _register()
+    _shield_fork_server()  # The program can start the server with its first loader, before it makes a Participant.
 
 if TYPE_CHECKING:  # PyTorch's most used names with their types; __getattr__ below gives the others the type Any
     from ._frameworks._lightning import LightningCallback as LightningCallback

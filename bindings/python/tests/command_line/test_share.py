@@ -162,8 +162,10 @@ def terminate_all(launched):
 WITH_WORKERS = """
 import sys, time, torch, pccl.torch
 model, first = torch.nn.Linear(1, 1), int(sys.argv[1])
-loader = torch.utils.data.DataLoader(range(first, first + 9000), num_workers=2)
-with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, loader=loader, epochs=1, checkpoint_dir="saved") as peer:
+loader = torch.utils.data.DataLoader(range(first, first + 9000), num_workers=2, multiprocessing_context=sys.argv[2])
+next(iter(loader))
+length = {sys.argv[3]: {"epochs": 1, "total_steps": 9000}[sys.argv[3]]}
+with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, loader=loader, checkpoint_dir="saved", **length) as peer:
     for _ in peer.batches():
         print("at", peer.steps, flush=True)
         model.bias.data += 1
@@ -172,15 +174,31 @@ with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, loader=loader, epochs=
 """
 
 
-def test_signal_to_all_processes_keeps_the_steps(launch, join):
-    first = launch(sys.executable, "-c", WITH_WORKERS, "0", PCCL_MASTER=join)
+@pytest.mark.parametrize("workers", ["fork epochs", "forkserver epochs", "forkserver total_steps"])
+def test_signal_to_all_processes_keeps_the_steps(workers, launch, join):
+    first = launch(sys.executable, "-c", WITH_WORKERS, "0", *workers.split(), PCCL_MASTER=join)
     first.find("at 30\n")
     terminate_all(first)
     assert "Traceback" not in first.ends()
-    again = launch(sys.executable, "-c", WITH_WORKERS, "9000", PCCL_MASTER=join)
-    assert int(again.find(r"(?m)^at (\d+)\n")) >= 20 and "differs from that of its checkpoint" in again.text()
+    again = launch(sys.executable, "-c", WITH_WORKERS, "9000", *workers.split(), PCCL_MASTER=join)
+    assert int(again.find(r"(?m)^at (\d+)\n")) >= 20
+    assert ("differs from that of its checkpoint" in again.text()) == workers.endswith("epochs")
     terminate_all(again)
     again.ends()
+
+
+WITH_OTHER_CHILD = """
+import multiprocessing, time, pccl.torch
+child = multiprocessing.get_context("forkserver").Process(target=time.sleep, args=(600,))
+child.start()
+child.terminate()
+child.join()
+print("status", child.exitcode)
+"""
+
+
+def test_other_children_of_the_fork_server_end_on_sigterm(launch, join):
+    assert f"status {-signal.SIGTERM}\n" in launch(sys.executable, "-c", WITH_OTHER_CHILD, PCCL_MASTER=join).ends()
 
 
 @pytest.mark.slow

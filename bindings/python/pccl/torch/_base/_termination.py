@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import functools
+import importlib
 import multiprocessing
 import os
 import signal
@@ -31,12 +32,23 @@ def _shield() -> None:
         _pccl.accept_termination_only_from(parent.pid)
 
 
+def shield_fork_server() -> None:
+    """Makes the fork server of `multiprocessing` ignore SIGTERM, unless it is running already. Without `pccl-run`, it does
+    nothing."""
+    if is_under_runner():
+        # Python has no public way to read the list, and the modules that the program has put there must stay.
+        modules = importlib.import_module("multiprocessing.forkserver")._forkserver._preload_modules
+        if (ours := f"{__package__}._fork_server") not in modules:
+            multiprocessing.set_forkserver_preload([*modules, ours])
+
+
 @functools.cache
 def shield_forked_workers() -> None:
     """Makes all DataLoader workers that are forked from now on ignore SIGTERM unless their parent sends it. Without `pccl-run`,
     it does nothing."""
     if is_under_runner():
         call_in_forked_workers(_shield)
+        shield_fork_server()
 
 
 def shield_process() -> None:
