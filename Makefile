@@ -123,7 +123,8 @@ package: build python ## make Debian packages, an archive, and the list of the s
 	@$(BUILD)/venv/bin/pip install --quiet 'cyclonedx-python-lib[json-validation]'
 	$(BUILD)/venv/bin/python cmake/package/sbom.py $(BUILD)
 
-test-packages: package wheel ## install the packages and the wheel on an empty Debian 12 in a folder, as root
+test-packages: package ## install the packages, and the wheel for its Python 3.11, on an empty Debian 12 in a folder, as root
+	@$(AGAIN) wheel PYTHONS=3.11
 	@cmake/install-debian-packages.sh cmake/debian-packages-package.txt
 	tests/install/clean_machine.sh $(BUILD)
 
@@ -150,7 +151,7 @@ test-aarch64: deps ## compile the library for 64-bit ARM, and run the tests of i
 	cmake --build --preset aarch64 --parallel $(JOBS)
 	@set -e; for tests in wire kernel codec collective; do qemu-aarch64-static -L /usr/aarch64-linux-gnu build-aarch64/bin/$${tests}_tests --gtest_brief=1; done
 
-windows: ## build for Windows with MinGW, into build-windows/pccl; needs micromamba
+windows: ## build for Windows with MinGW, into build-windows/pccl; needs micromamba; PORT_PYTHON=3.11 for an older Python
 macos: ## build for macOS on arm64 with Zig, into build-macos/pccl; needs micromamba
 windows macos: deps
 	cmake/ports/dependencies.sh $@
@@ -276,4 +277,4 @@ install: ## build the library and the tools, and install them into PREFIX (/usr/
 	cmake --install $(BUILD) --prefix $(PREFIX)
 
 clean: ## remove all build folders
-	rm -rf build build-wheel build-dev build-asan build-tsan build-coverage build-fuzz build-aarch64 build-mutations build-posix build-windows build-macos
+	rm -rf build build-wheel build-dev build-asan build-tsan build-coverage build-fuzz build-aarch64 build-mutations build-posix build-system build-windows build-macos

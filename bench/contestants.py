@@ -156,7 +156,7 @@ class OpenMpiAgreeing(OpenMpi):
 
 class Gloo(Lines):
     name = "Gloo"
-    TORCH = "torch==2.13.0"
+    TORCH = "torch==2.16.0"
 
     def __init__(self, build):
         self.python = build / "gloo-venv" / "bin" / "python"

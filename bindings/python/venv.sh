@@ -36,10 +36,11 @@ import_once() {
 
 # PyPI's PyTorch includes CUDA and has several GB. pip prefers the build for the CPU if PIP_EXTRA_INDEX_URL names
 # https://download.pytorch.org/whl/cpu.
-torch="$("$python" -c "import importlib.metadata as m; print(m.version('torch'))" 2>/dev/null || echo 2.13.0)"
+# Python 3.10 gets the last release that supports it.
+torch="$("$python" -c "import importlib.metadata as m; print('torch==' + m.version('torch'))" 2>/dev/null || echo 'torch<2.17')"
 install_with_torch() {
-    install "$1" "torch==$torch" && return
-    echo "python: cannot install PyTorch $torch and the packages of $1; pip has given the reason above." >&2
+    install "$1" "$torch" && return
+    echo "python: cannot install $torch and the packages of $1; pip has given the reason above." >&2
     echo "The tests need them. Install any PyTorch from 2.13 on into $folder, and try again." >&2
     exit 1
 }

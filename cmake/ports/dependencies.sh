@@ -1,24 +1,28 @@
 #!/usr/bin/env bash
 # Provides, on Debian 12, the compiler and the libraries for another system: dependencies.sh windows|macos. Needs micromamba.
 # They go to build-SYSTEM/deps, where the preset of that name finds them. Does nothing if they are up to date.
+# PORT_PYTHON is the version of Python that the package is for. The default is that of .python-version.
 set -euo pipefail
 
 system="${1-}"
 here="$(cd "$(dirname "$0")" && pwd)"
 deps="$(dirname "$(dirname "$here")")/build-$system/deps"
+python="${PORT_PYTHON:-$(cat "$here/../../.python-version")}"
 case $system in
 windows) platform=win-64 prefix="$deps/conda/Library" more=(ucrt) ;;
 macos) platform=osx-arm64 prefix="$deps/conda" more=() ;;
 *) echo "usage: dependencies.sh windows|macos" >&2 && exit 64 ;;
 esac
 "$here/../install-debian-packages.sh" "$here/debian-packages.txt" "$system"
+# Everything that was compiled for another Python is outdated.
+compgen -G "$deps/conda/conda-meta/python-$python.*" >/dev/null || rm -rf "$(dirname "$deps")"
 cmp --silent "$0" "$deps/ready" && exit 0
 command -v micromamba >/dev/null || { echo "deps: install micromamba, which fetches the libraries for $system" >&2 && exit 1; }
 mkdir -p "$deps/sources/lists/partial"
 
 if [[ ! -e $prefix/include/zstd.h ]]; then
     CONDA_OVERRIDE_WIN=10 CONDA_OVERRIDE_OSX=13.3 micromamba create --yes --quiet --prefix "$deps/conda" --platform "$platform" \
-        --override-channels --channel conda-forge 'openssl=3.*' zstd libsqlite python=3.11 "${more[@]}"
+        --override-channels --channel conda-forge 'openssl=3.*' zstd libsqlite "python=$python" "${more[@]}"
 fi
 [[ -x $deps/venv/bin/pip ]] || python3 -m venv "$deps/venv"
 "$deps/venv/bin/pip" install --quiet 'nanobind>=2.4'

@@ -39,8 +39,9 @@ def prepare():
     if (DEPS / "packages/ready").exists():
         return
     pip = [DEPS / "venv/bin/pip", "install", "--quiet", "--no-compile", "--upgrade", "--target", DEPS / "packages"]
-    pip += ["--platform", "win_amd64", "--python-version", "3.11", "--only-binary", ":all:"]
-    subprocess.run([*pip, "--no-deps", "torch==2.13.0"], check=True)  # pip would add the dependencies for this system
+    [record] = (DEPS / "conda/conda-meta").glob("python-3.*.json")
+    pip += ["--platform", "win_amd64", "--python-version", record.name.split("-")[1], "--only-binary", ":all:"]
+    subprocess.run([*pip, "--no-deps", "torch"], check=True)  # pip would add the dependencies for this system
     subprocess.run([*pip, *"numpy filelock fsspec jinja2 networkx sympy typing-extensions".split()], check=True)
     (DEPS / "packages/ready").touch()
 
