@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from types import FrameType
 
 _POLL = 0.05
+_TOOL_IDS = (3, 4)
+"""The ids of `sys.monitoring` that Python does not reserve for debuggers, coverage, profilers and optimizers."""
 
 _running: dict[_pccl.Master, tuple[str, int]] = {}
 """Masters that were started and not interrupted; each with its address and its process. Any thread."""
@@ -37,6 +39,26 @@ def keep(master: _pccl.Master, address: str) -> None:
         from multiprocessing import util
 
         util.Finalize(None, _wait_in_worker, exitpriority=-1000)
+        _interrupt_when_it_raises(type(process.current_process()).run)
+
+
+def _interrupt_when_it_raises(run: Any) -> None:
+    """Interrupts the masters when an exception leaves `run`, the main function of this worker.
+
+    In Python 3.13 and newer, multiprocessing discards that exception before it calls any finalizer. If other tools have taken both free
+    ids of `sys.monitoring`, the masters of a failed worker serve until a signal."""
+    monitoring: Any = getattr(sys, "monitoring", None)
+    if monitoring is None or "pccl" in map(monitoring.get_tool, _TOOL_IDS):
+        return
+
+    def unwinds(code: object, offset: int, error: BaseException) -> None:
+        if code is getattr(run, "__code__", None) and not isinstance(error, SystemExit):
+            _interrupt()
+
+    if (tool := next((one for one in _TOOL_IDS if monitoring.get_tool(one) is None), None)) is not None:
+        monitoring.use_tool_id(tool, "pccl")
+        monitoring.register_callback(tool, monitoring.events.PY_UNWIND, unwinds)
+        monitoring.set_events(tool, monitoring.events.PY_UNWIND)
 
 
 def release(master: _pccl.Master) -> None:
@@ -73,6 +95,8 @@ def _wait_in_worker() -> None:
     error = sys.exc_info()[1]
     if error is None or isinstance(error, SystemExit):
         _serve()
+    else:
+        _interrupt()  # A spawned worker also runs `_wait_at_exit`, which must not wait.
 
 
 def _serve() -> None:

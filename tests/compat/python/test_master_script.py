@@ -265,7 +265,7 @@ def test_fork_does_not_wait_for_the_master_of_its_parent(start, address):
     assert out == "5\n"
 
 
-@pytest.mark.parametrize("method", ["fork", "spawn"])
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_multiprocessing_worker_serves_until_termination(start, address, method):
     process = start("""
     import multiprocessing, sys
@@ -292,7 +292,8 @@ def test_multiprocessing_worker_serves_until_termination(start, address, method)
     assert process.returncode == 0 and out.split() == ["True", "0"], out + err
 
 
-def test_worker_that_fails_does_not_serve(start, address):
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+def test_worker_that_fails_does_not_serve(start, address, method):
     out, err = ended(start("""
     import multiprocessing, sys
     from pccl import MasterNode
@@ -303,12 +304,12 @@ def test_worker_that_fails_does_not_serve(start, address):
         raise KeyError("mistake")
 
     if __name__ == "__main__":
-        worker = multiprocessing.get_context("fork").Process(target=serve, args=(sys.argv[1],))
+        worker = multiprocessing.get_context(sys.argv[2]).Process(target=serve, args=(sys.argv[1],))
         worker.start()
         worker.join()
         print(worker.exitcode)
         sys.exit(1)
-    """, address), status=1)
+    """, address, method), status=1)
     assert out == "1\n" and "KeyError" in err
 
 
