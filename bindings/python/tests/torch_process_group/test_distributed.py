@@ -273,9 +273,10 @@ def _record(rank):
     from torch._C._distributed_c10d import FlightRecorderHook, _dump_fr_trace_json
 
     group, dumps = dist.group.WORLD, []
-    recorder = FlightRecorderHook.attach(group)
+    # Since 2.15, PyTorch attaches a recorder itself, and has one for each backend.
+    recorder, source = (FlightRecorderHook.attach(group), {}) if torch.__version__ < (2, 15) else (None, {"backend": "pccl"})
     group.register_abort_hook(1, lambda: 1 / 0)  # stops neither the next hook nor the error of the call
-    group.register_abort_hook(2, lambda: dumps.append(json.loads(_dump_fr_trace_json())))
+    group.register_abort_hook(2, lambda: dumps.append(json.loads(_dump_fr_trace_json(**source))))
     group.register_abort_hook(3, dumps.clear)
     group.unregister_abort_hook(3)
     dist.all_reduce(torch.ones(5))
@@ -298,7 +299,8 @@ def _record(rank):
         with pytest.raises(RuntimeError, match="aborted at rank 1"):
             dist.barrier()
     assert len(dumps) == 2
-    recorder.remove()
+    if recorder:
+        recorder.remove()
 
 
 def test_transposed_tensors_keep_their_order():
