@@ -162,10 +162,9 @@ def terminate_all(launched):
 WITH_WORKERS = """
 import sys, time, torch, pccl.torch
 model, first = torch.nn.Linear(1, 1), int(sys.argv[1])
-loader = torch.utils.data.DataLoader(range(first, first + 9000), num_workers=2, multiprocessing_context=sys.argv[2])
+loader = torch.utils.data.DataLoader(range(first, first + 9000), num_workers=2, multiprocessing_context="fork")
 next(iter(loader))
-length = {sys.argv[3]: {"epochs": 1, "total_steps": 9000}[sys.argv[3]]}
-with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, loader=loader, checkpoint_dir="saved", **length) as peer:
+with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, loader=loader, epochs=1, checkpoint_dir="saved") as peer:
     for _ in peer.batches():
         print("at", peer.steps, flush=True)
         model.bias.data += 1
@@ -174,15 +173,18 @@ with pccl.torch.Participant(pccl.torch.AutoDiLoCo, model, loader=loader, checkpo
 """
 
 
-@pytest.mark.parametrize("workers", ["fork epochs", "forkserver epochs", "forkserver total_steps"])
-def test_signal_to_all_processes_keeps_the_steps(workers, launch, join):
-    first = launch(sys.executable, "-c", WITH_WORKERS, "0", *workers.split(), PCCL_MASTER=join)
+@pytest.mark.parametrize(
+    ("start", "length"), [("fork", "epochs=1"), ("forkserver", "epochs=1"), ("forkserver", "total_steps=900")]
+)
+def test_signal_to_all_processes_keeps_the_steps(start, length, launch, join):
+    source = WITH_WORKERS.replace("fork", start).replace("epochs=1", length)
+    first = launch(sys.executable, "-c", source, "0", PCCL_MASTER=join)
     first.find("at 30\n")
     terminate_all(first)
     assert "Traceback" not in first.ends()
-    again = launch(sys.executable, "-c", WITH_WORKERS, "9000", *workers.split(), PCCL_MASTER=join)
+    again = launch(sys.executable, "-c", source, "9000", PCCL_MASTER=join)
     assert int(again.find(r"(?m)^at (\d+)\n")) >= 20
-    assert ("differs from that of its checkpoint" in again.text()) == workers.endswith("epochs")
+    assert ("differs from that of its checkpoint" in again.text()) == (length == "epochs=1")
     terminate_all(again)
     again.ends()
 
