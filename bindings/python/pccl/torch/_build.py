@@ -22,6 +22,7 @@ import tempfile
 import time
 from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, ThreadPoolExecutor, wait
 from types import ModuleType
+from typing import Any
 
 from ._process_group._cache import descriptors_of, private_folder
 
@@ -42,7 +43,7 @@ def load() -> ModuleType:
     _check_version()
     library = _cached()
     ctypes.CDLL(str(_PACKAGE / _LIBRARY))  # found by its name when the module is loaded
-    loader = importlib.machinery.ExtensionFileLoader(_MODULE, str(library))
+    loader: Any = importlib.machinery.ExtensionFileLoader(_MODULE, str(library))
     spec = importlib.util.spec_from_loader(_MODULE, loader)
     assert spec is not None
     module = importlib.util.module_from_spec(spec)

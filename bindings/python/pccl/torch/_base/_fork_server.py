@@ -1,7 +1,7 @@
 """Keeps the fork server of `multiprocessing` alive when all processes of a job get SIGTERM. Only that server imports this module.
 
-Since Python 3.14, the server starts the workers of a DataLoader by default. They end when it does, and the trainer would then fail
-before its last save. The server still ends by itself after its last client.
+Since Python 3.14, the server starts the workers of a DataLoader by default. They end when it does, and the trainer would then
+fail before its last save. The server still ends by itself after its last client.
 """
 
 from __future__ import annotations

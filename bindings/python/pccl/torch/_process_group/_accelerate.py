@@ -47,7 +47,8 @@ class _Loader(importlib.abc.Loader):
     """An import loader that runs a module with its original loader, and then applies the module's patch from `_CHANGES`."""
 
     def __init__(self, loader: importlib.abc.Loader) -> None:
-        self._loader = loader
+        # The type stubs require `load_module` of a loader, although Python 3.15 has removed that method.
+        self._loader: Any = loader
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._loader, name)
