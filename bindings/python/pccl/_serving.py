@@ -20,7 +20,7 @@ from ._errors import PCCLError
 from ._messages import say, word_variable
 
 if TYPE_CHECKING:
-    from types import FrameType
+    from types import CodeType, FrameType
 
 _POLL = 0.05
 _TOOL_IDS = (3, 4)
@@ -39,11 +39,11 @@ def keep(master: _pccl.Master, address: str) -> None:
         from multiprocessing import util
 
         util.Finalize(None, _wait_in_worker, exitpriority=-1000)
-        _interrupt_when_it_raises(type(process.current_process()).run)
+        _interrupt_on_failure(process.BaseProcess._bootstrap.__code__)
 
 
-def _interrupt_when_it_raises(run: Any) -> None:
-    """Interrupts the masters when an exception leaves `run`, the main function of this worker.
+def _interrupt_on_failure(bootstrap: CodeType) -> None:
+    """Interrupts the masters when an exception reaches `bootstrap`, with which multiprocessing runs this worker.
 
     In Python 3.13 and newer, multiprocessing discards that exception before it calls any finalizer. If other tools have taken both free
     ids of `sys.monitoring`, the masters of a failed worker serve until a signal."""
@@ -51,14 +51,14 @@ def _interrupt_when_it_raises(run: Any) -> None:
     if monitoring is None or "pccl" in map(monitoring.get_tool, _TOOL_IDS):
         return
 
-    def unwinds(code: object, offset: int, error: BaseException) -> None:
-        if code is getattr(run, "__code__", None) and not isinstance(error, SystemExit):
+    def on_raise(code: object, offset: int, error: BaseException) -> None:
+        if code is bootstrap and not isinstance(error, SystemExit):
             _interrupt()
 
     if (tool := next((one for one in _TOOL_IDS if monitoring.get_tool(one) is None), None)) is not None:
         monitoring.use_tool_id(tool, "pccl")
-        monitoring.register_callback(tool, monitoring.events.PY_UNWIND, unwinds)
-        monitoring.set_events(tool, monitoring.events.PY_UNWIND)
+        monitoring.register_callback(tool, monitoring.events.RAISE, on_raise)
+        monitoring.set_events(tool, monitoring.events.RAISE)
 
 
 def release(master: _pccl.Master) -> None:

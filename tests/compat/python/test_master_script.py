@@ -313,6 +313,30 @@ def test_worker_that_fails_does_not_serve(start, address, method):
     assert out == "1\n" and "KeyError" in err
 
 
+def test_worker_that_catches_an_exception_serves(start, address):
+    process = start("""
+    import contextlib, multiprocessing, sys
+    from pccl import MasterNode
+
+    def logged(function):
+        return lambda *arguments: function(*arguments)
+
+    class Worker(multiprocessing.get_context("fork").Process):
+        @logged
+        def run(self):
+            MasterNode(sys.argv[1]).run()
+            with contextlib.suppress(KeyError):
+                logged({}.pop)("missing")
+
+    (worker := Worker()).start()
+    sys.stdin.readline()
+    worker.terminate()
+    """, address, stdin=subprocess.PIPE)
+    until_its_program_has_ended(process)
+    until_it_serves(address, process)
+    process.communicate("end\n", timeout=LIMIT_S)
+
+
 def test_master_ends_with_its_interactive_session(address):
     session = f"from pccl import MasterNode\nmaster = MasterNode('{address}')\nmaster.run()\nprint('serves')\n"
     done = subprocess.run([sys.executable, "-i"], input=session, capture_output=True, text=True, timeout=LIMIT_S)
