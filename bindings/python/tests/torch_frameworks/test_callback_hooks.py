@@ -171,6 +171,14 @@ class Counting(lightning.Callback):
         self.batches += 1
 
 
+class Logging(lightning.Callback):
+    def on_train_batch_end(self, trainer, *_):
+        if trainer.global_step % 10 == 0:
+            with open(self.log, "a") as log:
+                print(self.batches, file=log)
+        self.batches += 1
+
+
 class Averaging(lightning.Callback):
     update = Every.on_train_batch_end
 
@@ -179,7 +187,8 @@ class Averaging(lightning.Callback):
 
 
 @pytest.mark.parametrize(
-    ("kind", "default"), [(Every, True), (Averaging, True), (Timing, True), (Summing, False), (Counting, False)]
+    ("kind", "default"),
+    [(Every, True), (Averaging, True), (Timing, True), (Summing, False), (Counting, False), (Logging, False)],
 )
 def test_callback_that_works_on_batches_must_ask_for_skipped_steps(kind, default, recwarn):
     assert counts_steps(callback := kind(), "on_train_batch_end") is default

@@ -10,6 +10,7 @@ import dis
 import functools
 import inspect
 import itertools
+import sys
 import warnings
 from collections.abc import Callable, Iterator
 from types import CodeType
@@ -51,6 +52,10 @@ def _is_modulo(instruction: dis.Instruction) -> bool:
     return instruction.opname == "BINARY_MODULO" or instruction.argrepr == "%"
 
 
+def _line_of(instruction: Any) -> int:
+    return instruction.positions.lineno or 0
+
+
 @functools.lru_cache(256)
 def _words(kind: type, hook: Any) -> set[str]:
     words: set[str] = set()
@@ -88,10 +93,18 @@ def _outside_test(hook: Any) -> list[dis.Instruction]:
 
     They are those before the first `%`, and those after all branches unless a branch returns."""
     code = list(dis.get_instructions(inspect.unwrap(hook)))
+    handlers: list[dis.Instruction] = []
+    if sys.version_info >= (3, 12):
+        # These versions move the exception handlers behind the rest, where their jumps would hide the end of the branches.
+        first_handler = next((number for number, one in enumerate(code) if one.opname == "PUSH_EXC_INFO"), len(code))
+        code, handlers = code[:first_handler], code[first_handler:]
+    if (test := next(filter(_is_modulo, code), None)) is None:
+        return []
     joined = max((one.argval for one in code if "JUMP" in one.opname), default=0)
     returns = any(one.opname.startswith("RETURN") and one.offset < joined for one in code)
     tail = [one for one in code if 0 < joined <= one.offset and not returns]
-    return [*itertools.takewhile(lambda one: not _is_modulo(one), code), *tail] if any(map(_is_modulo, code)) else []
+    outside = [one for one in handlers if _line_of(one) < _line_of(test) or (tail and _line_of(one) > _line_of(tail[0]))]
+    return [*itertools.takewhile(lambda one: one is not test, code), *tail, *outside]
 
 
 def _is_of_program(hook: Any) -> bool:
