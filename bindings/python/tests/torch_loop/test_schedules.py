@@ -2,6 +2,7 @@
 
 import collections
 import json
+import sys
 
 import numpy
 import pytest
@@ -9,7 +10,7 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pccl.torch._state._encoding import decode, encode, unsent
-from pccl.torch._state._schedule import advance
+from pccl.torch._state._schedule import advance, steps_by_itself
 from pccl.torch._state._schedule_part import Schedules
 from torch.optim import lr_scheduler as lr
 
@@ -127,3 +128,9 @@ def test_values_survive_the_encoding(value):
 def test_arrays_keep_their_types():
     values = [torch.tensor(1 / 3, dtype=torch.bfloat16), torch.arange(6).reshape(2, 3).t(), numpy.ones(2, numpy.int16)]
     torch.testing.assert_close(decode(json.loads(json.dumps(encode(values)))), values, rtol=0, atol=0)
+
+
+def test_scheduler_can_name_a_type_that_is_not_imported():
+    annotation = "Missing" if sys.version_info >= (3, 14) else "'Missing'"
+    exec(f"class Own:\n    def step(self, metric: {annotation} = None): ...", scope := {})
+    assert steps_by_itself(scope["Own"]())

@@ -11,6 +11,7 @@ from typing import Any
 
 import torch
 
+from .._base._signatures import signature_of
 from .._base._torch_private import has_step_hooks
 from .._masters import all_objects, layers_of
 
@@ -48,7 +49,7 @@ def unwrapped(scheduler: Any) -> Any:
 def steps_by_itself(scheduler: Any) -> bool:
     """Returns whether the scheduler can step without an argument. Some need a metric, or the number of the epoch as in timm."""
     try:
-        inspect.signature(scheduler.step).bind()
+        signature_of(scheduler.step).bind()
     except (TypeError, AttributeError):
         return False
     return not hasattr(scheduler, "patience")

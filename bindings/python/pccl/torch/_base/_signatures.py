@@ -1,0 +1,18 @@
+"""Reads the signatures of a program's functions."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable
+
+
+def signature_of(function: Callable[..., object]) -> inspect.Signature:
+    """Returns the signature of `function`, even if its annotations name a type that only a type checker imports.
+
+    Python allows such annotations since 3.14, and `inspect.signature` raises NameError for them by default."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    return inspect.signature(function)
