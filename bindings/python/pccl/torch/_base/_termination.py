@@ -36,10 +36,10 @@ def shield_fork_server() -> None:
     """Makes the fork server of `multiprocessing` ignore SIGTERM, unless it is running already. Without `pccl-run`, it does
     nothing."""
     if is_under_runner():
-        # Python has no public way to read the list, and the modules that the program has put there must stay.
-        modules = importlib.import_module("multiprocessing.forkserver")._forkserver._preload_modules
-        if (ours := f"{__package__}._fork_server") not in modules:
-            multiprocessing.set_forkserver_preload([*modules, ours])
+        # `set_forkserver_preload` would replace the program's own modules, and its policy for their errors.
+        server = importlib.import_module("multiprocessing.forkserver")._forkserver
+        if (ours := f"{__package__}._fork_server") not in server._preload_modules:
+            server._preload_modules = [*server._preload_modules, ours]
 
 
 @functools.cache
