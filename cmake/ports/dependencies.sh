@@ -14,10 +14,10 @@ macos) platform=osx-arm64 prefix="$deps/conda" more=() ;;
 *) echo "usage: dependencies.sh windows|macos" >&2 && exit 64 ;;
 esac
 "$here/../install-debian-packages.sh" "$here/debian-packages.txt" "$system"
-# Everything that was compiled for another Python is outdated.
-compgen -G "$deps/conda/conda-meta/python-$python.*" >/dev/null || rm -rf "$(dirname "$deps")"
-cmp --silent "$0" "$deps/ready" && exit 0
+has_python() { compgen -G "$deps/conda/conda-meta/python-${python}[.-]*" >/dev/null; }
+has_python && cmp --silent "$0" "$deps/ready" && exit 0
 command -v micromamba >/dev/null || { echo "deps: install micromamba, which fetches the libraries for $system" >&2 && exit 1; }
+has_python || rm -rf "$(dirname "$deps")"  # it was built for another Python
 mkdir -p "$deps/sources/lists/partial"
 
 if [[ ! -e $prefix/include/zstd.h ]]; then
