@@ -57,10 +57,11 @@ TEST(Simulator, PermitsADeathWhileAPeerRepairsOneCallAndForfeitsOthers) {
     EXPECT_TRUE(run({repair, 10629, 0, nullptr, {}}).violations.empty());
 }
 
-TEST(Simulator, PermitsAnotherAnswerAfterARestartIfTheFirstAskerHadLeft) {
+TEST(Simulator, PermitsAnotherAnswerIfTheFirstAskerIsNotResumed) {
     const Profile *timeouts = find_profile("timeouts");
     ASSERT_NE(timeouts, nullptr);
-    EXPECT_TRUE(run({timeouts, 3028344, 0, nullptr, {}}).violations.empty());
+    EXPECT_TRUE(run({timeouts, 3028344, 0, nullptr, {}}).violations.empty()) << "the asker had left before the restart";
+    EXPECT_TRUE(run({timeouts, 14035061, 0, nullptr, {}}).violations.empty()) << "the asker was cut off from the master";
 }
 
 TEST(Simulator, RepeatsARunFromItsSeed) {

@@ -1,6 +1,5 @@
 #include <algorithm>
 #include <map>
-#include <set>
 #include <vector>
 
 #include "checker.h"
@@ -9,44 +8,44 @@
 namespace pccl::sim {
 namespace {
 
+/// A new master learns the earlier answers only from the members that it resumes, and removes all other members. So two answers
+/// must agree if one master has served both receivers.
 class Answers : public Checker {
 public:
     explicit Answers(Verdict &verdict) : Checker("answers", verdict) {}
 
-    void on_master_closes(const Node &, PeerId peer, const std::string &) override { gone_.insert(peer); }
-
-    /// A restarted master learns the answers from its members, so those of a peer that had gone before bind no member.
     void on_world_event(const std::string &what) override {
-        if (!what.starts_with("the master dies")) return;
-        for (auto &[question, receivers] : answers_)
-            std::erase_if(receivers, [&](const Receiver &receiver) { return gone_.contains(receiver.id); });
+        if (what == "the master is started again" || what == "another master takes the lead") ++master_;
+    }
+
+    void on_master_sends(const Node &, PeerId peer, const wire::ToPeer &message) override {
+        if (std::holds_alternative<wire::PendingAnswer>(message) || std::holds_alternative<wire::Resumed>(message))
+            last_master_[peer] = master_;
     }
 
     void on_peer_receives(const Node &node, const wire::ToPeer &message) override {
         const auto *answer = std::get_if<wire::PendingAnswer>(&message);
         if (!answer) return;
+        const PeerId id = node.peer->id();
         std::vector<Receiver> &receivers = answers_[{node.group, answer->generation, answer->k}];
-        const auto disagrees = [&](const Receiver &earlier) { return earlier.pending != answer->pending && !lost(earlier); };
+        const auto disagrees = [&](const Receiver &earlier) {
+            return earlier.pending != answer->pending && last_master_[earlier.id] == last_master_[id];
+        };
         if (std::ranges::any_of(receivers, disagrees))
             violated("question " + std::to_string(answer->k) + " of generation " + std::to_string(answer->generation) +
                      " has a different answer at " + node.name);
-        receivers.push_back({answer->pending, &node, node.peer->id()});
+        receivers.push_back({answer->pending, id});
     }
 
 private:
     struct Receiver {
         bool pending;
-        const Node *node;
         PeerId id;
     };
-    /// It did not resume at a master that restarted, and that master cannot know which answers it had received.
-    static bool lost(const Receiver &receiver) {
-        const Node &node = *receiver.node;
-        return !node.alive || node.hung || node.conn == protocol::ConnId{} || node.peer->id() != receiver.id;
-    }
 
     std::map<std::tuple<GroupId, std::uint64_t, std::uint64_t>, std::vector<Receiver>> answers_;
-    std::set<PeerId> gone_;  ///< The master never takes one of these peers back, as the checker `identity` verifies.
+    std::uint64_t master_ = 0;                     ///< The number of masters that have served before the present one.
+    std::map<PeerId, std::uint64_t> last_master_;  ///< The number of the last master that has answered or resumed each peer.
 };
 
 }  // namespace
