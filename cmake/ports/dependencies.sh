@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Provides, on Debian 12, the compiler and the libraries for another system: dependencies.sh windows|macos. Needs micromamba.
 # They go to build-SYSTEM/deps, where the preset of that name finds them. Does nothing if they are up to date.
-# PORT_PYTHON is the version of Python that the package is for. The default is that of .python-version.
+# PORT_PYTHON is the version of Python whose headers are used. A package that is built with 3.12 or newer works with all those versions.
 set -euo pipefail
 
 system="${1-}"
 here="$(cd "$(dirname "$0")" && pwd)"
 deps="$(dirname "$(dirname "$here")")/build-$system/deps"
-python="${PORT_PYTHON:-$(cat "$here/../../.python-version")}"
+python="${PORT_PYTHON:-3.14}"
 case $system in
 windows) platform=win-64 prefix="$deps/conda/Library" more=(ucrt) ;;
 macos) platform=osx-arm64 prefix="$deps/conda" more=() ;;
@@ -22,7 +22,8 @@ mkdir -p "$deps/sources/lists/partial"
 
 if [[ ! -e $prefix/include/zstd.h ]]; then
     CONDA_OVERRIDE_WIN=10 CONDA_OVERRIDE_OSX=13.3 micromamba create --yes --quiet --prefix "$deps/conda" --platform "$platform" \
-        --override-channels --channel conda-forge 'openssl=3.*' zstd libsqlite "python=$python" "${more[@]}"
+        --override-channels --channel conda-forge 'openssl=3.*' zstd libsqlite "python=$python" "${more[@]}" ||
+        { echo "deps: micromamba could not install Python $python and the libraries for $platform from conda-forge" >&2 && exit 1; }
 fi
 [[ -x $deps/venv/bin/pip ]] || python3 -m venv "$deps/venv"
 "$deps/venv/bin/pip" install --quiet 'nanobind>=2.4'
