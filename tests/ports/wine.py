@@ -36,6 +36,8 @@ def prepare():
     PREFIX.mkdir(parents=True, exist_ok=True)
     subprocess.run(["wineserver", "-k"])  # the programs that a killed test has left in this prefix
     subprocess.run("wine winecfg -v win10 && wineserver -w", shell=True, check=True)
+    # This module of Python 3.12 and newer aborts under Wine 8. The module `platform` works without it.
+    (DEPS / "conda/DLLs/_wmi.pyd").unlink(missing_ok=True)
     if (DEPS / "packages/ready").exists():
         return
     pip = [DEPS / "venv/bin/pip", "install", "--quiet", "--no-compile", "--upgrade", "--target", DEPS / "packages"]
