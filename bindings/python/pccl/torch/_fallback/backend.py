@@ -158,6 +158,10 @@ class ProcessGroupPCCL(_Backend):
     def unregisterAbortHook(self, number: int) -> None:
         self._abort_hooks.pop(number, None)
 
+    # PyTorch 2.14 calls the two methods above, and 2.16 looks for these names.
+    register_abort_hook = registerAbortHook
+    unregister_abort_hook = unregisterAbortHook
+
     @property
     def options(self) -> ProcessGroupOptions:
         return self._options
