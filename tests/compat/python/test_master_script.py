@@ -177,7 +177,11 @@ def test_uncaught_exception_ends_master_and_process(start, address):
 
 
 def test_uncaught_ctrl_c_ends_master_and_process(start, address):
-    process = start(START + "    print('serves', flush=True); time.sleep(60)\n", address)
+    process = start(START + """
+    print("serves", flush=True)
+    while True:  # Python does not end a sleep for a signal that arrived just before it.
+        time.sleep(0.01)
+    """, address)
     assert process.stdout.readline() == "serves\n"
     process.send_signal(signal.SIGINT)
     process.communicate(timeout=LIMIT_S)

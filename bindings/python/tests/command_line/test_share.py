@@ -453,7 +453,8 @@ WITH_HANDLER = """
 import os, signal, sys, time
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(print("saved", flush=True)))
 print("waits with", os.environ["PYTHONPATH"], flush=True)
-time.sleep(100)
+for _ in range(10_000):  # Python does not end a sleep for a signal that arrived just before it.
+    time.sleep(0.01)
 """
 
 
