@@ -20,7 +20,7 @@ from ._errors import PCCLError
 from ._messages import say, word_variable
 
 if TYPE_CHECKING:
-    from types import CodeType, FrameType
+    from types import FrameType
 
 _POLL = 0.05
 _TOOL_IDS = (3, 4)
@@ -39,11 +39,11 @@ def keep(master: _pccl.Master, address: str) -> None:
         from multiprocessing import util
 
         util.Finalize(None, _wait_in_worker, exitpriority=-1000)
-        _interrupt_on_failure(process.BaseProcess._bootstrap.__code__)
+        _interrupt_on_failure()
 
 
-def _interrupt_on_failure(bootstrap: CodeType) -> None:
-    """Interrupts the masters when an exception reaches `bootstrap`, with which multiprocessing runs this worker.
+def _interrupt_on_failure() -> None:
+    """Interrupts the masters when an exception reaches `BaseProcess._bootstrap`, with which multiprocessing runs this worker.
 
     In Python 3.13 and newer, multiprocessing discards that exception before it calls any finalizer. If other tools have taken both free
     ids of `sys.monitoring`, the masters of a failed worker serve until a signal."""
@@ -51,8 +51,9 @@ def _interrupt_on_failure(bootstrap: CodeType) -> None:
     if monitoring is None or "pccl" in map(monitoring.get_tool, _TOOL_IDS):
         return
 
-    def on_raise(code: object, offset: int, error: BaseException) -> None:
-        if code is bootstrap and not isinstance(error, SystemExit):
+    def on_raise(code: Any, offset: int, error: BaseException) -> None:
+        # Tools such as coverage.py replace that attribute with a wrapper, which the exception never reaches.
+        if code.co_qualname == "BaseProcess._bootstrap" and not isinstance(error, SystemExit):
             _interrupt()
 
     if (tool := next((one for one in _TOOL_IDS if monitoring.get_tool(one) is None), None)) is not None:

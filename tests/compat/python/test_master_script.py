@@ -297,10 +297,15 @@ def test_multiprocessing_worker_serves_until_termination(start, address, method)
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
-def test_worker_that_fails_does_not_serve(start, address, method):
+@pytest.mark.parametrize("bootstrap", ["plain", "wrapped"])
+def test_worker_that_fails_does_not_serve(start, address, method, bootstrap):
     out, err = ended(start("""
     import multiprocessing, sys
     from pccl import MasterNode
+
+    if sys.argv[3] == "wrapped":  # coverage.py does this to measure the workers.
+        original = multiprocessing.process.BaseProcess._bootstrap
+        multiprocessing.process.BaseProcess._bootstrap = lambda *arguments, **named: original(*arguments, **named)
 
     def serve(address):
         master = MasterNode(address)
@@ -313,7 +318,7 @@ def test_worker_that_fails_does_not_serve(start, address, method):
         worker.join()
         print(worker.exitcode)
         sys.exit(1)
-    """, address, method), status=1)
+    """, address, method, bootstrap), status=1)
     assert out == "1\n" and "KeyError" in err
 
 
