@@ -179,6 +179,16 @@ class Logging(lightning.Callback):
         self.batches += 1
 
 
+class Complaining(lightning.Callback):
+    def on_train_batch_end(self, trainer, *_):
+        self.batches += 1
+        try:
+            self.upload()
+        except OSError as error:
+            if trainer.global_step % 10 == 0:
+                print(error)
+
+
 class Averaging(lightning.Callback):
     update = Every.on_train_batch_end
 
@@ -188,7 +198,15 @@ class Averaging(lightning.Callback):
 
 @pytest.mark.parametrize(
     ("kind", "default"),
-    [(Every, True), (Averaging, True), (Timing, True), (Summing, False), (Counting, False), (Logging, False)],
+    [
+        (Every, True),
+        (Averaging, True),
+        (Timing, True),
+        (Summing, False),
+        (Counting, False),
+        (Logging, False),
+        (Complaining, False),
+    ],
 )
 def test_callback_that_works_on_batches_must_ask_for_skipped_steps(kind, default, recwarn):
     assert counts_steps(callback := kind(), "on_train_batch_end") is default
