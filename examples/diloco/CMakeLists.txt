@@ -3,7 +3,6 @@ find_package(CLI11 REQUIRED)
 find_package(ZLIB REQUIRED)
 
 add_executable(diloco diloco.cc mlp.cc mnist.cc optimizer.cc options.cc report.cc)
-target_include_directories(diloco PRIVATE ${PROJECT_SOURCE_DIR}/tools)  # common/old_spellings.h
 target_link_libraries(diloco PRIVATE pccl_options pccl::pccl CLI11::CLI11 ZLIB::ZLIB)
 
 # Inner loops are vectorized only if sqrt does not set errno. With averaged gradients the optimizer must round in the same way on every

@@ -1,7 +1,5 @@
 #include "options.h"
 
-#include "common/old_spellings.h"
-
 #include <charconv>
 #include <map>
 #include <stdexcept>
@@ -320,7 +318,6 @@ std::optional<Options> parse_options(int argc, char **argv, int &exit_status) {
     app.add_option("--state-file", options.state_file, "Keep the outer state in this file, mapped into memory");
     app.footer("Exit status: 0 if training ended and all peers hold the same bits (gossip, pushsum: if it ended), 1 if not, 64 "
                "for an error in the command line.");
-    pccl::tools::accept_old_spellings(app);
     try {
         app.parse(argc, argv);
         apply(given, options);

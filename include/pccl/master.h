@@ -69,9 +69,8 @@ typedef struct pcclMasterConfig_t {
 } pcclMasterConfig_t;
 
 /** Sets every field to its default.
+ * The macro pcclMasterConfigInit passes the size of the caller's structure.
  * @retval pcclInvalidArgument  `config` is NULL. */
-PCCL_EXPORT pcclResult_t pcclMasterConfigInit(pcclMasterConfig_t *config);
-/** As pcclMasterConfigInit, for a structure of `struct_size` bytes. The macro calls this. */
 PCCL_EXPORT pcclResult_t pcclMasterConfigInitSized(pcclMasterConfig_t *config, size_t struct_size);
 #define pcclMasterConfigInit(config) pcclMasterConfigInitSized((config), sizeof(pcclMasterConfig_t))
 /** As pcclCreateMaster, with all settings.

@@ -13,8 +13,8 @@
  * Structures that begin with `struct_size` get more fields in later releases, always at their end. A program that was compiled
  * with another release's header works. Fields that the program does not have keep their defaults. Fields that the library does
  * not have must be as the Init function left them, otherwise the call returns pcclInvalidArgument. The Init names are macros that
- * pass the program's own structure size to the function whose name ends in "Sized". The functions with the plain names use the
- * size of version 2.0.0. `struct_size` of pcclReduceReport_t is the number of bytes that the library may write.
+ * pass the program's own structure size to the function whose name ends in "Sized". A caller without the header calls that
+ * function itself. `struct_size` of pcclReduceReport_t is the number of bytes that the library may write.
  *
  * Environment: PCCL_LOG_LEVEL is DEBUG, INFO, WARN (default), ERROR, FATAL or OFF. The log is written to standard error. With
  * PCCL_LOG_FORMAT=json, each line is a JSON object. */
@@ -40,8 +40,6 @@
 #define PCCL_VERSION_MAJOR 2
 #define PCCL_VERSION_MINOR 7
 #define PCCL_VERSION_PATCH 0
-
-#include <pccl/old_names.h>
 
 #ifdef __cplusplus
 extern "C" {
@@ -242,12 +240,10 @@ typedef struct pcclReduceOptions_t {
     /** Quantized sums and averages: the rounding error of an operation is added to the next operation with the same tag, so
      * that errors do not accumulate. See pcclDropErrorFeedback. */
     bool error_feedback;
-    PCCL_TWO_NAMES
     /** pcclLossPolicyRepair needs pcclAvg. In place, a repair keeps no copy of overwritten elements: if the call fails after
      * all (pcclAbort, or this peer loses the master), each element of the buffer is either its old value or the average.
      * The ring and the hierarchical algorithm keep final elements; the others restart the operation after a loss. */
     pcclLossPolicy_t on_peer_loss;
-    PCCL_OLD_NAME_OF_ON_PEER_LOSS
     /** Checks this peer's input before anything is sent. If an element is infinite or NaN, the call fails at every member with
      * pcclInvalidArgument, and pcclGetLastError names the peer and the first such element. `sendbuff` is unchanged. Each peer
      * checks its own buffer, in the calling thread, at memory speed. An overflow of the sum is not detected. Members may differ
@@ -458,9 +454,8 @@ typedef struct pcclCommConfig_t {
 } pcclCommConfig_t;
 
 /** Sets every field to its default.
+ * The macro pcclCommConfigInit passes the size of the caller's structure.
  * @retval pcclInvalidArgument  `config` is NULL. */
-PCCL_EXPORT pcclResult_t pcclCommConfigInit(pcclCommConfig_t *config);
-/** As pcclCommConfigInit, for a structure of `struct_size` bytes. The macro calls this. */
 PCCL_EXPORT pcclResult_t pcclCommConfigInitSized(pcclCommConfig_t *config, size_t struct_size);
 #define pcclCommConfigInit(config) pcclCommConfigInitSized((config), sizeof(pcclCommConfig_t))
 
@@ -619,15 +614,13 @@ PCCL_EXPORT pcclResult_t pcclAllReduceAsync(const void *sendbuff, void *recvbuff
 PCCL_EXPORT pcclResult_t pcclAwaitAsyncReduce(const pcclAsyncReduceOp_t *reduce_handle, pcclReduceInfo_t *reduce_info_out);
 
 /** Sets every field to its default. A call with these options equals a call without options.
+ * The macro pcclReduceOptionsInit passes the size of the caller's structure.
  * @retval pcclInvalidArgument  `options` is NULL. */
-PCCL_EXPORT pcclResult_t pcclReduceOptionsInit(pcclReduceOptions_t *options);
-/** As pcclReduceOptionsInit, for a structure of `struct_size` bytes. The macro calls this. */
 PCCL_EXPORT pcclResult_t pcclReduceOptionsInitSized(pcclReduceOptions_t *options, size_t struct_size);
 #define pcclReduceOptionsInit(options) pcclReduceOptionsInitSized((options), sizeof(pcclReduceOptions_t))
 /** Sets every field to zero except `struct_size`.
+ * The macro pcclReduceReportInit passes the size of the caller's structure.
  * @retval pcclInvalidArgument  `report` is NULL. */
-PCCL_EXPORT pcclResult_t pcclReduceReportInit(pcclReduceReport_t *report);
-/** As pcclReduceReportInit, for a structure of `struct_size` bytes. The macro calls this. */
 PCCL_EXPORT pcclResult_t pcclReduceReportInitSized(pcclReduceReport_t *report, size_t struct_size);
 #define pcclReduceReportInit(report) pcclReduceReportInitSized((report), sizeof(pcclReduceReport_t))
 

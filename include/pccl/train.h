@@ -256,11 +256,9 @@ typedef struct pcclTrainerConfig_t {
     const char *uncorrected;
     /** pcclMethodGossip: models are weighted by the number of inner steps that they contain, instead of by `own_weight`. */
     bool weigh_by_age;
-    PCCL_TWO_NAMES
     /** For the processes of an island. NULL: this process trains a whole copy of the model. Cannot be combined with gossip,
      * push-sum or `round_ms`. */
     pcclIslandConsensus_t island_consensus;
-    PCCL_OLD_NAME_OF_ISLAND_CONSENSUS
     void *agree_context; /**< passed to `island_consensus` */
     /** Default pcclNonFiniteLeaveOut. With pcclMethodGossip and pcclMethodPushSum, pcclNonFiniteFail makes only the call of the
      * peer fail whose model is not finite. */
@@ -307,11 +305,9 @@ typedef struct pcclTrainerStatus_t {
     size_t struct_size;  /**< sizeof(pcclTrainerStatus_t), set by pcclTrainerStatusInit */
     uint32_t events;     /**< PCCL_TRAINER_* flags of the last call */
     uint32_t world_size; /**< peers of the group */
-    PCCL_TWO_NAMES
     /** Peers in the last average that arrived. Methods that are one round late have not applied it yet. 0 before the first
      * average. */
     uint32_t contributors;
-    PCCL_OLD_NAME_OF_CONTRIBUTORS
     uint64_t outer_steps;   /**< outer steps of the run (streaming: of all its fragments together) */
     uint64_t inner_steps;   /**< inner steps of the run; learning rate schedules should use this number */
     uint64_t tx_bytes;      /**< bytes that this trainer has sent since it was created: averages and shared state */

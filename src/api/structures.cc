@@ -1,5 +1,4 @@
-// Sets structures that grow to their defaults. The macros of the header pass the caller's size. The functions with the plain
-// names are for programs that call them without the header.
+// Sets structures that grow to their defaults. The macros of the header pass the caller's size.
 #include "api/structures.h"
 
 #include <pccl/ports.h>
@@ -20,7 +19,6 @@ void Growing<pcclMasterConfig_t>::set_defaults(pcclMasterConfig_t &config) {
 }  // namespace pccl
 
 using pccl::api::init;
-using pccl::api::size_in_2_0_0;
 
 extern "C" {
 
@@ -28,11 +26,5 @@ pcclResult_t pcclCommConfigInitSized(pcclCommConfig_t *config, size_t struct_siz
 pcclResult_t pcclMasterConfigInitSized(pcclMasterConfig_t *config, size_t struct_size) { return init(config, struct_size); }
 pcclResult_t pcclReduceOptionsInitSized(pcclReduceOptions_t *options, size_t struct_size) { return init(options, struct_size); }
 pcclResult_t pcclReduceReportInitSized(pcclReduceReport_t *report, size_t struct_size) { return init(report, struct_size); }
-
-// In parentheses, because the names are also macros.
-pcclResult_t(pcclCommConfigInit)(pcclCommConfig_t *config) { return init(config, size_in_2_0_0<pcclCommConfig_t>()); }
-pcclResult_t(pcclMasterConfigInit)(pcclMasterConfig_t *config) { return init(config, size_in_2_0_0<pcclMasterConfig_t>()); }
-pcclResult_t(pcclReduceOptionsInit)(pcclReduceOptions_t *options) { return init(options, size_in_2_0_0<pcclReduceOptions_t>()); }
-pcclResult_t(pcclReduceReportInit)(pcclReduceReport_t *report) { return init(report, size_in_2_0_0<pcclReduceReport_t>()); }
 
 }  // extern "C"

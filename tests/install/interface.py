@@ -9,7 +9,6 @@ Sizes are those of 64-bit systems. On other systems only values, prototypes and 
 
 import argparse
 import pathlib
-import re
 import subprocess
 import sys
 import tempfile
@@ -35,8 +34,7 @@ def program(facts):
     declarations, checks = [], []
     for kind, rest in facts:
         if kind == "function":
-            # Parentheses select the function if a macro has the same name.
-            declarations.append(re.sub(r"\b(\w+)\(", r"(\1)(", rest, count=1) + ";")
+            declarations.append(rest + ";")
         elif kind == "value":
             name, number = rest.split()
             checks.append(f'is("{name}", (unsigned long)({name}), {number}UL);')

@@ -69,7 +69,6 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--build", type=pathlib.Path, default=ROOT / "build")
     parser.add_argument("--on-peer-loss", choices=("repair", "retry"), action="append", help="default: both")
-    parser.add_argument("--fault", dest="on_peer_loss", choices=("repair", "retry"), action="append", help=argparse.SUPPRESS)
     parser.add_argument("--size", type=int, default=1024, help="size of the buffer in MiB")
     parser.add_argument("--rate", default="1gbit")
     parser.add_argument("--kill-at", type=float, default=0.9, help="share of its bytes that the victim has sent when it is killed")

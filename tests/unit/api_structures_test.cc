@@ -32,22 +32,18 @@ template <class T> struct Room {
 template <class T> struct Functions;
 template <> struct Functions<pcclCommConfig_t> {
     static constexpr auto sized = pcclCommConfigInitSized;
-    static constexpr auto plain = pcclCommConfigInit;
     static pcclResult_t macro(pcclCommConfig_t *config) { return pcclCommConfigInit(config); }
 };
 template <> struct Functions<pcclMasterConfig_t> {
     static constexpr auto sized = pcclMasterConfigInitSized;
-    static constexpr auto plain = pcclMasterConfigInit;
     static pcclResult_t macro(pcclMasterConfig_t *config) { return pcclMasterConfigInit(config); }
 };
 template <> struct Functions<pcclReduceOptions_t> {
     static constexpr auto sized = pcclReduceOptionsInitSized;
-    static constexpr auto plain = pcclReduceOptionsInit;
     static pcclResult_t macro(pcclReduceOptions_t *options) { return pcclReduceOptionsInit(options); }
 };
 template <> struct Functions<pcclReduceReport_t> {
     static constexpr auto sized = pcclReduceReportInitSized;
-    static constexpr auto plain = pcclReduceReportInit;
     static pcclResult_t macro(pcclReduceReport_t *report) { return pcclReduceReportInit(report); }
 };
 
@@ -83,15 +79,7 @@ TYPED_TEST(Structure, UnknownSizeIsRefusedAndUntouched) {
         EXPECT_TRUE(room.intact_after(0)) << size;
     }
     EXPECT_EQ(Functions<T>::sized(nullptr, sizeof(T)), pcclInvalidArgument);
-    EXPECT_EQ(Functions<T>::plain(nullptr), pcclInvalidArgument);
-}
-
-TYPED_TEST(Structure, IsSetByTheFunctionWithoutASizeAsInTheFirstRelease) {
-    using T = TypeParam;
-    Room<T> room;
-    ASSERT_EQ(Functions<T>::plain(room.get()), pcclSuccess);
-    EXPECT_TRUE(room.intact_after(size_in_2_0_0<T>()));
-    EXPECT_EQ(room.get()->struct_size, size_in_2_0_0<T>());
+    EXPECT_EQ(Functions<T>::macro(nullptr), pcclInvalidArgument);
 }
 
 TYPED_TEST(Structure, IsSetByTheMacroAsInTheCallersHeader) {

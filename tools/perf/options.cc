@@ -3,7 +3,6 @@
 
 #include "common/elements.h"
 #include "common/names.h"
-#include "common/old_spellings.h"
 
 #include <CLI/CLI.hpp>
 
@@ -287,7 +286,6 @@ std::optional<Options> parse_options(int argc, char **argv, int &exit_code) {
     app.add_option("--json", options.json_file, "also write the results to this file");
     app.add_option("--plot", options.plot_file, "plot bus bandwidth and time over size into this SVG file");
     app.add_option("--index", options.index, "this peer's number, given to the peers started here")->group("");
-    tools::accept_old_spellings(app);
     if (const auto status = tools::CommandLine(argc, argv).parse(app)) {
         exit_code = *status;
         return std::nullopt;

@@ -2,7 +2,6 @@
 // once, checks every element, and prints the result as one line of JSON.
 #include "common/elements.h"
 #include "common/handles.h"
-#include "common/old_spellings.h"
 #include "common/participants.h"
 
 #include <CLI/CLI.hpp>
@@ -113,7 +112,6 @@ int main(int argc, char **argv) {
     app.add_option("--type", how.type, "element type")->capture_default_str();
     app.add_option("--on-peer-loss", how.on_peer_loss, "retry or repair")->capture_default_str();
     app.add_flag("--in-place", how.in_place);
-    tools::accept_old_spellings(app);
     CLI11_PARSE(app, argc, argv);
     try {
         return run(how);

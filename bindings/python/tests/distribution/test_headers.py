@@ -22,7 +22,7 @@ PLAIN_C = "version 1's form; Python uses the form with options"
 FUNCTIONS_LEFT_OUT = {
     "pcclGetErrorString": "PCCLError has the text",
     "pcclCreateCommunicator": PLAIN_C, "pcclAllReduce": PLAIN_C, "pcclAllReduceAsync": PLAIN_C, "pcclAwaitAsyncReduce": PLAIN_C,
-    "pcclCreateMaster": PLAIN_C, "pcclGetRank": "the old name of pcclGetPeerId",
+    "pcclCreateMaster": PLAIN_C,
     "pcclCommConfigInit": "a macro for Sized", "pcclReduceOptionsInit": "a macro for Sized", "pcclReduceReportInit": "a macro for Sized",
     "pcclMasterConfigInit": "a macro for Sized",
     "pcclLogWarning": "for layers that log through the library", "pcclPollWaitHook": "for layers that wait outside the library",
