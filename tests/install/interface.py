@@ -2,7 +2,7 @@
 
 The list has one fact per line:
     value     NAME NUMBER                an enumerator or macro
-    struct    TYPE SIZE field@offset...  all fields, in order
+    struct    TYPE SIZE field@offset...  all fields, in order; a SIZE that ends in + can grow, by fields at the end
     function  PROTOTYPE                  declared again after the header, so that the compiler compares both
 Sizes are those of 64-bit systems. On other systems only values, prototypes and the order of fields are checked.
 """
@@ -16,9 +16,12 @@ import tempfile
 HEAD = """#include <ccoip.h>
 #include <ccoip_inet.h>
 #include <pccl.h>
+#include <pccl/epochs.h>
 #include <pccl/exchange.h>
 #include <pccl/extend.h>
+#include <pccl/fetch.h>
 #include <pccl/relay.h>
+#include <pccl/train.h>
 #include <stddef.h>
 #include <stdio.h>
 static int failures;
@@ -41,7 +44,9 @@ def program(facts):
         elif kind == "struct":
             name, size, *fields = rest.split()
             fields = [field.split("@") for field in fields]
-            checks.append(f'if (sizeof(void *) == 8) is("sizeof({name})", sizeof({name}), {size}UL);')
+            can_grow, size = size.endswith("+"), size.rstrip("+")
+            applies = f"sizeof(void *) == 8 && sizeof({name}) < {size}" if can_grow else "sizeof(void *) == 8"
+            checks.append(f'if ({applies}) is("sizeof({name})", sizeof({name}), {size}UL);')
             for field, offset in fields:
                 checks.append(f'if (sizeof(void *) == 8) is("{name}.{field}", offsetof({name}, {field}), {offset}UL);')
             for (first, _), (second, _) in zip(fields, fields[1:]):

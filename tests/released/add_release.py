@@ -1,4 +1,4 @@
-"""Records the promises of the commit that is checked out, in a new folder tests/released/COMMIT. Run it after `.ci/run`:
+"""Records the stored files of the commit that is checked out, in a new folder tests/released/COMMIT. Run it after `.ci/run`:
 
 build/venv/bin/python tests/released/add_release.py
 """
@@ -10,9 +10,8 @@ import sys
 import seals
 from release import FILES, HERE, Build, output_of, pack, private_environment, scratch
 
-PARTS = ("c_interface", "c_programs", "command_lines", "project_names", "http_routes", "journals", "perf_results", "python_names",
-         "checkpoints", "exact_checkpoints", "auto_checkpoints", "remembered_runs", "participant_states", "directories",
-         "autosaves", "runs")  # fmt: skip
+PARTS = ("journals", "perf_results", "checkpoints", "exact_checkpoints", "auto_checkpoints", "remembered_runs",
+         "participant_states", "directories", "autosaves", "pickles")  # fmt: skip
 
 
 def add_release(build, home, commit):
@@ -35,7 +34,7 @@ def main():
     build = Build.from_environment()
     if changed := output_of("git", "status", "--short", "--untracked-files=no", cwd=build.source):
         sys.exit(f"the release cannot be added: these files differ from the commit. Commit or restore them first\n{changed}")
-    commit = output_of("git", "rev-parse", "--short=7", "HEAD", cwd=build.source).strip()
+    commit = output_of("git", "rev-parse", "--short=8", "HEAD", cwd=build.source).strip()
     output_of("cmake", "--build", build.folder, timeout=None)
     sys.path.insert(0, str(build.folder / "python"))
     with private_environment():

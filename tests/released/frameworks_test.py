@@ -8,6 +8,7 @@ import autosaves
 import directories
 import participant_states
 import peer_samples
+import pickles
 import torch
 from guard_case import BUILD, GuardCase
 from release import HERE, opened
@@ -28,8 +29,20 @@ class Holds(GuardCase):
     def test_autosaves(self):
         self.assert_all_releases_hold(autosaves)
 
+    def test_pickles(self):
+        self.assert_all_releases_hold(pickles)
+
 
 class CanFail(GuardCase):
+    def test_moved_classes_and_changed_fields_are_found(self):
+        folder = opened(HERE / "7a496827", self.folder) / pickles.FOLDER
+        self.replace(folder / "status.json", '"outer_steps": 2', '"outer_steps": 3')
+        for name in ("status", "lightning", "transformers"):
+            file = folder / f"{name}.pickle"
+            file.write_bytes(file.read_bytes().replace(b"pccl.torch._", b"pccl.torch.x"))
+        texts = "status.pickle does not load", "status.pt gives another", "lightning.pickle does not", "transformers.pickle does"
+        self.assert_finds(pickles.breaks(BUILD, folder.parents[1]), *texts)
+
     def test_changed_autosaves_are_found(self):
         folder = opened(HERE / "47bc0c8", self.folder) / autosaves.FOLDER
         expected = json.loads((folder / autosaves.EXPECTED).read_text())

@@ -5,8 +5,7 @@ import json
 import sqlite3
 import subprocess
 
-from http_routes import response_to
-from release import LIMIT_S, Failure, MasterDidNotStart, scratch, started, until
+from release import LIMIT_S, Failure, MasterDidNotStart, response_to, scratch, started, until
 
 MEMBERS = {"members.journal": 2, "ended.journal": 0}
 ENDLESS_STEPS = 10**12
@@ -14,7 +13,7 @@ POLL_S = 0.02
 
 
 def members_at(master):
-    with response_to(master, "GET", "/api/v1/status") as response:
+    with response_to(master, "/api/v1/status") as response:
         return json.load(response).get("world_size")
 
 

@@ -13,9 +13,8 @@ import shutil
 import sqlite3
 import sys
 
-from http_routes import response_to
 from journals import comes_true
-from release import HERE, LIMIT_S, Child, MasterDidNotStart, free_port, run, scratch
+from release import HERE, LIMIT_S, Child, MasterDidNotStart, free_port, response_to, run, scratch
 
 sys.path.append(str(HERE.parent / "tools"))
 from stored_formats_test import mock_master  # noqa: E402
@@ -27,7 +26,7 @@ def private_copy(file, folder):
 
 
 def text_at(master, path):
-    with response_to(master, "GET", path) as response:
+    with response_to(master, path) as response:
         return response.read().decode()
 
 

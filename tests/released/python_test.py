@@ -1,33 +1,21 @@
-"""Holds the Python package against every release, and shows that each check can fail."""
+"""Opens the trainers' checkpoints of every release, and shows that each check can fail."""
 
 import contextlib
 import json
 import sqlite3
 import unittest
-from unittest import mock
 
 import auto_checkpoints
 import checkpoints
 import exact_checkpoints
-import python_names
-import python_programs
 import remembered_runs
 from guard_case import BUILD, GuardCase
 from release import HERE, opened
-
-import pccl
-import pccl.torch
 
 FIRST, THIRD, FIFTH = HERE / "e9d86e7", HERE / "c5ed40f", HERE / "272259f"
 
 
 class Holds(GuardCase):
-    def test_names(self):
-        self.assert_all_releases_hold(python_names)
-
-    def test_programs(self):
-        self.assert_all_releases_hold(python_programs)
-
     def test_checkpoints(self):
         self.assert_all_releases_hold(checkpoints)
 
@@ -42,23 +30,6 @@ class Holds(GuardCase):
 
 
 class CanFail(GuardCase):
-    def test_removed_name_is_found(self):
-        self.addCleanup(setattr, pccl.Communicator, "rank", pccl.Communicator.rank)
-        del pccl.Communicator.rank
-        self.assert_finds(python_names.breaks(BUILD, FIRST), "pccl.Communicator.rank is gone")
-
-    def test_changed_parameters_are_found(self):
-        with mock.patch.object(pccl.Communicator, "post", lambda self, data, to, *, timeout=None, **others: None):
-            self.assert_finds(python_names.breaks(BUILD, FIRST), "post no longer begins with", "no longer has the parameter tag")
-
-    def test_refused_setting_is_found(self):
-        with mock.patch.object(pccl.torch.Local, "__init__", pccl.torch.Local.__init__.__wrapped__):
-            self.assertIn("pccl.torch.Local no longer accepts sync_every", python_names.breaks(BUILD, FIRST))
-
-    def test_failing_program_is_found(self):
-        (self.folder / "programs-python.txt").write_text("import pccl\n## good\npccl.ReduceOp\n## bad\npccl.Gone\n")
-        self.assert_finds(python_programs.breaks(BUILD, self.folder), "'bad' fails")
-
     def test_changed_checkpoints_are_found(self):
         release = self.copy(FIRST)
         self.change_byte(release / "files/CO2.checkpoint", 400)

@@ -1,11 +1,12 @@
 """The folders of the releases, and the build that is held against them. docs/internals/releases.md describes the guard.
 
 Each part of the guard is a module with two functions. `record(build, release)` writes the part's files into the folder of a new
-release. `breaks(build, release)` yields one sentence for each promise of that folder that the build does not keep.
+release. `breaks(build, release)` yields one sentence for each file of that folder that the build does not open whole.
 """
 
 import contextlib
 import dataclasses
+import http.client
 import io
 import math
 import os
@@ -39,14 +40,6 @@ def write_list(path, lines):
     path.write_text("".join(f"{line}\n" for line in lines))
 
 
-def read_programs(path):
-    """{title: source} of a file in which each program begins with a line `## title`. The text above the first begins them all."""
-    if not path.exists():
-        return {}
-    head, *parts = re.split(r"^## (.*)\n", path.read_text(), flags=re.MULTILINE)
-    return {title: head + source for title, source in zip(parts[::2], parts[1::2], strict=True)}
-
-
 def is_close(one, other, relative, absolute=0.0):
     """Compares two numbers, or nested lists of them."""
     if isinstance(one, list) and isinstance(other, list):
@@ -75,6 +68,15 @@ def started(*words, stdout=subprocess.PIPE, stderr=None, **options):
             yield process
         finally:
             process.terminate()
+
+
+@contextlib.contextmanager
+def response_to(master, path):
+    """The answer of a master's status page to a GET request."""
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", master.http_port, timeout=LIMIT_S)) as connection:
+        connection.request("GET", path)
+        with connection.getresponse() as response:
+            yield response
 
 
 @contextlib.contextmanager
@@ -128,14 +130,12 @@ def private_environment():
 class Build:
     source: pathlib.Path
     folder: pathlib.Path
-    cc: str = "cc"
-    cxx: str = "c++"
 
     @classmethod
     def from_environment(cls):
         source = HERE.parents[1]
         folder = pathlib.Path(os.environ.get("BUILD", source / "build")).resolve()
-        return cls(source, folder, os.environ.get("CC", "cc"), os.environ.get("CXX", "c++"))
+        return cls(source, folder)
 
     def program(self, name):
         return self.folder / "bin" / name

@@ -4,6 +4,7 @@ Run as a program, it adds the lines of new files.
 """
 
 import hashlib
+import re
 import shutil
 
 from release import HERE, read_list, releases, run, write_list
@@ -22,12 +23,12 @@ def sealed_lines(home):
 
 
 def published_lines(home):
-    """Every line that the ledger had on the main branch, up to the commit on which this tree is based. None without history."""
+    """The lines of stored files that the main branch had, up to the commit on which this tree is based. None without history."""
     for branch in ("origin/main", "main", "HEAD") if shutil.which("git") else ():
         base = run("git", "merge-base", "HEAD", branch, cwd=home)
         if base.returncode == 0:
             log = run("git", "log", "--patch", "--no-color", "--format=", base.stdout.strip(), "--", LEDGER, cwd=home)
-            return {line[1:] for line in log.stdout.splitlines() if line.startswith("+") and not line.startswith("+++")}
+            return set(re.findall(r"^\+(\w+  \w+/files\b.*)$", log.stdout, re.MULTILINE))
     return set()
 
 

@@ -38,11 +38,8 @@ PARTS = {
         script="tests/stress/memory_limit.py",
     ),
     "etcd": Part("test-ha", "several masters with a real etcd"),
-    "torch": Part("test-torch", "PyTorch's suite on both backends"),
-    "trainers": Part("test-frameworks", "the callbacks with old and new frameworks, and in other people's programs"),
-    "releases": Part(
-        "ready", "training programs give the results of the releases", script="tests/released/runs.py --all --build-releases"
-    ),
+    "torch": Part("test-torch", "PyTorch's suite for process groups"),
+    "trainers": Part("test-frameworks", "the callbacks with DeepSpeed, and in other people's programs"),
     "emulator": Part("test-emulator", "the CUDA code on the emulator; fails without nvcc"),
     "packages": Part("test-packages", "Debian packages and the wheel on an empty system", needs_root=True),
     "wheels": Part("test-wheels", "the wheels with an old glibc, on x86-64 and 64-bit ARM"),
