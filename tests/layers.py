@@ -31,13 +31,13 @@ TORCH = "bindings/python/pccl/torch"
 # The order of the folders of pccl.torch, as in PARTS. Each has the modules outside it that count as a part of it.
 TORCH_PARTS = [
     {"_base": ["_arguments"]},
-    {"_process_group": ["_build", "_distributed", "_fallback", "_reconfigure"], "_state": ["_masters", "_model"]},
+    {"_process_group": ["_build", "_distributed", "_reconfigure"], "_state": ["_masters", "_model"]},
     {"_layouts": ["_island"]},
     {"_training": ["_gossip", "_methods", "_trainer"]},
     {"_directory": []},
-    {"_data_parallel": ["_gradients", "_hooks", "_names"], "_loop": []},
-    {"_frameworks": ["_callbacks"]},
-    {"__init__": ["_gpu_trial", "_old_names"]},
+    {"_data_parallel": ["_gradients", "_hooks"], "_loop": []},
+    {"_frameworks": []},
+    {"__init__": ["_gpu_trial", "_lightning", "_old_names", "_status", "_transformers"]},
 ]
 EXEMPT = "tools/dev/lint_exempt.txt"
 OF_PEER = re.compile(r"(^|\.)_?(peer|participant|loop|checkpointer)$")

@@ -64,7 +64,6 @@ from ._errors import MissingModuleError, PCCLError, PCCLTensorError, PCCLTensorT
 from ._exchange import Message, PostHandle
 from ._logging import use_logging
 from ._master import MasterNode, command_run, read_status, report_event
-from ._old_names import Fault as Fault
 
 if TYPE_CHECKING:
     from types import ModuleType
@@ -83,7 +82,6 @@ __all__ = [
     "SharedState", "SharedStateSyncInfo", "SharedStateSyncStrategy", "SparseMerge", "SparseValues", "TensorInfo", "cuda",
     "command_run", "read_status", "report_event", "use_logging",
 ]
-__all__ += ["Fault"]  # for old programs with `from pccl import *`
 
 
 if not TYPE_CHECKING:

@@ -59,22 +59,18 @@ def test_torch_is_pytorch():
     """)
 
 
-def test_package_names_win_and_shared_ones_do_both():
+def test_package_hides_only_one_name_of_pytorch():
     needs("torch")
     python("""
     from pccl import torch
     import torch as real
     assert torch.DiLoCo.__module__.startswith("pccl")
-    # Decide on each name that both have: add it to pccl/torch/_names.py, or to the table in docs/reference/compatibility.md.
-    assert set(torch.__all__) & set(dir(real)) == {"Graph", "flatten", "unflatten"}
+    # Decide on each name that both have: rename it, or add it to the table in docs/reference/compatibility.md.
+    assert set(torch.__all__) & set(dir(real)) == {"Graph"}
     x = torch.arange(12.0).reshape(3, 2, 2).requires_grad_()
     assert torch.flatten(x, 1).shape == torch.flatten(input=x, start_dim=1).shape == (3, 4)
     assert torch.flatten(x, start_dim=0, end_dim=1).requires_grad and torch.flatten(x).shape == (12,)
     assert torch.unflatten(x.flatten(), 0, (3, 4)).shape == torch.unflatten(input=x.flatten(), dim=0, sizes=(3, 4)).shape == (3, 4)
-    row = torch.flatten([x, torch.ones(2)])
-    assert row.shape == (14,) and not row.requires_grad
-    back = [torch.zeros(3, 2, 2), torch.zeros(2)]
-    assert torch.unflatten(row, back) is None and back[1].tolist() == [1, 1] and back[0].sum() == 66
     """)
 
 

@@ -33,20 +33,18 @@ except ModuleNotFoundError as error:
 
 if _torch is not None or TYPE_CHECKING:
     from ._base._termination import shield_fork_server as _shield_fork_server
-    from ._callbacks import lightning_callback, transformers_callback
     from ._distributed import register as _register
     from ._gossip import Gossip, PushSum
-    from ._gradients import all_reduce_gradients
+    from ._gradients import all_reduce_gradients, flatten_tensors, unflatten_tensors
     from ._hooks import ddp_hook, fsdp_all_reduce_hook
     from ._island import Island, IslandError
     from ._masters import copy_to_masters, masters_of
     from ._methods import CO2, AsyncDiLoCo, AutoDiLoCo, DiLoCo, EagerDiLoCo, Local, SparseLoCo, StreamingDiLoCo
-    from ._names import flatten, unflatten
     from ._loop._participant import Participant
     from ._reconfigure import reconfigure, reconfigure_handle, survivors
     from ._data_parallel._sync_training import sync_training
-    from ._trainer import Trainer, TrainerStatus
-    from . import _old_names
+    from ._status import TrainerStatus
+    from ._trainer import Trainer
 
 if _torch is not None:
     _register()
@@ -63,8 +61,8 @@ if TYPE_CHECKING:  # PyTorch's most used names with their types; __getattr__ bel
 __all__ = [
     "CO2", "AsyncDiLoCo", "AutoDiLoCo", "DiLoCo", "EagerDiLoCo", "Fragments", "Gossip", "Graph", "Island", "IslandError", "Local", "Mean", "Merge",
     "Newcomers", "NonFinite", "OuterOptimizer", "Participant", "Partners", "Penalty", "PushSum", "SparseLoCo", "StreamingDiLoCo", "Trainer", "TrainerStatus", "Variance",
-    "all_reduce_gradients", "copy_to_masters", "ddp_hook", "flatten", "fsdp_all_reduce_hook", "lightning_callback", "masters_of", "reconfigure",
-    "reconfigure_handle", "survivors", "sync_training", "transformers_callback", "unflatten",
+    "all_reduce_gradients", "copy_to_masters", "ddp_hook", "flatten_tensors", "fsdp_all_reduce_hook", "masters_of", "reconfigure",
+    "reconfigure_handle", "survivors", "sync_training", "unflatten_tensors",
 ]
 _CALLBACKS = {"LightningCallback": "._frameworks._lightning", "TransformersCallback": "._frameworks._transformers"}
 

@@ -17,7 +17,7 @@ from .._enums import (
     Variance,
 )
 from ._arguments import Parameters
-from ._training._old_settings import accepting_old_settings
+from ._training._foreign_settings import refusing_foreign_settings
 from ._base._settings import with_documented_settings
 from ._trainer import Trainer, trainer_arguments
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from ._model import Choice
 
 
-@accepting_old_settings
+@refusing_foreign_settings
 @with_documented_settings
 class Gossip(Trainer):
     """Sends each peer's model to neighbours every `sync_every` inner steps and mixes received models into its own. There is no
@@ -69,7 +69,7 @@ class Gossip(Trainer):
         super().__init__(**trainer_arguments(keywords_of(locals())))
 
 
-@accepting_old_settings
+@refusing_foreign_settings
 @with_documented_settings
 class PushSum(Trainer):
     """Gossip that conserves the mean over all peers: each peer sends shares of a sum and of its weight to one neighbour after the

@@ -27,7 +27,7 @@ _PAIRS = {torch.complex64: torch.float32, torch.complex128: torch.float64}
 """The type of the two numbers in a complex number."""
 
 
-def flatten(tensors: Iterable[torch.Tensor], out: torch.Tensor | None = None) -> torch.Tensor:
+def flatten_tensors(tensors: Iterable[torch.Tensor], out: torch.Tensor | None = None) -> torch.Tensor:
     """Copies the elements of all tensors into one row on the CPU, and returns it. `out`: an existing row to write to.
 
     The tensors are on any device. A new row is float32, or float64 if one of the tensors is. Raises TypeError for complex numbers (pass
@@ -51,7 +51,7 @@ def flatten(tensors: Iterable[torch.Tensor], out: torch.Tensor | None = None) ->
             raise TypeError(f"invalid argument: {inexact}")
         rounded = rounded or inexact
     if rounded:
-        warnings.warn(f"flatten rounds: {rounded}", RuntimeWarning, stacklevel=3)
+        warnings.warn(f"flatten_tensors rounds: {rounded}", RuntimeWarning, stacklevel=2)
     rows = [tensor.detach().reshape(-1) for _, tensor in named]
     count = sum(row.numel() for row in rows)
     if out is None:
@@ -62,8 +62,8 @@ def flatten(tensors: Iterable[torch.Tensor], out: torch.Tensor | None = None) ->
     return out
 
 
-def unflatten(flat: torch.Tensor, tensors: Sequence[torch.Tensor]) -> None:
-    """Copies a row that `flatten` made to tensors of the same shapes, and rounds to their types.
+def unflatten_tensors(flat: torch.Tensor, tensors: Sequence[torch.Tensor]) -> None:
+    """Copies a row that `flatten_tensors` made to tensors of the same shapes, and rounds to their types.
 
     Raises TypeError if a tensor is complex or the row is not floating-point, unless both have the same type. Nothing is written then.
     """
@@ -72,7 +72,7 @@ def unflatten(flat: torch.Tensor, tensors: Sequence[torch.Tensor]) -> None:
     for name, tensor in named:
         check_dense(tensor, name)
         if tensor.dtype != flat.dtype and (tensor.is_complex() or not flat.is_floating_point()):
-            raise TypeError(f"invalid argument: {name} is {tensor.dtype}, and flat is {flat.dtype}. Pass the row that `flatten` made of these tensors")
+            raise TypeError(f"invalid argument: {name} is {tensor.dtype}, and flat is {flat.dtype}. Pass the row that `flatten_tensors` made of these tensors")
     count = sum(tensor.numel() for _, tensor in named)
     if flat.dim() != 1 or flat.numel() != count:
         raise ValueError(f"invalid argument: flat has shape {tuple(flat.shape)}, and the tensors have {count} elements. Pass a row of this size")

@@ -28,7 +28,7 @@ from .._enums import (
     ReduceAlgorithm,
 )
 from ._arguments import Parameters
-from ._training._old_settings import accepting_old_settings
+from ._training._foreign_settings import refusing_foreign_settings
 from ._base._settings import with_documented_settings
 from ._trainer import Trainer, TrainerStatus, trainer_arguments
 
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from ._model import Choice
 
 
-@accepting_old_settings
+@refusing_foreign_settings
 @with_documented_settings
 class Local(Trainer):
     """Trains without communication: the baseline for comparisons. Calls and status are those of the other methods.
@@ -65,7 +65,7 @@ class Local(Trainer):
         super().__init__(**trainer_arguments(keywords_of(locals())))
 
 
-@accepting_old_settings
+@refusing_foreign_settings
 @with_documented_settings
 class AutoDiLoCo(Trainer):
     """The recommended method. The peers plan rounds, overlap and bits from their measured times, and none waits for a slower one.
@@ -104,7 +104,7 @@ class AutoDiLoCo(Trainer):
         return self._role.synchronize(seconds(timeout))
 
 
-@accepting_old_settings
+@refusing_foreign_settings
 @with_documented_settings
 class DiLoCo(Trainer):
     """Averages pseudo-gradients every `sync_every` inner steps and waits for the average.
@@ -151,7 +151,7 @@ class DiLoCo(Trainer):
         super().__init__(**trainer_arguments(keywords_of(locals())))
 
 
-@accepting_old_settings
+@refusing_foreign_settings
 @with_documented_settings
 class SparseLoCo(Trainer):
     """DiLoCo in which each peer sends only its largest values, and adds the others to its next contribution.
@@ -194,7 +194,7 @@ class SparseLoCo(Trainer):
         super().__init__(**trainer_arguments(keywords_of(locals())))
 
 
-@accepting_old_settings
+@refusing_foreign_settings
 @with_documented_settings
 class AsyncDiLoCo(Trainer):
     """DiLoCo whose averages travel while the next round is trained and are applied one outer step late. Larger learning rates and
@@ -242,7 +242,7 @@ class AsyncDiLoCo(Trainer):
         super().__init__(**trainer_arguments(keywords_of(locals())))
 
 
-@accepting_old_settings
+@refusing_foreign_settings
 @with_documented_settings
 class EagerDiLoCo(Trainer):
     """AsyncDiLoCo in which each peer trains with its own newest contribution at once. The outer optimizer is not the heavy ball.
@@ -289,7 +289,7 @@ class EagerDiLoCo(Trainer):
         super().__init__(**trainer_arguments(keywords_of(locals())))
 
 
-@accepting_old_settings
+@refusing_foreign_settings
 @with_documented_settings
 class StreamingDiLoCo(Trainer):
     """Averages one fragment of the model at a time: each every `sync_every` inner steps, applied `overlap_steps` later and merged
@@ -336,7 +336,7 @@ class StreamingDiLoCo(Trainer):
         super().__init__(**trainer_arguments(keywords_of(locals())))
 
 
-@accepting_old_settings
+@refusing_foreign_settings
 @with_documented_settings
 class CO2(Trainer):
     """Applies averages one outer step late, with heavy-ball momentum, a penalty for staleness and clipped momentum.

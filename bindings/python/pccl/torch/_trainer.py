@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import abc
 import contextlib
 import contextvars
 import enum
@@ -10,7 +9,7 @@ import os
 from collections.abc import Callable, Iterator, Mapping, Sized
 from dataclasses import dataclass, fields as fields_of, replace
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Optional
+from typing import Any, Optional, Self
 
 import torch
 
@@ -24,6 +23,7 @@ from .._pccl import Setup, StepReport
 from ._arguments import Parameters, library_settings
 from ._state import _dcp, _state_bytes
 from ._state._outer_device import outer_state_device
+from ._state._wrapped_names import accept_short_names
 from ._island import Island, IslandError
 from ._masters import Masters, hook_of, layers_of, masters_of
 from ._model import Additions, Choice, Model
@@ -35,8 +35,6 @@ from ._training._role import Role
 from ._training._status import TrainerStatus as TrainerStatus
 
 from ._base._torch_private import has_step_hooks
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 
 class _Connection(enum.Enum):
@@ -115,7 +113,7 @@ def call_with_additions(make: Callable[[], Trainer], additions: Additions) -> Tr
         _OF_FUNCTION.reset(token)
 
 
-class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
+class Trainer(OfThisProcess):
     """The base class of all training methods: `isinstance(thing, pccl.torch.Trainer)`. Programs use its subclasses, such as DiLoCo.
 
     The tensors of a module are found by name at each outer step, so a tensor that the program replaced is followed; tensors and pairs are
@@ -131,7 +129,6 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
     """
 
     _METHOD = Method.LOCAL
-    _ignores_weights = False  # `weighted` was given to a method without it, so the calls that need it have no effect either
     _additions: Additions | None = None
     _is_stopped_by_peer = False
 
@@ -231,8 +228,6 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
 
     def end_round(self, *, timeout: float | None = None) -> TrainerStatus:
         """As `step`, and ends the round here with as many steps as it had. Needs `weighted`."""
-        if self._ignores_weights:
-            return self.step(timeout=timeout)
         return self._role.step(seconds(timeout), ends_round=True)
 
     def finish(self, *, last_round: bool = False, timeout: float | None = None) -> TrainerStatus:
@@ -299,9 +294,7 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
 
     def add_weight(self, weight: float) -> None:
         """With `weighted`: adds to the weight of this peer's next contribution, such as the tokens of the last step."""
-        more = number(weight, "weight")
-        if not self._ignores_weights:
-            self._role.report(StepReport(weight=more))
+        self._role.report(StepReport(weight=number(weight, "weight")))
 
     @property
     def status(self) -> TrainerStatus:
@@ -309,8 +302,12 @@ class Trainer(OfThisProcess, metaclass=abc.ABCMeta):
 
     def outer_parameters(self) -> dict[str, torch.Tensor]:
         """Copies of the outer parameters (in an island: of this process's parts), float32, in host memory, for evaluation and export. Names
-        leave out the parts that wrappers add."""
-        return self._role.outer_parameters()
+        leave out the parts that wrappers add; a wrapped model gets a hook with which its `load_state_dict` accepts them."""
+        tensors = self._role.outer_parameters()
+        if self._model.root is not None:
+            given = self._model.given_names
+            accept_short_names(self._model.root, {given[name]: name for name in tensors if given.get(name, name) not in tensors})
+        return tensors
 
     # -------------------------------------------------------------------------------------------------------------- checkpoints
 

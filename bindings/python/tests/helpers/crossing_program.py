@@ -31,8 +31,8 @@ import torch.distributed as dist
 import transformers
 from fsspec.implementations.local import LocalFileSystem
 from lightning.pytorch import callbacks, strategies
-from pccl.torch._callbacks import Callback
 from pccl.torch._directory import _objects
+from pccl.torch._frameworks._callback import Callback
 from saving import listed, pace
 from torch.distributed.fsdp import FullyShardedDataParallel, fully_shard
 from torch.utils import data

@@ -61,7 +61,8 @@ class Program:
         torch.manual_seed(0)
         self.net, self.rates, self.logs = Net(), [], []
         self.data = Stream() if self.iterable else rows()
-        self.arguments = [getattr(pccl.torch, self.method)], {"sync_every": 4, **self.settings}
+        rounds = {} if self.method == "AutoDiLoCo" else {"sync_every": 4}
+        self.arguments = [getattr(pccl.torch, self.method)], rounds | self.settings
         self.prepare()
 
     def optimize(self):

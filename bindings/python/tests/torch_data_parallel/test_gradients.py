@@ -7,7 +7,7 @@ torch = pytest.importorskip("torch", reason="PyTorch is not installed: tests of 
 from world import all_at_once, finish, script, world  # noqa: E402
 
 import pccl  # noqa: E402
-from pccl.torch import _gradients, all_reduce_gradients, flatten, unflatten  # noqa: E402
+from pccl.torch import _gradients, all_reduce_gradients, flatten_tensors, unflatten_tensors  # noqa: E402
 
 
 @pytest.fixture(scope="module")
@@ -96,7 +96,7 @@ def test_buckets_are_in_host_memory(pair, default_device):
     both = [[parameter(torch.full((2,), float(i), device="cpu"))] for i in range(2)]
     average(pair, both)
     assert all(torch.all(p.grad == 0.5) for [p] in both)
-    assert flatten([torch.ones(3, device="cpu")]).device.type == "cpu"
+    assert flatten_tensors([torch.ones(3, device="cpu")]).device.type == "cpu"
 
 
 def sparse(p):
@@ -121,8 +121,6 @@ def expanded(p):
     ],
 )
 def test_unsuitable_gradients_are_named_and_nothing_changes(pair, spoil, words):
-    if spoil is of_another_type and not hasattr(torch.nn.Parameter(torch.zeros(1)), "grad_dtype"):
-        pytest.skip("this PyTorch has no gradients of another type than their parameter's")
     model = torch.nn.ParameterDict({"a": torch.nn.Parameter(torch.zeros(2)), "b": torch.nn.Parameter(torch.zeros(2, 2))})
     spoil(model.b)
     with pytest.raises((TypeError, ValueError), match=words):
@@ -131,8 +129,6 @@ def test_unsuitable_gradients_are_named_and_nothing_changes(pair, spoil, words):
 
 
 def test_gradients_of_another_type_are_averaged(pair):
-    if not hasattr(torch.nn.Parameter(torch.zeros(1)), "grad_dtype"):
-        pytest.skip("this PyTorch has no gradients of another type than their parameter's")
     both = [[torch.nn.Parameter(torch.zeros(3, dtype=torch.bfloat16))] for _ in pair]
     for [p] in both:
         p.grad_dtype = torch.float32
@@ -169,17 +165,17 @@ def test_options_of_wrong_types_are_named(pair, name, value):
 def test_row_holds_its_tensors_exactly():
     third = torch.tensor([1 / 3], dtype=torch.float64)
     half = torch.tensor([0.5, 1.0], dtype=torch.bfloat16)
-    assert flatten([half, torch.ones(1)]).dtype is torch.float32
+    assert flatten_tensors([half, torch.ones(1)]).dtype is torch.float32
     for tensors in ([third], [half, third]):
-        row = flatten(tensors)
+        row = flatten_tensors(tensors)
         assert row.dtype is torch.float64 and row[-1] == third[0]
         copies = [torch.zeros_like(tensor) for tensor in tensors]
-        unflatten(row, copies)
+        unflatten_tensors(row, copies)
         assert all(torch.equal(tensor, copied) for tensor, copied in zip(tensors, copies))
-    assert flatten([torch._neg_view(torch.ones(2))]).tolist() == [-1, -1]
-    assert flatten([]).numel() == 0
+    assert flatten_tensors([torch._neg_view(torch.ones(2))]).tolist() == [-1, -1]
+    assert flatten_tensors([]).numel() == 0
     pairs = torch.zeros(1, dtype=torch.complex64)
-    assert flatten([torch.full((1,), 1 + 2j).conj()], pairs) is pairs and pairs.tolist() == [1 - 2j]
+    assert flatten_tensors([torch.full((1,), 1 + 2j).conj()], pairs) is pairs and pairs.tolist() == [1 - 2j]
 
 
 @pytest.mark.parametrize(
@@ -197,15 +193,15 @@ def test_row_holds_its_tensors_exactly():
 )
 def test_row_refuses_tensors_that_it_cannot_hold(tensors, out, error, words):
     with pytest.raises(error, match=words):
-        _gradients.flatten(tensors, out)  # the public name means torch.flatten if it is called with one tensor
+        flatten_tensors(tensors, out)
 
 
 def test_unflatten_refuses_before_it_writes():
     first = torch.zeros(2)
     with pytest.raises(TypeError, match=r"tensors\[1\] is torch\.complex64"):
-        unflatten(torch.ones(4), [first, torch.zeros(2, dtype=torch.complex64)])
+        unflatten_tensors(torch.ones(4), [first, torch.zeros(2, dtype=torch.complex64)])
     with pytest.raises(TypeError, match="flat is"):
-        unflatten([1.0], [first])
+        unflatten_tensors([1.0], [first])
     assert first.tolist() == [0, 0]
 
 

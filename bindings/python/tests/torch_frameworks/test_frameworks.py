@@ -2,7 +2,6 @@
 
 import contextlib
 import functools
-import importlib.metadata
 import os
 import pathlib
 import shutil
@@ -16,7 +15,6 @@ import torch
 from frameworks import PROGRAMS, RATE, ROWS, WithLightning, WithTransformers, in_processes, processes
 from lightning.pytorch.callbacks import BackboneFinetuning, OnExceptionCheckpoint
 from older_states import with_checksums, without_final_values
-from packaging.version import Version
 from world import await_newcomer, free_port, until
 
 every_framework = pytest.mark.parametrize("kind", PROGRAMS.values(), ids=PROGRAMS)
@@ -234,7 +232,7 @@ class StatefulLoader:
 
 
 def test_stateful_loader_resumes_after_the_last_batch_of_an_epoch(tmp_path):
-    """Lightning 2.4 makes the second epoch then. Release 2.6 loses it without PCCL too."""
+    """Lightning loses the second epoch without PCCL too."""
 
     def steps_of(resume, without_pccl=False):
         with new_run() as run:
@@ -338,8 +336,8 @@ def test_stored_state_of_format_1_continues(run):
 @pytest.mark.parametrize(
     ("kind", "make", "options"),
     [
-        (WithTransformers, pccl.torch.transformers_callback, {"gradient_accumulation_steps": 2}),
-        (WithLightning, pccl.torch.lightning_callback, {"accumulate_grad_batches": 2}),
+        (WithTransformers, pccl.torch.TransformersCallback, {"gradient_accumulation_steps": 2}),
+        (WithLightning, pccl.torch.LightningCallback, {"accumulate_grad_batches": 2}),
     ],
     ids=["transformers", "lightning"],
 )
@@ -425,10 +423,6 @@ def in_island(number, ports, kind, folder, settings, options, resume):
     ("framework", "sharded"), [("transformers", False), ("lightning", False), ("lightning", True), ("accelerate", True)]
 )
 def test_processes_become_an_island_and_resume(tmp_path, framework, sharded):
-    if torch.__version__ < "2.6" and (sharded or framework == "transformers"):
-        pytest.skip("this PyTorch has no public FSDP2, and cannot load Transformers' checkpoints of several CPU processes")
-    if framework == "transformers" and Version(importlib.metadata.version("transformers")) < Version("5.27"):
-        pytest.skip("older releases of Transformers cannot load their own checkpoints of several CPU processes")
     results = []
     for resume in (None, 3):
         with new_run() as run:

@@ -74,7 +74,7 @@ def test_operator_ends_the_wait_and_the_member_keeps_its_state(tmp_path, count):
         finally:
             trained.kill()
     assert f"run id {lineage}" in out and f"run id {fresh.status.lineage:07x}" in out
-    again = pccl.torch.Local(torch.nn.ParameterList([torch.zeros(count)]), sync_every=1)
+    again = pccl.torch.Local(torch.nn.ParameterList([torch.zeros(count)]))
     again.load(tmp_path / "saved")
     assert again.status.lineage == int(lineage, 16)
 

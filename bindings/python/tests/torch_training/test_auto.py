@@ -184,9 +184,9 @@ def test_participant_without_a_method_has_auto(master):
 
 
 @pytest.mark.parametrize("method", [methods.CO2, methods.Gossip])
-def test_other_optimizers_are_ignored_as_in_the_first_releases(master, method):
-    with pytest.warns(UserWarning, match="outer_optimizer has no effect"):
-        Peer(master, (method, {"outer_optimizer": "nesterov"})).trainer.close()
+def test_optimizer_of_another_method_is_refused(master, method):
+    with pytest.raises(ValueError, match=f'{method.__name__} has no outer_optimizer "nesterov". Pass .*"auto"'):
+        Peer(master, (method, {"outer_optimizer": "nesterov"}))
 
 
 def test_one_line_recommends_auto_to_a_program_with_the_defaults():

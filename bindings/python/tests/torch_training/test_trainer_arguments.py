@@ -81,9 +81,9 @@ def test_every_setting_of_the_library_is_in_a_signature():
         (methods.CO2, "mixing"), (methods.Gossip, "quantization"), (methods.PushSum, "own_weight"), (methods.Local, "sync_every"),
     ],
 )
-def test_setting_of_another_method_has_no_effect(communicator, method, name):
-    with pytest.warns(UserWarning, match=f"^{method.__name__}: {name} has no effect"):
-        method(torch.nn.Linear(2, 2), communicator=communicator, **{name: 1}).close()
+def test_setting_of_another_method_is_refused(communicator, method, name):
+    with pytest.raises(TypeError, match=f"{method.__name__} has no setting {name}, which other methods have"):
+        method(torch.nn.Linear(2, 2), communicator=communicator, **{name: 1})
 
 
 def test_methods_share_only_a_base_class(communicator):

@@ -5,14 +5,15 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import sys
 import warnings
 from collections.abc import Callable, Iterator
 from typing import Any
 
 from ..._serving import _tell
 from .._base import _launcher
-from .._callbacks import Callback, lightning_callback, transformers_callback
 from .._methods import AutoDiLoCo
+from ._callback import Callback
 
 _trainings = itertools.count(1)
 
@@ -40,14 +41,14 @@ def _has_own(callbacks: list[Any]) -> bool:
 
 
 @contextlib.contextmanager
-def _attached(make: Callable[..., Any], owner: Any, at: int) -> Iterator[Any]:
-    """Adds a PCCL callback to `owner.callbacks` at index `at` for the duration of the block.
+def _attached(kind: str, owner: Any, at: int) -> Iterator[Any]:
+    """Adds the PCCL callback of class `kind` to `owner.callbacks` at index `at` for the duration of the block.
 
     An error in the arguments before the join is reported to the launcher as a refusal, because it would recur at each restart."""
     callback = None
     settings = _settings()
     try:
-        callback = make(AutoDiLoCo, **settings)
+        callback = getattr(sys.modules["pccl.torch"], kind)(AutoDiLoCo, **settings)
         callback._is_launched = True
         owner.callbacks.insert(at, callback)
         _launcher.write("attached")
@@ -68,7 +69,7 @@ def _attached(make: Callable[..., Any], owner: Any, at: int) -> Iterator[Any]:
 def train(original: Callable[..., Any], trainer: Any, /, *arguments: Any, **named: Any) -> Any:
     if _has_own((handler := trainer.callback_handler).callbacks):
         return original(trainer, *arguments, **named)
-    with _attached(transformers_callback, handler, len(handler.callbacks)):
+    with _attached("TransformersCallback", handler, len(handler.callbacks)):
         from ._transformers_autosave import resume
 
         return resume(trainer, original, *arguments, **named)
@@ -80,5 +81,5 @@ def fit(original: Callable[..., Any], trainer: Any, /, *arguments: Any, **named:
         return original(trainer, *arguments, **named)
     # A later `trainer.test` would warn that the checkpoint has the state of a callback that the Trainer no longer has.
     warnings.filterwarnings("ignore", r".*Please add the following callbacks: \['pccl'\]")
-    with _attached(lightning_callback, trainer, 0):
+    with _attached("LightningCallback", trainer, 0):
         return original(trainer, *arguments, **named)

@@ -125,3 +125,7 @@ class TrainerStatus:
         flags: dict[str, Any] = {name: bool(events & bit) for name, bit in _pccl.trainer_events.items()}
         later = dict(zip(_AFTER_FLAGS, fields[-len(_AFTER_FLAGS) :], strict=True))
         return cls(*fields[: -len(later)], **flags | later)
+
+
+# Pickles contain this path, and `torch.serialization.add_safe_globals` compares it with the path in a file.
+TrainerStatus.__module__ = "pccl.torch._status"

@@ -1,9 +1,7 @@
-"""Tests that programs written for earlier releases work: old names, models that change, and Local's checkpoints."""
+"""Tests the forms of arguments, models that change in a run, messages that name a setting, and Local's checkpoints."""
 
 import copy
-import dataclasses
 import io
-import pickle
 import struct
 
 import numpy as np
@@ -58,38 +56,20 @@ def values(tensor):
     return set(tensor.flatten().tolist())
 
 
-# ---------------------------------------------------------------------------------------------------------------------- names
+# ------------------------------------------------------------------------------------------------------------------ arguments
 
 
-@pytest.mark.parametrize(
-    ("kind", "names", "first"),
-    [(methods.Newcomers, "EAVESDROP", 2), (methods.Merge, "ARRIVED FULL WAIT", 0), (methods.Variance, "OTHERS SELF FOLLOW", 0)],
-)
-def test_old_members_are_found_and_not_listed(kind, names, first):
-    for number, name in enumerate(names.split(), first):
-        assert getattr(kind, name) is kind[name] is kind(number)
-        assert name not in kind.__members__
-    with pytest.raises(KeyError):
-        kind["NOTHING"]
-
-
-def test_communicator_accepts_old_names_and_numbers(master):
-    assert pccl.Fault is pccl.LossPolicy and "Fault" in pccl.__all__
+def test_communicator_accepts_numbers_for_enumerations(master):
     with world(master, 2) as (one, other):
-        assert one.rank() == one.peer_id()
         assert one.get_attribute(np.int32(1)) == 2
         a, b = np.ones(2), np.full(2, 3.0)
         all_at_once(  # members with different policies would be refused
-            lambda: one.all_reduce(a, a, op=1, fault="repair"),
+            lambda: one.all_reduce(a, a, op=1, on_peer_loss="repair"),
             lambda: other.all_reduce(b, b, op=ReduceOp.AVG, on_peer_loss="repair"),
         )
         assert a.tolist() == b.tolist() == [2, 2]
         with pytest.raises(ValueError, match="on_peer_loss is 'never'"):
-            one.all_reduce_async(a, a, op=1, fault="never")
-        with pytest.raises(TypeError, match="on_peer_loss and fault are two names"):
-            one.all_reduce(a, a, op=1, fault="retry", on_peer_loss="repair")
-        with pytest.raises(TypeError, match="unexpected keyword argument 'falut'"):
-            one.all_reduce(a, a, op=1, falut="retry")
+            one.all_reduce_async(a, a, op=1, on_peer_loss="never")
         one.set_neighbour_graph(methods.Graph.RING)
         with pytest.raises(PCCLError, match="graph"):
             one.set_neighbour_graph("exponential")
@@ -102,61 +82,13 @@ def test_island_is_a_list_and_a_deadline_has_passed():
         assert node.wait(-0.1) is False
 
 
-def test_island_accepts_the_old_name_of_lanes():
-    with pytest.raises(RuntimeError, match="init_process_group"):
-        methods.Island("127.0.0.1:1", p2p_connection_pool_size=2)
-    with pytest.raises(TypeError, match="lanes and p2p_connection_pool_size are two names"):
-        methods.Island("127.0.0.1:1", p2p_connection_pool_size=2, lanes=3)
-
-
-def test_old_settings_reach_the_library(make, received):
-    make(weighted=True, round_ms=1001, rejoin_ms=7, outer_optimizer=1, share_buffers=0)
+def test_settings_reach_the_library(make, received):
+    make(weighted=True, round_s=1.001, rejoin_s=0.007, outer_optimizer=1)
     assert (received["round_ms"], received["rejoin_ms"], received["outer_optimizer"]) == (1001, 7, 1)
-    make(kind=methods.Gossip, graph=pccl.GraphKind.RING, weigh_by_age=0)
+    make(kind=methods.Gossip, graph=pccl.GraphKind.RING, weigh_by_age=False)
     assert received["graph"] is methods.Graph.RING and received["weigh_by_age"] is False
     with pytest.raises(PCCLError, match="Repair is not available for sums"):
-        make(weighted=True, fault="repair")
-
-
-def test_settings_of_other_methods_cause_one_warning(make, received):
-    with pytest.warns(UserWarning, match="^Local: sync_every, fault, weighted have no effect") as caught:
-        trainer = make(kind=methods.Local, sync_every=5, fault="retry", weighted=True, mixing=None)
-    assert [warning.filename for warning in caught] == [__file__]
-    assert "sync_every" not in received
-    trainer.join()
-    trainer.add_weight(3)
-    assert trainer.end_round().inner_steps == 1
-    with pytest.raises(TypeError, match="unexpected keyword argument 'sync_evry'"):
-        make(kind=methods.Local, sync_evry=5)
-
-
-def test_methods_have_their_old_base_classes(make):
-    def derived(base):
-        kinds = [getattr(methods, name) for name in methods.__all__]
-        return {kind.__name__ for kind in kinds if isinstance(kind, type) and issubclass(kind, base)}
-
-    assert derived(methods.DiLoCo) == {"DiLoCo", "AsyncDiLoCo", "EagerDiLoCo", "StreamingDiLoCo", "CO2"}
-    assert derived(methods.AsyncDiLoCo) == {"AsyncDiLoCo", "EagerDiLoCo", "CO2"}
-    assert isinstance(make(kind=methods.CO2), methods.DiLoCo)
-
-
-def test_status_has_its_old_field_and_constructor():
-    status = methods.TrainerStatus(3, 2, *[0] * 8, True, *[False] * 5)
-    assert (status.world_size, status.averaged, status.contributors, status.outer_step, status.late) == (3, 2, 2, True, 0)
-    assert dataclasses.replace(status, averaged=1).contributors == 1
-    assert methods.TrainerStatus(*dataclasses.astuple(status)) == pickle.loads(pickle.dumps(status)) == status
-
-
-def test_old_pickles_load():
-    assert pickle.loads(b"cpccl._enums\nFault\n(I1\ntR.") is pccl.LossPolicy.REPAIR
-    assert pickle.loads(b"cpccl.torch._methods\nPushSum\n.") is methods.PushSum
-    for name in ("Fragments", "Graph", "Merge", "Newcomers", "OuterOptimizer", "Partners", "Penalty", "Variance"):
-        assert pickle.loads(f"cpccl.torch._trainer\n{name}\n(I1\ntR.".encode()) is getattr(methods, name)(1)
-    status = pickle.loads(b"ccopyreg\n__newobj__\n(cpccl.torch._trainer\nTrainerStatus\ntR(dVaveraged\nI4\nsb.")
-    assert (status.contributors, status.models_sent) == (4, 0)
-    info = pccl.TensorInfo(np.ones(3), "w")
-    del info._pointer
-    assert pickle.loads(pickle.dumps(info)).numel == 3
+        make(weighted=True, on_peer_loss="repair")
 
 
 def test_outer_parameters_fit_the_wrapper_and_the_model(make):
@@ -164,29 +96,27 @@ def test_outer_parameters_fit_the_wrapper_and_the_model(make):
     wrapper = torch.nn.ModuleDict({"module": inner})
     trainer = make(wrapper)
     outer = trainer.outer_parameters()
-    assert list(outer) == ["weight"] and outer["module.weight"] is outer.get("module.weight") is outer["weight"]
-    assert "module.weight" in outer and "module.bias" not in outer and outer.get("bias") is None
+    assert list(outer) == ["weight"]
     for target in (inner, wrapper, copy.deepcopy(wrapper)):
         next(target.parameters()).data.zero_()
         target.load_state_dict(trainer.outer_parameters())
         assert values(next(target.parameters())) == {1}
-    assert len(wrapper._load_state_dict_pre_hooks) == 1
+    assert len(wrapper._load_state_dict_pre_hooks) == 1 and not inner._load_state_dict_pre_hooks
     file = io.BytesIO()
     torch.save(outer, file)
     assert values(torch.load(io.BytesIO(file.getvalue()), weights_only=True)["weight"]) == {1}
-    assert values(make([("module.w", torch.ones(2))]).outer_parameters()["module.w"]) == {1}
+    assert list(make([("module.w", torch.ones(2))]).outer_parameters()) == ["w"]
 
 
-def test_rows_hold_integers_and_single_tensors():
+def test_rows_hold_integers_and_fill_a_given_row():
     tensors = [torch.tensor([0.5]), torch.tensor(7), torch.tensor([True])]
-    assert methods.flatten(tensors).tolist() == [0.5, 7, 1]
-    methods.unflatten(torch.tensor([0.25, 7.9999995, 0]), tensors)
+    assert methods.flatten_tensors(tensors).tolist() == [0.5, 7, 1]
+    methods.unflatten_tensors(torch.tensor([0.25, 7.9999995, 0]), tensors)
     assert [tensor.item() for tensor in tensors] == [0.25, 8, False]
     out = torch.zeros(4)
-    assert methods.flatten(torch.ones(2, 2), out) is methods.flatten(torch.ones(2, 2), out=out) is out and values(out) == {1}
-    assert methods.flatten(torch.ones(2, 2, 2), torch.tensor(1)).shape == (2, 4)
-    with pytest.warns(RuntimeWarning, match="flatten rounds"):
-        assert values(methods.flatten([torch.full((4,), 2.0).double()], out)) == {2}
+    assert methods.flatten_tensors([torch.ones(2, 2)], out) is out and values(out) == {1}
+    with pytest.warns(RuntimeWarning, match="flatten_tensors rounds"):
+        assert values(methods.flatten_tensors([torch.full((4,), 2.0).double()], out)) == {2}
 
 
 # ----------------------------------------------------------------------------------------------------------- models that change
@@ -270,7 +200,7 @@ def test_unfrozen_parameter_stays_own_without_share_frozen(make):
         assert values(model.bias) == {5}
 
 
-# ------------------------------------------------------------------------------------------------------------- changed defaults
+# --------------------------------------------------------------------------------------------------------------------- messages
 
 
 def test_error_after_finish_names_leave(make):
