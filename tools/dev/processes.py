@@ -26,7 +26,6 @@ import weakref
 from collections.abc import Callable, Iterable
 from typing import IO, Any, Protocol, TypeVar
 
-_Value = TypeVar("_Value")
 _Self = TypeVar("_Self", bound="Child")
 
 _TAIL_LINES = 20
@@ -64,7 +63,7 @@ class Lab(Protocol):
     def start(self, host: int, command: list[str], **popen: Any) -> subprocess.Popen[str]: ...
 
 
-def until(condition: Callable[[], _Value | None], limit_s: float = 30, what: str = "", every_s: float = 0.005) -> _Value:
+def until[V](condition: Callable[[], V | None], limit_s: float = 30, what: str = "", every_s: float = 0.005) -> V:
     """Waits until a condition holds, and returns its value. `what` names the condition in the Failure."""
     end = time.monotonic() + limit_s
     while not (value := condition()):

@@ -23,7 +23,7 @@ def word_variable(name: str) -> str:
 def say(text: str, level: str) -> None:
     line = without_secrets(text)
     if word_variable("PCCL_LOG_FORMAT") == "json":
-        time = datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="milliseconds")
+        time = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
         line = json.dumps({"time": time, "process": os.getpid(), "level": level, "text": line})
     sys.stderr.write(line + "\n")
     sys.stderr.flush()

@@ -47,8 +47,8 @@ def _interrupt_on_failure() -> None:
 
     In Python 3.13 and newer, multiprocessing discards that exception before it calls any finalizer. If other tools have taken both free
     ids of `sys.monitoring`, the masters of a failed worker serve until a signal."""
-    monitoring: Any = getattr(sys, "monitoring", None)
-    if monitoring is None or "pccl" in map(monitoring.get_tool, _TOOL_IDS):
+    monitoring = sys.monitoring
+    if "pccl" in map(monitoring.get_tool, _TOOL_IDS):
         return
 
     def on_raise(code: Any, offset: int, error: BaseException) -> None:

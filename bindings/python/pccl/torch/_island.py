@@ -13,7 +13,7 @@ import secrets
 import time
 from collections.abc import Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any, Optional, Self
 
 import torch
 import torch.distributed as dist
@@ -28,7 +28,6 @@ from ._state._differences import checksums, ranges_of
 
 if TYPE_CHECKING:
     from torch.distributed.device_mesh import DeviceMesh
-    from typing_extensions import Self
 
 _LOOK_AROUND = 0.5  # seconds between two looks whether this process is still in the run
 _FAILED = 0

@@ -56,7 +56,6 @@ def test_words_are_spelled_if_they_are_not_symbols(text):
     assert "".join(symbols[i] for i in number) == text.read_text()
 
 
-@pytest.mark.skipif(not hasattr(torch.optim, "Muon"), reason="this PyTorch has no Muon")
 @pytest.mark.parametrize("shape", [(8, 20), (20, 8)])
 def test_muon_agrees_with_that_of_pytorch(shape):
     torch.manual_seed(1)

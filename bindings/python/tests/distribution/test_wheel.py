@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import tomllib
 import zipfile
 
 import pytest
@@ -79,7 +80,6 @@ def test_source_archive_has_every_file(tmp_path):
 def test_folder_of_the_bindings_builds_the_same_package(tmp_path):
     """`pip install ./bindings/python` reads the settings of the root, and has the same target to build. Compiling it all again would take
     minutes."""
-    tomllib = pytest.importorskip("tomllib", reason="Python 3.10 cannot read TOML")
     folder = pathlib.Path(SOURCE, "bindings/python")
     assert (folder / "pyproject.toml").samefile(pathlib.Path(SOURCE, "pyproject.toml"))
     settings = tomllib.loads((folder / "pyproject.toml").read_text())["tool"]["scikit-build"]

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import pccl.torch as methods
 import torch
 from pccl import Communicator, DataType, QuantizationAlgorithm, QuantizationOptions
 from world import all_at_once, until
 
-Result = TypeVar("Result")
 Case = tuple[Any, dict[str, Any]]
 
 ROUNDED = {"quantization": QuantizationOptions(DataType.UINT8, QuantizationAlgorithm.MIN_MAX), "error_feedback": True}
@@ -66,7 +65,7 @@ class Peer:
         return self.flat().numpy().tobytes()
 
 
-def run(master: str, case: Case, live: Callable[[Peer], Result], count: int = 2, **settings: Any) -> list[Result]:
+def run[Result](master: str, case: Case, live: Callable[[Peer], Result], count: int = 2, **settings: Any) -> list[Result]:
     """The results of `live` for peers that found a run together. They have not joined when it is called.
 
     They join in the order of their numbers, because that order decides how sums are rounded."""

@@ -40,7 +40,6 @@ def test_only_an_evaluation_of_transformers_finishes_early(master: str, tmp_path
     assert program.train() == 2 and state_of_run(program) is state and not program.participant.status.left
 
 
-@pytest.mark.skipif(not hasattr(transformers.TrainingArguments, "enable_jit_checkpoint"), reason="Transformers is too old")
 def test_preempted_peer_of_transformers_leaves(master: str, tmp_path: Path) -> None:
     def preempt(step: int, _: Any) -> None:
         if step == 2:

@@ -73,17 +73,22 @@ def test_missing_name_of_lightning_is_an_error(master, tmp_path, monkeypatch):
         WithLightning(tmp_path, {"master": master}).train()
 
 
+def test_missing_methods_of_transformers_are_one_error(monkeypatch):
+    monkeypatch.delattr(transformers.Trainer, "_run_epoch")
+    monkeypatch.delattr(transformers.Trainer, "_maybe_log_save_evaluate")
+    with pytest.raises(RuntimeError, match="cannot find Trainer._run_epoch, Trainer._maybe_log_save_evaluate in Transformers"):
+        pccl.torch.TransformersCallback()
+
+
 @pytest.mark.parametrize("table", [_lightning_patches.PATCHES, _transformers_patches.PATCHES], ids=lambda one: one.framework)
 def test_each_patch_is_undone_and_its_missing_name_is_reported(master, tmp_path, table):
     if table.framework == "Lightning":
         trainer = lightning.Trainer(accelerator="cpu", logger=False, callbacks=[EarlyStopping("loss")])
     else:
-        options = {"enable_jit_checkpoint": True} if hasattr(transformers.TrainingArguments, "enable_jit_checkpoint") else {}
-        trainer = WithTransformers(tmp_path, {"master": master}, options=options).trainer
+        trainer = WithTransformers(tmp_path, {"master": master}, options={"enable_jit_checkpoint": True}).trainer
         for one in trainer.callback_handler.callbacks:
             getattr(one, "set_trainer", lambda _: None)(trainer)
-    is_old = table.version().startswith("4.")
-    for row in (one for one in table.rows if not (is_old and (one.find or table.missing(one.stage, trainer)))):
+    for row in table.rows:
         [owner] = row.owners_in(trainer)
         before, applied = getattr(owner, row.name), table.apply(row.stage, trainer, mock.Mock())
         assert getattr(owner, row.name) != before

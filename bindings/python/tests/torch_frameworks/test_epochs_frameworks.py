@@ -118,8 +118,7 @@ def with_lightning(notes, folder, resumes=False, **settings):
     module.net = frameworks.Net()
     saving = ModelCheckpoint(folder, "checkpoint-{step}", every_n_train_steps=30, save_top_k=-1, auto_insert_metric_name=False)
     callbacks = [Paired(), pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, **settings), Every(), Each(), saving]
-    if hasattr(lightning.pytorch.callbacks, "EMAWeightAveraging"):
-        callbacks.append(lightning.pytorch.callbacks.EMAWeightAveraging(decay=0.9))
+    callbacks.append(lightning.pytorch.callbacks.EMAWeightAveraging(decay=0.9))
     trainer = lightning.Trainer(
         accelerator="cpu", max_epochs=3, accumulate_grad_batches=2, num_sanity_val_steps=0, callbacks=callbacks, logger=log,
         log_every_n_steps=25,

@@ -26,7 +26,7 @@ def joins(step: int, **changes: Any) -> Join:
     return replace(Join(0, step, step, shard_index=1), **changes)
 
 
-LAST_OF_2_4, LAST_RAISED = saved(10, has_restart_stages=False), saved(10, batches_processed=9)
+LAST_RAISED = saved(10, batches_processed=9)
 CASES = {
     "first peer": (TEN, NEW, Join(0, 0, 0), Position(0, 0, KEEP)),
     "second peer": (TEN, NEW, joins(0), Position(0, 0, REMAKE)),
@@ -50,9 +50,6 @@ CASES = {
     "end of an epoch": (TEN, saved(10, epochs_processed=2, open_epochs=0), resumes(20), Position(2, 10, REMAKE)),
     "last batch": (TEN, saved(10), resumes(20), Position(1, 10, REMAKE)),
     "last batch, short step": (GROWING, saved(10), resumes(13), Position(1, 10, REMAKE)),
-    "last batch, 2.4": (TEN, LAST_OF_2_4, resumes(20), Position(2, 0, REMAKE, Move(2, 20))),
-    "last batch, 2.4, no length": (ENDLESS, LAST_OF_2_4, resumes(20), Position(2, 0, REMAKE, Move(2, 20))),
-    "last batch, 2.4, stateful loader": (TEN, LAST_OF_2_4, resumes(20, **STATEFUL), Position(2, 0, REMAKE, Move(2, 20))),
     "last batch raised": (TEN, LAST_RAISED, resumes(19), Position(1, 9, REMAKE)),
     "last batch raised within a step": (PAIRS, LAST_RAISED, resumes(9), Position(1, 8, REMAKE, rewind=1)),
     "within a step": (PAIRS, saved(3), resumes(6), Position(1, 2, REMAKE, rewind=1)),

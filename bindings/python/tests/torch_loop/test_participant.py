@@ -274,12 +274,6 @@ def test_parameters_of_zero_3_are_refused(master):
         pccl.torch.Participant(model, master=master)
 
 
-def test_older_pytorch_is_named(master, monkeypatch):
-    monkeypatch.setattr(torch, "__version__", "2.3.1+cpu")
-    with pytest.raises(ImportError, match=r"needs PyTorch 2\.4 or newer, and 2\.3\.1"):
-        pccl.torch.Participant(torch.nn.Linear(1, 1), master=master)
-
-
 def test_outer_step_leaves_a_frozen_teacher_alone(master):
     def train(rank):
         model = torch.nn.ParameterDict({"student": torch.zeros(1), "teacher": torch.nn.Parameter(torch.zeros(1), False)})

@@ -2,7 +2,6 @@
 
 import collections
 import json
-import sys
 
 import numpy
 import pytest
@@ -131,6 +130,5 @@ def test_arrays_keep_their_types():
 
 
 def test_scheduler_can_name_a_type_that_is_not_imported():
-    annotation = "Missing" if sys.version_info >= (3, 14) else "'Missing'"
-    exec(f"class Own:\n    def step(self, metric: {annotation} = None): ...", scope := {})
+    exec("class Own:\n    def step(self, metric: Missing = None): ...", scope := {})
     assert steps_by_itself(scope["Own"]())

@@ -82,8 +82,6 @@ def in_island(rank: int, master: str, folder: Path, layout: str) -> None:
 
 @pytest.mark.parametrize("layout", ["shards", "replicas"])
 def test_each_process_of_an_island_gets_its_state(master: str, tmp_path: Path, layout: str) -> None:
-    if layout == "shards" and torch.__version__ < "2.6":
-        pytest.skip("this PyTorch has no public FSDP2")
     context = torch_processes("torch._dynamo", "torch.distributed.fsdp", "torch.distributed.checkpoint")
     processes = [context.Process(target=in_island, args=(rank, master, tmp_path, layout), daemon=True) for rank in range(2)]
     for process in processes:

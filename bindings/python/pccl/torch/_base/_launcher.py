@@ -6,13 +6,12 @@ from __future__ import annotations
 import contextlib
 import os
 import pathlib
-from typing import Literal, NoReturn, TypeVar
+from typing import Literal, NoReturn
 
 from ..._serving import _tell
 
 Note = Literal["settings", "command", "attached", "refused", "left", "model", "summary"]
 """The names of the files in the launcher's folder. The launcher writes the first two, and the program writes the others."""
-_Error = TypeVar("_Error", bound=Exception)
 has_participant = False
 """Whether the program has created a `Participant` itself in this process, and not through a framework's callback."""
 
@@ -35,7 +34,7 @@ def end_without_export() -> NoReturn:
     raise SystemExit(0)
 
 
-def of_sharing(error: _Error) -> _Error:
+def of_sharing[E: Exception](error: E) -> E:
     """Marks and returns an error that occurs only because the peers share their epochs, so that its report can suggest
     share_epochs=false."""
     vars(error)["is_of_sharing"] = True

@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import enum
 import inspect
-from typing import NamedTuple, TypeVar
-
-_Class = TypeVar("_Class", bound=type)
+from typing import NamedTuple
 
 
 class Setting(NamedTuple):
@@ -146,7 +144,7 @@ def _argument_line(method: str, parameter: inspect.Parameter) -> str:
     return f"    {parameter.name}: {meaning}"
 
 
-def with_documented_settings(method: _Class) -> _Class:
+def with_documented_settings[C: type](method: C) -> C:
     """Adds the arguments, the errors and an example to the docstring of a training method."""
     # Python drops all docstrings when it runs with -OO.
     if method.__doc__ is None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Callable
 
 
@@ -11,8 +10,9 @@ def signature_of(function: Callable[..., object]) -> inspect.Signature:
     """Returns the signature of `function`, even if its annotations name a type that only a type checker imports.
 
     Python allows such annotations since 3.14, and `inspect.signature` raises NameError for them by default."""
-    if sys.version_info >= (3, 14):
+    try:
         import annotationlib
-
-        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
-    return inspect.signature(function)
+    except ModuleNotFoundError:
+        # A Python without this module has evaluated the annotations already.
+        return inspect.signature(function)
+    return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)

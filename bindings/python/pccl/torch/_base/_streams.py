@@ -7,17 +7,11 @@ from typing import Any
 
 import torch
 
-# torch.accelerator exists from PyTorch 2.6 on.
-_GPUS: Any = getattr(torch, "accelerator", torch.cuda)
-
 
 def accelerator() -> str | None:
     """Returns the type of accelerator for which this PyTorch was built, such as "cuda", "mps" or "xpu", or None."""
-    try:
-        return str(_GPUS.current_accelerator().type)
-    except (AttributeError, RuntimeError):
-        # This PyTorch has no accelerator, or is older than 2.6.
-        return None
+    device = torch.accelerator.current_accelerator()
+    return None if device is None else device.type
 
 
 def device_types() -> list[str]:
@@ -28,7 +22,7 @@ def device_types() -> list[str]:
 def current_stream(tensor: torch.Tensor) -> Any:
     """Returns the calling thread's current stream on the tensor's device, or None if that device has no streams."""
     has_streams = not tensor.is_cpu and (tensor.is_cuda or tensor.device.type == accelerator())
-    return _GPUS.current_stream(tensor.device) if has_streams else None
+    return torch.accelerator.current_stream(tensor.device) if has_streams else None
 
 
 class Streams:
@@ -47,4 +41,4 @@ class Streams:
     def make_current(self) -> None:
         """Makes the remembered streams the calling thread's current ones, until it sets others."""
         for stream in list(self._of.values()):
-            _GPUS.set_stream(stream)
+            torch.accelerator.set_stream(stream)

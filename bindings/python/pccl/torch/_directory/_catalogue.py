@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from ..._serving import _tell
 from ._checkpoint import Saved, Stage
@@ -22,7 +21,6 @@ OLDER_STEPS = 6
 _SAVES_PER_TRIAL = 16
 """After a full store has refused a write, a peer keeps fewer old checkpoints. It tries to keep one more each time that it has
 made this many saves."""
-Layout = TypeVar("Layout", bound=Saved)
 
 
 def thinned(steps: list[int], oldest_recent: int, newest: int, most: int) -> list[int]:
@@ -35,7 +33,7 @@ def thinned(steps: list[int], oldest_recent: int, newest: int, most: int) -> lis
     return chain[1:-1]
 
 
-class Catalogue(Generic[Layout]):
+class Catalogue[Layout: Saved]:
     """The list of the checkpoints in one store. It orders them by training progress, and decides which ones are removed."""
 
     def __init__(self, store: Store, claim: Claim, layout: type[Layout]) -> None:

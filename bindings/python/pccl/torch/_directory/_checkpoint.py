@@ -10,7 +10,7 @@ import math
 import re
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar, Self
 
 import torch
 
@@ -21,9 +21,6 @@ from ._read_ahead import ReadAhead
 from ._shards import Shard, overlaps
 from ._store import Store
 from ._tensor_file import TYPE_NAMES, TYPES, Damaged, checksum, read_header, read_tensor
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 FORMAT = 1
 MODEL_FILE = "model.safetensors"

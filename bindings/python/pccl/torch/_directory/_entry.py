@@ -7,15 +7,12 @@ import contextlib
 import json
 import math
 import re
-from typing import TYPE_CHECKING, Any
+from typing import Any, Self
 
 from .._training._record import Position
 from ._checkpoint import Saved, Stage
 from ._store import Store
 from ._tensor_file import Damaged
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 FORMAT = 2
 TOP = "_pccl"

@@ -16,7 +16,6 @@ from typing import Any
 
 from ..._closing import keywords_of
 from ..._serving import _tell
-from .._base import _versions
 from .._base._termination import is_under_runner, leave_on_signal
 from .._loop._data_order import DataOrder, is_plain, restores_place
 from .._state import _state_bytes
@@ -117,7 +116,6 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         **settings: Any,
     ) -> None:
         named = {name: value for name, value in keywords_of(locals()).items() if name not in ("method", "settings")}
-        _versions.require("Lightning", private.version())
         # A configuration file gives the method's class by name.
         if isinstance(method, str):
             method = getattr(sys.modules["pccl.torch"], method.removeprefix("pccl.torch."), method)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import copy
-import inspect
 import os
 import pickle
 import warnings
@@ -147,8 +146,6 @@ def _load(load: Callable[..., None], path: str, forbids_code: bool) -> None:
     """Loads a checkpoint with `weights_only`, and falls back to full unpickling unless `forbids_code` is set.
 
     The fallback is needed because Lightning pickles hyperparameters and callback states, which can be of any class."""
-    if "weights_only" not in inspect.signature(load).parameters:
-        return load(path)
     try:
         load(path, weights_only=True)
     except pickle.UnpicklingError:

@@ -43,8 +43,6 @@ class Progress:
     batches_processed: int = 0
     is_last_batch: bool = False
     restarting: bool = False
-    has_restart_stages: bool = True
-    """Whether the loop knows at which point of an epoch its checkpoint was written. That is so from Lightning 2.5 on."""
 
     @property
     def has_made_last_batch(self) -> bool:
@@ -127,9 +125,7 @@ def position_after_join(epochs: Epochs, progress: Progress, join: Join) -> Posit
     move = None
     # After a stop at max_steps, Lightning counts the epoch as ended, although a resumed loop continues in the middle of it.
     is_cut = join.has_state and progress.open_epochs == 0 and 0 < batch < epochs.batches
-    was_last = batch == epochs.batches or (batch > 0 and progress.has_made_last_batch)
-    repeats_last_batch = join.has_state and was_last and not progress.has_restart_stages
-    leaves_checkpoint = join.run_step != join.own_step or repeats_last_batch
+    leaves_checkpoint = join.run_step != join.own_step
     if leaves_checkpoint or is_cut:
         epoch, batch, move = _at_run_step(epochs, progress, join)
     return Position(epoch, batch, _iterators(join, leaves_checkpoint), move, rewind)

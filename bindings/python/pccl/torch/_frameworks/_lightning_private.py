@@ -17,7 +17,9 @@ _OF_LOOP = (
     "_combined_loader",
     "_data_fetcher",
     "epoch_progress.current.processed",
+    "reset_restart_stage",
     "epoch_loop._restarting",
+    "epoch_loop.update_restart_stage",
     "epoch_loop.update_lr_schedulers",
     "epoch_loop._batches_that_stepped",
     "epoch_loop.batch_progress.is_last_batch",
@@ -27,8 +29,9 @@ _OF_LOOP = (
 
 
 def version() -> str:
+    """Returns the versions of the packages of Lightning that the program has imported, for messages."""
     imported = (sys.modules[name] for name in ("lightning.pytorch", "pytorch_lightning") if name in sys.modules)
-    return str(max((package.__version__ for package in imported), key=_versions.numbers_of))
+    return " or ".join(dict.fromkeys(package.__version__ for package in imported))
 
 
 def check(trainer: Any) -> None:
@@ -75,11 +78,6 @@ def make_iterators(trainer: Any) -> None:
     iter(trainer.fit_loop._data_fetcher)
 
 
-def has_restart_stages(loop: Any) -> bool:
-    """Returns whether the loop knows at which point of an epoch its checkpoint was written, as it does from Lightning 2.5 on."""
-    return hasattr(loop, "reset_restart_stage")
-
-
 def progress_of(trainer: Any) -> Progress:
     loop = trainer.fit_loop
     epochs = loop.epoch_progress
@@ -92,21 +90,7 @@ def progress_of(trainer: Any) -> Progress:
         batches_processed=batches.current.processed,
         is_last_batch=bool(batches.is_last_batch),
         restarting=bool(loop.restarting),
-        has_restart_stages=has_restart_stages(loop),
     )
-
-
-def resume_epoch(trainer: Any) -> None:
-    """Makes Lightning 2.4 end a resumed epoch like any other, with its validation and one step of its schedulers."""
-    progress = trainer.fit_loop.epoch_loop.batch_progress
-    progress.is_last_batch = progress_of(trainer).has_made_last_batch
-    if progress.is_last_batch:
-        return
-    # The batch in which the checkpoint was written counts as completed, because the loader continues after it.
-    if progress.current.completed < progress.current.processed:
-        progress.increment_completed()
-    # A loop that is still marked as restarting would step the schedulers a second time.
-    trainer.fit_loop._restarting = False
 
 
 def rewind(trainer: Any, batches: int) -> None:
@@ -215,11 +199,10 @@ def move_to(trainer: Any, epoch: int, batch: int, batches_in_all: int) -> None:
     set_tracker(progress.total, batches_in_all)
     set_tracker(progress.current, batch)
     progress.is_last_batch = False
-    # Only a loop that is marked as restarting keeps its position in the epoch, and in Lightning 2.4 also its iterators.
-    loop.epoch_loop._restarting = batch > 0 or not has_restart_stages(loop)
-    if has_restart_stages(loop):
-        loop.reset_restart_stage()
-        loop.epoch_loop.update_restart_stage()
+    # Only a loop that is marked as restarting keeps its position in the epoch.
+    loop.epoch_loop._restarting = batch > 0
+    loop.reset_restart_stage()
+    loop.epoch_loop.update_restart_stage()
 
 
 def log_skipped(trainer: Any, steps: int) -> None:

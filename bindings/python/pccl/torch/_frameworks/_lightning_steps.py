@@ -133,8 +133,6 @@ class Follower:
                 private.set_global_step(trainer, sent["counters"]["global_step"] + since)
             _advance(trainer, "epoch", position.move.scheduled_epoch, position.epoch)
             private.move_to(trainer, position.epoch, position.batch, position.move.total_batches)
-        if join.has_state and not private.has_restart_stages(trainer.fit_loop):
-            private.resume_epoch(trainer)
         batch = position.batch if position.batch < trainer.num_training_batches else 0
         if position.iterators is Iterators.REMAKE:
             warnings.filterwarnings("ignore", MID_EPOCH)

@@ -10,7 +10,6 @@ import dis
 import functools
 import inspect
 import itertools
-import sys
 import warnings
 from collections.abc import Callable, Iterator
 from types import CodeType
@@ -95,12 +94,10 @@ def _outside_test(hook: Any) -> list[dis.Instruction]:
     code = list(dis.get_instructions(inspect.unwrap(hook)))
     if (test := next(filter(_is_modulo, code), None)) is None:
         return []
-    handlers: list[dis.Instruction] = []
-    if sys.version_info >= (3, 12):
-        # These versions move the exception handlers behind the rest, where their jumps would hide the end of the branches.
-        starts = (number for number, one in enumerate(code) if one.opname == "PUSH_EXC_INFO" and one.offset > test.offset)
-        first_handler = next(starts, len(code))
-        code, handlers = code[:first_handler], code[first_handler:]
+    # Python moves the exception handlers behind the rest, where their jumps would hide the end of the branches.
+    starts = (number for number, one in enumerate(code) if one.opname == "PUSH_EXC_INFO" and one.offset > test.offset)
+    first_handler = next(starts, len(code))
+    code, handlers = code[:first_handler], code[first_handler:]
     joined = max((one.argval for one in code if "JUMP" in one.opname), default=0)
     returns = any(one.opname.startswith("RETURN") and one.offset < joined for one in code)
     tail = [one for one in code if 0 < joined <= one.offset and not returns]

@@ -22,7 +22,6 @@ from typing import Any
 
 import torch
 
-from .._base import _versions
 from .._loop._data_order import length_of
 from .._training._record import StopCause
 from . import _transformers_autosave as autosave
@@ -63,7 +62,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     _HOW_TO_SAVE = "Pass autosave=True, or set output_dir and save_steps in TrainingArguments and pass resume_from_checkpoint"
 
     def __init__(self, method: Any = None, **settings: Any) -> None:
-        _versions.require("Transformers", _transformers.__version__)
+        private.check_release()
         super().__init__(method, **settings)
         self._trainer: Any = None
         self._run_follower: Follower | None = None

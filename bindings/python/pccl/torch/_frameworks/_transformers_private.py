@@ -25,9 +25,9 @@ _EPOCH = "epoch"
 _LAST_LOGGED = "_globalstep_last_logged"
 """The name of the Trainer's attribute for the step of its last log entry."""
 _FIRST_STEP = "_initial_global_step"
-"""The name of the Trainer's attribute for the step at which this training began. Older releases lack it."""
+"""The name of the Trainer's attribute for the step at which this training began. Transformers 5.17 lacks it."""
 _LOSS = "_tr_loss"
-"""The name of the Trainer's attribute for the sum of the losses since its last log entry. Older releases lack it."""
+"""The name of the Trainer's attribute for the sum of the losses since its last log entry. A subclass can lack it."""
 
 
 def training_frame() -> FrameType | None:
@@ -38,6 +38,14 @@ def training_frame() -> FrameType | None:
     calls = [frame for frame in frames if isinstance(frame.f_locals.get("self"), _transformers.Trainer)]
     own = [frame for frame in calls if frame.f_locals["self"] is calls[0].f_locals["self"]]
     return next(iter([frame for frame in own if _CHECKPOINT in frame.f_locals] + own), None)
+
+
+def check_release() -> None:
+    """Raises RuntimeError if the installed `Trainer` lacks methods that the callback cannot work without, and names them all."""
+    needed = (row for row in PATCHES.rows if row.is_required and not row.owner)
+    if missing := [str(row) for row in needed if not hasattr(_transformers.Trainer, row.name)]:
+        effect = "The callback cannot follow the training loop"
+        raise RuntimeError(_versions.lacks("Transformers", _transformers.__version__, missing, effect))
 
 
 def check(frame: FrameType | None, resumes: bool) -> None:
@@ -83,7 +91,7 @@ def skip_steps(trainer: Any, steps: int) -> None:
 
 
 def divides_by_all_steps(trainer: Any) -> bool:
-    """Returns whether the Trainer divides its final loss by `global_step`, skipped steps included, as Transformers 4 does."""
+    """Returns whether the Trainer divides its final loss by `global_step`, skipped steps included, as Transformers 5.17 does."""
     return not hasattr(trainer, _FIRST_STEP)
 
 
@@ -113,7 +121,7 @@ def when_gone(frame_id: int, action: Callable[[], None]) -> Iterator[None]:
 
 def check_sharing(trainer: Any) -> None:
     if missing := PATCHES.missing("share_epochs", trainer):
-        effect = "share_epochs needs a newer release; without it, set max_steps"
+        effect = "The callback needs that for share_epochs; without it, set max_steps"
         raise of_sharing(RuntimeError(_versions.lacks("Transformers", _transformers.__version__, [str(missing[0])], effect)))
 
 

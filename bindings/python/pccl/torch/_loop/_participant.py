@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, Self, TypeVar
 
 import torch
 
@@ -21,7 +21,7 @@ from ..._enums import DeviceType
 from ..._errors import PCCLError
 from ..._pccl import Setup
 from ..._serving import _tell
-from .._base import _launcher, _versions
+from .._base import _launcher
 from .._base._termination import ignoring_dead_workers, shield_forked_workers, shield_process
 from .._directory._budget import Budget, growth_of
 from .._island import Island
@@ -47,9 +47,6 @@ from ._parts import Parts
 from ._peer_state import PeerState
 from ._registered import Registered
 from ._shared_epochs import SharedEpochs
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 _Result = TypeVar("_Result")
 _PUBLISH_EVERY_S = 1.0
@@ -196,7 +193,6 @@ class Participant:
                 raise TypeError("invalid argument: the model is missing. Call Participant(model) or Participant(method, model)")
             model = method
             method = None
-        _versions.require("PyTorch", torch.__version__)
         make = check_method(method, flag(different_data, "different_data") or epochs is not None)
         self._loop_options = Options.checked(given, is_of_framework=_framework is not None)
         data = DataPlace(self._loop_options.loaders if epochs is None else [], self._loop_options.vary_data)
