@@ -1,18 +1,16 @@
 #!/usr/bin/env bash
-# Makes wheels that install without a compiler, in BUILD/wheels: wheels.sh BUILD [VERSION ...]. The wheel of Python 3.12 also serves later
-# versions.
+# Makes wheels that install without a compiler, in BUILD/wheels: wheels.sh BUILD. They serve the Python that pyproject.toml
+# requires, and all later ones.
 #
 # With micromamba, the compiler, the libraries and Python come from conda-forge. The wheels then work on x86-64 and on 64-bit ARM with glibc
-# 2.28 or newer, such as Debian 10, RHEL 8 and Ubuntu 20.04. VERSION defaults to 3.10, 3.11 and 3.12, and PCCL_WHEEL_PROCESSORS to
+# 2.28 or newer, such as Debian 10, RHEL 8 and Ubuntu 20.04. PCCL_WHEEL_PROCESSORS defaults to
 # "x86_64 aarch64". Those for x86-64 have the library for GPUs, built with CUDA 12.8: it works with the drivers of a PyTorch for CUDA 12.
 #
-# Without it, they come from this machine. The wheels work on machines of its kind with its glibc or a newer one. VERSION defaults to that
-# of BUILD/venv.
+# Without it, they come from this machine. The wheels work on machines of its kind with its glibc or a newer one.
 set -euo pipefail
 
 build="$(realpath "$1")"
 root="$(cd "$(dirname "$0")/../.." && pwd)"
-shift
 export CMAKE_GENERATOR=Ninja PIP_DISABLE_PIP_VERSION_CHECK=1
 "$build/venv/bin/python" -m pip install --quiet auditwheel patchelf
 raw="$(mktemp -d)"
@@ -62,13 +60,9 @@ highway() {
 
 if ! command -v micromamba >/dev/null; then
     echo "wheels: micromamba is not installed, so the wheels need the glibc of this machine ($(ldd --version | head -1 | grep -o '[0-9.]*$')) or a newer one"
-    for version in "${@:-}"; do
-        python="${version:+python$version}"
-        echo "wheels: building for ${version:-the Python of $build/venv}"
-        CC="${CC:-/usr/bin/cc}" CXX="${CXX:-/usr/bin/c++}" make "${python:-$build/venv/bin/python}"
-    done
+    CC="${CC:-/usr/bin/cc}" CXX="${CXX:-/usr/bin/c++}" make "$build/venv/bin/python"
 else
-    [[ $# -gt 0 ]] || set -- 3.10 3.11 3.12
+    version="$("$root/cmake/require-python.sh" --print)"
     export CONDA_TOOLS="$build/conda/tools" CONDA_TARGET CONDA_LIBRARIES CONDA_PYTHON AUDITWHEEL_LD_LIBRARY_PATH
     environment tools 64 'gxx_linux-64=14' 'gxx_linux-aarch64=14' 'sysroot_linux-64=2.28' \
         'sysroot_linux-aarch64=2.28' 'cuda-nvcc_linux-64=12.8' asio cli11 cpp-httplib nlohmann_json spdlog xxhash
@@ -86,16 +80,14 @@ else
         cuda=OFF  # this nvcc has the runtime of x86-64 only
         [[ $CONDA_TARGET != x86_64 ]] || cuda=ON
         options+=(--config-settings=cmake.define.PCCL_BUILD_CUDA="$cuda")
-        for version in "$@"; do
-            environment "python$version" 64 "python=$version" pip
-            CONDA_PYTHON="$build/conda/python$version"
-            echo "wheels: building for Python $version on $CONDA_TARGET"
-            # Python reports these names for its machine, which is the one that the wheel is for.
-            _PYTHON_HOST_PLATFORM="linux-$CONDA_TARGET" \
-                SETUPTOOLS_EXT_SUFFIX=".cpython-${version/./}-$CONDA_TARGET-linux-gnu.so" \
-                make "$CONDA_PYTHON/bin/python" "${options[@]}"
-            [[ $cuda == OFF ]] || "$build/venv/bin/python" -m zipfile --list "$raw"/*.whl | grep pccl/libpccl_cuda.so
-        done
+        environment "python$version" 64 "python=$version" pip
+        CONDA_PYTHON="$build/conda/python$version"
+        echo "wheels: building for Python $version on $CONDA_TARGET"
+        # Python reports these names for its machine, which is the one that the wheel is for.
+        _PYTHON_HOST_PLATFORM="linux-$CONDA_TARGET" \
+            SETUPTOOLS_EXT_SUFFIX=".cpython-${version/./}-$CONDA_TARGET-linux-gnu.so" \
+            make "$CONDA_PYTHON/bin/python" "${options[@]}"
+        [[ $cuda == OFF ]] || "$build/venv/bin/python" -m zipfile --list "$raw"/*.whl | grep pccl/libpccl_cuda.so
     done
 fi
 ls "$build/wheels"/*.whl

@@ -1,18 +1,19 @@
 #!/usr/bin/env bash
 # Provides, on Debian 12, the compiler and the libraries for another system: dependencies.sh windows|macos. Needs micromamba.
 # They go to build-SYSTEM/deps, where the preset of that name finds them. Does nothing if they are up to date.
-# PORT_PYTHON is the version of Python whose headers are used. A package that is built with 3.12 or newer works with all those versions.
 set -euo pipefail
 
 system="${1-}"
 here="$(cd "$(dirname "$0")" && pwd)"
 deps="$(dirname "$(dirname "$here")")/build-$system/deps"
-python="${PORT_PYTHON:-3.14}"
+# conda-forge has no newer Python for these systems. The module uses the stable ABI, so it works with later versions too.
+python=3.14
 case $system in
 windows) platform=win-64 prefix="$deps/conda/Library" more=(ucrt) ;;
 macos) platform=osx-arm64 prefix="$deps/conda" more=() ;;
 *) echo "usage: dependencies.sh windows|macos" >&2 && exit 64 ;;
 esac
+"$here/../require-python.sh"
 "$here/../install-debian-packages.sh" "$here/debian-packages.txt" "$system"
 has_python() { compgen -G "$deps/conda/conda-meta/python-${python}[.-]*" >/dev/null; }
 has_python && cmp --silent "$0" "$deps/ready" && exit 0
@@ -26,7 +27,7 @@ if [[ ! -e $prefix/include/zstd.h ]]; then
         { echo "deps: micromamba could not install Python $python and the libraries for $platform from conda-forge" >&2 && exit 1; }
 fi
 [[ -x $deps/venv/bin/pip ]] || python3 -m venv "$deps/venv"
-"$deps/venv/bin/pip" install --quiet 'nanobind>=2.4'
+"$deps/venv/bin/pip" install --quiet "$(python3 "$here/../../bindings/python/requirements.py" build | grep ^nanobind)"
 if [[ $system == macos ]]; then
     "$deps/venv/bin/pip" install --quiet 'ziglang==0.17.*'
     zig=("$deps"/venv/lib/*/site-packages/ziglang/zig)

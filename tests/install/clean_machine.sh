@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the packages and the wheel on an empty Debian 12, in a folder, and uses them: clean_machine.sh BUILD. `make test-packages` runs
-# it as root. With TORCH=<a wheel of PyTorch for Python 3.11>, it also trains with the program of the README.
+# it as root, with micromamba. With TORCH=<a wheel of PyTorch>, it also trains with the program of the README.
 set -euo pipefail
 
 build="$(realpath "$1")"
@@ -11,7 +11,7 @@ init= # of the container
 trap '[[ $? == 0 ]] || tail -20 "$log" >&2; [[ -z $init ]] || kill -9 "$init"; wait; umount "$machine/proc" "$machine/dev" 2>/dev/null; rm -rf --one-file-system "$machine"' EXIT
 
 say() { echo "== $*"; }
-in_machine() { env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root DEBIAN_FRONTEND=noninteractive PIP_CERT=/new/ca.crt chroot "$machine" "$@"; }
+in_machine() { env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root DEBIAN_FRONTEND=noninteractive PIP_CERT=/new/ca.crt chroot "$machine" "$@"; }
 must() { "$@" || { echo "failed: $*" >&2; exit 1; }; }
 must_not() { ! "$@" || { echo "must fail: $*" >&2; exit 1; }; }
 
@@ -23,7 +23,7 @@ chmod 755 "$machine"
 cp /etc/resolv.conf "$machine/etc/"
 echo 'Dpkg::Use-Pty "0";' >"$machine/etc/apt/apt.conf.d/pty"
 mkdir "$machine/new" "$machine/newer"
-cp "$build"/packages/*.deb "$build"/wheels/*-cp311-*"$(uname -m)"*.whl "$root/examples/hello/train.py" "$root/examples/hello/hello.c" "$machine/new/"
+cp "$build"/packages/*.deb "$build"/wheels/*-abi3-*"$(uname -m)"*.whl "$root/examples/hello/train.py" "$root/examples/hello/hello.c" "$machine/new/"
 cp /etc/ssl/certs/ca-certificates.crt "$machine/new/ca.crt" # of a proxy, if this machine has one
 
 say "install"
@@ -68,12 +68,12 @@ in_machine sh -c 'apt-get purge -qq -y pccl libpccl2 libpccl-dev' >>"$log" 2>&1
 must_not in_machine sh -c 'find /usr /etc /var/lib/pccl -name "*pccl*" -not -path "/usr/share/doc/*" 2>/dev/null | grep .'
 
 say "the wheel, with nothing but pip"
-in_machine sh -ec 'apt-get install -qq -y --no-install-recommends python3-venv
-    python3 -m venv /root/venv; /root/venv/bin/pip install --quiet /new/pccl-*.whl' >>"$log" 2>&1
+"$root/tests/install/add_python.sh" "$machine" >>"$log" 2>&1
+in_machine sh -ec 'python3 -m venv /root/venv; /root/venv/bin/pip install --quiet /new/pccl-*.whl' >>"$log" 2>&1
 in_machine /root/venv/bin/pccl-perf -t 3 -b 64K -e 64K -n 5 | tail -1
 in_machine /root/venv/bin/python -c 'import pccl; print("pccl", pccl.__version__)'
 # A module that exports C++ symbols crashes in a process that has loaded another version of them, as PyTorch does with libstdc++.
-nm --dynamic --defined-only "$machine"/root/venv/lib/python3.11/site-packages/pccl/_pccl*.so >"$machine/root/exported"
+nm --dynamic --defined-only "$machine"/root/venv/lib/python3.??/site-packages/pccl/_pccl*.so >"$machine/root/exported"
 must_not grep -m 1 ' _Z' "$machine/root/exported"
 if [[ -n ${TORCH:-} ]]; then
     say "the program of the README"

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Types the commands of README.md's section "Install" on an empty Debian 12, the same as that of clean_machine.sh, and prints the time of
-# each. It then trains with the README's program, through a kill and a newcomer. The clone has the last commit. Needs root.
+# each. It then trains with the README's program, through a kill and a newcomer. The clone has the last commit. Needs root,
+# and micromamba for the machine's Python.
 set -euo pipefail
 
 root="$(cd "$(dirname "$0")/../.." && pwd)"
@@ -9,6 +10,7 @@ trap 'rm -rf --one-file-system "$machine"' EXIT
 
 debootstrap --variant=minbase bookworm "$machine" >/dev/null
 chmod 755 "$machine"
+"$root/tests/install/add_python.sh" "$machine"
 cp /etc/resolv.conf "$machine/etc/"
 echo "127.0.0.1 localhost" >"$machine/etc/hosts" # an installer or a container engine writes this file
 cp /etc/ssl/certs/ca-certificates.crt "$machine/root/ca.crt" # of a proxy, if this machine has one
@@ -40,5 +42,5 @@ unshare --mount --pid --fork --kill-child bash -ec '
     mount --bind "$1" "$1" && cd "$1"
     mount -t proc proc proc && mount --rbind /dev dev && mount --rbind /sys sys
     pivot_root . mnt && /bin/umount --lazy /mnt
-    exec /usr/bin/env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root DEBIAN_FRONTEND=noninteractive PIP_CERT=/root/ca.crt \
+    exec /usr/bin/env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root DEBIAN_FRONTEND=noninteractive PIP_CERT=/root/ca.crt \
         bash /root/commands </dev/null' - "$machine"

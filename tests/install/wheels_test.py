@@ -27,7 +27,7 @@ def python_of(build, processor):
     folder = build / "conda" / f"interpreter-{processor}"
     if not (folder / "conda-meta").is_dir():
         run("micromamba", "create", "--yes", "--quiet", "--prefix", folder, "--platform", PEERS[processor], "--override-channels",
-            "--channel", "conda-forge", "python", "libstdcxx")
+            "--channel", "conda-forge", f"python={sys.version_info.major}.{sys.version_info.minor}", "libstdcxx")
     system = build / "conda/tools" / f"{processor}-conda-linux-gnu/sysroot"
     python = folder / "bin/python3"
     if processor == "aarch64":
@@ -40,7 +40,7 @@ def install(wheels, processor, folder):
     [wheel] = wheels.glob(f"*-abi3-*{processor}.whl")
     platform = wheel.stem.rpartition("-")[2].partition(".")[0]  # pip accepts those of older glibc, except with --platform
     run(sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps", "--only-binary=:all:",
-        "--platform", platform, "--python-version", "3.12", "--target", folder, wheel)
+        "--platform", platform, "--target", folder, wheel)
 
 
 def main():
