@@ -77,8 +77,8 @@ def compare(name: str, figure: Figure, builds: list[pathlib.Path], pairs: int) -
 
 
 def latest_release() -> str:
-    """The first row of the changelog's table of releases."""
-    return str(re.findall(r"^\|.*\| ([0-9a-f]{7,}) \|$", (ROOT / "CHANGELOG.md").read_text(), re.M)[0])
+    """The first row of the table of releases in the manual's page on formats."""
+    return str(re.findall(r"^\|.*\| ([0-9a-f]{7,}) \|$", (ROOT / "docs/internals/formats.md").read_text(), re.M)[0])
 
 
 def build_release(commit: str, build: pathlib.Path) -> pathlib.Path:

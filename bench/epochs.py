@@ -163,13 +163,14 @@ def origin() -> dict[str, str]:
 
 def prepare(contestants: Iterable[str]) -> None:
     """Starts this program again in another environment if a contestant needs that."""
-    from survivors import torchft_python
+    from torchft_env import torchft_package, torchft_python
 
     others = {"torchft", "Hivemind"} & set(contestants)
-    if others and sys.executable != (python := str(torchft_python(ROOT / "build"))):  # type: ignore[no-untyped-call]
+    if others and sys.executable != (python := str(torchft_python(ROOT / "build"))):
         if "Hivemind" in others:
             subprocess.run([python, "-m", "pip", "install", "--quiet", "hivemind==1.1.12"], check=True)
-        os.execve(python, [python, *sys.argv], {"RUST_LOG": "error", "TORCH_CPP_LOG_LEVEL": "ERROR", **os.environ})
+        environment = {"RUST_LOG": "error", "TORCH_CPP_LOG_LEVEL": "ERROR", **os.environ}
+        os.execve(python, [python, *sys.argv], environment | {"PYTHONPATH": str(torchft_package(ROOT / "build"))})
     torch.set_num_threads(1)
     torch.optim.SGD([torch.zeros(1, requires_grad=True)])  # Otherwise each forked peer repeats its imports.
 

@@ -22,7 +22,7 @@ import tempfile
 import time
 import types
 
-from survivors import torchft_python
+from torchft_env import torchft_package, torchft_python
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "tests" / "netlab"))
@@ -149,7 +149,7 @@ def main():
     options.build = options.build.resolve()
     os.environ.setdefault("NETLAB_FORWARDER", str(options.build / "bin" / "netlab-forwarder"))
     if sys.executable != (python := str(torchft_python(options.build))):
-        os.execve(python, [python, *sys.argv], {**os.environ, "PYTHONPATH": f"{options.build / 'python'}:{HERE}", "OMP_NUM_THREADS": "1"})
+        os.execve(python, [python, *sys.argv], {**os.environ, "PYTHONPATH": f"{torchft_package(options.build)}:{HERE}", "OMP_NUM_THREADS": "1"})
     multiprocessing.set_forkserver_preload(["goodput_peer"])
     turns = itertools.count()
     with concurrent.futures.ThreadPoolExecutor(options.jobs) as pool:

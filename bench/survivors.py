@@ -22,6 +22,8 @@ import sys
 import tempfile
 import time
 
+from torchft_env import torchft_python
+
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "tools/dev"))
 from processes import Child, Failure, Master, free_port, until  # noqa: E402
@@ -38,25 +40,6 @@ class Failed(RuntimeError):
 def listens(port):
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
-def torchft_python(build):
-    """The interpreter of an environment with torchft and the PyTorch of BUILD/venv."""
-    folder = (build / "torchft-venv").resolve()
-    python = folder / "bin/python"
-    if not (folder / "ready").exists():
-        print("survivors: preparing", folder, file=sys.stderr, flush=True)
-        subprocess.run([build / "venv/bin/python", "-m", "venv", folder], check=True)
-        packages = subprocess.run([build / "venv/bin/python", "-c", "import sysconfig; print(sysconfig.get_paths()['purelib'])"],
-                                  check=True, capture_output=True, text=True).stdout.strip()
-        here = subprocess.run([python, "-c", "import sysconfig; print(sysconfig.get_paths()['purelib'])"],
-                              check=True, capture_output=True, text=True).stdout.strip()
-        (pathlib.Path(here) / "pccl-base.pth").write_text(packages + "\n")
-        pip = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*pip, "opentelemetry-sdk==1.39.*", "opentelemetry-exporter-otlp-proto-http==1.39.*"], check=True)  # torchft fails with the newest
-        subprocess.run([*pip, "--no-deps", "torchft"], check=True)  # uses the torch of BUILD/venv
-        (folder / "ready").touch()
-    return python
 
 
 class Contestant:
