@@ -93,9 +93,10 @@ def test_notice_after_sigterm_brings_the_deadline_forward(master: pccl.MasterNod
     def left_s() -> float:
         return time_in(file.read_text()) - time.time()
 
+    begin = time.time()
     process.send_signal(signal.SIGTERM)
     until(file.exists)
-    assert 90 < left_s() <= 110
+    assert begin - 1 <= time_in(file.read_text()) - 110 <= time.time()
     (tmp_path / "notice").touch()
     until(lambda: left_s() <= 20)
     process.communicate("\n", timeout=30)

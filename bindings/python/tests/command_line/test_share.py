@@ -50,8 +50,9 @@ def host():
     return f"--host=127.0.0.1:{free_port()}"
 
 
+@pytest.mark.parametrize("is_timed", [False, pytest.param(True, marks=pytest.mark.timed)])
 @pytest.mark.parametrize("kind", ["transformers", pytest.param("lightning", marks=pytest.mark.slow)])
-def test_unchanged_trainer_survives_and_exports_one_model(kind, launch, host, tmp_path):
+def test_unchanged_trainer_survives_and_exports_one_model(kind, is_timed, launch, host, tmp_path):
     (tmp_path / "slow").touch()
     first = launch(*(command := ("--share", host, sys.executable, TRAINER, kind, "out")))
     printed = shlex.split(first.find("\n  pccl-run (.*)\n"))
@@ -65,10 +66,13 @@ def test_unchanged_trainer_survives_and_exports_one_model(kind, launch, host, tm
     again = launch(*command), launch(*printed, at="b")
     assert shlex.split(again[0].find("\n  pccl-run (.*)\n")) == printed
     for one in again:
-        one.find("(?s)has loaded the checkpoint.*\nbatch")
+        one.find("(?s)has loaded the checkpoint.*\nbatch.*\nbatch.*\nbatch")
     (tmp_path / "slow").unlink()
-    assert sum(one.ends().count("batch\n") for one in again) < 300
-    assert all(20 < int(one.find(r"(\d+) % of the run's samples")) < 80 for one in again)
+    batches = [one.ends().count("batch\n") for one in again]
+    shares = [int(one.find(r"(\d+) % of the run's samples")) for one in again]
+    assert sum(batches) < 300 and shares == pytest.approx([100 * count / 300 for count in batches], abs=1)
+    if is_timed:  # The shares follow the machines' speeds, which are equal only on an idle host.
+        assert all(20 < share < 80 for share in shares)
     finished = {path.parent.name for path in tmp_path.glob("b/out/*/_pccl")}
     late = launch(*printed, at="b", STAMP=min(finished, default=""))  # in the run's directory, and without a master
     assert "batch\n" not in late.ends()

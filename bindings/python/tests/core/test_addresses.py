@@ -8,9 +8,10 @@ import numpy as np
 import pccl
 from pccl import Communicator, MasterNode, ReduceOp
 
-# A name server that never answers.
+# A name server that never answers. A look-up takes 150 s, so a call that waits for one counts as a hang.
 SILENT_NAME_SERVER = """
-    resolv=$(mktemp); echo "nameserver 10.99.0.1" > $resolv; mount --bind $resolv /etc/resolv.conf; rm -f $resolv
+    resolv=$(mktemp); { echo "nameserver 10.99.0.1"; echo "options timeout:30 attempts:5"; } > $resolv
+    mount --bind $resolv /etc/resolv.conf; rm -f $resolv
     ip link add v0 type veth peer name v1; ip addr add 10.99.0.2/24 dev v0; ip link set v0 up; ip link set v1 up
     ip neigh replace 10.99.0.1 lladdr 02:11:22:33:44:55 dev v0 nud permanent
 """
@@ -37,7 +38,8 @@ TIMED = """
 """
 
 
-def test_deadlines_and_interrupts_do_not_wait_for_a_name_server():
+@pytest.mark.parametrize("is_timed", [False, pytest.param(True, marks=pytest.mark.timed)])
+def test_deadlines_and_interrupts_do_not_wait_for_a_name_server(is_timed):
     out = in_namespace(
         TIMED
         + """
@@ -64,7 +66,8 @@ def test_deadlines_and_interrupts_do_not_wait_for_a_name_server():
     outcomes = [(line.split()[0], float(line.split()[1])) for line in out.splitlines()]
     kinds = [kind for kind, _ in outcomes]
     assert kinds == ["PCCLTimeoutError", "nothing", "KeyboardInterrupt"] * 3 + ["KeyboardInterrupt", "PCCLError", "PCCLError"], out
-    assert all(seconds < 2 for _, seconds in outcomes), out
+    if is_timed:
+        assert all(seconds < 2 for _, seconds in outcomes), out
 
 
 def test_zone_is_part_of_an_address():

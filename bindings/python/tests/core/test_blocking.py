@@ -162,11 +162,9 @@ def test_other_threads_run_while_a_call_waits(master):
         values = np.ones(10)
         waits = threading.Thread(target=lambda: members[0].all_reduce(values, values, op=ReduceOp.SUM))
         waits.start()
-        counted = 0
-        end = time.monotonic() + 0.5
-        while time.monotonic() < end:
-            counted += 1
-        assert waits.is_alive() and counted > 1000
+        for _ in range(50):  # Each sleep hands the GIL over, and would never end if the call kept it.
+            time.sleep(0.01)
+        assert waits.is_alive()
         other = np.ones(10)
         members[1].all_reduce(other, other, op=ReduceOp.SUM)
         waits.join()

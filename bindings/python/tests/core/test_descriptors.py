@@ -11,8 +11,10 @@ from world import admit, all_at_once, finish, free_port, script
 import pccl
 from pccl import Attribute, Communicator, MasterNode, ReduceOp
 
-HEARTBEAT = 20.0  # much longer than any of these tests waits
+HEARTBEAT = 600.0  # so long that only a closed connection can show a death before LIMIT
+LIMIT = 40.0
 AT_ONCE = 3.0
+with_and_without_times = pytest.mark.parametrize("is_timed", [False, pytest.param(True, marks=pytest.mark.timed)])
 
 LISTS_DESCRIPTORS = """
     import sys, subprocess, pccl
@@ -55,7 +57,7 @@ MEMBER = """
 MASTER = """
     import multiprocessing, sys, time
     from pccl import MasterNode
-    master = MasterNode(f"127.0.0.1:{sys.argv[1]}")
+    master = MasterNode(f"127.0.0.1:{sys.argv[1]}", heartbeat_timeout=float(sys.argv[2]))
     master.run()
     print("serves", flush=True)
     sys.stdin.readline()
@@ -87,10 +89,10 @@ def lost_after(member, end):
         import numpy as np
 
         x = np.ones(10)
-        with pytest.raises(pccl.PCCLError):
+        with pytest.raises(pccl.PCCLError) as raised:
             while True:
-                member.all_reduce(x, x, op=ReduceOp.SUM, timeout=2 * HEARTBEAT)
-        failed.append(time.monotonic())
+                member.all_reduce(x, x, op=ReduceOp.SUM, timeout=LIMIT)
+        failed.append((raised.value, time.monotonic()))
 
     thread = threading.Thread(target=reduces)
     thread.start()
@@ -98,11 +100,14 @@ def lost_after(member, end):
     begin = time.monotonic()
     end()
     thread.join()
-    return failed[0] - begin
+    [(error, at)] = failed
+    assert not isinstance(error, pccl.PCCLTimeoutError), error
+    return at - begin
 
 
 @pytest.mark.parametrize("how", ["helper", "fork", "exec"])
-def test_death_of_a_member_is_detected_while_its_children_live(service, how):
+@with_and_without_times
+def test_death_of_a_member_is_detected_while_its_children_live(service, how, is_timed):
     port = free_port()
     process = script(MEMBER, service, port, how, stdin=-1)
     other = 0
@@ -124,7 +129,9 @@ def test_death_of_a_member_is_detected_while_its_children_live(service, how):
                 else:
                     process.kill()
 
-            assert lost_after(member, end) < AT_ONCE
+            seconds = lost_after(member, end)
+            if is_timed:
+                assert seconds < AT_ONCE
             if how != "exec":
                 process.wait()  # Linux may close the listener of a killed process after its connections
             if other:
@@ -140,9 +147,10 @@ def test_death_of_a_member_is_detected_while_its_children_live(service, how):
         process.communicate()
 
 
-def test_death_of_a_master_is_detected_while_its_fork_lives():
+@with_and_without_times
+def test_death_of_a_master_is_detected_while_its_fork_lives(is_timed):
     port = free_port()
-    process = script(MASTER, port, stdin=-1)
+    process = script(MASTER, port, HEARTBEAT, stdin=-1)
     process.stdout.readline()  # the master serves
     other = 0
     try:
@@ -153,10 +161,12 @@ def test_death_of_a_master_is_detected_while_its_fork_lives():
             other = int(process.stdout.readline())
             process.kill()
             begin = time.monotonic()
-            with pytest.raises(pccl.PCCLError):
+            with pytest.raises(pccl.PCCLError) as raised:
                 while True:
-                    member.are_peers_pending(timeout=2 * HEARTBEAT)
-            assert time.monotonic() - begin < AT_ONCE
+                    member.are_peers_pending(timeout=LIMIT)
+            assert not isinstance(raised.value, pccl.PCCLTimeoutError), raised.value
+            if is_timed:
+                assert time.monotonic() - begin < AT_ONCE
             os.kill(other, 0)
         process.wait()  # Linux may close the listener of a killed process after its connections
         with MasterNode(f"127.0.0.1:{port}") as successor:  # connections of the first master are in TIME_WAIT

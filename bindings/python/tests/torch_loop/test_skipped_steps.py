@@ -8,8 +8,10 @@ from unittest import mock
 
 import pytest
 import torch
+from pccl._pccl import WeightUnit
 from pccl.torch import AutoDiLoCo, Participant
 from pccl.torch._state._schedule_pace import Pacer
+from pccl.torch._training import _role
 from torch import nn
 from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader
@@ -114,6 +116,21 @@ def test_samples_are_the_weight(master, is_stated):
     assert all_at_once(lambda: live(30, 1.0), lambda: live(10, -1.0)) == pytest.approx([0.5, 0.5])
 
 
+@pytest.mark.parametrize(
+    ("loader", "weight", "unit"),
+    [(None, 1, "BATCHES"), (DataLoader(range(99), None), 1, "BATCHES"), (DataLoader(range(999), 64), 64, "SAMPLES")],
+    ids=["no loader", "no batch size", "known size"],
+)
+def test_step_of_an_unknown_size_is_reported_in_batches(master, monkeypatch, loader, weight, unit):
+    monkeypatch.setattr(_role, "StepReport", reports := mock.Mock(wraps=_role.StepReport))
+    with Participant(AutoDiLoCo, nn.Linear(1, 1), loader=loader, total_steps=3, master=master, vary_data=False) as peer:
+        while not peer.done:
+            peer.step()
+    weights = [call.kwargs for call in reports.call_args_list if "weight" in call.kwargs]
+    assert weights == [{"weight": weight, "weight_unit": WeightUnit[unit]}] * 3
+
+
+@pytest.mark.timed  # An average leaves out the step of a peer that is late for it.
 @pytest.mark.parametrize("unknown", [None, DataLoader(range(99), None)], ids=["no loader", "no batch size"])
 def test_step_of_an_unknown_size_counts_as_the_others(master, unknown):
     def live(loader, element):

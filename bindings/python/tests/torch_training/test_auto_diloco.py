@@ -34,8 +34,8 @@ def digest(model):
     return hashlib.sha1(b"".join(one.double().numpy().tobytes() for one in whole)).hexdigest()
 
 
-def train(model, pause_s, each=lambda peer: None, state=None, total_steps=60, **settings):
-    """Returns the models at every 20th step, and the participant."""
+def train(model, pause_s, each=lambda peer: None, state=None, total_steps=60, meets_at=None, **settings):
+    """Returns the models at every 20th step, and the participant. The peers also synchronize at the step `meets_at`."""
     optimizer, seen = torch.optim.Adam(model.parameters(), 0.003), {}
     peer = Participant(AutoDiLoCo, model, optimizer=optimizer, total_steps=total_steps, **{"min_peers": 2} | settings)
     if state:
@@ -49,6 +49,8 @@ def train(model, pause_s, each=lambda peer: None, state=None, total_steps=60, **
             optimizer.zero_grad()
             each(peer)
             assert not peer.step().diverged
+            if peer.steps == meets_at:
+                peer.synchronize()
             if peer.steps % 20 == 0:
                 peer.synchronize()
                 seen[peer.steps] = digest(model)
@@ -69,14 +71,14 @@ def test_unequal_peers_evaluate_and_end_with_one_model(master, kind):
             if kind == "not finite" and len(made) >= 3 and pause_s < 0.01:
                 for parameter in model.parameters():  # a device that stays broken
                     parameter.data.fill_(float("nan"))
-                if peer.status.non_finite_rounds == 0:  # an evaluation before the first verdict would count its steps
-                    time.sleep(0.08)
 
         made = []
         model[0].requires_grad_(kind not in ("frozen", "thawing"))
         if kind == "strided":
             model[3].weight.data = model[3].weight.data.t().contiguous().t()
-        return *train(model.bfloat16() if kind == "bfloat16" else model, pause_s, each, master=master), made
+        # The broken peer's steps count until an average has left it out, so the peers make one at a fixed step.
+        settings = {"master": master, "meets_at": 4 if kind == "not finite" else None}
+        return *train(model.bfloat16() if kind == "bfloat16" else model, pause_s, each, **settings), made
 
     models = net(), net()
     (fast, peer, _), (slow, _, made) = all_at_once(lambda: live(models[0], 0.005), lambda: live(models[1], 0.08))

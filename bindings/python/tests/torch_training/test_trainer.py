@@ -491,7 +491,7 @@ def test_non_finite_contribution_is_left_out_and_named(master, kind):
 
 
 def test_late_program_holds_nobody_up_and_loses_nothing(master):
-    stands_still = 3.0
+    has_ended = threading.Event(), threading.Event()
 
     def make(_peer):
         model = torch.nn.Linear(8, 8, bias=False)
@@ -499,23 +499,23 @@ def test_late_program_holds_nobody_up_and_loses_nothing(master):
         return model
 
     def live(peer, model, trainer):
-        began, steps, seen = time.monotonic(), 0, [trainer.status]
+        steps, seen = 0, [trainer.status]
         while seen[-1].inner_steps < 40:
             with torch.no_grad():
                 model.weight += 1.0
             steps += 1
-            time.sleep(0.002)
-            if peer == 2 and steps == 6:
-                time.sleep(stands_still)
+            if peer == 2 and steps == 3:  # It misses the first round too, so the others never form a quorum with it.
+                assert all(one.wait(60) for one in has_ended), "the others wait for the late program"
             seen.append(trainer.step())
-        return time.monotonic() - began, seen, steps
+        if peer < 2:
+            has_ended[peer].set()
+        return seen, steps
 
     peers = together(master, make, live, 3, sync_every=4, quorum=2, grace_s=0.05, **EXACT)
-    for took, seen, _ in peers[:2]:
-        assert took < stands_still
+    for seen, _ in peers[:2]:
         assert any(status.late == 1 for status in seen)
         assert not any(status.missed_round for status in seen)
-    _, seen, steps = peers[2]
+    seen, steps = peers[2]
     assert seen[-1].rounds_missed >= 1
     assert any(status.missed_round for status in seen)
     assert steps < 40  # the others made the missing ones
