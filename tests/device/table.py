@@ -14,7 +14,7 @@ BARS = {"kernel": ("of_copy", 0.8), "all-reduce": ("ratio", 0.9)}
 def described(row):
     """The cells of a row: what was done, its speed, and the comparison with its reference."""
     if row["kind"] == "check":
-        return row["name"], f"{row['seconds']} s", "passed" if row["passed"] else "FAILED"
+        return row["name"], f"{row['seconds']} s", row["verdict"]
     if row["kind"] == "device":
         return row["name"], "", ""
     column, bar = BARS.get(row["kind"], (None, None))
