@@ -13,9 +13,9 @@ from typing import Any
 import torch.distributed as dist
 
 from .._arguments import seconds
+from ._base._torch_private import default_group, group_tables, reconfigure_group, require_reconfigure
 from ._process_group._succession import LOSS_SECONDS, Succession, backend_of, close, give_signs, store_of
 
-from ._base._torch_private import default_group, group_tables
 _ATTEMPTS = 3
 """How often `reconfigure` tries to form a group with the same members."""
 
@@ -59,34 +59,35 @@ def reconfigure(
 
     Without `handles`, at most one group continues. A process that the others have left out, for example after a pause, gets a DistBackendError.
 
-    With PyTorch 2.14 and newer the group keeps its identity, and so do models that were wrapped with it. Before that, the default group is
-    destroyed, and a new one is made: wrap models again. After a failed backward pass, do that with any release, because DDP can divide one more
-    gradient by the old world size. Returns the group.
+    The group keeps its identity, and so do models that were wrapped with it. But wrap a model again after a failed backward pass, because DDP
+    can divide one more gradient by the old world size. Returns the group.
     """
+    require_reconfigure()
     group = group or default_group()
     backend = _backend(group)
     limit = seconds(timeout)
     limit = backend.options._timeout.total_seconds() if limit is None else limit
     deadline = time.monotonic() + limit
-    form = _in_place(group) if hasattr(dist, "_reconfigure") else _replacement(group)
     membership = backend.membership()  # held until the end: the others learn from the old group who survived
     store, own = store_of(group), backend.handle()
     if handles is not None:  # a process that has left the group can be among them
         members = list(handles)
-        group = form(members, _number(members) if uuid is None else uuid, deadline, None)
+        _form(group, members, _number(members) if uuid is None else uuid, deadline)
         if membership is not None:
             close(store, membership, members)
         if group is dist.group.WORLD:  # PyTorch names new groups by this count, and the members can have different ones
             group_tables().group_count = _number([*members, str(uuid)]) >> 16
         return group
     if membership is None:  # a group of one
-        return form([own], _number([own, str(time.monotonic_ns())]), deadline, None)
+        _form(group, [own], _number([own, str(time.monotonic_ns())]), deadline)
+        return group
     signs = give_signs()
     signs.reconfiguring[own] = store
     succession = Succession(store, membership, group.size(), own, limit)
     try:
         if not succession.is_last(0):
-            return _continue(succession, form, deadline, store, membership)
+            _continue(group, succession, deadline, store, membership)
+            return group
     except (dist.DistNetworkError, dist.DistStoreError) as error:
         if not succession.is_last(LOSS_SECONDS):
             raise dist.DistBackendError(
@@ -95,15 +96,11 @@ def reconfigure(
             ) from error
     finally:
         signs.reconfiguring.pop(own, None)
-    return form([own], _number([succession.name]), deadline, None)
+    _form(group, [own], _number([succession.name]), deadline)
+    return group
 
 
-_Form = Callable[[list[str], int, float, Callable[[], bool] | None], dist.ProcessGroup]
-"""Forms a group of the processes with these handles before the deadline. The number identifies the attempt. The attempt fails as soon as the
-function returns True."""
-
-
-def _continue(succession: Succession, form: _Form, deadline: float, store: Any, membership: Any) -> dist.ProcessGroup:
+def _continue(group: dist.ProcessGroup, succession: Succession, deadline: float, store: Any, membership: Any) -> None:
     """Forms the successors of a group, until one formation succeeds."""
     sizes: list[int] = []
     while True:
@@ -118,7 +115,7 @@ def _continue(succession: Succession, form: _Form, deadline: float, store: Any, 
         if failure and int(store.compare_set(key, "", str(failure))) != failure:
             store.set(f"{key}/differs", "1")
         try:
-            group = form(succession.members, _number([succession.name]), deadline, succession.hopeless)
+            _form(group, succession.members, _number([succession.name]), deadline, succession.hopeless)
         except dist.DistBackendError:
             succession.mark("failed")
             if time.monotonic() >= deadline or sizes.count(sizes[-1]) == _ATTEMPTS:
@@ -133,7 +130,7 @@ def _continue(succession: Succession, form: _Form, deadline: float, store: Any, 
                     "pccl: the master of the process group was lost during a collective that succeeded at some survivors and failed at others, "
                     "so they repeat different calls. Broadcast the step and the model from rank 0", RuntimeWarning, stacklevel=3,
                 )
-        return group
+        return
 
 
 def _number(handles: list[str]) -> int:
@@ -144,23 +141,18 @@ def _left(deadline: float) -> datetime.timedelta:
     return datetime.timedelta(seconds=max(deadline - time.monotonic(), 0.001))
 
 
-def _in_place(group: dist.ProcessGroup) -> _Form:
-    """With PyTorch 2.14 and newer."""
-    torch_distributed: Any = dist  # older releases have no such function
-
-    def form(handles: list[str], uuid: int, deadline: float, hopeless: Callable[[], bool] | None) -> dist.ProcessGroup:
-        backend = _backend(group)
-        old = backend.membership()
-        before = [old.handle_of(rank) for rank in range(group.size())] if old else [backend.handle()]
-        backend.options.give_up_when(hopeless)
-        try:
-            torch_distributed._reconfigure(uuid, handles, group, _left(deadline)).wait()
-        finally:
-            backend.options.give_up_when(None)
-        _renumber(group, {rank: handles.index(handle) for rank, handle in enumerate(before) if handle in handles})
-        return group
-
-    return form
+def _form(group: dist.ProcessGroup, handles: list[str], uuid: int, deadline: float, hopeless: Callable[[], bool] | None = None) -> None:
+    """Gives `group` the processes with these handles before the deadline. `uuid` identifies the attempt. The attempt fails as soon as
+    `hopeless` returns True."""
+    backend = _backend(group)
+    old = backend.membership()
+    before = [old.handle_of(rank) for rank in range(group.size())] if old else [backend.handle()]
+    backend.options.give_up_when(hopeless)
+    try:
+        reconfigure_group(group, uuid, handles, _left(deadline))
+    finally:
+        backend.options.give_up_when(None)
+    _renumber(group, {rank: handles.index(handle) for rank, handle in enumerate(before) if handle in handles})
 
 
 def _renumber(group: dist.ProcessGroup, new: dict[int, int]) -> None:
@@ -172,34 +164,3 @@ def _renumber(group: dist.ProcessGroup, new: dict[int, int]) -> None:
         tables[group] = {rank: rank for rank in range(group.size())}
     elif group in tables:
         tables[group] = {rank: new[inner] for rank, inner in tables[group].items() if inner in new}
-
-
-def _replacement(group: dist.ProcessGroup) -> _Form:
-    """Before PyTorch 2.14: a new default group."""
-    from torch.distributed import distributed_c10d as c10d
-
-    from ._distributed import module
-
-    if group is not default_group():
-        raise ValueError("invalid argument: before PyTorch 2.14, only the default process group can be reconfigured. Make a new group with torch.distributed.new_group")
-    backend = _backend(group)
-    store, own, timeout, quantization = store_of(group), backend.handle(), backend.options._timeout, backend.options.quantization
-
-    def form(handles: list[str], uuid: int, deadline: float, hopeless: Callable[[], bool] | None) -> dist.ProcessGroup:
-        if own not in handles:
-            raise ValueError("invalid argument: this process is not among the handles. Pass its reconfigure_handle(), too")
-        if dist.is_initialized():
-            dist.destroy_process_group()
-        options = module().ProcessGroupOptions()
-        options.handle, options.quantization, options._reconfigures = own, quantization, True
-        options.give_up_when(hopeless)
-        prefix = f"pccl/reconfigure/{handles[0]}/{uuid}"
-        dist.init_process_group(
-            "pccl", store=c10d.PrefixStore(prefix, store), rank=handles.index(own), world_size=len(handles), timeout=_left(deadline),
-            pg_options=options,
-        )
-        group = default_group()
-        _backend(group).options._timeout = timeout
-        return group
-
-    return form

@@ -1,9 +1,10 @@
 """Wraps the private names of PyTorch that this package uses. A new release of PyTorch can change each of them.
 
-Only the backends of torch.distributed (_backend/ and _fallback/) use others, because they derive from its internal classes."""
+Only the backend of torch.distributed (_backend/) uses others, because it derives from PyTorch's internal classes."""
 
 from __future__ import annotations
 
+import datetime
 import sys
 import traceback
 from collections.abc import Callable
@@ -168,6 +169,19 @@ def default_group() -> dist.ProcessGroup:
 def group_tables() -> Any:
     """Returns PyTorch's registry of all process groups, which has `group_count`, `pg_map` and `pg_group_ranks`."""
     return dist.distributed_c10d._world
+
+
+def require_reconfigure() -> None:
+    """Raises RuntimeError if this PyTorch cannot change the members of a process group."""
+    if not hasattr(dist, "_reconfigure"):
+        raise RuntimeError(
+            f"reconfigure failed: PyTorch {torch.__version__} has no torch.distributed._reconfigure. Upgrade PyTorch"
+        )
+
+
+def reconfigure_group(group: dist.ProcessGroup, uuid: int, handles: list[str], timeout: datetime.timedelta) -> None:
+    """Gives a process group the members with these handles, and returns when all of them have come."""
+    dist.distributed_c10d._reconfigure(uuid, handles, group, timeout).wait()
 
 
 def cxx11_abi() -> int:
