@@ -79,7 +79,8 @@ Combination combination(const at::Tensor &tensor, const c10d::ReduceOp &op) {
 
 std::optional<at::Scalar> factor_of(const c10d::ReduceOp &op) {
     if (op.op_ != c10d::ReduceOp::PREMUL_SUM || !op.supplement_) return std::nullopt;
-    const auto *supplement = dynamic_cast<const c10d::PreMulSumSupplement *>(op.supplement_.get());
+    // PyTorch 2.11 has the type only under this name.
+    const auto *supplement = dynamic_cast<const c10d::NCCLPreMulSumSupplement *>(op.supplement_.get());
     if (!supplement) return std::nullopt;
     return supplement->tensor_factor.defined() ? supplement->tensor_factor.item() : at::Scalar(supplement->double_factor);
 }
