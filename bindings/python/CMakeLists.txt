@@ -70,12 +70,20 @@ endif()
 set(page ${PCCL_PAGE})
 add_custom_command(OUTPUT ${package}/status.html DEPENDS ${page} COMMAND ${CMAKE_COMMAND} -E copy ${page} ${package}/status.html)
 list(APPEND copies ${package}/status.html)
-add_custom_target(pccl-python-host DEPENDS ${copies} _pccl)
+
+# The master that the backend of torch.distributed starts (pccl/_group_masters.py). It finds the library in the package, so the
+# package can be moved.
+add_executable(pccl-masters src/masters/main.cc)
+target_link_libraries(pccl-masters PRIVATE pccl_options pccl)
+set_target_properties(pccl-masters PROPERTIES RUNTIME_OUTPUT_DIRECTORY ${package}/bin BUILD_RPATH "$ORIGIN/.." INSTALL_RPATH "$ORIGIN/..")
+
+add_custom_target(pccl-python-host DEPENDS ${copies} _pccl pccl-masters)
 add_custom_target(pccl-python ALL DEPENDS ${for_gpus})
 add_dependencies(pccl-python pccl-python-host)
 
 # The wheel is this component alone; installing everything else does not touch Python.
 install(TARGETS _pccl LIBRARY DESTINATION pccl COMPONENT python EXCLUDE_FROM_ALL)
+install(TARGETS pccl-masters RUNTIME DESTINATION pccl/bin COMPONENT python EXCLUDE_FROM_ALL)
 install(PROGRAMS $<TARGET_FILE:pccl> DESTINATION pccl RENAME ${library} COMPONENT python EXCLUDE_FROM_ALL)
 install(DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR}/../../include/ DESTINATION pccl/include COMPONENT python EXCLUDE_FROM_ALL
         FILES_MATCHING PATTERN "*.h")

@@ -29,7 +29,6 @@ class Variable(NamedTuple):
     """The field of pcclCommConfig_t, if its name differs from the argument's."""
 
 
-# The names have no quotes, so that tests/released/project_names.py does not take this table for code that reads them.
 VARIABLES = dict(
     PCCL_MASTER=Variable("`127.0.0.1`", "The master's join string or address.", "address", "master_address"),
     PCCL_MASTER_FILE=Variable("", "A file with the join string, read if `PCCL_MASTER` is empty.", "token_file"),
@@ -52,13 +51,12 @@ VARIABLES = dict(
     PCCL_CUDA_LIBRARY=Variable(
         "`libpccl_cuda.so`", "The library that drives GPUs. `off`: none, so PyTorch's tensors are copied through the host."
     ),
-    PCCL_TORCH_BACKEND=Variable("`c++` if it builds", "The backend of torch.distributed: `c++` or `python`."),
     PCCL_TORCH_MASTER=Variable("rank 0 starts one", "The join string of the master for all process groups of a job."),
     PCCL_TORCH_SILENCE=Variable("[usually 60](torch-distributed.md#silent-ranks)", "Seconds until a silent rank is lost."),
     https_proxy=Variable("", "An HTTP or SOCKS5 proxy for a master or relay that cannot be reached directly. Also in capitals."),
     all_proxy=Variable("", "Replaces an unset `https_proxy`. Also in capitals."),
     no_proxy=Variable("", "Hosts, domains and networks that the proxy is not asked for. Also in capitals."),
-    CXX=Variable("`c++`", "The compiler for that backend."),
+    CXX=Variable("`c++`", "The compiler for the backend of torch.distributed."),
     XDG_CACHE_HOME=Variable("`~/.cache`", "Its subfolder `pccl` holds the built backend."),
     STATE_DIRECTORY=Variable("", "The folder for journals, local join strings and traces."),
     XDG_STATE_HOME=Variable("`~/.local/state`", "Its subfolder `pccl` replaces an unset `STATE_DIRECTORY`."),
@@ -126,7 +124,7 @@ def table(*rows: tuple[str, ...]) -> str:
 def c_fields(root: pathlib.Path, struct: str) -> dict[str, str]:
     """The fields of a public structure, in order, with their types."""
     text = "".join(header.read_text() for header in sorted((root / "include/pccl").glob("*.h")))
-    text = re.sub(r"/\*.*?\*/|PCCL_TWO_NAMES|PCCL_OLD_NAME_OF_\w+", "", text, flags=re.S)
+    text = re.sub(r"/\*.*?\*/", "", text, flags=re.S)
     body = text.partition(f"typedef struct {struct} {{")[2].partition("}")[0]
     return {name: kind.strip() for kind, name in re.findall(r"([^;]+?)(\w+);", body)}
 

@@ -8,11 +8,10 @@ from __future__ import annotations
 import os
 import pathlib
 import subprocess
-import sys
 
 from ._messages import word_variable
 
-_SERVE = f"import sys; sys.path[0] = {str(pathlib.Path(__file__).parents[1])!r}; from pccl import _pccl; _pccl.serve_process_groups()"
+_PROGRAM = pathlib.Path(__file__).parent / "bin/pccl-masters"
 _started: list[tuple[int, subprocess.Popen[bytes], str]] = []
 """With the id of the process that started it, because a fork starts its own, and with its join string."""
 
@@ -22,15 +21,14 @@ def own_masters() -> list[str]:
     return [master for owner, process, master in _started if owner == os.getpid() and process.poll() is None]
 
 
-def host_master(program: str) -> str:
-    """Starts a master, and returns its join string, or its address if it has no TLS. `program` serves it; "": Python does."""
+def host_master() -> str:
+    """Starts a master, and returns its join string, or its address if it has no TLS."""
     # The ranks report the same events, with ranks in place of peers.
     environment = {**os.environ, "PCCL_LOG_LEVEL": word_variable("PCCL_LOG_LEVEL") or "error"}
-    command = [program] if program else [sys.executable, "-c", _SERVE]
     # The process has its own session, because Ctrl-C is for the ranks alone.
-    process = subprocess.Popen(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment, start_new_session=True)
+    process = subprocess.Popen([_PROGRAM], bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment, start_new_session=True)
     assert process.stdout
-    # The zero sets the answer apart from output of Python's start.
+    # The answer begins with a zero byte, which sets it apart from any output of a preloaded library.
     port, _, master = next((line.rpartition(b"\0")[2] for line in process.stdout if b"\0" in line), b"").decode().strip().partition(" ")
     if not port:
         raise RuntimeError("cannot start the master of the process groups: its errors are on standard error")

@@ -66,7 +66,6 @@ pcclReduceOptions_t ReduceSpec::options() const {
     o.reduce_on = enumerator<pcclReduceOn_t>(reduce_on);
     o.stream = reinterpret_cast<void *>(stream);
     o.stream_ordered = stream_ordered;
-    o.membership = membership;
     return o;
 }
 

@@ -35,7 +35,6 @@ struct ReduceSpec {
     std::uintptr_t stream = 0;
     bool stream_ordered = false;
     double error_feedback_decay = 1;
-    std::uint64_t membership = 0;
 
     pcclReduceDescriptor_t descriptor(std::size_t count, pcclDataType_t datatype) const;
     pcclReduceOptions_t options() const;
@@ -241,6 +240,5 @@ pcclPeerId_t peer_id_of(const nb::bytes &name);
 
 void bind_communicator(nb::module_ &module);
 void bind_exchange(nb::module_ &module, nb::class_<Communicator> &communicator);
-void bind_process_group(nb::module_ &module, nb::class_<Communicator> &communicator);
 
 }  // namespace pccl_python

@@ -75,8 +75,7 @@ void bind_communicator(nb::module_ &module) {
             nb::arg("op"), nb::arg("tag"), nb::arg("distribution_hint"), nb::arg("quantized_datatype"), nb::arg("quantization"),
             nb::arg("quantization_block"), nb::arg("quantization_scale"), nb::arg("error_feedback"), nb::arg("algorithm"),
             nb::arg("on_peer_loss"), nb::arg("check_finite"), nb::arg("reduce_on"), nb::arg("stream"), nb::arg("stream_ordered"),
-            nb::arg("error_feedback_decay"))
-        .def_rw("membership", &ReduceSpec::membership);
+            nb::arg("error_feedback_decay"));
     bind_sparse(module);
     nb::class_<Operation>(module, "Operation").def_prop_ro("tag", &Operation::tag);
     const auto timeout = nb::arg("timeout").none() = nb::none();
@@ -141,7 +140,6 @@ void bind_communicator(nb::module_ &module) {
         .def("hand_over", &Communicator::hand_over)
         .def("synchronize", &Communicator::synchronize, nb::arg("revision"), nb::arg("tensors"), nb::arg("strategy"), timeout);
     bind_exchange(module, communicator);
-    bind_process_group(module, communicator);
 }
 
 }  // namespace pccl_python

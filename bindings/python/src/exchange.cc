@@ -205,11 +205,25 @@ nb::object Communicator::recv(const nb::object &from, std::uint64_t tag, std::op
                 });
 }
 
+namespace {
+
+/// The package has no public form of this call. A test of the library uses it.
+void set_member_order(const Communicator &self, const nb::list &members) {
+    self.check_usable("pcclSetMemberOrder");
+    std::vector<pcclPeerId_t> ids;
+    for (const nb::handle member : members)
+        ids.push_back(peer_id_of(nb::cast<nb::bytes>(member)));
+    check(pcclSetMemberOrder(self.handle(), ids.data(), ids.size()), "pcclSetMemberOrder");
+}
+
+}  // namespace
+
 void bind_exchange(nb::module_ &module, nb::class_<Communicator> &communicator) {
     nb::class_<Post>(module, "Post");
     const auto timeout = nb::arg("timeout").none() = nb::none();
     communicator.def("peer_id", &Communicator::peer_id)
         .def("members", &Communicator::members)
+        .def("set_member_order", &set_member_order, nb::arg("members"))
         .def("neighbours", &Communicator::neighbours)
         .def("set_neighbour_graph", &Communicator::set_neighbour_graph, nb::arg("kind"), nb::arg("degree"), nb::arg("seed"))
         .def("set_mailbox", &Communicator::set_mailbox, nb::arg("max_bytes"), nb::arg("max_messages"))

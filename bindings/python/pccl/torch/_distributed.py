@@ -5,57 +5,33 @@ from __future__ import annotations
 import atexit
 import copy
 import datetime
-import importlib
-import os
 import sys
-import warnings
 from types import ModuleType
 from typing import Any
 
-import torch
 import torch.distributed as dist
 
-from .._messages import without_secrets, word_variable
+from ._base._streams import device_types
+from ._base._torch_private import group_tables
 from ._process_group._accelerate import accept_name
 from ._process_group._quantization import warn_of_default_group
-from ._base._streams import device_types
 from ._process_group._succession import give_signs
 
-from ._base._torch_private import group_tables
 _module: ModuleType | None = None
 _NAMES_OF_ONE_START = 1_000_000
 
 
 def module() -> ModuleType:
-    """The backend's classes. The first call can build them."""
+    """The backend's classes. The first call can build them. Raises ImportError if the backend is not available."""
     global _module
     if _module is None:
-        _module = _choose()
+        if sys.platform != "linux":
+            raise ImportError('the "pccl" backend of torch.distributed runs only on Linux. Use "gloo" on this system')
+        from ._build import load
+
+        _module = load()
         atexit.register(_module.shut_down_all)
     return _module
-
-
-def _choose() -> ModuleType:
-    """The backend in C++ or, if that cannot be built, the one in Python."""
-    wanted = word_variable("PCCL_TORCH_BACKEND").replace("cpp", "c++")
-    if wanted not in ("", "c++", "python"):
-        value = without_secrets(os.environ["PCCL_TORCH_BACKEND"])
-        raise ValueError(f'invalid configuration: PCCL_TORCH_BACKEND is "{value}". Set it to "c++" or "python", or unset it')
-    possible = tuple(int(number) for number in torch.__version__.split(".")[:2]) >= (2, 14)
-    if sys.platform != "linux" and (wanted == "c++" or not possible):
-        raise ImportError('the backend "pccl" in C++ runs only on Linux. Install PyTorch 2.14 or newer for the one in Python, and leave PCCL_TORCH_BACKEND unset')
-    if wanted != "python" and sys.platform == "linux":
-        from ._build import BuildError, load
-
-        try:
-            return load()
-        except BuildError as error:
-            if wanted or not possible:
-                raise
-            warnings.warn(f"{error}\nThe slower backend in Python is used. PCCL_TORCH_BACKEND=python selects it without this warning", stacklevel=2)
-    if not possible:
-        raise ImportError(f"invalid configuration: PCCL_TORCH_BACKEND=python needs PyTorch 2.14 or newer, not {torch.__version__}. Unset it, or upgrade PyTorch")
-    return importlib.import_module("._fallback", __package__)
 
 
 def _create(options: Any, settings: Any) -> Any:
@@ -77,7 +53,7 @@ def _create(options: Any, settings: Any) -> Any:
     if not dist.is_initialized() and (membership := made.membership()):
         # PyTorch names a group's keys by this count. After a restart, a subgroup with Gloo would read the addresses of the last start.
         group_tables().group_count += membership.predecessors * _NAMES_OF_ONE_START
-    return backend.complete(made, options.process_group) if hasattr(backend, "complete") else made
+    return made
 
 
 def register() -> None:

@@ -16,6 +16,10 @@ spec.loader.exec_module(cache)
 pytestmark = pytest.mark.filterwarnings("error")
 
 
+def private_folder():
+    return cache.private_folder("key", "library.so")
+
+
 @pytest.fixture
 def places(tmp_path, monkeypatch):
     """The folder in the user's cache, and the one in a temporary folder that all users share."""
@@ -29,7 +33,7 @@ def places(tmp_path, monkeypatch):
 def test_new_folder_is_private_with_any_umask(places):
     before = os.umask(0)
     try:
-        assert cache.private_folder("key") == cache.private_folder("key") == places[0]
+        assert private_folder() == private_folder() == places[0]
     finally:
         os.umask(before)
     assert places[0].stat().st_mode & 0o777 == 0o700
@@ -37,17 +41,17 @@ def test_new_folder_is_private_with_any_umask(places):
 
 @pytest.mark.parametrize("part", ["../..", "..", ".", "library.so"])
 def test_cache_that_others_can_write_is_not_used(places, part):
-    (cache.private_folder("key") / "library.so").touch()
+    (private_folder() / "library.so").touch()
     exposed = (places[0] / part).resolve()
     exposed.chmod(0o777)
     with pytest.warns(UserWarning, match=f"other users can write to {exposed}\\."):
-        assert cache.private_folder("key") == places[1]
+        assert private_folder() == places[1]
 
 
 def test_link_into_an_open_folder_is_not_used(places, tmp_path):
-    (cache.private_folder("key") / "library.so").symlink_to(tmp_path / "tmp/planted.so")
+    (private_folder() / "library.so").symlink_to(tmp_path / "tmp/planted.so")
     with pytest.warns(UserWarning, match="is a symbolic link"):
-        assert cache.private_folder("key") == places[1]
+        assert private_folder() == places[1]
 
 
 def test_open_temporary_folder_is_not_used(places, tmp_path):
@@ -55,7 +59,7 @@ def test_open_temporary_folder_is_not_used(places, tmp_path):
     places[1].parent.mkdir()
     places[1].parent.chmod(0o777)
     with pytest.warns(UserWarning, match="other users can write"):
-        assert cache.private_folder("key") is None
+        assert private_folder() is None
     assert not places[1].exists()
 
 
@@ -69,9 +73,9 @@ def volumes(places, tmp_path):
 
 
 def test_folder_in_an_open_volume_cannot_be_replaced(volumes, tmp_path):
-    folder = cache.private_folder("key")
+    folder = private_folder()
     (folder / "library.so").write_text("built")
-    assert cache.private_folder("key").samefile(volumes[0])
+    assert private_folder().samefile(volumes[0])
     volumes[0].parent.rename(tmp_path / "cache/moved")
     volumes[0].mkdir(parents=True)
     (volumes[0] / "library.so").write_text("replaced")
@@ -80,7 +84,7 @@ def test_folder_in_an_open_volume_cannot_be_replaced(volumes, tmp_path):
 
 @pytest.mark.parametrize("fault", ["..", ".", "library.so", "link", "owner"])
 def test_changeable_folder_in_an_open_volume_is_not_used(volumes, tmp_path, fault):
-    (cache.private_folder("key") / "library.so").touch()
+    (private_folder() / "library.so").touch()
     place = volumes[0].parent
     if fault == "link":
         place.symlink_to(place.rename(tmp_path / "cache/moved"))
@@ -91,7 +95,7 @@ def test_changeable_folder_in_an_open_volume_is_not_used(volumes, tmp_path, faul
     else:
         pytest.skip("only root can give a file away")
     with pytest.warns(UserWarning, match=f"is not kept in {place}"):
-        assert cache.private_folder("key").samefile(volumes[1])
+        assert private_folder().samefile(volumes[1])
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
@@ -99,19 +103,19 @@ def test_changeable_folder_in_an_open_volume_is_not_used(volumes, tmp_path, faul
     ("user", "group", "words"), [(4711, 0, "belongs to the user with the number 4711"), (0, 4711, "can write")]
 )
 def test_folder_of_another_user_or_group_is_not_used(places, user, group, words):
-    folder = cache.private_folder("key")
+    folder = private_folder()
     folder.chmod(0o770)
-    assert cache.private_folder("key") == folder  # the group of root has no other member
+    assert private_folder() == folder  # the group of root has no other member
     os.chown(folder, user, group)
     with pytest.warns(UserWarning, match=words):
-        assert cache.private_folder("key") == places[1]
+        assert private_folder() == places[1]
 
 
-@pytest.mark.filterwarnings("default")
-@pytest.mark.parametrize("version", ["2.4.1+cpu", "2.10.0a0+git1234567"])
-def test_old_pytorch_is_refused_before_a_folder_is_made(places, monkeypatch, version):
-    torch, build = pytest.importorskip("torch"), importlib.import_module("pccl.torch._build")
-    monkeypatch.setattr(torch, "__version__", version)
-    with pytest.raises(build.BuildError, match="needs PyTorch 2.11 or newer, not 2"):
-        build.load()
-    assert not places[0].parent.exists()
+def test_read_only_folder_is_used_only_if_it_has_the_file(places, monkeypatch):
+    """Root can write to every folder, so the test replaces the answer of the system."""
+    folder = private_folder()
+    access = os.access
+    monkeypatch.setattr(os, "access", lambda path, mode: (path, mode) != (folder, os.W_OK) and access(path, mode))
+    assert private_folder() == places[1]
+    (folder / "library.so").touch()
+    assert private_folder() == folder

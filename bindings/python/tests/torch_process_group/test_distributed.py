@@ -13,23 +13,21 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 import time
 import weakref
 
 import pytest
-from world import finish, script, torch_processes, until
+from world import torch_processes, until
 
 torch = pytest.importorskip("torch")
 
 import torch.distributed as dist  # noqa: E402
 
 import pccl.torch  # noqa: E402
-from pccl._tensors import view  # noqa: E402
+from pccl.torch._process_group._succession import store_of  # noqa: E402
 
 SOME = "all_reduce_sum or all_gather or gather or scatter or all_to_all or broadcast or send_recv or barrier or no_sync or reduce_product"
 _LIMIT = datetime.timedelta(seconds=60)
-since_2_14 = pytest.mark.skipif(torch.__version__ < (2, 14), reason="needs PyTorch 2.14")
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -113,22 +111,23 @@ def _repeat_step(rank, victim):
             weights[1].register_hook(lambda _: os.kill(os.getpid(), signal.SIGKILL))
         try:
             train_step()
-        except RuntimeError as error:  # PyTorch wraps the error of the backend in Python
-            assert isinstance(error, dist.DistBackendError) or "DistBackendError: all_reduce failed" in str(error) and os.environ.get("PCCL_TORCH_BACKEND") == "python"
+        except dist.DistBackendError:
             pccl.torch.reconfigure()
             model = torch.nn.parallel.DistributedDataParallel(net)
             train_step()
     assert all(torch.allclose(one, torch.tensor(-3.0 - (3 - victim))) for one in weights)
 
 
+@pytest.mark.parametrize("most_s", [None, pytest.param(20, marks=pytest.mark.timed)])
 @pytest.mark.parametrize("late", [1, 3])
-def test_rank_lost_while_others_reconfigure_is_left_out(late):
-    codes = in_processes(4, _lose_twice, late)
+def test_rank_lost_while_others_reconfigure_is_left_out(late, most_s):
+    codes = in_processes(4, _lose_twice, late, most_s)
     assert codes == [0 if rank in (0, 4 - late) else -signal.SIGKILL for rank in range(4)]
 
 
-def _lose_twice(rank, late):
-    """Rank 2 is lost. The others start to reconfigure, except for rank `late`, which is lost then."""
+def _lose_twice(rank, late, most_s):
+    """Rank 2 is lost. Rank `late` is lost when the others have decided to continue with it."""
+    name = dist.group.WORLD._get_backend(torch.device("cpu")).membership().name
     dist.barrier()
     if rank == 2:
         os.kill(os.getpid(), signal.SIGKILL)
@@ -136,11 +135,11 @@ def _lose_twice(rank, late):
         for _ in range(2):
             dist.barrier()
     if rank == late:
-        time.sleep(1)
+        store_of(dist.group.WORLD).wait([f"pccl/successor/{name}"])
         os.kill(os.getpid(), signal.SIGKILL)
     start = time.monotonic()
     pccl.torch.reconfigure()
-    assert time.monotonic() - start < 20, "the timeout is 60 s"
+    assert most_s is None or time.monotonic() - start < most_s, "the timeout is 60 s"
     assert dist.get_world_size() == 2
     tensor = torch.ones(1)
     dist.all_reduce(tensor)
@@ -184,13 +183,31 @@ def test_call_that_others_do_not_make_ends_with_its_timeout():
     assert in_processes(2, _wait_alone) == [0, 0]
 
 
+def _time_out(group):
+    """Returns the seconds after which a call of this rank alone has failed. The group's timeout is 1 s."""
+    start = time.monotonic()
+    with pytest.raises(RuntimeError, match=r"all_reduce Timed out waiting 1000 ms: rank 1 \(host .*\) has not made the call"):
+        dist.all_reduce(torch.ones(1), group=group)
+    return time.monotonic() - start
+
+
 def _wait_alone(rank):
+    group = dist.new_group([0, 1])
+    if rank == 0:
+        group.set_timeout(datetime.timedelta(seconds=1))
+        assert _time_out(group) > 0.9
+    dist.barrier()
+
+
+@pytest.mark.timed
+def test_timeout_of_a_new_group_ends_a_call_in_time():
+    assert in_processes(2, _wait_alone_in_time) == [0, 0]
+
+
+def _wait_alone_in_time(rank):
     group = dist.new_group([0, 1], timeout=datetime.timedelta(seconds=1))
     if rank == 0:
-        start = time.monotonic()
-        with pytest.raises(RuntimeError, match=r"all_reduce Timed out waiting 1000 ms: rank 1 \(host .*\) has not made the call"):
-            dist.all_reduce(torch.ones(1), group=group)
-        assert 0.9 < time.monotonic() - start < 10
+        assert 0.9 < _time_out(group) < 10
     dist.barrier()
 
 
@@ -264,19 +281,16 @@ def _asynchronous(rank):
     assert received[0] == 1 - rank
 
 
-@since_2_14
 def test_abort_hook_dumps_the_flight_recorder():
     assert in_processes(3, _record) == [0, 0, -signal.SIGKILL]
 
 
 def _record(rank):
-    from torch._C._distributed_c10d import FlightRecorderHook, _dump_fr_trace_json
+    from torch._C._distributed_c10d import _dump_fr_trace_json
 
     group, dumps = dist.group.WORLD, []
-    # Since 2.15, PyTorch attaches a recorder itself, and has one for each backend.
-    recorder, source = (FlightRecorderHook.attach(group), {}) if torch.__version__ < (2, 15) else (None, {"backend": "pccl"})
     group.register_abort_hook(1, lambda: 1 / 0)  # stops neither the next hook nor the error of the call
-    group.register_abort_hook(2, lambda: dumps.append(json.loads(_dump_fr_trace_json(**source))))
+    group.register_abort_hook(2, lambda: dumps.append(json.loads(_dump_fr_trace_json(backend="pccl"))))
     group.register_abort_hook(3, dumps.clear)
     group.unregister_abort_hook(3)
     dist.all_reduce(torch.ones(5))
@@ -299,8 +313,6 @@ def _record(rank):
         with pytest.raises(RuntimeError, match="aborted at rank 1"):
             dist.barrier()
     assert len(dumps) == 2
-    if recorder:
-        recorder.remove()
 
 
 def test_transposed_tensors_keep_their_order():
@@ -441,52 +453,6 @@ def _shutdown_frees_abort_hooks(rank, store):
     assert hook() is None
 
 
-def _survivors_finish_their_messages(rank, store):
-    group = dist.group.WORLD._get_backend(torch.device("cpu")).membership()
-    if rank == 0:
-        group.library.set_mailbox(1 << 20, 1)
-    dist.barrier()
-    # The second message waits for room in the mailbox, and the third is sent after that.
-    work = dist.irecv(torch.ones(1), 1, tag=1) if rank == 0 else [dist.isend(torch.ones(1), 0, tag=0) for _ in range(2)][-1]
-    group._end("a third rank was lost")
-    with pytest.raises(RuntimeError, match="Timed out"):
-        work.wait(datetime.timedelta(seconds=0.6))
-    store.set(f"waited{rank}", "")
-    if rank == 0:
-        store.wait(["waited1"])
-        assert all(group.library.recv(group.ids[1], 0, 10) for _ in range(2))
-    else:
-        group.library.await_post(group.library.post(group.ids[0], view(torch.ones(1), "the third"), 1, True, None), None)
-    work.wait()
-
-
-def _ctrl_c_does_not_delay_shutdown(rank, store):
-    groups = [dist.new_group() for _ in range(2)]
-    if rank == 0:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
-        threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
-        with pytest.raises(KeyboardInterrupt):
-            works = [dist.barrier(group, async_op=True) for group in groups]
-            try:
-                works[1].wait()
-            finally:
-                groups[0].shutdown()
-        groups[1].shutdown()
-        assert all(work.is_completed() and work.exception() for work in works)
-
-
-def _reconfigure_ends_pending_work(rank, store):
-    if rank == 0:
-        work = dist.barrier(async_op=True)
-        pccl.torch.reconfigure(handles=[pccl.torch.reconfigure_handle()])
-        assert work.exception()
-
-
-def _launch_during_shutdown_ends(rank, store):
-    backend = dist.group.WORLD._get_backend(torch.device("cpu"))
-    assert backend._start("barrier", [], [], None, lambda call: backend.shutdown()).is_completed()
-
-
 def _store_serves_a_second_group(rank, store):
     reused = dist.PrefixStore("reused", store)
     for _ in range(2):
@@ -495,19 +461,12 @@ def _store_serves_a_second_group(rank, store):
         dist.barrier()
 
 
-@since_2_14
 @pytest.mark.parametrize("body", [
     _callback_waits_for_queued_work, _group_of_one_keeps_versions, _calls_with_old_names_complete, _shutdown_frees_abort_hooks,
-    _survivors_finish_their_messages, _ctrl_c_does_not_delay_shutdown, _reconfigure_ends_pending_work, _launch_during_shutdown_ends,
+    _store_serves_a_second_group,
 ])
-def test_python_backend(body, built):
-    if "_fallback" not in built.__module__:
-        pytest.skip("needs PCCL_TORCH_BACKEND=python")
+def test_two_ranks(body):
     assert in_processes(2, _without_hanging, body) == [0, 0]
-
-
-def test_store_serves_a_second_group():
-    assert in_processes(2, _without_hanging, _store_serves_a_second_group) == [0, 0]
 
 
 def _without_hanging(rank, body):
@@ -519,45 +478,33 @@ def _without_hanging(rank, body):
     store.wait([f"done{1 - rank}"])
 
 
-_EVERY_CALL = """
-    import datetime, sys, torch, torch.distributed as dist, pccl.torch
-    rank = int(sys.argv[1])
-    dist.init_process_group("pccl", init_method=sys.argv[2], rank=rank, world_size=2, timeout=datetime.timedelta(seconds=60))
-    for kind in (torch.float32, torch.complex64, torch.bool):
-        own, parts = torch.eye(2)[rank].to(kind), [torch.zeros(2, dtype=kind) for _ in range(2)]
-        dist.all_gather(parts, own)
-        dist.gather(own, parts if rank == 0 else None, 0)
-        dist.scatter(own, parts if rank == 1 else None, 1)
-        assert torch.equal(own, parts[rank])
-        dist.all_to_all_single(own, parts[rank])
-        dist.reduce_scatter(own, parts)
-        dist.reduce(own, 0)
-        dist.broadcast(own, 0)
-        dist.all_reduce(own)
-        dist.send(own, 1 - rank)
-        dist.recv(parts[0], 1 - rank)
-        assert torch.equal(parts[0], torch.full((2,), 4).to(kind))
-    uneven = [torch.zeros(1), torch.zeros(2)]
-    dist.all_gather(uneven, torch.ones(1 + rank))
-    dist.reduce_scatter(uneven[rank], uneven)
-    dist.all_to_all(uneven, [uneven[rank], uneven[rank]])
-    own = torch.zeros(6 * rank)
-    dist.all_to_all_single(own, torch.cat(uneven) + rank, [3 * rank] * 2, [0, 3])
-    assert own.tolist() == [2, 2, 2, 3, 3, 3] * rank
-    dist.all_reduce(torch.eye(2).to_sparse())
-    dist.group.WORLD.monitored_barrier(datetime.timedelta(seconds=60))
+def test_survivors_finish_their_messages():
+    assert in_processes(3, _receive_after_a_loss) == [0, 0, -signal.SIGKILL]
+
+
+def _receive_after_a_loss(rank):
+    """The receive of rank 0 is in flight when its group ends. Rank 1 has made no call since the loss, so it can still send."""
+    store, received = dist.distributed_c10d._get_default_store(), torch.zeros(1)
+    work = dist.irecv(received, 1) if rank == 0 else None
     dist.barrier()
-    print(pccl.torch.ProcessGroupPCCL.__module__)
-"""
-
-
-def test_rank_without_a_compiler_uses_python_or_fails(tmp_path):
-    store = (tmp_path / "store").as_uri()
-    without = script(_EVERY_CALL, 0, store, env={"PCCL_TORCH_BACKEND": "", "CXX": "", "PATH": str(tmp_path), "XDG_CACHE_HOME": str(tmp_path)})
-    if torch.__version__ < (2, 14):
-        assert "no C++ compiler is here" in without.communicate(timeout=100)[1] and without.returncode == 1
+    if rank == 2:
+        os.kill(os.getpid(), signal.SIGKILL)
+    if rank == 1:
+        store.wait(["ended"])
+        dist.send(torch.ones(1), 0)
+        store.wait(["received"])
         return
-    other = script(_EVERY_CALL, 1, store)  # in C++, unless the environment selects Python
-    out, err = finish(without, 100)
-    assert "_fallback" in out and "no C++ compiler is here" in err
-    assert pccl.torch.ProcessGroupPCCL.__module__ in finish(other)[0]
+    until(lambda: pccl.torch.survivors() == [0, 1])
+    with pytest.raises(dist.DistBackendError, match="rank 2 of the process group lost"):
+        dist.barrier()
+    with pytest.raises(dist.DistBackendError, match="Timed out"):
+        work.wait(datetime.timedelta(seconds=0.05))
+    store.set("ended", "")
+    assert work.wait() and received == 1
+    store.set("received", "")
+
+
+def test_pytorch_without_reconfigure_is_named(monkeypatch):
+    monkeypatch.delattr(dist, "_reconfigure")
+    with pytest.raises(RuntimeError, match=r"has no torch.distributed._reconfigure. Upgrade PyTorch"):
+        pccl.torch.reconfigure()

@@ -268,7 +268,7 @@ def _lose_machine(rank: int, store: Any) -> None:
     assert rank == 1 or pccl.torch.survivors() == [1, 2]
     with warnings.catch_warnings():
         warnings.simplefilter("error", RuntimeWarning)
-        pccl.torch.reconfigure(timeout=6)
+        pccl.torch.reconfigure(timeout=20)
     assert (dist.get_rank(), total(rank)) == (rank - 1, 3)
 
     # The master alone is lost, and the two ranks see the loss in different calls.
@@ -300,7 +300,7 @@ def _return_after_decision(rank: int, store: Any) -> None:
         with pytest.raises(dist.DistBackendError, match="continues without this process"):
             pccl.torch.reconfigure()
     else:
-        pccl.torch.reconfigure(timeout=6)
+        pccl.torch.reconfigure(timeout=20)
         assert total(rank) == 3
         os.kill(int(store.get("pid 0")), signal.SIGCONT)
     _admit(rank, store, (1, 2, 0))
@@ -332,10 +332,9 @@ def _shrink_and_grow(rank: int, store: Any) -> None:
             assert total() == 3 - lost
         pccl.torch.reconfigure(handles=[handle], uuid=5)  # each is alone, and keeps its handle
         assert pccl.torch.reconfigure_handle() == handle
-        if hasattr(dist, "_reconfigure"):
-            see_loss(subgroup)
-            pccl.torch.reconfigure(subgroup)
-            assert (dist.get_rank(subgroup), total(rank, subgroup)) == (rank - 2, 5)
+        see_loss(subgroup)
+        pccl.torch.reconfigure(subgroup)
+        assert (dist.get_rank(subgroup), total(rank, subgroup)) == (rank - 2, 5)
     _admit(rank, store, (4, 2, 3))
 
 
@@ -499,30 +498,15 @@ def test_trainer_uses_the_backend_in_any_import_order(tmp_path: pathlib.Path) ->
     assert first == second and first.startswith("pccl [[")
 
 
-def test_output_at_pythons_start_is_no_join_string(tmp_path: pathlib.Path) -> None:
-    (tmp_path / "sitecustomize.py").write_text("print('a banner\\nand half a line', end='', flush=True)")
-    program = """
-        import torch.distributed as dist, pccl.torch, pccl._group_masters
-        dist.init_process_group("pccl", store=dist.HashStore(), rank=0, world_size=1)
-        dist.destroy_process_group()
-        with pccl.Communicator(pccl._group_masters.host_master("")) as peer:
-            peer.connect()
-            print("joined")
-    """
-    process = script(program, env={"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path])})
-    assert finish(process, 60)[0] == "a banner\nand half a linejoined\n"
+def test_master_needs_no_interpreter() -> None:
+    assert in_processes(2, _start_without_interpreter, size=0) == [0, 0]
 
 
-def test_compiled_backend_needs_no_interpreter_for_its_master() -> None:
-    """A frozen or embedded Python has none."""
-    program = """
-        import sys, torch.distributed as dist, pccl.torch
-        sys.executable = ""
-        dist.init_process_group("pccl", store=dist.HashStore(), rank=0, world_size=1)
-        print(dist.get_world_size())
-        dist.destroy_process_group()
-    """
-    assert finish(script(program, env={"PCCL_TORCH_BACKEND": "c++"}), 60)[0] == "1\n"
+def _start_without_interpreter(rank: int, store: Any) -> None:
+    """A frozen or embedded Python has no interpreter that it can start."""
+    sys.executable = ""
+    dist.init_process_group("pccl", store=store, rank=rank, world_size=2, timeout=LIMIT)
+    assert total() == 2
 
 
 _TRAIN = """

@@ -60,14 +60,12 @@ at::Tensor flattened(const std::vector<at::Tensor> &tensors) {
 // ---------------------------------------------------------------------------------------------------------------------- life --
 
 Backend::Backend(const c10::intrusive_ptr<c10d::Store> &store, int rank, int size, c10::intrusive_ptr<GroupOptions> options)
-    : c10d::Backend(rank, size), store_(store), options_(std::move(options)),
-      handle_(options_->handle.empty() ? new_handle() : std::exchange(options_->handle, "")),
+    : c10d::Backend(rank, size), store_(store), options_(std::move(options)), handle_(new_handle()),
       finisher_(std::make_shared<Finisher>()) {
-    const Takeover takeover = std::exchange(options_->takeover, {});
     const GroupOptions &set = *options_;
     if (size > 1 && !set.deferred) {
-        group_ = std::make_shared<Group>(
-            Formation{store, rank, size, set.ranks, set.timeout, takeover, set.master, set.reconfigures}, handle_);
+        const Formation formation{store, rank, size, set.ranks, set.timeout, {}, set.master, set.reconfigures};
+        group_ = std::make_shared<Group>(formation, handle_);
     }
     if (group_) group_->set_abort_hooks(abort_hooks_);
     const std::lock_guard lock(registry().mutex);
@@ -160,7 +158,7 @@ Backend::WorkPtr Backend::reconfigure(const c10d::ReconfigureOptions &options) {
     const auto ranks = is_default_ ? std::optional(std::vector<int>()) : std::nullopt;
     const Milliseconds timeout = options.timeout.value_or(options_->timeout);
     // The others find out from the old group who survived, so nobody leaves it before the new one is complete.
-    const Formation formation{store, rank, size, ranks, timeout, std::exchange(options_->takeover, {}), "", true};
+    const Formation formation{store, rank, size, ranks, timeout, std::exchange(options_->hopeless, {}), "", true};
     set_group(size > 1 ? std::make_shared<Group>(formation, handle_) : nullptr);
     if (group_) group_->set_abort_hooks(abort_hooks_);
     rank_ = rank;
@@ -413,12 +411,11 @@ Backend::WorkPtr Backend::_reduce_scatter_base(at::Tensor &output, at::Tensor &i
 Backend::WorkPtr Backend::reduce_scatter_tensor_coalesced(Tensors &outputs, Tensors &inputs,
                                                           const c10d::ReduceScatterOptions &options) {
     TORCH_CHECK(outputs.size() == inputs.size(), "pccl: pass one output for each input");
-    return start(c10d::OpType::REDUCE_SCATTER_TENSOR_COALESCED, "pccl:reduce_scatter", inputs, outputs, options.timeout,
-                 [=](Call &call) {
-                     call.separate(outputs, inputs);
-                     for (std::size_t i = 0; i < inputs.size(); ++i)
-                         call.reduce_scatter(outputs[i], inputs[i], options.reduceOp);
-                 });
+    return start(c10d::OpType::COALESCED, "pccl:reduce_scatter", inputs, outputs, options.timeout, [=](Call &call) {
+        call.separate(outputs, inputs);
+        for (std::size_t i = 0; i < inputs.size(); ++i)
+            call.reduce_scatter(outputs[i], inputs[i], options.reduceOp);
+    });
 }
 
 namespace {

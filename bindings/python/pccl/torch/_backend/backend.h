@@ -32,8 +32,8 @@ struct GroupOptions : c10d::Backend::Options {
     bool reconfigures = false;                                   ///< the program continues after a loss
     Quantization quantization;
     bool deferred = false;  ///< the group is formed by reconfigure(), not at once
-    Takeover takeover;      ///< until the group is formed
-    std::string handle;     ///< of the backend that the next one replaces; "": a new one
+    /// The next reconfigure() polls this function while it waits, and fails if it returns true.
+    std::function<bool()> hopeless;
 };
 
 class Backend final : public c10d::Backend {

@@ -38,17 +38,6 @@ std::uint32_t Deadline::left_ms() const {
 
 // ---------------------------------------------------------------------------------------------------------------- formation --
 
-bool Takeover::broken() const {
-    if (hopeless && hopeless()) return true;
-    if (!from) return false;
-    const std::vector<int> alive = from->survivors();
-    for (int rank = 0; rank < from->size(); ++rank) {
-        const bool wanted = std::ranges::find(handles, from->handle_of(rank)) != handles.end();
-        if (wanted && !std::ranges::binary_search(alive, rank)) return true;
-    }
-    return false;
-}
-
 Group::Group(const Formation &formation, const std::string &handle) : rank_(formation.rank) {
     require(pcclInit(), "cannot initialize PCCL");
     const auto take_seat = [&](const std::string &master, std::uint32_t number, std::uint32_t global_rank,

@@ -41,24 +41,13 @@ struct Deadline {
 
 inline constexpr std::size_t kHandleBytes = PCCL_HANDLE_BYTES;
 
-class Group;
-
-/// The members that a new group takes over from one that exists. The new group fails as soon as the old one loses one of them: it
-/// would wait for that one until its timeout.
-struct Takeover {
-    std::shared_ptr<Group> from;       ///< null: the group is not made from another one
-    std::vector<std::string> handles;  ///< of all members of the new group
-    std::function<bool()> hopeless;    ///< another reason to fail; it is polled while the new group waits
-    bool broken() const;
-};
-
 /// The arguments of `Meeting` in ../_process_group/_meeting.py.
 struct Formation {
     c10::intrusive_ptr<c10d::Store> store;
     int rank, size;
     std::optional<std::vector<int>> ranks;
     Milliseconds timeout;
-    Takeover takeover;
+    std::function<bool()> hopeless;  ///< It can be empty.
     std::string master;
     bool reconfigures;
 };

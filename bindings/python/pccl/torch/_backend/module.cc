@@ -26,13 +26,12 @@ bool pccl_torch::is_accessible(const at::Tensor &tensor) {
 
 std::int64_t pccl_torch::meet(const Formation &formation, const std::vector<std::string> &in_use, const Join &join) {
     const py::gil_scoped_acquire python;
-    const auto &[store, rank, size, ranks, timeout, takeover, master, reconfigures] = formation;
-    const py::cpp_function hopeless([&formation] { return formation.takeover.broken(); });
+    const auto &[store, rank, size, ranks, timeout, hopeless, master, reconfigures] = formation;
+    const py::cpp_function is_hopeless([&formation] { return formation.hopeless && formation.hopeless(); });
     const py::object meeting =
-        py::module_::import("pccl.torch._process_group._meeting").attr("Meeting")(store, rank, size, ranks, timeout, hopeless);
-    const py::object program = py::module_::import(C10_STRINGIZE(PCCL_TORCH_MODULE)).attr("master_program");
+        py::module_::import("pccl.torch._process_group._meeting").attr("Meeting")(store, rank, size, ranks, timeout, is_hopeless);
     const py::cpp_function without_gil(join, py::call_guard<py::gil_scoped_release>());
-    return meeting.attr("hold")(master, reconfigures, in_use, program, without_gil).cast<std::int64_t>();
+    return meeting.attr("hold")(master, reconfigures, in_use, without_gil).cast<std::int64_t>();
 }
 
 namespace {
@@ -90,18 +89,9 @@ PYBIND11_MODULE(PCCL_TORCH_MODULE, module) {
         .def_readwrite("_reconfigures", &GroupOptions::reconfigures)
         .def_readwrite("master", &GroupOptions::master)
         .def_readwrite("deferred", &GroupOptions::deferred, "The group is formed by reconfigure(), not at once.")
-        .def_readwrite("handle", &GroupOptions::handle, "The handle that the next backend keeps; \"\": a new one.")
         .def(
-            "give_up_when",
-            [](GroupOptions &options, std::function<bool()> hopeless) { options.takeover.hopeless = std::move(hopeless); },
-            py::arg("hopeless"), "The next group stops waiting for its members when this function returns True.")
-        .def(
-            "take_over",
-            [](GroupOptions &options, const std::shared_ptr<Group> &from, const std::vector<std::string> &handles) {
-                options.takeover = {from, handles, {}};
-            },
-            py::arg("membership"), py::arg("handles"),
-            "The group gets these members of another one, and fails at once if that one loses one of them.");
+            "give_up_when", [](GroupOptions &options, std::function<bool()> hopeless) { options.hopeless = std::move(hopeless); },
+            py::arg("hopeless"), "The next group stops waiting for its members when this function returns True.");
     py::class_<Backend, c10d::Backend, c10::intrusive_ptr<Backend>>(module, "ProcessGroupPCCL",
                                                                     "The backend of a process group that was made with \"pccl\".")
         .def(py::init<const c10::intrusive_ptr<c10d::Store> &, int, int, c10::intrusive_ptr<GroupOptions>>(), py::arg("store"),

@@ -101,7 +101,7 @@ using OperationPtr = std::shared_ptr<Operation>;
 /// A callback runs inside Future::then() if its collective has ended by then, and otherwise later in another thread. The calls
 /// that it makes get the same place in both cases: that of then(). So a collective is held until the callbacks that were added
 /// before it have returned. It is also held while an earlier one uses its memory, and a barrier until all earlier ones have
-/// ended. Holding does not block the caller, unless the caller is a callback. ../_fallback/order.py has the same rules.
+/// ended. Holding does not block the caller, unless the caller is a callback.
 class Order {
 public:
     /// Starts the operation, or returns false: it is held, and the caller must give it to the Finisher.

@@ -15,8 +15,10 @@ from collections.abc import Iterator
 _DESCRIPTORS = pathlib.Path("/proc/self/fd")
 
 
-def private_folder(name: str) -> pathlib.Path | None:
-    """Makes or finds a writable cache folder with this name that no other user can change. Returns None if there is none.
+def private_folder(name: str, file: str) -> pathlib.Path | None:
+    """Makes or finds a cache folder with this name that no other user can change. Returns None if there is none.
+
+    The folder is writable or has `file` already, as in the read-only image of a container.
 
     It warns about each location that is unsafe. If all locations are below folders that others can change, as Kubernetes'
     emptyDir volumes are, the returned path leads through a file descriptor of this process. A child process needs
@@ -32,11 +34,11 @@ def private_folder(name: str) -> pathlib.Path | None:
             continue
         if reason:
             unsafe[place] = reason
-        elif os.access(folder, os.W_OK):
+        elif _is_usable(folder, file):
             found = folder
             break
     for place, reason in unsafe.items():
-        if found is None and (found := _held_open(place, name)):
+        if found is None and (found := _held_open(place, name, file)):
             break
         warnings.warn(
             f'the "pccl" backend of torch.distributed is not kept in {place}: {reason}. Correct that, or set XDG_CACHE_HOME '
@@ -51,7 +53,11 @@ def descriptors_of(path: pathlib.Path) -> tuple[int, ...]:
     return (int(path.relative_to(_DESCRIPTORS).parts[0]),) if path.is_relative_to(_DESCRIPTORS) else ()
 
 
-def _held_open(place: pathlib.Path, name: str) -> pathlib.Path | None:
+def _is_usable(folder: pathlib.Path, file: str) -> bool:
+    return os.access(folder, os.W_OK) or os.access(folder / file, os.R_OK)
+
+
+def _held_open(place: pathlib.Path, name: str, file: str) -> pathlib.Path | None:
     """Opens the folder `place`, and returns a path to its subfolder `name` through /proc/self/fd, or None if that is unsafe.
 
     Another user can rename the folder, but cannot redirect a descriptor. The descriptor stays open as long as the process
@@ -66,7 +72,7 @@ def _held_open(place: pathlib.Path, name: str) -> pathlib.Path | None:
         folder = _DESCRIPTORS / str(descriptor) / name
         if status.st_uid == os.geteuid() and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
             folder.mkdir(mode=0o700, exist_ok=True)
-            if not _exposure(folder) and not any(map(_exposure, folder.iterdir())) and os.access(folder, os.W_OK):
+            if not _exposure(folder) and not any(map(_exposure, folder.iterdir())) and _is_usable(folder, file):
                 return folder
     os.close(descriptor)
     return None

@@ -72,7 +72,7 @@ def _offer_of_own(join_string: str, store: Any) -> Offer:
     return Offer(join_string, True)
 
 
-def offer(store: Any, world_size: int, in_use: list[str], program: str) -> Offer:
+def offer(store: Any, world_size: int, in_use: list[str]) -> Offer:
     """Returns the job's master for a new process group, and starts one if this process knows none with enough capacity.
 
     `in_use` has the join string of the master of each group that still has one."""
@@ -80,7 +80,7 @@ def offer(store: Any, world_size: int, in_use: list[str], program: str) -> Offer
     for one in [*known, *(_offer_of_own(own, store) for own in own_masters() if not known)]:
         if (known.count(one) + 1) * world_size <= _MOST_PEERS:
             return one
-    return _offer_of_own(host_master(program), store)
+    return _offer_of_own(host_master(), store)
 
 
 def _answers(join_string: str) -> bool:

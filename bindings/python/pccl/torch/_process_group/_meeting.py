@@ -1,4 +1,4 @@
-"""Brings the ranks of a new process group together through PyTorch's store, for both the C++ and the Python backend.
+"""Brings the ranks of a new process group together through PyTorch's store.
 
 The store can hold the keys of an earlier group, for example after a restart. So each rank except rank 0 draws a ticket from a
 counter, and accepts only an answer that rank 0 wrote after that. The answer has the group's number at the master, which is also
@@ -79,7 +79,7 @@ class Meeting:
         self._has_ticket = False
         self._store_ended_at: float | None = None
 
-    def hold(self, master: str, reconfigures: bool, in_use: list[str], program: str, join: Join) -> int:
+    def hold(self, master: str, reconfigures: bool, in_use: list[str], join: Join) -> int:
         """Agrees on a master with the other ranks, and joins the group. Returns how many earlier groups have used these store
         keys.
 
@@ -93,7 +93,7 @@ class Meeting:
                 # yet.
                 if reconfigures and self._rank == 0:
                     in_use = _job_master.that_answer(in_use)
-                offer = self._invite(in_use, program) if self._rank == 0 else self._accept()
+                offer = self._invite(in_use) if self._rank == 0 else self._accept()
                 master = _job_master.named_master() or (_job_master.reach(offer, self._store) if offer else "")
                 if not master or bool(offer) == bool(_job_master.named_master()):
                     raise self._error("PCCL_TORCH_MASTER is set for only some ranks. Set it for all, or for none")
@@ -124,9 +124,9 @@ class Meeting:
             self._check_time()
             time.sleep(min(max((time.monotonic() - self._begin) / 10, _SHORTEST_PAUSE_S), _LONGEST_PAUSE_S))
 
-    def _invite(self, in_use: list[str], program: str) -> _job_master.Offer | None:
+    def _invite(self, in_use: list[str]) -> _job_master.Offer | None:
         world_size = max(dist.get_world_size() if dist.is_initialized() else 0, self._size)
-        offer = None if _job_master.named_master() else _job_master.offer(self._store, world_size, in_use, program)
+        offer = None if _job_master.named_master() else _job_master.offer(self._store, world_size, in_use)
         self._predecessors = self._store.add(_GROUPS, 1) - 1
         self._number = 1 + secrets.randbelow((1 << 32) - 1)
         answered = 0

@@ -1,4 +1,4 @@
-"""Checks and converts the quantization options of a process group, for both the C++ and the Python backend."""
+"""Checks and converts the quantization options of a process group."""
 
 from __future__ import annotations
 
@@ -15,11 +15,6 @@ LEAST_ELEMENTS = 1 << 16
 become faster."""
 
 
-def checked(given: object) -> QuantizationOptions | None:
-    """Checks the type of the quantization options and returns a copy, so that a later change cannot make the ranks differ."""
-    return None if given is None else dataclasses.replace(instance(given, QuantizationOptions, "quantization"))
-
-
 @functools.cache
 def warn_of_default_group() -> None:
     """Warns, once in a process, that the default process group quantizes. Every library uses it, and not only for gradients."""
@@ -33,6 +28,8 @@ def warn_of_default_group() -> None:
 
 
 def fields_of(given: object) -> tuple[int, int, int, int, int]:
-    """Returns the quantization options and the smallest quantized size as the plain integers that the C++ backend takes."""
-    options = checked(given) or QuantizationOptions(DataType.UINT8, QuantizationAlgorithm.NONE)
+    """Returns the quantization options and the smallest quantized size as the plain integers that the backend takes."""
+    exact = QuantizationOptions(DataType.UINT8, QuantizationAlgorithm.NONE)
+    # Making a copy checks the fields again, because the program can have changed them.
+    options = exact if given is None else dataclasses.replace(instance(given, QuantizationOptions, "quantization"))
     return options.quantized_datatype, options.algorithm, options.block, options.scale, LEAST_ELEMENTS
