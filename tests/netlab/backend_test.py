@@ -9,6 +9,7 @@ import tempfile
 import time
 
 from cases import expect, run_cases
+from processes import until
 from routers import RoutedLab
 from switched import SwitchedLab
 
@@ -35,6 +36,9 @@ while True:
         dist.all_reduce(ones := torch.ones(3), group=others)
         assert ones[0] == size - 1
     steps += 1
+    if rank == 0:
+        with open(sys.argv[2], "a") as progress:
+            progress.write(".")
     dist.all_reduce(ends := torch.tensor([int(pathlib.Path(sys.argv[1]).exists())]))
     if ends:
         break
@@ -76,16 +80,24 @@ def outputs(ranks):
     return texts
 
 
-def job(lab, hosts, meanwhile=lambda: None, **variables):
+def job(lab, hosts, meanwhile=lambda await_step: None, **variables):
+    """`meanwhile` gets a function that returns when the job has begun and completed another step."""
     with tempfile.TemporaryDirectory() as folder:
         end = pathlib.Path(folder, "end")
+        progress = pathlib.Path(folder, "progress")
+        progress.touch()
+
+        def await_step():
+            before = progress.stat().st_size
+            until(lambda: progress.stat().st_size >= before + 2, 100, "the job makes a step")
+
         variables |= {"MASTER_ADDR": lab.addresses[hosts[0]].strip("[]"), "MASTER_PORT": "29500", "WORLD_SIZE": str(len(hosts))}
         ranks = [
-            lab.start(host, [sys.executable, "-c", RANK, end], {**variables, "RANK": str(rank)}, stdout=subprocess.PIPE)
+            lab.start(host, [sys.executable, "-c", RANK, end, progress], {**variables, "RANK": str(rank)}, stdout=subprocess.PIPE)
             for rank, host in enumerate(hosts)
         ]
         expect(all(rank.stdout.readline() == b"formed\n" for rank in ranks), "the groups were not formed")
-        meanwhile()
+        meanwhile(await_step)
         end.touch()
         outputs(ranks)
 
@@ -105,9 +117,9 @@ def routers_and_firewall():
 def resets():
     """A firewall resets the data connections, and then those to the master too."""
 
-    def reset():
+    def reset(await_step):
         for ports in ("48149-48200", "48149-49172", "48149-48200"):
-            time.sleep(1)
+            await_step()
             rules = (f"tcp {end} {ports} tcp flags & rst == 0 reject with tcp reset" for end in ("sport", "dport"))
             filter_input(lab, 1, *rules)
             time.sleep(1.5)

@@ -6,10 +6,9 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 
 import pytest
-from test_job_master import masters, start
+from test_job_master import masters, sent_bytes, start
 from test_process_groups import KILLED, built, die, dist, in_processes, meet, pccl, torch, total  # noqa: F401
 from world import Child, until
 
@@ -117,15 +116,23 @@ def test_failed_broadcast_leaves_the_tensor_unchanged():
     assert in_processes(3, _lose_the_root, size=0) == [0, KILLED, 0]
 
 
+def die_in_broadcast(values):
+    before = sent_bytes()
+    dist.broadcast(values, 1, async_op=True)
+    until(lambda: sent_bytes() - before > values.nbytes // 8, every_s=0)
+    die()
+
+
 def _lose_the_root(rank, store):
-    """The root changes its values for each call, so a mixture of two calls would show."""
+    """The root changes its values for each call, so a mixture of two calls would show. It is lost in the middle of one."""
+    os.environ["PCCL_LOCAL_LINKS"] = "tcp"
     start(rank, store, 3)
     values = torch.zeros(1 << 24)
     for call in range(1, 1000):
         if rank == 1:
             values.fill_(call)
             if call == 3:
-                threading.Timer(0.01, die).start()
+                die_in_broadcast(values)
         try:
             dist.broadcast(values, 1)
         except dist.DistBackendError:

@@ -5,6 +5,8 @@ import os
 import pathlib
 import re
 import signal
+import socket
+import struct
 import time
 
 import pytest
@@ -27,26 +29,42 @@ def masters():
     return [child for file in pathlib.Path("/proc/self/task").glob("*/children") for child in file.read_text().split()]
 
 
+def sent_bytes():
+    """Returns the bytes that this process has sent over its open TCP connections."""
+    total = 0
+    for entry in pathlib.Path("/proc/self/fd").iterdir():
+        try:
+            with socket.fromfd(int(entry.name), socket.AF_INET, socket.SOCK_STREAM) as connection:
+                info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 128)
+        except OSError:
+            continue
+        total += struct.unpack_from("Q", info, 120)[0]  # tcpi_bytes_acked
+    return total
+
+
 def test_one_master_serves_all_groups_and_errors_name_ranks():
     assert in_processes(4, _groups_and_errors) == [0, 0, 0, KILLED]
 
 
 def _groups_and_errors(rank, store):
-    upper, brief = dist.new_group([1, 2, 3]), dist.new_group([1, 2, 3], timeout=seconds(3))
+    upper, brief = dist.new_group([1, 2, 3]), dist.new_group([1, 2, 3])
     assert len(masters()) == (rank == 0)
     if rank > 0:
         assert total(rank, upper) == 6
         with pytest.raises(RuntimeError, match=rf"failed at rank {rank}: the calls differ: .*rank 3 {HOST} calls barrier"):
             dist.barrier(upper) if rank == 3 else total(group=upper)
     if rank == 1:
+        store.wait(["launched"])
+        brief.set_timeout(seconds(3))
         with pytest.raises(RuntimeError, match=rf"all_gather_into_tensor Timed out waiting 3000 ms: rank 3 {HOST} has not made"):
             dist.all_gather_into_tensor(torch.ones(3), torch.ones(1), brief)
         with pytest.raises(RuntimeError, match=rf"recv Timed out waiting 10 ms for rank 3 {HOST}"):
             dist.irecv(torch.ones(1), 3, upper).wait(seconds(0.01))
     if rank == 2:
-        time.sleep(1)
+        work = dist.all_gather_into_tensor(torch.ones(3), torch.ones(1), brief, async_op=True)
+        store.set("launched", "")
         with pytest.raises(RuntimeError, match=rf"rank 1 {HOST} aborted its calls; rank 3 {HOST} had not made the call"):
-            dist.all_gather_into_tensor(torch.ones(3), torch.ones(1), brief)
+            work.wait()
     meet(rank, store, "before the loss", range(4))
     if rank == 3:
         die()
@@ -162,8 +180,8 @@ def test_groups_with_the_same_options_keep_their_own_timeouts():
 
 def _share_options(rank, store):
     start(rank, store, 2, pg_options=(options := pccl.torch.ProcessGroupOptions()))
-    dist.new_group(pg_options=options, timeout=datetime.timedelta(seconds=3))
-    time.sleep(4 * rank)
+    group = dist.new_group(pg_options=options, timeout=2 * LIMIT)
+    assert [one._get_backend(torch.device("cpu")).options._timeout for one in (dist.group.WORLD, group)] == [LIMIT, 2 * LIMIT]
     dist.barrier()
 
 

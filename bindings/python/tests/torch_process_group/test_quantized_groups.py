@@ -3,12 +3,10 @@
 import os
 import pathlib
 import re
-import socket
-import struct
 import warnings
 
 import pytest
-from test_job_master import start
+from test_job_master import sent_bytes, start
 from test_process_groups import built, dist, in_processes, pccl, torch  # noqa: F401
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
@@ -24,19 +22,6 @@ RECIPES = {"ddp": (1, 2, 0.35), "fsdp": (2, 2, 0.8), "hsdp": (3, 4, 0.85)}
 
 def blocks():
     return re.findall(r"(?s)```python\n(.*?)```", GUIDE.read_text().split("## Send fewer bits")[1].split("\n## ")[0])
-
-
-def sent_bytes():
-    """Returns the bytes that this process has sent over its open TCP connections."""
-    total = 0
-    for entry in pathlib.Path("/proc/self/fd").iterdir():
-        try:
-            with socket.fromfd(int(entry.name), socket.AF_INET, socket.SOCK_STREAM) as connection:
-                info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 128)
-        except OSError:
-            continue
-        total += struct.unpack_from("Q", info, 120)[0]  # tcpi_bytes_acked
-    return total
 
 
 def train(recipe, is_quantized):
