@@ -52,9 +52,9 @@ class Recipe:
 
     def _make_optimizer(self) -> torch.optim.Optimizer:
         parameters = self.model.parameters()
-        rate = 0.2 / regression.width_for(self.options.device)
         if self.options.muon:
-            return torch.optim.Muon(parameters, lr=5 * rate)
+            return torch.optim.Muon(parameters)
+        rate = 0.2 / regression.width_for(self.options.device)
         if self.options.cuda_graph:
             # A graph reads the learning rate from a tensor, which the scheduler changes in place.
             return torch.optim.AdamW(parameters, lr=torch.tensor(rate, device=self.device), fused=True, capturable=True)
