@@ -1,10 +1,22 @@
 """Lists the ordinary programs that compare.py runs alone and on two machines. Their scripts are in ../programs."""
 
 import dataclasses
+import math
 
 RESTART = ("pccl-run",)
 SHARE = ("pccl-run", "--share", "--set", "min_peers=2")
-LANGUAGE_LOSS_RATIO = 1.1
+
+
+@dataclasses.dataclass(frozen=True)
+class Task:
+    untrained_loss: float
+    loss_ratio: float
+    """The largest permitted loss of the machines, as a multiple of the loss of the script alone."""
+
+
+# A network that answers 0 has the variance of tanh(x) for a standard normal x as its loss.
+REGRESSION = Task(untrained_loss=0.394, loss_ratio=2.0)
+LANGUAGE = Task(untrained_loss=math.log(256), loss_ratio=1.1)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -17,8 +29,7 @@ class Program:
     environment: dict[str, str] = dataclasses.field(default_factory=dict)
     needs_gpu: bool = False
     """Whether the program cannot run on the CPU, or would only repeat another one there."""
-    loss_ratio: float = 2.0
-    """The largest permitted loss of the machines, as a multiple of the loss of the script alone."""
+    task: Task = REGRESSION
 
     @property
     def kills_a_machine(self) -> bool:
@@ -60,9 +71,9 @@ METHODS = (
 )
 
 FRAMEWORKS = (
-    Program("transformers-kill", "language_model.py --kill-after 40", SHARE, loss_ratio=LANGUAGE_LOSS_RATIO),
-    Program("transformers-lora", "language_model.py --lora", SHARE, loss_ratio=LANGUAGE_LOSS_RATIO),
-    Program("transformers-float16", "language_model.py --float16", SHARE, needs_gpu=True, loss_ratio=LANGUAGE_LOSS_RATIO),
+    Program("transformers-kill", "language_model.py --kill-after 40", SHARE, task=LANGUAGE),
+    Program("transformers-lora", "language_model.py --lora", SHARE, task=LANGUAGE),
+    Program("transformers-float16", "language_model.py --float16", SHARE, needs_gpu=True, task=LANGUAGE),
     Program("lightning", "lightning_module.py", SHARE),
 )
 

@@ -19,6 +19,8 @@ import pccl
 SCRIPTS = pathlib.Path(__file__).resolve().parents[1] / "programs"
 ALONE = "alone"
 MACHINES = ("first", "second")
+LEAST_PROGRESS = 0.75
+"""The part of the script's fall in loss that the machines must reach. A ratio of losses proves nothing after a small fall."""
 
 
 def start(program: Program, device: str, role: str, master: str) -> subprocess.Popen[str]:
@@ -65,8 +67,12 @@ def faults(program: Program, results: dict[str, Any]) -> list[str]:
     found = []
     if first["digest"] != second["digest"]:
         found.append("the machines have ended with different parameters")
-    if not first["loss"] <= program.loss_ratio * results[ALONE]["loss"]:
-        found.append(f"the loss of the machines is over {program.loss_ratio} times that of the script alone")
+    task = program.task
+    loss_alone = results[ALONE]["loss"]
+    if not first["loss"] <= task.loss_ratio * loss_alone:
+        found.append(f"the loss of the machines is over {task.loss_ratio} times that of the script alone")
+    elif task.untrained_loss - first["loss"] < LEAST_PROGRESS * (task.untrained_loss - loss_alone):
+        found.append(f"the loss of the machines has fallen less than {LEAST_PROGRESS} times as far as that of the script alone")
     if program.kills_a_machine and not second["was_killed"]:
         found.append("the second machine has not reached the step of its kill")
     return found

@@ -31,6 +31,11 @@ def _script(path: str, *arguments: str) -> list[str]:
     return [sys.executable, str(TESTS / path), *arguments]
 
 
+def _on_any_gpu(environment: dict[str, str]) -> dict[str, str]:
+    """Lets a check use both GPUs of the emulator."""
+    return {name: value for name, value in environment.items() if name != "EMULATOR_UNUSED_DEVICE"}
+
+
 def _kernels(target: Target) -> Iterator[Check]:
     library = target.with_device_library()
     if target.device is Device.SIMULATED:
@@ -38,7 +43,7 @@ def _kernels(target: Target) -> Iterator[Check]:
         return
     yield _gtest(target, "elements", "device_tests", "DeviceElements.*", library)
     yield _gtest(target, "quantized", "device_tests", "DeviceQuantized.*", library)
-    yield Check("doctor", _script("doctor_check.py", target.torch_device), {"PCCL_CUDA_LIBRARY": str(target.device_library)})
+    yield Check("doctor", _script("doctor_check.py", target.torch_device), _on_any_gpu(library))
     if not target.is_gpu:
         return
     sanitizer = shutil.which("compute-sanitizer") or "/usr/local/cuda/bin/compute-sanitizer"
@@ -67,8 +72,7 @@ def _collectives(target: Target) -> Iterator[Check]:
     yield _gtest(target, "quantized-reduces", "integration_tests", quantized, at_half)
     yield _gtest(target, "lost-peers", "integration_fault_tests", kills, at_all)
     yield _gtest(target, "trainers", "train_tests", f"*TrainerOnDevice*:TrainerDevice.[WC]*-{too_long}", memory)
-    two_gpus = {name: value for name, value in memory.items() if name != "EMULATOR_UNUSED_DEVICE"}
-    yield _gtest(target, "shared-state", "integration_device_tests", "DeviceState.*-*.Failed*", two_gpus)
+    yield _gtest(target, "shared-state", "integration_device_tests", "DeviceState.*-*.Failed*", _on_any_gpu(memory))
 
 
 def _tensors(target: Target) -> Iterator[Check]:
@@ -89,7 +93,8 @@ def _comparisons(programs: tuple[Program, ...]) -> Callable[[Target], Iterator[C
 def _speed(target: Target) -> Iterator[Check]:
     mebibytes = 1024 if target.is_gpu else 4
     calls = 5 if target.is_gpu else 1
-    yield Check("kernel-speed", [target.program("pccl-kernel-speed"), str(mebibytes // 4)], target.with_device_library())
+    kernels = [target.program("pccl-kernel-speed"), str(mebibytes // 4)]
+    yield Check("kernel-speed", kernels, _on_any_gpu(target.with_device_library()))
     reduces = [target.program("pccl-reduce-speed"), "2", str(mebibytes), str(calls)]
     yield Check("reduce-speed", reduces, target.with_device_memory())
 

@@ -72,13 +72,14 @@ def test_each_check_has_a_state_folder_of_its_own(tmp_path):
     [
         ({}, None),
         ({"digest": "other"}, "different parameters"),
-        ({"loss": 2.1}, "times that of the script alone"),
+        ({"loss": 0.3}, "has fallen less"),
+        ({"loss": 0.41}, "times that of the script alone"),
         ({"loss": math.nan}, "times that of the script alone"),
         ({"was_killed": False}, "the step of its kill"),
     ],
 )
 def test_comparison_names_each_fault(change, words):
-    right = {"loss": 1.0, "digest": "same", "was_killed": True}
+    right = {"loss": 0.2, "digest": "same", "was_killed": True}
     changed = "first" if "loss" in change else "second"
     results = {"alone": right, "first": right, "second": right} | {changed: right | change}
     found = faults(BY_NAME["kill"], results)

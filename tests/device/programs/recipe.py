@@ -87,7 +87,10 @@ class Recipe:
 
     @torch.no_grad()
     def held_out_loss(self) -> torch.Tensor:
-        return self.loss_of(regression.held_out(), self.model.eval())
+        loss = self.loss_of(regression.held_out(), self.model.eval())
+        if self.options.fsdp:
+            self.model.reshard()  # Otherwise the model keeps the rounded parameters of the forward pass.
+        return loss
 
 
 class GraphRecipe(Recipe):
