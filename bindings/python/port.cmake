@@ -14,15 +14,11 @@ target_include_directories(_pccl SYSTEM PRIVATE ${nanobind}/include ${nanobind}/
                            ${PCCL_PORT_DEPS}/conda/include ${PCCL_PORT_DEPS}/conda/include/python3.${python_minor})
 target_link_libraries(_pccl PRIVATE pccl_options pccl::pccl_static)
 set_target_properties(_pccl PROPERTIES PREFIX "" SUFFIX .so LIBRARY_OUTPUT_DIRECTORY ${package} RUNTIME_OUTPUT_DIRECTORY ${package})
-set(python_library python3${python_minor}.lib)
-if(python_minor GREATER_EQUAL 12)  # With the stable ABI, one module serves all these versions.
-  target_compile_definitions(_pccl PRIVATE Py_LIMITED_API=0x030C0000)
-  set(python_library python3.lib)
-endif()
+target_compile_definitions(_pccl PRIVATE Py_LIMITED_API=0x030C0000)  # With the stable ABI, the module serves later versions too.
 if(WIN32)
   set_target_properties(_pccl PROPERTIES SUFFIX .pyd)
   target_compile_definitions(_pccl PRIVATE MS_WIN64)
-  target_link_libraries(_pccl PRIVATE ${PCCL_PORT_DEPS}/conda/libs/${python_library})
+  target_link_libraries(_pccl PRIVATE ${PCCL_PORT_DEPS}/conda/libs/python3.lib)
 else()
   target_link_options(_pccl PRIVATE "SHELL:-undefined dynamic_lookup")
 endif()

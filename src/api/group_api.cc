@@ -1,5 +1,5 @@
-// The part of a process group that both backends of torch.distributed share: its formation, and the texts of its errors.
-// See protocol/master_fixed.cc for the master's side.
+// The part of a process group that the library provides to the backend of torch.distributed: its formation, and the texts of its
+// errors. See protocol/master_fixed.cc for the master's side.
 #include <pccl/exchange.h>
 #include <pccl/extend.h>
 

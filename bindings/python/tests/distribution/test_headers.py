@@ -18,13 +18,12 @@ TEXT = re.sub(r"/\*.*?\*/", "", "".join(file.read_text() for file in HEADERS), f
 
 NO_PARAMETER = "the binding sets it"
 PLAIN_C = "version 1's form; Python uses the form with options"
+BACKEND = "the backend of torch.distributed calls it"
 
 FUNCTIONS_LEFT_OUT = {
     "pcclGetErrorString": "PCCLError has the text",
     "pcclCreateCommunicator": PLAIN_C, "pcclAllReduce": PLAIN_C, "pcclAllReduceAsync": PLAIN_C, "pcclAwaitAsyncReduce": PLAIN_C,
     "pcclCreateMaster": PLAIN_C,
-    "pcclCommConfigInit": "a macro for Sized", "pcclReduceOptionsInit": "a macro for Sized", "pcclReduceReportInit": "a macro for Sized",
-    "pcclMasterConfigInit": "a macro for Sized",
     "pcclLogWarning": "for layers that log through the library", "pcclPollWaitHook": "for layers that wait outside the library",
     "pcclGetBuildInfo": "pccl.cuda.is_available, which also looks for a device",
     "pcclTrainerStateBytes": "Python has state_file and no state_buffer",
@@ -32,7 +31,8 @@ FUNCTIONS_LEFT_OUT = {
     "pcclTrainerSetUpdateTime": "a field of StepReport",
     "pcclTrainerPeekSamples": "Participant prefetches by itself",
     "pcclSend": "send() waits for send_async()", "pcclGetParts": "counts by peer",
-    "pcclGetEqualShard": "the backend of torch.distributed in C++",
+    "pcclGetEqualShard": BACKEND, "pcclJoinProcessGroup": BACKEND, "pcclServeProcessGroups": BACKEND, "pcclHasLostRank": BACKEND,
+    "pcclExplainFailure": BACKEND, "pcclRecvAsync": BACKEND, "pcclAwaitRecv": BACKEND,
 }
 """Functions that the binding does not call, with the reason."""
 
@@ -42,7 +42,7 @@ STRUCTS_LEFT_OUT = {
     "pcclBuildInfo_t": "pccl.cuda.is_available", "pcclSharedState_t": "SharedState", "pcclTensorInfo_t": "TensorInfo",
     "pcclReduceSingleDescriptor_t": "ReduceOpDescriptor", "pcclReduceOpDescriptor_t": "ReduceOpDescriptor",
     "pcclPart_t": "counts by peer", "pcclRecvOp_t": "recv() waits", "pcclProgress_t": "the bar of Communicator(progress=True)",
-    "pcclSeat_t": "private to the backends of torch.distributed", "pcclRank_t": "private to the backends of torch.distributed",
+    "pcclSeat_t": "private to the backend of torch.distributed", "pcclRank_t": "private to the backend of torch.distributed",
 }
 
 

@@ -54,6 +54,7 @@ def test_wheel_contains_everything_that_it_needs(tmp_path):
     here = {path.name for path in pathlib.Path(SOURCE, "bindings/python/pccl").iterdir() if path.suffix in (".py", ".pyi", ".typed")}
     assert here <= package and any(name.startswith("_pccl.") and name.endswith(".so") for name in package)
     assert "libpccl_cuda.so" in package or not shutil.which("nvcc")
+    assert "pccl/bin/pccl-masters" in names
     assert not [name for name in names if not name.startswith(("pccl/", "pccl-"))], "the wheel has files outside of the package"
 
     run(sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv")

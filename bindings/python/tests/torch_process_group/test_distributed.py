@@ -429,7 +429,7 @@ def _group_of_one_keeps_versions(rank, store):
     assert tensor._version == 0
 
 
-def _calls_with_old_names_complete(rank, store):
+def _calls_with_former_torch_names_complete(rank, store):
     whole, part = torch.ones(2), torch.ones(1)
     for names, arguments in (
         (("_allgather_base", "all_gather_single"), (whole, part)),
@@ -462,7 +462,7 @@ def _store_serves_a_second_group(rank, store):
 
 
 @pytest.mark.parametrize("body", [
-    _callback_waits_for_queued_work, _group_of_one_keeps_versions, _calls_with_old_names_complete, _shutdown_frees_abort_hooks,
+    _callback_waits_for_queued_work, _group_of_one_keeps_versions, _calls_with_former_torch_names_complete, _shutdown_frees_abort_hooks,
     _store_serves_a_second_group,
 ])
 def test_two_ranks(body):
