@@ -167,20 +167,22 @@ def part_breach(source, included):
 def check_layers(root):
     sources = root / "src"
     for path in sorted(p for p in sources.rglob("*") if p.suffix in (".cc", ".h", ".c", ".cu")):
-        layer = path.relative_to(sources).parts[0]
+        name = path.relative_to(sources).as_posix()
+        layer = name.split("/")[0]
+        only_decides = layer in PURE or path.is_relative_to(sources / SCHEDULES)
         if layer not in (*LAYERS, "system"):
             yield path, 0, f"is in no layer: {', '.join(LAYERS)}"
             continue
         for number, line in enumerate(code_lines(path.read_text(errors="replace")), 1):
             include = INCLUDE.match(line)
-            if include and (why := include_breach(layer, include[1]) or part_breach(path.relative_to(sources).as_posix(), include[1])):
+            if include and (why := include_breach(layer, include[1]) or part_breach(name, include[1])):
                 yield path, number, why
-            elif (layer in PURE or path.is_relative_to(sources / SCHEDULES)) and not include and (word := IMPURE_WORDS.search(line)):
+            elif only_decides and not include and (word := IMPURE_WORDS.search(line)):
                 yield path, number, f"{word.group(1)} is not for a layer that only decides"
-            if not path.relative_to(sources).as_posix().startswith(WITH_THE_SYSTEM) and (found := OF_THE_SYSTEM.search(line)):
+            if not name.startswith(WITH_THE_SYSTEM) and (found := OF_THE_SYSTEM.search(line)):
                 yield path, number, f"{found.group()} belongs in src/system"
             for way, owner, why in DESCRIPTORS:
-                if way.search(line) and not re.fullmatch(owner or "", str(path.relative_to(sources))):
+                if way.search(line) and not re.fullmatch(owner or "", name):
                     yield path, number, why
 
 

@@ -1,6 +1,8 @@
-// Kills peers with SIGKILL a hundred times, at random times. No call hangs, no sum is wrong, all peers have the same outcomes,
-// and the next operation succeeds within a second.
+// Kills peers with SIGKILL a hundred times, each time when all members have reported a success and continue their loop. No call
+// hangs, no sum is wrong, and all peers have the same outcomes. A timed run delays each kill at random, and requires that the
+// next operation succeeds within a second.
 #include "../suite/brief.h"
+#include "../suite/timed.h"
 #include "harness/outcome_log.h"
 #include "harness/reduce.h"
 #include "harness/sanitized.h"
@@ -135,14 +137,16 @@ Millis kill_and_replace(TrainingWorld &world, int rounds, std::mt19937_64 &rando
     Millis slowest{0};
     for (int round = 0; round < rounds; ++round) {
         SCOPED_TRACE("round " + std::to_string(round));
-        std::this_thread::sleep_for(std::chrono::microseconds(random() % 20000));  // the time of the kill is random on purpose
+        if (is_timed()) std::this_thread::sleep_for(std::chrono::microseconds(random() % 20000));
         const auto killed_at = Clock::now();
         world.kill(random() % kPeers);
         world.await_everyone(kStepLimit);
         const auto took = std::chrono::ceil<Millis>(Clock::now() - killed_at);
         slowest = std::max(slowest, took);
         const int devices = std::getenv("PCCL_TEST_DEVICE") ? 5 : 1;  // simulated ones compute slowly
-        EXPECT_LE(took, Millis(1000) * kSlowdown * devices) << "too slow: the next success without the killed peer";
+        if (is_timed()) {
+            EXPECT_LE(took, Millis(1000) * kSlowdown * devices) << "the next success without the killed peer";
+        }
         world.replace();
         world.await_everyone(kStepLimit);
     }
@@ -150,7 +154,7 @@ Millis kill_and_replace(TrainingWorld &world, int rounds, std::mt19937_64 &rando
 }
 
 void kill_many_times(int rounds, std::size_t count, bool in_place, const std::string &algorithm = "auto", bool sharded = false) {
-    const std::uint64_t seed = std::random_device{}();
+    const std::uint64_t seed = first_seed();
     SCOPED_TRACE("seed " + std::to_string(seed));
     std::mt19937_64 random(seed);
     TrainingWorld world(count, in_place, algorithm, sharded);

@@ -1,4 +1,5 @@
 // A master is killed and started again. Calls take longer and do not fail.
+#include "../suite/brief.h"
 #include "harness/master_process.h"
 #include "harness/outcome_log.h"
 #include "harness/reduce.h"
@@ -28,7 +29,7 @@ int restarts() {
 }
 
 TEST(Restart, MasterDiesAtAnyTimeAndNoStepFails) {
-    const std::uint64_t seed = std::random_device{}();
+    const std::uint64_t seed = first_seed();
     SCOPED_TRACE("seed " + std::to_string(seed));
     std::mt19937_64 random(seed);
     MasterProcess master;

@@ -1,5 +1,6 @@
 // Connections that never authenticate: silent ones, very many, and those of a port scan. Members do not notice them, and a
 // newcomer can still join.
+#include "../suite/timed.h"
 #include "busy_run.h"
 
 #include "harness/raw_client.h"
@@ -42,7 +43,9 @@ TEST_F(Flood, HalfAHandshakeIsClosedByItsDeadline) {
         EXPECT_TRUE(client->closed_within(static_cast<int>(kEventLimit.count())));
     const auto took = std::chrono::steady_clock::now() - begin;
     EXPECT_GT(took, std::chrono::seconds(5));  // a slow network must not be cut off
-    EXPECT_LT(took, std::chrono::seconds(kSanitized ? 30 : 15));
+    if (is_timed()) {
+        EXPECT_LT(took, std::chrono::seconds(kSanitized ? 30 : 15));
+    }
     EXPECT_EQ(count(run.master.log(), "no Hello in time"), 2u) << run.master.log();
     EXPECT_EQ(count(run.log_of(0), "no TLS handshake within 10s"), 2u) << run.log_of(0);
     run.end();

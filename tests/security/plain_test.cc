@@ -1,4 +1,5 @@
 // One side uses TLS and the other does not. The peer's error names the remedy within a second.
+#include "../suite/timed.h"
 #include "busy_run.h"
 
 #include <gmock/gmock.h>
@@ -21,7 +22,9 @@ std::string refusal(PeerProcess &peer, const std::string &master) {
     EXPECT_TRUE(has_code(peer.call("create", {{"master", master}}), pcclSuccess));
     const auto begin = std::chrono::steady_clock::now();
     const Json answer = peer.call("connect");
-    EXPECT_LT(std::chrono::steady_clock::now() - begin, kLimit);
+    if (is_timed()) {
+        EXPECT_LT(std::chrono::steady_clock::now() - begin, kLimit);
+    }
     EXPECT_TRUE(has_code(answer, pcclMasterConnectionFailed));
     return answer.at("error").get<std::string>();
 }

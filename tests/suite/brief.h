@@ -1,5 +1,5 @@
-// `make test` and `make test-rest` set PCCL_TEST_BRIEF. Tests that repeat one experiment with many seeds or at many moments then
-// take a part of them. `make test-slow` and a plain ctest take all.
+// CI and `make soak` set PCCL_TEST_BRIEF. Tests that repeat one experiment with many seeds or at many moments then take a part
+// of them. `make test-slow` and a plain ctest take all.
 #pragma once
 
 #include <cstdint>
@@ -12,13 +12,13 @@ namespace pccl {
 /// One in this many repetitions is made.
 inline int thinning() { return std::getenv("PCCL_TEST_BRIEF") ? 7 : 1; }
 
-/// The first repetition that is made. The variable's value is a seed, which the suite takes from the commit and prints.
+/// The first repetition that is made. The variable's value is a seed, which is fixed in CI and fresh in `make soak`.
 inline int first_moment() {
     const char *const seed = std::getenv("PCCL_TEST_BRIEF");
     return seed ? static_cast<int>(std::strtoul(seed, nullptr, 10) % static_cast<unsigned>(thinning())) : 0;
 }
 
-/// The first seed of a simulator's series. The suite takes PCCL_FIRST_SEED from the commit and prints it. The default is 1.
+/// The first seed of a series. It is 1 unless PCCL_FIRST_SEED has another, as in `make soak`.
 inline std::uint64_t first_seed() {
     const char *const seed = std::getenv("PCCL_FIRST_SEED");
     return seed ? std::strtoull(seed, nullptr, 10) : 1;

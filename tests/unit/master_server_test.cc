@@ -1,4 +1,5 @@
 // A master's server with raw sockets as peers: the guarantees for members, and the limits of connections without Hello.
+#include "../suite/brief.h"
 #include "master_client.h"
 
 #include <csignal>
@@ -111,7 +112,7 @@ TEST_F(MasterServer, ClosesPeersWithInvalidLengths) {
 
 TEST_F(MasterServer, SurvivesRandomBytes) {
     Running running(on_loopback());
-    const unsigned seed = std::random_device{}();
+    const auto seed = static_cast<unsigned>(first_seed());
     SCOPED_TRACE("seed " + std::to_string(seed));
     std::mt19937 random(seed);
     for (int i = 0; i < 200; ++i) {

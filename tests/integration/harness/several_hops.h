@@ -53,14 +53,17 @@ inline void expect_loss_to_fail_everywhere_with_intact_input(const SeveralHops &
         for (const bool in_place : {false, true}) {
             World world;
             algorithm.join_four(world);
-            for (std::size_t i = 0; i < 4; ++i) {
-                const Json request = algorithm.request(
-                    {{"count", 16 << 20}, {"quant", quant}, {"in_place", in_place}, {"handle", "h"}, {"rank", i}});
+            Json request = algorithm.request({{"count", 16 << 20}, {"quant", quant}, {"in_place", in_place}, {"handle", "h"}});
+            for (std::size_t i = 0; i < 3; ++i) {
+                request["rank"] = i;
                 ASSERT_TRUE(has_code(world[i].call("launch", request), pcclSuccess));
             }
-            world[3].kill();  // while data is in flight
+            // The last member dies in the middle of its own block, so data is in flight and the operation cannot complete.
+            request["rank"] = 3;
+            request["die_at"] = 0.875;
+            world[3].start("launch", request);
             for (std::size_t i = 0; i < 3; ++i) {
-                const Json answer = world[i].call("await", {{"handle", "h"}}, Millis(5000 * kSlowdown));
+                const Json answer = world[i].call("await", {{"handle", "h"}});
                 EXPECT_TRUE(has_code(answer, pcclRankConnectionLost));
                 EXPECT_EQ(answer.at("send_intact"), true);
             }

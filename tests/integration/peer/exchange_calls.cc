@@ -1,4 +1,5 @@
 // Calls about messages between peers: single ones, and a loop that passes on an amount which must be conserved.
+#include "../../suite/brief.h"
 #include "peer/inputs.h"
 #include "peer/session.h"
 
@@ -158,7 +159,8 @@ Json call_break_link(Session &, const Json &request) {
         const std::uint16_t port = ntohs(address.ss_family == AF_INET ? v4->sin_port : v6->sin6_port);
         if (port != request.at("spared").get<std::uint16_t>()) lanes.push_back(fd);
     }
-    if (!lanes.empty()) ::shutdown(lanes[std::random_device{}() % lanes.size()], SHUT_RDWR);
+    static std::mt19937_64 random(first_seed());
+    if (!lanes.empty()) ::shutdown(lanes[random() % lanes.size()], SHUT_RDWR);
     Json answer = answer_of(pcclSuccess);
     answer["lanes"] = lanes.size();
     return answer;
@@ -259,7 +261,7 @@ private:
 
     Session &session_;
     pcclComm_t *comm_;
-    std::mt19937_64 random_{std::random_device{}()};
+    std::mt19937_64 random_{first_seed()};
     pcclPeerId_t self_{};
     std::uint64_t mass_;
     std::size_t bytes_;

@@ -34,6 +34,7 @@ private:
 };
 
 struct LoopState {
+    /// Draws the words that identify a contribution. They must differ between all processes, and they decide nothing.
     std::mt19937_64 random{std::random_device{}()};
     bool admits = false;  ///< false in the first step: the members that admitted this peer have already voted
     std::uint64_t members = 0;

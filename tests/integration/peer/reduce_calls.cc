@@ -89,7 +89,7 @@ Json call_reduce(Session &session, const Json &request) {
 }
 
 /// Starts an operation that "await" ends; both name it by "handle". With "arena", buffers are parts of a named arena that
-/// operations share.
+/// operations share. With "die_at", the process dies when it writes the result at that part of the buffer, from 0 to 1.
 Json call_launch(Session &session, const Json &request) {
     const pcclReduceDescriptor_t d = descriptor_of(request);
     auto flight = std::make_unique<Flight>();
@@ -107,6 +107,7 @@ Json call_launch(Session &session, const Json &request) {
         send = flight->buffers.send_data();
         receive = flight->buffers.receive_data();
     }
+    if (request.contains("die_at")) die_at(request.at("die_at"), receive, d);
     const pcclReduceOptions_t options = options_of(request);
     const pcclResult_t result =
         pcclAllReduceAsyncWithOptions(send, receive, &d, &options, session.comm(request), &flight->handle);

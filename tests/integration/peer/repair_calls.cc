@@ -23,10 +23,7 @@ Json call_average(Session &session, const Json &request) {
     tools::fill_slot(request.at("slot"), d.src_descriptor.datatype, send.data(), d.count);
     unsigned char *const result = in_place ? send.data() : receive.data();
     const std::uint64_t send_hash = hash_bytes(send.data(), send.size());
-    if (request.contains("die_at")) {
-        pccl_test_die_at(result +
-                         static_cast<std::size_t>(request.at("die_at").get<double>() * static_cast<double>(d.count)) * size);
-    }
+    if (request.contains("die_at")) die_at(request.at("die_at"), result, d);
 
     const pcclReduceOptions_t options = options_of(request);
     pcclReduceReport_t report{};

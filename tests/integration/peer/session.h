@@ -1,6 +1,7 @@
 // State of the test peer: communicators, operations in flight, shared states; and the table of calls that a test can make.
 #pragma once
 
+#include "common/elements.h"
 #include "common/handles.h"
 #include "harness/json.h"
 
@@ -72,6 +73,12 @@ public:
 
 /// Lets this process die when the library writes the element for the first time. pccl-test-device-peer has another one.
 extern "C" void pccl_test_die_at(unsigned char *element);
+
+/// Calls pccl_test_die_at for the element at a `part`, from 0 to 1, of the operation's `result`.
+inline void die_at(double part, void *result, const pcclReduceDescriptor_t &operation) {
+    const auto element = static_cast<std::size_t>(part * static_cast<double>(operation.count));
+    pccl_test_die_at(static_cast<unsigned char *>(result) + element * tools::size_of(operation.src_descriptor.datatype));
+}
 
 /// Options of a request: "algorithm" (auto, ring, direct or one-hop), "fault" (retry or repair), and the options of "quant" that
 /// are not in the descriptor.
