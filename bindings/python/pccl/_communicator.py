@@ -107,10 +107,12 @@ class Communicator(Closing, OperatorCalls, SparseCalls, OfThisProcess):
         fixed_order: bool = False,
     ) -> None:
         self._arguments = keywords_of(locals())
+        # An Island takes these arguments too, and knows this setting only as `lanes`.
+        lanes = self._arguments["lanes"] = lanes_of(lanes, self._arguments.pop("p2p_connection_pool_size"))
         self.address = without_secret(optional_text(address, "address"))
         self.peer_group = integer(peer_group, "peer_group", 0, _MOST_32)
         self._communicator = _pccl.Communicator(
-            address, self.peer_group, lanes_of(lanes, p2p_connection_pool_size), optional_text(listen_address, "listen_address"),
+            address, self.peer_group, lanes, optional_text(listen_address, "listen_address"),
             integer(listen_port_first, "listen_port_first", 0, _LAST_PORT), integer(listen_port_last, "listen_port_last", 0, _LAST_PORT),
             optional_text(advertise_address, "advertise_address"), seconds(connect_timeout, "connect_timeout"), optional_text(congestion_control, "congestion_control"),
             seconds(master_limit, "master_limit"), parse_enum(Compression, compression, "compression"), parse_enum(LocalLinks, local_links, "local_links"), *island_of(island),

@@ -36,7 +36,7 @@ def process(master: str, meeting: str, rank: int) -> None:
     dist.init_process_group("gloo", init_method="file://" + meeting, rank=rank, world_size=2)
     options = {
         name: value
-        for name, value in Communicator(lanes=2, name="here")._arguments.items()
+        for name, value in Communicator(p2p_connection_pool_size=2, name="here")._arguments.items()
         if name not in ("address", "peer_group", "island")
     }
     for shape in ((1, 2), (2, 1)):
