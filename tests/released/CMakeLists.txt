@@ -5,9 +5,11 @@ if(NOT TARGET pccl-master OR PCCL_SANITIZE)
 endif()
 
 # bindings/python/tests calls this too, because only that folder knows the interpreter that has PyTorch.
-function(pccl_released_test name interpreter)
-  add_test(NAME released.${name} COMMAND ${interpreter} -B ${CMAKE_CURRENT_FUNCTION_LIST_DIR}/${name}_test.py --verbose --durations 5)
-  set_tests_properties(released.${name} PROPERTIES LABELS released TIMEOUT 900 ENVIRONMENT
+# A further argument selects one class of the file's tests.
+function(pccl_released_test file interpreter)
+  string(JOIN . name released ${file} ${ARGN})
+  add_test(NAME ${name} COMMAND ${interpreter} -B ${CMAKE_CURRENT_FUNCTION_LIST_DIR}/${file}_test.py --verbose --durations 5 ${ARGN})
+  set_tests_properties(${name} PROPERTIES LABELS released TIMEOUT 900 PROCESSORS 2 ENVIRONMENT
                        "BUILD=${PROJECT_BINARY_DIR};PYTHONPATH=${PROJECT_BINARY_DIR}/python")
 endfunction()
 

@@ -2,7 +2,7 @@
 
 status.pickle and status.pt hold a `TrainerStatus`, and status.json has its fields. lightning.pickle holds a callback as a program
 has constructed it, which must train as a new one does. A `TransformersCallback` cannot be pickled, so transformers.pickle holds
-its class.
+its class. wrapped.pickle holds a whole wrapped model, with the hook that `outer_parameters()` has given it.
 """
 
 import dataclasses
@@ -12,16 +12,29 @@ from unittest import mock
 
 import participant_states
 import torch
-from checkpoints import peers_of
+from checkpoints import peers_of, plain, wrapped
 
 import pccl.torch
 
 FOLDER = "files/pickles"
 
 
+def record_wrapped_model(folder):
+    model = wrapped()
+    pccl.torch.Local(model).outer_parameters()
+    (folder / "wrapped.pickle").write_bytes(pickle.dumps(model))
+
+
+def loads_short_names(model):
+    short = plain().state_dict()
+    model.load_state_dict(short, strict=False)
+    return torch.equal(model["_orig_mod"]["module"][0].weight, short["0.weight"])
+
+
 def record(_, release):
     folder = release / FOLDER
     folder.mkdir()
+    record_wrapped_model(folder)
     with peers_of("DiLoCo", 1) as (peer,):
         peer.train(2)
         status = peer.trainer.status
@@ -66,6 +79,7 @@ def breaks(_, release):
         "status.pt": has_all_fields,
         "lightning.pickle": trains_as_a_new_one,
         "transformers.pickle": lambda stored: stored is pccl.torch.TransformersCallback,
+        "wrapped.pickle": loads_short_names,
     }
     for name, is_whole in checks.items():
         try:
