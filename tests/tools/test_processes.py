@@ -158,6 +158,7 @@ PROGRAM = re.compile(r"""["'/]pccl-master(["'](?!\)?, "(token|--help)")| --\w)""
 ALLOWED = {
     "bench/against_release.py": "it names the master among the targets of a build",
     "bench/hosts.py": "it starts the master of any build in a network namespace that is no lab",
+    "tests/device/check/kit.py": "it names the master among the programs that it packs",
     "tests/ports/wine.py": "it starts the master for Windows under Wine",
     "tests/readme/machines.py": "it runs a command line of the manual",
     "tests/stress/chaos/directories.py": "it runs the command `token`, whose arguments are in a variable",

@@ -347,15 +347,15 @@ def test_gradients_are_averaged_in_buckets(master):
 
 def test_unflatten_reverses_flatten():
     tensors = [torch.randn(3, 4), torch.randn(5, dtype=torch.float64), torch.randn(2, 3).t()]
-    row = methods.flatten(tensors)
+    row = methods.flatten_tensors(tensors)
     assert row.shape == (23,)
     copies = [torch.zeros_like(t) for t in tensors]
-    methods.unflatten(row, copies)
+    methods.unflatten_tensors(row, copies)
     assert all(torch.allclose(a, b.to(a.dtype)) for a, b in zip(tensors, copies))
     with pytest.raises(ValueError):
-        methods.unflatten(row[1:], copies)
+        methods.unflatten_tensors(row[1:], copies)
     with pytest.raises(ValueError):
-        methods.flatten(tensors, row[1:])
+        methods.flatten_tensors(tensors, row[1:])
 
 
 SCRIPT = """
