@@ -3,8 +3,7 @@ BUILD := build
 JOBS ?= $(shell nproc)
 TEST_JOBS ?= $(shell expr 3 \* $(JOBS))
 MINUTES ?= 5
-COMMIT_NUMBER = $(shell python3 tests/suite/commit.py)
-SANITIZER ?= $(if $(filter %0 %2 %4 %6 %8,$(COMMIT_NUMBER)),asan,tsan)
+SANITIZER ?= tsan
 PREFIX ?= /usr/local
 CLANG_FORMAT ?= $(or $(shell command -v clang-format-14),clang-format)
 
@@ -15,19 +14,22 @@ PARTS_OF_DEPS = cmake/install-debian-packages.sh cmake/debian-packages.txt tools
 COMPILE = cmake --build --preset release --parallel $(JOBS) --target
 CONFIGURE_AND_COMPILE = cmake --preset release && $(COMPILE)
 posix_tests = ^(Kill|Restart|StateFault|Repairs|Kinds/Repair|stress[.]churn|netlab[.]blame[.](dead_path|vanished|stopped|short_outage))
-# The tests of faults run through shared memory at half of the commits, and over TCP at the others. The churn uses both.
-sanitized_links = $(if $(filter 0 1,$(shell expr $(COMMIT_NUMBER) % 4)),,tcp[.])
 # The sanitizer of undefined behaviour makes the build much slower, so only `make asan` has it.
 sanitizer_flag = -DPCCL_SANITIZE=$(if $(filter asan,$(SANITIZER)),address,thread)
 # These tests take less time than their build, which -Og nearly halves. With -Og, GCC cannot inline all that xxHash demands.
 quick_build_flag = -DCMAKE_CXX_FLAGS_RELWITHDEBINFO='-Og -g1 -DXXH_NO_INLINE_HINTS=1'
-sanitized_tests = ^($(sanitized_links)(Kill|Loss|MasterLoss|Repairs|Kinds/Repair|Restart|Stop|Straggler)[.]|Reduce[.]|SharedState[.]|stress[.]churn($$|_master_process))
+sanitized_tests = ^((tcp[.])?(Kill|Loss|MasterLoss|Repairs|Kinds/Repair|Restart|Stop|Straggler)[.]|Reduce[.]|SharedState[.]|stress[.]churn_master_process)
+# CI's other tests of faults use shared memory, so its sanitizer gets TCP. `make soak` adds its own tests, which have both.
+SANITIZED_TARGETS = test-rest
+SANITIZED_LINKS = PCCL_LOCAL_LINKS=tcp
+FOR_SOAK = SANITIZER=asan SANITIZED_TARGETS="test-rest soak" SANITIZED_LINKS=
+sanitized_labels = ^make-($(subst $(eval) ,|,$(SANITIZED_TARGETS)))$$
 quoted = $(subst ','\'',$(1))
 AGAIN = $(MAKE) --no-print-directory
-.PHONY: _torch _product help deps python build ready lint test test-rest test-sanitized test-emulator test-slow test-bare check-release netlab demo demo-torch demo-finetune demo-experts experiments test-torch test-frameworks test-page test-ha test-aarch64 windows macos test-windows test-posix test-clusters test-packages test-readme test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench bench-release format tidy commits install clean
+.PHONY: _python_version _torch _product _rest_ready _rest_programs _sanitized soak help deps python build ready lint test test-rest test-sanitized test-emulator test-slow test-bare check-release netlab demo demo-torch demo-finetune demo-experts experiments test-torch test-frameworks test-page test-ha test-aarch64 windows macos test-windows test-posix test-clusters test-packages test-readme test-wheels wheel package stress chaos asan tsan coverage fuzz mutations docs bench bench-release format tidy commits install clean
 
 for_users = demo demo-torch demo-finetune test deps install wheel docs
-for_developers = build python package windows macos demo-experts format lint test-rest check-release commits clean help
+for_developers = build python package windows macos demo-experts format lint test-rest soak check-release commits clean help
 described = for name in $(1); do sed -nE "s/^($$name):[^\#]*\#\# (.*)/  \1\t\2/p" Makefile; done | expand -t 18
 
 help: ## show this list
@@ -38,13 +40,16 @@ help: ## show this list
 	@printf '\nFurther checks and measurements:\n'
 	@$(call described,$(filter-out $(for_users) $(for_developers),$(shell sed -nE 's/^([a-z0-9-]+):.*/\1/p' Makefile)))
 
-deps: ## install missing Debian packages (as root, or with sudo)
+_python_version:
+	@cmake/require-python.sh
+
+deps: _python_version ## install missing Debian packages (as root, or with sudo)
 	@cmake/install-debian-packages.sh
 
 build: ## build the library, the tools and the tests into build/
 	$(CONFIGURE_AND_COMPILE) all
 
-python: ## make the virtual environment in build/ that builds and tests the Python package
+python: _python_version ## make the virtual environment in build/ that builds and tests the Python package
 	@bindings/python/venv.sh $(BUILD)/venv
 
 # PyTorch and the frameworks are installed while the library compiles.
@@ -56,7 +61,7 @@ lint: deps python ## run ruff, mypy, shellcheck and clang-tidy on all files exce
 	@cmake --preset release >/dev/null
 	$(BUILD)/venv/bin/python tools/dev/lint.py --build $(BUILD) $(if $(DEEP),--deep)
 
-test: ## install missing packages, build, and run the main tests; as root, a packet that tries to leave the machine fails the run
+test: _python_version ## install missing packages, build, and run the main tests; as root, a packet that tries to leave the machine fails the run
 	@tests/suite/phases.sh \
 	    "Debian packages" "$(PARTS_OF_DEPS) data python tests" \
 	    "Python packages" "bindings/python/venv.sh $(BUILD)/venv --only-to-build" \
@@ -70,23 +75,39 @@ _torch:
 _product:
 	$(CONFIGURE_AND_COMPILE) pccl-python-host pccl-programs
 
-test-rest: ## run the linters, and the tests that CI runs after `make test`: frameworks, the wheel, devices, routers, attacks
+_rest_ready:
+	@bindings/python/venv.sh $(BUILD)/venv --only-to-build
+	@$(AGAIN) --jobs 2 python _rest_programs
+
+_rest_programs:
+	$(CONFIGURE_AND_COMPILE) pccl-python pccl-installed pccl-rest-tests
+
+test-rest: _python_version ## run the linters, and the tests that CI runs after `make test`: integration, frameworks, stored files, attacks
 	@tests/suite/phases.sh \
 	    "Debian packages" "$(AGAIN) deps" \
-	    "build, and install the frameworks meanwhile" "$(AGAIN) ready" \
+	    "build, and install the frameworks meanwhile" "$(AGAIN) _rest_ready" \
 	    "lint and types" "$(AGAIN) lint" \
 	    "tests" '$(call quoted,$(ISOLATED) $(SUITE) --target test-rest)'
 
-test-sanitized: deps ## run the tests of faults and a minute of churn with one sanitizer, which the commit chooses; SANITIZER=asan or tsan overrides that
-	@echo "the sanitizer is $(SANITIZER), and the seed is PCCL_FIRST_SEED=$$PCCL_FIRST_SEED"
+_sanitized:
+	cmake --preset $(SANITIZER) $(sanitizer_flag) $(quick_build_flag) >/dev/null
+	cmake --build --preset $(SANITIZER) --parallel $(JOBS) --target integration_fault_tests $(if $(filter soak,$(SANITIZED_TARGETS)),pccl-churn)
+	python3 tests/suite/schedule.py build-$(SANITIZER)
+
+test-sanitized: deps ## run the tests of faults with the thread sanitizer; SANITIZER=asan takes the address sanitizer
 	@tests/suite/phases.sh \
-	    "build with $(SANITIZER)" "cmake --preset $(SANITIZER) $(sanitizer_flag) $(quick_build_flag) >/dev/null && cmake --build --preset $(SANITIZER) --parallel $(JOBS) --target integration_fault_tests pccl-churn" \
-	    "faults and churn with $(SANITIZER)" '$(call quoted,$(ISOLATED) ctest --preset $(SANITIZER) --parallel 4 -R "$(sanitized_tests)")'
+	    "build with $(SANITIZER)" "$(AGAIN) _sanitized" \
+	    "faults with $(SANITIZER)" '$(call quoted,PCCL_FIRST_SEED=$(or $(SEED),1) $(SANITIZED_LINKS) $(ISOLATED) ctest --preset $(SANITIZER) --parallel 4 -L "$(sanitized_labels)" -R "$(sanitized_tests)" $(CTEST))'
+
+soak: ready ## search for faults for MINUTES (5) after the builds: fresh seeds, the address sanitizer, churn, and the tests that CI leaves out
+	@$(AGAIN) _sanitized $(FOR_SOAK)
+	$(ISOLATED) python3 tests/suite/soak.py --build $(BUILD) --jobs $(TEST_JOBS) --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) \
+	    --sanitized 'make test-sanitized $(FOR_SOAK)'
 
 test-emulator: ready ## run the CUDA code on the emulator; fails if nvcc is missing
-	$(ISOLATED) $(SUITE) -R 'on_the_emulator|python[.](cuda|doctor|gpu_check|torch_streams)' --forbid-skip nvcc
+	$(ISOLATED) $(SUITE) --all -R 'on_the_emulator|python[.](cuda|doctor|gpu_check|torch_streams)' --forbid-skip nvcc
 
-test-slow: ready ## run the tests with all the seeds and repetitions that `make test` and `make test-rest` leave out
+test-slow: ready ## run all tests, with every repetition
 	$(ISOLATED) $(SUITE) --all
 
 test-bare: ready ## as root: run the tests as an ordinary user, on a machine with loopback only
@@ -99,11 +120,11 @@ netlab: deps ## test the emulated network itself, as root and on an idle machine
 	@$(MAKE) --no-print-directory build
 	ctest --preset netlab
 
-test-torch: deps python ## run PyTorch's own tests of process groups on PCCL, with two releases of PyTorch (downloads several GB)
+test-torch: deps python ## run PyTorch's own tests of process groups on PCCL
 	@$(MAKE) --no-print-directory build
 	bindings/python/tests/torch_releases.sh $(BUILD)
 
-test-frameworks: deps python ## test the callbacks with the oldest and the newest frameworks, and in TRL, sentence-transformers, timm and diffusers (downloads several GB)
+test-frameworks: deps python ## test the callbacks with DeepSpeed, and in TRL, sentence-transformers, timm and diffusers (downloads several GB)
 	$(CONFIGURE_AND_COMPILE) pccl-master pccl-python
 	bindings/python/tests/framework_releases.sh $(BUILD)
 
@@ -115,16 +136,16 @@ test-page: deps python ## test the status page with a browser and with Prometheu
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python tests/status/training_pictures.py --build $(BUILD)
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python tests/status/prometheus_test.py --build $(BUILD)
 
-wheel: deps python ## make Python wheels that install without a compiler, in build/wheels; PYTHONS="3.10 3.12" for some versions only
-	@bindings/python/wheels.sh $(BUILD) $(PYTHONS)
+wheel: deps python ## make a Python wheel that installs without a compiler, in build/wheels
+	@bindings/python/wheels.sh $(BUILD)
 
 package: build python ## make Debian packages, an archive, and the list of the software in them (SBOM) in build/packages
 	cd $(BUILD) && cpack
 	@$(BUILD)/venv/bin/pip install --quiet 'cyclonedx-python-lib[json-validation]'
 	$(BUILD)/venv/bin/python cmake/package/sbom.py $(BUILD)
 
-test-packages: package ## install the packages, and the wheel for its Python 3.11, on an empty Debian 12 in a folder, as root
-	@$(AGAIN) wheel PYTHONS=3.11
+test-packages: package ## install the packages, and the wheel, on an empty Debian 12 in a folder, as root
+	@$(AGAIN) wheel
 	@cmake/install-debian-packages.sh cmake/debian-packages-package.txt
 	tests/install/clean_machine.sh $(BUILD)
 
@@ -151,7 +172,7 @@ test-aarch64: deps ## compile the library for 64-bit ARM, and run the tests of i
 	cmake --build --preset aarch64 --parallel $(JOBS)
 	@set -e; for tests in wire kernel codec collective; do qemu-aarch64-static -L /usr/aarch64-linux-gnu build-aarch64/bin/$${tests}_tests --gtest_brief=1; done
 
-windows: ## build for Windows with MinGW, into build-windows/pccl; needs micromamba; PORT_PYTHON=3.11 for an older Python
+windows: ## build for Windows with MinGW, into build-windows/pccl; needs micromamba
 macos: ## build for macOS on arm64 with Zig, into build-macos/pccl; needs micromamba
 windows macos: deps
 	cmake/ports/dependencies.sh $@
@@ -176,7 +197,7 @@ test-ha: deps python ## kill, pause and replace the leader of three masters, wit
 	$(BUILD)/venv/bin/python tests/stress/ha_test.py --build $(BUILD) --rounds $(or $(ROUNDS),1)
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python tests/stress/etcd_test.py --build $(BUILD) --etcd $(or $(ETCD),etcd)
 
-demo: ## train a model over four processes, kill one, start another, and plot the run in build/demo
+demo: _python_version ## train a model over four processes, kill one, start another, and plot the run in build/demo
 	@$(PARTS_OF_DEPS) data
 	$(CONFIGURE_AND_COMPILE) pccl-master diloco
 	python3 examples/diloco/demo.py --build $(BUILD)
@@ -214,7 +235,7 @@ chaos: ready ## inject random faults of processes, master and network on emulate
 	PYTHONPATH=$(BUILD)/python PCCL_MASTER_BIN=$(BUILD)/bin/pccl-master $(BUILD)/venv/bin/python tests/stress/chaos/endings.py --seconds $$(awk "BEGIN {print 60 * $(MINUTES)}")
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python tests/stress/chaos/notices.py --seconds $$(awk "BEGIN {print 60 * $(MINUTES)}")
 
-asan tsan test-sanitized: export PCCL_FIRST_SEED ?= $(COMMIT_NUMBER)
+asan tsan: export PCCL_FIRST_SEED = $(or $(SEED),1)
 
 asan: deps python ## build and test with the address and undefined-behaviour sanitizers; 50 simulations of each profile, a minute of churn
 	cmake --preset asan
@@ -277,4 +298,4 @@ install: ## build the library and the tools, and install them into PREFIX (/usr/
 	cmake --install $(BUILD) --prefix $(PREFIX)
 
 clean: ## remove all build folders
-	rm -rf build build-wheel build-dev build-asan build-tsan build-coverage build-fuzz build-aarch64 build-mutations build-posix build-system build-windows build-macos
+	rm -rf build build-wheel build-dev build-asan build-tsan build-coverage build-fuzz build-aarch64 build-mutations build-posix build-windows build-macos

@@ -146,3 +146,15 @@ foreach(target base_tests wire_tests topology_tests collective_tests protocol_te
     add_dependencies(pccl-main-tests ${target})
   endif()
 endforeach()
+
+# The further programs of `make test-rest`. Only `make soak` and the release checks need those of the other folders.
+add_custom_target(pccl-rest-tests)
+add_dependencies(pccl-rest-tests pccl-main-tests)
+foreach(folder sim fuzz integration security tools compat/master compat/peers)
+  if(EXISTS ${CMAKE_CURRENT_BINARY_DIR}/${folder})
+    get_directory_property(targets DIRECTORY ${folder} BUILDSYSTEM_TARGETS)
+    foreach(target ${targets})
+      add_dependencies(pccl-rest-tests ${target})
+    endforeach()
+  endif()
+endforeach()

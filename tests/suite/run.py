@@ -1,56 +1,84 @@
 """Runs the tests of make targets with ctest, and fails on a skip that allowed_skips.txt does not permit.
 
-Each test runs once. The tests with the label `timed` compare times, which other load disturbs: they run one at a time, and only
-they get a second try (schedule.txt). The tests with the label `last` are real runs, whose output is shown.
-Further arguments go to ctest.
+Each test runs once, and the same arguments always select the same tests and seeds. BUILD/test-reports keeps the time and the
+output of each test. Further arguments go to ctest.
 """
 
 import argparse
 import collections
 import os
 import pathlib
-import re
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 import xml.etree.ElementTree
 
-import commit
 import schedule
 import skips
 
 SLOWEST = 20
+CI_TARGETS = ["test", "test-rest"]
+DEFAULT_JOBS = 3 * len(os.sched_getaffinity(0))  # most tests wait much of their time
 
 
-def ctest(build, report, *arguments):
-    """Returns whether all selected tests passed."""
-    whole_output = ["--test-output-size-passed", "10000000", "--test-output-size-failed", "10000000"]
-    command = ["ctest", "--test-dir", build, "--output-on-failure", "--timeout", "300", "--output-junit", report, *whole_output]
-    return subprocess.run([*command, "--no-label-summary", "--progress", *arguments]).returncode == 0
+def prepare_environment(seed, is_brief):
+    """Sets the variables that the tests inherit, whatever the caller's shell had in them."""
+    os.environ.update(PCCL_FIRST_SEED=str(seed), PYTHONHASHSEED=str(seed))
+    for name in ("PCCL_TEST_BRIEF", "PCCL_TEST_TIMED"):
+        os.environ.pop(name, None)
+    if is_brief:
+        os.environ["PCCL_TEST_BRIEF"] = str(seed)
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # hundreds of processes import the same modules
+    # The processes share the cores, so a thread of PyTorch that spins while it waits takes their time from the others.
+    os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
+    for name in [name for name in os.environ if name.lower() in ("https_proxy", "all_proxy")]:
+        del os.environ[name]  # peers that tests keep from their master would ask the proxy
+    # A shell starts a job in the background with SIGINT ignored. The tests of Ctrl-C would inherit that.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
-def cases_of(report):
-    return list(xml.etree.ElementTree.parse(report).iter("testcase")) if report.exists() else []
+class Results:
+    """Runs ctest any number of times, and judges all of its reports."""
 
+    def __init__(self, build, forbidden_skips=()):
+        self.build = build.resolve()
+        self.forbidden_skips = forbidden_skips
+        self.cases = []
+        self.skips = []
+        self.has_ctest_failed = False
 
-def was_only_too_slow(case):
-    """Whether a timed test has failed, and a test of GoogleTest has failed for no other reason than a time."""
-    output = case.findtext("system-out") or ""
-    failures = re.split(r"(?m)^.*: Failure$", output)[1:]
-    has_crashed = "[ RUN" in output and not (failures and "FAILED TEST" in output)  # or it has hung
-    return case.get("status") == "fail" and not has_crashed and all("too slow" in failure for failure in failures)
-
-
-def try_again(build, report, cases):
-    """Gives the tests that were only too slow a second try. Returns the last result of each test."""
-    names = [case.get("name") for case in cases if was_only_too_slow(case)]
-    if not names:
+    def run(self, name, *selection, is_timed=False):
+        """Returns the cases that ran. Their report is BUILD/test-reports/NAME.xml."""
+        report = self.build / "test-reports" / f"{name}.xml"
+        report.parent.mkdir(exist_ok=True)
+        report.unlink(missing_ok=True)
+        command = ["ctest", "--test-dir", self.build, "--output-on-failure", "--timeout", "300", "--output-junit", report]
+        command += ["--test-output-size-passed", "10000000", "--test-output-size-failed", "10000000"]
+        environment = os.environ | ({"PCCL_TEST_TIMED": "1"} if is_timed else {})
+        done = subprocess.run([*command, "--no-label-summary", "--progress", *selection], env=environment)
+        self.has_ctest_failed |= done.returncode != 0
+        if not report.exists():
+            return []
+        cases = list(xml.etree.ElementTree.parse(report).iter("testcase"))
+        self.cases += cases
+        self.skips += skips.skips(report)
         return cases
-    ctest(build, report, "--parallel", "1", "-R", f"^({'|'.join(map(re.escape, names))})$")
-    again = {case.get("name"): case for case in cases_of(report)}
-    return [again.get(case.get("name"), case) for case in cases]
+
+    def conclude(self):
+        """Prints the slowest tests, the skips and the totals. Returns whether the run has passed."""
+        print("\nthe slowest tests:")
+        for case in sorted(self.cases, key=lambda case: -float(case.get("time")))[:SLOWEST]:
+            print(f"{float(case.get('time')):7.1f} s  {schedule.short_name(case.get('name'))}")
+        for reason, count in collections.Counter(reason for _, reason in self.skips).most_common():
+            print(f"skipped {count} x: {reason}")
+        wrong = skips.unexpected(self.skips, self.forbidden_skips)
+        for test, reason in wrong:
+            print(f"{test} was skipped, which this run does not permit ({skips.ALLOWED.name}, --forbid-skip): {reason}")
+        outcomes = collections.Counter(case.get("status") for case in self.cases)
+        failed = outcomes["fail"] + len({test for test, _ in wrong})
+        print(f"{outcomes['run']} passed, {failed} failed, {outcomes['notrun'] + outcomes['disabled']} skipped", flush=True)
+        return not self.has_ctest_failed and not wrong
 
 
 def check_tables(tests, unused, targets):
@@ -62,74 +90,42 @@ def check_tables(tests, unused, targets):
         sys.exit(f"{schedule.SCHEDULE} or {schedule.TARGETS.name} has rows that match no test: {unused}. Correct or remove them")
 
 
-def report_times(cases, passes_s):
-    print("\nthe slowest tests:")
-    for case in sorted(cases, key=lambda case: -float(case.get("time")))[:SLOWEST]:
-        print(f"{float(case.get('time')):7.1f} s  {case.get('name').split('  #')[0]}")
-    print("the passes: " + ", ".join(f"{name} {seconds:.0f} s" for name, seconds in passes_s.items()))
+def passes_of(jobs, is_timed):
+    """The arguments of ctest for each pass, by its name."""
+    apart = ["timed"] * is_timed + ["alone", "last"]
+    passes = {"together": ["--parallel", jobs, "-LE", f"^({'|'.join(apart)})$"]}
+    return passes | {label: ["--parallel", "1", "-L", f"^{label}$"] for label in apart}
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
     parser.add_argument("--build", required=True, type=pathlib.Path)
-    parser.add_argument("--jobs", default=str(2 * len(os.sched_getaffinity(0))), help="most tests wait much of their time")
+    parser.add_argument("--jobs", default=str(DEFAULT_JOBS))
     parser.add_argument("--target", action="append", help="a target of targets.txt (default: test and test-rest)")
-    parser.add_argument("--all", action="store_true", help="include the target test-slow, and make every repetition (brief.h)")
+    parser.add_argument("--seed", type=int, default=1, help="the first seed of each series, and the choice of its sample")
+    parser.add_argument("--timed", action="store_true", help="run the tests with the label `timed` alone, and compare times")
+    parser.add_argument("--all", action="store_true", help="add the targets soak and test-slow, --timed, and every repetition")
     parser.add_argument("--forbid-skip", action="append", default=[], metavar="WORDS", help="a skip with these words fails")
     parser.add_argument("--tables", type=pathlib.Path, default=schedule.HERE, help="the folder of schedule.txt and targets.txt")
     arguments, more = parser.parse_known_args()
-    targets = (arguments.target or ["test", "test-rest"]) + ["test-slow"] * arguments.all
+    targets = (arguments.target or CI_TARGETS) + ["soak", "test-slow"] * arguments.all
     check_tables(*schedule.apply(arguments.build, arguments.tables), targets)
-    left_out = ["timed", "alone", "last"]
-    first_seed = os.environ.setdefault("PCCL_FIRST_SEED", str(commit.number()))
-    print(f"the simulators begin with the seed PCCL_FIRST_SEED={first_seed}", flush=True)
-    if not arguments.all:
-        seed = os.environ.setdefault("PCCL_TEST_BRIEF", str(commit.number()))
-        print(f"the sample of moments has the seed PCCL_TEST_BRIEF={seed}", flush=True)
-        left_out += [f"turn-{turn}" for turn in range(schedule.TURNS) if turn != int(seed) % schedule.TURNS and not more]
+    prepare_environment(arguments.seed, is_brief=not arguments.all)
 
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # hundreds of processes import the same modules
-    # The processes share the cores, so a thread of PyTorch that spins while it waits takes their time from the others.
-    os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
-    for name in [name for name in os.environ if name.lower() in ("https_proxy", "all_proxy")]:
-        del os.environ[name]  # peers that tests keep from their master would ask the proxy
-
-    # A shell starts a job in the background with SIGINT ignored. The tests of Ctrl-C would inherit that.
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
-
-    passes = {
-        "untimed": ["--parallel", arguments.jobs, "-LE", f"^({'|'.join(left_out)})$"],
-        "timed": ["--parallel", "1", "-L", "^timed$"],
-        "alone": ["--parallel", "1", "-L", "^alone$"],
-        "real runs": ["--parallel", "1", "-L", "^last$"],
-    }
-    good, found, cases, passes_s = True, [], [], {}
-    with tempfile.TemporaryDirectory(prefix="pccl-suite-") as folder:
-        for name, selection in passes.items():
-            report, begin = pathlib.Path(folder, f"{name}.xml"), time.monotonic()
-            has_passed = ctest(arguments.build, report, "-L", f"^make-({'|'.join(targets)})$", *selection, *more)
-            ran = cases_of(report)
-            if name == "timed" and any(map(was_only_too_slow, ran)):
-                ran = try_again(arguments.build, report.with_stem("again"), ran)
-                has_passed = all(case.get("status") != "fail" for case in ran)
-            good &= has_passed
-            if ran:
-                found, cases, passes_s[name] = found + list(skips.skips(report)), cases + ran, time.monotonic() - begin
-            if name == "real runs":
-                print("".join(case.findtext("system-out") or "" for case in ran if case.get("status") == "run"), end="")
-
-    if not cases:
+    results = Results(arguments.build, arguments.forbid_skip)
+    passes_s = {}
+    for name, selection in passes_of(arguments.jobs, arguments.timed or arguments.all).items():
+        begin = time.monotonic()
+        of_targets = ["-L", f"^make-({'|'.join(targets)})$"]
+        cases = results.run("-".join([*targets, name]), *of_targets, *selection, *more, is_timed=name == "timed")
+        if cases:
+            passes_s[name] = time.monotonic() - begin
+        if name == "last":  # These are real runs, whose output shows a newcomer what works.
+            print("".join(case.findtext("system-out") or "" for case in cases if case.get("status") == "run"), end="")
+    if not results.cases:
         sys.exit(f"no test of `make {'` or `make '.join(targets)}` was selected. {schedule.TARGETS} has each test's target")
-    report_times(cases, passes_s)
-    for reason, count in collections.Counter(reason for _, reason in found).most_common():
-        print(f"skipped {count} x: {reason}")
-    wrong = skips.unexpected(found, arguments.forbid_skip)
-    for test, reason in wrong:
-        print(f"{test} was skipped, which this run does not permit ({skips.ALLOWED.name}, --forbid-skip): {reason}")
-    outcomes = collections.Counter(case.get("status") for case in cases)
-    failed = outcomes["fail"] + len({test for test, _ in wrong})
-    print(f"{outcomes['run']} passed, {failed} failed, {outcomes['notrun'] + outcomes['disabled']} skipped")
-    return 0 if good and not wrong else 1
+    print("the passes: " + ", ".join(f"{name} {seconds:.0f} s" for name, seconds in passes_s.items()))
+    return 0 if results.conclude() else 1
 
 
 if __name__ == "__main__":

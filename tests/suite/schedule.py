@@ -1,16 +1,24 @@
-"""Gives the tests of a build folder their make target from targets.txt, and the labels and the order of schedule.txt."""
+"""Gives the tests of a build folder their make target from targets.txt, and the labels and the order of schedule.txt.
+
+As a program, it takes the build folder, whose tests a plain ctest can then select by these labels.
+"""
 
 import dataclasses
 import json
 import pathlib
 import re
 import subprocess
+import sys
 
 HERE = pathlib.Path(__file__).parent
 SCHEDULE, TARGETS = HERE / "schedule.txt", HERE / "targets.txt"
 PROPERTIES = {"first": "COST 900"} | {kind: f"LABELS {kind}" for kind in ("slow", "timed", "alone", "last")}
-TURNS = 6
 NOT_BUILT = "_NOT_BUILT"  # CMake lists one test with this ending for a program that does not exist
+
+
+def short_name(name):
+    """CMake appends the value of a test's parameter to its name."""
+    return name.split("  #")[0]
 
 
 @dataclasses.dataclass
@@ -19,11 +27,12 @@ class Test:
     command: list
     labels: set
     target: str = ""
+    number: int = 0
+    """The test's position in the list of ctest, from 1."""
 
     def has(self, field, pattern):
         program = self.name.removesuffix(NOT_BUILT) if self.name.endswith(NOT_BUILT) else pathlib.Path(self.command[0]).name
-        # CMake appends the value of a test's parameter to its name.
-        values = {"name": [self.name.split("  #")[0]], "label": self.labels, "program": [program]}[field]
+        values = {"name": [short_name(self.name)], "label": self.labels, "program": [program]}[field]
         return any(re.fullmatch(pattern, value) for value in values)
 
 
@@ -33,9 +42,9 @@ def rows(table):
 
 def listed(build):
     shown = subprocess.run(["ctest", "--test-dir", build, "--show-only=json-v1"], check=True, capture_output=True).stdout
-    for test in json.loads(shown)["tests"]:
+    for number, test in enumerate(json.loads(shown)["tests"], 1):
         properties = {each["name"]: each["value"] for each in test.get("properties", [])}
-        yield Test(test["name"], test.get("command", [""]), set(properties.get("LABELS", [])))
+        yield Test(test["name"], test.get("command", [""]), set(properties.get("LABELS", [])), number=number)
 
 
 def assign(tests, schedule, targets):
@@ -48,11 +57,7 @@ def assign(tests, schedule, targets):
 
     for kind, pattern in schedule:
         matching = [test for test in tests if test.has("name", pattern)]
-        if kind == "rotating":
-            for turn in range(min(TURNS, max(1, len(matching)))):
-                give(matching[turn::TURNS], [kind, pattern], f"LABELS turn-{turn}")
-        else:
-            give(matching, [kind, pattern], PROPERTIES[kind])
+        give(matching, [kind, pattern], PROPERTIES[kind])
         for test in matching:
             test.labels.add(kind)
     for target, field, pattern in targets:
@@ -73,3 +78,7 @@ def apply(build, tables=HERE):
     commands, unused = assign(tests, rows(tables / SCHEDULE.name), rows(tables / TARGETS.name))
     file.write_text("".join(commands))
     return tests, unused
+
+
+if __name__ == "__main__":
+    apply(pathlib.Path(sys.argv[1]))

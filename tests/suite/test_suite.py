@@ -2,6 +2,7 @@
 
 import pathlib
 import re
+import shlex
 import subprocess
 import sys
 
@@ -12,6 +13,7 @@ import schedule
 
 HERE = pathlib.Path(__file__).parent
 FAILS_ONCE = "test -e tried || { touch tried; exit 1; }"
+WITH_SOAK = "soak name other\ntest label unit"
 needs_namespaces = pytest.mark.skipif(not isolate.permitted(), reason="network namespaces are not permitted here")
 
 
@@ -21,44 +23,41 @@ def run(program, *arguments):
     return done.returncode, (done.stdout + done.stderr).replace("SKIPPED", "skipped")
 
 
-def suite(folder, script, label="unit", *options, targets="test label .*", more="", rows=""):
+def suite(folder, script, label="unit", *options, targets="test label .*", more="", program="run.py"):
     """Runs a suite of one test that passes and one that is this shell script."""
-    (folder / "schedule.txt").write_text(rows)
+    (folder / "schedule.txt").write_text("")
     (folder / "targets.txt").write_text(targets)
     (folder / "CTestTestfile.cmake").write_text(
         f"add_test(good true)\nadd_test(other sh -c [[{script}]])\n{more}\nset_tests_properties(good PROPERTIES LABELS unit)\n"
         f"set_tests_properties(other PROPERTIES LABELS {label} SKIP_RETURN_CODE 77)\ninclude(tests/suite/scheduled.cmake)\n"
     )
-    return run("run.py", "--build", folder, "--tables", folder, *options)
+    return run(program, "--build", folder, "--tables", folder, *options)
 
 
-def test_failed_test_gets_no_second_try(tmp_path):
-    status, output = suite(tmp_path, FAILS_ONCE)
+@pytest.mark.parametrize("options", [[], ["--timed"]])
+@pytest.mark.parametrize("label", ["unit", "timed", "alone"])
+def test_failed_test_gets_no_second_try(tmp_path, label, options):
+    status, output = suite(tmp_path, FAILS_ONCE, label, *options)
     assert status == 1 and "1 passed, 1 failed, 0 skipped" in output
 
 
-def test_timed_test_gets_a_second_try(tmp_path):
-    status, output = suite(tmp_path, FAILS_ONCE, "timed")
-    assert status == 0 and "2 passed, 0 failed, 0 skipped" in output
+def test_only_a_timed_pass_lets_a_test_compare_times(tmp_path, monkeypatch):
+    monkeypatch.setenv("PCCL_TEST_TIMED", "1")
+    is_untimed = 'test -z "$PCCL_TEST_TIMED"'
+    assert suite(tmp_path, is_untimed, "timed")[0] == suite(tmp_path, is_untimed, "unit", "--timed")[0] == 0
+    assert suite(tmp_path, is_untimed, "timed", "--timed")[0] == 1
 
 
-@pytest.mark.parametrize(("messages", "status"), [(["too slow"], 0), (["wrong sum"], 1), (["too slow", "wrong sum"], 1)])
-def test_wrong_result_of_a_timed_test_gets_no_second_try(tmp_path, messages, status):
-    failures = "".join(f"echo 'kill_test.cc:5: Failure'; echo '{message}'; " for message in messages)
-    assert suite(tmp_path, f"test -e tried || {{ touch tried; {failures} exit 1; }}", "timed")[0] == status
+def test_seeds_are_fixed_unless_an_argument_changes_them(tmp_path, monkeypatch):
+    monkeypatch.setenv("PCCL_FIRST_SEED", "5")
+    monkeypatch.setenv("PCCL_TEST_BRIEF", "5")
+    has_seeds = 'test "$PCCL_FIRST_SEED $PCCL_TEST_BRIEF" = "{0} {0}"'.format
+    assert suite(tmp_path, has_seeds(1))[0] == suite(tmp_path, has_seeds(9), "unit", "--seed", "9")[0] == 0
 
 
-def test_crash_of_a_timed_test_gets_no_second_try(tmp_path):
-    assert suite(tmp_path, "test -e tried || { touch tried; echo '[ RUN      ] Kill.Some'; kill -9 $$; }", "timed")[0] == 1
-
-
-def test_test_that_runs_alone_gets_no_second_try(tmp_path):
-    status, output = suite(tmp_path, FAILS_ONCE, "alone")
-    assert status == 1 and "1 passed, 1 failed, 0 skipped" in output
-
-
-def test_timed_test_that_fails_twice_fails_the_run(tmp_path):
-    assert suite(tmp_path, "false", "timed")[0] == 1
+def test_report_keeps_the_time_of_each_test(tmp_path):
+    suite(tmp_path, "true", "unit", "--target", "test")
+    assert re.search(r'name="other".* time="[\d.]+"', (tmp_path / "test-reports/test-together.xml").read_text())
 
 
 @pytest.mark.parametrize(
@@ -95,13 +94,28 @@ def test_each_target_runs_its_own_tests(tmp_path):
     assert status == 1 and "0 passed, 1 failed" in output
 
 
-def test_rotating_test_runs_in_its_turn_or_on_request(tmp_path, monkeypatch):
-    def runs(seed, *options):
-        monkeypatch.setenv("PCCL_TEST_BRIEF", str(seed))
-        return "1 failed" in suite(tmp_path, "false", "unit", *options, rows="rotating other")[1]
+def test_ci_leaves_out_the_tests_of_soak(tmp_path):
+    assert suite(tmp_path, "false", targets=WITH_SOAK)[0] == 0
+    assert suite(tmp_path, "false", "unit", "--all", targets=WITH_SOAK)[0] == 1
 
-    assert [runs(seed) for seed in (0, 1, 3, 6)] == [True, False, False, True]
-    assert runs(1, "--all") and runs(1, "-R", "other")
+
+@pytest.mark.parametrize("label", ["unit", "timed"])
+def test_soak_prints_a_command_that_repeats_a_failure(tmp_path, label):
+    needs_seed = f'test "$PCCL_FIRST_SEED $PCCL_TEST_TIMED" != "77 {"1" * (label == "timed")}"'
+    options = "--minutes", "0", "--seed"
+    assert suite(tmp_path, needs_seed, label, *options, "78", targets=WITH_SOAK, program="soak.py")[0] == 0
+    status, output = suite(tmp_path, needs_seed, label, *options, "77", targets=WITH_SOAK, program="soak.py")
+    assert status == 1 and "0 passed, 1 failed" in output
+    _, script, *arguments = shlex.split(re.search(r"\n    (python3 .*)", output)[1])
+    status, output = run(HERE.parents[1] / script, *arguments, "--tables", tmp_path)
+    assert status == 1 and "0 passed, 1 failed" in output
+
+
+def test_soak_takes_a_fresh_seed_and_reports_the_sanitizer(tmp_path):
+    options = "--minutes", "0", "--sanitized", "false"
+    first, second = (suite(tmp_path, "true", "unit", *options, targets=WITH_SOAK, program="soak.py") for _ in range(2))
+    assert first[0] == second[0] == 1
+    assert len({re.search(r"\n    false SEED=(\d+)\n", output)[1] for _, output in (first, second)}) == 2
 
 
 def test_test_without_a_target_fails_the_run(tmp_path):

@@ -22,13 +22,16 @@ foreach(test ${tests})
   elseif(name MATCHES "^python.(frameworks|gpu_check|share|direction)$")
     set(limit 900)
   endif()
-  pccl_pytest(${name} ${test} ${limit} "not slow and not timed" python)
-  # Cases with the mark `slow` or `timed` are a test of their own, with that label.
+  pccl_pytest(${name} ${test} ${limit} "not slow and not timed and not entrance" python)
+  # The cases with one of these marks are a test of their own, with that label.
+  set(cases_slow "slow")
+  set(cases_timed "timed and not slow")
+  set(cases_entrance "entrance and not slow and not timed")
   set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${test})
-  foreach(mark slow timed)
+  foreach(mark slow timed entrance)
     file(STRINGS ${test} marked REGEX "pytest\\.mark\\.${mark}")
     if(marked)
-      pccl_pytest(${name}.${mark} ${test} 500 ${mark} "python;${mark}")
+      pccl_pytest(${name}.${mark} ${test} 500 ${cases_${mark}} "python;${mark}")
     endif()
   endforeach()
 endforeach()
@@ -61,11 +64,11 @@ endif()
 add_test(NAME python.backend COMMAND ${Python_EXECUTABLE} -c "import importlib.util, sys
 if not importlib.util.find_spec('torch'): sys.exit(5)
 import pccl.torch; print(pccl.torch.ProcessGroupPCCL)")
-set_tests_properties(python.backend PROPERTIES LABELS python TIMEOUT 900 PROCESSORS 2 SKIP_RETURN_CODE 5 FIXTURES_SETUP backend COST 1000
+set_tests_properties(python.backend PROPERTIES LABELS python TIMEOUT 900 SKIP_RETURN_CODE 5 FIXTURES_SETUP backend COST 1000
                      ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")
 set_tests_properties(python.distributed PROPERTIES TIMEOUT 520 FIXTURES_REQUIRED backend)
 set_tests_properties(python.process_groups python.process_groups.slow python.job_master python.job_life python.quantized_groups
-                     python.torch_streams PROPERTIES FIXTURES_REQUIRED backend)
+                     python.torch_streams python.backend_build python.distributed.timed PROPERTIES FIXTURES_REQUIRED backend)
 foreach(case routers_and_firewall resets interfaces lost_host_of_the_master outage)
   add_test(NAME netlab.backend.${case} COMMAND ${Python_EXECUTABLE} ${PROJECT_SOURCE_DIR}/tests/netlab/backend_test.py ${case})
   set_tests_properties(netlab.backend.${case} PROPERTIES LABELS netlab TIMEOUT 300 PROCESSORS 2 SKIP_RETURN_CODE 77 FIXTURES_REQUIRED backend
@@ -82,13 +85,16 @@ endif()
 
 if(COMMAND pccl_released_test)  # tests/released
   pccl_released_test(python ${Python_EXECUTABLE})
-  pccl_released_test(frameworks ${Python_EXECUTABLE})
+  pccl_released_test(frameworks ${Python_EXECUTABLE} Holds)
+  pccl_released_test(frameworks ${Python_EXECUTABLE} CanFail)
+  pccl_released_test(recording ${Python_EXECUTABLE})
 endif()
 
 # Outside tools read the library's TLS.
 set(security ${PROJECT_SOURCE_DIR}/tests/security)
 add_library(pccl_key_log MODULE ${security}/key_log.cc)
 target_link_libraries(pccl_key_log PRIVATE OpenSSL::SSL ${CMAKE_DL_LIBS})
+add_dependencies(pccl-rest-tests pccl_key_log)
 foreach(tool s_client tshark)
   add_test(NAME security.${tool} COMMAND ${Python_EXECUTABLE} ${security}/outside_tools_test.py ${tool} $<TARGET_FILE:pccl_key_log>)
   set_tests_properties(security.${tool} PROPERTIES LABELS "python;security" TIMEOUT 120 ENVIRONMENT "PYTHONPATH=${PROJECT_BINARY_DIR}/python")

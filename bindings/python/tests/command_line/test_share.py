@@ -50,6 +50,7 @@ def host():
     return f"--host=127.0.0.1:{free_port()}"
 
 
+@pytest.mark.entrance
 @pytest.mark.parametrize("is_timed", [False, pytest.param(True, marks=pytest.mark.timed)])
 @pytest.mark.parametrize("kind", ["transformers", pytest.param("lightning", marks=pytest.mark.slow)])
 def test_unchanged_trainer_survives_and_exports_one_model(kind, is_timed, launch, host, tmp_path):
