@@ -346,6 +346,8 @@ def parse_arguments():
         parser.error("--resume needs --checkpoint")
     if options.method == "auto" and (options.outer, options.outer_lr, options.outer_momentum, options.quantize) != (None,) * 4:
         parser.error("--method auto chooses the outer optimizer and the quantization itself")
+    if options.method == "sparse" and options.quantize:
+        parser.error("--method sparse has its own compression, and takes no --quantize")
     if options.optimizer == "muon" and options.fsdp:
         parser.error("--optimizer muon needs whole matrices, which --fsdp divides")
     return options

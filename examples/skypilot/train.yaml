@@ -19,7 +19,9 @@ workdir: .
 file_mounts:
   ~/wheels: build/wheels  # `make wheel` makes them
 setup: |
-  python3 -m venv ~/pccl
+  # The cloud's image has an older Python than PCCL needs. uv downloads one.
+  python3 -m venv ~/uv && ~/uv/bin/pip install uv
+  ~/uv/bin/uv venv --clear --seed --python 3.15 ~/pccl
   ~/pccl/bin/pip install torch numpy safetensors s3fs
   ~/pccl/bin/pip install --no-index --no-deps --find-links ~/wheels pccl
 run: |
