@@ -43,7 +43,7 @@ help: ## show this list
 _python_version:
 	@cmake/require-python.sh
 
-deps: _python_version ## install missing Debian packages (as root, or with sudo)
+deps: _python_version ## install missing Debian packages (calls sudo unless you are root)
 	@cmake/install-debian-packages.sh
 
 build: ## build the library, the tools and the tests into build/

@@ -126,7 +126,7 @@ def _flags() -> list[str]:
         )
     of_python = pathlib.Path(sysconfig.get_path("include"))
     if not (of_python / "Python.h").exists():
-        raise _MissingTool("the headers of Python are not here. Install them (for example `apt install python3-dev`)")
+        raise _MissingTool("the headers of Python are not here. Install them; for Debian's own Python they are in python3-dev")
     folders = (of_torch, of_torch / "torch/csrc/api/include", of_python)
     return [*_OPTIONS, f"-I{_HEADERS}", *(f"-isystem{folder}" for folder in folders)]
 
@@ -137,7 +137,7 @@ def _compiler() -> list[str]:
     for name in ("c++", "g++", "clang++"):
         if shutil.which(name):
             return [name]
-    raise _MissingTool("no C++ compiler is here. Install one (for example `apt install g++ python3-dev`), or name it in CXX")
+    raise _MissingTool("no C++ compiler is here. Install one (for example `apt install g++`), or name it in CXX")
 
 
 def _compile(file: pathlib.Path) -> None:
