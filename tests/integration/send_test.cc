@@ -205,13 +205,15 @@ TEST_F(Messages, LostSenderEndsTheReceive) {
 TEST_F(Messages, AbortEndsTheReceive) {
     join(2);
     const pcclPeerId_t sender = id(1);
-    std::thread abort([&] {
-        std::this_thread::sleep_for(std::chrono::milliseconds(kSoon));
-        (void)pcclAbort(comms[0].get());
+    // An abort ends only the calls that wait at that time, so it is repeated until the receive has returned.
+    const std::jthread aborts([&](const std::stop_token &stop) {
+        while (!stop.stop_requested()) {
+            std::this_thread::sleep_for(std::chrono::milliseconds(kSoon));
+            (void)pcclAbort(comms[0].get());
+        }
     });
     int value = 0;
     EXPECT_EQ(pcclRecv(comms[0].get(), &sender, 1, &value, sizeof value, PCCL_FOREVER, nullptr), pcclRankConnectionLost);
-    abort.join();
 }
 
 }  // namespace

@@ -9,15 +9,16 @@ add_executable(pccl-churn churn/main.cc churn/auto_trainer.cc churn/conductor.cc
 target_include_directories(pccl-churn PRIVATE ${CMAKE_CURRENT_SOURCE_DIR})
 target_link_libraries(pccl-churn PRIVATE pccl_common CLI11::CLI11 Threads::Threads)
 
-add_test(NAME stress.churn COMMAND sh -c [[exec "$0" --seed "${PCCL_FIRST_SEED:-1}" "$@"]] $<TARGET_FILE:pccl-churn> --minutes 1 --peers 5)
-add_test(NAME stress.churn_master_process COMMAND sh -c [[exec "$0" --seed "${PCCL_FIRST_SEED:-1}" "$@"]] $<TARGET_FILE:pccl-churn> --minutes 0.25 --peers 3 --master-process)
-add_test(NAME stress.churn_master_restart COMMAND sh -c [[exec "$0" --seed "${PCCL_FIRST_SEED:-1}" "$@"]] $<TARGET_FILE:pccl-churn> --minutes 0.25 --endurance --rest-ms 20)
+set(seeded sh -c [[exec "$0" "$@" --seed "${PCCL_FIRST_SEED:-1}"]])
+add_test(NAME stress.churn COMMAND ${seeded} $<TARGET_FILE:pccl-churn> --minutes 1 --peers 5)
+add_test(NAME stress.churn_master_process COMMAND ${seeded} $<TARGET_FILE:pccl-churn> --minutes 0.25 --peers 3 --master-process)
+add_test(NAME stress.churn_master_restart COMMAND ${seeded} $<TARGET_FILE:pccl-churn> --minutes 0.25 --endurance --rest-ms 20)
 set_tests_properties(stress.churn stress.churn_master_process stress.churn_master_restart PROPERTIES LABELS stress TIMEOUT 150 PROCESSORS 2)
 set_tests_properties(stress.churn_master_process PROPERTIES ENVIRONMENT "PCCL_LOCAL_LINKS=tcp;PCCL_IO_THREADS=4")
 
 # Outages, checkpoints and saves in a random order, with a state that a newcomer receives at once and with one that it fetches.
-add_test(NAME stress.lineage_small COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/lineage_test.py --build ${PROJECT_BINARY_DIR} --seed 1 --parameters 1000)
-add_test(NAME stress.lineage_large COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/lineage_test.py --build ${PROJECT_BINARY_DIR} --seed 2)
+add_test(NAME stress.lineage_small COMMAND ${seeded} ${Python3_EXECUTABLE} ${CMAKE_CURRENT_SOURCE_DIR}/lineage_test.py --build ${PROJECT_BINARY_DIR} --parameters 1000)
+add_test(NAME stress.lineage_large COMMAND ${seeded} ${Python3_EXECUTABLE} ${CMAKE_CURRENT_SOURCE_DIR}/lineage_test.py --build ${PROJECT_BINARY_DIR})
 set_tests_properties(stress.lineage_small stress.lineage_large PROPERTIES LABELS stress TIMEOUT 240)
 
 # Many processes on this host that join at once.

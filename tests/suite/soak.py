@@ -18,6 +18,7 @@ from collections.abc import Callable
 
 import run
 import schedule
+import skips
 
 
 @dataclasses.dataclass(frozen=True)
@@ -58,8 +59,9 @@ def repetition_of(test, build, seed):
 
 
 class Search:
-    def __init__(self, build, jobs):
+    def __init__(self, build, tests, jobs):
         self.build = build
+        self.tests = {test.name: test for test in tests}
         self.jobs = jobs
         self.results = run.Results(build)
         self.calls = 0
@@ -73,22 +75,23 @@ class Search:
 
     def run_part(self, part, tests, seed, end):
         """Runs one batch of `tests`, and further ones until the time `end`."""
-        by_name = {test.name: test for test in tests}
         for first in range(0, len(tests), part.batch):
             print(f"== {part.name}: from test {first + 1} of {len(tests)}, with the seed {seed}", flush=True)
             numbers = ",".join(str(test.number) for test in tests[first : first + part.batch])
             selection = "--parallel", "1" if part.is_serial else self.jobs, "-I", f"0,0,0,{numbers}"
             self.calls += 1
-            for case in self.results.run(f"soak-{self.calls}", *selection, is_timed=part.is_serial):
-                if case.get("status") == "fail" and (test := by_name.get(case.get("name"))):
-                    self.repetitions.append(repetition_of(test, self.build, seed))
+            earlier_skips = len(self.results.skips)
+            cases = self.results.run(f"soak-{self.calls}", *selection, is_timed=part.is_serial)
+            failed = {case.get("name") for case in cases if case.get("status") == "fail"}
+            failed |= {name for name, _ in skips.unexpected(self.results.skips[earlier_skips:])}
+            self.repetitions += [repetition_of(self.tests[name], self.build, seed) for name in sorted(failed)]
             if time.monotonic() >= end:
                 return
 
-    def run_round(self, tests, seed, end):
+    def run_round(self, seed, end):
         """Runs each part once. A part that ends early leaves its time to the later ones."""
         run.prepare_environment(seed, is_brief=True)
-        drawn = draw(tests, seed)
+        drawn = draw(self.tests.values(), seed)
         for index, part in enumerate(PARTS):
             share = part.share / sum(later.share for later in PARTS[index:])
             now = time.monotonic()
@@ -110,15 +113,15 @@ def main():
     tests, unused = schedule.apply(arguments.build, arguments.tables)
     run.check_tables(tests, unused, ["soak", *run.CI_TARGETS])
 
-    search = Search(arguments.build, arguments.jobs)
+    search = Search(arguments.build, tests, arguments.jobs)
     seed = arguments.seed
     print(f"the seed is {seed}", flush=True)
     if arguments.sanitized:
         search.run_sanitized(arguments.sanitized, seed)
-    search.run_round(tests, seed, end)
+    search.run_round(seed, end)
     while time.monotonic() < end:
         seed = random.Random(seed).randrange(1 << 30)
-        search.run_round(tests, seed, end)
+        search.run_round(seed, end)
     has_passed = search.results.conclude() and not search.repetitions
     if not has_passed:
         print(f"\n`make soak SEED={arguments.seed}` begins in the same order. These commands repeat the failures:")

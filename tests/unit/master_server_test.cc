@@ -1,5 +1,6 @@
 // A master's server with raw sockets as peers: the guarantees for members, and the limits of connections without Hello.
 #include "../suite/brief.h"
+#include "../suite/timed.h"
 #include "master_client.h"
 
 #include <csignal>
@@ -180,7 +181,10 @@ TEST_F(MasterServer, ClosesAConnectionThatSendsSingleBytes) {
         sent = slow.send(std::span(&zero, 1));
         slow.receive(milliseconds(20));
     }
-    EXPECT_LT(monotonic_now() - begin, seconds(10));
+    EXPECT_TRUE(!sent || slow.ended());
+    if (is_timed()) {
+        EXPECT_LT(monotonic_now() - begin, seconds(10));
+    }
 }
 
 TEST_F(MasterServer, KeepsItsMemberAmongThousandsOfIdleConnections) {
@@ -308,7 +312,10 @@ TEST_F(MasterServer, DoesNotWaitForAPeerThatNeverClosesItsEnd) {
     const std::byte zero{};
     while (refused.send(std::span(&zero, 1)) && monotonic_now() - begin < kPatience)
         std::this_thread::sleep_for(milliseconds(50));
-    EXPECT_LT(monotonic_now() - begin, seconds(10));
+    EXPECT_FALSE(refused.send(std::span(&zero, 1)));
+    if (is_timed()) {
+        EXPECT_LT(monotonic_now() - begin, seconds(10));
+    }
 }
 
 TEST_F(MasterServer, InterruptEndsAllConnectionsAndFreesEverything) {

@@ -134,6 +134,7 @@ def test_several_threads_can_wait_for_one_post(pair):
     assert all_at_once(*[second.wait] * 4) == [True] * 4
 
 
+@pytest.mark.timed  # No event shows that a call has begun to wait.
 def test_abort_and_close_end_blocked_calls(pair):
     a, b = pair
     threading.Timer(0.1, a.abort).start()

@@ -47,6 +47,7 @@ def test_calls_that_time_out_without_a_master_fail_at_the_others_too(separate_ma
         assert all_at_once(*[lambda one=one: repeated(lambda: total(one, 3)) for one in (a, b)]) == [6, 6]
 
 
+@pytest.mark.timed  # No event shows that the first vote has arrived.
 def test_peer_leaves_if_a_vote_succeeds_after_its_timeout(separate_master):
     with world(separate_master.join, 2) as (a, b):
         other = threading.Thread(target=b.update_topology)
