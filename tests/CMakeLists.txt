@@ -29,16 +29,20 @@ target_link_libraries(pccl_test_headers PRIVATE pccl_options GTest::gmock GTest:
 target_precompile_headers(pccl_test_headers PRIVATE <gmock/gmock.h> <gtest/gtest.h> <nlohmann/json.hpp> <algorithm> <chrono>
                           <condition_variable> <deque> <filesystem> <future> <optional> <random> <span> <thread> <variant>)
 
+# Further arguments are headers that the program precompiles for itself, instead of the shared ones.
 function(pccl_test_program target)
   pccl_optimize_less(${target})
-  if(PCCL_UNITY_BUILD)  # without it, a missing #include is noticed
+  if(PCCL_UNITY_BUILD AND ARGN)
+    target_precompile_headers(${target} PRIVATE ${ARGN})
+  elseif(PCCL_UNITY_BUILD)  # without it, a missing #include is noticed
     target_precompile_headers(${target} REUSE_FROM pccl_test_headers)
   endif()
 endfunction()
 
 function(pccl_test name)
-  add_executable(${name} ${ARGN})
-  pccl_test_program(${name})
+  cmake_parse_arguments(PARSE_ARGV 1 given "" "" PRECOMPILE)
+  add_executable(${name} ${given_UNPARSED_ARGUMENTS})
+  pccl_test_program(${name} ${given_PRECOMPILE})
   target_include_directories(${name} PRIVATE ${PROJECT_SOURCE_DIR}/src ${CMAKE_CURRENT_SOURCE_DIR})
   target_link_libraries(${name} PRIVATE pccl_options GTest::gmock GTest::gtest_main Threads::Threads)
 endfunction()
