@@ -68,6 +68,7 @@ MIXED = [("trainer", "lightning"), ("transformers", "trainer"), ("lightning", "p
     + [((name, name), STREAMING_WITH_QUORUM) for name in ("trainer", "participant", "transformers", "lightning")],
     ids=lambda value: "-".join(value),
 )
+@pytest.mark.entrance
 def test_newcomer_continues_the_run(master, tmp_path, names, settings):
     results = in_processes(2, joins_late, names, master, tmp_path, processes().Event(), settings)
     assert 5 <= min(results[1]["rates"]) < 20
@@ -95,6 +96,7 @@ def survives(number, *arguments):
 
 
 @every_entrance
+@pytest.mark.entrance
 def test_next_member_replaces_a_lost_source(master, tmp_path, name):
     arguments = name, master, tmp_path, [processes().Event() for _ in range(3)]
     (founder := processes().Process(target=loses_source, args=(0, *arguments), daemon=True)).start()
@@ -134,6 +136,7 @@ def begins_together(number, name, master, folder, resumes):
 
 
 @every_entrance
+@pytest.mark.entrance
 def test_run_ends_with_one_model_and_resumes_to_the_same(master, tmp_path, name):
     unbroken, resumed = (in_processes(2, begins_together, name, master, tmp_path, resumes) for resumes in (False, True))
     assert [min(result["rates"]) for result in resumed] == [SAVED_AT] * 2
