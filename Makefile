@@ -22,7 +22,9 @@ sanitized_tests = ^((tcp[.])?(Kill|Loss|MasterLoss|Repairs|Kinds/Repair|Restart|
 # CI's other tests of faults use shared memory, so its sanitizer gets TCP. `make soak` adds its own tests, which have both.
 SANITIZED_TARGETS = test-rest
 SANITIZED_LINKS = PCCL_LOCAL_LINKS=tcp
-FOR_SOAK = SANITIZER=asan SANITIZED_TARGETS="test-rest soak" SANITIZED_LINKS=
+# The thread sanitizer needs a minute for each test with large buffers.
+SANITIZED_LEFT_OUT = -E Large
+FOR_SOAK = SANITIZER=asan SANITIZED_TARGETS="test-rest soak" SANITIZED_LINKS= SANITIZED_LEFT_OUT=
 sanitized_labels = ^make-($(subst $(eval) ,|,$(SANITIZED_TARGETS)))$$
 quoted = $(subst ','\'',$(1))
 AGAIN = $(MAKE) --no-print-directory
@@ -97,7 +99,7 @@ _sanitized:
 test-sanitized: deps ## run the tests of faults with the thread sanitizer; SANITIZER=asan takes the address sanitizer
 	@tests/suite/phases.sh \
 	    "build with $(SANITIZER)" "$(AGAIN) _sanitized" \
-	    "faults with $(SANITIZER)" '$(call quoted,PCCL_FIRST_SEED=$(or $(SEED),1) $(SANITIZED_LINKS) $(ISOLATED) ctest --preset $(SANITIZER) --parallel 4 -L "$(sanitized_labels)" -R "$(sanitized_tests)" $(CTEST))'
+	    "faults with $(SANITIZER)" '$(call quoted,PCCL_FIRST_SEED=$(or $(SEED),1) $(SANITIZED_LINKS) $(ISOLATED) ctest --preset $(SANITIZER) --parallel 4 -L "$(sanitized_labels)" -R "$(sanitized_tests)" $(SANITIZED_LEFT_OUT) $(CTEST))'
 
 soak: ready ## search for faults for MINUTES (5) after the builds: fresh seeds, the address sanitizer, churn, and the tests that CI leaves out
 	@$(AGAIN) _sanitized $(FOR_SOAK)
