@@ -11,7 +11,7 @@ from world import admit, all_at_once, finish, free_port, script
 import pccl
 from pccl import Attribute, Communicator, MasterNode, ReduceOp
 
-HEARTBEAT = 600.0  # so long that only a closed connection can show a death before LIMIT
+HEARTBEAT = 600.0  # This exceeds LIMIT, so only a closed connection can show a death in time.
 LIMIT = 40.0
 AT_ONCE = 3.0
 with_and_without_times = pytest.mark.parametrize("is_timed", [False, pytest.param(True, marks=pytest.mark.timed)])
