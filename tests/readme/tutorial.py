@@ -67,11 +67,15 @@ def leave_on_notice(saved):
     """The peer with the older checkpoint comes first."""
     with new_master() as start:
         b = start(ENDLESS, "b")
-        assert 0 < step_of(b, "joined") < saved, b.tail()
+        older = step_of(b, "joined")
+        assert 0 < older < saved, b.tail()
         a = start(ENDLESS, "a", BUILD / "bin/pccl-run")
-        assert step_of(a, "joined") >= saved, a.tail()
+        joined = step_of(a, "joined")
         # If the newer checkpoint is in a later epoch, the running body of b keeps its number and ends with that epoch.
         b.find(re.escape(a.find(r": held-out loss \S+ peers 2\n", LIMIT_S)[0]))
+        # b trains while a starts. Its state stays the run's if it has made as many outer steps as the checkpoint of a by then.
+        has_replaced_b = "continues from another peer's newer checkpoint" in b.log_text()
+        assert joined >= saved if has_replaced_b else joined > older, a.tail()
         b.kill()
         a.process.send_signal(signal.SIGTERM)
         step = step_of(a, "left")
